@@ -1,7 +1,5 @@
 //! Tests of DNS over TLS and HTTPS with the programs that users have: kdig, curl and systemd-resolved.
 
-#[path = "support/authority.rs"]
-mod authority;
 mod support;
 
 use std::{
@@ -10,13 +8,12 @@ use std::{
     process::Command,
 };
 
-use authority::Authority;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use hickory_proto::{
     op::{Message, ResponseCode},
     rr::RecordType,
 };
-use support::{Agent, DEADLINE, fresh_address, fresh_folder};
+use support::{Agent, DEADLINE, authority::Authority, fresh_address, fresh_folder};
 
 /// A service whose name the tests query.
 const WEB: &str = r#"service { name = "web", address = "10.1.2.3", port = 80 }"#;

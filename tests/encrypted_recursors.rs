@@ -1,8 +1,6 @@
 //! Tests of agents whose recursors use DNS over TLS or HTTPS: scripted ones with good and bad certificates, and
 //! Unbound.
 
-#[path = "support/authority.rs"]
-mod authority;
 mod support;
 #[path = "support/upstream.rs"]
 mod upstream;
@@ -14,9 +12,12 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use authority::{Authority, Issued};
 use hickory_proto::rr::RecordType;
-use support::{Agent, fresh_address, fresh_folder, wait_for};
+use support::{
+    Agent,
+    authority::{Authority, Issued},
+    fresh_address, fresh_folder, wait_for,
+};
 use upstream::{Script, Upstream};
 
 const SCRIPT: [&str; 2] = ["record one.test. 300 A 203.0.113.1", "record two.test. 300 A 203.0.113.2"];

@@ -3,9 +3,11 @@
 
 #![allow(dead_code, reason = "each test file uses its own part")]
 
+pub mod authority;
 pub mod browser;
 pub mod certificate;
 pub mod host;
+pub mod security;
 
 use std::{
     fs,

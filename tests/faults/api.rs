@@ -1,0 +1,113 @@
+//! A client of one agent. Its requests return errors instead of panicking, because the agent may be dead or frozen.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, Read, Write},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
+    time::Duration,
+};
+
+use hickory_proto::{
+    op::{Edns, Message, ResponseCode},
+    rr::{RData, RecordType},
+};
+use serde_json::Value;
+
+use crate::support::{is_stale, query, security::ROOT};
+
+/// Time limit of a request. It is longer than the time for which an agent holds requests without a leader.
+const TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The HTTP and DNS listeners of an agent. Their address stays the same when the agent moves, and no fault cuts it.
+#[derive(Clone, Copy, Debug)]
+pub struct Api(pub Ipv4Addr);
+
+/// The response to a query for addresses.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Answer {
+    pub code: ResponseCode,
+    pub addresses: BTreeSet<Ipv4Addr>,
+    pub is_stale: bool,
+}
+
+impl Api {
+    pub fn http(self) -> SocketAddr {
+        (self.0, 8500).into()
+    }
+
+    /// Sends a request with this token. Returns the status and the body of the response.
+    pub fn exchange(self, token: &str, method: &str, path: &str, body: &[u8]) -> io::Result<(u16, Vec<u8>)> {
+        let mut stream = connect(self.http())?;
+        // With HTTP/1.0, the response is not chunked.
+        let length = body.len();
+        let head = format!(
+            "{method} {path} HTTP/1.0\r\nX-Consul-Token: {token}\r\nContent-Length: {length}\r\n\r\n"
+        );
+        stream.write_all(&[head.as_bytes(), body].concat())?;
+        let mut head = Vec::new();
+        stream.read_to_end(&mut head)?;
+        let end = head.windows(4).position(|window| window == b"\r\n\r\n");
+        let body = head.split_off(end.ok_or(io::ErrorKind::UnexpectedEof)? + 4);
+        let status = String::from_utf8_lossy(&head).split(' ').nth(1).and_then(|status| status.parse().ok());
+        Ok((status.ok_or(io::ErrorKind::InvalidData)?, body))
+    }
+
+    /// Sends a request with this token. Returns the body if the status is 200, and otherwise what went wrong.
+    pub fn send_as(self, token: &str, method: &str, path: &str, body: &[u8]) -> Result<Vec<u8>, String> {
+        match self.exchange(token, method, path, body) {
+            Ok((200, body)) => Ok(body),
+            Ok((status, body)) => {
+                Err(format!("{method} {path}: {status} {}", String::from_utf8_lossy(&body)))
+            }
+            Err(error) => Err(format!("{method} {path}: {error}")),
+        }
+    }
+
+    /// Sends a request with all rights. Returns the JSON of the response, or null if it has none.
+    pub fn send(self, method: &str, path: &str, body: &str) -> Result<Value, String> {
+        Ok(serde_json::from_slice(&self.send_as(ROOT, method, path, body.as_bytes())?).unwrap_or_default())
+    }
+
+    pub fn get(self, path: &str) -> Result<Value, String> {
+        self.send("GET", path, "")
+    }
+
+    pub fn put(self, path: &str, body: &str) -> Result<Value, String> {
+        self.send("PUT", path, body)
+    }
+
+    /// Sends a DNS query with EDNS over TCP.
+    pub fn ask(self, name: &str, kind: RecordType) -> Result<Message, String> {
+        let mut query = query(name, kind);
+        query.set_edns(Edns::new());
+        let packet = query.to_vec().unwrap();
+        let exchange = || {
+            let mut stream = connect((self.0, 8600).into())?;
+            stream.write_all(&[&(packet.len() as u16).to_be_bytes()[..], &packet].concat())?;
+            let mut length = [0; 2];
+            stream.read_exact(&mut length)?;
+            let mut response = vec![0; u16::from_be_bytes(length).into()];
+            stream.read_exact(&mut response)?;
+            io::Result::Ok(Message::from_vec(&response).unwrap())
+        };
+        exchange().map_err(|error| format!("query for {name}: {error}"))
+    }
+
+    /// Asks for the IPv4 addresses of a name.
+    pub fn resolve(self, name: &str) -> Result<Answer, String> {
+        let response = self.ask(name, RecordType::A)?;
+        let addresses = response.answers.iter().filter_map(|record| match &record.data {
+            RData::A(address) => Some(address.0),
+            _ => None,
+        });
+        let code = response.metadata.response_code;
+        Ok(Answer { code, addresses: addresses.collect(), is_stale: is_stale(&response) })
+    }
+}
+
+fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    Ok(stream)
+}

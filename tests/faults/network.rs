@@ -1,0 +1,118 @@
+//! Network namespaces on a bridge, and links between them that can be cut. They exist only for the thread of one test
+//! and for what it starts, so the host keeps nothing of them.
+
+use std::{
+    collections::BTreeSet,
+    env,
+    net::Ipv4Addr,
+    panic,
+    process::{Command, Stdio},
+    thread,
+};
+
+use nix::sched::{CloneFlags, unshare};
+
+/// Hosts have the numbers 0 to 252.
+#[derive(Default)]
+pub struct Network {
+    /// Packets from the first host to the second one are dropped.
+    cuts: BTreeSet<(usize, usize)>,
+}
+
+const SETUP: &str = "
+    mount --make-rprivate /
+    mkdir -p /run/netns
+    mount -t tmpfs none /run/netns
+    ip link set lo up
+    ip link add hub address 02:00:00:00:00:01 type bridge
+    ip addr add 10.98.0.254/24 dev hub
+    ip link set hub up
+    nft add table bridge faults
+    nft add chain bridge faults forward '{ type filter hook forward priority 0; }'";
+
+impl Network {
+    /// Runs a test with a network of its own. Skips it if the system does not allow that.
+    pub fn isolate(test: impl FnOnce(Network) + Send) {
+        let isolated = || {
+            let namespaces = unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS);
+            match namespaces.map_err(|error| error.to_string()).and_then(|()| try_shell(SETUP)) {
+                Ok(_) => test(Network::default()),
+                Err(why) => skip(&format!("network namespaces or nft are not available: {why}")),
+            }
+        };
+        thread::scope(|scope| scope.spawn(isolated).join())
+            .unwrap_or_else(|error| panic::resume_unwind(error));
+    }
+
+    /// Creates a host. Returns the address at which the test reaches it.
+    pub fn add(&self, host: usize) -> Ipv4Addr {
+        let own = Ipv4Addr::new(10, 98, 0, host as u8 + 1);
+        shell(&format!(
+            "ip netns add host{host}
+             ip link add port{host} type veth peer name eth0 netns host{host}
+             ip link set port{host} master hub up
+             ip -n host{host} addr add {own}/24 dev eth0
+             ip -n host{host} link set eth0 up
+             ip -n host{host} link set lo up"
+        ));
+        own
+    }
+
+    /// Sets the address at which other hosts reach a host. It must be in 10.99.0.0/16.
+    pub fn set_address(&self, host: usize, address: Ipv4Addr) {
+        shell(&format!(
+            "ip -n host{host} addr flush to 10.99.0.0/16; ip -n host{host} addr add {address}/16 dev eth0"
+        ));
+    }
+
+    /// Returns a command that runs its arguments on a host. The program is killed when the calling thread ends.
+    pub fn command(&self, host: usize) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/host{host}")).args(["setpriv", "--pdeathsig", "KILL"]);
+        command
+    }
+
+    /// Drops all packets from each host in `from` to each host in `to`.
+    pub fn cut(&mut self, from: &[usize], to: &[usize]) {
+        let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
+        self.cuts.extend(pairs.filter(|(from, to)| from != to));
+        self.apply();
+    }
+
+    /// Ends all cuts.
+    pub fn heal(&mut self) {
+        self.cuts.clear();
+        self.apply();
+    }
+
+    /// Whether packets pass in both directions.
+    pub fn is_linked(&self, a: usize, b: usize) -> bool {
+        !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a))
+    }
+
+    fn apply(&self) {
+        let rule = |(from, to): &(usize, usize)| {
+            format!("add rule bridge faults forward iifname port{from} oifname port{to} ether type ip drop\n")
+        };
+        let rules: String = self.cuts.iter().map(rule).collect();
+        shell(&format!("nft -f - <<END\nflush chain bridge faults forward\n{rules}END"));
+    }
+}
+
+/// Reports that a test cannot run here. In CI, the test fails.
+pub fn skip(why: &str) {
+    assert!(env::var_os("CI").is_none(), "{why}");
+    println!("skipped: {why}");
+}
+
+/// Runs shell commands, which must all succeed. Returns their output.
+pub fn shell(script: &str) -> String {
+    try_shell(script).unwrap_or_else(|error| panic!("{script}: {error}"))
+}
+
+fn try_shell(script: &str) -> Result<String, String> {
+    let output = Command::new("sh").args(["-ec", script]).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| error.to_string())?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}

@@ -1,0 +1,380 @@
+//! Secured datacenters of real agents, and the things that can happen to their hosts.
+//!
+//! The datacenters are called `dc1`, `dc2` and so on, and `dc1` is the primary one. Their hosts are called `dc1-s1`,
+//! `dc1-s2`, `dc1-c1` and so on, and are numbered from 0 in this order. Each agent has its own token with a node
+//! identity, and runs an instance of the service `web` with the address of its host.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::Ipv4Addr,
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::json;
+
+use crate::{
+    api::Api,
+    network::{Network, shell},
+    support::{
+        fresh_folder,
+        security::{self, ROOT},
+    },
+};
+
+pub struct World {
+    pub network: Network,
+    pub hosts: Vec<Host>,
+    /// Longest time that [`World::wait`] waits.
+    pub deadline: Duration,
+    /// Contains a folder for each host. It is kept if the test fails.
+    folder: PathBuf,
+    addresses_used: u16,
+}
+
+/// A host with a disk of its own. Changes of the public fields take effect at the next start of its agent.
+pub struct Host {
+    pub name: String,
+    pub datacenter: String,
+    pub is_server: bool,
+    pub program: PathBuf,
+    /// More configuration, which takes precedence.
+    pub config: String,
+    /// Address for other agents. [`World::change_address`] changes it.
+    pub address: Ipv4Addr,
+    pub api: Api,
+    /// Secret of the agent's token.
+    pub token: String,
+    pub is_frozen: bool,
+    /// Whether less than `free_bytes_min` is free.
+    pub is_disk_full: bool,
+    folder: PathBuf,
+    process: Option<Child>,
+}
+
+/// Number of servers and of client agents in a datacenter.
+pub type Size = (usize, usize);
+
+pub const PRIMARY: &str = "dc1";
+/// Names that a host may have after its first one. Its token has the rights for them.
+pub const NAME_SUFFIXES: [&str; 4] = ["", "-b", "-c", "-d"];
+const PAUSE: Duration = Duration::from_millis(100);
+const DISK_KIB: u64 = 512 << 10;
+
+impl World {
+    /// Starts datacenters of these sizes, waits until all agents answer queries for `web` in all of them, and runs a
+    /// test. `config` is added to the configuration of each agent.
+    pub fn run(sizes: &[Size], config: &str, test: impl FnOnce(&mut World) + Send) {
+        Network::isolate(|network| {
+            let (hosts, folder, deadline) = (Vec::new(), fresh_folder(), Duration::from_secs(120));
+            let mut world = World { network, hosts, deadline, folder, addresses_used: 0 };
+            for (number, (servers, clients)) in (1..).zip(sizes) {
+                let datacenter = format!("dc{number}");
+                (1..=*servers).for_each(|at| world.add(&datacenter, &format!("s{at}"), true, config));
+                (1..=*clients).for_each(|at| world.add(&datacenter, &format!("c{at}"), false, config));
+            }
+            let first = world.servers(PRIMARY);
+            first.iter().for_each(|at| world.start(*at));
+            world.create_tokens();
+            world.all().into_iter().filter(|at| !first.contains(at)).for_each(|at| world.start(at));
+            for datacenter in world.datacenters() {
+                world.wait_for_web(&world.all(), &datacenter, &world.agents(&datacenter));
+            }
+            test(&mut world);
+            world.supervise();
+        });
+    }
+
+    fn add(&mut self, datacenter: &str, name: &str, is_server: bool, config: &str) {
+        let (at, name) = (self.hosts.len(), format!("{datacenter}-{name}"));
+        let folder = self.folder.join(&name);
+        shell(&format!("mkdir -p {folder:?}/disk; mount -t tmpfs -o size={DISK_KIB}k none {folder:?}/disk"));
+        self.hosts.push(Host {
+            name,
+            datacenter: datacenter.into(),
+            is_server,
+            program: env!("CARGO_BIN_EXE_lictor").into(),
+            config: config.into(),
+            address: Ipv4Addr::UNSPECIFIED,
+            api: Api(self.network.add(at)),
+            token: format!("00000000-0000-4000-8000-1000000{at:05}"),
+            is_frozen: false,
+            is_disk_full: false,
+            folder,
+            process: None,
+        });
+        self.change_address(at);
+    }
+
+    /// Creates the tokens of all agents. They may read all nodes and services, but every second one not `secret`.
+    pub fn create_tokens(&mut self) {
+        let policies = [
+            ("nodes", r#"node_prefix "" { policy = "read" }"#),
+            ("no-secret", r#"node_prefix "" { policy = "read" } service "secret" { policy = "deny" }"#),
+        ];
+        let api = self.hosts[0].api;
+        let create = |world: &mut World, path: &str, body: String, existing: String| {
+            world.wait(path, |_| api.get(&existing).or_else(|_| api.put(path, &body)));
+        };
+        for (name, rules) in policies {
+            let policy = json!({"Name": name, "Rules": rules}).to_string();
+            create(self, "/v1/acl/policy", policy, format!("/v1/acl/policy/name/{name}"));
+        }
+        for at in self.all() {
+            let Host { datacenter, token, folder, .. } = &self.hosts[at];
+            let name = folder.file_name().unwrap().display();
+            let identity = |suffix| json!({"NodeName": format!("{name}{suffix}"), "Datacenter": datacenter});
+            let accessor = token.replace("-1000", "-2000");
+            let token = json!({
+                "AccessorID": accessor,
+                "SecretID": token,
+                "NodeIdentities": NAME_SUFFIXES.map(identity),
+                "ServiceIdentities": [{"ServiceName": "web"}],
+                "Policies": [{"Name": policies[at % 2].0}],
+            });
+            create(self, "/v1/acl/token", token.to_string(), format!("/v1/acl/token/{accessor}"));
+        }
+    }
+
+    pub fn all(&self) -> Vec<usize> {
+        (0..self.hosts.len()).collect()
+    }
+
+    pub fn datacenters(&self) -> BTreeSet<String> {
+        self.hosts.iter().map(|host| host.datacenter.clone()).collect()
+    }
+
+    pub fn agents(&self, datacenter: &str) -> Vec<usize> {
+        self.all().into_iter().filter(|at| self.hosts[*at].datacenter == datacenter).collect()
+    }
+
+    pub fn servers(&self, datacenter: &str) -> Vec<usize> {
+        self.agents(datacenter).into_iter().filter(|at| self.hosts[*at].is_server).collect()
+    }
+
+    pub fn clients(&self, datacenter: &str) -> Vec<usize> {
+        self.agents(datacenter).into_iter().filter(|at| !self.hosts[*at].is_server).collect()
+    }
+
+    /// Returns all hosts except these.
+    pub fn others(&self, hosts: &[usize]) -> Vec<usize> {
+        self.all().into_iter().filter(|at| !hosts.contains(at)).collect()
+    }
+
+    pub fn api(&self, at: usize) -> Api {
+        self.hosts[at].api
+    }
+
+    /// Waits until a running server says that it leads the datacenter, and returns it.
+    pub fn leader(&mut self, datacenter: &str) -> usize {
+        self.wait("a leader", |world| {
+            let leads = |at: &usize| {
+                let host = &world.hosts[*at];
+                let own = json!(format!("{}:8300", host.address));
+                host.responds() && host.api.get("/v1/status/leader") == Ok(own)
+            };
+            world.servers(datacenter).into_iter().find(leads).ok_or("no server leads".into())
+        })
+    }
+
+    /// Starts the agent of a host, and does not wait for it. It joins the servers at their current addresses.
+    pub fn start(&mut self, at: usize) {
+        self.kill(at);
+        let host = &self.hosts[at];
+        let Host { name, datacenter, is_server, address, api, token, folder, .. } = host;
+        let servers = |is_local: bool| -> Vec<String> {
+            let servers = self.hosts.iter().filter(|other| other.is_server);
+            let servers = servers.filter(|other| (other.datacenter == *datacenter) == is_local);
+            servers.map(|other| other.address.to_string()).collect()
+        };
+        let mut own = json!({
+            "node_name": name, "datacenter": datacenter, "data_dir": host.data(),
+            "bind_addr": address, "client_addr": api.0, "retry_join": servers(true), "retry_interval": "1s",
+            "service": {"name": "web", "port": 80, "token": token},
+        });
+        if *is_server {
+            own["server"] = true.into();
+            own["bootstrap_expect"] = servers(true).len().min(3).into();
+            own["retry_join_wan"] = servers(false).into();
+            own["retry_interval_wan"] = "1s".into();
+        }
+        let tokens = format!("agent = {token:?}\ndns = {token:?}");
+        let secured = security::configure(folder, datacenter, *is_server, PRIMARY, &tokens);
+        for (file, text) in [("a.json", &own.to_string()), ("b.hcl", &secured), ("c.hcl", &host.config)] {
+            fs::write(folder.join(file), text).unwrap();
+        }
+        let log = fs::File::options().create(true).append(true).open(folder.join("log")).unwrap();
+        let mut command = self.network.command(at);
+        command.arg(&host.program).args(["agent", "-config-dir"]).arg(folder);
+        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        self.hosts[at].process = Some(command.spawn().unwrap());
+    }
+
+    /// Kills the agent of a host. The host then refuses connections.
+    pub fn kill(&mut self, at: usize) {
+        self.hosts[at].is_frozen = false;
+        if let Some(mut process) = self.hosts[at].process.take() {
+            let _already_gone = process.kill();
+            let _reaped = process.wait();
+        }
+    }
+
+    /// Kills the agents of these hosts, and drops all packets from and to them until [`Network::heal`].
+    pub fn switch_off(&mut self, hosts: &[usize]) {
+        self.network.cut(hosts, &self.all());
+        self.network.cut(&self.all(), hosts);
+        hosts.iter().for_each(|at| self.kill(*at));
+    }
+
+    /// Drops all packets between these hosts and the others until [`Network::heal`].
+    pub fn cut_off(&mut self, hosts: &[usize]) {
+        self.network.cut(hosts, &self.others(hosts));
+        self.network.cut(&self.others(hosts), hosts);
+    }
+
+    /// Stops the process of an agent, or lets it continue.
+    pub fn set_frozen(&mut self, at: usize, is_frozen: bool) {
+        let id = self.hosts[at].process.as_ref().expect("the agent runs").id();
+        shell(&format!("kill -{} {id}", if is_frozen { "STOP" } else { "CONT" }));
+        self.hosts[at].is_frozen = is_frozen;
+    }
+
+    /// Gives a host an address that no host had before. Its agent must be started again.
+    pub fn change_address(&mut self, at: usize) {
+        self.kill(at);
+        let (high, low) = (self.addresses_used / 250, self.addresses_used % 250 + 1);
+        self.addresses_used += 1;
+        self.hosts[at].address = Ipv4Addr::new(10, 99, high as u8, low as u8);
+        self.network.set_address(at, self.hosts[at].address);
+    }
+
+    /// Fills the disk of a host until only `free_kib` are free, which must be less than `free_bytes_min`.
+    pub fn fill_disk(&mut self, at: usize, free_kib: u64) {
+        let disk = self.hosts[at].folder.join("disk");
+        shell(&format!(
+            "mount -o remount,size=$(($(df -k --output=used {disk:?} | tail -1) + 4096 + {free_kib}))k {disk:?}
+             head -c {} /dev/zero >{disk:?}/filler || true",
+            if free_kib == 0 { "1G" } else { "4M" }
+        ));
+        self.hosts[at].is_disk_full = true;
+    }
+
+    pub fn free_disk(&mut self, at: usize) {
+        let disk = self.hosts[at].folder.join("disk");
+        shell(&format!("mount -o remount,size={DISK_KIB}k {disk:?}; rm -f {disk:?}/filler"));
+        self.hosts[at].is_disk_full = false;
+    }
+
+    /// Kills an agent and deletes its data directory.
+    pub fn wipe(&mut self, at: usize) {
+        self.kill(at);
+        shell(&format!("rm -rf {:?}", self.hosts[at].data()));
+    }
+
+    /// Copies the data directory of an agent at one instant, like a snapshot of the file system.
+    pub fn copy_data(&mut self, at: usize) {
+        let is_running = self.hosts[at].responds();
+        is_running.then(|| self.set_frozen(at, true));
+        let (data, copy) = (self.hosts[at].data(), self.hosts[at].folder.join("copy"));
+        shell(&format!("rm -rf {copy:?}; cp -a {data:?} {copy:?}"));
+        is_running.then(|| self.set_frozen(at, false));
+    }
+
+    /// Kills an agent and replaces its data directory by the last copy.
+    pub fn roll_back(&mut self, at: usize) {
+        self.wipe(at);
+        shell(&format!("cp -a {:?} {:?}", self.hosts[at].folder.join("copy"), self.hosts[at].data()));
+    }
+
+    /// Returns a `lictor` command that runs on a host and uses its agent with all rights.
+    pub fn cli(&self, at: usize, words: &[&str]) -> Command {
+        let mut command = self.network.command(at);
+        command.arg(env!("CARGO_BIN_EXE_lictor")).args(words).env("CONSUL_HTTP_TOKEN", ROOT);
+        command.env("CONSUL_HTTP_ADDR", self.api(at).http().to_string()).stdin(Stdio::null());
+        command
+    }
+
+    /// Repeats `attempt` until it succeeds, and prints how long that took. Meanwhile, agents that have ended by
+    /// themselves are started again, as systemd would. After the deadline, the test fails with the last error.
+    #[expect(clippy::disallowed_methods, reason = "attempts may take long, so that they cannot be counted")]
+    pub fn wait<T>(&mut self, what: &str, mut attempt: impl FnMut(&World) -> Result<T, String>) -> T {
+        let start = Instant::now();
+        loop {
+            self.supervise();
+            match attempt(self) {
+                Ok(value) => {
+                    if start.elapsed() > 5 * PAUSE {
+                        println!("  {:.1?}: {what}", start.elapsed());
+                    }
+                    return value;
+                }
+                Err(error) => {
+                    assert!(start.elapsed() < self.deadline, "timeout while waiting for {what}: {error}")
+                }
+            }
+            thread::park_timeout(PAUSE);
+        }
+    }
+
+    /// Waits until each agent in `asked` returns exactly the hosts `expected` for the service `web` of a datacenter,
+    /// and does not mark the response as stale.
+    pub fn wait_for_web(&mut self, asked: &[usize], datacenter: &str, expected: &[usize]) {
+        let name = format!("web.service.{datacenter}.consul");
+        let expected: BTreeSet<Ipv4Addr> = expected.iter().map(|at| self.hosts[*at].address).collect();
+        self.wait(&name, |world| {
+            asked.iter().try_for_each(|at| match world.api(*at).resolve(&name)? {
+                answer if answer.addresses == expected && !answer.is_stale => Ok(()),
+                answer => Err(format!("{} returns {answer:?}, expected {expected:?}", world.hosts[*at].name)),
+            })
+        });
+    }
+
+    /// Starts agents again that have ended by themselves. Fails if one of them has panicked.
+    fn supervise(&mut self) {
+        for at in self.all() {
+            let host = &mut self.hosts[at];
+            if let Some(status) = host.process.as_mut().and_then(|process| process.try_wait().unwrap()) {
+                let log = host.log();
+                assert!(!log.contains("panicked at"), "{} has panicked", host.name);
+                println!("  {} ended with {status}: {}", host.name, log.lines().last().unwrap_or_default());
+                thread::park_timeout(5 * PAUSE);
+                self.start(at);
+            }
+        }
+    }
+}
+
+impl Host {
+    /// Whether its agent runs and is not frozen.
+    pub fn responds(&self) -> bool {
+        self.process.is_some() && !self.is_frozen
+    }
+
+    pub fn data(&self) -> PathBuf {
+        self.folder.join("disk/data")
+    }
+
+    /// Returns the log of all starts of its agent.
+    pub fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.folder.join("log")).unwrap_or_default()).into_owned()
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        self.all().into_iter().for_each(|at| self.kill(at));
+        if !thread::panicking() {
+            shell(&format!("umount -l {0:?}/*/disk; rm -rf {0:?}", self.folder));
+            return;
+        }
+        for host in &self.hosts {
+            let log = host.log();
+            let lines: Vec<&str> = log.lines().collect();
+            let last = lines[lines.len().saturating_sub(12)..].join("\n");
+            println!("--- {} at {}, {}/log\n{last}", host.name, host.address, host.folder.display());
+        }
+    }
+}
