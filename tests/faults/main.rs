@@ -7,7 +7,15 @@
 mod support;
 
 mod api;
+mod clients;
+mod expected;
+mod fault;
+#[path = "../linearizable/history.rs"]
+mod history;
 mod network;
 mod world;
+mod writes;
 
 mod failover;
+mod patroni;
+mod random;

@@ -40,7 +40,8 @@ impl Network {
                 Err(why) => skip(&format!("network namespaces or nft are not available: {why}")),
             }
         };
-        thread::scope(|scope| scope.spawn(isolated).join())
+        let named = thread::Builder::new().name(thread::current().name().unwrap_or_default().into());
+        thread::scope(|scope| named.spawn_scoped(scope, isolated).unwrap().join())
             .unwrap_or_else(|error| panic::resume_unwind(error));
     }
 

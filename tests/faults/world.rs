@@ -11,7 +11,7 @@ use std::{
     path::PathBuf,
     process::{Child, Command, Stdio},
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use serde_json::json;
@@ -51,6 +51,8 @@ pub struct Host {
     pub is_frozen: bool,
     /// Whether less than `free_bytes_min` is free.
     pub is_disk_full: bool,
+    /// Whether no byte is free.
+    pub is_disk_exhausted: bool,
     folder: PathBuf,
     process: Option<Child>,
 }
@@ -103,6 +105,7 @@ impl World {
             token: format!("00000000-0000-4000-8000-1000000{at:05}"),
             is_frozen: false,
             is_disk_full: false,
+            is_disk_exhausted: false,
             folder,
             process: None,
         });
@@ -253,19 +256,20 @@ impl World {
 
     /// Fills the disk of a host until only `free_kib` are free, which must be less than `free_bytes_min`.
     pub fn fill_disk(&mut self, at: usize, free_kib: u64) {
+        self.free_disk(at);
         let disk = self.hosts[at].folder.join("disk");
         shell(&format!(
             "mount -o remount,size=$(($(df -k --output=used {disk:?} | tail -1) + 4096 + {free_kib}))k {disk:?}
              head -c {} /dev/zero >{disk:?}/filler || true",
             if free_kib == 0 { "1G" } else { "4M" }
         ));
-        self.hosts[at].is_disk_full = true;
+        (self.hosts[at].is_disk_full, self.hosts[at].is_disk_exhausted) = (true, free_kib == 0);
     }
 
     pub fn free_disk(&mut self, at: usize) {
         let disk = self.hosts[at].folder.join("disk");
         shell(&format!("mount -o remount,size={DISK_KIB}k {disk:?}; rm -f {disk:?}/filler"));
-        self.hosts[at].is_disk_full = false;
+        (self.hosts[at].is_disk_full, self.hosts[at].is_disk_exhausted) = (false, false);
     }
 
     /// Kills an agent and deletes its data directory.
@@ -289,6 +293,11 @@ impl World {
         shell(&format!("cp -a {:?} {:?}", self.hosts[at].folder.join("copy"), self.hosts[at].data()));
     }
 
+    /// Restores a snapshot through an agent.
+    pub fn restore(&mut self, at: usize, snapshot: &[u8]) {
+        self.wait("a restore", |world| world.api(at).send_as(ROOT, "PUT", "/v1/snapshot", snapshot));
+    }
+
     /// Returns a `lictor` command that runs on a host and uses its agent with all rights.
     pub fn cli(&self, at: usize, words: &[&str]) -> Command {
         let mut command = self.network.command(at);
@@ -307,7 +316,7 @@ impl World {
             match attempt(self) {
                 Ok(value) => {
                     if start.elapsed() > 5 * PAUSE {
-                        println!("  {:.1?}: {what}", start.elapsed());
+                        self.say(&format!("waited {:.1?} for {what}", start.elapsed()));
                     }
                     return value;
                 }
@@ -332,6 +341,13 @@ impl World {
         });
     }
 
+    /// Prints a line with the name of the test and the time, in the form of the agents' logs.
+    #[expect(clippy::disallowed_methods, reason = "the time is only shown")]
+    pub fn say(&self, text: &str) {
+        let time = chrono::DateTime::<chrono::Utc>::from(SystemTime::now()).format("%T%.3f");
+        println!("{time} {}: {text}", thread::current().name().unwrap_or_default());
+    }
+
     /// Starts agents again that have ended by themselves. Fails if one of them has panicked.
     fn supervise(&mut self) {
         for at in self.all() {
@@ -339,7 +355,9 @@ impl World {
             if let Some(status) = host.process.as_mut().and_then(|process| process.try_wait().unwrap()) {
                 let log = host.log();
                 assert!(!log.contains("panicked at"), "{} has panicked", host.name);
-                println!("  {} ended with {status}: {}", host.name, log.lines().last().unwrap_or_default());
+                let text =
+                    format!("{} ended with {status}: {}", host.name, log.lines().last().unwrap_or_default());
+                self.say(&text);
                 thread::park_timeout(5 * PAUSE);
                 self.start(at);
             }

@@ -7,6 +7,7 @@ pub mod authority;
 pub mod browser;
 pub mod certificate;
 pub mod host;
+pub mod jwt;
 pub mod security;
 
 use std::{

@@ -1,0 +1,243 @@
+//! The faults of the random test: how a seed selects them, and how they begin and end.
+
+use std::{env, path::PathBuf};
+
+use fastrand::Rng;
+
+use crate::{
+    support::security::ROOT,
+    world::{NAME_SUFFIXES, World},
+};
+
+/// A fault. The numbers are hosts.
+#[derive(Clone, Debug)]
+pub enum Fault {
+    Kill(Vec<usize>),
+    SwitchOff(Vec<usize>),
+    /// The host is switched off for good. Afterwards, a new host with another name and address takes its place.
+    Lose(usize),
+    Freeze(usize),
+    /// Packets from the first hosts to the second ones are dropped, and with `both_ways` also the others.
+    Cut {
+        from: Vec<usize>,
+        to: Vec<usize>,
+        both_ways: bool,
+    },
+    FillDisk {
+        hosts: Vec<usize>,
+        free_kib: u64,
+    },
+    Restart(Vec<usize>),
+    ChangeAddress(Vec<usize>),
+    Rename(usize),
+    /// The agents start again without their data. If these are all servers, an operator restores a snapshot.
+    Wipe(Vec<usize>),
+    /// The agents start again with copies of their data directories from before the fault.
+    RollBack(Vec<usize>),
+    /// An operator restores a snapshot of the datacenter of this host from before the fault.
+    Restore(usize),
+    /// The host is installed again with the released program. It is upgraded when the fault ends.
+    Released(usize),
+}
+
+/// The hosts from which a fault is selected.
+struct Choice<'a> {
+    random: &'a mut Rng,
+    world: &'a World,
+    /// The servers of one datacenter, with the leader first.
+    servers: Vec<usize>,
+    clients: Vec<usize>,
+}
+
+type Kind = fn(&mut Choice) -> Fault;
+
+/// Faults that keep data, names and addresses. One of them may accompany any other fault.
+const OUTAGES: [Kind; 11] = [
+    |choice| Fault::Kill(vec![choice.servers[0]]),
+    |choice| Fault::Freeze(choice.host()),
+    |choice| {
+        let hosts = choice.group();
+        Fault::Cut { to: choice.world.others(&hosts), from: hosts, both_ways: true }
+    },
+    |choice| Fault::FillDisk {
+        hosts: vec![choice.host()],
+        free_kib: if choice.random.bool() { 0 } else { 8 << 10 },
+    },
+    |choice| Fault::SwitchOff(choice.group()),
+    |choice| {
+        let host = vec![choice.host()];
+        let mut sides = [choice.world.others(&host), host];
+        choice.random.shuffle(&mut sides);
+        let [from, to] = sides;
+        Fault::Cut { from, to, both_ways: false }
+    },
+    |choice| Fault::Kill(choice.group()),
+    |choice| choice.cut_between_datacenters(),
+    |choice| {
+        let mut agents = [&choice.servers[1..], &choice.clients].concat();
+        choice.random.shuffle(&mut agents);
+        Fault::Cut { from: vec![choice.servers[0]], to: vec![agents[0]], both_ways: choice.random.bool() }
+    },
+    |choice| Fault::FillDisk { hosts: choice.servers.clone(), free_kib: 8 << 10 },
+    |choice| Fault::Kill(choice.servers.clone()),
+];
+
+/// Faults that change hosts or data. No other fault affects the same datacenter at the same time.
+const CHANGES: [Kind; 11] = [
+    |choice| Fault::ChangeAddress(choice.servers.clone()),
+    |choice| Fault::RollBack(vec![choice.host()]),
+    |choice| Fault::Rename(choice.host()),
+    |choice| Fault::Restore(choice.host()),
+    |choice| Fault::Released(choice.host()),
+    |choice| Fault::Wipe(vec![choice.host()]),
+    |choice| Fault::Lose(choice.host()),
+    |choice| Fault::RollBack(choice.servers.clone()),
+    |choice| Fault::Restart(choice.world.all()),
+    |choice| Fault::Wipe(choice.servers.clone()),
+    |choice| Fault::ChangeAddress(choice.group()),
+];
+
+/// Selects the faults that happen together in a round. Consecutive values of `round` go through all kinds of faults.
+/// `leaders` has the leader of each of the two datacenters.
+pub fn select(random: &mut Rng, round: usize, world: &World, leaders: [usize; 2]) -> Vec<Fault> {
+    let (first, has_second, second) = (random.usize(..2), random.u8(..3) == 0, random.usize(..2));
+    let (kind, is_cut) = (OUTAGES[random.usize(..OUTAGES.len())], random.bool());
+    let mut pick = |datacenter: usize, kind: Kind| {
+        let (leader, random) = (leaders[datacenter], &mut *random);
+        let name = &world.hosts[leader].datacenter;
+        let mut servers = world.servers(name);
+        servers.sort_by_key(|at| *at != leader);
+        kind(&mut Choice { random, world, servers, clients: world.clients(name) })
+    };
+    let is_outage = round.is_multiple_of(2);
+    let mut faults = vec![pick(first, if is_outage { OUTAGES } else { CHANGES }[round / 2 % OUTAGES.len()])];
+    faults.extend(has_second.then(|| match faults[0] {
+        _ if is_outage => pick(second, kind),
+        Fault::Restart(_) => pick(first, |choice| choice.cut_between_datacenters()),
+        _ if is_cut => pick(first, |choice| choice.cut_between_datacenters()),
+        _ => pick(1 - first, kind),
+    }));
+    faults
+}
+
+impl Choice<'_> {
+    /// Returns the leader, another server or a client agent, each with the same probability.
+    fn host(&mut self) -> usize {
+        let hosts = [&self.servers[..1], &self.servers[1..], &self.clients][self.random.usize(..3)];
+        hosts[self.random.usize(..hosts.len())]
+    }
+
+    /// Returns one to three hosts.
+    fn group(&mut self) -> Vec<usize> {
+        let mut hosts: Vec<usize> = (0..self.random.usize(1..=3)).map(|_| self.host()).collect();
+        hosts.sort();
+        hosts.dedup();
+        hosts
+    }
+
+    fn cut_between_datacenters(&mut self) -> Fault {
+        let from = [&self.servers[..], &self.clients].concat();
+        Fault::Cut { to: self.world.others(&from), from, both_ways: self.random.bool() }
+    }
+}
+
+/// Returns the program of the released version, which `.ci/run` builds.
+pub fn released_program() -> Option<PathBuf> {
+    env::var_os("LICTOR_PREVIOUS").map(PathBuf::from)
+}
+
+impl Fault {
+    /// Returns the datacenter that may lose the writes after [`Fault::prepare`].
+    pub fn loses_writes(&self, world: &World) -> Option<String> {
+        match self {
+            Fault::Restore(at) => Some(world.hosts[*at].datacenter.clone()),
+            Fault::Wipe(hosts) | Fault::RollBack(hosts) if hosts.len() > 1 => {
+                Some(world.hosts[hosts[0]].datacenter.clone())
+            }
+            _ => None,
+        }
+    }
+
+    /// Makes the copies that the fault needs. Returns the snapshot to restore, if there is one.
+    pub fn prepare(&self, world: &mut World) -> Option<Vec<u8>> {
+        let saved_at = match self {
+            Fault::RollBack(hosts) => {
+                hosts.iter().for_each(|at| world.copy_data(*at));
+                return None;
+            }
+            Fault::Wipe(hosts) if hosts.len() > 1 => hosts[0],
+            Fault::Restore(at) => *at,
+            _ => return None,
+        };
+        Some(world.wait("a snapshot", |world| world.api(saved_at).send_as(ROOT, "GET", "/v1/snapshot", b"")))
+    }
+
+    /// Starts the fault. `snapshot` is the result of [`Fault::prepare`].
+    pub fn begin(&self, world: &mut World, snapshot: Option<&[u8]>) {
+        let restart = |world: &mut World, hosts: &[usize], change: fn(&mut World, usize)| {
+            hosts.iter().for_each(|at| world.kill(*at));
+            hosts.iter().for_each(|at| change(world, *at));
+            hosts.iter().for_each(|at| world.start(*at));
+        };
+        match self {
+            Fault::Kill(hosts) => hosts.iter().for_each(|at| world.kill(*at)),
+            Fault::SwitchOff(hosts) => world.switch_off(hosts),
+            Fault::Lose(at) => world.switch_off(&[*at]),
+            Fault::Freeze(at) if world.hosts[*at].responds() => world.set_frozen(*at, true),
+            Fault::Freeze(_) | Fault::Restore(_) => {}
+            Fault::Cut { from, to, both_ways } => {
+                world.network.cut(from, to);
+                both_ways.then(|| world.network.cut(to, from));
+            }
+            Fault::FillDisk { hosts, free_kib } => {
+                hosts.iter().for_each(|at| world.fill_disk(*at, *free_kib))
+            }
+            Fault::Restart(hosts) => restart(world, hosts, |_, _| {}),
+            Fault::ChangeAddress(hosts) => restart(world, hosts, World::change_address),
+            Fault::Rename(at) => restart(world, &[*at], rename),
+            Fault::Wipe(hosts) => restart(world, hosts, World::wipe),
+            Fault::RollBack(hosts) => restart(world, hosts, World::roll_back),
+            Fault::Released(at) => {
+                let program = &mut world.hosts[*at].program;
+                *program = released_program().unwrap_or(program.clone());
+                restart(world, &[*at], World::wipe);
+            }
+        }
+        let at = match self {
+            Fault::Restore(at) => *at,
+            Fault::Wipe(hosts) => hosts[0],
+            _ => return,
+        };
+        if let Some(snapshot) = snapshot {
+            world.restore(at, snapshot);
+        }
+    }
+
+    /// Ends the fault, apart from cuts of the network.
+    pub fn end(&self, world: &mut World) {
+        match self {
+            Fault::Kill(hosts) | Fault::SwitchOff(hosts) => hosts.iter().for_each(|at| world.start(*at)),
+            Fault::Lose(at) => {
+                world.wipe(*at);
+                world.change_address(*at);
+                rename(world, *at);
+                world.start(*at);
+            }
+            Fault::Freeze(at) if world.hosts[*at].is_frozen => world.set_frozen(*at, false),
+            Fault::FillDisk { hosts, .. } => hosts.iter().for_each(|at| world.free_disk(*at)),
+            Fault::Released(at) => {
+                world.hosts[*at].program = env!("CARGO_BIN_EXE_lictor").into();
+                world.start(*at);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Gives a host the next of its names.
+fn rename(world: &mut World, at: usize) {
+    let name = &mut world.hosts[at].name;
+    let current = NAME_SUFFIXES.iter().rposition(|suffix| name.ends_with(suffix)).unwrap();
+    name.truncate(name.len() - NAME_SUFFIXES[current].len());
+    name.push_str(NAME_SUFFIXES[(current + 1) % NAME_SUFFIXES.len()]);
+}

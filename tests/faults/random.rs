@@ -1,0 +1,240 @@
+//! Two secured datacenters go through faults that a seed selects, while clients use all agents.
+//!
+//! `LICTOR_FAULT_SEEDS` is a seed or a range such as `100..140`. Each seed has its own datacenters and three rounds.
+//! `LICTOR_FAULT_JOBS` is the number of seeds that run at the same time (default: 2).
+
+use std::{
+    collections::BTreeSet,
+    env,
+    net::Ipv4Addr,
+    ops::Range,
+    sync::{Mutex, atomic::Ordering},
+    thread,
+};
+
+use fastrand::Rng;
+use serde_json::Value;
+
+use crate::{
+    clients::{Client, FIXED, Kept, Round},
+    expected::{can_write, check_answer},
+    fault::{self, Fault},
+    network::skip,
+    world::{PRIMARY, World},
+    writes,
+};
+
+const SEEDS: Range<u64> = 0..2;
+const ROUNDS: usize = 3;
+const DATACENTERS: [&str; 2] = [PRIMARY, "dc2"];
+/// With the default intervals, gossip between datacenters would need a minute for each fault.
+const CONFIG: &str = r#"gossip_wan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 4 }"#;
+
+#[test]
+fn answers_stay_right_while_things_fail() {
+    if fault::released_program().is_none() {
+        skip("LICTOR_PREVIOUS is not set, so the current program stands in for the released one");
+    }
+    let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("{text:?} is no number"));
+    let seeds = env::var("LICTOR_FAULT_SEEDS").map_or(SEEDS, |text| match text.split_once("..") {
+        Some((start, end)) => number(start)..number(end),
+        None => number(&text)..number(&text) + 1,
+    });
+    let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
+    let job = || {
+        while let Some(seed) = { seeds.lock().unwrap().next() } {
+            let name = thread::Builder::new().name(format!("seed {seed}"));
+            if name.spawn(move || run(seed)).unwrap().join().is_err() {
+                failed.lock().unwrap().push(seed);
+            }
+        }
+    };
+    let jobs = env::var("LICTOR_FAULT_JOBS").map_or(2, |text| number(&text));
+    thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(job))));
+    assert_eq!(*failed.lock().unwrap(), [0; 0], "these seeds failed; repeat one with LICTOR_FAULT_SEEDS");
+}
+
+fn run(seed: u64) {
+    World::run(&[(3, 2), (3, 2)], CONFIG, |world| {
+        for datacenter in DATACENTERS {
+            world.wait("a fixed service", |world| {
+                world.api(0).put(&format!("/v1/catalog/register?dc={datacenter}"), FIXED)
+            });
+        }
+        check_writes(world);
+        check_replicas(world);
+        let (mut random, mut kept) = (Rng::with_seed(seed), Vec::new());
+        for number in (0..ROUNDS).map(|round| seed as usize * ROUNDS + round) {
+            let leaders = DATACENTERS.map(|datacenter| world.leader(datacenter));
+            let faults = fault::select(&mut random, number, world, leaders);
+            world.say(&format!("{faults:?} with the leaders {leaders:?}"));
+            run_round(world, &faults, &mut kept, random.fork());
+        }
+    });
+}
+
+/// Ends a round, also if the test fails.
+struct End<'a>(&'a Round);
+
+impl Drop for End<'_> {
+    fn drop(&mut self) {
+        self.0.is_over.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Begins and ends faults, and checks everything. `kept` has the confirmed writes of earlier rounds.
+fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut random: Rng) {
+    let round = Round::new();
+    let losing: Vec<String> = faults.iter().filter_map(|fault| fault.loses_writes(world)).collect();
+    let snapshots: Vec<_> = faults.iter().map(|fault| fault.prepare(world)).collect();
+    thread::scope(|scope| {
+        let _end = End(&round);
+        for host in &world.hosts {
+            let others = world.agents(&host.datacenter).into_iter().map(|at| world.api(at)).collect();
+            let (datacenter, random) = (host.datacenter.clone(), random.fork());
+            let client = Client { round: &round, datacenter, api: host.api, others, random };
+            scope.spawn(|| client.work());
+        }
+        world.wait("first writes", |_| {
+            (round.kept.lock().unwrap().len() >= 10).then_some(()).ok_or("too few".into())
+        });
+        // A restore waits for a leader, so it is the last to begin.
+        for (fault, snapshot) in faults.iter().zip(&snapshots).rev() {
+            fault.begin(world, snapshot.as_deref());
+        }
+        check_writes(world);
+        check_answers(world);
+        check_writes(world);
+        world.say("the faults end");
+        faults.iter().for_each(|fault| fault.end(world));
+        world.network.heal();
+        check_members(world);
+        check_answers(world);
+        check_writes(world);
+    });
+    check_replicas(world);
+    let is_spared = |datacenter: &str| !losing.iter().any(|losing| losing == datacenter);
+    kept.extend(round.kept.lock().unwrap().drain(..).filter(|write| is_spared(&write.datacenter)));
+    check_kept(world, kept);
+    let operations: usize =
+        DATACENTERS.into_iter().filter(|dc| is_spared(dc)).map(|dc| round.check_histories(dc)).sum();
+    assert!(operations > 0, "no client has used a key or a lock");
+    let wrong_answers = round.wrong_answers.lock().unwrap();
+    assert_eq!(wrong_answers.iter().find(|(datacenter, _)| is_spared(datacenter)), None);
+    world.say(&format!("{} writes are kept, and {operations} operations are linearizable", kept.len()));
+}
+
+/// Checks that every kind of write works through each agent that reaches a majority with disk space.
+fn check_writes(world: &mut World) {
+    let is_current = |host: &crate::world::Host| host.program.as_os_str() == env!("CARGO_BIN_EXE_lictor");
+    let has_older_version = !world.hosts.iter().all(is_current);
+    let mut pending = Vec::new();
+    for (at, host) in
+        world.hosts.iter().enumerate().filter(|(at, host)| can_write(world, *at, &host.datacenter))
+    {
+        pending.push((at, "datacenter"));
+        pending.extend((!host.is_disk_exhausted).then_some((at, "agent")));
+        pending.extend(can_write(world, at, PRIMARY).then_some((at, "primary")));
+    }
+    world.wait("every kind of write", |world| {
+        let send = |(at, scope): (usize, &str)| {
+            let error = |error| format!("through {}: {error}", world.hosts[at].name);
+            writes::send_all(world.api(at), scope).map_err(error)
+        };
+        let results: Vec<_> = thread::scope(|scope| {
+            let threads: Vec<_> = pending.iter().map(|write| scope.spawn(|| send(*write))).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        });
+        for error in results.iter().filter_map(|result| result.as_ref().err()) {
+            assert!(has_older_version || !error.contains("older version"), "{error}");
+        }
+        let mut failed = results.iter().map(Result::is_err);
+        pending.retain(|_| failed.next().unwrap());
+        results.into_iter().collect::<Result<(), _>>()
+    });
+}
+
+/// Checks that each agent knows which hosts live, or marks its responses as stale if it cannot know.
+fn check_answers(world: &mut World) {
+    world.wait("right answers", |world| {
+        let check = |at: usize| {
+            DATACENTERS.into_iter().try_for_each(|datacenter| {
+                let answer = world.api(at).resolve(&format!("web.service.{datacenter}.consul"));
+                let answer = answer.map_err(|error| format!("{}: {error}", world.hosts[at].name))?;
+                check_answer(world, at, datacenter, &answer)
+            })
+        };
+        thread::scope(|scope| {
+            let running = world.all().into_iter().filter(|at| world.hosts[*at].responds());
+            let threads: Vec<_> = running.map(|at| scope.spawn(move || check(at))).collect();
+            threads.into_iter().try_for_each(|thread| thread.join().unwrap())
+        })
+    });
+}
+
+/// Checks that all agents and datacenters have found each other, and that all servers vote.
+fn check_members(world: &mut World) {
+    world.wait("all members", |world| {
+        for (at, host) in world.hosts.iter().enumerate() {
+            let compare = |path: &str, is_counted: fn(&Value) -> bool, expected: Vec<usize>| {
+                let response = world.api(at).get(path)?;
+                let list = response.get("Servers").unwrap_or(&response).as_array().into_iter().flatten();
+                let name = |member: &Value| Some(member["Name"].as_str()?.split('.').next()?.to_string());
+                let found: BTreeSet<String> =
+                    list.filter(|member| is_counted(member)).filter_map(name).collect();
+                let expected = expected.iter().map(|at| world.hosts[*at].name.clone()).collect();
+                if found == expected { Ok(()) } else { Err(format!("{path} at {} has {found:?}", host.name)) }
+            };
+            let is_alive = |member: &Value| member["Status"] == 1;
+            compare("/v1/agent/members", is_alive, world.agents(&host.datacenter))?;
+            if host.is_server {
+                compare(
+                    "/v1/agent/members?wan=1",
+                    is_alive,
+                    DATACENTERS.map(|dc| world.servers(dc)).concat(),
+                )?;
+                let votes = |server: &Value| server["Voter"] == true;
+                compare("/v1/operator/autopilot/health", votes, world.servers(&host.datacenter))?;
+            }
+        }
+        Ok(())
+    });
+}
+
+/// Checks that each agent answers with the healthy instances of the catalog, in both datacenters.
+fn check_replicas(world: &mut World) {
+    world.wait("equal replicas", |world| {
+        for (datacenter, service) in
+            DATACENTERS.iter().flat_map(|dc| ["web", "fixed", "flux", "kept", "secret"].map(|s| (dc, s)))
+        {
+            let healthy = world
+                .api(0)
+                .get(&format!("/v1/health/service/{service}?passing&consistent&dc={datacenter}"))?;
+            let address = |instance: &Value| instance["Node"]["Address"].as_str()?.parse::<Ipv4Addr>().ok();
+            let healthy: BTreeSet<_> = healthy.as_array().into_iter().flatten().filter_map(address).collect();
+            for (at, host) in world.hosts.iter().enumerate() {
+                let expected = if service == "secret" && at % 2 == 1 { &BTreeSet::new() } else { &healthy };
+                let answer = host.api.resolve(&format!("{service}.service.{datacenter}.consul"))?;
+                if answer.is_stale || answer.addresses != *expected {
+                    return Err(format!(
+                        "{} returns {answer:?} for {service} in {datacenter}, expected {expected:?}",
+                        host.name
+                    ));
+                }
+            }
+        }
+        Ok(())
+    });
+}
+
+/// Checks that no confirmed write is lost.
+fn check_kept(world: &mut World, kept: &[Kept]) {
+    let lists: BTreeSet<(&str, &str)> = kept.iter().map(|write| (&*write.datacenter, write.list)).collect();
+    for (datacenter, list) in lists {
+        let api = world.api(world.servers(datacenter)[0]);
+        let objects = world.wait(list, |_| api.get(list)).to_string();
+        for write in kept.iter().filter(|write| (&*write.datacenter, write.list) == (datacenter, list)) {
+            assert!(objects.contains(&write.name), "{} is missing in {list} of {datacenter}", write.name);
+        }
+    }
+}
