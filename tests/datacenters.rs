@@ -26,6 +26,7 @@ fn two_datacenters() -> [Host; 3] {
 }
 
 fn start_south(south: &mut Host, north: &Host) {
+    south.primary = Some("north");
     let join = format!("-retry-join-wan={}", north.address);
     let more = ["-datacenter=south", "-retry-interval-wan=1s", METRICS, &join];
     south.start(&[], &[&["-server", "-bootstrap-expect=1"], &more[..]].concat());
@@ -185,38 +186,18 @@ fn datacenter_that_was_known_before_a_restart_is_not_reported_as_missing() {
 /// The datacenter `north` owns the tokens. They work in `south`, also while `north` is down, and DNS keeps answering.
 #[test]
 fn datacenters_share_tokens() {
-    const ROOT: &str = "5c3a7ae2-1f34-4e0c-9a54-0d8f3b1c2e77";
-    let acls = |tokens: &str| {
-        format!(
-            r#"-hcl=primary_datacenter = "north" acl {{ enabled = true, default_policy = "deny", enable_token_replication = true, tokens {{ default = "{ROOT}" {tokens} }} }}"#
-        )
-    };
-    let [mut north, mut south, mut client] = ["oak", "elm", "fir"].map(Host::new);
-    let own = acls(&format!(r#", initial_management = "{ROOT}""#));
-    north.start(&[], &[NORTH, &[&own]].concat());
-    north.wait_for_log("agent running!");
-    let join = format!("-retry-join-wan={}", north.address);
-    let copying = acls(&format!(r#", replication = "{ROOT}""#));
-    let flags =
-        ["-server", "-bootstrap-expect=1", "-datacenter=south", "-retry-interval-wan=1s", &join, &copying];
-    south.start(&[], &flags);
-    client.start(&[north.address], &["-datacenter=north", &acls("")]);
-    client.wait_for_log("agent running!");
-
+    let [mut north, south, client] = two_datacenters();
     let put = |agent: &Agent, path: &str, body: &str| {
         let (status, text) = agent.request("PUT", path, body);
         assert_eq!(status, 200, "{path}: {text}");
         text
     };
-    let is_created = || (north.request("GET", "/v1/acl/policies", "").0 == 200).then_some(());
-    wait_for("the first token", is_created, || north.log());
     put(&north, "/v1/acl/policy", r#"{"Name":"keys","Rules":"key_prefix \"\" { policy = \"write\" }"}"#);
     let token = put(&north, "/v1/acl/token", r#"{"Policies":[{"Name":"keys"}]}"#);
     let token: serde_json::Value = serde_json::from_str(&token).unwrap();
     let path = format!("/v1/kv/a?token={}", token["SecretID"].as_str().unwrap());
     let is_copied = || (south.request("PUT", &path, "1").0 == 200).then_some(());
     wait_for("a copied token", is_copied, || south.log());
-    south.register_web();
     for agent in [&north, &client] {
         wait_for_addresses(agent, "web.service.south.consul", 1, false);
     }

@@ -35,7 +35,7 @@ fn wait_for_reason(agent: &Agent, name: &str, reason: &str, has_records: bool) {
 
 #[test]
 fn reason_for_each_missing_instance_is_named() {
-    let [mut server, mut client, mut other] = ["oak", "ash", "elm"].map(Host::new);
+    let [mut server, mut client, mut other] = ["oak", "ash", "elm"].map(Host::unsecured);
     let join = [server.address];
     server.start(&join, &["-server", "-bootstrap-expect=1", "-ui", FAST_GOSSIP, ACCESS_CONTROL]);
     server.wait_for_log("agent running!");

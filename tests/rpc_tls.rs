@@ -193,7 +193,7 @@ fn servers_of_several_datacenters_use_tls() {
 #[test]
 fn server_with_the_certificate_of_a_client_takes_no_part_in_raft() {
     let certificates = Certificates::create(&["-server", "-client"]);
-    let mut hosts = NAMES.map(Host::new);
+    let mut hosts = NAMES.map(Host::unsecured);
     let join = addresses(&hosts);
     let start = |host: &mut Host, kind: &str| {
         let hcl = certificates.hcl(kind, VERIFY_ALL);
@@ -229,12 +229,12 @@ fn running_cluster_can_be_switched_to_tls_without_an_outage() {
     let flag = |file: &PathBuf| format!("-config-file={}", file.display());
     let (server_flag, client_flag) = (flag(&server_file), flag(&client_file));
     let server_arguments = [ONE_OF_THREE, &[&server_flag]].concat();
-    let mut hosts = NAMES.map(Host::new);
+    let mut hosts = NAMES.map(Host::unsecured);
     let join = addresses(&hosts);
     hosts.iter_mut().for_each(|host| host.start(&join, &server_arguments));
     hosts[0].wait_for_voters(&NAMES);
     vote_after_one_second(&hosts[0]);
-    let mut client = Host::new("fir");
+    let mut client = Host::unsecured("fir");
     client.start(&join, &[&client_flag]);
     client.wait_for_log("agent running!");
     hosts[0].register_web();

@@ -13,7 +13,9 @@ use std::{
 use hickory_proto::rr::RecordType;
 use serde_json::Value;
 
-use super::{Agent, exchange, fresh_address, fresh_folder, run_cli, try_ask, try_request, wait_for};
+use super::{
+    Agent, exchange, fresh_address, fresh_folder, run_cli, security, try_ask, try_request, wait_for,
+};
 
 /// A host with an address and a data directory, which stay when its agent is killed.
 pub struct Host {
@@ -27,13 +29,37 @@ pub struct Host {
     pub environment: Vec<(&'static str, PathBuf)>,
     /// Network namespace of the agent, if it is not the one of the test.
     pub namespace: Option<String>,
+    /// Whether the agent has a gossip key, TLS and access control. Its default token then has all rights.
+    pub is_secured: bool,
+    /// The primary datacenter, if it is not that of the agent.
+    pub primary: Option<&'static str>,
+    certificates: PathBuf,
 }
 
 impl Host {
     pub fn new(name: &'static str) -> Host {
         let program = env!("CARGO_BIN_EXE_lictor").into();
         let (address, data, environment) = (fresh_address(), fresh_folder(), Vec::new());
-        Host { name, address, data, agent: None, program, environment, namespace: None }
+        let (agent, namespace, primary, certificates) = (None, None, None, fresh_folder());
+        Host {
+            name,
+            address,
+            data,
+            agent,
+            program,
+            environment,
+            namespace,
+            is_secured: true,
+            primary,
+            certificates,
+        }
+    }
+
+    /// Returns a host for a test that has its own settings for security.
+    pub fn unsecured(name: &'static str) -> Host {
+        let mut host = Host::new(name);
+        host.is_secured = false;
+        host
     }
 
     pub fn in_namespace(name: &'static str, address: Ipv4Addr, namespace: String) -> Host {
@@ -63,7 +89,17 @@ impl Host {
         let mut own = vec![format!("-node={}", self.name), format!("-data-dir={}", self.data.display())];
         own.extend(join.iter().map(|address| format!("-retry-join={address}")));
         let arguments: Vec<&str> = own.iter().map(String::as_str).chain(arguments.iter().copied()).collect();
-        self.agent = Some(Agent::launch(command, self.address, &arguments, &[]));
+        let security = if self.is_secured { self.security(&arguments) } else { String::new() };
+        self.agent = Some(Agent::launch(command, self.address, &arguments, &[("security.hcl", &security)]));
+    }
+
+    /// Returns the configuration that secures an agent with these arguments.
+    fn security(&self, arguments: &[&str]) -> String {
+        let datacenter = arguments.iter().find_map(|argument| argument.strip_prefix("-datacenter="));
+        let (datacenter, is_server) = (datacenter.unwrap_or("dc1"), arguments.contains(&"-server"));
+        let (primary, tokens) =
+            (self.primary.unwrap_or(datacenter), format!("default = {:?}", security::ROOT));
+        security::configure(&self.certificates, datacenter, is_server, primary, &tokens)
     }
 
     /// Kills the agent, which cannot save anything before it ends.
@@ -177,7 +213,7 @@ impl Deref for Host {
 impl Drop for Host {
     fn drop(&mut self) {
         self.kill();
-        let _best_effort = fs::remove_dir_all(&self.data);
+        let _best_effort = [&self.data, &self.certificates].map(fs::remove_dir_all);
     }
 }
 
