@@ -111,7 +111,7 @@ impl Responder {
     /// Returns the address of another process with the same Raft ID as the sender.
     async fn other_process(&self, from: ServerId, process: u64, address: SocketAddr) -> Option<SocketAddr> {
         let membership = self.consensus.server_metrics().borrow().membership_config.clone();
-        let configured = membership.membership().get_node(&from).map(|peer| peer.address);
+        let configured = membership.membership().get_node(&from).map(|stored| stored.peer.address);
         self.processes.other_process(&self.network, (from, process), address, configured).await
     }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{
     log::bytes_of,
-    peer::{Peer, ServerId},
+    peer::{ServerId, VersionedPeer},
     snapshot::{self, Fault},
 };
 use crate::catalog::{Blob, Catalog, NodeRow, Row, ServiceRow};
@@ -178,7 +178,7 @@ fn service_table_sizes(services: &[ServiceRow]) -> Vec<(&'static str, usize, usi
 }
 
 impl ArchiveHead {
-    fn from_meta(meta: &SnapshotMeta<ServerId, Peer>) -> Self {
+    fn from_meta(meta: &SnapshotMeta<ServerId, VersionedPeer>) -> Self {
         let last = meta.last_log_id.unwrap_or_default();
         ArchiveHead { id: meta.snapshot_id.clone(), term: last.leader_id.term, index: last.index }
     }

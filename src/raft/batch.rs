@@ -3,7 +3,7 @@
 //! Only one entry is written at a time. Meanwhile the next commands are collected. This allows about six
 //! times as many writes as one entry for each command.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -198,7 +198,7 @@ impl Writer {
         let (batch, outdated): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|proposal| proposal.term.is_none_or(|valid| valid == term));
         reject(outdated, ProposeError::NoLeader);
-        let version = self.raft.command_version.load(Ordering::Relaxed);
+        let version = self.raft.command_version();
         let (batch, unsupported): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|proposal| proposal.command.version() <= version);
         reject(unsupported, ProposeError::Unsupported);

@@ -8,8 +8,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     Leadership, Peer, Raft, ServerId,
     messages::{Request, Response},
+    peer::VersionedPeer,
 };
-use crate::rpc::Lane;
+use crate::{catalog::COMMAND_VERSION, rpc::Lane};
 
 /// A server in the Raft configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub enum Change {
     Update(ServerId, Peer),
 }
 
-fn has_data(metrics: &openraft::RaftMetrics<ServerId, Peer>) -> bool {
+fn has_data(metrics: &openraft::RaftMetrics<ServerId, VersionedPeer>) -> bool {
     metrics.last_log_index.is_some() || metrics.vote.leader_id.term > 0
 }
 
@@ -65,9 +66,9 @@ impl Raft {
         let metrics = self.consensus.server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
-        let server = |(id, peer): (&ServerId, &Peer)| Server {
+        let server = |(id, stored): (&ServerId, &VersionedPeer)| Server {
             id: *id,
-            peer: peer.clone(),
+            peer: stored.peer.clone(),
             votes: membership.voter_ids().any(|voter| voter == *id),
         };
         membership.nodes().map(server).collect()
@@ -92,6 +93,10 @@ impl Raft {
     /// # Errors
     /// If this server already has data, or Raft has stopped.
     pub async fn initialize(&self, voters: BTreeMap<ServerId, Peer>) -> Result<(), String> {
+        let with_version = |(id, peer)| {
+            (id, VersionedPeer { peer, command_version: (id == self.id()).then_some(COMMAND_VERSION) })
+        };
+        let voters: BTreeMap<_, _> = voters.into_iter().map(with_version).collect();
         self.consensus.initialize(voters).await.map_err(|error| error.to_string())
     }
 
@@ -100,9 +105,19 @@ impl Raft {
     /// # Errors
     /// If this server does not lead, or the change was not confirmed in time. It may still happen then.
     pub async fn change_configuration(&self, change: Change) -> Result<(), String> {
+        self.change_with_version(change, None).await
+    }
+
+    /// Changes the configuration like [`Raft::change_configuration`]. A server that is added or updated also gets this
+    /// command version. With `None`, its stored version remains.
+    pub(crate) async fn change_with_version(
+        &self,
+        change: Change,
+        command_version: Option<u32>,
+    ) -> Result<(), String> {
         let changed = timeout(CHANGE_WAIT, async {
             let _change = self.changes.lock().await;
-            self.change(change).await
+            self.change(change, command_version).await
         });
         let changed = changed.await;
         changed.unwrap_or_else(|_| Err(format!("the change was not confirmed within {CHANGE_WAIT:?}")))
@@ -154,16 +169,20 @@ impl Raft {
         completed.map(drop).map_err(|error| error.to_string())
     }
 
-    async fn change(&self, change: Change) -> Result<(), String> {
+    async fn change(&self, change: Change, command_version: Option<u32>) -> Result<(), String> {
         self.complete().await?;
         let membership = self.consensus.server_metrics().borrow().membership_config.membership().clone();
         let votes = |id| membership.voter_ids().any(|voter| voter == id);
+        let with_version = |id, peer| {
+            let stored = membership.get_node(&id).and_then(|stored| stored.command_version);
+            [(id, VersionedPeer { peer, command_version: command_version.or(stored) })].into()
+        };
         let (changes, retain) = match change {
-            Change::AddLearner(id, peer) => (ChangeMembers::AddNodes([(id, peer)].into()), true),
+            Change::AddLearner(id, peer) => (ChangeMembers::AddNodes(with_version(id, peer)), true),
             Change::Promote(id) => (ChangeMembers::AddVoterIds([id].into()), true),
             Change::Remove(id) if votes(id) => (ChangeMembers::RemoveVoters([id].into()), false),
             Change::Remove(id) => (ChangeMembers::RemoveNodes([id].into()), false),
-            Change::Update(id, peer) => (ChangeMembers::SetNodes([(id, peer)].into()), true),
+            Change::Update(id, peer) => (ChangeMembers::SetNodes(with_version(id, peer)), true),
         };
         self.consensus.change_membership(changes, retain).await.map(drop).map_err(|error| error.to_string())
     }

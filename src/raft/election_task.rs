@@ -18,10 +18,11 @@ use super::{
     log::Log,
     messages::{Request, Response},
     network::Network,
+    peer::VersionedPeer,
 };
 use crate::rpc::{Lane, LaneError, Pending};
 
-type ServerMetrics = openraft::metrics::RaftServerMetrics<ServerId, Peer>;
+type ServerMetrics = openraft::metrics::RaftServerMetrics<ServerId, VersionedPeer>;
 
 /// Sends heartbeats and takes part in elections.
 #[derive(Clone)]
@@ -80,7 +81,9 @@ impl ElectionTask {
         let leadership = match (election.leads_in(), election.leader(now)) {
             (Some(term), _) => Leadership::Leads { term },
             (None, Some((leader, term))) => match metrics.membership_config.membership().get_node(&leader) {
-                Some(peer) => Leadership::Follows { term, node_id: peer.node_id, address: peer.address },
+                Some(VersionedPeer { peer, .. }) => {
+                    Leadership::Follows { term, node_id: peer.node_id, address: peer.address }
+                }
                 None => Leadership::None,
             },
             (None, None) => Leadership::None,
@@ -199,5 +202,5 @@ fn status(metrics: &ServerMetrics) -> Status {
 }
 
 fn peers(metrics: &ServerMetrics) -> BTreeMap<ServerId, Peer> {
-    metrics.membership_config.membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect()
+    metrics.membership_config.membership().nodes().map(|(id, stored)| (*id, stored.peer.clone())).collect()
 }

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::{
     Types,
-    peer::{Peer, ServerId},
+    peer::{Peer, ServerId, VersionedPeer},
 };
 use crate::catalog::{Command, Text};
 
@@ -79,6 +79,9 @@ struct StoredVoters {
     /// Names of the servers in `addresses`. Entries of versions 1 and 2 have none.
     #[serde(default)]
     names: BTreeMap<ServerId, StoredName>,
+    /// The newest command version of each server, if it is known. Earlier versions of lictor ignore this field.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    command_versions: BTreeMap<ServerId, u32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -166,7 +169,7 @@ pub fn log_id(bytes: &[u8]) -> Result<LogId<u64>, FormatError> {
     read(bytes).map(StoredLogId::into_log_id)
 }
 
-pub fn head_bytes(meta: &SnapshotMeta<ServerId, Peer>) -> Result<Vec<u8>, FormatError> {
+pub fn head_bytes(meta: &SnapshotMeta<ServerId, VersionedPeer>) -> Result<Vec<u8>, FormatError> {
     write(&StoredHead {
         id: meta.snapshot_id.clone(),
         last: meta.last_log_id.map(StoredLogId::from_log_id),
@@ -175,7 +178,7 @@ pub fn head_bytes(meta: &SnapshotMeta<ServerId, Peer>) -> Result<Vec<u8>, Format
     })
 }
 
-pub fn head(bytes: &[u8]) -> Result<SnapshotMeta<ServerId, Peer>, FormatError> {
+pub fn head(bytes: &[u8]) -> Result<SnapshotMeta<ServerId, VersionedPeer>, FormatError> {
     let StoredHead { id, last, voters, voters_at } = read(bytes)?;
     let voters_at = voters_at.map(StoredLogId::into_log_id);
     Ok(SnapshotMeta {
@@ -214,21 +217,25 @@ impl StoredLogId {
 }
 
 impl StoredVoters {
-    fn from_membership(membership: &Membership<ServerId, Peer>) -> Self {
-        let addresses = membership.nodes().map(|(id, peer)| (*id, peer.address.to_string())).collect();
+    fn from_membership(membership: &Membership<ServerId, VersionedPeer>) -> Self {
+        let addresses =
+            membership.nodes().map(|(id, stored)| (*id, stored.peer.address.to_string())).collect();
         let name = |peer: &Peer| StoredName { node_id: peer.node_id, name: peer.name.clone() };
-        let names = membership.nodes().map(|(id, peer)| (*id, name(peer))).collect();
-        StoredVoters { voters: membership.get_joint_config().clone(), addresses, names }
+        let names = membership.nodes().map(|(id, stored)| (*id, name(&stored.peer))).collect();
+        let command_versions =
+            membership.nodes().filter_map(|(id, stored)| Some((*id, stored.command_version?))).collect();
+        StoredVoters { voters: membership.get_joint_config().clone(), addresses, names, command_versions }
     }
 
-    fn into_membership(mut self) -> Result<Membership<ServerId, Peer>, FormatError> {
+    fn into_membership(mut self) -> Result<Membership<ServerId, VersionedPeer>, FormatError> {
         let mut peers = BTreeMap::new();
         for (id, address) in self.addresses {
             let StoredName { node_id, name } = self.names.remove(&id).unwrap_or_default();
             let address = address
                 .parse()
                 .map_err(|_| FormatError::Decode(format!("{address:?} is not the address of a server")))?;
-            peers.insert(id, Peer { node_id, name, address });
+            let command_version = self.command_versions.remove(&id);
+            peers.insert(id, VersionedPeer { peer: Peer { node_id, name, address }, command_version });
         }
         Ok(Membership::new(self.voters, peers))
     }
@@ -245,12 +252,16 @@ mod tests {
         let command = Command::Register(Box::new(Register { node, ..Register::default() }));
         let rights = Catalog::default().needs(&command).into_iter().flat_map(|need| need.any_of).collect();
         let permitted = Command::Permitted { command: Box::new(command.clone()), rights };
-        let peer = |number: u8| Peer {
-            node_id: Uuid::from_u128(number.into()),
-            name: format!("server-{number}").into(),
-            address: ([10, 0, 0, number], 8300).into(),
+        let peer = |number: u8| VersionedPeer {
+            peer: Peer {
+                node_id: Uuid::from_u128(number.into()),
+                name: format!("server-{number}").into(),
+                address: ([10, 0, 0, number], 8300).into(),
+            },
+            command_version: (number > 1).then_some(u32::from(number) + 1),
         };
-        let peers: BTreeMap<ServerId, Peer> = [(1, peer(1)), (u64::MAX, peer(2)), (3, peer(3))].into();
+        let peers: BTreeMap<ServerId, VersionedPeer> =
+            [(1, peer(1)), (u64::MAX, peer(2)), (3, peer(3))].into();
         let membership = Membership::new(vec![[1, u64::MAX].into(), [u64::MAX].into()], peers);
         vec![
             Entry { log_id: at(0), payload: EntryPayload::Membership(membership) },
@@ -302,7 +313,7 @@ mod tests {
             stored.into_membership()
         };
         let peer = Peer { address: ([10, 0, 0, 1], 8300).into(), ..Peer::default() };
-        let peers: BTreeMap<ServerId, Peer> = [(1, peer)].into();
+        let peers: BTreeMap<ServerId, VersionedPeer> = [(1, peer.into())].into();
         assert_eq!(voters("10.0.0.1:8300"), Ok(Membership::new(vec![[1].into()], peers)));
         assert!(matches!(voters("oak"), Err(FormatError::Decode(text)) if text.contains("\"oak\"")));
     }

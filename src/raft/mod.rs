@@ -13,6 +13,7 @@
 mod answer;
 mod archive;
 mod batch;
+mod command_version;
 mod compaction;
 mod configuration;
 mod counters;
@@ -46,7 +47,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32},
     },
     time::Duration,
 };
@@ -62,7 +63,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::{stop_reason::StopReason, storage::Storage};
-use crate::catalog::{COMMAND_VERSION_MIN, Catalog, Command, Reply, Subscribe, Subscription, Topic};
+use crate::catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic};
 
 pub use answer::Connection;
 pub use archive::{
@@ -86,7 +87,7 @@ openraft::declare_raft_types!(
         D = Vec<Command>,
         R = Vec<Reply>,
         NodeId = ServerId,
-        Node = Peer,
+        Node = peer::VersionedPeer,
         SnapshotData = snapshot_store::SnapshotData,
 );
 
@@ -140,8 +141,8 @@ pub struct Raft {
     /// Locked during each change of the Raft configuration.
     changes: Arc<tokio::sync::Mutex<()>>,
     admission: answer::Admission,
-    /// The newest command version that all servers understand.
-    command_version: Arc<AtomicU32>,
+    /// Replaces the command version of the Raft configuration, unless it is 0.
+    fixed_command_version: Arc<AtomicU32>,
     processes: processes::Processes,
     counters: Arc<Counters>,
     peer: Peer,
@@ -265,7 +266,7 @@ impl Raft {
             writes: Arc::default(),
             changes: Arc::default(),
             admission: Arc::default(),
-            command_version: Arc::new(COMMAND_VERSION_MIN.into()),
+            fixed_command_version: Arc::default(),
             processes: processes::Processes::default(),
             counters,
             peer,
@@ -449,11 +450,6 @@ impl Raft {
         batch::propose(&self.proposals, command, Some(term), &self.counters).await
     }
 
-    /// Sets the newest command version that all servers understand. Newer commands are rejected.
-    pub fn set_command_version(&self, version: u32) {
-        self.command_version.store(version, Ordering::Relaxed);
-    }
-
     /// Returns the catalog after the last applied entry.
     pub fn published(&self) -> &Published {
         &self.published
@@ -487,6 +483,10 @@ impl Raft {
     /// Returns the ID of this server in Raft.
     pub fn id(&self) -> ServerId {
         self.log.id()
+    }
+
+    pub(crate) fn timing(&self) -> Timing {
+        *self.network.election().timing()
     }
 
     pub fn is_leader(&self) -> bool {

@@ -25,6 +25,7 @@ use super::{
     election::Election,
     format,
     messages::{Envelope, Request, Response, decode, encode},
+    peer::VersionedPeer,
     snapshot_transfer::Reader,
     stop_reason::StopReason,
 };
@@ -80,7 +81,7 @@ pub struct PeerClient {
 /// Pause before openraft sends entries again to a server that cannot be reached.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
 
-type CallError = RPCError<ServerId, Peer, RaftError<ServerId>>;
+type CallError = RPCError<ServerId, VersionedPeer, RaftError<ServerId>>;
 
 impl Network {
     pub fn new(
@@ -202,8 +203,8 @@ impl Network {
 impl RaftNetworkFactory<Types> for Network {
     type Network = PeerClient;
 
-    async fn new_client(&mut self, id: ServerId, peer: &Peer) -> PeerClient {
-        PeerClient { network: self.clone(), id, peer: peer.clone() }
+    async fn new_client(&mut self, id: ServerId, stored: &VersionedPeer) -> PeerClient {
+        PeerClient { network: self.clone(), id, peer: stored.peer.clone() }
     }
 }
 

@@ -27,6 +27,21 @@ pub struct Peer {
     pub address: SocketAddr,
 }
 
+/// A server as the Raft configuration stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionedPeer {
+    pub peer: Peer,
+    /// The newest command version that the server understands. `None` until a leader has stored it. Servers of earlier
+    /// versions do not save it.
+    pub command_version: Option<u32>,
+}
+
+impl From<Peer> for VersionedPeer {
+    fn from(peer: Peer) -> Self {
+        VersionedPeer { peer, command_version: None }
+    }
+}
+
 /// Returns 64 random bits as the ID of a server with a new log.
 pub fn random_id() -> ServerId {
     let (high, low) = Uuid::new_v4().as_u64_pair();

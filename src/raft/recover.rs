@@ -8,7 +8,7 @@ use openraft::{
 };
 use uuid::Uuid;
 
-use super::{Peer, Published, ServerId, bytes_of, storage::Storage};
+use super::{Peer, Published, ServerId, bytes_of, peer::VersionedPeer, storage::Storage};
 use crate::catalog::{Catalog, Command, Indexes, Restore, Row};
 
 /// The data of a stopped server.
@@ -40,7 +40,7 @@ impl Recovery {
         let entries = log.try_get_log_entries(start..=last.index).await.map_err(|error| error.to_string())?;
         state_machine.apply(entries).await.map_err(|error| error.to_string())?;
         let (_, membership) = state_machine.applied_state().await.map_err(|error| error.to_string())?;
-        let servers = membership.membership().nodes().map(|(_, peer)| peer.clone()).collect();
+        let servers = membership.membership().nodes().map(|(_, stored)| stored.peer.clone()).collect();
         let catalog = published.load_full().as_deref().cloned().unwrap_or_default();
         Ok(Recovery { storage, catalog, last: (last.leader_id.term, last.index), servers })
     }
@@ -60,7 +60,7 @@ impl Recovery {
         // The term is new, so that no entry of another server can have the same position.
         let term = vote.leader_id.term.max(last_term) + 1;
         log.save_vote(&Vote::new(term, id)).await.map_err(|error| error.to_string())?;
-        let peers: BTreeMap<ServerId, Peer> = [(id, own)].into();
+        let peers = BTreeMap::from([(id, VersionedPeer::from(own))]);
         let voters = Membership::new(vec![[id].into()], peers);
         let commands = raised_index(&self.catalog).map(|command| EntryPayload::Normal(vec![command]));
         let leader = CommittedLeaderId::new(term, id);

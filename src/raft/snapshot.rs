@@ -8,12 +8,12 @@ use serde::Deserialize;
 
 use super::{
     format::{self, FormatError},
-    peer::{Peer, ServerId},
+    peer::{ServerId, VersionedPeer},
 };
 use crate::catalog::{Catalog, Mismatch, Row};
 
 /// Position of a snapshot in the Raft log, and the Raft configuration there.
-pub type Meta = SnapshotMeta<ServerId, Peer>;
+pub type Meta = SnapshotMeta<ServerId, VersionedPeer>;
 
 /// Start of each file. The format version follows, then frames: length, checksum of frame number and
 /// contents, contents. The last frame is empty.

@@ -12,7 +12,7 @@ use openraft::{
 use super::{
     Published, Types, Waiters,
     log::Log,
-    peer::{Peer, ServerId},
+    peer::{ServerId, VersionedPeer},
     snapshot::Meta,
     snapshot_store::{SnapshotData, SnapshotError, Snapshots},
 };
@@ -24,7 +24,7 @@ use crate::{
 pub struct StateMachine {
     catalog: Catalog,
     applied: Option<LogId<u64>>,
-    membership: StoredMembership<ServerId, Peer>,
+    membership: StoredMembership<ServerId, VersionedPeer>,
     publisher: Publisher,
     changes: RecentChanges,
     /// Number of snapshots written.
@@ -59,7 +59,7 @@ struct Applied {
     topics: AHashSet<Topic>,
     last: Option<LogId<u64>>,
     /// The last configuration in the entries.
-    membership: Option<StoredMembership<ServerId, Peer>>,
+    membership: Option<StoredMembership<ServerId, VersionedPeer>>,
 }
 
 /// Log entries of this size are applied outside the async worker threads, because it takes a few milliseconds.
@@ -158,7 +158,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn applied_state(
         &mut self,
-    ) -> StorageResult<(Option<LogId<u64>>, StoredMembership<ServerId, Peer>)> {
+    ) -> StorageResult<(Option<LogId<u64>>, StoredMembership<ServerId, VersionedPeer>)> {
         Ok((self.applied, self.membership.clone()))
     }
 

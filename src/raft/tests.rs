@@ -3,6 +3,7 @@
 mod archive;
 mod chaos;
 mod cluster;
+mod command_versions;
 mod disks;
 mod failover;
 mod formats;

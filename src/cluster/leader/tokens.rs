@@ -81,7 +81,7 @@ pub async fn propose(term: &Term, write: AclWrite) -> Reply {
         match term.propose(Command::Acl(write.clone())).await {
             Ok(reply) => return reply,
             Err(ProposeError::NoLeader) => std::future::pending().await,
-            // A new leader does not know yet which commands the other servers understand.
+            // The leader of a new datacenter does not know yet which commands the other servers understand.
             Err(ProposeError::Unsupported) => {
                 sleep(VERSION_INTERVAL).await;
                 continue;

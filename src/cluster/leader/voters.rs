@@ -15,7 +15,7 @@ use std::{
 use uuid::Uuid;
 
 use crate::{
-    catalog::{Autopilot, COMMAND_VERSION, COMMAND_VERSION_MIN, Text},
+    catalog::{Autopilot, COMMAND_VERSION, Text},
     cluster::server_member::{ServerMember, ServerMembers},
     gossip::Status,
 };
@@ -27,8 +27,8 @@ pub struct Voters {
     /// The last answer of each other server, by node ID.
     answers: HashMap<Uuid, Answer>,
     health: BTreeMap<u64, Health>,
-    /// The newest command version that each other server understands, by Raft ID.
-    command_versions: HashMap<u64, u32>,
+    /// Time of the last poll that each server has answered, by Raft ID.
+    answered: HashMap<u64, Instant>,
     /// Servers that were alive at the last poll.
     seen: HashSet<Uuid>,
     /// Time of the last poll, and the last index in the leader's log at that time.
@@ -46,6 +46,10 @@ pub struct Input<'a> {
     pub datacenter_id: Uuid,
     /// Term and index of the last entry in the leader's log.
     pub last_log: (u64, u64),
+    /// The command version that a server needs for the data in the catalog.
+    pub required_version: u32,
+    /// Interval at which the leader sends heartbeats.
+    pub heartbeat: Duration,
 }
 
 /// A server in the Raft configuration.
@@ -56,6 +60,8 @@ pub struct Server {
     pub name: Text,
     pub address: SocketAddr,
     pub votes: bool,
+    /// The newest command version that it understands. `None` if no leader has stored it yet.
+    pub command_version: Option<u32>,
 }
 
 /// A server's answer to [`Action::Describe`].
@@ -82,7 +88,7 @@ pub enum Action {
     /// Remove this server from the Raft configuration. `failed` is its name if it is a failed member of the gossip
     /// pool. It must then be removed from the pool, too.
     Remove { id: u64, failed: Option<Text> },
-    /// Store the new name, node ID and address of a server.
+    /// Store the new name, node ID, address and command version of a server.
     Update(Server),
     /// Log this warning.
     Notice(String),
@@ -121,7 +127,7 @@ impl Voters {
             node_id,
             answers: HashMap::new(),
             health: BTreeMap::new(),
-            command_versions: HashMap::new(),
+            answered: HashMap::new(),
             seen: HashSet::new(),
             polled: (now, 0),
             next_poll: now,
@@ -134,7 +140,7 @@ impl Voters {
     pub fn described(&mut self, node_id: Uuid, sent: Instant, description: Description) {
         let (polled, last_index) = self.polled;
         if sent == polled {
-            self.command_versions.insert(description.raft_id, description.command_version);
+            self.answered.insert(description.raft_id, sent);
             let missing_entries = last_index.saturating_sub(description.last_log.1);
             self.answers.insert(node_id, Answer { sent, description, missing_entries });
         }
@@ -144,6 +150,7 @@ impl Voters {
     /// input has changed, and at [`Voters::next_timer`], but not while a change is in progress.
     pub fn next(&mut self, input: &Input, now: Instant) -> Vec<Action> {
         self.answers.retain(|_, answer| now <= answer.sent + ANSWER_AGE_MAX);
+        self.answered.retain(|id, _| input.servers.iter().any(|server| server.id == *id));
         self.update_health(input, now);
         let mut actions = self.poll(input, now);
         actions.extend(self.notices(input, now));
@@ -158,14 +165,6 @@ impl Voters {
     /// Returns the health of all servers in the Raft configuration, by Raft ID.
     pub fn health(&self) -> &BTreeMap<u64, Health> {
         &self.health
-    }
-
-    /// Returns the newest command version that all servers in the Raft configuration understand.
-    pub fn command_version(&self, servers: &[Server]) -> u32 {
-        let others = servers.iter().filter(|server| server.id != self.raft_id);
-        let version = |server: &Server| self.command_versions.get(&server.id).copied();
-        let versions = others.map(|server| version(server).unwrap_or(COMMAND_VERSION_MIN));
-        versions.chain([COMMAND_VERSION]).min().unwrap_or(COMMAND_VERSION_MIN)
     }
 
     fn update_health(&mut self, input: &Input, now: Instant) {
@@ -211,20 +210,17 @@ impl Voters {
             .collect()
     }
 
-    /// Returns warnings about servers with the data of another datacenter, once a minute.
+    /// Returns warnings about servers that cannot be added, once a minute.
     fn notices(&mut self, input: &Input, now: Instant) -> Vec<Action> {
         if now < self.next_notice {
             return Vec::new();
         }
-        let foreign = self.joining(input).filter(|(_, description)| is_foreign(input, description));
-        let foreign = foreign.filter_map(|(node_id, description)| {
-            let (ServerMember { name, address, .. }, own) = (input.members.get(&node_id)?, input.datacenter_id);
-            let other = description.datacenter_id.map_or("unknown".into(), |id| id.to_string());
-            Some(Action::Notice(format!(
-                "{name} at {address} is not added, because it has the data of another datacenter (its ID is {other}, here {own}); to add it, stop it and delete its data directory"
-            )))
-        });
-        let notices: Vec<Action> = foreign.collect();
+        let notice = |(node_id, description)| {
+            let (ServerMember { name, address, .. }, obstacle) =
+                (input.members.get(&node_id)?, obstacle(input, description)?);
+            Some(Action::Notice(format!("{name} at {address} is not added, because {obstacle}")))
+        };
+        let notices: Vec<Action> = self.joining(input).filter_map(notice).collect();
         if !notices.is_empty() {
             self.next_notice = now + NOTICE_INTERVAL;
         }
@@ -259,11 +255,20 @@ impl Voters {
         server.id == self.raft_id || self.answer(server).is_some()
     }
 
-    /// Returns whether a server has been healthy, or not healthy, for the stabilization time.
-    fn is_stable(&self, input: &Input, server: &Server, is_healthy: bool, now: Instant) -> bool {
-        let time = Duration::from_nanos(input.autopilot.server_stabilization_nanos.max(0) as u64);
-        let health = self.health.get(&server.id).filter(|health| health.is_healthy == is_healthy);
+    /// Returns whether a server has been healthy for the stabilization time.
+    fn is_stable(&self, input: &Input, server: &Server, now: Instant) -> bool {
+        let time = duration(input.autopilot.server_stabilization_nanos);
+        let health = self.health.get(&server.id).filter(|health| health.is_healthy);
         health.is_some_and(|health| now >= health.stable_since + time)
+    }
+
+    /// Returns whether a server has answered no poll for the stabilization time.
+    fn is_silent(&self, input: &Input, server: &Server, now: Instant) -> bool {
+        let Some(health) = self.health.get(&server.id).filter(|_| !self.responds(server)) else {
+            return false;
+        };
+        let since = self.answered.get(&server.id).map_or(health.stable_since, |last| *last + POLL_INTERVAL);
+        now >= since + duration(input.autopilot.server_stabilization_nanos)
     }
 
     /// Removes a server whose node has a new Raft ID, because it has lost its data.
@@ -278,9 +283,7 @@ impl Voters {
     fn remove_dead(&self, input: &Input, now: Instant) -> Option<Action> {
         let voters = input.servers.iter().filter(|server| server.votes).count() as u64;
         let is_dead = |server: &&Server| {
-            matches!(status(input, server), None | Some(Status::Failed))
-                && !self.responds(server)
-                && self.is_stable(input, server, false, now)
+            matches!(status(input, server), None | Some(Status::Failed)) && self.is_silent(input, server, now)
         };
         let is_removable = |server: &&Server| !server.votes || voters > input.autopilot.min_quorum;
         let dead = self.others(input).filter(is_dead).filter(is_removable);
@@ -293,27 +296,29 @@ impl Voters {
         let is_ready = |server: &&Server| {
             !server.votes
                 && status(input, server) == Some(Status::Alive)
-                && self.is_stable(input, server, true, now)
+                && self.is_stable(input, server, now)
         };
         self.others(input).find(is_ready).map(|server| Action::Promote(server.id))
     }
 
-    /// Returns a server whose name, node ID or address has changed.
+    /// Returns a server whose name, node ID, address or command version has changed.
     fn update(&self, input: &Input) -> Option<Action> {
         input.servers.iter().find_map(|server| {
-            let node_id = match server.id == self.raft_id {
-                true => self.node_id,
-                false => self.answer(server)?.0,
+            let (node_id, version) = match server.id == self.raft_id {
+                true => (self.node_id, COMMAND_VERSION),
+                false => self.answer(server).map(|(id, answer)| (id, answer.description.command_version))?,
             };
-            let current = current(input, server.id, node_id, server.votes)?;
+            let current = current(input, server.id, node_id, server.votes, version)?;
             (current != *server).then_some(Action::Update(current))
         })
     }
 
     fn add(&self, input: &Input) -> Option<Action> {
-        let mut joining = self.joining(input).filter(|(_, description)| !is_foreign(input, description));
+        let mut joining =
+            self.joining(input).filter(|(_, description)| obstacle(input, description).is_none());
         let (node_id, description) = joining.next()?;
-        current(input, description.raft_id, node_id, false).map(Action::AddLearner)
+        current(input, description.raft_id, node_id, false, description.command_version)
+            .map(Action::AddLearner)
     }
 
     /// Returns the servers that are alive and not in the Raft configuration, by node ID.
@@ -333,18 +338,44 @@ fn status(input: &Input, server: &Server) -> Option<Status> {
 }
 
 /// Returns a server with the name and address that gossip reports.
-fn current(input: &Input, id: u64, node_id: Uuid, votes: bool) -> Option<Server> {
+fn current(input: &Input, id: u64, node_id: Uuid, votes: bool, version: u32) -> Option<Server> {
     let member = input.members.get(&node_id)?;
-    Some(Server { id, node_id, name: member.name.clone(), address: member.address, votes })
+    Some(Server {
+        id,
+        node_id,
+        name: member.name.clone(),
+        address: member.address,
+        votes,
+        command_version: Some(version),
+    })
 }
 
 fn is_healthy(input: &Input, node_id: Uuid, answer: &Answer) -> bool {
     let Description { last_contact, last_log, .. } = answer.description;
-    let threshold = Duration::from_nanos(input.autopilot.last_contact_threshold_nanos.max(0) as u64);
+    // The threshold counts from the time at which the next heartbeat is due.
+    let threshold = input.heartbeat + duration(input.autopilot.last_contact_threshold_nanos);
     input.members.get(&node_id).is_some_and(|member| member.status.is_present())
         && last_contact.is_some_and(|last_contact| last_contact <= threshold)
         && last_log.0 == input.last_log.0
         && answer.missing_entries <= input.autopilot.max_trailing_logs
+}
+
+fn duration(nanos: i64) -> Duration {
+    Duration::from_nanos(nanos.max(0) as u64)
+}
+
+/// Returns why a server cannot be added, and what the operator can do about it.
+fn obstacle(input: &Input, description: &Description) -> Option<String> {
+    if is_foreign(input, description) {
+        let (other, own) = (description.datacenter_id, input.datacenter_id);
+        let other = other.map_or("unknown".into(), |id| id.to_string());
+        return Some(format!(
+            "it has the data of another datacenter (its ID is {other}, here {own}); to add it, stop it and delete its data directory"
+        ));
+    }
+    (description.command_version < input.required_version).then(|| {
+        "its version of lictor cannot read the data of this datacenter; to add it, upgrade it".into()
+    })
 }
 
 /// Returns whether a server has the data of another datacenter. A log with only its first entry, at index 0, contains

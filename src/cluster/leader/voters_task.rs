@@ -17,7 +17,7 @@ use super::{
     voters::{Action, Description, Health, Input, Server, Voters},
 };
 use crate::{
-    catalog::{COMMAND_VERSION_MIN, Command, Subscribe, Text, fold_key},
+    catalog::{Command, Subscribe, Text, fold_key},
     cluster::server_member::server_members,
     gossip::{Members, Pool},
     raft::{Change, Peer, Raft},
@@ -64,8 +64,6 @@ impl VotersTask {
         mut members: watch::Receiver<Members>,
         member_sync: MemberSync,
     ) {
-        // The servers have not reported theirs yet.
-        raft.set_command_version(COMMAND_VERSION_MIN);
         let datacenter_id = self.datacenter_id(&term).await;
         let mut voters = Voters::new(raft.id(), self.node_id, Instant::now().into_std());
         let mut answers = JoinSet::new();
@@ -77,7 +75,7 @@ impl VotersTask {
             }
             let now = Instant::now().into_std();
             let (last_index, last_term) = raft.stats().last;
-            let servers: Vec<Server> = raft.servers().into_iter().map(Server::from).collect();
+            let servers = servers(&raft);
             let catalog = raft.catalog();
             let actions = voters.next(
                 &Input {
@@ -86,13 +84,14 @@ impl VotersTask {
                     autopilot: &catalog.autopilot(),
                     datacenter_id,
                     last_log: (last_term, last_index),
+                    required_version: raft.required_command_version(),
+                    heartbeat: raft.timing().heartbeat,
                 },
                 now,
             );
             self.publish(voters.health().clone());
-            raft.set_command_version(voters.command_version(&servers));
             for action in actions {
-                let mut failed = None;
+                let (mut failed, mut version) = (None, None);
                 let change = match action {
                     Action::Describe { node_id, address } => {
                         let rpc = self.rpc.clone();
@@ -105,16 +104,20 @@ impl VotersTask {
                     }
                     Action::AddLearner(server) => {
                         raft.prepare_for_new_server().await;
+                        version = server.command_version;
                         Change::AddLearner(server.id, server.into())
                     }
                     Action::Promote(id) => Change::Promote(id),
-                    Action::Update(server) => Change::Update(server.id, server.into()),
+                    Action::Update(server) => {
+                        version = server.command_version;
+                        Change::Update(server.id, server.into())
+                    }
                     Action::Remove { id, failed: name } => {
                         failed = name;
                         Change::Remove(id)
                     }
                 };
-                match raft.change_configuration(change.clone()).await {
+                match raft.change_with_version(change.clone(), version).await {
                     Ok(()) => {
                         tracing::info!("changed the Raft configuration: {change}");
                         // If many members have failed at once, they may return.
@@ -132,8 +135,10 @@ impl VotersTask {
                 }
             }
             tokio::select! {
-                Some(Ok((node_id, sent, Ok(described)))) = answers.join_next() => {
-                    voters.described(node_id, sent, Description::from(described));
+                Some(answer) = answers.join_next() => {
+                    if let Ok((node_id, sent, Ok(described))) = answer {
+                        voters.described(node_id, sent, Description::from(described));
+                    }
                 }
                 () = tokio::time::sleep_until(voters.next_timer().into()) => {}
                 Ok(()) = members.changed() => {}
@@ -163,11 +168,14 @@ impl VotersTask {
     }
 }
 
-impl From<crate::raft::Server> for Server {
-    fn from(server: crate::raft::Server) -> Self {
-        let Peer { node_id, name, address } = server.peer;
-        Server { id: server.id, node_id, name, address, votes: server.votes }
-    }
+/// Returns the Raft configuration.
+fn servers(raft: &Raft) -> Vec<Server> {
+    let versions = raft.command_versions();
+    let server = |crate::raft::Server { id, peer, votes }| {
+        let (Peer { node_id, name, address }, command_version) = (peer, versions.get(&id).copied().flatten());
+        Server { id, node_id, name, address, votes, command_version }
+    };
+    raft.servers().into_iter().map(server).collect()
 }
 
 impl From<Server> for Peer {

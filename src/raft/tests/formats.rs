@@ -91,7 +91,7 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
     if !path.exists() {
         let raft = lead(Settings { log_bytes_max: 4 << 10, ..settings(&path) }).await;
         raft.set_command_version(COMMAND_VERSION);
-        raft.consensus.add_learner(2, learner(), false).await.unwrap();
+        raft.consensus.add_learner(2, learner().into(), false).await.unwrap();
         for turn in 0..12 {
             for command in commands_of_every_kind(turn) {
                 raft.propose(command).await.unwrap().unwrap();
@@ -109,7 +109,7 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
     fs::copy(&snapshots[0], folder.0.join("snapshots").join(snapshots[0].file_name().unwrap())).unwrap();
     let raft = lead(settings(&folder.0)).await;
     let membership = raft.consensus.metrics().borrow().membership_config.clone();
-    let peers = membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
+    let peers = membership.nodes().map(|(id, stored)| (*id, stored.peer.clone())).collect();
     let state = (raft.id(), peers, raft.catalog());
     raft.stop().await;
     state

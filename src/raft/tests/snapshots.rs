@@ -55,7 +55,7 @@ fn new_snapshot(end: u64) -> Snapshot<Types> {
     for node in 0..NEW_NODES {
         catalog.apply(register(&format!("new-{node}"), 80)).0.unwrap();
     }
-    let peers: BTreeMap<ServerId, Peer> = [(NEXT_LEADER, Peer::default())].into();
+    let peers = BTreeMap::from([(NEXT_LEADER, peer::VersionedPeer::default())]);
     let membership = Membership::new(vec![[NEXT_LEADER].into()], peers);
     let meta = Meta {
         last_log_id: Some(log_id(2, NEXT_LEADER, end)),

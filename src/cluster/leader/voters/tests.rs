@@ -16,6 +16,7 @@ struct Scene {
 }
 
 const DATACENTER: Uuid = Uuid::from_u128(100);
+const HEARTBEAT: Duration = Duration::from_millis(200);
 const LAST_LOG: (u64, u64) = (3, 1000);
 
 impl Scene {
@@ -32,7 +33,9 @@ impl Scene {
         };
         for number in 1..=3 {
             scene.start(number);
-            let server = current(&scene.input(), number as u64, Uuid::from_u128(number), true).unwrap();
+            let server =
+                current(&scene.input(), number as u64, Uuid::from_u128(number), true, COMMAND_VERSION)
+                    .unwrap();
             scene.servers.push(server);
         }
         scene.run(20);
@@ -41,7 +44,15 @@ impl Scene {
 
     fn input(&self) -> Input<'_> {
         let Scene { members, servers, autopilot, .. } = self;
-        Input { members, servers, autopilot, datacenter_id: DATACENTER, last_log: LAST_LOG }
+        Input {
+            members,
+            servers,
+            autopilot,
+            datacenter_id: DATACENTER,
+            last_log: LAST_LOG,
+            required_version: 3,
+            heartbeat: HEARTBEAT,
+        }
     }
 
     /// Starts an up-to-date server.
@@ -158,7 +169,8 @@ fn health_depends_on_contact_term_and_log() {
     assert!(!is_healthy(|server| server.last_log.1 -= 251));
     assert!(!is_healthy(|server| server.last_log.0 -= 1));
     assert!(!is_healthy(|server| server.last_contact = None));
-    assert!(!is_healthy(|server| server.last_contact = Some(Duration::from_millis(201))));
+    assert!(is_healthy(|server| server.last_contact = Some(HEARTBEAT + Duration::from_millis(200))));
+    assert!(!is_healthy(|server| server.last_contact = Some(HEARTBEAT + Duration::from_millis(201))));
 }
 
 #[test]
@@ -253,17 +265,44 @@ fn addresses_and_names_follow_gossip() {
 }
 
 #[test]
-fn commands_have_a_version_that_all_servers_understand() {
+fn command_versions_of_servers_are_stored_in_the_configuration() {
     let mut scene = Scene::new();
-    let version = |scene: &Scene| scene.voters.command_version(&scene.servers);
-    assert_eq!(version(&scene), COMMAND_VERSION);
-    scene.change(3, |description| description.command_version = 2);
+    let versions =
+        |scene: &Scene| -> Vec<Option<u32>> { scene.servers.iter().map(|it| it.command_version).collect() };
+    let current = Some(COMMAND_VERSION);
+    scene.servers.iter_mut().for_each(|server| server.command_version = None);
     scene.run(5);
-    assert_eq!(version(&scene), 2);
-    // It may return.
+    assert_eq!(versions(&scene), [current; 3], "a leader of an earlier version had stored none");
+    scene.change(3, |downgraded| downgraded.command_version = 3);
+    scene.run(5);
     scene.fail(3);
-    scene.run(5);
-    assert_eq!(version(&scene), 2);
-    scene.servers.retain(|server| server.id != 3);
-    assert_eq!(version(&scene), COMMAND_VERSION);
+    scene.run(6);
+    assert_eq!(versions(&scene), [current, current, Some(3)], "the failed server may return");
+    scene.start(4);
+    assert_eq!(scene.run(1), "0s add 4");
+    assert_eq!(versions(&scene)[3], current, "a learner has its version from the start");
+}
+
+#[test]
+fn server_that_cannot_read_the_catalog_is_not_added() {
+    let mut scene = Scene::new();
+    scene.start(4);
+    scene.change(4, |old| old.command_version = 2);
+    let notice = "0s srv-4 at 10.0.0.4:8300 is not added, because its version of lictor cannot read the data of this \
+                  datacenter; to add it, upgrade it";
+    assert_eq!(scene.run(30), notice);
+}
+
+#[test]
+fn silent_server_is_removed_within_15_seconds_however_late_gossip_notices_it() {
+    for (phase, detection) in (0..2).flat_map(|phase| (0..=12).map(move |detection| (phase, detection))) {
+        let mut scene = Scene::new();
+        scene.run(phase);
+        scene.running.remove(&2);
+        assert_eq!(scene.run(detection), "");
+        scene.fail(2);
+        let log = scene.run(13 - detection);
+        assert!(log.ends_with("s remove 2 and srv-2"), "failed after {detection} s: {log:?}");
+        assert!(scene.voters.health()[&3].is_healthy);
+    }
 }

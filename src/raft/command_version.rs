@@ -1,0 +1,44 @@
+//! Decides which commands a leader may write: those that all servers understand.
+//!
+//! The Raft configuration contains the version of each server. So a new leader knows it at once, also that of a server
+//! that does not respond.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering};
+
+use super::{Raft, ServerId};
+use crate::catalog::{COMMAND_VERSION, COMMAND_VERSION_MIN, Subscribe};
+
+/// Command version of the objects for access control.
+const ACL_VERSION: u32 = 4;
+
+impl Raft {
+    /// Returns the newest command version that a leader may write.
+    pub(crate) fn command_version(&self) -> u32 {
+        let fixed = self.fixed_command_version.load(Ordering::Relaxed);
+        if fixed != 0 {
+            return fixed;
+        }
+        let others = self.command_versions().into_iter().filter(|(id, _)| *id != self.id());
+        let oldest = others.map(|(_, version)| version.unwrap_or(0)).fold(COMMAND_VERSION, u32::min);
+        if oldest == COMMAND_VERSION { oldest } else { oldest.max(self.required_command_version()) }
+    }
+
+    /// Returns the command version that a server needs for the data that the catalog already has. An older server
+    /// cannot follow the leader in any case, so it is no reason to reject such commands.
+    pub(crate) fn required_command_version(&self) -> u32 {
+        if self.catalog().has_acls() { ACL_VERSION } else { COMMAND_VERSION_MIN }
+    }
+
+    /// Returns the command version of each server in the Raft configuration, if it is stored there.
+    pub(crate) fn command_versions(&self) -> BTreeMap<ServerId, Option<u32>> {
+        let metrics = self.consensus.server_metrics();
+        let metrics = metrics.borrow();
+        metrics.membership_config.nodes().map(|(id, stored)| (*id, stored.command_version)).collect()
+    }
+
+    /// Sets the newest command version that all servers understand, whatever the Raft configuration says. Newer
+    /// commands are rejected. For tests and benchmarks.
+    pub fn set_command_version(&self, version: u32) {
+        self.fixed_command_version.store(version, Ordering::Relaxed);
+    }
+}
