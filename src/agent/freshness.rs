@@ -16,17 +16,21 @@ use crate::{
     cluster::ReplicaState,
     dns::{self, CatalogState, Freshness},
     raft::{Leadership, Raft},
+    rpc::REPLICA_LAG_MAX,
 };
 
 /// Interval at which a server that catches up with its leader checks whether it is done.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval at which a server checks whether it lags, for example because its disk is full.
+const LAG_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Updates `freshness` until `stop`.
 pub async fn follow(raft: Raft, freshness: Arc<Freshness>, stop: CancellationToken) {
     let mut leadership = raft.leadership();
     loop {
         let has_leader = *leadership.borrow_and_update() != Leadership::None;
-        let state = match (raft.is_complete(), raft.fresh().load(Ordering::Acquire)) {
+        let is_recent = raft.catalog_age().is_some_and(|age| age <= REPLICA_LAG_MAX);
+        let state = match (raft.is_complete(), is_recent && raft.fresh().load(Ordering::Acquire)) {
             (false, _) => CatalogState::Incomplete,
             (true, false) => CatalogState::Stale,
             (true, true) => CatalogState::Current,
@@ -41,7 +45,7 @@ pub async fn follow(raft: Raft, freshness: Arc<Freshness>, stop: CancellationTok
             }
         };
         let catches_up = has_leader && state != CatalogState::Current;
-        let wait = if catches_up { CHECK_INTERVAL } else { Duration::MAX };
+        let wait = if catches_up { CHECK_INTERVAL } else { LAG_INTERVAL };
         if stop.run_until_cancelled(timeout(wait, change)).await.is_none() {
             return;
         }
@@ -84,7 +88,7 @@ fn replica_state(
     now: Instant,
 ) -> (CatalogState, Option<Instant>) {
     let age = replica.confirmed.map(|confirmed| now - confirmed);
-    // While nothing changes, a server confirms the replica only every 10 s.
+    // While nothing changes, a server of an older version confirms the replica only every 10 s.
     let max_stale =
         settings.max_stale.max(if replica.server.is_some() { MAX_STALE_MIN } else { Duration::ZERO });
     if replica.is_unusable || !settings.allow_stale || age.is_none_or(|age| age > max_stale) {
@@ -109,6 +113,8 @@ mod tests {
             ..ReplicaState::default()
         };
         let unusable = ReplicaState { is_unusable: true, ..replica(Some(1), true) };
+        let reported =
+            |age| ReplicaState { report_interval: Some(Duration::from_secs(3)), ..replica(Some(age), true) };
         let (any, limited) = (dns::Settings::default(), Duration::from_secs(60));
         let limited = dns::Settings { max_stale: limited, ..any.clone() };
         let never = dns::Settings { allow_stale: false, ..any.clone() };
@@ -116,6 +122,9 @@ mod tests {
             (replica(Some(1), true), &any, CatalogState::Current),
             (replica(Some(1), false), &any, CatalogState::Stale),
             // The server has not heard its leader for so long, or the connection is dead.
+            (reported(6), &any, CatalogState::Current),
+            (reported(7), &any, CatalogState::Stale),
+            (replica(Some(24), true), &any, CatalogState::Current),
             (replica(Some(26), true), &any, CatalogState::Stale),
             (replica(Some(50_000), false), &any, CatalogState::Stale),
             (replica(Some(59), false), &limited, CatalogState::Stale),

@@ -26,6 +26,7 @@ mod apply;
 mod autopilot;
 mod blob;
 mod coordinate;
+mod digest;
 mod failing;
 mod group;
 mod intern;
@@ -63,6 +64,7 @@ pub use apply::{
 pub use autopilot::{Autopilot, SetAutopilot};
 pub use blob::Blob;
 pub use coordinate::{Coordinate, NodeCoordinate};
+pub(crate) use digest::Digester;
 pub use group::{Chunk, HealthCounts, Instance, ServiceEntry};
 pub use kv::{Entry, KvVerb, KvWrite, LockDelay};
 pub use map::Map;

@@ -282,9 +282,19 @@ impl Client {
 
     /// Asks a server for a replica of its catalog, or for the changes since an index. Each server is tried once.
     pub async fn replica(&self, request: ReplicaRequest) -> Result<ReplicaStream, CallError> {
+        self.replica_avoiding(request, &[]).await
+    }
+
+    /// Asks for a replica as [`Client::replica`] does. The servers in `avoided` are tried last, in this order.
+    pub(crate) async fn replica_avoiding(
+        &self,
+        request: ReplicaRequest,
+        avoided: &[SocketAddr],
+    ) -> Result<ReplicaStream, CallError> {
         self.shared.counters.calls.add(1);
-        let (mut tried, mut last) = (Vec::new(), CallError::NoServers);
-        while let Some(server) = self.server_except(&tried) {
+        let (mut tried, mut last) = (avoided.to_vec(), CallError::NoServers);
+        let mut avoided = avoided.iter().copied().filter(|server| self.shared.servers().contains(*server));
+        while let Some(server) = self.server_except(&tried).or_else(|| avoided.next()) {
             let open = ReplicaStream::open(self.connector(), server, &request);
             match timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut)) {
                 Ok(stream) => {
@@ -343,7 +353,8 @@ impl Client {
         self.server_except(&[])
     }
 
-    fn server_except(&self, tried: &[SocketAddr]) -> Option<SocketAddr> {
+    /// Returns the server that the next call would use without some servers.
+    pub(crate) fn server_except(&self, tried: &[SocketAddr]) -> Option<SocketAddr> {
         self.shared.servers().pick(tried, Instant::now().into_std()).map(|server| server.address)
     }
 

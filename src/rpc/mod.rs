@@ -44,6 +44,7 @@ pub use message::{
     TokenResponse,
 };
 pub use raft_connection::RaftConnection;
+pub(crate) use replica::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL};
 pub use replica::{ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows, unpack_rows};
 pub use replica_connection::ReplicaStream;
 pub use rows::Rows;

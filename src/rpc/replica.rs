@@ -3,6 +3,7 @@
 use std::{
     io::{self, Read, Write},
     pin::Pin,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -27,6 +28,8 @@ pub struct ReplicaRequest {
     pub scope: ReadScope,
     /// The client receives only what the owner of this token may read.
     pub token: Secret,
+    /// Whether the client checks [`ReplicaEnd::digest`]. Older versions do not.
+    pub compares_digests: bool,
 }
 
 /// A part of the changes of a catalog. A batch has one or several parts, of which only the last one has an `end`.
@@ -40,6 +43,9 @@ pub struct ReplicaPart {
     pub end: Option<ReplicaEnd>,
     /// Why the server does not accept the token of the request. Otherwise empty.
     pub refusal: String,
+    /// ID of the server's own datacenter. Only the first part has it, and older versions do not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub datacenter_id: Option<Uuid>,
 }
 
 /// The end of a batch: the client can now use the rows.
@@ -54,7 +60,21 @@ pub struct ReplicaEnd {
     pub datacenters: Option<Vec<Text>>,
     /// Identifies what the client may read. The replica has nothing else.
     pub scope: ReadScope,
+    /// Longest time between two confirmations of the replica while the servers work. 0 if the server has an older
+    /// version, which sets neither this nor the following fields.
+    pub report_millis: u64,
+    /// Whether the server may lack recent writes, so that the client should follow another one.
+    pub is_lagging: bool,
+    /// Digest that the replica must have with this batch. Only some batches have one.
+    pub digest: Option<u64>,
 }
+
+/// A server sends a batch at least at this interval, even if nothing has changed. Clients rely on it, so later versions
+/// must not raise it.
+pub(crate) const REPLICA_REPORT_INTERVAL: Duration = Duration::from_secs(3);
+/// Longest delay of an expected message or confirmation, for example because of an election. After that, a catalog or
+/// replica is stale.
+pub(crate) const REPLICA_LAG_MAX: Duration = Duration::from_secs(4);
 
 /// The parts that a server sends. Each one is created when the connection can send it.
 pub type ReplicaParts = Pin<Box<dyn Stream<Item = ReplicaPart> + Send>>;

@@ -9,6 +9,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 use tokio_stream::StreamExt;
+use uuid::Uuid;
 
 use super::{
     accept::Permission,
@@ -25,6 +26,8 @@ pub struct ReplicaStream {
     /// Received bytes of the next parts.
     buffer: BytesMut,
     server: SocketAddr,
+    /// See [`ReplicaPart::datacenter_id`].
+    datacenter_id: Option<Uuid>,
 }
 
 pub const OPENING: Opening = *b"copy\x01";
@@ -46,15 +49,20 @@ impl ReplicaStream {
             ConnectError::Tls(reason) => CallError::Denied(reason),
             ConnectError::Tcp(error) => CallError::Broken(format!("{server}: {error}")),
         })?;
-        let mut stream = ReplicaStream { connection, buffer: BytesMut::new(), server };
-        // The first part is empty.
-        stream.next().await?;
+        let mut stream = ReplicaStream { connection, buffer: BytesMut::new(), server, datacenter_id: None };
+        // The first part has no rows.
+        stream.datacenter_id = stream.next().await?.datacenter_id;
         Ok(stream)
     }
 
     /// Returns the address of the server.
     pub fn server(&self) -> SocketAddr {
         self.server
+    }
+
+    /// Returns the ID of the server's own datacenter. `None` if it has sent none.
+    pub(crate) fn datacenter_id(&self) -> Option<Uuid> {
+        self.datacenter_id
     }
 
     /// Waits for the next part. If this is cancelled, the stream cannot be used any more.
@@ -100,14 +108,21 @@ pub async fn serve(
     if let Err(reason) = permission.check(request.is_preparation) {
         return frame::write(&mut stream, frame::DENIED, reason.to_string().into()).await;
     }
+    let datacenter_id = handler.identity().map(|identity| identity.datacenter_id);
+    let is_other = request.known.zip(datacenter_id).is_some_and(|((known, _), own)| known != own);
     let parts = match handler.replica(request) {
         Ok(parts) => parts,
+        // The client needs the first part, to tell a datacenter that has lost its tokens from a deleted token.
+        Err(failure @ Failure::Forbidden(_)) if is_other => Box::pin(tokio_stream::once(ReplicaPart {
+            refusal: failure.to_string(),
+            ..ReplicaPart::default()
+        })),
         Err(failure) => {
             let kind = if matches!(failure, Failure::Forbidden(_)) { frame::FORBIDDEN } else { frame::ERROR };
             return frame::write(&mut stream, kind, failure.to_string().into()).await;
         }
     };
-    let mut parts = tokio_stream::once(ReplicaPart::default()).chain(parts);
+    let mut parts = tokio_stream::once(ReplicaPart { datacenter_id, ..ReplicaPart::default() }).chain(parts);
     loop {
         let part = tokio::select! {
             biased;

@@ -22,8 +22,11 @@ use uuid::Uuid;
 
 use super::source::Source;
 use crate::{
-    catalog::{Catalog, Indexes, ReadScope, RowKey, Text, Topic},
-    rpc::{Failure, ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows},
+    catalog::{Catalog, Digester, Indexes, ReadScope, RowKey, Text, Topic},
+    rpc::{
+        Failure, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL, ReplicaEnd, ReplicaPart,
+        ReplicaParts, ReplicaRequest, pack_rows,
+    },
     telemetry::{Counter, Metric},
 };
 
@@ -35,6 +38,9 @@ struct Shared {
     source: Arc<dyn Source>,
     /// See [`Source::scope`].
     scope: ReadScope,
+    /// See [`Source::generation`].
+    generation: u64,
+    digester: Arc<Mutex<Digester>>,
     common: Arc<Common>,
     followers: AtomicU32,
     /// Notified when there is a new follower.
@@ -70,12 +76,25 @@ struct Follower {
     at: Option<(Uuid, u64)>,
     /// Whether it must receive a batch even if nothing has changed.
     is_report_due: bool,
+    /// Time from which its next batch must have a digest.
+    digest_due: Instant,
+    /// See [`ReplicaRequest::compares_digests`].
+    compares_digests: bool,
     /// Number of the last report that it has received.
     reported: u64,
     /// Names of the other datacenters that were sent last.
     sent_datacenters: Option<Arc<Vec<Text>>>,
     /// The batch that is being sent, and the number of parts sent.
     sending: Option<(Arc<Batch>, usize)>,
+}
+
+/// What a follower receives next.
+enum Next {
+    Batch(Arc<Batch>),
+    /// An empty part, because the follower has waited long for a complete copy.
+    KeepAlive,
+    /// The end of the stream, because this server lags behind the follower.
+    End,
 }
 
 /// All rows that have changed after `from`, in their state at the indexes.
@@ -90,6 +109,8 @@ struct Batch {
     confirmed: Option<Instant>,
     /// Number of this report, if the batch was sent only because nothing had changed for a while. Otherwise 0.
     report: u64,
+    /// Digest of the catalog at the indexes, if followers must compare it.
+    digest: Option<u64>,
 }
 
 /// Minimum interval between two batches, multiplied by the number of followers. So batches use a small part of a core.
@@ -99,8 +120,10 @@ const INDEX_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of older changes that are added to the batch for a reconnected follower, so that others can use the same
 /// batch.
 const SHARED_CHANGES: u64 = 1000;
-/// Without changes, a server reports at this interval that it still has a leader.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which followers compare their replicas with the catalog. They also do that when they connect.
+const DIGEST_INTERVAL: Duration = Duration::from_secs(60);
+/// Time after which the confirmation in an encoded batch is checked again before the batch is sent.
+const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of followers that receive the complete catalog at the same time. Others wait, and use their old
 /// replica.
 const COMPLETE_COPIES_MAX: usize = 32;
@@ -112,6 +135,9 @@ const COPY_POLL: Duration = Duration::from_secs(1);
 const INLINE_ROWS_MAX: usize = 500;
 /// Interval at which a server that is behind a follower checks whether it has caught up.
 const BEHIND_POLL: Duration = Duration::from_millis(20);
+/// If a server is up to date and still behind a follower after this time, it will never reach the follower's index with
+/// the same writes. For example, its data directory was replaced by an older copy.
+const BEHIND_MAX: Duration = Duration::from_secs(1);
 
 impl Feed {
     /// `datacenters` has the names of the other datacenters.
@@ -128,6 +154,8 @@ impl Feed {
     fn with(source: Arc<dyn Source>, common: Arc<Common>) -> Feed {
         Feed(Arc::new(Shared {
             scope: source.scope(),
+            generation: source.generation(),
+            digester: Arc::default(),
             source,
             common,
             followers: AtomicU32::new(0),
@@ -161,10 +189,14 @@ impl Feed {
     /// Starts to send changes to a follower. The stream ends when this server stops.
     ///
     /// # Errors
-    /// If this server does not have a complete catalog yet.
+    /// If this server does not have a complete catalog yet, or if it lags and the follower may have a newer one.
     pub fn serve(&self, request: &ReplicaRequest) -> Result<ReplicaParts, Failure> {
         let datacenter_id = self.0.source.datacenter_id().filter(|_| !self.0.stop.is_cancelled());
         let Some(datacenter_id) = datacenter_id else { return Err(Failure::NoLeader) };
+        let is_newer = |(id, index)| id != datacenter_id || index > self.0.source.catalog().index();
+        if request.known.is_some_and(is_newer) && self.is_lagging(self.confirmed()) {
+            return Err(Failure::NoLeader);
+        }
         self.0.followers.fetch_add(1, Ordering::SeqCst);
         self.0.common.followers.fetch_add(1, Ordering::Relaxed);
         self.0.joined.notify_one();
@@ -176,6 +208,8 @@ impl Feed {
             at: request.known.filter(|(id, _)| *id == datacenter_id && request.scope == self.0.scope),
             // The first message says that the follower is up to date.
             is_report_due: true,
+            digest_due: Instant::now(),
+            compares_digests: request.compares_digests,
             reported: self.0.newest.borrow().as_ref().map_or(0, |newest| newest.report),
             sent_datacenters: None,
             sending: None,
@@ -196,7 +230,7 @@ impl Feed {
     }
 
     async fn encode_changes(&self) {
-        let mut sent = Instant::now();
+        let (mut sent, mut compared) = (Instant::now(), Instant::now());
         let catalog = self.0.source.catalog();
         let (datacenter_id, mut from) = (catalog.datacenter_id(), catalog.index());
         // The changes until this index were examined, and responses show one of them.
@@ -214,7 +248,7 @@ impl Feed {
                 // Another datacenter was created again with the same name. Its changes do not fit to earlier replicas.
                 return;
             }
-            if self.0.source.scope() != self.0.scope {
+            if self.0.source.scope() != self.0.scope || self.0.source.generation() != self.0.generation {
                 return;
             }
             if self.followers() == 0 {
@@ -234,7 +268,7 @@ impl Feed {
             let rows = self.rows_since(&catalog, examined);
             is_visible |= rows.is_none_or(|rows| !rows.iter().all(RowKey::is_only_index));
             examined = catalog.index();
-            let interval = INTERVAL_PER_FOLLOWER * self.followers();
+            let interval = (INTERVAL_PER_FOLLOWER * self.followers()).min(REPORT_INTERVAL);
             let next = sent + if is_visible { interval } else { interval.max(INDEX_INTERVAL) };
             if Instant::now() < next {
                 // A visible change may follow sooner.
@@ -244,7 +278,11 @@ impl Feed {
                 }
                 continue;
             }
-            match self.batch(catalog, from).await {
+            let needs_digest = compared.elapsed() >= DIGEST_INTERVAL;
+            if needs_digest {
+                compared = Instant::now();
+            }
+            match self.batch(catalog, from, needs_digest).await {
                 Ok(mut batch) => {
                     if is_report_due && let Some(batch) = Arc::get_mut(&mut batch) {
                         reports += 1;
@@ -272,6 +310,34 @@ impl Feed {
         Instant::now().checked_sub(self.0.source.age()?)
     }
 
+    /// Returns whether a catalog that was confirmed at this time is stale.
+    fn is_lagging(&self, confirmed: Option<Instant>) -> bool {
+        confirmed.is_none_or(|confirmed| confirmed.elapsed() > self.0.source.usual_age() + REPLICA_LAG_MAX)
+    }
+
+    /// Returns the end of a batch. The batch may have been encoded long ago, for another follower.
+    fn end_of(&self, batch: &Batch) -> ReplicaEnd {
+        let (mut confirmed, mut is_lagging) = (batch.confirmed, false);
+        if confirmed.is_none_or(|confirmed| confirmed.elapsed() > CONFIRMATION_AGE_MAX) {
+            let current = self.confirmed();
+            is_lagging = self.is_lagging(current);
+            if self.0.source.catalog().index() == batch.indexes.index {
+                confirmed = confirmed.max(current);
+            }
+        }
+        let millis = |duration: Duration| duration.as_millis().try_into().unwrap_or(u64::MAX);
+        ReplicaEnd {
+            datacenter_id: batch.datacenter_id,
+            indexes: batch.indexes.clone(),
+            age_millis: confirmed.map_or(u64::MAX, |confirmed| millis(confirmed.elapsed())),
+            datacenters: None,
+            scope: self.0.scope,
+            report_millis: millis(self.0.source.usual_age() + REPORT_INTERVAL),
+            is_lagging,
+            digest: batch.digest,
+        }
+    }
+
     fn transfers(&self) -> MutexGuard<'_, HashMap<u64, Instant>> {
         self.0.common.transfers.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -288,25 +354,42 @@ impl Feed {
     }
 
     /// Returns all changes after `from`, or a complete copy if they are not known any more.
-    async fn batch(&self, catalog: Arc<Catalog>, from: u64) -> Result<Arc<Batch>, String> {
-        match self.rows_since(&catalog, from) {
-            Some(rows) => encode(catalog, self.confirmed(), from, Some(rows.into_iter().collect())).await,
-            None => self.complete_copy(catalog).await,
+    async fn batch(
+        &self,
+        catalog: Arc<Catalog>,
+        from: u64,
+        needs_digest: bool,
+    ) -> Result<Arc<Batch>, String> {
+        let Some(rows) = self.rows_since(&catalog, from) else { return self.complete_copy(catalog).await };
+        let mut batch =
+            encode(catalog.clone(), self.confirmed(), from, Some(rows.into_iter().collect())).await?;
+        if needs_digest {
+            let mut digester = self.0.digester.clone().lock_owned().await;
+            let digest = tokio::task::spawn_blocking(move || digester.digest(&catalog)).await;
+            batch.digest = Some(digest.map_err(|error| error.to_string())?);
         }
+        Ok(Arc::new(batch))
     }
 
     /// Returns changes for a follower that was away. They begin a little earlier, so that other followers can use them.
-    async fn missed_changes(&self, catalog: Arc<Catalog>, known: u64) -> Result<Arc<Batch>, String> {
+    async fn missed_changes(
+        &self,
+        catalog: Arc<Catalog>,
+        known: u64,
+        needs_digest: bool,
+    ) -> Result<Arc<Batch>, String> {
         if self.rows_since(&catalog, known).is_some_and(|rows| rows.is_empty()) {
-            return self.batch(catalog, known).await;
+            return self.batch(catalog, known, needs_digest).await;
         }
         let mut missed = self.0.missed.lock().await;
-        if let Some(batch) = missed.as_ref().filter(|batch| batch.continues(known)) {
+        let fits =
+            |batch: &&Arc<Batch>| batch.continues(known) && (batch.ensures_equality() || !needs_digest);
+        if let Some(batch) = missed.as_ref().filter(fits) {
             return Ok(batch.clone());
         }
         let earlier = known.saturating_sub(SHARED_CHANGES);
         let from = if self.rows_since(&catalog, earlier).is_some() { earlier } else { known };
-        Ok(missed.insert(self.batch(catalog, from).await?).clone())
+        Ok(missed.insert(self.batch(catalog, from, needs_digest).await?).clone())
     }
 
     /// Returns a complete copy. It consists of an earlier one and the changes since, as long as these are few.
@@ -326,19 +409,20 @@ impl Feed {
                 return Ok(copy.insert(Arc::new(earlier.followed_by(&changes))).clone());
             }
         }
-        Ok(copy.insert(encode(catalog, self.confirmed(), 0, None).await?).clone())
+        Ok(copy.insert(Arc::new(encode(catalog, self.confirmed(), 0, None).await?)).clone())
     }
 }
 
 impl Follower {
-    /// Returns the next part, when there is one. Returns `None` when the server stops.
+    /// Returns the next part, when there is one. Returns `None` when the stream ends.
     async fn next_part(&mut self) -> Option<ReplicaPart> {
         if self.sending.is_none() {
             let stop = self.feed.0.stop.clone();
             match stop.run_until_cancelled(self.next_batch()).await? {
-                Ok(Some(batch)) => self.sending = Some((batch, 0)),
+                Ok(Next::Batch(batch)) => self.sending = Some((batch, 0)),
                 // Send an empty part, so that the follower's timeout does not expire while it waits.
-                Ok(None) => return Some(ReplicaPart::default()),
+                Ok(Next::KeepAlive) => return Some(ReplicaPart::default()),
+                Ok(Next::End) => return None,
                 Err(error) => {
                     tracing::error!(error, "cannot send the catalog to a client agent");
                     return None;
@@ -351,7 +435,11 @@ impl Follower {
         if *sent < batch.parts.len() {
             return Some(ReplicaPart { is_complete: batch.is_complete, rows, ..ReplicaPart::default() });
         }
-        let (mut end, is_complete) = (batch.end(self.feed.0.scope), batch.is_complete);
+        let (mut end, is_complete) = (self.feed.end_of(batch), batch.is_complete);
+        if batch.ensures_equality() {
+            // Usually, a batch for all followers has the next digest sooner. A slow follower may skip that one.
+            self.digest_due = Instant::now() + 2 * DIGEST_INTERVAL;
+        }
         let datacenters = self.feed.0.common.datacenters.load_full();
         if self.sent_datacenters.as_ref().is_none_or(|sent| !Arc::ptr_eq(sent, &datacenters)) {
             end.datacenters = Some(Vec::clone(&datacenters));
@@ -366,35 +454,47 @@ impl Follower {
         Some(ReplicaPart { is_complete, rows, end: Some(end), ..ReplicaPart::default() })
     }
 
-    /// Returns the next batch, or `None` if this follower has waited long for a complete copy.
-    async fn next_batch(&mut self) -> Result<Option<Arc<Batch>>, String> {
+    /// Waits until there is something to send.
+    async fn next_batch(&mut self) -> Result<Next, String> {
+        let start = Instant::now();
         loop {
+            let needs_digest = Instant::now() >= self.digest_due;
             let newest = self.newest.borrow_and_update().clone();
             let catalog = self.feed.0.source.catalog();
             let index = catalog.index();
             let batch = match self.at.map(|(_, index)| index) {
                 Some(known) if known > index => {
-                    // This server has received fewer entries than the one that the follower had before.
-                    sleep(BEHIND_POLL).await;
+                    let confirmed = self.feed.confirmed();
+                    if self.feed.is_lagging(confirmed) {
+                        return Ok(Next::End);
+                    } else if confirmed >= Some(start + BEHIND_MAX) {
+                        // The content may still be equal, because parts of a catalog skip the indexes of other writes.
+                        self.at = self.at.filter(|_| self.compares_digests).map(|(id, _)| (id, index));
+                        (self.is_report_due, self.digest_due) = (true, start);
+                    } else {
+                        // This server may have received fewer entries than the one that the follower had before.
+                        sleep(BEHIND_POLL).await;
+                    }
                     continue;
                 }
                 Some(known) => {
                     let is_ahead = newest.as_ref().is_some_and(|newest| newest.indexes.index > known);
                     let is_next = |newest: &Arc<Batch>| {
                         let is_report = newest.report > self.reported && newest.indexes.index == known;
-                        !newest.is_complete && (newest.continues(known) || is_report)
+                        let fits = !newest.is_complete && (newest.digest.is_some() || !needs_digest);
+                        fits && (newest.continues(known) || is_report)
                     };
                     if let Some(newest) = newest.filter(is_next) {
                         (self.is_report_due, self.reported) = (false, self.reported.max(newest.report));
-                        return Ok(Some(newest));
+                        return Ok(Next::Batch(newest));
                     }
-                    if !self.is_report_due && !is_ahead {
+                    if !self.is_report_due && !is_ahead && !needs_digest {
                         if self.newest.changed().await.is_err() {
                             return Err("the server stops".into());
                         }
                         continue;
                     }
-                    self.feed.missed_changes(catalog, known).await?
+                    self.feed.missed_changes(catalog, known, needs_digest).await?
                 }
                 None => self.feed.complete_copy(catalog).await?,
             };
@@ -402,14 +502,14 @@ impl Follower {
                 let start = Instant::now();
                 while !self.feed.reserve_transfer(self.id) {
                     if start.elapsed() >= REPORT_INTERVAL {
-                        return Ok(None);
+                        return Ok(Next::KeepAlive);
                     }
                     sleep(COPY_POLL).await;
                 }
             }
             // The batch may have been encoded earlier for another follower.
             self.is_report_due = batch.indexes.index < index;
-            return Ok(Some(batch));
+            return Ok(Next::Batch(batch));
         }
     }
 }
@@ -435,18 +535,13 @@ impl Batch {
             rows: self.rows.saturating_sub(4 * changes.rows),
             confirmed: changes.confirmed,
             report: 0,
+            digest: None,
         }
     }
 
-    fn end(&self, scope: ReadScope) -> ReplicaEnd {
-        let age = self.confirmed.map_or(Duration::MAX, |confirmed| confirmed.elapsed());
-        ReplicaEnd {
-            datacenter_id: self.datacenter_id,
-            indexes: self.indexes.clone(),
-            age_millis: age.as_millis().try_into().unwrap_or(u64::MAX),
-            datacenters: None,
-            scope,
-        }
+    /// Returns whether a follower that accepts this batch has the same rows as the catalog, whatever it had before.
+    fn ensures_equality(&self) -> bool {
+        self.is_complete || self.digest.is_some()
     }
 
     /// Whether this has all changes for a follower that has received those up to `index`.
@@ -461,7 +556,7 @@ async fn encode(
     confirmed: Option<Instant>,
     from: u64,
     rows: Option<Vec<RowKey>>,
-) -> Result<Arc<Batch>, String> {
+) -> Result<Batch, String> {
     let is_small = rows.as_ref().is_some_and(|rows| rows.len() <= INLINE_ROWS_MAX);
     let encode = move || {
         let count = rows.as_ref().map_or_else(|| catalog.row_count(), Vec::len);
@@ -469,7 +564,7 @@ async fn encode(
             Some(rows) => pack_rows(rows.iter().filter_map(|key| catalog.replica_row(key))),
             None => pack_rows(catalog.row_keys().filter_map(|key| catalog.replica_row(&key))),
         };
-        Ok(Arc::new(Batch {
+        Ok(Batch {
             from,
             is_complete: rows.is_none(),
             datacenter_id: catalog.datacenter_id().unwrap_or_default(),
@@ -477,8 +572,9 @@ async fn encode(
             parts: parts?,
             rows: count,
             report: 0,
+            digest: None,
             confirmed,
-        }))
+        })
     };
     match is_small {
         true => encode(),

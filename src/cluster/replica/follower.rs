@@ -4,6 +4,7 @@
 
 use std::{
     collections::BTreeSet,
+    mem::replace,
     net::SocketAddr,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -18,19 +19,25 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::file::{self, Label, Stored};
+use super::{
+    choice::{Followed, ServerChoice},
+    file::{self, Label, Stored},
+};
 use crate::{
     atomic_file,
     catalog::{
-        Catalog, Command, Journal, Key, ReadScope, ReplicaRow, ReplicaUpdate, RowKey, Secret, Subscribe,
-        Subscription, Target, Text, Topic, fold,
+        Catalog, Command, Digester, Indexes, Journal, Key, ReadScope, ReplicaRow, ReplicaUpdate, RowKey,
+        Secret, Subscribe, Subscription, Target, Text, Topic, fold,
     },
     cluster::{
         dns_token::{DnsToken, MissingRights},
         node_cache::NodeCache,
     },
     raft::{Published, Publisher, Waiters, bytes_of},
-    rpc::{self, CallError, ReplicaEnd, ReplicaRequest, ReplicaStream, unpack_rows},
+    rpc::{
+        self, CallError, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaRequest, ReplicaStream,
+        unpack_rows,
+    },
     telemetry::Metric,
 };
 
@@ -62,6 +69,8 @@ struct Shared {
     published: Published,
     waiters: Arc<Waiters>,
     data: Mutex<ReplicaData>,
+    /// Separate from `data`, because a digest takes long.
+    digester: Mutex<Digester>,
     state: watch::Sender<ReplicaState>,
     /// Names of the other datacenters, as the server has sent them. `None` if it has sent none.
     datacenters: watch::Sender<Option<Vec<Text>>>,
@@ -69,12 +78,14 @@ struct Shared {
     saved: Arc<Mutex<Option<SavedPosition>>>,
 }
 
-/// Datacenter and index of a replica, and the token with which it was received.
-type SavedPosition = ((Uuid, u64), Secret);
+/// Datacenter and index of a replica, its generation, and the token with which it was received.
+type SavedPosition = ((Uuid, u64), u64, Secret);
 
 struct ReplicaData {
     /// What the servers have sent.
     received: Catalog,
+    /// Number of times that `received` was replaced, or that its index went back.
+    generation: u64,
     /// Token with which this was received.
     token: Secret,
     /// Label of the stored replica, until it is published.
@@ -107,10 +118,12 @@ pub struct ReplicaState {
     pub is_filtered: bool,
     /// Size of the replica in memory.
     pub bytes: u64,
+    /// Interval at which the replica is confirmed. `None` if the server has an older version, which does not say it.
+    pub report_interval: Option<Duration>,
 }
 
 impl ReplicaState {
-    /// Returns the time since the replica was confirmed to be up to date. Servers confirm this every 10 s.
+    /// Returns the time since the replica was confirmed to be up to date. Servers confirm this every 3 s.
     pub fn age(&self) -> Option<Duration> {
         self.confirmed.map(|confirmed| confirmed.elapsed())
     }
@@ -119,7 +132,8 @@ impl ReplicaState {
     /// server sends changes, or the replica cannot be used.
     pub fn current_until(&self) -> Option<Instant> {
         let is_followed = self.server.is_some() && !self.is_unusable;
-        self.confirmed.filter(|_| is_followed).map(|confirmed| confirmed + SERVER_TIMEOUT)
+        let age_max = self.report_interval.map_or(SERVER_TIMEOUT, |interval| interval + REPLICA_LAG_MAX);
+        self.confirmed.filter(|_| is_followed).map(|confirmed| confirmed + age_max)
     }
 }
 
@@ -133,7 +147,9 @@ enum Fault {
     TooLarge(u64),
 }
 
-/// Time without a message from the server after which the replica is stale. Servers send one at least every 10 s.
+/// Interval at which servers of older versions confirm a replica.
+pub(super) const OLD_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Longest wait for a message from a server that has an older version, or that has sent no batch yet.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(25);
 /// Pauses between attempts to reach a server.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -149,6 +165,7 @@ const UNUSABLE_PAUSE: Duration = Duration::from_secs(60);
 const REJECTIONS_MAX: u32 = 3;
 /// Pause until a rejected token is sent again.
 const REJECTED_PAUSE: Duration = Duration::from_secs(10);
+const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause before the replica is stored after a server was reached. Often, several agents start together.
 const SETTLE_WAIT: Duration = Duration::from_secs(1);
@@ -188,6 +205,7 @@ impl Replica {
         let data = ReplicaData {
             rows: received.row_count() as u64,
             received,
+            generation: 0,
             token: Secret::default(),
             label,
             scope,
@@ -204,6 +222,7 @@ impl Replica {
             is_unusable: position(&data.received).is_none(),
             is_filtered: !scope.services.is_nil(),
             bytes: data.memory(),
+            report_interval: None,
         };
         Replica(Arc::new(Shared {
             settings,
@@ -213,6 +232,7 @@ impl Replica {
             published,
             waiters,
             data: Mutex::new(data),
+            digester: Mutex::default(),
             state: watch::Sender::new(state),
             datacenters: watch::Sender::new(None),
             saved: Arc::default(),
@@ -241,6 +261,17 @@ impl Replica {
     /// See [`ReplicaEnd::scope`].
     pub(super) fn scope(&self) -> ReadScope {
         self.data().scope
+    }
+
+    /// Returns a number that changes when the replica is replaced.
+    pub(super) fn generation(&self) -> u64 {
+        self.data().generation
+    }
+
+    /// Returns whether the servers of the replica's datacenter send it. A client agent follows other datacenters
+    /// through its own servers instead.
+    fn is_direct(&self) -> bool {
+        self.0.node_cache.is_some() || self.0.settings.has_followers
     }
 
     /// Receives changes until `stop`, and stores the replica regularly and at the end.
@@ -274,7 +305,7 @@ impl Replica {
         }
         data.token = token.clone();
         let catalog = data.received.clone();
-        let saved = position(&catalog).map(|position| (position, token));
+        let saved = position(&catalog).map(|position| (position, data.generation, token));
         data.publisher.publish(catalog, &Default::default());
         drop(data);
         *self.0.saved.lock().unwrap_or_else(PoisonError::into_inner) = saved;
@@ -293,9 +324,11 @@ impl Replica {
                 known: known.filter(|_| !retry.needs_complete_copy),
                 scope,
                 token: token.clone(),
+                compares_digests: true,
                 ..ReplicaRequest::default()
             };
-            let fault = match self.0.rpc.replica(request).await {
+            let avoided = retry.choice.avoided(Instant::now());
+            let fault = match self.0.rpc.replica_avoiding(request, &avoided).await {
                 Ok(stream) => match self.receive(stream, &token, &mut retry).await {
                     // Connect to the newly selected server, or with the new token.
                     Ok(()) => continue,
@@ -372,6 +405,7 @@ impl Replica {
     fn drop_received(&self) {
         let mut data = self.data();
         (data.received, data.scope) = Default::default();
+        *self.digester() = Digester::default();
         self.0.published.store(None);
         self.0.state.send_modify(|state| (state.is_unusable, state.bytes) = (true, 0));
     }
@@ -395,8 +429,7 @@ impl Replica {
         sleep(pause.mul_f64(0.75 + fastrand::f64() / 2.0)).await;
     }
 
-    /// Receives changes until the token of this agent is another one, or until [`rpc::Client`] selects another server,
-    /// which it does regularly to distribute the load.
+    /// Receives changes until the token of this agent is another one, or until [`ServerChoice`] selects another server.
     async fn receive(
         &self,
         mut stream: ReplicaStream,
@@ -404,19 +437,24 @@ impl Replica {
         retry: &mut Retry,
     ) -> Result<(), Fault> {
         let (mut parts, mut bytes) = (Vec::new(), 0);
+        let (server, since, mut silence_max) = (stream.server(), Instant::now(), SERVER_TIMEOUT);
+        let first_except = |except: &[SocketAddr]| self.0.rpc.server_except(except);
+        retry.choice.connected(server, first_except, since);
+        let mut has_received = false;
         loop {
             let part = tokio::select! {
-                part = timeout(SERVER_TIMEOUT, stream.next()) => part.unwrap_or(Err(CallError::TimedOut)),
+                part = timeout(silence_max, stream.next()) => part.unwrap_or(Err(CallError::TimedOut)),
                 () = self.0.token.changed(token) => return Ok(()),
             };
             let part = part.map_err(|error| {
+                retry.choice.avoid(server, Instant::now());
                 if matches!(error, CallError::Forbidden(_)) {
                     return Fault::Rejected(error);
                 }
-                // A client agent follows other datacenters through its own servers, which are not to blame.
-                if self.0.node_cache.is_some() || self.0.settings.has_followers {
-                    self.0.rpc.server_failed(stream.server());
-                }
+                // A server of an older version sends nothing while its index is lower than that of the replica.
+                retry.needs_complete_copy |=
+                    error == CallError::TimedOut && !has_received && stream.datacenter_id().is_none();
+                self.blame(server);
                 Fault::Disconnected(error)
             })?;
             if part.rows.is_empty() && part.end.is_none() {
@@ -432,29 +470,61 @@ impl Replica {
             }
             let confirmed = Instant::now().checked_sub(Duration::from_millis(end.age_millis));
             let is_filtered = !end.scope.services.is_nil();
+            let report_interval =
+                (end.report_millis > 0).then(|| Duration::from_millis(end.report_millis).min(SERVER_TIMEOUT));
+            if report_interval.is_some() {
+                silence_max = REPLICA_REPORT_INTERVAL + REPLICA_LAG_MAX;
+            }
+            // The first batch of an older server may have been encoded long ago.
+            let is_first = !replace(&mut has_received, true);
+            let is_lagging = end.is_lagging || !is_first && self.lags_with_older_version(&end);
+            let (is_small, generation) =
+                (std::mem::take(&mut bytes) <= INLINE_BYTES_MAX && end.digest.is_none(), self.generation());
             let (replica, parts, token) = (self.clone(), std::mem::take(&mut parts), token.clone());
             let merge = move || replica.merge(&end, part.is_complete, &parts, token);
-            if std::mem::take(&mut bytes) <= INLINE_BYTES_MAX {
+            if is_small {
                 merge()?;
             } else {
                 let merged = tokio::task::spawn_blocking(merge).await;
                 merged.unwrap_or_else(|error| Err(Fault::Invalid(error.to_string())))?;
             }
             retry.succeeded(&self.0.settings.datacenter);
-            let memory = self.data().memory();
+            let (memory, is_replaced) = (self.data().memory(), self.generation() != generation);
             self.0.state.send_modify(|state| {
                 *state = ReplicaState {
-                    server: Some(stream.server()),
-                    confirmed: confirmed.max(state.confirmed),
+                    server: Some(server),
+                    confirmed: if is_replaced { confirmed } else { confirmed.max(state.confirmed) },
                     is_unusable: false,
                     is_filtered,
                     bytes: memory,
+                    report_interval,
                 }
             });
-            if self.0.rpc.next_server() != Some(stream.server()) {
+            if is_lagging {
+                self.use_own_registrations();
+            }
+            if retry.choice.must_leave(Followed { server, since, is_lagging }, first_except, Instant::now()) {
+                if is_lagging {
+                    tracing::debug!(%server, "a server may lack changes of the catalog: following another one");
+                    self.blame(server);
+                }
                 return Ok(());
             }
         }
+    }
+
+    /// Sends other requests to another server, too. The servers of a client agent are not to blame for the replica of
+    /// another datacenter.
+    fn blame(&self, server: SocketAddr) {
+        if self.is_direct() {
+            self.0.rpc.server_failed(server);
+        }
+    }
+
+    /// Returns whether a batch is from a server that lags, and whose version cannot say so.
+    fn lags_with_older_version(&self, end: &ReplicaEnd) -> bool {
+        let usual_age = if self.is_direct() { Duration::ZERO } else { OLD_REPORT_INTERVAL };
+        end.report_millis == 0 && Duration::from_millis(end.age_millis) > usual_age + REPLICA_LAG_MAX
     }
 
     fn check_size(&self, memory: u64) -> Result<(), Fault> {
@@ -471,6 +541,7 @@ impl Replica {
     ) -> Result<(), Fault> {
         // Only the task that receives changes replaces the received rows.
         let catalog = if is_complete { Catalog::default() } else { self.data().received.clone() };
+        let before = catalog.indexes();
         let (mut merging, mut rows, mut bytes) = (ReplicaUpdate::new(catalog), 0, 0);
         let mut changed = Vec::new();
         for part in parts {
@@ -484,6 +555,15 @@ impl Replica {
         }
         let merged = merging.finish(end.datacenter_id, &end.indexes);
         let (catalog, changes) = merged.map_err(|mismatch| Fault::Invalid(mismatch.to_string()))?;
+        if is_complete {
+            // Frees the nodes of the replica that is replaced.
+            *self.digester() = Digester::default();
+        }
+        let digest = || self.digester().digest(&catalog);
+        if goes_back(&before, &end.indexes) || end.digest.is_some_and(|expected| expected != digest()) {
+            return Err(Fault::Invalid(DIFFERS.into()));
+        }
+        let is_replaced = is_complete || end.indexes.index < before.index;
         let mut copy = self.data();
         if is_complete {
             (copy.rows, copy.bytes) = (0, 0);
@@ -496,14 +576,15 @@ impl Replica {
         }
         (copy.received, copy.token, copy.scope) = (catalog, token, end.scope);
         let index = end.indexes.index;
-        match is_complete {
+        copy.generation += u64::from(is_replaced);
+        match is_replaced {
             true => copy.journal.restart(index),
             false => copy.journal.add_rows(index, [changed, changes.rows].concat()),
         }
         if copy.registrations_index.is_some_and(|written| written <= index) {
             (copy.has_own_changes, copy.registrations_index) = (false, None);
         }
-        self.publish(&mut copy, if is_complete { vec![Topic::Everything] } else { changes.topics });
+        self.publish(&mut copy, if is_replaced { vec![Topic::Everything] } else { changes.topics });
         Ok(())
     }
 
@@ -571,14 +652,14 @@ impl Replica {
     /// Stores the replica if it has changed.
     async fn save(&self) {
         let Some(path) = self.0.settings.file.clone() else { return };
-        let (catalog, scope, secret) = {
+        let (catalog, generation, scope, secret) = {
             let data = self.data();
-            (data.received.clone(), data.scope, data.token.clone())
+            (data.received.clone(), data.generation, data.scope, data.token.clone())
         };
         let (saved, token) = (self.0.saved.clone(), self.0.token.clone());
         let save = move || {
             let mut saved = saved.lock().unwrap_or_else(PoisonError::into_inner);
-            let now = position(&catalog).map(|position| (position, secret.clone()));
+            let now = position(&catalog).map(|position| (position, generation, secret.clone()));
             if now.is_some() && now != *saved {
                 file::save(&path, &catalog, scope, &token, &secret)?;
                 *saved = now;
@@ -590,6 +671,10 @@ impl Replica {
             let datacenter = &*self.0.settings.datacenter;
             tracing::warn!(datacenter, error, "cannot store the replica of the catalog, will retry");
         }
+    }
+
+    fn digester(&self) -> MutexGuard<'_, Digester> {
+        self.0.digester.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn data(&self) -> MutexGuard<'_, ReplicaData> {
@@ -605,6 +690,7 @@ struct Retry {
     rejections: u32,
     /// Whether the last changes did not fit. A complete copy may help.
     needs_complete_copy: bool,
+    choice: ServerChoice,
 }
 
 impl Retry {
@@ -674,6 +760,12 @@ fn readable_part(replica: &Catalog, own: &Arc<Catalog>, node: &Key) -> Arc<Catal
         let _never_refused = part.apply(Command::Deregister { node: entry.node().name.clone(), target });
     }
     Arc::new(part)
+}
+
+/// Returns whether a table had a later change before. Only a catalog with other writes can cause that.
+fn goes_back(before: &Indexes, after: &Indexes) -> bool {
+    let tables = |it: &Indexes| [it.nodes, it.services, it.checks, it.queries];
+    tables(before).into_iter().zip(tables(after)).any(|(before, after)| after < before)
 }
 
 /// Returns the datacenter and the index of a replica. `None` if there is none.

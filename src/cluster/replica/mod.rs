@@ -8,10 +8,12 @@
 //!
 //! - `feed`: sends changes to all followers, each change encoded only once
 //! - `follower`: receives them, and publishes the replica
+//! - `choice`: decides which server a follower uses
 //! - `file`: stores the replica, so that an agent can answer queries when it starts without a server
 //! - `source`: catalogs whose changes are sent, possibly only the part that a token may read
 //! - `selection`: decides of which other datacenters a server has a replica
 
+mod choice;
 mod feed;
 mod file;
 mod follower;

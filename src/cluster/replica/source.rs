@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use uuid::Uuid;
 
-use super::follower::Replica;
+use super::follower::{OLD_REPORT_INTERVAL, Replica};
 use crate::{
     catalog::{ReadScope, RowKey, Subscribe},
     raft::{Published, Raft},
@@ -28,6 +28,16 @@ pub trait Source: Subscribe {
     /// Returns what a token may read, if the catalog contains only this.
     fn scope(&self) -> ReadScope {
         ReadScope::default()
+    }
+
+    /// Returns the age that the catalog can reach while all servers work.
+    fn usual_age(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Returns a number that changes when an index may get another meaning, because the catalog was replaced.
+    fn generation(&self) -> u64 {
+        0
     }
 }
 
@@ -68,5 +78,13 @@ impl Source for Replica {
 
     fn scope(&self) -> ReadScope {
         Replica::scope(self)
+    }
+
+    fn usual_age(&self) -> Duration {
+        self.state().borrow().report_interval.unwrap_or(OLD_REPORT_INTERVAL)
+    }
+
+    fn generation(&self) -> u64 {
+        Replica::generation(self)
     }
 }

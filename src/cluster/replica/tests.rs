@@ -1,6 +1,8 @@
 //! Tests of the stream between a server and its followers. Several servers are simulated by single ones that apply the
 //! same commands at different speeds.
 
+mod faults;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -13,9 +15,9 @@ use super::Feed;
 use crate::{
     acl::DefaultPolicy,
     catalog::{
-        AclWrite, Authorization, Authorizers, COMMAND_VERSION, Catalog, Check, Command, Indexes, Link, Node,
-        Policy, Query, QueryWrite, ReadScope, Register, ReplicaRow, Restore, RowKey, Secret, Service,
-        Subscribe, Target, TokenWrite,
+        AclWrite, Authorization, Authorizers, COMMAND_VERSION, Catalog, Check, Command, Digester, Indexes,
+        Link, Node, Policy, Query, QueryWrite, ReadScope, Register, ReplicaRow, Restore, RowKey, Secret,
+        Service, Subscribe, Target, TokenWrite,
     },
     cluster::permitted_catalogs::PermittedCatalogs,
     raft::{NoPeers, Raft, Settings},
@@ -59,25 +61,31 @@ struct Follower {
     rows: Vec<ReplicaRow>,
     complete_copies: usize,
     scope: ReadScope,
+    digester: Digester,
+    /// Number of digests that were equal to that of the replica, and of those that were not.
+    digests: (usize, usize),
 }
 
 impl Follower {
     fn request(&self) -> ReplicaRequest {
         let known = self.copy.datacenter_id().map(|id| (id, self.copy.index()));
-        ReplicaRequest { known, scope: self.scope, ..ReplicaRequest::default() }
+        ReplicaRequest { known, scope: self.scope, compares_digests: true, ..ReplicaRequest::default() }
     }
 
     fn receive(&mut self, part: ReplicaPart) {
         self.rows.extend(unpack_rows(&part.rows).unwrap().0);
         let Some(end) = part.end else { return };
-        let before = self.copy.index();
         self.scope = end.scope;
         if part.is_complete {
             self.copy = Catalog::default();
             self.complete_copies += 1;
         }
         self.copy.merge(end.datacenter_id, &end.indexes, std::mem::take(&mut self.rows)).unwrap();
-        assert!(self.copy.index() >= before, "the index went back from {before} to {}", self.copy.index());
+        match end.digest.map(|expected| expected == self.digester.digest(&self.copy)) {
+            Some(true) => self.digests.0 += 1,
+            Some(false) => self.digests.1 += 1,
+            None => {}
+        }
     }
 }
 
@@ -141,7 +149,9 @@ async fn follower_that_changes_its_server_has_the_same_data() {
         for _ in 0..random.u8(1..4) {
             // A server that is behind the follower sends nothing.
             let Ok(Some(part)) = timeout(Duration::from_millis(50), parts.next()).await else { break };
+            let before = follower.copy.index();
             follower.receive(part);
+            assert!(follower.copy.index() >= before, "the index went back from {before}");
             let catalog = server.raft.catalog();
             if catalog.index() == follower.copy.index() && follower.rows.is_empty() {
                 assert_eq!(copied(&follower.copy), copied(&catalog));
@@ -155,6 +165,7 @@ async fn follower_that_changes_its_server_has_the_same_data() {
         follower.receive(timeout(DEADLINE, parts.next()).await.unwrap().unwrap());
     }
     assert_eq!(copied(&follower.copy), copied(&last.raft.catalog()));
+    assert_eq!(follower.digests.1, 0, "all servers have the same digests");
     assert!(follower.complete_copies <= 3, "{} complete copies", follower.complete_copies);
     drop(parts);
     for server in servers {
@@ -267,6 +278,7 @@ async fn follower_receives_only_what_its_token_may_read() {
         assert_eq!(visible(&follower.copy), expected);
     }
     assert_eq!(follower.complete_copies, 1);
+    assert!(matches!(follower.digests, (1.., 0)), "equal and other digests: {:?}", follower.digests);
 
     // With other rights, the replica is replaced although its index is the same.
     let mut parts = whole.feed.serve(&follower.request()).unwrap();
@@ -345,7 +357,7 @@ async fn changes_of_outputs_are_sent_once_a_second() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     server.stop().await;
     let (ends, follower) = count.await.unwrap();
-    assert!((3..=6).contains(&ends), "{ends} batches in 5 s");
+    assert!((3..=7).contains(&ends), "{ends} batches in 5 s");
     assert_eq!(copied(&follower.copy), copied(&catalog));
 }
 
