@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::agent_tokens::AgentTokens;
 use crate::{
-    catalog::{Catalog, Command, Key, NodeEntry, Register, RowKey, Target, Text, fold},
+    catalog::{Catalog, Command, Key, NodeEntry, Register, RowKey, Service, Target, Text, fold},
     rpc::{self, CallError, Rows},
 };
 
@@ -28,6 +28,8 @@ struct Shared {
     /// Locked while the catalog is replaced, so that no change is lost.
     writing: Mutex<DigestOverrides>,
     changed: watch::Sender<u64>,
+    /// Indexes at which the servers last changed the services of this agent's node, by ID.
+    modified: ArcSwap<BTreeMap<Text, u64>>,
 }
 
 /// Digests of nodes whose rows differ from the server's, because the local catalog fills in some fields
@@ -37,7 +39,8 @@ type DigestOverrides = BTreeMap<Key, (Bytes, Bytes)>;
 impl NodeCache {
     pub fn new(rpc: rpc::Client, own: &Text, tokens: AgentTokens) -> Self {
         let (catalog, writing, changed) = (ArcSwap::default(), Mutex::default(), watch::channel(0).0);
-        NodeCache(Arc::new(Shared { rpc, tokens, own: fold(own).into(), catalog, writing, changed }))
+        let (own, modified) = (fold(own).into(), ArcSwap::default());
+        NodeCache(Arc::new(Shared { rpc, tokens, own, catalog, writing, changed, modified }))
     }
 
     /// Applies commands of this agent before or after they are written on the servers. Returns for each command
@@ -79,6 +82,11 @@ impl NodeCache {
         &self.0.own
     }
 
+    /// Returns the index that a service of this agent had when a server last sent it. The cache has its own indexes.
+    pub(super) fn modified_on_servers(&self, service: &Service) -> u64 {
+        self.0.modified.load().get(&service.id).copied().unwrap_or(0)
+    }
+
     /// Reads a node from a server. Nothing is transferred if the node is unchanged. Returns whether the cache has
     /// changed.
     pub async fn refresh(&self, node: &Text) -> Result<bool, CallError> {
@@ -99,6 +107,10 @@ impl NodeCache {
 
     /// Replaces the rows of a node. Returns whether that changed anything.
     fn replace(&self, key: &Key, rows: Rows) -> bool {
+        if key == self.own_node() {
+            let modified = rows.services.iter().map(|row| (row.service.id.clone(), row.service.modified));
+            self.0.modified.store(Arc::new(modified.collect()));
+        }
         self.write(|catalog, overrides| {
             let server_digest = rows.own_digest();
             replace(catalog, key, rows);
@@ -163,7 +175,7 @@ fn removed(entry: &NodeEntry, rows: &Rows) -> Vec<Target> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Check, Node, Service, Status};
+    use crate::catalog::{Check, Node, Status};
 
     fn register(catalog: &mut Catalog, service: &str, checks: &[&str]) {
         let check = |id: &&str| Check {

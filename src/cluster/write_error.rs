@@ -34,7 +34,8 @@ impl WriteError {
 
     /// Returns whether other writes would fail now, too.
     pub fn affects_all_calls(&self) -> bool {
-        matches!(self, WriteError::Rpc(error) if affects_all_calls(error))
+        matches!(self, WriteError::Raft(ProposeError::NoLeader))
+            || matches!(self, WriteError::Rpc(error) if affects_all_calls(error))
     }
 
     /// Returns whether the token was rejected. The write fails again until an operator changes the rights.

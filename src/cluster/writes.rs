@@ -1,8 +1,10 @@
 //! Writes to the catalog: those of this agent, of its clients, and of other agents.
 
-use super::{Cluster, Consistency, Place, Repeat, Rules, Sender, clock::now, write_error::WriteError};
+use super::{
+    Cluster, Consistency, Place, Repeat, Rules, Sender, Source, clock::now, write_error::WriteError,
+};
 use crate::{
-    catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe},
+    catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Service, Subscribe},
     raft::ProposeError,
     rpc::CallError,
 };
@@ -18,6 +20,14 @@ impl Cluster {
     /// If the token lacks a right for the command, or if the write fails.
     pub async fn propose(&self, command: Command, token: &Secret) -> Result<Reply, WriteError> {
         self.propose_for(Sender::Client, command, Some(token)).await
+    }
+
+    /// Returns the index at which the servers last changed a service of this agent's node.
+    pub(crate) fn modified_on_servers(&self, service: &Service) -> u64 {
+        match &self.source {
+            Source::Server(_) => service.modified,
+            Source::Client(client) => client.nodes.modified_on_servers(service),
+        }
     }
 
     /// Writes a command that another agent has sent, or one of this agent. The leader executes it. Without a token, no

@@ -1,6 +1,6 @@
 //! Anti-entropy: compares the registrations of this agent with its node in the catalog, and returns the
-//! commands that repair the differences. The agent is the authority for its node. The result depends only on
-//! the two states, not on a record of earlier writes.
+//! commands that repair the differences. The agent is the authority for its node, except for the tags of services with
+//! `enable_tag_override`.
 
 #[cfg(test)]
 mod tests;
@@ -8,7 +8,7 @@ mod tests;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use super::{
@@ -64,6 +64,11 @@ impl Write {
         }
     }
 
+    /// Returns the service that the command writes.
+    pub fn written_service(&self) -> Option<&Service> {
+        if let Command::Register(register) = &self.command { register.service.as_ref() } else { None }
+    }
+
     /// Describes that the servers refused the command with this error.
     pub fn refusal(&self, error: String) -> Refusal {
         let is_removal = matches!(self.command, Command::Deregister { .. });
@@ -82,7 +87,6 @@ pub fn difference(
     tokens: &AgentTokens,
     now: Instant,
 ) -> Vec<Write> {
-    adopt_tags(local, entry, scope);
     let Selection { ids, has_node, repeated } = select(local, entry, scope, now);
     let (own_token, no_id) = (WriteToken::own(tokens), Text::default());
     let deregister = |target, service, check, other_token: Option<WriteToken>| {
@@ -103,7 +107,10 @@ pub fn difference(
     for id in &ids.services {
         let stored = entry.and_then(|entry| entry.instance(id)).map(|stored| &stored.service);
         match (local.service(id).zip(local.token_of_service(id, tokens)), stored) {
-            (Some((own, token)), stored) if stored.is_none_or(|stored| !service_is_same(own, stored)) => {
+            (Some((own, token)), stored)
+                if local.has_unwritten_tags(id)
+                    || stored.is_none_or(|stored| !service_is_same(own, stored)) =>
+            {
                 let checks = differing.extract_if(.., |(service, check), _| {
                     service == id && local.token_of_check(check, tokens).secret == token.secret
                 });
@@ -182,38 +189,6 @@ fn has_service(entry: Option<&NodeEntry>, id: &str) -> bool {
     entry.is_some_and(|entry| entry.instance(id).is_some())
 }
 
-/// Time of the next full comparison.
-#[derive(Clone, Copy, Debug)]
-pub struct Schedule {
-    due: Instant,
-}
-
-impl Schedule {
-    const PERIOD: Duration = Duration::from_secs(60);
-    const RETRY: Duration = Duration::from_secs(15);
-
-    /// Creates a schedule whose first comparison is due now.
-    pub fn new(now: Instant) -> Self {
-        Schedule { due: now }
-    }
-
-    pub fn due(&self) -> Instant {
-        self.due
-    }
-
-    /// Sets the next time after a comparison. `random` is between 0 and 1 and spreads the load of agents that
-    /// started together. `scale` extends the random part in a large datacenter.
-    pub fn done(&mut self, succeeded: bool, now: Instant, random: f64, scale: u32) {
-        let base = if succeeded { Self::PERIOD } else { Self::RETRY };
-        self.due = now + base + (base * scale).mul_f64(random.clamp(0.0, 1.0));
-    }
-
-    /// Makes the next comparison due at `then` at the latest.
-    pub fn by(&mut self, then: Instant) {
-        self.due = self.due.min(then);
-    }
-}
-
 fn register(
     node: &Node,
     skip_node_update: bool,
@@ -238,13 +213,17 @@ fn service_is_same(own: &Service, stored: &Service) -> bool {
     Service { created, modified, ..own.clone() } == *stored
 }
 
-/// Adopts tags from the catalog for services with `enable_tag_override`. This comes first, so that these tags
-/// are not a difference.
-fn adopt_tags(local: &mut Local, entry: Option<&NodeEntry>, scope: Scope) {
-    if scope == Scope::Everything {
-        for instance in entry.into_iter().flat_map(NodeEntry::instances) {
-            local.adopt_tags(&fold(&instance.service.id).into(), &instance.service.tags);
-        }
+/// Adopts tags from the catalog for services with `enable_tag_override`. This comes before a full comparison, so that
+/// these tags are not a difference. `modified` returns the index at which the servers last changed a service.
+pub fn adopt_tags(
+    local: &mut Local,
+    entry: Option<&NodeEntry>,
+    modified: impl Fn(&Service) -> u64,
+    now: Instant,
+) {
+    for instance in entry.into_iter().flat_map(NodeEntry::instances) {
+        let stored = &instance.service;
+        local.adopt_tags(&fold(&stored.id).into(), stored, modified(stored), now);
     }
 }
 

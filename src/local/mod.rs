@@ -11,12 +11,15 @@
 //! - `state`: the registry with the checks that run
 //! - `persistence`: files in the data directory
 //! - `anti_entropy`, `sync_loop`: comparison with the catalog, and the task that writes the differences
+//! - `schedule`, `own_writes`: when everything is compared; confirmed writes that a server has not applied yet
 
 mod anti_entropy;
+mod own_writes;
 mod persistence;
 mod refusals;
 mod registrations;
 mod registry;
+mod schedule;
 mod state;
 mod sync_loop;
 mod write_token;

@@ -34,7 +34,7 @@ pub struct Registrations {
     pub(super) cluster: Arc<Cluster>,
     pub(super) state: Arc<LocalState>,
     /// Saves registrations. `None` without a data directory.
-    store: Option<StoreHandle>,
+    pub(super) store: Option<StoreHandle>,
     node_meta: ArcSwap<Map<Text>>,
     /// Number of local changes that have been written to the catalog, or whose write has failed.
     pub(super) synced_changes: watch::Sender<u64>,

@@ -4,6 +4,7 @@
 
 pub mod change;
 pub mod persisted;
+pub mod tags;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -17,6 +18,7 @@ use std::{
 
 use imbl::{OrdMap, ordmap::DiffItem};
 
+use self::tags::{FailedTags, TagsWritten};
 use super::refusals::{Item, Refusals};
 use crate::{
     catalog::{Check, Key, Map, Secret, Service, ServiceAddress, Status, Text, fold},
@@ -73,6 +75,9 @@ struct LocalService {
     defined: Arc<Service>,
     /// Service as it is registered. Its tags may come from the catalog if it has `enable_tag_override`.
     service: Arc<Service>,
+    tags_written: TagsWritten,
+    /// Tags of recent writes that have failed, newest first.
+    failed_tags: Vec<FailedTags>,
     token: Secret,
     source: Source,
 }
@@ -117,9 +122,12 @@ impl Local {
             self.remove_checks(|check, own| !own.is_of(&id) || new_ids.contains(check));
         }
         let defined = Arc::new(service);
+        let previous = self.services.get(&id).or_else(|| self.removed_services.get(&id));
+        let failed_tags = previous.map(|previous| previous.failed_tags.clone()).unwrap_or_default();
         let previous = self.services.get(&id).filter(|previous| previous.defined == defined);
+        let tags_written = previous.map_or(TagsWritten::No, |previous| previous.tags_written);
         let service = previous.map_or(&defined, |previous| &previous.service).clone();
-        self.put_service(id, LocalService { defined, service, token, source });
+        self.put_service(id, LocalService { defined, service, tags_written, failed_tags, token, source });
         let source = if source == Source::File { Source::FileService } else { source };
         for check in checks {
             self.put_check(check, source);
@@ -380,15 +388,6 @@ impl Local {
             self.changed.checks.insert(id);
         }
         std::mem::take(&mut self.changed)
-    }
-
-    /// Adopts the tags that a service has in the catalog if it has `enable_tag_override`.
-    pub(super) fn adopt_tags(&mut self, id: &Key, tags: &Arc<[Text]>) {
-        let Some(own) = self.services.get(id) else { return };
-        if own.service.enable_tag_override && own.service.tags != *tags {
-            let service = Arc::new(Service { tags: tags.clone(), ..Service::clone(&own.service) });
-            self.put_service(id.clone(), LocalService { service, ..own.clone() });
-        }
     }
 
     fn put_service(&mut self, id: Key, own: LocalService) {

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeSet,
     sync::{Arc, atomic::Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tokio::sync::{mpsc, watch};
@@ -12,14 +12,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     anti_entropy::{self, Scope, Write},
+    own_writes::OwnWrites,
     refusals::Item,
     registrations::Registrations,
     registry::change::Change,
+    schedule::{Outcome, Schedule},
     state::now,
     write_token::WriteToken,
 };
 use crate::{
-    catalog::{Command, Reply, Subscribe, Topic, fold},
+    catalog::{Command, Key, Reply, Subscribe, Topic, fold},
     check::CheckUpdate,
     cluster::{WriteError, affects_all_calls},
     rpc::CallError,
@@ -29,37 +31,63 @@ use crate::{
 const REAP_EVERY: Duration = Duration::from_secs(30);
 /// Minimum time to wait for a leader, so that an agent without one is idle.
 const LEADER_WAIT_MIN: Duration = Duration::from_secs(1);
+/// Minimum time between two log messages about failed requests.
+const LOG_INTERVAL: Duration = Duration::from_secs(15);
+
+/// What anti-entropy remembers from one comparison to the next.
+#[derive(Default)]
+struct SyncState {
+    own_writes: OwnWrites,
+    /// Time of the last log message about a failed request.
+    logged: Option<Instant>,
+}
+
+impl SyncState {
+    /// Returns whether to log a failed request.
+    fn must_log(&mut self, now: Instant) -> bool {
+        self.logged.take_if(|logged| now.saturating_duration_since(*logged) >= LOG_INTERVAL);
+        let is_due = self.logged.is_none();
+        self.logged.get_or_insert(now);
+        is_due
+    }
+}
 
 impl Registrations {
-    /// Compares the registrations with the catalog and writes the differences. Returns `false` if a write
-    /// failed.
+    /// Compares the registrations with the catalog and writes the differences.
     ///
     /// A client agent compares with its node cache. Before a full comparison it refreshes the cache, which
     /// transfers nothing if the node is unchanged. The cache assumes that writes succeed; it is corrected after
     /// refused ones, and by the next refresh.
-    async fn sync(&self, mut scope: Scope) -> bool {
-        let (mut all_written, mut servers_reachable) = (true, true);
+    async fn sync(&self, mut scope: Scope, sync: &mut SyncState) -> Outcome {
+        let (mut outcome, mut servers_reachable) = (Outcome::Written, true);
         if scope == Scope::Everything
             && let Err(error) = self.cluster.refresh_own_node().await
         {
             let is_forbidden = matches!(error, CallError::Forbidden(_));
             let token = is_forbidden.then(|| WriteToken::own(self.cluster.tokens()).origin.to_string());
-            tracing::warn!(
-                token,
-                %error,
-                "failed to read this node from a server before comparing registrations"
-            );
+            if is_forbidden || sync.must_log(now()) {
+                tracing::warn!(
+                    token,
+                    %error,
+                    "failed to read this node from a server before comparing registrations"
+                );
+            }
+            outcome = if is_forbidden { Outcome::Rejected } else { Outcome::Failed };
             // If a server responded, local changes can still be written.
-            (scope, all_written, servers_reachable) = (Scope::Changed, false, !affects_all_calls(&error));
+            (scope, servers_reachable) = (Scope::Changed, !affects_all_calls(&error));
         }
-        let catalog = self.cluster.catalog();
+        let catalog = sync.own_writes.catalog(self.cluster.catalog());
         let writes = {
             let mut state = self.state.lock();
-            let entry = catalog.node(&fold(&self.cluster.identity().node_name));
+            let entry = catalog.node(&fold(&self.cluster.identity().node_name)).map(|entry| &**entry);
+            if scope == Scope::Everything {
+                let modified = |service: &_| self.cluster.modified_on_servers(service);
+                anti_entropy::adopt_tags(&mut state.local, entry, modified, now());
+            }
             anti_entropy::difference(
                 &mut state.local,
                 &self.node(),
-                entry.map(|entry| &**entry),
+                entry,
                 scope,
                 self.cluster.tokens(),
                 now(),
@@ -85,7 +113,7 @@ impl Registrations {
             self.sync_failures.add((!matches!(reply, Ok(Ok(_)))).into());
             match reply {
                 Ok(Ok(applied)) => {
-                    self.state.lock().local.written(&write.item());
+                    self.written(write, applied.index, sync);
                     last_index = applied.index;
                     if is_in_replica && applied.changed {
                         self.written_index.fetch_max(applied.index, Ordering::SeqCst);
@@ -93,16 +121,21 @@ impl Registrations {
                 }
                 Ok(Err(rejection)) => {
                     tracing::error!(%rejection, "the catalog rejected a registration of this agent");
-                    all_written = false;
+                    outcome = outcome.max(Outcome::Rejected);
                 }
                 Err(error) if error.is_forbidden() => {
                     self.refused(write, &error);
                     refused.insert(write.item());
                 }
-                Err(error) if error.is_stopping() => return false,
+                Err(error) if error.is_stopping() => return Outcome::Failed,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to write registrations to the catalog, will retry");
-                    (all_written, servers_reachable) = (false, !error.affects_all_calls());
+                    if sync.must_log(now()) {
+                        tracing::warn!(%error, "failed to write registrations to the catalog, will retry");
+                    }
+                    if let Some(service) = write.written_service() {
+                        self.state.lock().local.tags_failed(&fold(&service.id).into(), service, now());
+                    }
+                    (outcome, servers_reachable) = (Outcome::Failed, !error.affects_all_calls());
                 }
             }
         }
@@ -110,10 +143,24 @@ impl Registrations {
             let accepted = writes.into_iter().filter(|write| !refused.contains(&write.item()));
             self.cluster.correct_writes(&catalog, &accepted.map(|write| write.command).collect::<Vec<_>>());
         }
-        if all_written && scope == Scope::Everything {
+        if outcome == Outcome::Written && scope == Scope::Everything {
             self.cluster.registrations_written(last_index);
         }
-        all_written
+        outcome
+    }
+
+    /// Records that the leader has applied a write at `index`.
+    fn written(&self, write: &Write, index: u64, sync: &mut SyncState) {
+        self.state.lock().local.written(&write.item());
+        if self.cluster.raft().is_some() {
+            sync.own_writes.add(&write.command, index, self.cluster.catalog());
+        }
+        let Some(service) = write.written_service() else { return };
+        let id: Key = fold(&service.id).into();
+        let is_unsaved = self.state.lock().local.tags_written(&id, service, index);
+        if is_unsaved && let Some(store) = &self.store {
+            store.save_service_later(id);
+        }
     }
 
     /// Sends a command with its token. If that is refused, the other token may have the right.
@@ -189,7 +236,7 @@ pub async fn run(registrations: Arc<Registrations>, leaving: CancellationToken, 
 
 async fn anti_entropy_loop(registrations: &Registrations) {
     let Registrations { cluster, state, .. } = registrations;
-    let mut schedule = anti_entropy::Schedule::new(now());
+    let (mut schedule, mut sync) = (Schedule::new(now()), SyncState::default());
     let mut changed = state.changes.subscribe();
     let mut catalog_replaced = cluster.subscribe(vec![Topic::Everything]);
     let (mut servers_changed, mut tokens_changed) = (cluster.server_changes(), cluster.tokens().subscribe());
@@ -202,19 +249,18 @@ async fn anti_entropy_loop(registrations: &Registrations) {
             () = tokio::time::sleep_until(due.into()) => {}
             // `cluster` owns the sender, so this cannot fail.
             _ = servers_changed.changed() => {
-                let delay = stagger(cluster.member_count()).mul_f64(fastrand::f64());
-                schedule.by(now() + delay);
+                schedule.servers_changed(now(), fastrand::f64(), cluster.member_count());
                 continue;
             }
             // `cluster` owns the sender, so this cannot fail.
             _ = tokens_changed.changed() => {
                 state.lock().local.refusals.repeat_all(now());
-                schedule = anti_entropy::Schedule::new(now());
+                schedule = Schedule::new(now());
             }
             // A restored snapshot may lack the registrations of this agent.
             _ = &mut catalog_replaced => {
                 catalog_replaced = cluster.subscribe(vec![Topic::Everything]);
-                schedule = anti_entropy::Schedule::new(now());
+                (schedule, sync) = (Schedule::new(now()), SyncState::default());
             }
         };
         let has_leader = wait_for_leader(&mut ready, cluster.rpc().leader_wait().max(LEADER_WAIT_MIN)).await;
@@ -232,11 +278,10 @@ async fn anti_entropy_loop(registrations: &Registrations) {
             continue;
         }
         is_missing_logged = false;
-        let scope = if schedule.due() <= now() { Scope::Everything } else { Scope::Changed };
-        let written = registrations.sync(scope).await;
-        if scope == Scope::Everything || !written {
-            schedule.done(written, now(), fastrand::f64(), scale(cluster.member_count()));
-        }
+        let start = now();
+        let scope = if schedule.due() <= start { Scope::Everything } else { Scope::Changed };
+        let outcome = registrations.sync(scope, &mut sync).await;
+        schedule.done(outcome, start, now(), fastrand::f64(), cluster.member_count());
         registrations.synced_changes.send_replace(change_count);
     }
 }
@@ -245,35 +290,4 @@ async fn anti_entropy_loop(registrations: &Registrations) {
 async fn wait_for_leader(ready: &mut watch::Receiver<bool>, limit: Duration) -> bool {
     // `cluster` owns the sender, so only the timeout can fail.
     tokio::time::timeout(limit, ready.wait_for(|ready| *ready)).await.is_ok()
-}
-
-/// Returns the factor by which the interval of anti-entropy grows with the number of members, as in Consul.
-fn scale(members: usize) -> u32 {
-    const UNSCALED_MEMBERS_MAX: usize = 128;
-    if members <= UNSCALED_MEMBERS_MAX {
-        1
-    } else {
-        (members - 1).ilog2() + 1 - UNSCALED_MEMBERS_MAX.ilog2() + 1
-    }
-}
-
-/// Returns the longest random delay before an agent compares its registrations after a server joined or the
-/// leader changed.
-fn stagger(members: usize) -> Duration {
-    Duration::from_secs(3) * scale(members)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn anti_entropy_interval_grows_with_the_number_of_members() {
-        for (members, factor) in
-            [(0, 1), (1, 1), (128, 1), (129, 2), (256, 2), (257, 3), (8192, 7), (8193, 8)]
-        {
-            assert_eq!(scale(members), factor, "{members}");
-        }
-        assert_eq!(stagger(300), Duration::from_secs(9));
-    }
 }

@@ -1,5 +1,9 @@
 //! Tests of anti-entropy with a catalog in memory.
 
+mod tags;
+
+use std::time::Duration;
+
 use super::*;
 use crate::{
     catalog::{Catalog, Map, Secret, Status},
@@ -38,13 +42,21 @@ impl World {
     fn sync(&mut self, scope: Scope) -> Vec<String> {
         let writes = self.difference(scope);
         let shown = writes.iter().map(|write| describe(&write.command)).collect();
-        writes.into_iter().for_each(|write| self.apply(write.command));
+        for write in writes {
+            self.apply(write.command.clone());
+            if let Some(service) = write.written_service() {
+                self.local.tags_written(&fold(&service.id).into(), service, self.catalog.index());
+            }
+        }
         assert_eq!(self.difference(Scope::Changed), []);
         shown
     }
 
     fn difference(&mut self, scope: Scope) -> Vec<Write> {
         let entry = self.catalog.node("oak").map(|entry| &**entry);
+        if scope == Scope::Everything {
+            adopt_tags(&mut self.local, entry, |service| service.modified, self.now);
+        }
         difference(&mut self.local, &self.node, entry, scope, &self.tokens, self.now)
     }
 
@@ -260,28 +272,6 @@ fn check_can_move_to_another_service_and_ids_ignore_case() {
     world.register(ServiceSpec { id: Some("WEB".into()), ..service("web", &["c1"]) }.build().unwrap());
     world.sync(Scope::Changed);
     assert_eq!(world.sync(Scope::Everything), NONE);
-}
-
-#[test]
-fn full_comparisons_are_due_after_one_to_two_minutes() {
-    let world = World::new();
-    let mut schedule = Schedule::new(world.now);
-    assert_eq!(schedule.due(), world.now);
-    for (succeeded, random, scale, secs) in [
-        (true, 0.0, 1, 60),
-        (true, 1.0, 1, 120),
-        (true, 0.5, 4, 180),
-        (false, 0.0, 1, 15),
-        (false, 1.0, 1, 30),
-        (false, 1.0, 3, 60),
-    ] {
-        schedule.done(succeeded, world.now, random, scale);
-        assert_eq!(schedule.due(), world.now + Duration::from_secs(secs));
-    }
-    schedule.by(world.now + Duration::from_secs(99));
-    assert_eq!(schedule.due(), world.now + Duration::from_secs(60), "an earlier time stays");
-    schedule.by(world.now);
-    assert_eq!(schedule.due(), world.now);
 }
 
 fn with_token(name: &str, token: &str, checks: &[&str]) -> ServiceDefinition {

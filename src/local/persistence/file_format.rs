@@ -17,7 +17,10 @@ use serde_json::Value;
 use crate::{
     catalog::{Secret, Text, fold},
     check::{CheckSpec, NODE_MAINTENANCE},
-    local::registry::persisted::{PersistedEntry, RegisteredService},
+    local::registry::{
+        persisted::{PersistedEntry, RegisteredService},
+        tags::TagsWritten,
+    },
 };
 
 /// Format version that is written. Older versions stay readable.
@@ -41,6 +44,15 @@ mod v1 {
         pub token: Secret,
         pub checks: Vec<CheckSpec>,
         pub maintenance: Option<Text>,
+        pub tag_override: Option<TagOverride>,
+    }
+
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct TagOverride {
+        pub tags: Vec<Text>,
+        pub written_at: Option<u64>,
+        pub is_unknown: bool,
     }
 
     #[derive(Serialize, Deserialize)]
@@ -57,13 +69,18 @@ mod v1 {
 /// Encodes an entry as a file.
 pub fn encode(entry: &PersistedEntry, sequence: u64) -> Vec<u8> {
     let (kind, json) = match entry {
-        PersistedEntry::Service { id, registered, checks, maintenance } => {
+        PersistedEntry::Service { id, registered, checks, maintenance, tags } => {
             let service = v1::Service {
                 id: id.clone(),
                 service: registered.as_ref().map(|own| own.service.as_ref().clone()),
                 token: registered.as_ref().map_or_else(Secret::default, |own| own.token.clone()),
                 checks: checks.iter().map(|check| check.written.as_ref().clone()).collect(),
                 maintenance: maintenance.clone(),
+                tag_override: tags.as_ref().map(|(tags, written)| v1::TagOverride {
+                    tags: tags.to_vec(),
+                    written_at: if let TagsWritten::At(index) = written { Some(*index) } else { None },
+                    is_unknown: *written == TagsWritten::Unknown,
+                }),
             };
             ("service", json(&service))
         }
@@ -122,7 +139,7 @@ fn decode_v1(kind: &str, json: &str) -> Result<PersistedEntry, String> {
         }
         "maintenance" => Ok(PersistedEntry::Maintenance(parse::<v1::Maintenance>(json)?.reason)),
         _ => {
-            let v1::Service { id, service, token, checks, maintenance } = parse(json)?;
+            let v1::Service { id, service, token, checks, maintenance, tag_override } = parse(json)?;
             let checks = checks.into_iter().map(build).collect::<Result<Vec<_>, _>>()?;
             let is_of = |other: &str| fold(other) == fold(&id);
             if id.is_empty()
@@ -132,7 +149,11 @@ fn decode_v1(kind: &str, json: &str) -> Result<PersistedEntry, String> {
                 return Err("the service IDs in the file differ".into());
             }
             let registered = service.map(|service| RegisteredService { service: Arc::new(service), token });
-            Ok(PersistedEntry::Service { id, registered, checks, maintenance })
+            let tags = tag_override.map(|v1::TagOverride { tags, written_at, is_unknown }| {
+                let otherwise = if is_unknown { TagsWritten::Unknown } else { TagsWritten::No };
+                (tags.into(), written_at.map_or(otherwise, TagsWritten::At))
+            });
+            Ok(PersistedEntry::Service { id, registered, checks, maintenance, tags })
         }
     }
 }

@@ -59,6 +59,8 @@ enum Job {
     Change(Box<Change>, Reply),
     /// Saves the current status of a TTL check.
     TtlUpdate(Key, oneshot::Sender<()>),
+    /// Saves a service again, because the catalog has received its tags.
+    SaveService(Key),
     Stop,
 }
 
@@ -94,6 +96,11 @@ impl StoreHandle {
         if let Err(failure) = self.send(|reply| Job::Change(change.into(), reply)) {
             tracing::warn!(%failure, "failed to change the registrations of this agent");
         }
+    }
+
+    /// Saves a service again without waiting. If that fails, its tags are written to the catalog again after a restart.
+    pub fn save_service_later(&self, id: Key) {
+        let _queue_is_full = self.jobs.try_send(Job::SaveService(id));
     }
 
     /// Saves the current status of a TTL check. Returns also if that fails, because the status is valid in
@@ -175,11 +182,12 @@ impl Store {
         let timeout = self.sync_due.map_or(Duration::MAX, |due| due.saturating_duration_since(now()));
         let first = queue.recv_timeout(timeout);
         let mut continues = !matches!(first, Err(RecvTimeoutError::Disconnected));
-        let (mut changes, mut ttl_updates) = (Vec::new(), Vec::new());
+        let (mut changes, mut ttl_updates, mut unsaved) = (Vec::new(), Vec::new(), Ids::default());
         for job in first.into_iter().chain(queue.try_iter()).take(BATCH_MAX) {
             match job {
                 Job::Change(change, reply) => changes.push((*change, reply)),
                 Job::TtlUpdate(id, reply) => ttl_updates.push((id, reply)),
+                Job::SaveService(id) => drop(unsaved.services.insert(id)),
                 Job::Stop => {
                     continues = false;
                     break;
@@ -188,6 +196,12 @@ impl Store {
         }
         if !changes.is_empty() {
             self.change(changes, state);
+        }
+        if !unsaved.services.is_empty() {
+            let files = files_of(&state.lock().local, &unsaved);
+            if let Err(error) = self.files.write(files) {
+                tracing::warn!(error, "failed to update the saved registrations");
+            }
         }
         if !ttl_updates.is_empty() {
             self.save_ttl_updates(ttl_updates, state);

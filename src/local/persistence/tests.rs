@@ -18,6 +18,7 @@ use crate::{
         Local,
         change::Change,
         persisted::{PersistedEntry, RegisteredService},
+        tags::TagsWritten,
     },
 };
 
@@ -202,14 +203,35 @@ fn proxy_settings_are_saved() {
         ..Service::default()
     };
     let registered = Some(RegisteredService { service: Arc::new(service), token: Secret::default() });
-    let entry = PersistedEntry::Service { id: "p".into(), registered, checks: vec![], maintenance: None };
+    let entry =
+        PersistedEntry::Service { id: "p".into(), registered, checks: vec![], maintenance: None, tags: None };
     assert_eq!(file_format::decode(&file_format::encode(&entry, 1)), Ok((1, entry)));
 }
 
 #[test]
+fn state_of_the_tags_is_saved() {
+    for written in [TagsWritten::No, TagsWritten::At(0), TagsWritten::At(7), TagsWritten::Unknown] {
+        let tags = Some((["primary".into()].into(), written));
+        let entry = PersistedEntry::Service {
+            id: "pg".into(),
+            registered: None,
+            checks: vec![],
+            maintenance: None,
+            tags,
+        };
+        assert_eq!(file_format::decode(&file_format::encode(&entry, 1)), Ok((1, entry)));
+    }
+}
+
+#[test]
 fn fields_without_a_value_are_not_saved() {
-    let entry =
-        PersistedEntry::Service { id: "web".into(), registered: None, checks: vec![], maintenance: None };
+    let entry = PersistedEntry::Service {
+        id: "web".into(),
+        registered: None,
+        checks: vec![],
+        maintenance: None,
+        tags: None,
+    };
     let file = String::from_utf8(file_format::encode(&entry, 1)).unwrap();
     assert_eq!(file.lines().nth(1), Some(r#"{"checks":[],"id":"web","token":""}"#));
 }
@@ -303,7 +325,12 @@ fn service_with_all_fields() -> PersistedEntry {
     let mut local = Local::default();
     let definition = spec.build().unwrap();
     local.apply(Change::RegisterService { definition, replace_checks: false }).unwrap();
-    local.service_entry(&"all-1".into()).unwrap()
+    let mut entry = local.service_entry(&"all-1".into()).unwrap();
+    if let PersistedEntry::Service { tags, .. } = &mut entry {
+        // The first files of this version lack the field.
+        *tags = None;
+    }
+    entry
 }
 
 fn read_states(bytes: &[u8]) -> (TtlStates, Result<(), String>) {

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use super::{Local, LocalCheck, LocalService, Source};
+use super::{Local, LocalCheck, LocalService, Source, tags::TagsWritten};
 use crate::{
     catalog::{Check, Key, Secret, Service, Status, Text, fold},
     check::{Definition, NODE_MAINTENANCE, ServiceDefinition},
@@ -19,6 +19,8 @@ pub enum PersistedEntry {
         checks: Vec<Arc<Definition>>,
         /// Reason for maintenance mode. `None` if it is off.
         maintenance: Option<Text>,
+        /// The tags of the definition, and whether the catalog has received them. `None` without `enable_tag_override`.
+        tags: Option<(Arc<[Text]>, TagsWritten)>,
     },
     /// Check of the node.
     Check(Arc<Definition>),
@@ -43,9 +45,10 @@ impl Local {
         let checks: Vec<_> = from_api.iter().filter_map(|check| check.definition.clone()).collect();
         let maintenance = from_api.iter().find(|check| check.definition.is_none());
         let maintenance = maintenance.map(|check| check.record.notes.clone());
-        let is_something = registered.is_some() || !from_api.is_empty();
+        let tags = own.defined.enable_tag_override.then(|| (own.defined.tags.clone(), own.tags_written));
+        let is_something = registered.is_some() || !from_api.is_empty() || tags.is_some();
         let id = own.service.id.clone();
-        is_something.then_some(PersistedEntry::Service { id, registered, checks, maintenance })
+        is_something.then_some(PersistedEntry::Service { id, registered, checks, maintenance, tags })
     }
 
     /// Returns what must be saved of a check of the node, or `None` if nothing. `id` is in lower case.
@@ -61,6 +64,9 @@ impl Local {
     /// with the same ID, and definitions in files replace both. Checks of a service that no longer exists are
     /// dropped. [`Local::take_unsaved`] returns the entries whose files must be updated.
     pub fn restore(&mut self, entries: Vec<PersistedEntry>) {
+        for id in self.services.keys().cloned().collect::<Vec<_>>() {
+            self.services[&id].tags_written = TagsWritten::Unknown;
+        }
         for entry in entries {
             match entry {
                 PersistedEntry::Check(definition) => {
@@ -71,7 +77,7 @@ impl Local {
                     self.unsaved.checks.insert(NODE_MAINTENANCE.into());
                     let _cannot_fail = self.maintain(None, &reason);
                 }
-                PersistedEntry::Service { id, registered, checks, maintenance } => {
+                PersistedEntry::Service { id, registered, checks, maintenance, tags } => {
                     let key: Key = fold(&id).into();
                     self.unsaved.services.insert(key.clone());
                     let is_file = |own: &LocalService| own.source == Source::File;
@@ -82,13 +88,21 @@ impl Local {
                         let definition = ServiceDefinition { service, checks: vec![], token };
                         self.register_service(definition, Source::Api, false);
                     }
-                    if !self.services.contains_key(&key) {
-                        tracing::warn!(
-                            service = &*id,
-                            "Dropped the saved checks of a service that no file defines any more"
-                        );
+                    let Some(own) = self.services.get_mut(&key) else {
+                        if !checks.is_empty() || maintenance.is_some() {
+                            tracing::warn!(
+                                service = &*id,
+                                "Dropped the saved checks of a service that no file defines any more"
+                            );
+                        }
                         continue;
-                    }
+                    };
+                    own.tags_written = match tags {
+                        Some((tags, written)) if tags == own.defined.tags => written,
+                        // The configuration file was changed while the agent was stopped.
+                        Some(_) => TagsWritten::No,
+                        None => TagsWritten::Unknown,
+                    };
                     checks.into_iter().for_each(|check| self.restore_check(check));
                     if let Some(reason) = maintenance {
                         let _cannot_fail = self.maintain(Some(&id), &reason);
