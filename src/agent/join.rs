@@ -1,5 +1,5 @@
-//! Finds other members at start, from the addresses in `join` and `retry_join`. Host names are resolved again
-//! at each attempt, because their addresses can change.
+//! Finds other members from the addresses in `join` and `retry_join`: at the start, and again when they are lost. Host
+//! names are resolved at each attempt, because their addresses can change.
 
 use std::{
     fmt,
@@ -10,7 +10,10 @@ use std::{
 
 use tokio_util::sync::CancellationToken;
 
-use crate::{gossip::Pool, net};
+use crate::{
+    gossip::{JoinOutcome, Pool, Status},
+    net,
+};
 
 /// Address of a member as the operator wrote it: an IP address or host name, with or without a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +54,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ADDRESSES_MAX: usize = 64;
 /// Minimum pause between two attempts, also if the configuration has less.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// Interval at which an agent checks whether it must join again, unless the pause between attempts is shorter.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Default for JoinSettings {
     fn default() -> Self {
@@ -137,13 +142,7 @@ impl JoinSettings {
     ) -> Result<(), Exhausted> {
         let mut failed = 0;
         loop {
-            let (mut addresses, mut errors) = (Vec::new(), Vec::new());
-            for configured in &self.addresses {
-                match configured.resolve(own.port()).await {
-                    Ok(found) => addresses.extend(found),
-                    Err(error) => errors.push(error),
-                }
-            }
+            let (mut addresses, mut errors) = self.resolve(own.port()).await;
             let has_addresses = !addresses.is_empty();
             addresses.retain(|address| *address != own);
             if errors.is_empty() && has_addresses && addresses.is_empty() {
@@ -154,9 +153,6 @@ impl JoinSettings {
             let outcomes = pool.join(addresses).await;
             attempted();
             let joined = outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).count();
-            let failure = |(address, outcome): (SocketAddr, Result<usize, String>)| {
-                Some(format!("Failed to join {address}: {}", outcome.err()?))
-            };
             errors.extend(outcomes.into_iter().filter_map(failure));
             if joined > 0 {
                 tracing::info!(
@@ -182,6 +178,61 @@ impl JoinSettings {
             }
         }
     }
+
+    /// Joins the addresses at which no living member is, whenever `is_needed` returns true, until the pool ends. The
+    /// number of attempts has no limit, because an agent that has run must not stop for a fault of others.
+    pub(super) async fn join_again(
+        &self,
+        pool: &Pool,
+        cluster: &str,
+        own: SocketAddr,
+        is_needed: impl Fn() -> bool,
+    ) {
+        let interval = self.interval.max(INTERVAL_MIN);
+        let (mut pause, mut logged) = (CHECK_INTERVAL, String::new());
+        loop {
+            tokio::time::sleep(pause.min(interval)).await;
+            if pool.ended().borrow().is_some() {
+                return;
+            }
+            if !is_needed() {
+                pause = CHECK_INTERVAL;
+                logged.clear();
+                continue;
+            }
+            pause = interval;
+            let (mut addresses, mut errors) = self.resolve(own.port()).await;
+            let members = pool.members().borrow().clone();
+            let is_alive =
+                |address| members.values().any(|it| it.address == address && it.status == Status::Alive);
+            addresses.retain(|address| *address != own && !is_alive(*address));
+            let outcomes = pool.join(addresses).await;
+            let joined = outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).count();
+            errors.extend(outcomes.into_iter().filter_map(failure));
+            let error = errors.join("; ");
+            if joined == 0 && !error.is_empty() && error != logged {
+                tracing::warn!(cluster, error, "failed to join the configured addresses again, will retry");
+            }
+            logged = error;
+        }
+    }
+
+    /// Returns the current socket addresses, and the errors of host names that cannot be resolved.
+    async fn resolve(&self, default_port: u16) -> (Vec<SocketAddr>, Vec<String>) {
+        let (mut addresses, mut errors) = (Vec::new(), Vec::new());
+        for configured in &self.addresses {
+            match configured.resolve(default_port).await {
+                Ok(found) => addresses.extend(found),
+                Err(error) => errors.push(error),
+            }
+        }
+        (addresses, errors)
+    }
+}
+
+/// Returns Consul's text for a join that has failed.
+pub(super) fn failure((address, outcome): JoinOutcome) -> Option<String> {
+    Some(format!("Failed to join {address}: {}", outcome.err()?))
 }
 
 #[cfg(test)]

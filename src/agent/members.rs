@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use super::join::JoinAddress;
+use super::join::{JoinAddress, failure};
 use crate::{
     gossip::{Member, Pool, Status},
     http,
@@ -28,9 +28,7 @@ pub async fn join(pool: &Pool, own: SocketAddr, text: &str) -> Result<(), String
     if outcomes.iter().any(|(_, outcome)| outcome.is_ok()) {
         return Ok(());
     }
-    let faults = outcomes
-        .into_iter()
-        .filter_map(|(address, outcome)| Some(format!("Failed to join {address}: {}", outcome.err()?)));
+    let faults = outcomes.into_iter().filter_map(failure);
     Err(failed_to_join(&faults.collect::<Vec<_>>()))
 }
 

@@ -224,7 +224,8 @@ pub async fn run_gossip(
 }
 
 impl Membership {
-    /// Joins the configured members. If no attempt succeeds, the agent is stopped.
+    /// Joins the configured members. If no attempt succeeds, the agent is stopped. Joins them again while a client
+    /// agent knows no living server, or a server no leader.
     async fn join(&self, joining: &JoinSettings, cluster: &Cluster, stop: &CancellationToken) {
         if joining.addresses.is_empty() {
             return;
@@ -236,8 +237,16 @@ impl Membership {
             .is_err()
         {
             tracing::error!(error = "agent: max join LAN retry exhausted, exiting", "Retry join failed");
-            self.join_failed.cancel();
+            return self.join_failed.cancel();
         }
+        let is_server = |member: &Arc<gossip::Member>| {
+            member.status == Status::Alive && member.tag("role").is_some_and(|role| &**role == "consul")
+        };
+        let is_lost = || match self.identity.server {
+            true => cluster.leader().is_none(),
+            false => !self.pool.members().borrow().values().any(is_server),
+        };
+        self.leave_started.run_until_cancelled(joining.join_again(&self.pool, "LAN", own, is_lost)).await;
     }
 
     /// Returns the gossip address of this agent.

@@ -162,8 +162,10 @@ impl Wan {
         }
         if joining.join_until_success(&self.pool, "WAN", self.address, stop, || {}).await.is_err() {
             tracing::error!(error = "agent: max join WAN retry exhausted, exiting", "Retry join failed");
-            join_failed.cancel();
+            return join_failed.cancel();
         }
+        // Each address may belong to another datacenter, so one living member is not enough.
+        joining.join_again(&self.pool, "WAN", self.address, || true).await;
     }
 
     /// Adds the other servers of this datacenter to the pool whenever one of them is missing.

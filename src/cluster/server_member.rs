@@ -54,15 +54,14 @@ impl ServerAddresses {
 }
 
 /// Returns the servers of a datacenter, including this one. If two members have the same node ID, because a
-/// server was renamed, the one that is alive counts.
+/// server was renamed, the one that is alive counts, or else the newer one.
 pub fn server_members(members: &Members, datacenter: &str) -> ServerMembers {
-    let mut servers = ServerMembers::new();
-    for (node_id, server) in members.values().filter_map(|member| parse(member, datacenter)) {
-        if servers.get(&node_id).is_none_or(|other| server.status < other.status) {
-            servers.insert(node_id, server);
-        }
-    }
-    servers
+    let mut servers: Vec<_> =
+        members.values().filter_map(|it| Some((it.generation, parse(it, datacenter)?))).collect();
+    servers.sort_by_key(|(generation, (_, server))| (server.status.is_present(), *generation));
+    let mut by_id = ServerMembers::new();
+    by_id.extend(servers.into_iter().map(|(_, server)| server));
+    by_id
 }
 
 /// Parses the tags of a member. Returns `None` if it is no server of the datacenter.

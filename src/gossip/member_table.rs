@@ -1,6 +1,10 @@
 //! Table of all known members, with digests that show at a glance whether two members have the same data.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+};
 
 use rand::{Rng, RngExt};
 
@@ -38,6 +42,10 @@ pub(crate) struct StoredRecord {
 /// Number of buckets into which members are divided for comparison.
 pub(crate) const BUCKETS: usize = 256;
 
+/// Part of the reason why a server is rejected if another datacenter has the name of its own. Servers look for it in
+/// refusals, so it must stay the same in all versions.
+pub(crate) const TWO_DATACENTERS: &str = "belong to two datacenters with the name";
+
 #[derive(Clone)]
 pub(crate) struct MemberTable {
     entries: BTreeMap<u64, Entry>,
@@ -45,8 +53,9 @@ pub(crate) struct MemberTable {
     present: usize,
     failed: usize,
     members: Members,
-    /// Member that owns each node ID. Members that left own none.
-    owners: BTreeMap<Text, u64>,
+    /// Node IDs and keys of the members that are present. Two of them have the same node ID only until one fails or
+    /// stops.
+    owners: BTreeSet<(Text, u64)>,
     changed: bool,
 }
 
@@ -58,7 +67,7 @@ impl Default for MemberTable {
             present: 0,
             failed: 0,
             members: Members::new(),
-            owners: BTreeMap::new(),
+            owners: BTreeSet::new(),
             changed: false,
         }
     }
@@ -108,10 +117,8 @@ impl MemberTable {
         self.present += usize::from(entry.state.is_present());
         self.failed += usize::from(entry.state == State::Failed);
         self.bucket_digests[bucket(entry.id.key)] ^= entry.digest();
-        if let Some(id) = entry.node_id()
-            && (entry.state.is_present() || (entry.state == State::Failed && !self.owners.contains_key(&*id)))
-        {
-            self.owners.insert(id, entry.id.key);
+        if let Some(id) = entry.node_id().filter(|_| entry.state.is_present()) {
+            self.owners.insert((id, entry.id.key));
         }
         self.publish(old.as_ref(), Some(&entry));
     }
@@ -127,10 +134,8 @@ impl MemberTable {
         self.present -= usize::from(old.state.is_present());
         self.failed -= usize::from(old.state == State::Failed);
         self.bucket_digests[bucket(old.id.key)] ^= old.digest();
-        if let Some(id) = old.node_id()
-            && self.owners.get(&id) == Some(&old.id.key)
-        {
-            self.owners.remove(&id);
+        if let Some(id) = old.node_id() {
+            self.owners.remove(&(id, old.id.key));
         }
     }
 
@@ -151,28 +156,51 @@ impl MemberTable {
 
     /// Returns the reason why a member may not be in the pool of a datacenter, or `None` if it may. Reasons are
     /// another datacenter and a node ID that another member owns.
-    pub fn lan_rejection(&self, me: &Id, datacenter: &str, id: &Id, record: &Record) -> Option<String> {
+    pub fn lan_rejection(
+        &self,
+        me: &Id,
+        datacenter: &str,
+        id: &Id,
+        record: &Record,
+        state: State,
+    ) -> Option<String> {
         let name = &record.name;
         let theirs = record.tags.get("dc").map_or("", |dc| dc);
         if theirs != datacenter {
             return Some(format!("Member '{name}' part of wrong datacenter '{theirs}'"));
         }
-        let node_id = record.tags.get("id")?;
-        let owner = *self.owners.get(&**node_id)?;
-        if owner == id.key {
-            return None;
-        }
-        let whose = match self.get(owner).and_then(|entry| entry.record.as_ref()) {
-            _ if owner == me.key => "this agent's ID".into(),
-            Some(record) => format!("member '{}'", record.name),
-            None => return None,
+        let owner = self.other_owner(id, record).filter(|_| state.is_present())?;
+        let whose = match owner.id.key == me.key {
+            true => "this agent's ID".into(),
+            false => format!("member '{}'", owner.record.as_ref()?.name),
         };
+        let node_id = record.tags.get("id")?;
         Some(format!("Member '{name}' has conflicting node ID '{node_id}' with {whose}"))
     }
 
+    /// Returns the member that owns the node ID in `record`, unless the member with this record is an owner.
+    pub fn other_owner(&self, id: &Id, record: &Record) -> Option<&Entry> {
+        let node_id = record.tags.get("id")?;
+        if self.owners.contains(&(node_id.clone(), id.key)) {
+            return None;
+        }
+        self.owners_of(node_id).next()
+    }
+
+    /// Returns a member that has the node ID of the one with this key, and started earlier.
+    pub fn older_owner(&self, key: u64) -> Option<&Entry> {
+        let entry = self.get(key)?;
+        self.owners_of(&entry.node_id()?).find(|other| other.start() < entry.start())
+    }
+
+    fn owners_of(&self, node_id: &Text) -> impl Iterator<Item = &Entry> + use<'_> {
+        let owners = self.owners.range((node_id.clone(), 0)..=(node_id.clone(), u64::MAX));
+        owners.filter_map(|(_, key)| self.get(*key))
+    }
+
     /// Returns the reason why a member may not be in the pool between datacenters, or `None` if it may. Only servers
-    /// may, and two datacenters with the same name may not.
-    pub fn wan_rejection(&self, id: &Id, record: &Record) -> Option<String> {
+    /// may, and two datacenters with the same name may not. `batch` has the rows that arrived together with the member.
+    pub fn wan_rejection(&self, id: &Id, record: &Record, batch: &[Row]) -> Option<String> {
         let tag = |tags: &Tags, name: &str| tags.get(name).cloned().unwrap_or_default();
         let (name, datacenter) = (&record.name, tag(&record.tags, "dc"));
         if &*tag(&record.tags, "role") != "consul" {
@@ -182,29 +210,32 @@ impl MemberTable {
         if datacenter_id.is_empty() {
             return Some(format!("Member '{name}' does not belong to a datacenter yet"));
         }
-        // The server itself may have a new datacenter ID after all data was deleted.
-        let is_other = |entry: &&Entry| (entry.id.key, entry.id.address) != (id.key, id.address);
-        let others = self.entries().filter(|entry| entry.state < State::Left).filter(is_other);
+        // A datacenter has a new ID after all its data was deleted. An old server is gone if a server with the new ID
+        // has its address.
+        let is_replaced = |address: SocketAddr| {
+            let known = self.entries().filter_map(|it| Some((it.id, it.state, &*it.record.as_ref()?.tags)));
+            let received = batch.iter().filter_map(|it| Some((it.id, it.state, &it.record.as_ref()?.tags)));
+            let mut there =
+                known.chain(received).filter(|(id, state, _)| id.address == address && state.is_present());
+            address == id.address || there.any(|(.., tags)| tag(tags, DATACENTER_ID) == datacenter_id)
+        };
+        let others = self.entries().filter(|entry| entry.state < State::Left);
         let records = others.filter_map(|entry| Some((entry.id.address, entry.record.as_ref()?)));
         let mut same_name = records.filter(|(_, record)| tag(&record.tags, "dc") == datacenter);
-        let (address, other) =
-            same_name.find(|(_, record)| tag(&record.tags, DATACENTER_ID) != datacenter_id)?;
+        let (address, other) = same_name.find(|(address, record)| {
+            tag(&record.tags, DATACENTER_ID) != datacenter_id && !is_replaced(*address)
+        })?;
         let other_id = tag(&other.tags, DATACENTER_ID);
         Some(format!(
-            "Members '{name}' ({}) and '{}' ({address}) belong to two datacenters with the name '{datacenter}' and the IDs {datacenter_id} and {other_id}: change one name, or remove the old servers with 'lictor force-leave -wan'",
+            "Members '{name}' ({}) and '{}' ({address}) {TWO_DATACENTERS} '{datacenter}' and the IDs {datacenter_id} and {other_id}: change one name, or remove the old servers with 'lictor force-leave -wan'",
             id.address, other.name
         ))
     }
 
-    /// Returns the owner of the node ID in `record`, if the owner started later than the member with this
-    /// record.
-    pub fn younger_owner(&self, datacenter: &str, id: &Id, record: &Record) -> Option<u64> {
-        let is_ours = record.tags.get("dc").is_some_and(|dc| **dc == *datacenter);
-        let owner = record.tags.get("id").and_then(|node_id| self.owners.get(&**node_id))?;
-        let owner_record = self.get(*owner)?.record.as_ref()?;
-        // The upper bits of a version are the first generation since the agent started.
-        let is_younger = (owner_record.version >> 16, *owner) > (record.version >> 16, id.key);
-        (is_ours && is_younger).then_some(*owner)
+    /// Returns whether the owner of the node ID in `record` started later than the member with this record.
+    pub fn has_younger_owner(&self, datacenter: &str, id: &Id, record: &Record) -> bool {
+        record.tags.get("dc").is_some_and(|dc| **dc == *datacenter)
+            && self.other_owner(id, record).is_some_and(|owner| owner.start() > start(record.version, id))
     }
 
     /// Returns a digest of the whole table. It is equal on members whose tables are equal.
@@ -256,7 +287,17 @@ pub(crate) fn bucket(key: u64) -> usize {
     (key >> 56) as usize
 }
 
+/// Returns a value that orders members by the time at which they started. The upper bits of a record's version are the
+/// first generation since the agent started.
+fn start(version: u64, id: &Id) -> (u64, u64) {
+    (version >> 16, id.key)
+}
+
 impl Entry {
+    fn start(&self) -> (u64, u64) {
+        start(self.record.as_ref().map_or(0, |record| record.version), &self.id)
+    }
+
     fn digest(&self) -> u64 {
         let version = self.record.as_ref().map_or(0, |record| record.version);
         mix(self.id.key ^ mix(self.id.generation ^ mix(version ^ mix(self.state as u64))))

@@ -6,6 +6,7 @@
 //!     health       probes and suspicions           suspicion         how long a suspicion lasts
 //!     sync         comparison of member tables     member_table      all known members, with digests
 //!     join_leave   join, leave, force-leave        broadcast_queue   information sent along with packets
+//!     admission    which agents may be members     rejoin            members of the previous run
 //!     events       user events and queries         recent_events     events that were received already
 //!   wire      encoding of packets and streams
 //!   driver    the task that runs a machine: sockets, files and clock. `pool` is its handle
@@ -33,7 +34,7 @@ mod recent_events;
 mod seal;
 mod settings;
 #[cfg(test)]
-mod sim;
+pub(crate) mod sim;
 mod suspicion;
 mod traffic;
 mod wire;

@@ -97,6 +97,7 @@ pub struct PoolEnded;
 pub(super) enum Request {
     Join { addresses: Vec<SocketAddr>, reply: oneshot::Sender<Vec<JoinOutcome>> },
     Leave,
+    Ping { name: Text, reply: oneshot::Sender<bool> },
     ForceLeave { name: Text, prune: bool, reply: oneshot::Sender<Result<(), UnknownMember>> },
     Fire { name: Text, payload: Vec<u8>, reply: oneshot::Sender<Result<u64, TooLarge>> },
     SetTags { tags: Tags, reply: oneshot::Sender<Result<(), TooLarge>> },
@@ -111,6 +112,7 @@ pub type JoinOutcome = (SocketAddr, Result<usize, String>);
 pub(super) struct Shared {
     pub events: broadcast::Sender<UserEvent>,
     pub members: watch::Receiver<Members>,
+    pub admitted: watch::Receiver<bool>,
     pub ended: watch::Receiver<Option<EndReason>>,
     pub coordinate: Mutex<Coordinate>,
     pub encrypted: watch::Receiver<bool>,
@@ -143,6 +145,17 @@ impl Pool {
 
     pub fn members(&self) -> watch::Receiver<Members> {
         self.shared.members.clone()
+    }
+
+    /// Returns whether the other members have accepted this one. This is false while it has met none, and after they
+    /// have refused its name or node ID.
+    pub(crate) fn admitted(&self) -> watch::Receiver<bool> {
+        self.shared.admitted.clone()
+    }
+
+    /// Returns whether a member responds to a ping over TCP within the probe interval. It may be a failed member.
+    pub(crate) async fn ping(&self, name: Text) -> bool {
+        self.request(|reply| Request::Ping { name, reply }).await.unwrap_or_default()
     }
 
     /// Subscribes to user events from now on.

@@ -46,7 +46,7 @@ pub const DATACENTER_ID: &str = "dc_id";
 /// State of a pool that was saved by the previous run of this agent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SavedState {
-    /// Members that were present. They are asked to let this node join again. Empty if the node had left.
+    /// Members that were present or failed. They are asked to let this node join again. Empty if the node had left.
     pub peers: BTreeMap<Text, SocketAddr>,
     pub generation: u64,
     /// Lamport clock of events and queries.

@@ -14,7 +14,8 @@ pub(crate) struct Suspicion {
     pub since: Instant,
     /// Whether the suspected member's host refused a connection from this node.
     pub refused: bool,
-    /// Whether another member has declared this one failed, so that enough members have confirmed it there.
+    /// Whether there is other evidence of the failure: another member has declared it, or an agent asks for the name
+    /// or node ID of the suspected member.
     pub reported_failed: bool,
     /// Total time by which the end was postponed because this process was paused.
     pub postponed: Duration,

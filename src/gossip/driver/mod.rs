@@ -88,6 +88,9 @@ pub struct Driver {
     reply_chunks: Arc<Semaphore>,
     running_requests: usize,
     joining: Joining,
+    /// Callers that wait for the outcome of a ping, by the ID of the ping.
+    pings: HashMap<u64, oneshot::Sender<bool>>,
+    last_ping: u64,
     keys: KeyringOperations,
     /// The journal, or `None` while a task writes to it.
     journal: Option<MemberJournal>,
@@ -97,6 +100,7 @@ pub struct Driver {
     rejections: RejectionLog,
     accept_at: Option<Instant>,
     members: watch::Sender<Members>,
+    admitted: watch::Sender<bool>,
     encrypted: watch::Sender<bool>,
     ended: watch::Sender<Option<EndReason>>,
     shared: Arc<Shared>,
@@ -164,7 +168,9 @@ impl Driver {
         let (incoming_sender, incoming) = mpsc::channel(SERVED_STREAMS_MAX);
         let (members, members_receiver) = watch::channel(machine.members().clone());
         let (ended, ended_receiver) = watch::channel(None);
+        let (admitted, is_admitted) = watch::channel(false);
         let shared = Arc::new(Shared {
+            admitted: is_admitted,
             events: broadcast::channel(EVENTS_MAX).0,
             members: members_receiver,
             ended: ended_receiver,
@@ -191,6 +197,9 @@ impl Driver {
             reply_chunks: Arc::new(Semaphore::new(REPLY_CHUNKS_MAX)),
             running_requests: 0,
             joining: Joining::default(),
+            pings: HashMap::new(),
+            last_ping: 0,
+            admitted,
             keys: KeyringOperations::new(settings.encryption.keyring),
             has_journal: journal.is_some(),
             journal,
@@ -390,6 +399,10 @@ impl Driver {
             PoolEvent::Response { id, from, payload } => self.keys.on_response(id, &from, &payload),
             PoolEvent::QueryFinished { id } => self.keys.finish_query(id),
             PoolEvent::JoinFinished { id, outcome } => self.joining.finish(id, outcome),
+            PoolEvent::PingFinished { id, responds } => {
+                let _caller_gone = self.pings.remove(&id).map(|reply| reply.send(responds));
+            }
+            PoolEvent::Admitted(is_admitted) => drop(self.admitted.send_replace(is_admitted)),
             PoolEvent::Left => self.end = Some(EndReason::Left),
             PoolEvent::Conflict(why) => self.end = Some(EndReason::Conflict(why)),
             PoolEvent::Save(entry) => self.add_unsaved(entry),

@@ -25,6 +25,11 @@ impl Driver {
                     self.machine.join(id, address, at);
                 }
             }
+            Request::Ping { name, reply } => {
+                self.last_ping += 1;
+                self.pings.insert(self.last_ping, reply);
+                self.machine.ping(self.last_ping, &name, at);
+            }
             Request::Leave => self.machine.leave(at),
             Request::ForceLeave { name, prune, reply } => {
                 let _caller_gone = reply.send(self.machine.force_leave(&name, prune, at));

@@ -318,9 +318,8 @@ impl Machine {
         self.run_foca(now, |foca, out| foca.handle_timer(timer, out));
     }
 
-    /// Suspects a member that foca itself has not found unresponsive.
-    /// `reported_failed`: whether another member has declared it failed.
-    pub(super) fn suspect(&mut self, id: Id, refused: bool, reported_failed: bool, now: Instant) {
+    /// Suspects a member that did not respond to [`Machine::verify`].
+    pub(super) fn suspect(&mut self, id: Id, refused: bool, now: Instant) {
         let Some(known) = self.foca.iter_members().find(|it| *it.id() == id) else { return };
         let incarnation = known.incarnation();
         if known.state() == State::Alive {
@@ -328,7 +327,7 @@ impl Machine {
             self.run_foca(now, |foca, out| foca.apply_many(std::iter::once(update), true, out));
         }
         self.add_suspicion(id, incarnation, self.token, refused, now);
-        if reported_failed && let Some(suspicion) = self.suspicions.get_mut(&id.key) {
+        if let Some(suspicion) = self.suspicions.get_mut(&id.key) {
             suspicion.reported_failed = true;
             self.schedule_suspicion_timeout(id.key, now);
         }

@@ -123,10 +123,8 @@ impl Machine {
             Some(first_generation)
                 if (first_generation, other.address) < (self.first_generation, me.address) =>
             {
-                self.local.stage = Stage::Stopped;
                 self.send_conflict(&other, now);
-                let text = conflict_message(&self.settings.name, me.address, other.address);
-                self.emit(PoolEvent::Conflict(text));
+                self.stop_for_conflict(conflict_message(&self.settings.name, me.address, other.address));
             }
             Some(_) => {
                 self.send_conflict(&other, now);

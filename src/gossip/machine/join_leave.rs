@@ -10,19 +10,19 @@ use foca::Timer;
 use rand::RngExt;
 
 use super::{
-    Machine, PoolEvent, RequestError, TimerEvent, UnknownMember, identity_renewal::conflict_message,
-    maintenance::MAINTENANCE_INTERVAL, stream_requests::Purpose,
+    Machine, PoolEvent, RequestError, TimerEvent, UnknownMember, maintenance::MAINTENANCE_INTERVAL,
+    rejoin::Contacts, stream_requests::Purpose,
 };
 use crate::{
     catalog::{Coordinate, Text},
     gossip::{
         identity::{Id, key},
-        member_table::{Entry, StoredRecord},
+        member_table::{Entry, StoredRecord, TWO_DATACENTERS},
         settings::{DATACENTER_ID, JournalEntry, Kind, Settings},
         wire::{
             item::{Item, Record},
             packet::{Body, Packet},
-            stream::{Reply, Row, State},
+            stream::{self, Reply, Request, Row, State},
         },
     },
 };
@@ -34,11 +34,9 @@ pub(super) struct LocalState {
     pub has_peers: bool,
     /// When this node next sends a digest of its table to another member.
     pub next_comparison: Instant,
-    /// Addresses to contact if this node must join again: members of the previous run, and those through
-    /// which it joined.
-    pub rejoin_addresses: Vec<SocketAddr>,
-    /// Number of members in the previous run.
-    pub former_members: usize,
+    pub contacts: Contacts,
+    /// Whether the last member that was asked has accepted this node.
+    pub is_admitted: bool,
     /// Short forms of this node's last identities before its current one.
     pub former_identities: VecDeque<u32>,
     /// The current second, and the number of announcements sent in it.
@@ -75,10 +73,7 @@ pub(super) struct LeaveIntent {
 
 /// Error while the datacenter of a server has no ID yet.
 const NO_DATACENTER: &str = "does not belong to a datacenter yet; try again when its servers have a leader";
-/// Error for an agent that contacts itself at another of its addresses.
-const JOINED_ITSELF: &str = "this address belongs to the agent itself";
 const LEAVE_INTENTS_MAX: usize = 256;
-const REJOIN_ADDRESSES_MAX: usize = 64;
 const ANNOUNCEMENTS_PER_SEC_MAX: u32 = 20;
 
 impl LocalState {
@@ -87,14 +82,8 @@ impl LocalState {
             stage: Stage::Running,
             has_peers: false,
             next_comparison: now,
-            rejoin_addresses: settings
-                .saved_state
-                .peers
-                .values()
-                .copied()
-                .filter(|it| *it != settings.advertise)
-                .collect(),
-            former_members: settings.saved_state.peers.len(),
+            contacts: Contacts::new(settings),
+            is_admitted: false,
             former_identities: VecDeque::new(),
             announcements: (0, 0),
             last_conflict_sent: None,
@@ -154,9 +143,11 @@ impl Machine {
         self.finish();
     }
 
+    /// Handles the outcome of a join. `is_first` is false if the join was repeated.
     pub(super) fn on_join_reply(
         &mut self,
         caller: Option<u64>,
+        is_first: bool,
         to: SocketAddr,
         reply: Result<Reply, RequestError>,
         now: Instant,
@@ -165,7 +156,12 @@ impl Machine {
             Ok(Reply::Rows { clock, whole, buckets, rows }) => {
                 self.apply_join_reply(to, clock, whole, &buckets, rows, now)
             }
-            Ok(Reply::Refused(text)) => Err(text),
+            Ok(Reply::Refused(text)) => {
+                if is_first && text.contains(TWO_DATACENTERS) && self.introduce_datacenter(caller, to, now) {
+                    return;
+                }
+                Err(text)
+            }
             Ok(_) => Err("the member sent an unexpected reply".into()),
             Err(RequestError::Refused) => Err(format!("dial tcp {to}: connect: connection refused")),
             Err(RequestError::TimedOut) => Err(format!("dial tcp {to}: i/o timeout")),
@@ -174,6 +170,21 @@ impl Machine {
         if let Some(id) = caller {
             self.emit(PoolEvent::JoinFinished { id, outcome });
         }
+    }
+
+    /// Sends the servers of this datacenter to a member that knows another datacenter with this name. If they have
+    /// replaced all servers of that one, the member accepts them and the repeated join. Returns whether they were
+    /// sent.
+    fn introduce_datacenter(&mut self, caller: Option<u64>, to: SocketAddr, now: Instant) -> bool {
+        let own_id = self.settings.tags.get(DATACENTER_ID);
+        let is_own = |entry: &&Entry| {
+            entry.record.as_ref().is_some_and(|record| record.tags.get(DATACENTER_ID) == own_id)
+        };
+        let servers = self.table.entries().filter(|entry| entry.state == State::Alive).filter(is_own);
+        let rows = servers.map(|entry| entry.row(self.age(now))).collect();
+        let request = stream::encode(&Request::Push { clock: self.recent_events.clock(), rows });
+        let deadline = self.settings.timing.stream_timeout;
+        self.send_request(to, Purpose::Introduce { caller }, request, deadline, now)
     }
 
     fn apply_join_reply(
@@ -188,16 +199,19 @@ impl Machine {
         // All members are checked before any of them is stored.
         let refusal = |row: &Row| {
             let record = row.record.as_ref()?;
-            if row.id.key == self.me().key { None } else { self.rejection_reason(&row.id, record, row.state) }
+            let known = self.table.get(row.id.key).filter(|it| it.id.address == row.id.address);
+            let is_known =
+                known.and_then(|it| it.record.as_ref()).is_some_and(|it| it.version >= record.version);
+            if row.id.key == self.me().key || is_known {
+                return None;
+            }
+            self.rejection_reason(&row.id, record, row.state, &rows)
         };
         if let Some(text) = rows.iter().find_map(refusal) {
             return Err(text);
         }
-        if to != self.settings.advertise
-            && !self.local.rejoin_addresses.contains(&to)
-            && self.local.rejoin_addresses.len() < REJOIN_ADDRESSES_MAX
-        {
-            self.local.rejoin_addresses.push(to);
+        if to != self.settings.advertise {
+            self.local.contacts.add_seed(to);
         }
         self.on_sync_reply(to, clock, whole, buckets, rows, now);
         if self.settings.kind == Kind::Wan {
@@ -205,73 +219,6 @@ impl Machine {
             self.push_rows(to, own.into_iter().collect(), now);
         }
         Ok(self.table.present())
-    }
-
-    /// Returns the reason why a member may not be in this pool. Members that left are always accepted.
-    pub(super) fn rejection_reason(&self, id: &Id, record: &Record, state: State) -> Option<String> {
-        let is_checked = state < State::Left;
-        match self.settings.kind {
-            _ if !is_checked => None,
-            Kind::Lan => self.table.lan_rejection(&self.me(), &self.settings.datacenter, id, record),
-            Kind::Wan => self.table.wan_rejection(id, record),
-        }
-    }
-
-    /// Returns whether information about a member must be ignored because it may not be in this pool, or because
-    /// another member owns its node ID.
-    ///
-    /// Two members with the same node ID may have joined at the same time through different members. All
-    /// members must then choose the same one, so the one that started later stops.
-    pub(super) fn is_rejected(&mut self, id: &Id, record: &Record, state: State) -> bool {
-        if !state.is_present() {
-            return false;
-        }
-        let Some(text) = self.rejection_reason(id, record, state) else { return false };
-        if self.settings.kind == Kind::Wan {
-            return true;
-        }
-        let younger_owner = self.table.younger_owner(&self.settings.datacenter, id, record);
-        if younger_owner.is_some_and(|owner| owner == self.me().key) && self.local.stage == Stage::Running {
-            self.local.stage = Stage::Stopped;
-            self.emit(PoolEvent::Conflict(text));
-        }
-        younger_owner.is_none()
-    }
-
-    /// Returns the reason why an agent may not join.
-    pub(super) fn join_refusal(&mut self, row: &Row, now: Instant) -> Option<String> {
-        let me = self.me();
-        let Some(record) = row.record.as_ref().filter(|it| it.fits() && key(&it.name) == row.id.key) else {
-            return Some("the agent's name or tags are invalid".into());
-        };
-        if row.id == me {
-            return Some(JOINED_ITSELF.into());
-        }
-        if row.id.key == me.key && row.id.address == me.address {
-            return None;
-        }
-        if let Some(text) = self.rejection_reason(&row.id, record, row.state) {
-            return Some(text);
-        }
-        let known = self.table.get(row.id.key);
-        if known.is_none() && self.is_full() {
-            return Some(format!("the pool has reached its limit of {} members", self.settings.members_max));
-        }
-        let old = known.filter(|it| it.state == State::Alive && it.id.address != row.id.address)?.id;
-        if old != me {
-            // The member may have moved to a new address. Probing the old one shows sooner whether it is
-            // gone.
-            let (bytes, deadline) = (self.build_ping(&old), self.settings.timing.probe_interval);
-            self.send_request(
-                old.address,
-                Purpose::Verify { of: old, reported_failed: false },
-                bytes,
-                deadline,
-                now,
-            );
-        }
-        self.counters.conflicts.add(1);
-        Some(conflict_message(&record.name, old.address, row.id.address))
     }
 
     /// Leaves the pool. [`PoolEvent::Left`] reports when the agent may stop.
@@ -333,7 +280,7 @@ impl Machine {
     pub fn force_leave(&mut self, name: &str, prune: bool, now: Instant) -> Result<(), UnknownMember> {
         let entry = self.table.find_by_name(name).filter(|entry| entry.state != State::Pruned);
         let Some(Id { key, generation, .. }) = entry.map(|entry| entry.id) else {
-            return Err(UnknownMember(name.into()));
+            return if self.forget_missing(key(name)) { Ok(()) } else { Err(UnknownMember(name.into())) };
         };
         self.on_force_leave(key, generation, prune, now);
         self.broadcast(&Item::Force { key, generation, prune });
@@ -441,18 +388,19 @@ impl Machine {
 
     /// Updates the table entry of another member. All changes of other members go through this function.
     pub(super) fn update_member(&mut self, entry: Entry, now: Instant) {
-        let (id, is_present) = (entry.id, entry.state.is_present());
+        // Failed members stay in the journal, because they may only be cut off.
+        let (id, is_saved) = (entry.id, entry.state < State::Left);
         let before =
-            self.table.get(id.key).map(|it| (it.state.is_present(), it.record.is_some(), it.id.address));
+            self.table.get(id.key).map(|it| (it.state < State::Left, it.record.is_some(), it.id.address));
         let name = entry.record.as_ref().map(|record| record.name.clone());
         if entry.state == State::Pruned {
             self.run_foca(now, |foca, out| foca.handle_timer(Timer::RemoveDown(id), out));
         }
         self.table.insert(entry);
         if let Some(name) = name
-            && before != Some((is_present, true, id.address))
+            && before != Some((is_saved, true, id.address))
         {
-            self.emit(PoolEvent::Save(match is_present {
+            self.emit(PoolEvent::Save(match is_saved {
                 true => JournalEntry::Here { name, address: id.address },
                 false => JournalEntry::Gone { name },
             }));
@@ -471,7 +419,7 @@ impl Machine {
         if record.version <= known || key(&record.name) != id.key || entry.state == State::Pruned {
             return false;
         }
-        if self.is_rejected(id, record, entry.state) {
+        if self.is_rejected(id, record, entry.state, &[]) {
             self.counters.rejected_members.add(1);
             return false;
         }

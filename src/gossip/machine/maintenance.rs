@@ -1,26 +1,21 @@
-//! Periodic tasks: contacting failed members, joining again, and removing expired members.
+//! Periodic tasks: contacting failed members, and removing expired members.
 
 use std::time::{Duration, Instant};
 
 use foca::Timer;
 use rand::{RngExt, seq::IteratorRandom};
 
-use super::{Machine, TimerEvent, join_leave::Stage, stream_requests::Purpose};
+use super::{Machine, PoolEvent, TimerEvent, join_leave::Stage, stream_requests::Purpose};
 use crate::gossip::{
     member_table::{Entry, StoredRecord},
+    settings::JournalEntry,
     wire::stream::{Row, State},
 };
 
 /// How long a `force-leave` for a live member is remembered. Serf uses the same time.
 const LEAVE_INTENT_MILLIS: i64 = 300_000;
 const REMOVAL_INTERVAL_MILLIS: i64 = 15_000;
-/// Members of the previous run are contacted for this long after the start. Later, they find this node
-/// themselves.
-const REJOIN_MILLIS: i64 = 300_000;
-const REJOIN_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of addresses contacted at a time when this node joins again.
-const REJOIN_REQUESTS: usize = 3;
 /// Information about a departed member is ignored if it expires this soon.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 
@@ -41,30 +36,12 @@ impl Machine {
         }
     }
 
-    /// Joins again if this node is alone, or if less than half of the members of the previous run are
-    /// present.
-    pub(super) fn rejoin(&mut self, now: Instant) {
-        // Shortly after the start, other members may be starting too.
-        let young = self.age(now) < 10_000;
-        self.timers
-            .schedule(now + if young { REJOIN_INTERVAL / 5 } else { REJOIN_INTERVAL }, TimerEvent::Rejoin);
-        let may_return =
-            self.age(now) < REJOIN_MILLIS && self.table.present() * 2 < self.local.former_members;
-        let few = self.foca.num_members() == 0 || may_return;
-        if few && self.local.stage == Stage::Running && self.check_datacenter().is_ok() {
-            let rejoin_addresses =
-                self.local.rejoin_addresses.iter().copied().sample(&mut self.random, REJOIN_REQUESTS);
-            for address in rejoin_addresses {
-                self.request_sync(address, Purpose::Join { caller: None }, now);
-            }
-        }
-    }
-
     /// Runs the tasks that are due every second.
     pub(super) fn run_maintenance(&mut self, now: Instant) {
         self.timers.schedule(now + MAINTENANCE_INTERVAL, TimerEvent::Maintenance);
         self.expire_requests(now);
         self.verify_members(now);
+        self.check_own_id(now);
         self.remove_expired(now);
         let at = self.age(now);
         self.local.leave_intents.retain(|_, it| at - it.at < LEAVE_INTENT_MILLIS);
@@ -92,6 +69,9 @@ impl Machine {
                 // report it as failed.
                 self.update_member(Entry { state: State::Pruned, ..entry }, now);
                 continue;
+            }
+            if let Some(record) = entry.record.filter(|_| entry.state == State::Failed) {
+                self.emit(PoolEvent::Save(JournalEntry::Gone { name: record.name.clone() }));
             }
             self.table.remove(id.key);
             self.coordinates.forget(id.key);

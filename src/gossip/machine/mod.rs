@@ -1,12 +1,14 @@
 //! State machine of one gossip pool. It takes packets, requests, replies and the time, and returns effects:
 //! what to send and what happened. It does no I/O, reads no clock, and takes all randomness from one seed.
 
+mod admission;
 mod events;
 mod health;
 mod identity_renewal;
 mod join_leave;
 mod maintenance;
 mod receive;
+mod rejoin;
 mod send;
 mod stream_requests;
 mod sync;
@@ -162,6 +164,13 @@ pub enum PoolEvent {
     Conflict(String),
     /// A change that must be saved for the next start.
     Save(JournalEntry),
+    /// The other members have accepted this node, or no longer do. At the start they have not.
+    Admitted(bool),
+    /// Outcome of a ping that the agent asked for.
+    PingFinished {
+        id: u64,
+        responds: bool,
+    },
 }
 
 /// An event that a user sent to all members.

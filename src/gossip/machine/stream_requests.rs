@@ -30,15 +30,29 @@ pub(super) enum Purpose {
     Join {
         caller: Option<u64>,
     },
+    /// Send the servers of this datacenter after a refused join, and then repeat the join.
+    Introduce {
+        caller: Option<u64>,
+    },
+    RepeatedJoin {
+        caller: Option<u64>,
+    },
     Sync,
     Push,
     Ping {
         of: Id,
     },
-    /// Find out whether a member is alive. `reported_failed`: whether another member has declared it failed.
+    /// Find out whether a member is alive, and suspect it if it does not respond.
     Verify {
         of: Id,
-        reported_failed: bool,
+    },
+    /// Find out whether an older member with this node's ID is alive.
+    IdConflict {
+        of: Id,
+    },
+    /// Find out whether a member is alive, and report the outcome under the ID `caller`.
+    Check {
+        caller: u64,
     },
     QueryResponse,
 }
@@ -63,7 +77,10 @@ impl Machine {
             return false;
         }
         let bytes = match purpose {
-            Purpose::Ping { .. } | Purpose::Verify { .. } => stream::encode(&Request::Ping(bytes)),
+            Purpose::Ping { .. }
+            | Purpose::Verify { .. }
+            | Purpose::IdConflict { .. }
+            | Purpose::Check { .. } => stream::encode(&Request::Ping(bytes)),
             _ => bytes,
         };
         self.last_request += 1;
@@ -73,8 +90,22 @@ impl Machine {
         true
     }
 
+    /// Pings a member over a stream. Returns whether the ping was sent.
+    pub(super) fn ping_by_request(&mut self, to: Id, purpose: Purpose, now: Instant) -> bool {
+        let (bytes, deadline) = (self.build_ping(&to), self.settings.timing.probe_interval);
+        self.send_request(to.address, purpose, bytes, deadline, now)
+    }
+
+    /// Pings a member over a stream, also if it has failed. [`PoolEvent::PingFinished`] reports the outcome.
+    pub(crate) fn ping(&mut self, id: u64, name: &str, now: Instant) {
+        let member = self.table.find_by_name(name).map(|entry| entry.id);
+        if !member.is_some_and(|member| self.ping_by_request(member, Purpose::Check { caller: id }, now)) {
+            self.emit(PoolEvent::PingFinished { id, responds: false });
+        }
+    }
+
     pub(super) fn request_sync(&mut self, to: SocketAddr, purpose: Purpose, now: Instant) -> bool {
-        let join = matches!(purpose, Purpose::Join { .. });
+        let join = matches!(purpose, Purpose::Join { .. } | Purpose::RepeatedJoin { .. });
         let at = self.age(now);
         let Some(me) = self.table.get(self.me().key).map(|entry| entry.row(at)) else {
             return false;
@@ -95,8 +126,18 @@ impl Machine {
                     RequestError::Failed(format!("invalid reply: {error}"))
                 })
             });
+            if let Ok(Reply::Refused(_)) = reply {
+                self.on_refused(request.to);
+            }
             match request.purpose {
-                Purpose::Join { caller } => self.on_join_reply(caller, request.to, reply, now),
+                Purpose::Join { caller } => self.on_join_reply(caller, true, request.to, reply, now),
+                Purpose::Introduce { caller } => {
+                    if reply.is_err() || !self.request_sync(request.to, Purpose::RepeatedJoin { caller }, now)
+                    {
+                        self.on_join_reply(caller, false, request.to, reply, now);
+                    }
+                }
+                Purpose::RepeatedJoin { caller } => self.on_join_reply(caller, false, request.to, reply, now),
                 Purpose::Sync => {
                     if let Ok(Reply::Rows { clock, whole, buckets, rows }) = reply {
                         self.on_sync_reply(request.to, clock, whole, &buckets, rows, now);
@@ -107,10 +148,23 @@ impl Machine {
                     Err(RequestError::Refused) => self.on_connection_refused(of, now),
                     _ => {}
                 },
-                Purpose::Verify { of, reported_failed } => match reply {
+                Purpose::Verify { of } => match reply {
                     Ok(Reply::Ack(bytes)) => drop(self.process_packet(&bytes, now)),
-                    outcome => self.suspect(of, outcome == Err(RequestError::Refused), reported_failed, now),
+                    outcome => self.suspect(of, outcome == Err(RequestError::Refused), now),
                 },
+                Purpose::IdConflict { of } => {
+                    if let Ok(Reply::Ack(_)) = reply {
+                        self.on_id_conflict(of);
+                    }
+                }
+                Purpose::Check { caller } => {
+                    // A failed member that responds is informed of its failure, and refutes it.
+                    if let Ok(Reply::Ack(bytes)) = &reply {
+                        self.process_packet(bytes, now);
+                    }
+                    let responds = matches!(reply, Ok(Reply::Ack(_)));
+                    self.emit(PoolEvent::PingFinished { id: caller, responds });
+                }
                 Purpose::Push | Purpose::QueryResponse => {}
             }
         }
@@ -154,6 +208,7 @@ impl Machine {
                 // must not contact it. Otherwise, the server sends its row again.
                 if !join || self.settings.kind == Kind::Lan {
                     self.apply_rows(vec![row], true, now);
+                    self.ask_for_admission(now);
                 }
                 Some(reply)
             }
@@ -184,21 +239,16 @@ impl Machine {
         }
     }
 
-    /// Removes requests that got no reply, and old down notices.
+    /// Ends requests that got no reply, and removes old down notices.
     pub(super) fn expire_requests(&mut self, now: Instant) {
         let at = self.age(now);
         self.down_notices.retain(|_, last| at - *last < 1000);
         let longest = self.settings.timing.stream_timeout * 2 + Duration::from_secs(5);
-        let mut lost = Vec::new();
-        self.requests.retain(|_, request| {
-            let stays = now.saturating_duration_since(request.since) < longest;
-            if !stays && let Purpose::Join { caller: Some(id) } = request.purpose {
-                lost.push(id);
-            }
-            stays
-        });
+        let is_lost = |request: &PendingRequest| now.saturating_duration_since(request.since) >= longest;
+        let lost: Vec<RequestId> =
+            self.requests.iter().filter(|(_, it)| is_lost(it)).map(|(id, _)| *id).collect();
         for id in lost {
-            self.emit(PoolEvent::JoinFinished { id, outcome: Err("timed out".into()) });
+            self.on_reply(id, Err(RequestError::Failed("timed out".into())), now);
         }
     }
 }

@@ -86,6 +86,7 @@ impl Machine {
         now: Instant,
     ) {
         self.witness(clock);
+        self.set_admitted(true);
         let at = self.age(now);
         let push = if whole { self.rows_missing_at_peer(buckets, &rows, at) } else { Vec::new() };
         self.merge_rows(rows, now);
@@ -140,12 +141,12 @@ impl Machine {
         let at = self.age(now);
         let mut updates = Vec::new();
         let mut new_rows = Vec::new();
-        for row in rows {
+        for row in &rows {
             if row.id.key == self.me().key {
-                self.on_own_row(&row, now);
-            } else if let Some(update) = self.evaluate_row(&row, now) {
+                self.on_own_row(row, now);
+            } else if let Some(update) = self.evaluate_row(row, &rows, now) {
                 updates.extend(update);
-                new_rows.push(row);
+                new_rows.push(row.clone());
             }
         }
         let new = new_rows.len();
@@ -161,14 +162,14 @@ impl Machine {
 
     /// Decides whether a row is new. Returns `None` if it is not, otherwise the update that foca needs, if
     /// any.
-    fn evaluate_row(&mut self, row: &Row, now: Instant) -> Option<Option<Member<Id>>> {
+    fn evaluate_row(&mut self, row: &Row, batch: &[Row], now: Instant) -> Option<Option<Member<Id>>> {
         let version = row.record.as_ref().map_or(0, |record| record.version);
         let foca = match row.state {
             State::Alive | State::Leaving => Member::alive(row.id),
             _ => Member::down(row.id),
         };
         if let Some(record) = &row.record
-            && (!record.fits() || self.is_rejected(&row.id, record, row.state))
+            && (!record.fits() || self.is_rejected(&row.id, record, row.state, batch))
         {
             self.counters.rejected_members.add(1);
             return None;
@@ -277,7 +278,7 @@ impl Machine {
         }
     }
 
-    fn can_sync(&self) -> bool {
+    pub(super) fn can_sync(&self) -> bool {
         self.requests.values().filter(|request| request.purpose == Purpose::Sync).count() < SYNCS_MAX
     }
 
@@ -320,15 +321,17 @@ impl Machine {
         while self.to_verify.front().is_some_and(|(_, at)| *at <= now) {
             let Some((id, _)) = self.to_verify.pop_front() else { return };
             if self.table.get(id.key).is_some_and(|entry| entry.id == id && entry.state.is_present()) {
-                let (bytes, deadline) = (self.build_ping(&id), self.settings.timing.probe_interval);
-                self.send_request(
-                    id.address,
-                    Purpose::Verify { of: id, reported_failed: true },
-                    bytes,
-                    deadline,
-                    now,
-                );
+                self.verify(id, now);
             }
+        }
+    }
+
+    /// Pings a member that is probably gone: another member has declared it failed, or an agent asks for its name or
+    /// node ID. If it does not respond, it has only a short time to refute the suspicion.
+    pub(super) fn verify(&mut self, id: Id, now: Instant) {
+        let purpose = Purpose::Verify { of: id };
+        if id != self.me() && !self.requests.values().any(|request| request.purpose == purpose) {
+            self.ping_by_request(id, purpose, now);
         }
     }
 }

@@ -25,6 +25,7 @@ impl Machine {
             self.emit(PoolEvent::Save(JournalEntry::Here { name, address: entry.id.address }));
         }
         self.table = everyone;
+        self.set_admitted(true);
         self.run_foca(now, |foca, out| foca.apply_many(others.into_iter().map(Member::alive), false, out));
         self.finish();
     }
@@ -32,6 +33,10 @@ impl Machine {
     pub(in crate::gossip) fn renew_for_test(&mut self, generation: u64, now: Instant) {
         self.renew(generation, now);
         self.finish();
+    }
+
+    pub(in crate::gossip) fn is_admitted(&self) -> bool {
+        self.local.is_admitted
     }
 
     pub(in crate::gossip) fn local_health(&self) -> u32 {

@@ -11,6 +11,8 @@ mod loss;
 mod names;
 mod network;
 mod partition;
+mod reconnect;
+mod rename;
 mod restart;
 mod stale_updates;
 
@@ -24,7 +26,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use uuid::Uuid;
 
 use super::{
-    Effect, Kind, Machine, Members, PoolEvent, RequestError, RequestId, SavedState, Settings, Timing,
+    Effect, Kind, Machine, Members, PoolEvent, RequestError, RequestId, SavedState, Settings, Status, Timing,
     UserEvent, member_table::MemberTable,
 };
 
@@ -231,6 +233,39 @@ impl Sim {
     pub fn lose_host(&mut self, at: usize) {
         self.kill(at);
         self.nodes[at].host_up = false;
+    }
+
+    /// Gives a stopped node another address. Connections to the old one time out.
+    pub fn move_to(&mut self, at: usize, address: SocketAddr) {
+        self.by_address.remove(&self.nodes[at].address);
+        self.by_address.insert(address, at);
+        self.nodes[at].address = address;
+    }
+
+    /// Returns whether every running node lists exactly the running nodes as alive, with their addresses.
+    pub fn is_connected(&self) -> bool {
+        let running = self.alive();
+        let expected: BTreeSet<_> =
+            running.iter().map(|at| (&*self.nodes[*at].name, self.nodes[*at].address)).collect();
+        running.iter().all(|at| {
+            let alive = self.members(*at).values().filter(|it| it.status == Status::Alive);
+            alive.map(|it| (&*it.name, it.address)).collect::<BTreeSet<_>>() == expected
+        })
+    }
+
+    /// Runs until the condition holds, and returns how long that took. Panics after `limit_secs`.
+    pub fn time_until(&mut self, what: &str, limit_secs: u64, condition: impl Fn(&Sim) -> bool) -> Duration {
+        let begun = self.now;
+        while !condition(self) {
+            assert!(self.now < begun + Duration::from_secs(limit_secs), "{what}: not within {limit_secs} s");
+            self.run(Duration::from_millis(100));
+        }
+        self.now - begun
+    }
+
+    /// Returns whether the running process of a node is admitted.
+    pub fn is_admitted(&self, at: usize) -> bool {
+        self.nodes[at].machine.as_ref().is_some_and(Machine::is_admitted)
     }
 
     pub fn join(&mut self, at: usize, seed: usize) {

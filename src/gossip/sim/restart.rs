@@ -246,11 +246,14 @@ fn node_stops_contacting_saved_members_that_are_gone() {
     let gone = (0..40_u8).map(|at| (format!("gone-{at}").as_str().into(), ([10, 50, 0, at], 8301).into()));
     sim.nodes[9].saved_state.peers = gone.chain([("node-0".into(), sim.nodes[0].address)]).collect();
     sim.run(Duration::from_secs(1));
-    sim.start(9);
+    let mut settings = sim.settings(9);
+    settings.timing.reconnect_timeout = Duration::from_secs(300);
+    sim.start_with(9, settings);
     sim.join(9, 0);
     sim.run(Duration::from_secs(310));
     let before = sim.nodes[9].stream_bytes;
     sim.run(Duration::from_secs(60));
     assert_eq!(sim.members(9).len(), 10);
     assert_eq!(sim.nodes[9].stream_bytes - before, 0, "the node sends no more requests");
+    assert_eq!(sim.nodes[9].saved_state.peers.len(), 9, "the next run does not contact them either");
 }
