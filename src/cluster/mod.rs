@@ -3,6 +3,7 @@
 //!
 //! - `leader`: duties of the leader
 //! - `acls`: settings of access control, and what tokens may do
+//! - `admission`: whether this agent may register its node
 //! - `agent_tokens`, `token_purpose`, `saved_tokens`: tokens that this agent uses; the file with those that clients
 //!   have set
 //! - `remote_tokens`, `token_cache`, `token_requests`: tokens that only other agents have; requests for them
@@ -27,6 +28,7 @@
 //! - `writes`, `write_error`: writes to the catalog, and their errors
 
 mod acls;
+mod admission;
 mod agent_tokens;
 mod bootstrap;
 mod bootstrap_task;
@@ -122,6 +124,8 @@ pub struct Cluster {
     ready: watch::Sender<bool>,
     /// Whether this agent still tries to contact the agents in `retry_join` for the first time.
     is_joining: watch::Sender<bool>,
+    /// Whether the gossip pool has admitted this agent.
+    admitted: std::sync::OnceLock<watch::Receiver<bool>>,
     tokens: AgentTokens,
     /// `None` if access control is disabled.
     acls: Option<Acls>,

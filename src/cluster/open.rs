@@ -142,6 +142,7 @@ impl Cluster {
             servers_changed: watch::channel(0).0,
             ready,
             is_joining,
+            admitted: Default::default(),
             tokens,
             acls,
             write_durations: WriteDurations::default(),

@@ -278,6 +278,16 @@ async fn anti_entropy_loop(registrations: &Registrations) {
             continue;
         }
         is_missing_logged = false;
+        if !cluster.is_admitted() {
+            // Clients do not wait. A full comparison follows as soon as the gossip pool has admitted this agent.
+            registrations.synced_changes.send_replace(change_count);
+            tokio::select! {
+                () = cluster.wait_for_admission() => {}
+                _ = changed.changed() => {}
+            }
+            schedule.by(now());
+            continue;
+        }
         let start = now();
         let scope = if schedule.due() <= start { Scope::Everything } else { Scope::Changed };
         let outcome = registrations.sync(scope, &mut sync).await;
