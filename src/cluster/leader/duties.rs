@@ -71,7 +71,7 @@ impl Duties {
         voters: VotersTask,
         acls: Option<AclSettings>,
     ) -> Duties {
-        let member_sync = MemberSync::new(own, mass_failure, suspicion);
+        let member_sync = MemberSync::new(own, mass_failure, suspicion, voters.pool.clone());
         Duties { member_sync, expiry: ExpiryTask::default(), voters, acls, acl_replication: None }
     }
 

@@ -1,15 +1,14 @@
-//! Detects mass failures. If many members fail at once, it is more likely that this server is cut off than that all of
-//! them have failed. Their failures are then unconfirmed, and their health checks keep their status. A failure is
-//! confirmed by an operator, or when no other member has failed for `confirm_after`. This file does no I/O.
+//! Decides whether the leader believes a failure that gossip reports. It pings the member over TCP, and some client
+//! agents that are alive. It doubts the failure only with evidence: the member responds, or almost no client agent
+//! does. The member's health check then keeps its status. This file does no I/O.
 //!
 //! ```text
-//! alive ─fails─> failed ─many others fail, too─> unconfirmed ─no further failure, or an operator confirms─> failed
-//!   ^───recovers────┴───────────recovers────────────┘
+//! alive ─fails─> unchecked ─pings: no evidence──────────────────────────────────────────> confirmed
+//!   ^               └──────pings: evidence─> unconfirmed ─evidence ends, timeout, operator──┘
+//!   └────────────────────────recovers────────────┘
 //! ```
 //!
-//! Failures with at most a suspicion period between them form one burst. A burst can be long, because an agent that is
-//! cut off from thousands of members suspects only one of them per second. Therefore `confirm_after` counts from the
-//! last failure. There is an upper limit, because some members may have failed while others come and go.
+//! A confirmed failure is never doubted again, so a dead host never returns to DNS.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,6 +28,17 @@ pub struct MassFailure {
     pub confirm_after: Duration,
 }
 
+/// The leader is cut off if it reaches at most this percentage of the client agents.
+const REACHED_PERCENT_MAX: usize = 10;
+/// Maximum number of failed members that are pinged in one round. Further ones count as not responding.
+const FAILED_PINGS_MAX: usize = 96;
+/// Number of living client agents that are pinged in one round, to estimate how many the leader reaches.
+const SAMPLE_SIZE: usize = 32;
+/// Pause between two rounds of pings while failures are unconfirmed.
+const ROUND_PAUSE: Duration = Duration::from_secs(2);
+/// Time for which failures stay unconfirmed after the leader reaches client agents again, so that gossip can find the
+/// others.
+const RECOVERY_TIME: Duration = Duration::from_secs(15);
 /// Failures stay unconfirmed for at most this many times `confirm_after`, even if more members fail.
 const UNCONFIRMED_PERIODS_MAX: u32 = 6;
 
@@ -49,303 +59,196 @@ impl MassFailure {
     }
 }
 
-/// Recent failures, and which of them are unconfirmed.
+/// Failures that are not confirmed yet.
 #[derive(Debug)]
 pub struct MassFailureDetector {
     settings: MassFailure,
-    /// Members that failed in the current burst.
-    burst: BTreeSet<Key>,
-    /// Time of the last failure.
-    last_failure: Option<Instant>,
-    /// Time at which the burst became a mass failure.
-    mass_failure_since: Option<Instant>,
-    /// Unconfirmed failures, and when each is confirmed if no other member fails.
-    unconfirmed: BTreeMap<Key, Instant>,
+    failures: BTreeMap<Key, Failure>,
+    /// The pings that are in progress.
+    round: Option<Round>,
+    next_round: Option<Instant>,
+    /// When a round last found that the leader is cut off. `None` after all failures of that time have ended.
+    cut_off_at: Option<Instant>,
+    random: fastrand::Rng,
 }
 
-impl MassFailureDetector {
-    pub fn new(settings: MassFailure) -> MassFailureDetector {
-        MassFailureDetector {
-            settings,
-            burst: BTreeSet::new(),
-            last_failure: None,
-            mass_failure_since: None,
-            unconfirmed: BTreeMap::new(),
-        }
-    }
-
-    pub fn settings(&self) -> MassFailure {
-        self.settings
-    }
-
-    /// Records the failure of a healthy member. `suspicion` is the longest time between two failures of one
-    /// burst.
-    pub fn member_failed(&mut self, key: &Key, now: Instant, suspicion: Duration) {
-        if self.settings.is_off() {
-            return;
-        }
-        if self
-            .last_failure
-            .is_some_and(|last_failure| now.saturating_duration_since(last_failure) > suspicion)
-        {
-            self.burst.clear();
-            self.mass_failure_since = None;
-        }
-        self.last_failure = Some(now);
-        self.burst.insert(key.clone());
-    }
-
-    /// Removes a member that is alive again or has left.
-    pub fn member_recovered(&mut self, key: &str) {
-        self.burst.remove(key);
-        self.unconfirmed.remove(key);
-    }
-
-    /// Returns the failures that have become unconfirmed, and those that are confirmed now. `alive` is the
-    /// number of members that are left.
-    pub fn judge(&mut self, alive: usize, now: Instant) -> StatusChanges {
-        let mut changes = StatusChanges::default();
-        if self.settings.is_mass_failure(self.burst.len(), alive) {
-            let mass_failure_since = *self.mass_failure_since.get_or_insert(now);
-            let confirm_at = self.confirm_at(mass_failure_since, now);
-            for key in self.burst.iter().filter(|_| confirm_at > now) {
-                if !self.unconfirmed.contains_key(key) {
-                    self.unconfirmed.insert(key.clone(), confirm_at);
-                    changes.unconfirmed.push(key.clone());
-                }
-            }
-        }
-        if let Some(mass_failure_since) = self.mass_failure_since {
-            let confirm_at = self.confirm_at(mass_failure_since, now);
-            let of_burst = |(key, _): &(&Key, &mut Instant)| self.burst.contains(*key);
-            self.unconfirmed.iter_mut().filter(of_burst).for_each(|(_, own)| *own = confirm_at);
-        }
-        let over =
-            self.unconfirmed.iter().filter(|(_, confirm_at)| **confirm_at <= now).map(|(key, _)| key.clone());
-        changes.confirmed = self.confirm(over.collect());
-        changes
-    }
-
-    /// Returns the time at which the failures of the current burst are confirmed.
-    fn confirm_at(&self, mass_failure_since: Instant, now: Instant) -> Instant {
-        let after = self.settings.confirm_after;
-        (self.last_failure.unwrap_or(now) + after)
-            .min(mass_failure_since + after.saturating_mul(UNCONFIRMED_PERIODS_MAX))
-    }
-
-    /// Returns whether there are no recent and no unconfirmed failures.
-    pub fn is_idle(&self) -> bool {
-        self.burst.is_empty() && self.unconfirmed.is_empty()
-    }
-
-    pub fn is_unconfirmed(&self, key: &str) -> bool {
-        self.unconfirmed.contains_key(key)
-    }
-
-    /// Returns the members with unconfirmed failures, sorted by name.
-    pub fn unconfirmed(&self) -> impl ExactSizeIterator<Item = &Key> {
-        self.unconfirmed.keys()
-    }
-
-    /// Confirms failures. Returns those that were unconfirmed.
-    pub fn confirm(&mut self, keys: Vec<Key>) -> Vec<Key> {
-        keys.into_iter()
-            .filter(|key| {
-                self.burst.remove(key);
-                self.unconfirmed.remove(key).is_some()
-            })
-            .collect()
-    }
-
-    /// Returns the time at which the next failure is confirmed.
-    pub fn due(&self) -> Option<Instant> {
-        self.unconfirmed.values().min().copied()
-    }
+/// The members as gossip and the catalog know them.
+#[derive(Debug, Default)]
+pub struct Census {
+    /// Number of members that are alive.
+    pub alive: usize,
+    /// The client agents among them.
+    pub clients: Vec<Key>,
 }
 
 /// Members whose state has changed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct StatusChanges {
     pub unconfirmed: Vec<Key>,
+    /// Failures that are confirmed after they were unconfirmed.
     pub confirmed: Vec<Key>,
+    /// Failures that are confirmed by their first round of pings.
+    pub certain: Vec<Key>,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+#[derive(Debug)]
+struct Failure {
+    is_client: bool,
+    /// Whether the member responded to the last ping.
+    responds: bool,
+    /// `None` until the first round of pings has ended.
+    doubt: Option<Doubt>,
+}
 
-    const SUSPICION: Duration = Duration::from_secs(24);
-    const NONE: [Key; 0] = [];
+#[derive(Clone, Copy, Debug)]
+struct Doubt {
+    since: Instant,
+    /// Time of the last failure that followed this one closely.
+    last_failure: Instant,
+}
 
-    fn secs(count: u64) -> Duration {
-        Duration::from_secs(count)
+#[derive(Debug)]
+struct Round {
+    /// The failures about which this round decides.
+    failed: BTreeSet<Key>,
+    sample: Vec<Key>,
+    /// Number of members that gossip considered alive at the start.
+    alive: usize,
+    /// Number of client agents among them.
+    alive_clients: usize,
+}
+
+impl MassFailureDetector {
+    pub fn new(settings: MassFailure, seed: u64) -> MassFailureDetector {
+        let (failures, random) = (BTreeMap::new(), fastrand::Rng::with_seed(seed));
+        MassFailureDetector { settings, failures, round: None, next_round: None, cut_off_at: None, random }
     }
 
-    fn detector(percent: u32, members_min: usize, confirm_secs: u64) -> MassFailureDetector {
-        MassFailureDetector::new(MassFailure { percent, members_min, confirm_after: secs(confirm_secs) })
+    pub fn settings(&self) -> MassFailure {
+        self.settings
     }
 
-    #[expect(clippy::disallowed_methods, reason = "a test needs some time to count from")]
-    fn start() -> Instant {
-        Instant::now()
-    }
-
-    fn key(number: usize) -> Key {
-        format!("n{number:04}").into()
-    }
-
-    /// Columns: number of members, number of failures, seconds between two failures, unconfirmed failures at
-    /// the end.
-    #[test]
-    fn many_failures_at_once_are_unconfirmed() {
-        let table = [
-            // members, failures, seconds between two failures, unconfirmed
-            (30, 9, 0, 0),   // fewer than ten failures
-            (30, 10, 0, 10), // a third of the members
-            (40, 12, 0, 0),  // exactly 30 %
-            (40, 13, 0, 13),
-            (1000, 300, 0, 0),
-            (1000, 301, 0, 301),
-            (12, 12, 0, 12),     // all members
-            (30, 12, 24, 12),    // one burst, because the pauses are not longer than a suspicion period
-            (30, 12, 25, 0),     // each failure is a burst of its own
-            (1000, 400, 1, 400), // a server that is cut off detects one failure per second
-        ];
-        for (all, failed, between, unconfirmed) in table {
-            let (mut detector, mut now) = (MassFailureDetector::new(MassFailure::default()), start());
-            for number in 0..failed {
-                detector.member_failed(&key(number), now, SUSPICION);
-                assert_eq!(detector.judge(all - number - 1, now).confirmed, NONE, "{failed} of {all}");
-                now += secs(between);
-            }
-            assert_eq!(detector.unconfirmed().len(), unconfirmed, "{failed} of {all}, {between} s between");
+    /// Records the failure of a healthy member.
+    pub fn member_failed(&mut self, key: &Key, is_client: bool, now: Instant) {
+        if !self.settings.is_off() {
+            self.failures.insert(key.clone(), Failure { is_client, responds: false, doubt: None });
+            self.next_round = Some(now);
         }
     }
 
-    #[test]
-    fn detection_can_be_turned_off() {
-        for (percent, least, confirm) in [(0, 10, 300), (30, 0, 300), (30, 10, 0)] {
-            let (mut detector, now) = (detector(percent, least, confirm), start());
-            for number in 0..100 {
-                detector.member_failed(&key(number), now, SUSPICION);
-                assert_eq!(detector.judge(99 - number, now), StatusChanges::default());
-            }
+    /// Removes a member that is alive again or has left.
+    pub fn member_recovered(&mut self, key: &str) {
+        self.failures.remove(key);
+        if let Some(round) = &mut self.round {
+            round.failed.remove(key);
+        }
+        if self.failures.is_empty() {
+            (self.next_round, self.cut_off_at) = (None, None);
         }
     }
 
-    #[test]
-    fn failures_are_confirmed_by_time_or_by_an_operator() {
-        let (mut detector, start) = (detector(30, 10, 300), start());
-        for number in 0..10 {
-            detector.member_failed(&key(number), start + secs(number as u64), SUSPICION);
-        }
-        let changes = detector.judge(5, start + secs(9));
-        assert_eq!(changes.unconfirmed.len(), 10, "including the nine failures before the limit was reached");
-        assert_eq!(detector.due(), Some(start + secs(309)));
-        detector.member_failed(&key(10), start + secs(19), SUSPICION);
-        assert_eq!(detector.judge(4, start + secs(19)).unconfirmed, [key(10)]);
-        assert_eq!(detector.due(), Some(start + secs(319)), "the time counts from the last failure");
-        assert_eq!(detector.judge(4, start + secs(318)), StatusChanges::default());
-        detector.member_recovered(&key(3));
-        assert_eq!(detector.confirm(vec![key(3), key(4), key(77)]), [key(4)]);
-        assert_eq!(
-            detector.judge(5, start + secs(318)),
-            StatusChanges::default(),
-            "confirmed failures do not become unconfirmed again"
-        );
-        assert_eq!(detector.judge(5, start + secs(319)).confirmed.len(), 9);
-        assert_eq!((detector.unconfirmed().len(), detector.due()), (0, None));
-        detector.member_failed(&key(1), start + secs(410), SUSPICION);
-        assert_eq!(
-            detector.judge(14, start + secs(410)),
-            StatusChanges::default(),
-            "a single failure needs no confirmation"
-        );
+    /// Returns the time at which the next round of pings must start. `None` while one is in progress.
+    pub fn due(&self) -> Option<Instant> {
+        self.next_round.filter(|_| self.round.is_none())
     }
 
-    /// A burst that never ends must not delay confirmation for ever, because DNS would return failed
-    /// instances for hours.
-    #[test]
-    fn failures_do_not_stay_unconfirmed_for_ever() {
-        let (mut detector, start) = (detector(30, 10, 60), start());
-        let mut confirmed = 0;
-        for number in 0..1000 {
-            let now = start + secs(number);
-            detector.member_failed(&key(number as usize), now, SUSPICION);
-            let changes = detector.judge(5, now);
-            assert!(
-                number <= 9 + 360 || changes.unconfirmed.is_empty(),
-                "failures are confirmed from now on"
-            );
-            confirmed += changes.confirmed.len();
-            let expected = if number < 9 + 360 { 0 } else { 9 + 360 };
-            assert_eq!(confirmed, expected, "after {number} s");
-        }
-        let later = start + secs(2000);
-        (0..10).for_each(|number| detector.member_failed(&key(number), later, SUSPICION));
-        assert_eq!(detector.judge(5, later).unconfirmed.len(), 10, "a new burst starts from zero");
+    /// Starts a round, and returns the members to ping. Its outcome must be passed to
+    /// [`MassFailureDetector::finish_round`].
+    pub fn start_round(&mut self, mut census: Census) -> Vec<Key> {
+        let mut failed: Vec<(&Key, &Failure)> = self.failures.iter().collect();
+        self.random.shuffle(&mut failed);
+        failed.sort_by_key(|(_, failure)| (!failure.responds, failure.doubt.is_some()));
+        let alive_clients = census.clients.len();
+        let may_be_cut_off =
+            self.cut_off_at.is_some() || alive_clients + failed.len() >= self.settings.members_min;
+        self.random.shuffle(&mut census.clients);
+        census.clients.truncate(if may_be_cut_off { SAMPLE_SIZE } else { 0 });
+        let pinged = failed.iter().take(FAILED_PINGS_MAX).map(|(key, _)| *key).chain(&census.clients);
+        let pinged = pinged.cloned().collect();
+        let failed = self.failures.keys().cloned().collect();
+        self.round = Some(Round { failed, sample: census.clients, alive: census.alive, alive_clients });
+        self.next_round = None;
+        pinged
     }
 
-    #[test]
-    fn recovered_members_do_not_count() {
-        let (mut detector, now) = (detector(30, 10, 300), start());
-        for number in 0..50 {
-            detector.member_failed(&key(number), now, SUSPICION);
-            detector.member_recovered(&key(number));
-            assert_eq!(detector.judge(20, now), StatusChanges::default());
+    /// Decides about the failures of a round. `responding` has the members that responded to their ping. `burst` is
+    /// the longest time between two failures that have the same cause.
+    pub fn finish_round(
+        &mut self,
+        responding: &BTreeSet<Key>,
+        burst: Duration,
+        now: Instant,
+    ) -> StatusChanges {
+        let mut changes = StatusChanges::default();
+        let Some(round) = self.round.take() else { return changes };
+        if self.is_cut_off(&round, responding) {
+            self.cut_off_at = Some(now);
         }
-    }
-
-    /// After any sequence of events, only failed members are unconfirmed, none for too long, and each change
-    /// is returned once.
-    #[test]
-    fn invariants_hold_for_random_events() {
-        for seed in 0..200 {
-            let mut random = fastrand::Rng::with_seed(seed);
-            let (mut detector, mut now) = (detector(30, 10, 60), start());
-            let all = random.usize(1..80);
-            let (mut failed, mut last_failure) = (BTreeSet::new(), now);
-            let mut unconfirmed_since: BTreeMap<Key, Instant> = BTreeMap::new();
-            for step in 0..400 {
-                let member = key(random.usize(..all));
-                match random.u8(..10) {
-                    0..6 if !failed.contains(&member) => {
-                        detector.member_failed(&member, now, SUSPICION);
-                        failed.insert(member);
-                        last_failure = now;
-                    }
-                    6..8 => {
-                        detector.member_recovered(&member);
-                        failed.remove(&member);
-                        unconfirmed_since.remove(&member);
-                    }
-                    8 => {
-                        for key in detector.confirm(vec![member]) {
-                            assert!(unconfirmed_since.remove(&key).is_some(), "seed {seed}, step {step}");
-                        }
-                    }
-                    _ => now += secs(random.u64(..30)),
+        self.cut_off_at.take_if(|at| now >= *at + RECOVERY_TIME);
+        let is_new = |key| self.failures.get(key).is_some_and(|failure: &Failure| failure.doubt.is_none());
+        let (has_new, confirm_after) = (round.failed.iter().any(is_new), self.settings.confirm_after);
+        for key in round.failed {
+            let Some(failure) = self.failures.get_mut(&key) else { continue };
+            failure.responds = responding.contains(&key);
+            let has_evidence = failure.responds || (failure.is_client && self.cut_off_at.is_some());
+            match &mut failure.doubt {
+                None if has_evidence => {
+                    failure.doubt = Some(Doubt { since: now, last_failure: now });
+                    changes.unconfirmed.push(key);
                 }
-                let changes = detector.judge(all - failed.len(), now);
-                for key in changes.unconfirmed {
-                    assert!(
-                        unconfirmed_since.insert(key, now).is_none(),
-                        "seed {seed}, step {step}: returned twice"
-                    );
-                }
-                for key in changes.confirmed {
-                    assert!(
-                        unconfirmed_since.remove(&key).is_some(),
-                        "seed {seed}, step {step}: was not unconfirmed"
-                    );
-                }
-                assert!(detector.unconfirmed().eq(unconfirmed_since.keys()), "seed {seed}, step {step}");
-                for (key, mass_failure_since) in &unconfirmed_since {
-                    assert!(failed.contains(key), "seed {seed}, step {step}: {key} has not failed");
-                    let is_long = last_failure + secs(60) <= now || *mass_failure_since + secs(360) <= now;
-                    assert!(!is_long, "seed {seed}, step {step}: {key} is unconfirmed for too long");
+                None => changes.certain.push(key),
+                Some(doubt) => {
+                    // A leader that is cut off from thousands of members notices their failures one by one.
+                    if has_new && now <= doubt.last_failure + burst {
+                        doubt.last_failure = now;
+                    }
+                    let latest = doubt.since + confirm_after.saturating_mul(UNCONFIRMED_PERIODS_MAX);
+                    if !has_evidence || now >= latest.min(doubt.last_failure + confirm_after) {
+                        changes.confirmed.push(key);
+                    }
                 }
             }
         }
+        self.next_round.get_or_insert(now + ROUND_PAUSE);
+        changes.certain.iter().chain(&changes.confirmed).for_each(|key| self.member_recovered(key));
+        self.next_round.take_if(|_| self.failures.is_empty());
+        changes
+    }
+
+    /// Returns whether the leader reaches almost no client agent, of enough for a mass failure.
+    fn is_cut_off(&self, round: &Round, responding: &BTreeSet<Key>) -> bool {
+        let sampled = round.sample.iter().filter(|key| responding.contains(*key)).count();
+        let alive_reached =
+            (round.alive_clients * sampled).checked_div(round.sample.len()).unwrap_or(round.alive_clients);
+        let is_client = |key: &&Key| self.failures.get(*key).is_some_and(|failure| failure.is_client);
+        let failed = round.failed.iter().filter(is_client);
+        let reached = alive_reached + failed.clone().filter(|key| responding.contains(*key)).count();
+        let clients = round.alive_clients + failed.count();
+        let others = round.alive.saturating_sub(round.alive_clients);
+        // Members that an operator confirms or removes do not end the doubts about the others.
+        let are_many =
+            self.cut_off_at.is_some() || self.settings.is_mass_failure(clients - reached, reached + others);
+        clients > 0 && are_many && reached * 100 <= clients * REACHED_PERCENT_MAX
+    }
+
+    /// Returns whether a failure waits for its first round of pings.
+    pub fn is_unchecked(&self, key: &str) -> bool {
+        self.failures.get(key).is_some_and(|failure| failure.doubt.is_none())
+    }
+
+    pub fn is_unconfirmed(&self, key: &str) -> bool {
+        self.failures.get(key).is_some_and(|failure| failure.doubt.is_some())
+    }
+
+    /// Returns the members with unconfirmed failures, sorted by name.
+    pub fn unconfirmed(&self) -> Vec<Key> {
+        self.failures.keys().filter(|key| self.is_unconfirmed(key)).cloned().collect()
+    }
+
+    /// Confirms failures. Returns those that were unconfirmed.
+    pub fn confirm(&mut self, mut keys: Vec<Key>) -> Vec<Key> {
+        keys.retain(|key| self.is_unconfirmed(key));
+        keys.iter().for_each(|key| self.member_recovered(key));
+        keys
     }
 }

@@ -26,7 +26,7 @@ pub struct Member {
 }
 
 /// Value of the tag `role` on servers.
-const SERVER: &str = "consul";
+pub const SERVER: &str = "consul";
 
 impl From<&gossip::Member> for Member {
     fn from(member: &gossip::Member) -> Self {

@@ -3,15 +3,18 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use imbl::ordmap::DiffItem;
 
 use super::{
-    mass_failure::{MassFailure, MassFailureDetector, StatusChanges},
-    member::Member,
-    reconcile::{FailureConfidence, is_healthy, reap, reconcile, reconcile_own, serf_health, unknown},
+    mass_failure::{Census, MassFailure, MassFailureDetector, StatusChanges},
+    member::{Member, SERVER},
+    reconcile::{
+        FailureConfidence, is_healthy, is_server, reap, reconcile, reconcile_own, serf_health, unknown,
+    },
 };
 use crate::{
     catalog::{Catalog, Command, Key, NodeEntry, fold},
@@ -33,8 +36,8 @@ pub struct MemberReconciler {
     /// Members whose rows must be compared with the catalog, and how many commands were returned for each
     /// since then.
     pending: BTreeMap<Key, u8>,
-    /// Failed members, and whether the catalog had them as healthy before.
-    failed: BTreeMap<Key, bool>,
+    /// Members that have failed, and agents that gossip has not known for too long.
+    failed: BTreeSet<Key>,
     /// Nodes of agents that gossip does not know, and since when.
     unknown_nodes: BTreeMap<Key, Instant>,
     /// Members that have left.
@@ -46,20 +49,21 @@ pub struct MemberReconciler {
     doubtful: BTreeMap<Key, Instant>,
     detector: MassFailureDetector,
     suspicion: Suspicion,
+    seed: u64,
 }
 
 /// Event that must be logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// Failures that are unconfirmed, because many members failed at once. `first` is one of them.
+    /// Failures that are unconfirmed, because there is evidence of a fault in the network. `first` is one of them.
     Unconfirmed { members: usize, first: Key },
     /// Failures that were unconfirmed and are confirmed now.
     Confirmed { members: usize, first: Key },
 }
 
-/// Time after which a node's health check becomes critical if gossip does not know the node's agent. A server
-/// that has lost its list of members may need a minute to find them again.
-const UNKNOWN_CRITICAL_AFTER: Duration = Duration::from_secs(60);
+/// Time after which a node's health check becomes critical if gossip does not know the node's agent. After a
+/// restart, servers and living agents find each other within this time.
+const UNKNOWN_CRITICAL_AFTER: Duration = Duration::from_secs(15);
 /// Time after which a node is removed if gossip does not know its agent.
 const UNKNOWN_REMOVED_AFTER: Duration = Duration::from_secs(180);
 /// Delay before a new leader writes that a member has failed or left, if the catalog has it as healthy. This server may
@@ -87,27 +91,28 @@ impl Suspicion {
 }
 
 impl MemberReconciler {
-    /// Creates the state for this server, which always counts as alive.
-    pub fn new(own: Member, detector: MassFailure, suspicion: Suspicion) -> MemberReconciler {
+    /// Creates the state for this server, which always counts as alive. `seed` selects the members to ping.
+    pub fn new(own: Member, detector: MassFailure, suspicion: Suspicion, seed: u64) -> MemberReconciler {
         let own_key: Key = fold(&own.name).into();
         MemberReconciler {
             own,
             pending: BTreeMap::from([(own_key.clone(), 0)]),
             own_key,
             members: Members::new(),
-            failed: BTreeMap::new(),
+            failed: BTreeSet::new(),
             unknown_nodes: BTreeMap::new(),
             left: BTreeSet::new(),
             returned: BTreeMap::new(),
             doubtful: BTreeMap::new(),
-            detector: MassFailureDetector::new(detector),
+            detector: MassFailureDetector::new(detector, seed),
             suspicion,
+            seed,
         }
     }
 
     /// Forgets everything about the members, because this leadership has ended.
     pub fn reset(&mut self) {
-        *self = MemberReconciler::new(self.own.clone(), self.detector.settings(), self.suspicion);
+        *self = MemberReconciler::new(self.own.clone(), self.detector.settings(), self.suspicion, self.seed);
     }
 
     /// Sets the members that gossip knows when this server becomes the leader.
@@ -163,12 +168,10 @@ impl MemberReconciler {
     }
 
     fn member_failed(&mut self, key: &Key, catalog: &Catalog, now: Instant) {
-        if !self.failed.contains_key(key) {
-            let was_healthy = catalog.node(key).is_some_and(|entry| is_healthy(entry));
-            self.failed.insert(key.clone(), was_healthy);
-            if was_healthy {
-                self.detector.member_failed(key, now, self.suspicion.longest(self.members.len()));
-            }
+        if self.failed.insert(key.clone())
+            && let Some(entry) = catalog.node(key).filter(|entry| is_healthy(entry))
+        {
+            self.detector.member_failed(key, !is_server(entry) || !has_clients(catalog), now);
         }
     }
 
@@ -196,34 +199,51 @@ impl MemberReconciler {
             self.member_recovered(&key);
         }
         for key in unknown {
-            let since = *self.unknown_nodes.entry(key.clone()).or_insert(now);
-            if now.saturating_duration_since(since) >= UNKNOWN_CRITICAL_AFTER {
-                self.member_failed(&key, catalog, now);
-                self.pending.insert(key, 0);
-            }
+            self.unknown_nodes.entry(key.clone()).or_insert(now);
+            self.pending.insert(key, 0);
         }
     }
 
-    /// Updates which failures are unconfirmed, and returns the events to log.
-    pub fn judge(&mut self, now: Instant) -> Vec<Notice> {
-        let mut notices = Vec::new();
+    /// Ends the delays that have passed. Returns the members to ping over TCP, if a round of pings is due. Its outcome
+    /// must be passed to [`MemberReconciler::pinged`].
+    pub fn judge(&mut self, catalog: &Catalog, now: Instant) -> Option<Vec<Key>> {
         let doubtful = self.doubtful.extract_if(.., |_, at| *at <= now);
         for (key, _) in doubtful.chain(self.returned.extract_if(.., |_, at| *at <= now)) {
             self.pending.insert(key, 0);
         }
-        if self.detector.is_idle() {
-            return notices;
+        let overdue = self.awaited().filter(|(_, until)| *until <= now).map(|(key, _)| key.clone());
+        for key in overdue.collect::<Vec<_>>() {
+            self.member_failed(&key, catalog, now);
+            self.pending.insert(key, 0);
         }
-        let alive = self.members.values().filter(|member| member.status == gossip::Status::Alive).count();
-        let StatusChanges { unconfirmed, confirmed } = self.detector.judge(alive, now);
-        notices.extend(
-            unconfirmed
-                .first()
-                .map(|first| Notice::Unconfirmed { members: unconfirmed.len(), first: first.clone() }),
-        );
+        self.detector.due().filter(|due| *due <= now)?;
+        let alive = self.members.iter().filter(|(_, member)| member.status == gossip::Status::Alive);
+        let has_clients = has_clients(catalog);
+        let is_client = |(key, member): &(&Key, &Arc<gossip::Member>)| {
+            **key != self.own_key && (!has_clients || member.tag("role").is_none_or(|role| &**role != SERVER))
+        };
+        let alive: Vec<_> = alive.collect();
+        let clients = alive.iter().copied().filter(is_client).map(|(key, _)| key.clone()).collect();
+        Some(self.detector.start_round(Census { alive: alive.len(), clients }))
+    }
+
+    /// Returns the agents that gossip does not know yet, and when each counts as failed.
+    fn awaited(&self) -> impl Iterator<Item = (&Key, Instant)> {
+        let awaited = self.unknown_nodes.iter().filter(|(key, _)| !self.failed.contains(*key));
+        awaited.map(|(key, since)| (key, *since + UNKNOWN_CRITICAL_AFTER))
+    }
+
+    /// Takes the members that have responded to a round of pings, and returns the events to log.
+    pub fn pinged(&mut self, responding: &BTreeSet<Key>, now: Instant) -> Vec<Notice> {
+        let burst = self.suspicion.longest(self.members.len());
+        let StatusChanges { unconfirmed, confirmed, certain } =
+            self.detector.finish_round(responding, burst, now);
+        let first = unconfirmed.first().cloned();
+        let mut notices =
+            Vec::from_iter(first.map(|first| Notice::Unconfirmed { members: unconfirmed.len(), first }));
         let first = confirmed.first().cloned();
         notices.extend(first.map(|first| Notice::Confirmed { members: confirmed.len(), first }));
-        self.pending.extend(unconfirmed.into_iter().chain(confirmed).map(|key| (key, 0)));
+        self.pending.extend(unconfirmed.into_iter().chain(confirmed).chain(certain).map(|key| (key, 0)));
         notices
     }
 
@@ -231,7 +251,7 @@ impl MemberReconciler {
     pub fn confirm(&mut self, name: Option<&str>) -> usize {
         let keys = match name {
             Some(name) => vec![Key::from(fold(name))],
-            None => self.detector.unconfirmed().cloned().collect(),
+            None => self.detector.unconfirmed(),
         };
         let confirmed = self.detector.confirm(keys);
         let count = confirmed.len();
@@ -242,14 +262,14 @@ impl MemberReconciler {
         count
     }
 
-    pub fn unconfirmed(&self) -> impl ExactSizeIterator<Item = &Key> {
+    pub fn unconfirmed(&self) -> Vec<Key> {
         self.detector.unconfirmed()
     }
 
     /// Returns the time at which `judge` must run again.
     pub fn due(&self) -> Option<Instant> {
         let delayed = self.returned.values().chain(self.doubtful.values()).copied();
-        self.detector.due().into_iter().chain(delayed).min()
+        self.detector.due().into_iter().chain(delayed).chain(self.awaited().map(|(_, until)| until)).min()
     }
 
     /// Returns the next commands, at most `commands_max`, and at most one for each member. Returns none if
@@ -300,17 +320,18 @@ impl MemberReconciler {
             return reconcile_own(catalog, &self.own);
         }
         let confidence = match self.detector.is_unconfirmed(key) {
-            true => {
-                FailureConfidence::Unconfirmed { was_healthy: self.failed.get(key).copied().unwrap_or(false) }
-            }
+            true => FailureConfidence::Unconfirmed,
             false => FailureConfidence::Confirmed,
         };
-        if self.doubtful.contains_key(key) {
+        if self.doubtful.contains_key(key) || self.detector.is_unchecked(key) {
             return None;
         }
         if let Some(member) = self.members.get(key) {
             let member = Member::from(&**member);
-            let is_ours = member.datacenter == self.own.datacenter;
+            // A living member with the ID of this server is its former name.
+            let is_former =
+                member.status == gossip::Status::Alive && member.id.is_some() && member.id == self.own.id;
+            let is_ours = member.datacenter == self.own.datacenter && !is_former;
             return if is_ours { reconcile(catalog, &member, confidence) } else { None };
         }
         let entry = catalog.node(key)?;
@@ -318,10 +339,17 @@ impl MemberReconciler {
         match unknown_for {
             // Gossip has removed the member.
             None => reap(entry),
+            Some(_) if !self.failed.contains(key) => None,
             Some(time) if time >= UNKNOWN_REMOVED_AFTER && confidence == FailureConfidence::Confirmed => {
                 reap(entry)
             }
             Some(_) => unknown(entry, confidence),
         }
     }
+}
+
+/// Returns whether the datacenter has client agents. If not, the other servers take their place in the detection of
+/// mass failures.
+fn has_clients(catalog: &Catalog) -> bool {
+    catalog.nodes().any(|entry| !is_server(entry) && serf_health(entry).is_some())
 }

@@ -1,10 +1,12 @@
 //! Registers members in the catalog. [`MemberReconciler`] decides what to write; this file does the I/O.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use tokio::{
     sync::{Notify, oneshot, watch},
     task::JoinSet,
@@ -20,7 +22,7 @@ use super::{
 use crate::{
     catalog::{Key, Subscribe, Topic, fold},
     cluster::clock::now,
-    gossip::Members,
+    gossip::{Members, Pool},
     raft::ProposeError,
 };
 
@@ -32,12 +34,13 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const BATCH_MAX: usize = 128;
 
 /// Task that keeps the catalog consistent with the members. Clones share the same state.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct MemberSync(Arc<Inner>);
 
-#[derive(Debug)]
 struct Inner {
     own: Key,
+    /// The gossip pool, through which members are pinged. Without it, no member responds.
+    pool: Option<Pool>,
     reconciler: Mutex<MemberReconciler>,
     /// Notified when an operator has confirmed failures.
     confirmed_by_operator: Notify,
@@ -53,10 +56,12 @@ enum SyncState {
 }
 
 impl MemberSync {
-    pub fn new(own: Member, detector: MassFailure, suspicion: Suspicion) -> MemberSync {
-        let (name, reconciler) = (fold(&own.name).into(), MemberReconciler::new(own, detector, suspicion));
+    pub fn new(own: Member, detector: MassFailure, suspicion: Suspicion, pool: Option<Pool>) -> MemberSync {
+        let (name, reconciler) =
+            (fold(&own.name).into(), MemberReconciler::new(own, detector, suspicion, fastrand::u64(..)));
         MemberSync(Arc::new(Inner {
             own: name,
+            pool,
             reconciler: Mutex::new(reconciler),
             confirmed_by_operator: Notify::new(),
         }))
@@ -72,7 +77,7 @@ impl MemberSync {
 
     /// Returns the lower-case names of members that do not respond but are not confirmed as failed.
     pub fn unconfirmed(&self) -> Vec<Key> {
-        self.reconciler().unconfirmed().cloned().collect()
+        self.reconciler().unconfirmed()
     }
 
     /// Writes changes of the members to the catalog until `ended` is cancelled. `registered` is notified once this
@@ -113,12 +118,17 @@ impl MemberSync {
         let mut nodes = term.subscribe(vec![Topic::Nodes]);
         self.reconciler().take_over(&members.borrow_and_update(), &term.catalog(), now());
         let mut recheck_at = now();
+        let mut pings = JoinSet::new();
         loop {
             if recheck_at <= now() {
                 self.reconciler().recheck_all(&term.catalog(), now());
                 recheck_at = now() + every;
             }
-            self.follow(term, &mut members);
+            self.reconciler().follow(&members.borrow_and_update(), &term.catalog(), now());
+            let to_ping = self.reconciler().judge(&term.catalog(), now());
+            if let Some(to_ping) = to_ping {
+                pings.spawn(ping(self.0.pool.clone(), to_ping));
+            }
             let sync_state = self.settle(term).await;
             if sync_state != SyncState::Retry {
                 // The receiver may have been dropped.
@@ -131,6 +141,11 @@ impl MemberSync {
             tokio::select! {
                 () = tokio::time::sleep_until(wake.into()) => {}
                 () = changed(&mut members) => {}
+                responding = pings.join_next(), if !pings.is_empty() => {
+                    // Members may have recovered in the meantime.
+                    self.reconciler().follow(&members.borrow_and_update(), &term.catalog(), now());
+                    self.pinged(&responding.and_then(Result::ok).unwrap_or_default());
+                }
                 () = self.0.confirmed_by_operator.notified() => {}
                 _ = &mut nodes => nodes = term.subscribe(vec![Topic::Nodes]),
                 // The restored snapshot may lack this server.
@@ -142,23 +157,19 @@ impl MemberSync {
         }
     }
 
-    fn follow(&self, term: &Term, members: &mut watch::Receiver<Members>) {
-        let notices = {
-            let mut reconciler = self.reconciler();
-            reconciler.follow(&members.borrow_and_update(), &term.catalog(), now());
-            reconciler.judge(now())
-        };
+    fn pinged(&self, responding: &BTreeSet<Key>) {
+        let notices = self.reconciler().pinged(responding, now());
         for notice in notices {
             match notice {
                 Notice::Unconfirmed { members, first } => tracing::warn!(
                     members,
                     first = &*first,
-                    "many members failed at once: their health checks keep their status until the failures are confirmed; check the network of this server"
+                    "many members failed at once, or failed members still respond over TCP: their health checks keep their status until the failures are confirmed; check the network of this server"
                 ),
                 Notice::Confirmed { members, first } => tracing::warn!(
                     members,
                     first = &*first,
-                    "confirmed the failure of members that failed together with many others"
+                    "confirmed failures of members that were unconfirmed"
                 ),
             }
         }
@@ -210,6 +221,13 @@ impl MemberSync {
     fn reconciler(&self) -> MutexGuard<'_, MemberReconciler> {
         self.0.reconciler.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Pings members over TCP, all at once, and returns those that respond.
+async fn ping(pool: Option<Pool>, members: Vec<Key>) -> BTreeSet<Key> {
+    let Some(pool) = pool else { return BTreeSet::new() };
+    let outcomes = join_all(members.iter().map(|key| pool.ping(key.clone()))).await;
+    members.into_iter().zip(outcomes).filter_map(|(key, responds)| responds.then_some(key)).collect()
 }
 
 /// Waits until the members change. Never returns if gossip has ended.

@@ -15,10 +15,8 @@ use super::member::Member;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureConfidence {
     Confirmed,
-    /// Many members failed at once, so this server may be cut off. `was_healthy` is the state before.
-    Unconfirmed {
-        was_healthy: bool,
-    },
+    /// The member still responds over TCP, or the leader is cut off from almost all client agents.
+    Unconfirmed,
 }
 
 /// Name of the service that servers register for themselves.
@@ -26,43 +24,34 @@ const SERVER_SERVICE: &str = "consul";
 const ALIVE: &str = "Agent alive and reachable";
 const NOT_ALIVE: &str = "Agent not live or unreachable";
 /// Output of the health check while a failure is unconfirmed. The check keeps its last status.
-const UNCONFIRMED: &str = "Unconfirmed: the agent does not respond, but many others stopped responding at the \
-                            same time; this is its last known status. If it has really failed, run `lictor operator \
+const UNCONFIRMED: &str = "Unconfirmed: the agent does not respond, but the fault may be in the network of the \
+                            servers; this is its last known status. If it has really failed, run `lictor operator \
                             confirm-failed`";
 
-/// Returns the next command that corrects the rows of this server. It may always take over a node with its
-/// name.
+/// Returns the next command that corrects the rows of this server.
 pub fn reconcile_own(catalog: &Catalog, own: &Member) -> Option<Command> {
-    alive(catalog, own, |_| true)
+    alive(catalog, own)
 }
 
 /// Returns the next command that corrects the rows of another member.
 pub fn reconcile(catalog: &Catalog, member: &Member, confidence: FailureConfidence) -> Option<Command> {
-    match (member.status, confidence) {
-        // A node with another ID but the same name and address is an earlier installation of this host, so
-        // its name is free.
-        (gossip::Status::Alive, _) => {
-            alive(catalog, member, |former| *former.address == *member.address.to_string())
-        }
-        (gossip::Status::Failed, FailureConfidence::Confirmed) => failed(own_entry(catalog, member)?),
-        (gossip::Status::Failed, FailureConfidence::Unconfirmed { was_healthy }) => {
-            unconfirmed(own_entry(catalog, member)?, was_healthy)
-        }
+    let entry = catalog.node(&fold(&member.name));
+    let has_other_id =
+        |entry: &NodeEntry| entry.node().id.zip(member.id).is_some_and(|(stored, own)| stored != own);
+    match member.status {
+        gossip::Status::Alive => alive(catalog, member),
         // The member will soon have left or failed. Only then is its node changed.
-        (gossip::Status::Leaving, _) => None,
-        (gossip::Status::Left, _) => Some(remove_node(own_entry(catalog, member)?)),
+        gossip::Status::Leaving => None,
+        // The node belongs to another installation of the host, whose agent is not alive either.
+        _ if has_other_id(entry?) => unknown(entry?, confidence),
+        gossip::Status::Failed => failed(entry?, confidence),
+        gossip::Status::Left => Some(remove_node(entry?)),
     }
 }
 
 /// Returns the command for a node whose agent gossip does not know. Nodes without an agent are not changed.
 pub fn unknown(entry: &NodeEntry, confidence: FailureConfidence) -> Option<Command> {
-    let check = serf_health(entry)?;
-    match confidence {
-        FailureConfidence::Confirmed => {
-            (check.status != Status::Critical).then(|| register_check(entry, critical_check()))
-        }
-        FailureConfidence::Unconfirmed { was_healthy } => unconfirmed(entry, was_healthy),
-    }
+    serf_health(entry).and_then(|_| failed(entry, confidence))
 }
 
 /// Returns the command that removes a node whose agent gossip does not know any more. Nodes without an agent
@@ -80,22 +69,19 @@ pub fn serf_health(entry: &NodeEntry) -> Option<&Check> {
     entry.checks().iter().map(|check| &**check).find(|check| check.id.eq_ignore_ascii_case(SERF_HEALTH))
 }
 
-/// Returns the node of a member, unless the node has another ID.
-fn own_entry<'a>(catalog: &'a Catalog, member: &Member) -> Option<&'a NodeEntry> {
-    let entry = &**catalog.node(&fold(&member.name))?;
-    let is_other = entry.node().id.zip(member.id).is_some_and(|(stored, own)| stored != own);
-    (!is_other).then_some(entry)
+/// Returns whether a node is registered as a server.
+pub fn is_server(entry: &NodeEntry) -> bool {
+    entry.instance(SERVER_SERVICE).is_some()
 }
 
 /// Returns the next command for a member that is alive. The agent itself writes the tagged addresses and
-/// metadata, so they are kept. `may_take_over` returns whether the member may use the name of a node that has
-/// another ID.
-fn alive(catalog: &Catalog, member: &Member, may_take_over: impl Fn(&Node) -> bool) -> Option<Command> {
+/// metadata, so they are kept. The member takes over a node with its name and another ID, because gossip admits only
+/// one living agent with a name.
+fn alive(catalog: &Catalog, member: &Member) -> Option<Command> {
     let entry = catalog.node(&fold(&member.name)).map(|entry| &**entry);
     if let Some(entry) = entry
         && entry.node().id.zip(member.id).is_some_and(|(stored, own)| stored != own)
         && is_healthy(entry)
-        && may_take_over(entry.node())
     {
         return Some(register_check(entry, critical_check()));
     }
@@ -124,15 +110,16 @@ fn alive(catalog: &Catalog, member: &Member, may_take_over: impl Fn(&Node) -> bo
     })
 }
 
-fn failed(entry: &NodeEntry) -> Option<Command> {
-    let is_written = serf_health(entry).is_some_and(|check| check.status == Status::Critical);
-    (!is_written).then(|| register_check(entry, critical_check()))
-}
-
-fn unconfirmed(entry: &NodeEntry, was_healthy: bool) -> Option<Command> {
-    let check = serf_health(entry)?;
-    let is_written = check.status != Status::Critical && &*check.output == UNCONFIRMED;
-    (was_healthy && !is_written).then(|| register_check(entry, health_check(Status::Passing, UNCONFIRMED)))
+/// Returns the command for the node of a failed member. A critical check stays critical, also if the failure is
+/// unconfirmed.
+fn failed(entry: &NodeEntry, confidence: FailureConfidence) -> Option<Command> {
+    let check = match (serf_health(entry), confidence) {
+        (Some(check), _) if check.status == Status::Critical => return None,
+        (Some(check), FailureConfidence::Unconfirmed) if &*check.output == UNCONFIRMED => return None,
+        (Some(check), FailureConfidence::Unconfirmed) => health_check(check.status.clone(), UNCONFIRMED),
+        _ => critical_check(),
+    };
+    Some(register_check(entry, check))
 }
 
 fn remove_node(entry: &NodeEntry) -> Command {

@@ -2,6 +2,7 @@
 
 mod duties;
 mod members;
+mod outages;
 
 use std::{
     sync::Arc,
@@ -162,7 +163,7 @@ fn member() -> Member {
 
 fn member_sync() -> MemberSync {
     let suspicion = Suspicion { multiplier: 4, probe_interval: Duration::from_secs(1) };
-    MemberSync::new(member(), MassFailure::default(), suspicion)
+    MemberSync::new(member(), MassFailure::default(), suspicion, None)
 }
 
 /// Returns a catalog that contains only this server.

@@ -1,6 +1,9 @@
 //! Tests of how members that join, leave and fail change the catalog, also in mass failures.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use super::*;
 use crate::{
@@ -22,14 +25,25 @@ struct World {
     reconciler: MemberReconciler,
     now: Instant,
     written: usize,
+    /// Failed members that respond to pings.
+    responding: BTreeSet<Key>,
+    /// Whether members that are alive respond to pings.
+    reaches_members: bool,
 }
 
 impl World {
     fn new(detector: MassFailure) -> World {
         let suspicion = Suspicion { multiplier: 4, probe_interval: Duration::from_secs(1) };
-        let (reconciler, now) = (MemberReconciler::new(member(), detector, suspicion), now());
-        let mut world =
-            World { members: Members::new(), catalog: Catalog::default(), reconciler, now, written: 0 };
+        let (reconciler, now) = (MemberReconciler::new(member(), detector, suspicion, 1), now());
+        let mut world = World {
+            members: Members::new(),
+            catalog: Catalog::default(),
+            reconciler,
+            now,
+            written: 0,
+            responding: BTreeSet::new(),
+            reaches_members: true,
+        };
         world.settle();
         world
     }
@@ -58,7 +72,14 @@ impl World {
     /// and the notices.
     fn settle(&mut self) -> (usize, Vec<Notice>) {
         self.reconciler.follow(&self.members, &self.catalog, self.now);
-        let news = self.reconciler.judge(self.now);
+        let mut news = Vec::new();
+        if let Some(pinged) = self.reconciler.judge(&self.catalog, self.now) {
+            let is_alive =
+                |key: &Key| self.members.get(key).is_some_and(|it| it.status == MemberStatus::Alive);
+            let responds =
+                |key: &Key| self.responding.contains(key) || (self.reaches_members && is_alive(key));
+            news = self.reconciler.pinged(&pinged.into_iter().filter(responds).collect(), self.now);
+        }
         let before = self.written;
         loop {
             let batch = self.reconciler.next_commands(&self.catalog, self.now, 3);
@@ -228,12 +249,13 @@ fn nodes_of_unknown_agents_are_removed_after_three_minutes() {
     let mut late = World { catalog: world.catalog.clone(), ..World::new(off()) };
     assert_eq!(late.recheck_all(), 0);
     assert_eq!((late.health("elm"), late.health("ash")), ("+".into(), "+".into()));
-    late.after(59).recheck_all();
+    assert_eq!(late.reconciler.due(), Some(late.now + Duration::from_secs(15)));
+    late.after(14).recheck_all();
     assert_eq!(late.health("elm"), "+");
     late.set("ash", MemberStatus::Alive);
-    assert_eq!(late.after(1).recheck_all(), 1);
+    assert_eq!(late.after(1).settle().0, 1);
     assert_eq!((late.health("elm"), late.health("ash")), ("-".into(), "+".into()));
-    late.after(119).recheck_all();
+    late.after(164).recheck_all();
     assert_eq!(late.health("elm"), "-");
     assert_eq!(late.after(1).recheck_all(), 1);
     assert!(late.catalog.node("elm").is_none());
@@ -289,27 +311,45 @@ fn members_of_other_datacenters_are_not_registered() {
     assert_eq!(world.settle().0, 0);
 }
 
-/// A host that was installed again has another ID. At another address it may be another host. Then the name
-/// is free only after the first one has failed.
+/// A host that was installed again has another ID. The leader may never see the failure of the former agent.
 #[test]
-fn reinstalled_host_takes_over_its_name_at_the_same_address() {
-    let mut world = World::of(["elm".into()], off());
-    let again = |address: [u8; 4]| {
+fn reinstalled_host_takes_over_its_name() {
+    for address in [[10, 0, 0, 2], [10, 0, 0, 3]] {
+        let mut world = World::of(["elm".into()], off());
         let mut member = Member::from(&client("elm", MemberStatus::Alive));
         (member.id, member.address) = (Some(Uuid::from_u128(9)), address.into());
-        member
-    };
-    let write = |world: &mut World, member: &Member| {
-        let command = reconcile(&world.catalog, member, FailureConfidence::Confirmed)
-            .expect("the rows must be updated");
-        world.catalog.apply(command).0
-    };
-    assert!(write(&mut world, &again([10, 0, 0, 3])).is_err(), "another node has the name");
-    write(&mut world, &again([10, 0, 0, 2])).unwrap();
-    assert_eq!(world.health("elm"), "-");
-    write(&mut world, &again([10, 0, 0, 2])).unwrap();
-    assert_eq!(world.health("elm"), "+");
-    assert_eq!(world.catalog.node("elm").unwrap().node().id, Some(Uuid::from_u128(9)));
+        for health in ["-", "+"] {
+            world.apply(
+                reconcile(&world.catalog, &member, FailureConfidence::Confirmed).expect("the rows differ"),
+            );
+            assert_eq!(world.health("elm"), health);
+        }
+        assert_eq!(world.catalog.node("elm").unwrap().node().id, Some(Uuid::from_u128(9)));
+    }
+}
+
+/// A restored snapshot has the node of an earlier installation.
+#[test]
+fn node_of_an_earlier_installation_fails_with_its_successor() {
+    for status in [MemberStatus::Failed, MemberStatus::Left] {
+        let mut world = World::of(["elm".into()], MassFailure::default());
+        world.put(of_tags("elm", status, [("dc", "north".into()), ("id", id("other").to_string())]));
+        world.settle();
+        assert_eq!(world.health("elm"), "-", "{status:?}");
+    }
+}
+
+#[test]
+fn renamed_agent_replaces_its_former_node() {
+    let mut world = World::of(["elm".into()], MassFailure::default());
+    world.apply(web_on("elm"));
+    world.set("elm", MemberStatus::Failed);
+    world.put(gossip::Member { name: "fir".into(), ..client("elm", MemberStatus::Alive) });
+    world.settle();
+    assert_eq!(
+        (world.health("elm"), world.health("fir"), world.recheck_all()),
+        (String::new(), "+".into(), 0)
+    );
 }
 
 /// The last writes of an agent that leaves may arrive after its node was removed. An agent that rejoins may
@@ -352,12 +392,11 @@ fn names(count: usize) -> impl Iterator<Item = String> {
 
 #[test]
 fn health_checks_keep_their_status_in_a_mass_failure() {
-    let mut world = World::of(names(30), MassFailure::default());
-    for (number, name) in names(12).enumerate() {
+    let mut world = World { reaches_members: false, ..World::of(names(30), MassFailure::default()) };
+    for name in names(12) {
         world.set(&name, MemberStatus::Failed);
         let (_, news) = world.after(1).settle();
-        let notice = Notice::Unconfirmed { members: 10, first: "n00".into() };
-        assert_eq!(news.contains(&notice), number == 9, "{news:?}");
+        assert_eq!(news, [Notice::Unconfirmed { members: 1, first: name.into() }]);
     }
     assert_eq!((world.count("?"), world.count("-"), world.reconciler.unconfirmed().len()), (12, 0, 12));
     assert_eq!(world.recheck_all(), 0);
@@ -383,6 +422,79 @@ fn health_checks_keep_their_status_in_a_mass_failure() {
 }
 
 #[test]
+fn failures_are_doubted_only_if_almost_no_client_agent_responds() {
+    // client agents, failed ones, unconfirmed ones
+    let table = [
+        (21, 11, 0),
+        (30, 26, 0),
+        (30, 27, 27),
+        (30, 30, 30),
+        (10, 10, 10),
+        (9, 9, 0),
+        (3, 3, 0),
+        (1, 1, 0),
+        (300, 200, 0),
+    ];
+    for (clients, failed, unconfirmed) in table {
+        let mut world = World::of(names(clients), MassFailure::default());
+        names(failed).for_each(|name| world.set(&name, MemberStatus::Failed));
+        world.settle();
+        assert_eq!(
+            (world.count("?"), world.count("-")),
+            (unconfirmed, failed - unconfirmed),
+            "{failed} of {clients}"
+        );
+    }
+}
+
+#[test]
+fn confirmed_failure_is_never_doubted_again() {
+    let mut world = World::of(names(30), MassFailure::default());
+    names(5).for_each(|name| world.set(&name, MemberStatus::Failed));
+    world.settle();
+    names(30).for_each(|name| world.set(&name, MemberStatus::Failed));
+    world.after(1).recheck_all();
+    assert_eq!((world.count("-"), world.count("?")), (5, 25));
+}
+
+#[test]
+fn failure_is_doubted_while_the_member_responds_over_tcp() {
+    let mut world = World::of(names(3), MassFailure::default());
+    world.responding.insert("n01".into());
+    names(2).for_each(|name| world.set(&name, MemberStatus::Failed));
+    world.settle();
+    world.after(100).settle();
+    assert_eq!((world.health("n00"), world.health("n01")), ("-".into(), "?".into()));
+    world.responding.clear();
+    world.after(2).settle();
+    assert_eq!((world.health("n01"), world.reconciler.due()), ("-".into(), None));
+}
+
+#[test]
+fn doubts_end_soon_after_client_agents_respond_again() {
+    let mut world = World::of(names(30), MassFailure::default());
+    names(30).for_each(|name| world.set(&name, MemberStatus::Failed));
+    world.settle();
+    names(10).for_each(|name| world.set(&name, MemberStatus::Alive));
+    world.after(14).settle();
+    assert_eq!(world.count("?"), 20, "gossip may still find the others");
+    world.after(2).settle();
+    assert_eq!((world.count("?"), world.count("-")), (0, 20));
+}
+
+/// Failures that never end must not delay confirmation for ever, because DNS would return dead hosts for hours.
+#[test]
+fn further_failures_delay_confirmation_only_up_to_a_limit() {
+    let settings = MassFailure { confirm_after: Duration::from_secs(60), ..MassFailure::default() };
+    let mut world = World { reaches_members: false, ..World::of(names(60), settings) };
+    for (number, name) in names(40).enumerate() {
+        world.set(&name, MemberStatus::Failed);
+        world.after(10).settle();
+        assert_eq!(world.health("n00"), if number < 36 { "?" } else { "-" }, "after {number} failures");
+    }
+}
+
+#[test]
 fn longest_time_between_failures_depends_on_the_gossip_settings() {
     let longest = |multiplier, probe_millis, members| {
         let probe_interval = Duration::from_millis(probe_millis);
@@ -395,7 +507,7 @@ fn longest_time_between_failures_depends_on_the_gossip_settings() {
 
 #[test]
 fn operator_can_confirm_all_failures() {
-    let mut world = World::of(names(30), MassFailure::default());
+    let mut world = World { reaches_members: false, ..World::of(names(30), MassFailure::default()) };
     names(20).for_each(|name| world.set(&name, MemberStatus::Failed));
     world.settle();
     assert_eq!(world.count("?"), 20);
@@ -455,12 +567,12 @@ fn new_leader_doubts_failures_that_the_previous_leader_did_not_write() {
 
 #[test]
 fn new_leader_keeps_failures_unconfirmed() {
-    let mut before = World::of(names(30), MassFailure::default());
+    let mut before = World { reaches_members: false, ..World::of(names(30), MassFailure::default()) };
     names(12).for_each(|name| before.set(&name, MemberStatus::Failed));
     before.settle();
     assert_eq!(before.count("?"), 12);
     let World { members, catalog, .. } = before;
-    let mut world = World { members, catalog, ..World::new(MassFailure::default()) };
+    let mut world = World { members, catalog, reaches_members: false, ..World::new(MassFailure::default()) };
     world.reconciler.take_over(&world.members, &world.catalog, world.now);
     assert_eq!((world.recheck_all(), world.reconciler.unconfirmed().len()), (0, 12));
     assert_eq!((world.after(15).settle().0, world.count("?")), (0, 12));
@@ -499,6 +611,7 @@ fn catalog_matches_the_members_after_random_events() {
         let mut world = World::of(names(5), detector);
         for _ in 0..150 {
             let name = format!("n{:02}", random.u8(..25));
+            world.reaches_members = random.bool();
             match random.u8(..12) {
                 0..4 => world.set(&name, MemberStatus::Alive),
                 4..6 => world.set(&name, MemberStatus::Failed),
