@@ -51,6 +51,8 @@ pub struct Runner {
     running: HashMap<Key, Running>,
     /// Generation that was assigned last. Each change of a check gets the next one.
     generation: u64,
+    /// Start of the current burst of new probe checks, and their number so far.
+    burst: (Instant, usize),
     tasks: JoinSet<()>,
     shared: Arc<Shared>,
 }
@@ -95,6 +97,11 @@ const PROGRAMS_MAX: usize = 128;
 /// Probes start only at multiples of this. A thousand checks with an interval of 1 s then wake the process 20
 /// times a second instead of a thousand times.
 const TICK: Duration = Duration::from_millis(50);
+/// Number of new checks within [`BURST_TIME`] whose first probe starts within [`FIRST_PROBE_WAIT`], so that a new
+/// instance is soon in DNS. Further ones are spread over their interval.
+const PROMPT_CHECKS_MAX: usize = 16;
+const BURST_TIME: Duration = Duration::from_secs(1);
+const FIRST_PROBE_WAIT: Duration = Duration::from_millis(500);
 /// Maximum time between two evaluations of an alias check, even if no change was reported.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a new alias check waits for a missing target. A target that was defined at the same time may
@@ -121,7 +128,13 @@ impl Runner {
             settings,
             counters: Arc::default(),
         });
-        Runner { running: HashMap::new(), generation: 0, tasks: JoinSet::new(), shared }
+        Runner {
+            running: HashMap::new(),
+            generation: 0,
+            burst: (shared.start, 0),
+            tasks: JoinSet::new(),
+            shared,
+        }
     }
 
     /// Sets the certificates of this agent, for checks that must use them. Call this once.
@@ -212,9 +225,26 @@ impl Runner {
                 shared.aliases().insert(fold(&id).into(), alias.clone());
                 self.tasks.spawn(run_alias(id, alias.clone(), generation, shared))
             }
-            _ => self.tasks.spawn(run_probe_loop(definition.clone(), generation, shared, cancel.clone())),
+            _ => {
+                let first = self.first_probe(definition.interval, Instant::now());
+                self.tasks.spawn(run_probe_loop(
+                    definition.clone(),
+                    first,
+                    generation,
+                    shared,
+                    cancel.clone(),
+                ))
+            }
         };
         Running { definition, task, cancel, generation, reports }
+    }
+
+    /// Returns a random time for the first probe of a new check.
+    fn first_probe(&mut self, interval: Duration, now: Instant) -> Instant {
+        let (start, count) = self.burst;
+        self.burst = if now < start + BURST_TIME { (start, count + 1) } else { (now, 1) };
+        let is_prompt = self.burst.1 <= PROMPT_CHECKS_MAX;
+        now + if is_prompt { interval.min(FIRST_PROBE_WAIT) } else { interval }.mul_f64(fastrand::f64())
     }
 }
 
@@ -243,6 +273,7 @@ fn connections_max() -> usize {
 
 async fn run_probe_loop(
     definition: Definition,
+    mut next: Instant,
     generation: u64,
     shared: Arc<Shared>,
     cancel: CancellationToken,
@@ -250,8 +281,6 @@ async fn run_probe_loop(
     let check_max = definition.output_bytes_max.unwrap_or(usize::MAX);
     let output_bytes_max = check_max.min(shared.settings.output_bytes_max);
     let mut verdict = Verdict::new(definition.thresholds);
-    // A random first delay spreads checks that were defined together.
-    let mut next = Instant::now() + definition.interval.mul_f64(fastrand::f64());
     loop {
         let wait = async {
             sleep_until(next_tick(shared.start, next)).await;
@@ -484,6 +513,20 @@ pub(super) mod tests {
         (0..1000).for_each(|id| runner.remove(&format!("c{id}")));
         while runner.tasks.join_next().await.is_some() {}
         assert!(runner.running.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_checks_have_their_first_result_within_half_a_second() {
+        let (updates, mut results) = mpsc::channel(8);
+        let mut runner = runner(SETTINGS, updates);
+        for id in 0..3 * PROMPT_CHECKS_MAX {
+            let start = Instant::now();
+            runner.put(&portless(id as _));
+            results.recv().await.unwrap();
+            assert!(start.elapsed() <= FIRST_PROBE_WAIT + TICK, "check {id}");
+            runner.remove(&format!("c{id}"));
+            tokio::time::sleep(BURST_TIME / 10).await;
+        }
     }
 
     #[test]
