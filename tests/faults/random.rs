@@ -128,29 +128,28 @@ fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut rand
 fn check_writes(world: &mut World) {
     let is_current = |host: &crate::world::Host| host.program.as_os_str() == env!("CARGO_BIN_EXE_lictor");
     let has_older_version = !world.hosts.iter().all(is_current);
-    let mut pending = Vec::new();
-    for (at, host) in
-        world.hosts.iter().enumerate().filter(|(at, host)| can_write(world, *at, &host.datacenter))
-    {
-        pending.push((at, "datacenter"));
-        pending.extend((!host.is_disk_exhausted).then_some((at, "agent")));
-        pending.extend(can_write(world, at, PRIMARY).then_some((at, "primary")));
-    }
+    let scopes = |at: usize| {
+        let (host, mut scopes) = (&world.hosts[at], vec!["datacenter"]);
+        scopes.extend((!host.is_disk_exhausted).then_some("agent"));
+        scopes.extend(can_write(world, at, PRIMARY).then_some("primary"));
+        can_write(world, at, &host.datacenter).then_some((at, scopes))
+    };
+    let mut pending: Vec<_> = world.all().into_iter().filter_map(scopes).collect();
     world.wait("every kind of write", |world| {
-        let send = |(at, scope): (usize, &str)| {
-            let error = |error| format!("through {}: {error}", world.hosts[at].name);
-            writes::send_all(world.api(at), scope).map_err(error)
+        let send = |(at, scopes): &mut (usize, Vec<&str>)| {
+            while let Some(scope) = scopes.last() {
+                if let Err(error) = writes::send_all(world.api(*at), scope) {
+                    assert!(has_older_version || !error.contains("older version"), "{error}");
+                    return Err(format!("through {}: {error}", world.hosts[*at].name));
+                }
+                scopes.pop();
+            }
+            Ok(())
         };
-        let results: Vec<_> = thread::scope(|scope| {
-            let threads: Vec<_> = pending.iter().map(|write| scope.spawn(|| send(*write))).collect();
-            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
-        });
-        for error in results.iter().filter_map(|result| result.as_ref().err()) {
-            assert!(has_older_version || !error.contains("older version"), "{error}");
-        }
-        let mut failed = results.iter().map(Result::is_err);
-        pending.retain(|_| failed.next().unwrap());
-        results.into_iter().collect::<Result<(), _>>()
+        thread::scope(|scope| {
+            let threads: Vec<_> = pending.iter_mut().map(|agent| scope.spawn(|| send(agent))).collect();
+            threads.into_iter().try_for_each(|thread| thread.join().unwrap())
+        })
     });
 }
 
