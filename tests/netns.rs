@@ -20,6 +20,7 @@ use support::{
         Host, NAMES, addresses, check_failover, create_datacenter, lead_where_requests_arrive, leader,
         time_until,
     },
+    security::GOSSIP_KEY,
     wait_for, wait_for_exit,
 };
 
@@ -167,6 +168,8 @@ impl Network {
         if at != 1 {
             words.push(&seed);
         }
+        let key = format!("-encrypt={GOSSIP_KEY}");
+        words.push(&key);
         let agent = Agent::launch(command, address(at), &words, &[]);
         agent.wait_for_log("agent running!");
         agent

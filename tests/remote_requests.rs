@@ -4,28 +4,29 @@
 mod support;
 
 use serde_json::{Value, json};
-use support::{Agent, fresh_address, run_cli, spawn, wait_for};
+use support::{Agent, host::Host, run_cli, wait_for};
 
 struct Datacenters {
-    oak: Agent,
+    oak: Host,
     /// The client agent.
-    elm: Agent,
+    elm: Host,
     /// The server of `south`.
-    yew: Agent,
+    yew: Host,
 }
 
 impl Datacenters {
     fn start() -> Datacenters {
-        let start = |name: &str, arguments: &[&str]| {
-            let agent = spawn(fresh_address(), name, arguments);
-            agent.wait_for_log("agent running!");
-            agent
-        };
-        let oak = start("oak", &["-datacenter=north"]);
-        let join = format!("-retry-join={}", oak.address);
-        let elm = start("elm", &["-datacenter=north", "-server=false", "-bootstrap=false", &join]);
+        let [mut oak, mut elm, mut yew] = ["oak", "elm", "yew"].map(Host::new);
+        oak.start(&[], &["-server", "-bootstrap-expect=1", "-datacenter=north"]);
+        oak.wait_for_write("a");
+        elm.start(&[oak.address], &["-datacenter=north"]);
         let join = format!("-retry-join-wan={}", oak.address);
-        let yew = start("yew", &["-datacenter=south", &join]);
+        yew.primary = Some("north");
+        yew.start(
+            &[],
+            &["-server", "-bootstrap-expect=1", "-datacenter=south", "-retry-interval-wan=1s", &join],
+        );
+        [&elm, &yew].iter().for_each(|host| host.wait_for_write("b"));
         for (agent, datacenters) in
             [(&oak, ["north", "south"]), (&elm, ["north", "south"]), (&yew, ["south", "north"])]
         {

@@ -343,36 +343,14 @@ fn rolling_restart_loses_no_write_and_no_name() {
     check_rolling_restart(program);
 }
 
-/// Runs servers of both versions together. `.ci/run` builds the program of the previous commit.
+/// Runs servers of both versions together. `.ci/run` builds the released program.
 #[test]
-fn rolling_upgrade_from_the_previous_commit_loses_no_write_and_no_name() {
+fn rolling_upgrade_from_the_release_loses_no_write_and_no_name() {
     let Some(previous) = std::env::var_os("LICTOR_PREVIOUS").map(PathBuf::from) else {
-        println!("skipped: LICTOR_PREVIOUS does not name the program of the previous commit");
+        println!("skipped: LICTOR_PREVIOUS does not name the released program");
         return;
     };
-    let help = Command::new(&previous).args(["operator", "raft", "-help"]).output().unwrap();
-    if String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains("recover") {
-        check_rolling_restart(&previous);
-    } else {
-        check_upgrade_of_a_single_server(&previous);
-    }
-}
-
-/// Starts a server and a client agent of a version that does not support several servers, and upgrades the server.
-fn check_upgrade_of_a_single_server(previous: &Path) {
-    let [mut oak, mut fir] = ["oak", "fir"].map(|name| Host::with_program(name, previous));
-    oak.start(&[], &["-server", "-bootstrap-expect=1"]);
-    oak.wait_for_write("a");
-    fir.start(&[oak.address], &[r#"-hcl=service { name = "web" port = 80 }"#]);
-    let found = format!("A {}", fir.address);
-    let is_found = |host: &Host| host.wait_for_answers("web.service.consul.", RecordType::A, &[&found]);
-    is_found(&oak);
-    oak.kill();
-    oak.program = env!("CARGO_BIN_EXE_lictor").into();
-    oak.start(&[], &["-server", "-bootstrap-expect=1"]);
-    oak.wait_for_keys(&["a".into()]);
-    fir.wait_for_write("b");
-    [&oak, &fir].into_iter().for_each(is_found);
+    check_rolling_restart(&previous);
 }
 
 /// Restarts three servers one after the other, while clients write and send DNS queries. At first, all agents run the

@@ -113,8 +113,14 @@ impl Backend {
     /// Starts a server that leads a datacenter, possibly with access control.
     pub async fn start_in(datacenter: &str, acls: Option<AclSettings>) -> Backend {
         let server = Some(server_settings());
-        let backend =
-            Backend::open_in(datacenter, server, acls, Duration::from_millis(50), Members::new()).await;
+        let backend = Backend::open_in(
+            datacenter,
+            server,
+            acls,
+            waiting_for(Duration::from_millis(50)),
+            Members::new(),
+        )
+        .await;
         backend.lead().await;
         backend
     }
@@ -172,7 +178,7 @@ impl Backend {
             generation: 0,
         };
         let members = Members::unit("server".into(), Arc::new(member));
-        let backend = Backend::open_in(datacenter, None, acls, DEADLINE, members).await;
+        let backend = Backend::open_in(datacenter, None, acls, waiting_for(DEADLINE), members).await;
         backend.cluster.rpc().update(&[rpc::Address { name: "oak".into(), address: server }], 2);
         backend
     }
@@ -186,22 +192,25 @@ impl Backend {
         backend
     }
 
-    /// Starts one of several servers. It waits for the others to elect a leader.
-    pub async fn peer(peer: raft::Peer, leader_wait: Duration) -> Backend {
+    /// Starts one of several servers. It waits for the others to elect a leader. Its default token is `token`.
+    pub async fn peer(peer: raft::Peer, rpc: rpc::Settings, token: Secret) -> Backend {
         let mut settings = server_settings();
         settings.raft = raft::Settings { peer, ..settings.raft };
-        Backend::open(Some(settings), leader_wait).await
+        let backend =
+            Backend::open_in("north", Some(settings), Some(strict_acls("north")), rpc, Members::new()).await;
+        backend.cluster.tokens().set(TokenPurpose::Default, token);
+        backend
     }
 
     async fn open(server: Option<ServerSettings>, leader_wait: Duration) -> Backend {
-        Backend::open_in("north", server, None, leader_wait, Members::new()).await
+        Backend::open_in("north", server, None, waiting_for(leader_wait), Members::new()).await
     }
 
     async fn open_in(
         datacenter: &str,
         server: Option<ServerSettings>,
         acls: Option<AclSettings>,
-        leader_wait: Duration,
+        rpc: rpc::Settings,
         members: Members,
     ) -> Backend {
         let address = ADDRESS.into();
@@ -219,7 +228,6 @@ impl Backend {
             serf_wan_port: None,
         });
         let members = watch::channel(members).1;
-        let rpc = rpc::Settings { leader_wait, ..rpc::Settings::default() };
         // The replica of a client agent receives nothing before a test runs it.
         let replicas = ReplicaLimits { bytes_max: 1 << 30, others_bytes_max: 0 };
         let opened = Cluster::open(identity, members, rpc, replicas, None, acls, server).await;
@@ -317,6 +325,11 @@ fn history() -> watch::Sender<Vec<Arc<AgentEvent>>> {
 /// Returns the settings of access control for a datacenter in which tokens may do nothing without a rule.
 pub fn strict_acls(datacenter: &str) -> AclSettings {
     AclSettings { default_policy: DefaultPolicy::Deny, ..AclSettings::new(datacenter.into()) }
+}
+
+/// Returns settings with which requests wait this long for a leader.
+pub fn waiting_for(leader_wait: Duration) -> rpc::Settings {
+    rpc::Settings { leader_wait, ..rpc::Settings::default() }
 }
 
 fn own_peer() -> raft::Peer {

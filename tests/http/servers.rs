@@ -1,17 +1,21 @@
-//! Tests of a datacenter with three servers in one process, which are connected over real sockets. Clients send
-//! requests to any of them.
+//! Tests of a datacenter with three servers in one process, which are connected over real sockets with TLS. Clients
+//! send requests to any of them, with the rights of its default token.
 
 use std::{net::IpAddr, sync::atomic::AtomicBool};
 
 use lictor::{
-    catalog::{NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text, fold},
+    catalog::{
+        AclWrite, Bootstrap, COMMAND_VERSION, Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe,
+        Text, fold,
+    },
     cluster::{Cluster, Sender},
     http::ForwardHandler,
+    net::tls::{self, AuthorityFiles, ConnectionSettings, IdentityFiles, Loaded},
     raft::{Leadership, Peer},
     rpc::{
-        self, Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse, Handler,
-        HttpRequest, HttpResponse, Pieces, ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest,
-        ServerIdentity, TokenRequest, TokenResponse,
+        self, AgentTls, Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse,
+        Handler, HttpRequest, HttpResponse, Pieces, ProposeRequest, RaftConnection, ReplicaParts,
+        ReplicaRequest, ServerIdentity, TokenRequest, TokenResponse,
     },
 };
 use tokio::sync::watch;
@@ -141,12 +145,17 @@ struct Servers(Vec<TestServer>);
 impl Servers {
     /// Starts three servers, and returns once all of them know the leader.
     async fn start(leader_wait: Duration) -> Servers {
-        let mut servers = Vec::new();
+        let (mut servers, tls, secret) = (Vec::new(), server_tls(), Secret(support::security::ROOT.into()));
         for number in 1..=3 {
-            let listener = RpcServer::bind();
+            let listener = RpcServer::bind().with_tls(tls.clone());
             let name = format!("server-{number}").as_str().into();
             let peer = Peer { node_id: Uuid::from_u128(number), name, address: listener.address() };
-            let backend = Backend::peer(peer, leader_wait).await;
+            let backend = Backend::peer(
+                peer,
+                rpc::Settings { tls: Some(tls.clone()), ..backend::waiting_for(leader_wait) },
+                secret.clone(),
+            )
+            .await;
             let rpc = RpcServer::start(listener, &backend, Settings::default());
             servers.push(TestServer { http: Running::with_backend(Settings::default(), backend), rpc });
         }
@@ -159,6 +168,16 @@ impl Servers {
         servers.0[0].raft().initialize(servers.0.iter().map(peer).collect()).await.unwrap();
         for server in &servers.0 {
             server.wait_until(|leadership| *leadership != Leadership::None).await;
+        }
+        // No task of a leader runs here, so the test creates the first token.
+        let bootstrap =
+            Bootstrap { accessor: Uuid::from_u128(1 << 100), secret, now: 1, ..Bootstrap::default() };
+        for write in [AclWrite::prepare(1), AclWrite::Bootstrap(Box::new(bootstrap))] {
+            let cluster = &servers.0[0].http.backend.cluster;
+            servers.0.iter().for_each(|server| server.raft().set_command_version(COMMAND_VERSION));
+            let leader = servers.0.iter().find(|server| server.raft().is_leader());
+            let leader = leader.map_or(cluster, |server| &server.http.backend.cluster);
+            leader.propose_as_leader(Command::Acl(write)).await.unwrap().unwrap();
         }
         servers
     }
@@ -178,6 +197,23 @@ impl Servers {
         http.backend.stop_raft().await;
         http.task.abort();
     }
+}
+
+/// Returns the settings of a server that verifies all certificates.
+fn server_tls() -> AgentTls {
+    let folder = support::fresh_folder();
+    let [ca, certificate, key] = support::security::write_certificates(&folder, "server.north.consul");
+    let internal_rpc = ConnectionSettings {
+        authorities: Some(AuthorityFiles::File(ca)),
+        identity: Some(IdentityFiles { certificate, key }),
+        verify_incoming: true,
+        verify_outgoing: true,
+        verify_server_hostname: true,
+        ..ConnectionSettings::default()
+    };
+    let loaded = Loaded::load(&tls::Settings { internal_rpc, ..Default::default() }).unwrap();
+    std::fs::remove_dir_all(folder).unwrap();
+    AgentTls::new(Arc::new(loaded.into()), "consul.", &"north".into())
 }
 
 impl TestServer {
