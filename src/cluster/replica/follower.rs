@@ -489,7 +489,8 @@ impl Replica {
                 merged.unwrap_or_else(|error| Err(Fault::Invalid(error.to_string())))?;
             }
             retry.succeeded(&self.0.settings.datacenter);
-            let (memory, is_replaced) = (self.data().memory(), self.generation() != generation);
+            let memory = self.data().memory();
+            let is_replaced = self.generation() != generation;
             self.0.state.send_modify(|state| {
                 *state = ReplicaState {
                     server: Some(server),
