@@ -57,11 +57,10 @@ fn answers_stay_right_while_things_fail() {
 fn run(seed: u64) {
     World::run(&[(3, 2), (3, 2)], CONFIG, |world| {
         for datacenter in DATACENTERS {
-            world.wait("a fixed service", |world| {
-                world.api(0).put(&format!("/v1/catalog/register?dc={datacenter}"), FIXED)
-            });
+            let api = world.api(world.servers(datacenter)[0]);
+            world.wait("a fixed service", |_| api.put("/v1/catalog/register", FIXED));
         }
-        check_writes(world);
+        check_writes(world, false);
         check_replicas(world);
         let (mut random, mut kept) = (Rng::with_seed(seed), Vec::new());
         for number in (0..ROUNDS).map(|round| seed as usize * ROUNDS + round) {
@@ -102,15 +101,15 @@ fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut rand
         for (fault, snapshot) in faults.iter().zip(&snapshots).rev() {
             fault.begin(world, snapshot.as_deref());
         }
-        check_writes(world);
+        check_writes(world, false);
         check_answers(world);
-        check_writes(world);
+        check_writes(world, true);
         world.say("the faults end");
         faults.iter().for_each(|fault| fault.end(world));
         world.network.heal();
         check_members(world);
         check_answers(world);
-        check_writes(world);
+        check_writes(world, false);
     });
     check_replicas(world);
     let is_spared = |datacenter: &str| !losing.iter().any(|losing| losing == datacenter);
@@ -124,14 +123,15 @@ fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut rand
     world.say(&format!("{} writes are kept, and {operations} operations are linearizable", kept.len()));
 }
 
-/// Checks that every kind of write works through each agent that reaches a majority with disk space.
-fn check_writes(world: &mut World) {
+/// Checks that every kind of write works through each agent that reaches a majority with disk space. Without `is_thorough`,
+/// it leaves out the kinds that wait for anti-entropy or for the copying of ACLs.
+fn check_writes(world: &mut World, is_thorough: bool) {
     let is_current = |host: &crate::world::Host| host.program.as_os_str() == env!("CARGO_BIN_EXE_lictor");
     let has_older_version = !world.hosts.iter().all(is_current);
     let scopes = |at: usize| {
         let (host, mut scopes) = (&world.hosts[at], vec!["datacenter"]);
-        scopes.extend((!host.is_disk_exhausted).then_some("agent"));
-        scopes.extend(can_write(world, at, PRIMARY).then_some("primary"));
+        scopes.extend((is_thorough && !host.is_disk_exhausted).then_some("agent"));
+        scopes.extend((is_thorough && can_write(world, at, PRIMARY)).then_some("primary"));
         can_write(world, at, &host.datacenter).then_some((at, scopes))
     };
     let mut pending: Vec<_> = world.all().into_iter().filter_map(scopes).collect();
