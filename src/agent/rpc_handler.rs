@@ -33,6 +33,10 @@ impl RpcHandler {
 impl rpc::Handler for RpcHandler {
     fn node(self: Arc<Self>, name: Text, token: Secret) -> Pending<Result<Option<Arc<NodeEntry>>, Failure>> {
         Box::pin(async move {
+            if self.cluster.lags_behind_leader() {
+                // The agent would compare its registrations with outdated ones. It tries another server.
+                return Err(Failure::NoLeader);
+            }
             let catalog = self.cluster.catalog();
             let authorization = self.cluster.authorize(&token).await?;
             Ok(View::new(catalog, authorization).node_with_permitted_services(&name))

@@ -1,5 +1,7 @@
 //! Writes to the catalog: those of this agent, of its clients, and of other agents.
 
+use std::sync::atomic::Ordering;
+
 use super::{
     Cluster, Consistency, Place, Repeat, Rules, Sender, Source, clock::now, write_error::WriteError,
 };
@@ -20,6 +22,11 @@ impl Cluster {
     /// If the token lacks a right for the command, or if the write fails.
     pub async fn propose(&self, command: Command, token: &Secret) -> Result<Reply, WriteError> {
         self.propose_for(Sender::Client, command, Some(token)).await
+    }
+
+    /// Returns whether this is a server that has a leader and lacks its writes, for example because its disk is full.
+    pub(crate) fn lags_behind_leader(&self) -> bool {
+        self.raft().is_some_and(|raft| raft.leader().is_some() && !raft.fresh().load(Ordering::Acquire))
     }
 
     /// Returns the index at which the servers last changed a service of this agent's node.

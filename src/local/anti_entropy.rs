@@ -69,6 +69,15 @@ impl Write {
         if let Command::Register(register) = &self.command { register.service.as_ref() } else { None }
     }
 
+    /// Returns a command with only the checks, if this one writes them together with a service that `entry` has.
+    pub fn only_checks(&self, entry: Option<&NodeEntry>) -> Option<Command> {
+        let Command::Register(register) = &self.command else { return None };
+        let applies = register.service.is_some()
+            && !register.checks.is_empty()
+            && has_service(entry, &fold(&self.service));
+        applies.then(|| Command::Register(Box::new(Register { service: None, ..Register::clone(register) })))
+    }
+
     /// Describes that the servers refused the command with this error.
     pub fn refusal(&self, error: String) -> Refusal {
         let is_removal = matches!(self.command, Command::Deregister { .. });

@@ -77,9 +77,9 @@ impl Registrations {
             (scope, servers_reachable) = (Scope::Changed, !affects_all_calls(&error));
         }
         let catalog = sync.own_writes.catalog(self.cluster.catalog());
+        let entry = catalog.node(&fold(&self.cluster.identity().node_name)).map(|entry| &**entry);
         let writes = {
             let mut state = self.state.lock();
-            let entry = catalog.node(&fold(&self.cluster.identity().node_name)).map(|entry| &**entry);
             if scope == Scope::Everything {
                 let modified = |service: &_| self.cluster.modified_on_servers(service);
                 anti_entropy::adopt_tags(&mut state.local, entry, modified, now());
@@ -136,6 +136,10 @@ impl Registrations {
                         self.state.lock().local.tags_failed(&fold(&service.id).into(), service, now());
                     }
                     (outcome, servers_reachable) = (Outcome::Failed, !error.affects_all_calls());
+                    // Servers with almost full disks still accept changes of health.
+                    if servers_reachable && let Some(checks) = write.only_checks(entry) {
+                        let _retried_later = self.cluster.propose(checks, &write.token.secret).await;
+                    }
                 }
             }
         }

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::{
     ServerId, Types,
-    disk_space::FreeSpace,
+    disk_space::{FreeSpace, Space},
     election::{Position, PreVote},
     format::{self, StoredLogId, StoredVote},
     freshness::Freshness,
@@ -202,7 +202,7 @@ impl Responder {
                 let has_commands = entries.iter().any(|entry| {
                     entry.log_id.index > own_last && matches!(entry.payload, EntryPayload::Normal(_))
                 });
-                if has_commands && self.space.is_insufficient_for(bytes) {
+                if has_commands && !self.space.reserve_suffices_for(bytes) {
                     return Err(self.space.to_string());
                 }
                 self.append(AppendEntriesRequest {
@@ -217,10 +217,12 @@ impl Responder {
     }
 
     fn done(&self) -> Response {
+        let space = self.space.level();
         Response::Done(messages::Receiver {
             last: self.log.last().map(Into::into),
             lease_millis: self.network.election().timing().lease.as_millis() as u64,
-            is_disk_full: self.space.is_insufficient_for(0),
+            is_disk_full: space != Space::Enough,
+            has_reserve: space == Space::Reserve,
             process: self.network.process(),
         })
     }

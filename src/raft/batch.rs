@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::Instant,
+    time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Counters, Leadership, Raft, log};
-use crate::catalog::{Command, Reply};
+use super::{Counters, Leadership, Raft, disk_space::Space, log, reserve::may_use_reserve};
+use crate::catalog::{Command, Reply, Subscribe};
 
 /// Reason why a command was not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,8 +79,10 @@ const BATCH_MAX: usize = 512;
 /// whole.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Pause between two attempts to find a server with more disk space.
-const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
+/// Pause after a failed attempt to make a server with more disk space the leader.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
+/// Interval at which a leader without commands checks its disk space, so that it is replaced before the next write.
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a caller waits for its command. After that it gets [`ProposeError::Late`].
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,7 +111,7 @@ async fn send(
         mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
         mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
     })?;
-    match tokio::time::timeout(REPLY_TIMEOUT, result).await {
+    match timeout(REPLY_TIMEOUT, result).await {
         Ok(answer) => answer.unwrap_or(Err(ProposeError::Unknown)),
         Err(_) => Err(ProposeError::Late),
     }
@@ -119,7 +121,10 @@ async fn send(
 pub struct Writer {
     raft: Raft,
     leadership: watch::Receiver<Leadership>,
-    is_disk_full: bool,
+    /// Free space of this server at the last check.
+    own_space: Space,
+    /// The term, and the space of this server and of a majority, when the other servers were last asked for theirs.
+    asked: Option<(u64, Space, Space)>,
     /// Earliest time of the next attempt to transfer the leadership because the disk is full.
     next_transfer: Instant,
 }
@@ -127,23 +132,32 @@ pub struct Writer {
 impl Writer {
     pub fn new(raft: Raft) -> Writer {
         let leadership = raft.leadership();
-        Writer { raft, leadership, is_disk_full: false, next_transfer: Instant::now() }
+        Writer { raft, leadership, own_space: Space::Enough, asked: None, next_transfer: Instant::now() }
     }
 
     /// Writes batches until `shutdown` is cancelled. Then it rejects all waiting commands, and stops openraft.
     pub async fn run(mut self, mut proposals: mpsc::Receiver<Proposal>, shutdown: CancellationToken) {
-        while let Some(Some(batch)) = shutdown.run_until_cancelled(next_batch(&mut proposals)).await {
-            if shutdown.is_cancelled() {
+        loop {
+            let next = timeout(SPACE_INTERVAL, next_batch(&mut proposals));
+            let batch = match shutdown.run_until_cancelled(next).await {
+                Some(Ok(Some(batch))) => batch,
+                Some(Err(_idle)) => Vec::new(),
+                Some(Ok(None)) | None => break,
+            };
+            let space = shutdown.run_until_cancelled(self.usable_space()).await;
+            let Some(space) = space.filter(|_| !shutdown.is_cancelled()) else {
                 reject(batch, ProposeError::Stopped);
                 break;
-            }
-            self.check_disk_space();
-            if !self.is_disk_full {
+            };
+            let fits = |proposal: &Proposal| match space {
+                Space::Enough => true,
+                Space::Reserve => may_use_reserve(&proposal.command, &self.raft.catalog()),
+                Space::Exhausted => false,
+            };
+            let (batch, rejected): (Vec<_>, Vec<_>) = batch.into_iter().partition(fits);
+            reject(rejected, ProposeError::DiskFull);
+            if !batch.is_empty() {
                 self.write(batch).await;
-            } else if self.has_transferred_leadership().await {
-                reject(batch, ProposeError::NoLeader);
-            } else {
-                reject(batch, ProposeError::DiskFull);
             }
         }
         proposals.close();
@@ -156,35 +170,68 @@ impl Writer {
         self.raft.log.close().await;
     }
 
-    fn check_disk_space(&mut self) {
-        let was_full = std::mem::replace(&mut self.is_disk_full, self.raft.space.is_insufficient_for(0));
-        if self.is_disk_full && !was_full {
-            tracing::error!("{}; writes are rejected until there is more space", self.raft.space);
-        } else if was_full && !self.is_disk_full {
-            tracing::info!("the disk has enough free space again; writes are accepted");
+    /// Returns the space that commands may use. If a majority has more than this server, another one becomes the leader.
+    /// A server that does not lead returns [`Space::Enough`], so that callers try the leader.
+    async fn usable_space(&mut self) -> Space {
+        let own = self.check_own_space();
+        let Leadership::Leads { term } = *self.leadership.borrow() else { return Space::Enough };
+        let mut majority = self.space_of_majority();
+        if own.min(majority) == Space::Enough {
+            self.asked = None;
+        } else if self.asked != Some((term, own, majority)) {
+            // The last reports may be outdated, and a new leader has none. This asks for new ones.
+            self.raft.voters_with_disk_space().await;
+            majority = self.space_of_majority();
+            self.asked = Some((term, own, majority));
+            if majority < own {
+                tracing::error!(
+                    "most servers have too little disk space; writes are rejected until there is more"
+                );
+            }
         }
+        if majority > own && Instant::now() >= self.next_transfer && self.has_transferred_leadership().await {
+            return Space::Enough;
+        }
+        if own == Space::Exhausted { own } else { majority }
     }
 
-    /// Lets another server lead, because this one rejects writes. Returns whether another one leads now.
+    fn space_of_majority(&self) -> Space {
+        let others =
+            self.raft.servers().into_iter().filter(|server| server.votes && server.id != self.raft.id());
+        let others: Vec<_> = others.map(|server| server.id).collect();
+        self.raft.network.space_reports().of_majority(self.own_space, &others, Instant::now())
+    }
+
+    /// Returns the free space of this server, and logs if it has changed.
+    fn check_own_space(&mut self) -> Space {
+        let space = self.raft.space.level();
+        if std::mem::replace(&mut self.own_space, space) != space {
+            match space {
+                Space::Enough => tracing::info!("the disk has enough free space again; writes are accepted"),
+                Space::Reserve => tracing::error!(
+                    "{}; unless most servers have enough, writes are rejected until there is more space, except changes of health and removals",
+                    self.raft.space
+                ),
+                Space::Exhausted => tracing::error!(
+                    "{}; the reserve is used up, and on this server all writes are rejected until there is more space",
+                    self.raft.space
+                ),
+            }
+        }
+        space
+    }
+
+    /// Lets another server lead, because this one has too little space. Returns whether another one leads now.
     async fn has_transferred_leadership(&mut self) -> bool {
-        if !self.raft.is_leader() {
-            return true;
-        }
-        let voters = self.raft.peers().len();
-        if voters < 2 || Instant::now() < self.next_transfer {
-            return false;
-        }
-        self.next_transfer = Instant::now() + TRANSFER_PAUSE;
-        if 2 * self.raft.voters_with_disk_space().await.len() <= voters {
-            // The next leader could not write either.
-            return false;
-        }
         let result = self.raft.transfer_leadership(None).await;
         match &result {
             Ok(()) => tracing::info!("another server leads now, because the disk of this one is almost full"),
             Err(error) => tracing::warn!(error, "no other server can lead instead of this one"),
         }
-        result.is_ok()
+        if result.is_err() {
+            self.next_transfer = Instant::now() + TRANSFER_PAUSE;
+        }
+        !self.raft.is_leader()
     }
 
     /// Writes a batch as one log entry, and sends the results to the callers. If the leadership ends in the meantime,

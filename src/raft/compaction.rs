@@ -72,7 +72,8 @@ impl Compaction {
     }
 
     /// Returns whether to start a snapshot, which writes the whole catalog. Therefore the new entries must be
-    /// larger than the last snapshot, and the disk must have space for a new one. After a failed attempt, they
+    /// larger than the last snapshot, and the disk must have space for a new one. It may use the
+    /// reserve, which the log would otherwise fill. After a failed attempt, they
     /// must first grow by `log_bytes_max`.
     fn is_snapshot_due(&mut self, new_bytes: usize) -> bool {
         if new_bytes < self.last_attempt_bytes {
@@ -81,7 +82,7 @@ impl Compaction {
         let last = self.snapshots.bytes();
         let is_due = new_bytes > self.last_attempt_bytes.saturating_add(self.log_bytes_max)
             && new_bytes as u64 > last
-            && self.snapshots.check_space(last + new_bytes as u64).is_ok();
+            && self.snapshots.reserve_suffices_for(last + new_bytes as u64);
         if is_due {
             self.last_attempt_bytes = new_bytes;
         }

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Leadership, Peer, Raft, ServerId,
+    disk_space::Space,
     messages::{Request, Response},
     peer::VersionedPeer,
 };
@@ -235,17 +236,19 @@ impl Raft {
         elected.map(drop).map_err(|_| format!("{} was not elected in time", target.peer))
     }
 
-    /// Returns those of the other voters that respond and have free disk space. The first one has received most of the
+    /// Returns those of the other voters that respond and have enough disk space, or more than this server. The first one has received most of the
     /// log.
     pub async fn voters_with_disk_space(&self) -> Vec<Server> {
         let mut others = self.servers();
         others.retain(|server| server.votes && server.id != self.id());
         others.sort_by_key(|server| Reverse(self.replicated_to(server.id)));
         let wait = self.network.election().timing().lost;
+        let needed = if self.is_disk_exhausted() { Space::Reserve } else { Space::Enough };
         let mut found = Vec::new();
         for server in others {
             let response = self.network.send(server.id, &server.peer, Lane::Control, Request::Ping);
-            if matches!(timeout(wait, response).await, Ok(Ok(Response::Done(state))) if !state.is_disk_full) {
+            if matches!(timeout(wait, response).await, Ok(Ok(Response::Done(state))) if state.space() >= needed)
+            {
                 found.push(server);
             }
         }

@@ -1,9 +1,22 @@
 //! Measures the free disk space, so that writes are rejected before the disk is full. A log that cannot be
-//! written to its end would stop the server.
+//! written to its end would stop the server. The space below the required minimum is a reserve, see `reserve`.
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
 use nix::sys::statvfs::statvfs;
+
+/// What a disk has space for, from the least to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Space {
+    /// No command can be written.
+    Exhausted,
+    /// Less than the required minimum is free. Changes of health and removals can be written.
+    Reserve,
+    Enough,
+}
+
+/// The last part of the reserve is never used for commands, so that votes can be saved. This is its maximum size.
+const FLOOR_BYTES_MAX: u64 = 4 << 20;
 
 /// Free space on the disk that contains a folder, and the required minimum.
 #[derive(Clone)]
@@ -29,6 +42,24 @@ impl FreeSpace {
     #[cfg(test)]
     pub fn simulated(free_bytes_min: u64, free: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         FreeSpace { folder: PathBuf::from("simulated"), free_bytes_min, free: Arc::new(move || Some(free())) }
+    }
+
+    pub(super) fn level(&self) -> Space {
+        match (self.free)() {
+            Some(free) if free < self.floor_bytes() => Space::Exhausted,
+            Some(free) if free < self.free_bytes_min => Space::Reserve,
+            _ => Space::Enough,
+        }
+    }
+
+    /// Returns whether this many bytes can be written if the reserve is used. The limit is below that of
+    /// [`Space::Exhausted`], so that the entry fits that a leader sends before it hears of that level.
+    pub(super) fn reserve_suffices_for(&self, bytes: u64) -> bool {
+        (self.free)().is_none_or(|free| free >= (self.floor_bytes() / 2).saturating_add(bytes))
+    }
+
+    fn floor_bytes(&self) -> u64 {
+        (self.free_bytes_min / 16).min(FLOOR_BYTES_MAX)
     }
 
     /// Returns whether writing this many bytes would leave less than the required space.

@@ -82,8 +82,10 @@ pub struct Receiver {
     pub last: Option<StoredLogId>,
     /// How long it votes for no other server after a heartbeat.
     pub lease_millis: u64,
-    /// Whether it would reject writes if it were the leader.
+    /// Whether its disk has less than the required free space.
     pub is_disk_full: bool,
+    /// Whether it still accepts entries although `is_disk_full` is set.
+    pub has_reserve: bool,
     /// Random number of its process.
     pub process: u64,
 }

@@ -32,6 +32,7 @@ mod network;
 mod peer;
 mod processes;
 mod recover;
+mod reserve;
 #[cfg(test)]
 mod sim_disk;
 mod snapshot;
@@ -448,6 +449,11 @@ impl Raft {
     /// If the command was not confirmed; see [`ProposeError`].
     pub async fn propose_in(&self, term: u64, command: Command) -> Result<Reply, ProposeError> {
         batch::propose(&self.proposals, command, Some(term), &self.counters).await
+    }
+
+    /// Returns whether this server accepts no commands from the leader, because not even the reserve of its disk is left.
+    pub(crate) fn is_disk_exhausted(&self) -> bool {
+        self.space.level() == disk_space::Space::Exhausted
     }
 
     /// Returns the catalog after the last applied entry.

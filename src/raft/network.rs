@@ -26,6 +26,7 @@ use super::{
     format,
     messages::{Envelope, Request, Response, decode, encode},
     peer::VersionedPeer,
+    reserve::SpaceReports,
     snapshot_transfer::Reader,
     stop_reason::StopReason,
 };
@@ -68,6 +69,7 @@ struct Shared {
     answered: Notify,
     /// The last entry that each server has confirmed to this one, and the vote under which it did.
     confirmed: Mutex<Confirmed>,
+    space_reports: Mutex<SpaceReports>,
     stop_reason: watch::Sender<Option<StopReason>>,
 }
 
@@ -100,6 +102,7 @@ impl Network {
             election_changed: Notify::new(),
             answered: Notify::new(),
             confirmed: Mutex::default(),
+            space_reports: Mutex::default(),
             stop_reason: watch::Sender::default(),
         }))
     }
@@ -162,10 +165,16 @@ impl Network {
         let request = encode(&envelope).map_err(LaneError::Rejected)?;
         let response = self.0.transport.call(peer, lane, request).await?;
         let response = decode(&response).map_err(LaneError::Broken)?;
-        if let Response::IdInUse(address) = response {
-            self.stop(StopReason::IdInUse(address));
+        match &response {
+            Response::IdInUse(address) => drop(self.stop(StopReason::IdInUse(*address))),
+            Response::Done(receiver) => self.space_reports().add(to, receiver.space(), Instant::now()),
+            _ => {}
         }
         Ok(response)
+    }
+
+    pub(super) fn space_reports(&self) -> MutexGuard<'_, SpaceReports> {
+        self.0.space_reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores the reason why this server must stop taking part in Raft. Returns `false` if there already is one.

@@ -193,6 +193,11 @@ impl Snapshots {
         }
     }
 
+    /// Returns whether this many bytes fit if the reserve of the disk is used.
+    pub(super) fn reserve_suffices_for(&self, bytes: u64) -> bool {
+        self.space.reserve_suffices_for(bytes)
+    }
+
     /// Returns the size of the newest snapshot. It is 0 if there is none, or if it is only in memory.
     pub fn bytes(&self) -> u64 {
         match &self.place {

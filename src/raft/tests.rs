@@ -8,6 +8,7 @@ mod disks;
 mod failover;
 mod formats;
 mod fuzz;
+mod reserve;
 mod sim_disks;
 mod simulated;
 mod snapshots;

@@ -17,5 +17,6 @@ mod world;
 mod writes;
 
 mod failover;
+mod full_disk;
 mod patroni;
 mod random;

@@ -177,7 +177,7 @@ impl MemberSync {
 
     /// Writes all differences, in batches.
     async fn settle(&self, term: &Term) -> SyncState {
-        let mut sync_state = SyncState::Done;
+        let (mut sync_state, mut without_space) = (SyncState::Done, Vec::new());
         while sync_state == SyncState::Done {
             let batch = self.reconciler().next_commands(&term.catalog(), now(), BATCH_MAX);
             if batch.is_empty() {
@@ -200,21 +200,26 @@ impl MemberSync {
                             self.reconciler().skip(&key);
                         }
                     }
+                    // Other members go first, because changes of health may use the reserve of the disk.
+                    Err(ProposeError::DiskFull) => {
+                        self.reconciler().skip(&key);
+                        without_space.push(key);
+                    }
                     Err(error) => {
                         // The next leader compares all members.
                         if error != ProposeError::NoLeader {
                             tracing::warn!(member = &*key, %error, "failed to update a member in the catalog, will retry");
                         }
-                        sync_state = if error == ProposeError::DiskFull {
-                            SyncState::DiskFull
-                        } else {
-                            SyncState::Retry
-                        };
+                        sync_state = SyncState::Retry;
                         self.reconciler().retry(key);
                     }
                 }
             }
         }
+        if sync_state == SyncState::Done && !without_space.is_empty() {
+            sync_state = SyncState::DiskFull;
+        }
+        without_space.into_iter().for_each(|key| self.reconciler().retry(key));
         sync_state
     }
 
