@@ -2,7 +2,12 @@
 //!
 //! The program has its own process group, so that it can be stopped together with its child processes.
 
-use std::{env, process::Stdio, time::Duration};
+use std::{
+    env,
+    io::{self, IsTerminal},
+    process::Stdio,
+    time::Duration,
+};
 
 use nix::{
     sys::signal::{Signal, killpg},
@@ -12,13 +17,15 @@ use tokio::{
     io::AsyncWriteExt,
     process::{self, Command},
     signal::unix::{Signal as Signals, SignalKind, signal},
-    time::timeout,
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use crate::net::reason;
 
 /// How long to wait after each signal for the program to exit.
-const EXIT_LIMIT: Duration = Duration::from_secs(5);
+pub(super) const EXIT_LIMIT: Duration = Duration::from_secs(5);
+/// Interval at which the child processes of a program that has exited are checked.
+const GROUP_POLL: Duration = Duration::from_millis(20);
 
 pub struct Child {
     process: process::Child,
@@ -28,8 +35,8 @@ pub struct Child {
 /// Standard input of the program.
 pub enum Input {
     Nothing,
-    /// The standard input of this command. The program then stays in this process group, because only the
-    /// foreground group can read from a terminal.
+    /// The standard input of this command. If it is a terminal, the program stays in this process group,
+    /// because only the foreground group can read from it.
     Ours,
     Text(String),
 }
@@ -65,14 +72,15 @@ impl Child {
             Input::Ours => Stdio::inherit(),
             Input::Text(_) => Stdio::piped(),
         });
-        if !matches!(input, Input::Ours) {
+        let has_own_group = !matches!(input, Input::Ours) || !io::stdin().is_terminal();
+        if has_own_group {
             command.process_group(0);
         }
         let program = if use_shell { &shell } else { &arguments[0] };
         let spawn_error = |error| format!("fork/exec {program}: {}", reason(&error));
         let mut process = command.spawn().map_err(spawn_error)?;
         let id = process.id().and_then(|id| i32::try_from(id).ok());
-        let group = id.filter(|_| !matches!(input, Input::Ours)).map(Pid::from_raw);
+        let group = id.filter(|_| has_own_group).map(Pid::from_raw);
         if let (Input::Text(text), Some(mut stdin)) = (input, process.stdin.take()) {
             // Writing fails if the program does not read its input. This is not an error.
             tokio::spawn(async move { stdin.write_all(text.as_bytes()).await });
@@ -94,10 +102,22 @@ impl Child {
         }
     }
 
-    /// Sends SIGTERM, and SIGKILL if the program does not exit in time.
+    /// Sends SIGTERM, and SIGKILL if the program and its child processes do not exit in time.
     pub async fn stop(&mut self) {
+        self.stop_by(Instant::now() + EXIT_LIMIT).await;
+    }
+
+    /// Stops the program as [`Child::stop`] does, and sends SIGKILL at `deadline` at the latest.
+    pub(super) async fn stop_by(&mut self, deadline: Instant) {
         self.signal(Signal::SIGTERM);
-        if timeout(EXIT_LIMIT, self.process.wait()).await.is_err() {
+        let exit = async {
+            let _ignored = self.process.wait().await;
+            // A shell exits at once, also if the program that it has started ignores the signal.
+            while self.group.is_some_and(|group| killpg(group, None).is_ok()) {
+                sleep(GROUP_POLL).await;
+            }
+        };
+        if timeout_at(deadline.min(Instant::now() + EXIT_LIMIT), exit).await.is_err() {
             self.signal(Signal::SIGKILL);
             let _ignored = timeout(EXIT_LIMIT, self.process.wait()).await;
         }
@@ -121,7 +141,7 @@ pub struct Interrupt(Option<[Signals; 2]>);
 impl Interrupt {
     pub fn listen() -> Interrupt {
         let listen =
-            || Ok::<_, std::io::Error>([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?]);
+            || Ok::<_, io::Error>([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?]);
         Interrupt(listen().ok())
     }
 

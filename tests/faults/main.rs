@@ -18,5 +18,6 @@ mod writes;
 
 mod failover;
 mod full_disk;
+mod lock;
 mod patroni;
 mod random;

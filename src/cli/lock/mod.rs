@@ -2,8 +2,9 @@
 //!
 //! The protocol is Consul's, so that other clients respect the lock. A session holds the key `PREFIX/.lock`,
 //! either alone (`mutex`) or together with others (`semaphore`). The program runs only while the lock is
-//! held.
+//! held, see `lease`.
 
+mod lease;
 mod mutex;
 mod semaphore;
 mod session;
@@ -11,13 +12,13 @@ mod session;
 use std::{future::Future, pin::pin, time::Duration};
 
 use clap::Args;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use self::{mutex::Mutex, semaphore::Semaphore, session::Session};
+use self::{lease::Lease, mutex::Mutex, semaphore::Semaphore, session::Session};
 use super::{
     Failure, Outcome, ResultExt,
     child::{Child, Input, Interrupt},
-    client::{self, Client, ClientError, Request},
+    client::{Client, ClientError, Request},
     kv::{self, Entry},
     output::{print, print_error},
     parse_duration,
@@ -62,8 +63,6 @@ const WAIT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(5);
 /// Maximum time to release the lock. After that, the lock ends when its session expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time between two attempts to check a held lock after an error.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Reason why the lock cannot be acquired.
 #[derive(Debug, thiserror::Error)]
@@ -80,10 +79,10 @@ trait Protocol {
     /// Returns the key that clients of the lock agree on.
     fn key(&self) -> &str;
 
-    /// Waits until the session holds the lock.
-    async fn acquire(&self, client: &Client, session: &str) -> Result<(), Refusal>;
+    /// Waits until the session holds the lock. Returns when the request was sent that confirmed this.
+    async fn acquire(&self, client: &Client, session: &str) -> Result<Instant, Refusal>;
 
-    /// Returns whether the session holds the lock, and the index. Waits until the lock is newer than `index`.
+    /// Returns whether the session holds the lock, and the index. Waits a short time for a change after `index`.
     async fn is_held(&self, client: &Client, session: &str, index: u64) -> Result<(bool, u64), ClientError>;
 
     async fn release(&self, client: &Client, session: &str) -> Result<(), ClientError>;
@@ -159,24 +158,30 @@ async fn hold(
         () = interrupt.interrupted() => None,
     };
     let no_lock = || Failure::new("Shutdown triggered or timeout during lock acquisition");
-    acquired.ok_or_else(no_lock)?.context("Lock acquisition failed")?;
+    let mut lease = Lease::new(acquired.ok_or_else(no_lock)?.context("Lock acquisition failed")?);
+    if lease.stop_at() <= Instant::now() {
+        return Err(Failure::new(
+            "Lock acquisition failed: the response came so late that the lock may be lost",
+        ));
+    }
     arguments.print_step("Starting handler")?;
     let use_shell = arguments.shell.unwrap_or(true);
     let input = if arguments.pass_stdin { Input::Ours } else { Input::Nothing };
     let exit = match Child::start(&arguments.program, use_shell, ("CONSUL_LOCK_HELD", "true"), input) {
         Err(text) => Err(text),
         Ok(mut child) => {
+            let is_held = async |index| lock.is_held(client, &session.id, index).await;
             let reason = tokio::select! {
                 exit = child.wait() => Ok(exit),
                 () = renewal => Err("Lock lost, killing child"),
-                () = watch(client, session, lock, arguments.monitor_retry) => Err("Lock lost, killing child"),
+                () = lease.watch(arguments.monitor_retry, is_held) => Err("Lock lost, killing child"),
                 () = interrupt.interrupted() => Err("Shutdown triggered, killing child"),
             };
             match reason {
                 Ok(exit) => exit,
                 Err(reason) => {
                     print_error(reason);
-                    child.stop().await;
+                    child.stop_by(lease.kill_at()).await;
                     Err("the program was stopped".into())
                 }
             }
@@ -202,22 +207,6 @@ async fn read(
     wait: Duration,
 ) -> Result<(Vec<Entry>, u64), ClientError> {
     kv::read(client, request.with("consistent", "").newer_than(index, wait)).await
-}
-
-/// Returns when the lock is lost, or when its state is unknown after `retries` retries.
-async fn watch(client: &Client, session: &Session, lock: &impl Protocol, retries: u64) {
-    let (mut index, mut failures) = (0, 0);
-    loop {
-        match lock.is_held(client, &session.id, index).await {
-            Ok((true, new_index)) => (index, failures) = (client::next_index(index, new_index), 0),
-            Ok((false, _)) => return,
-            Err(_) if failures < retries => {
-                (index, failures) = (0, failures + 1);
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-            Err(_) => return,
-        }
-    }
 }
 
 impl Lock {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{PAUSE, Protocol, Refusal, WAIT, read};
+use tokio::time::Instant;
+
+use super::{PAUSE, Protocol, Refusal, WAIT, lease::CONFIRM_WAIT, read};
 use crate::cli::{
     client::{Client, ClientError, Request},
     kv::{Entry, path},
@@ -36,7 +38,7 @@ impl Protocol for Mutex {
         &self.key
     }
 
-    async fn acquire(&self, client: &Client, session: &str) -> Result<(), Refusal> {
+    async fn acquire(&self, client: &Client, session: &str) -> Result<Instant, Refusal> {
         let (mut index, mut wait) = (0, WAIT);
         loop {
             let (entry, new_index) = self.read(client, index, wait).await?;
@@ -44,12 +46,14 @@ impl Protocol for Mutex {
                 Some(entry) if entry.flags != FLAGS => {
                     return Err(Refusal::Unusable("Existing key does not match lock use".into()));
                 }
-                Some(entry) if entry.session == session => return Ok(()),
-                Some(entry) if !entry.session.is_empty() => (index, wait) = (new_index.max(1), WAIT),
+                Some(entry) if !entry.session.is_empty() && entry.session != session => {
+                    (index, wait) = (new_index.max(1), WAIT)
+                }
                 _ => {
+                    let sent = Instant::now();
                     let acquire = Request::put(path(&self.key)).with("acquire", session);
                     if client.ok(acquire.with("flags", FLAGS.to_string())).await?.is_true() {
-                        return Ok(());
+                        return Ok(sent);
                     }
                     // Either another client was faster, which changes the key, or the previous holder was
                     // lost and the servers reject new ones for a while.
@@ -60,7 +64,7 @@ impl Protocol for Mutex {
     }
 
     async fn is_held(&self, client: &Client, session: &str, index: u64) -> Result<(bool, u64), ClientError> {
-        let (entry, new_index) = self.read(client, index, WAIT).await?;
+        let (entry, new_index) = self.read(client, index, CONFIRM_WAIT).await?;
         Ok((entry.is_some_and(|entry| entry.session == session), new_index))
     }
 

@@ -2,14 +2,16 @@
 //!
 //! The key `PREFIX/.lock` contains the list of holders and their maximum number. Each client also holds a key
 //! `PREFIX/SESSION`, which shows that its session still exists. Clients change the list with check-and-set,
-//! and remove holders without such a key.
+//! and remove holders without such a key. The program of such a holder may still run. So it is removed only after the
+//! lock delay of its key, which is over when another session can lock that key.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
-use super::{Protocol, Refusal, WAIT, read};
+use super::{PAUSE, Protocol, Refusal, WAIT, lease::CONFIRM_WAIT, read};
 use crate::cli::{
     client::{Client, ClientError, Request},
     kv::{Entry, path},
@@ -33,10 +35,12 @@ struct Holders {
     holders: BTreeMap<String, bool>,
 }
 
-/// The list of holders as it was read, without those whose session has ended.
+/// The list of holders as it was read.
 #[derive(Debug, PartialEq)]
 struct HolderList {
     list: Holders,
+    /// The holders in the list whose session has ended.
+    ended: Vec<String>,
     /// Index of the last change of the list. 0 if it does not exist yet.
     modify_index: u64,
 }
@@ -64,10 +68,27 @@ impl Semaphore {
         Ok(client.ok(write.with("flags", FLAGS.to_string()).body(list)).await?.is_true())
     }
 
+    /// Deletes the key of a holder whose session has ended, unless its lock delay still runs. Returns whether it did.
+    async fn remove_after_delay(
+        &self,
+        client: &Client,
+        holder: &str,
+        session: &str,
+    ) -> Result<bool, ClientError> {
+        let key = path(&format!("{}{holder}", self.prefix));
+        let acquire = Request::put(&key).with("acquire", session).with("flags", FLAGS.to_string());
+        let is_over = client.ok(acquire).await?.is_true();
+        if is_over {
+            client.ok(Request::delete(key)).await?;
+        }
+        Ok(is_over)
+    }
+
     fn holder_list(&self, entries: &[Entry]) -> Result<HolderList, Refusal> {
         let Some(entry) = entries.iter().find(|entry| entry.key == self.key) else {
             return Ok(HolderList {
                 list: Holders { limit: self.limit, holders: BTreeMap::new() },
+                ended: Vec::new(),
                 modify_index: 0,
             });
         };
@@ -76,7 +97,7 @@ impl Semaphore {
         }
         let bytes = BASE64_STANDARD.decode(entry.value.as_deref().unwrap_or("")).unwrap_or_default();
         let list: Result<Holders, _> = serde_json::from_slice(&bytes);
-        let mut list = list
+        let list = list
             .map_err(|error| Refusal::Unusable(format!("{}: found no list of holders: {error}", self.key)))?;
         if list.limit != self.limit {
             let text = format!("semaphore limit conflict (lock: {}, local: {})", list.limit, self.limit);
@@ -86,8 +107,8 @@ impl Semaphore {
             let key = format!("{}{session}", self.prefix);
             entries.iter().any(|entry| entry.key == key && entry.session == session)
         };
-        list.holders.retain(|session, _| is_alive(session));
-        Ok(HolderList { list, modify_index: entry.modify_index })
+        let ended = list.holders.keys().filter(|session| !is_alive(session)).cloned().collect();
+        Ok(HolderList { list, ended, modify_index: entry.modify_index })
     }
 }
 
@@ -96,34 +117,49 @@ impl Protocol for Semaphore {
         &self.key
     }
 
-    async fn acquire(&self, client: &Client, session: &str) -> Result<(), Refusal> {
+    async fn acquire(&self, client: &Client, session: &str) -> Result<Instant, Refusal> {
         let contend = Request::put(path(&self.contender)).with("acquire", session);
         if !client.ok(contend.with("flags", FLAGS.to_string())).await?.is_true() {
             return Err(Refusal::Unusable("failed to make contender entry".into()));
         }
-        let mut index = 0;
+        let (mut index, mut wait) = (0, WAIT);
         loop {
-            let (entries, new_index) = self.read(client, index, WAIT).await?;
+            let (entries, new_index) = self.read(client, index, wait).await?;
             let mut current = self.holder_list(&entries)?;
-            if current.list.holders.contains_key(session) {
-                return Ok(());
+            wait = WAIT;
+            for holder in &current.ended {
+                match self.remove_after_delay(client, holder, session).await? {
+                    true => drop(current.list.holders.remove(holder)),
+                    // The end of a lock delay changes no key.
+                    false => wait = PAUSE,
+                }
             }
-            if current.list.holders.len() as u64 >= self.limit {
+            current.list.holders.insert(session.into(), true);
+            if current.list.holders.len() as u64 > self.limit {
                 index = new_index.max(1);
                 continue;
             }
-            current.list.holders.insert(session.into(), true);
             if self.write(client, &current).await? {
-                return Ok(());
+                // Unlike locking a key, that write does not show that the session still exists.
+                let sent = Instant::now();
+                let (is_held, _) = self.is_held(client, session, 0).await?;
+                return if is_held {
+                    Ok(sent)
+                } else {
+                    Err(Refusal::Unusable("the session was lost".into()))
+                };
             }
             index = 0;
         }
     }
 
     async fn is_held(&self, client: &Client, session: &str, index: u64) -> Result<(bool, u64), ClientError> {
-        let (entries, new_index) = self.read(client, index, WAIT).await?;
+        let (entries, new_index) = self.read(client, index, CONFIRM_WAIT).await?;
         let current = self.holder_list(&entries);
-        Ok((current.is_ok_and(|current| current.list.holders.contains_key(session)), new_index))
+        let holds = |current: HolderList| {
+            current.list.holders.contains_key(session) && !current.ended.iter().any(|ended| ended == session)
+        };
+        Ok((current.is_ok_and(holds), new_index))
     }
 
     async fn release(&self, client: &Client, session: &str) -> Result<(), ClientError> {
@@ -169,17 +205,13 @@ mod tests {
     }
 
     #[test]
-    fn holders_without_a_session_are_removed() {
+    fn holders_without_a_session_stay_in_the_list() {
         let semaphore = Semaphore::new("p", 2, "c");
         let list = r#"{"Limit":2,"Holders":{"a":true,"b":true}}"#;
         let entries = [entry("p/.lock", "", list), entry("p/a", "a", ""), entry("p/b", "", "")];
         let current = semaphore.holder_list(&entries).unwrap();
-        assert_eq!(
-            (current.list.holders.keys().map(String::as_str).collect::<Vec<_>>(), current.modify_index),
-            (vec!["a"], 7)
-        );
-        let written = serde_json::to_string(&current.list).unwrap();
-        assert_eq!(written, r#"{"Limit":2,"Holders":{"a":true}}"#);
+        assert_eq!((&current.ended[..], current.modify_index), (&["b".to_string()][..], 7));
+        assert_eq!(serde_json::to_string(&current.list).unwrap(), list);
     }
 
     #[test]

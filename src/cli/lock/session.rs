@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::timeout;
 
+use super::lease::LOCK_DELAY;
 use crate::cli::client::{Client, ClientError, Request};
 
 /// TTL of the session. Servers end it at the latest after twice this time without a renewal.
@@ -20,7 +21,8 @@ pub struct Session {
 
 impl Session {
     pub async fn create(client: &Client, name: &str) -> Result<Session, ClientError> {
-        let body = json!({ "Name": name, "TTL": format!("{}s", TTL.as_secs()) });
+        let [ttl, lock_delay] = [TTL, LOCK_DELAY].map(|time| format!("{}s", time.as_secs()));
+        let body = json!({ "Name": name, "TTL": ttl, "LockDelay": lock_delay });
         client.read(Request::put("/v1/session/create").body(body.to_string())).await
     }
 
