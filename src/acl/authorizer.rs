@@ -9,15 +9,24 @@
 //!                └─ "a/y/" <─── "a/y/z"
 //! ```
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
+
+use uuid::Uuid;
 
 use super::{Level, Match, Operation, Resource, Right, Rule, Rules};
 
 /// The merged rules of a token.
 #[derive(Clone, Debug)]
 pub struct Authorizer {
-    tables: [Table; Resource::ALL.len()],
+    tables: [Arc<Table>; Resource::ALL.len()],
     default_policy: DefaultPolicy,
+    /// The policies that were merged.
+    policies: Vec<NamedRules>,
+    /// Digests of the rules for reading services and prepared queries. They are computed when they are first needed.
+    pub(crate) read_digests: OnceLock<[Uuid; 2]>,
 }
 
 /// What is permitted if no rule applies. The right to read or write ACLs always needs a rule.
@@ -87,23 +96,24 @@ type RulesOfPolicies<'a> = Vec<(&'a Rule, &'a Arc<str>)>;
 impl Authorizer {
     /// Merges the rules of all policies. Their order has no effect on decisions.
     pub fn new(policies: &[NamedRules], default_policy: DefaultPolicy) -> Authorizer {
-        let tables = Resource::ALL.map(|resource| {
-            let is_source = |rule: &Rule| match resource {
-                Resource::Intention => rule.resource == Resource::Service,
-                _ => rule.resource == resource,
-            };
-            let rules = policies
-                .iter()
-                .flat_map(|policy| policy.rules.0.iter().map(move |rule| (rule, &policy.policy)))
-                .filter(|(rule, _)| is_source(rule));
-            let rules: RulesOfPolicies = rules.collect();
-            let has_upper_case =
-                rules.iter().any(|(rule, _)| rule.name.bytes().any(|byte| byte.is_ascii_uppercase()));
-            let folded = (resource.ignores_case() && has_upper_case)
-                .then(|| Box::new(Table { names: merge(&rules, resource, true), folded: None }));
-            Table { names: merge(&rules, resource, false), folded }
+        let tables = Resource::ALL.map(|resource| Arc::new(Table::new(policies, resource)));
+        Authorizer { tables, default_policy, policies: policies.to_vec(), read_digests: OnceLock::new() }
+    }
+
+    /// Merges these rules with those of further policies. Both results share the tables of the resources for which
+    /// `others` have no rules.
+    pub(crate) fn with(&self, others: &[NamedRules]) -> Authorizer {
+        let policies = [&self.policies[..], others].concat();
+        let tables = Resource::ALL.map(|resource| match rules_for(others, resource).next() {
+            Some(_) => Arc::new(Table::new(&policies, resource)),
+            None => self.tables[resource as usize].clone(),
         });
-        Authorizer { tables, default_policy }
+        Authorizer { tables, default_policy: self.default_policy, policies, read_digests: OnceLock::new() }
+    }
+
+    /// Returns the number of names in the tables that no other authorizer shares, as a measure of its memory.
+    pub(crate) fn own_names(&self) -> usize {
+        self.tables.iter().filter(|table| Arc::strong_count(table) == 1).map(|table| table.names.len()).sum()
     }
 
     /// Decides whether the token has a right.
@@ -179,6 +189,15 @@ impl Authorizer {
 }
 
 impl Table {
+    fn new(policies: &[NamedRules], resource: Resource) -> Table {
+        let rules: RulesOfPolicies = rules_for(policies, resource).collect();
+        let has_upper_case =
+            rules.iter().any(|(rule, _)| rule.name.bytes().any(|byte| byte.is_ascii_uppercase()));
+        let folded = (resource.ignores_case() && has_upper_case)
+            .then(|| Box::new(Table { names: merge(&rules, resource, true), folded: None }));
+        Table { names: merge(&rules, resource, false), folded }
+    }
+
     fn decide(&self, right: &Right<'_>, default: bool) -> Decision<'_> {
         match (right.resource, right.operation, right.name) {
             (_, Operation::WritePrefix, prefix) => self.decide_write_prefix(prefix, default),
@@ -226,6 +245,13 @@ impl Table {
         let readable = rules.find(|rule| permits(rule.level, Operation::Read));
         decision(readable.or_else(|| self.prefix_rule(self.position(b"")?, b"")), Operation::Read, default)
     }
+}
+
+/// Returns the rules that decide about a resource, with the names of their policies.
+fn rules_for(policies: &[NamedRules], resource: Resource) -> impl Iterator<Item = (&Rule, &Arc<str>)> {
+    let source = if resource == Resource::Intention { Resource::Service } else { resource };
+    let rules = policies.iter().flat_map(|policy| policy.rules.0.iter().map(|rule| (rule, &policy.policy)));
+    rules.filter(move |(rule, _)| rule.resource == source)
 }
 
 fn decision(rule: Option<&MergedRule>, operation: Operation, default: bool) -> Decision<'_> {

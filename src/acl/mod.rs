@@ -5,7 +5,7 @@
 //! service and node identities ─> Rules ─┴─Authorizer::new──> Authorizer ──may(right)──> Decision
 //! ```
 //!
-//! An [`Authorizer`] is compiled once for each token. After that, a decision is one binary search, so that long lists
+//! An [`Authorizer`] is compiled once for each set of policies. After that, a decision is one binary search, so that long lists
 //! can be filtered.
 
 mod authorizer;

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     acl::DefaultPolicy,
-    catalog::{AclRow, Authorization, Secret, Text, TokenError},
+    catalog::{AclRow, Authorization, Authorizers, Secret, Text, TokenError},
     rpc::{self, CallError, Pending, TokenRequest, TokenResponse},
 };
 
@@ -24,6 +24,7 @@ use crate::{
 pub struct RemoteTokens {
     pub settings: Settings,
     cache: Mutex<TokenCache<RemoteToken, Lookup>>,
+    authorizers: Mutex<Authorizers>,
 }
 
 pub struct Settings {
@@ -57,7 +58,8 @@ const SHORT_TIME_LIMIT: Duration = Duration::from_secs(1);
 impl RemoteTokens {
     pub fn new(settings: Settings) -> RemoteTokens {
         let cache = Mutex::new(TokenCache::new(settings.ttl, settings.reuse));
-        RemoteTokens { settings, cache }
+        let authorizers = Mutex::new(Authorizers::new(settings.datacenter.clone(), settings.default_policy));
+        RemoteTokens { settings, cache, authorizers }
     }
 
     /// Returns what is known about a token, unless a server must be asked.
@@ -101,10 +103,10 @@ impl RemoteTokens {
     }
 
     async fn look_up(&self, secret: &Secret) -> Result<RemoteToken, LookupError> {
-        let Settings { datacenter, default_policy, .. } = &self.settings;
+        let datacenter = &self.settings.datacenter;
         let request =
             TokenRequest { secret: secret.clone(), datacenter: datacenter.clone(), forwarded: false };
-        let TokenResponse { rows, refusal } = self.send(request).await.map_err(|error| {
+        let TokenResponse { mut rows, refusal } = self.send(request).await.map_err(|error| {
             tracing::debug!(%error, "failed to request the rights of a token from a server");
             match affects_all_calls(&error) {
                 true => LookupError::NoAnswer,
@@ -114,7 +116,12 @@ impl RemoteTokens {
         let rejected = |error| Err(LookupError::Rejected(error));
         match refusal {
             Some(refusal) => rejected(refusal.into()),
-            None => match Authorization::from_rows(&rows, datacenter, *default_policy) {
+            None => match self
+                .authorizers
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .authorize_rows(&mut rows)
+            {
                 Ok(authorization) => Ok(RemoteToken { authorization, rows: rows.into() }),
                 Err(error) => rejected(error),
             },

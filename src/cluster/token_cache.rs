@@ -19,7 +19,10 @@ use crate::catalog::{Secret, TokenError};
 
 /// The tokens that were used last. `T` describes a valid one, and `L` is a handle of a running lookup.
 pub struct TokenCache<T, L> {
-    entries: HashMap<Secret, Entry<T, L>, ahash::RandomState>,
+    /// Tokens whose last answer was valid.
+    valid: Entries<T, L>,
+    /// Tokens that were rejected or have no answer yet.
+    others: Entries<T, L>,
     /// Time after which the rights of a valid token are requested again. After a failed lookup, the former answer is
     /// used for the same time.
     ttl: Duration,
@@ -37,6 +40,8 @@ pub enum Reuse {
     /// Always, because requests do not wait for a new answer.
     WhileAsking,
 }
+
+type Entries<T, L> = HashMap<Secret, Entry<T, L>, ahash::RandomState>;
 
 struct Entry<T, L> {
     /// The last answer, and the time until which it is used without a new lookup. `None` before the first answer.
@@ -67,22 +72,23 @@ pub enum Step<T, L> {
     Wait { lookup: L, former: Option<T> },
 }
 
-/// Maximum number of valid tokens. Beyond it, the least recently used one is removed. The same limit applies separately
-/// to all others, so that requests with unknown tokens do not displace valid ones. If lookups for all of these are
-/// running, further ones fail.
-const TOKENS_MAX: usize = 1024;
+/// Maximum number of valid tokens. Beyond it, the least recently used one is removed.
+const VALID_MAX: usize = 16_384;
+/// Maximum number of other tokens, which therefore never displace valid ones. If lookups for all of them are running,
+/// further ones fail.
+const OTHERS_MAX: usize = 1024;
 /// How long an unknown token is rejected without asking again.
 const REJECTED_TTL: Duration = Duration::from_secs(2);
 
 impl<T: Clone, L: Clone> TokenCache<T, L> {
     pub fn new(ttl: Duration, reuse: Reuse) -> TokenCache<T, L> {
-        TokenCache { entries: HashMap::default(), ttl, reuse, uses: 0 }
+        TokenCache { valid: HashMap::default(), others: HashMap::default(), ttl, reuse, uses: 0 }
     }
 
     /// Returns what is known about a token, unless an agent must be asked again.
     pub fn current(&mut self, secret: &Secret, now: Instant) -> Option<Result<T, TokenError>> {
         self.uses += 1;
-        let entry = self.entries.get_mut(secret)?;
+        let entry = self.valid.get_mut(secret).or_else(|| self.others.get_mut(secret))?;
         entry.last_use = self.uses;
         let (answer, until) = entry.answer.as_ref()?;
         (now < *until).then(|| answer.clone())
@@ -100,11 +106,12 @@ impl<T: Clone, L: Clone> TokenCache<T, L> {
         if let Some(current) = self.current(secret, now) {
             return Some(Step::Use(current));
         }
-        if !self.entries.contains_key(secret) && !self.evict_unused(false) {
+        let entries = if self.valid.contains_key(secret) { &mut self.valid } else { &mut self.others };
+        if !entries.contains_key(secret) && !evict_unused(entries, OTHERS_MAX) {
             return None;
         }
         let new = || Entry { answer: None, lookup: None, last_use: self.uses };
-        let entry = self.entries.entry(secret.clone()).or_insert_with(new);
+        let entry = entries.entry(secret.clone()).or_insert_with(new);
         let former = entry.valid().filter(|_| self.reuse != Reuse::Never).cloned();
         let lookup = entry.lookup.get_or_insert_with(|| start(former.is_some())).clone();
         Some(match former {
@@ -115,7 +122,8 @@ impl<T: Clone, L: Clone> TokenCache<T, L> {
 
     /// Stores the result of a lookup.
     pub fn finish(&mut self, secret: &Secret, result: Result<T, LookupError>, now: Instant) {
-        let Some(Entry { answer, last_use, .. }) = self.entries.remove(secret) else { return };
+        let entry = self.valid.remove(secret).or_else(|| self.others.remove(secret));
+        let Some(Entry { answer, last_use, .. }) = entry else { return };
         let former = answer.filter(|(answer, _)| answer.is_ok());
         let answer = match result {
             Ok(token) => Some((Ok(token), now + self.ttl)),
@@ -128,26 +136,23 @@ impl<T: Clone, L: Clone> TokenCache<T, L> {
             }
         };
         let Some(answer) = answer else { return };
-        if answer.0.is_ok() {
-            self.evict_unused(true);
-        }
-        self.entries.insert(secret.clone(), Entry { answer: Some(answer), lookup: None, last_use });
+        let (entries, max) =
+            if answer.0.is_ok() { (&mut self.valid, VALID_MAX) } else { (&mut self.others, OTHERS_MAX) };
+        evict_unused(entries, max);
+        entries.insert(secret.clone(), Entry { answer: Some(answer), lookup: None, last_use });
     }
+}
 
-    /// Removes the least recently used tokens until the cache can store another one. Valid tokens and all others have
-    /// separate limits. Returns `false` if no token can be removed, because lookups are running for all of them.
-    fn evict_unused(&mut self, is_valid: bool) -> bool {
-        loop {
-            let similar = || self.entries.iter().filter(|(_, entry)| entry.valid().is_some() == is_valid);
-            if similar().count() < TOKENS_MAX {
-                return true;
-            }
-            let unused = similar().filter(|(_, entry)| entry.lookup.is_none());
-            let oldest = unused.min_by_key(|(_, entry)| entry.last_use).map(|(secret, _)| secret.clone());
-            let Some(oldest) = oldest else { return false };
-            self.entries.remove(&oldest);
-        }
+/// Removes the least recently used tokens until there are fewer than `max`. Returns `false` if no token can be removed,
+/// because lookups are running for all of them.
+fn evict_unused<T, L>(entries: &mut Entries<T, L>, max: usize) -> bool {
+    while entries.len() >= max {
+        let unused = entries.iter().filter(|(_, entry)| entry.lookup.is_none());
+        let oldest = unused.min_by_key(|(_, entry)| entry.last_use).map(|(secret, _)| secret.clone());
+        let Some(oldest) = oldest else { return false };
+        entries.remove(&oldest);
     }
+    true
 }
 
 impl<T, L> Entry<T, L> {
@@ -262,7 +267,7 @@ mod tests {
             cache.now += REJECTED_TTL;
             assert_eq!(cache.ask(1), wait(cache.lookups, None));
             cache.finish(1, Err(LookupError::NoAnswer));
-            assert!(cache.tokens.entries.is_empty());
+            assert!(cache.tokens.valid.is_empty() && cache.tokens.others.is_empty());
         }
     }
 
@@ -286,18 +291,18 @@ mod tests {
     #[test]
     fn least_recently_used_tokens_are_removed() {
         let mut cache = Cache::new(Reuse::IfNoAnswer);
-        for token in 1..=TOKENS_MAX {
+        for token in 1..=VALID_MAX {
             cache.ask(token);
             cache.finish(token, Ok(7));
         }
         cache.current(1);
-        for token in TOKENS_MAX + 1..TOKENS_MAX * 3 {
+        for token in VALID_MAX + 1..VALID_MAX + OTHERS_MAX * 2 {
             assert!(cache.ask(token).is_some());
             cache.finish(token, rejected());
-            assert!(cache.tokens.entries.len() <= TOKENS_MAX * 2);
+            assert!(cache.tokens.others.len() <= OTHERS_MAX);
         }
         assert!(
-            (2..=TOKENS_MAX).all(|token| cache.current(token) == Some(Ok(7))),
+            (2..=VALID_MAX).all(|token| cache.current(token) == Some(Ok(7))),
             "unknown tokens replace each other"
         );
         cache.current(1);
@@ -311,8 +316,8 @@ mod tests {
         let mut cache = Cache::new(Reuse::IfNoAnswer);
         cache.ask(0);
         cache.finish(0, Ok(7));
-        assert!((1..=TOKENS_MAX).all(|token| cache.ask(token).is_some()));
-        assert_eq!(cache.ask(TOKENS_MAX + 1), None);
+        assert!((1..=OTHERS_MAX).all(|token| cache.ask(token).is_some()));
+        assert_eq!(cache.ask(OTHERS_MAX + 1), None);
         assert_eq!(cache.current(0), Some(Ok(7)), "the valid token is still known");
         cache.now += TTL;
         assert_eq!(cache.ask(0), wait(cache.lookups, Some(7)), "its rights can be requested again");

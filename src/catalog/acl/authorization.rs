@@ -154,22 +154,24 @@ impl Authorization {
 
     /// Returns which nodes, services and prepared queries the caller may read.
     pub fn read_scope(&self) -> ReadScope {
-        let writes_acls = self.may_all(Resource::Acl, Operation::Write);
-        let reads_queries = writes_acls && self.may_all(Resource::Query, Operation::Read);
-        let queries = match reads_queries {
-            true => Uuid::nil(),
-            false => self.read_digest(&[Resource::Query], writes_acls),
-        };
-        ReadScope { queries, ..self.service_scope() }
+        let [services, queries] = *self.authorizer.read_digests.get_or_init(|| {
+            let services = match self.may_read_services() {
+                true => Uuid::nil(),
+                false => self.read_digest(&[Resource::Node, Resource::Service], false),
+            };
+            let writes_acls = self.may_all(Resource::Acl, Operation::Write);
+            let queries = match writes_acls && self.may_all(Resource::Query, Operation::Read) {
+                true => Uuid::nil(),
+                false => self.read_digest(&[Resource::Query], writes_acls),
+            };
+            [services, queries]
+        });
+        ReadScope { services, queries }
     }
 
     /// Returns which nodes and services the caller may read, together with all prepared queries.
     pub fn service_scope(&self) -> ReadScope {
-        let services = match self.may_read_services() {
-            true => Uuid::nil(),
-            false => self.read_digest(&[Resource::Node, Resource::Service], false),
-        };
-        ReadScope { services, queries: Uuid::nil() }
+        ReadScope { queries: Uuid::nil(), ..self.read_scope() }
     }
 
     /// Returns a digest of the rules for reading these resources, and of another right.

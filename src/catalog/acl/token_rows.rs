@@ -35,13 +35,24 @@ impl Authorization {
         datacenter: &Text,
         default_policy: DefaultPolicy,
     ) -> Result<Authorization, TokenError> {
+        Authorizers::new(datacenter.clone(), default_policy).authorize_rows(&mut rows.to_vec())
+    }
+}
+
+impl Authorizers {
+    /// Returns the same as [`Authorization::from_rows`], with cached rules. Policies in `rows` are replaced by equal ones
+    /// that other tokens have, so that each is in memory only once.
+    pub(crate) fn authorize_rows(&mut self, rows: &mut [AclRow]) -> Result<Authorization, TokenError> {
         let mut catalog = Catalog::default();
         for row in rows {
+            if let AclRow::Policy(policy) = row {
+                *policy = self.share(policy);
+            }
             catalog.acls.add_row(row.clone()).map_err(TokenError::MissingRow)?;
         }
         let token = catalog.tokens().next().cloned();
         let token = token.ok_or_else(|| TokenError::MissingRow("its own row".into()))?;
-        Authorizers::new(datacenter.clone(), default_policy).authorize_token(&catalog, token)
+        self.authorize_token(&catalog, token)
     }
 }
 
