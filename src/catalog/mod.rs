@@ -33,6 +33,7 @@ mod intern;
 mod kv;
 mod map;
 mod meta;
+mod named_nodes;
 mod network;
 mod overview;
 mod permitted;

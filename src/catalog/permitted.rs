@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeSet, mem::take};
 
-use super::{Authorization, Catalog, Mismatch, Query, ReadScope, ReplicaRow, ReplicaUpdate, RowKey};
+use super::{
+    Authorization, Catalog, Mismatch, Query, ReadScope, ReplicaRow, ReplicaUpdate, RowKey, Topic,
+    named_nodes::NamedNodes,
+};
 use crate::acl::{
     Operation::Read,
     Resource::{self, Node, Service},
@@ -16,13 +19,22 @@ pub struct PermittedCatalog {
     scope: ReadScope,
     /// What the last update has returned.
     catalog: Catalog,
+    /// Set if the token may read only a few nodes.
+    named_nodes: Option<NamedNodes>,
 }
 
 impl PermittedCatalog {
     /// `scope` is the read scope of the token. For DNS on a server, it includes all prepared queries, because every
     /// client may execute them.
     pub fn new(authorization: Authorization, scope: ReadScope) -> PermittedCatalog {
-        PermittedCatalog { authorization, scope, catalog: Catalog::default() }
+        let named_nodes = NamedNodes::new(&authorization, scope);
+        PermittedCatalog { authorization, scope, catalog: Catalog::default(), named_nodes }
+    }
+
+    /// Returns the topics after which an update is needed, if the token may read only a few nodes. Such an update finds
+    /// the changed rows itself, so an empty set is enough for [`PermittedCatalog::update`].
+    pub(crate) fn own_topics(&self) -> Option<Vec<Topic>> {
+        self.named_nodes.as_ref().map(NamedNodes::topics)
     }
 
     /// Returns what the token may read of a catalog, and which of these rows have changed since the last update.
@@ -38,10 +50,12 @@ impl PermittedCatalog {
         if self.scope.services.is_nil() {
             return self.hide_queries(original, changed);
         }
-        let (former, changed) = match changed {
-            Some(changed) => (take(&mut self.catalog), changed),
-            None => (Catalog::default(), original.row_keys().collect()),
+        let former = changed.is_some().then(|| take(&mut self.catalog));
+        let changed = match &mut self.named_nodes {
+            Some(nodes) => nodes.changed_rows(original, former.as_ref()),
+            None => changed.unwrap_or_else(|| original.row_keys().collect()),
         };
+        let former = former.unwrap_or_default();
         let is_of_service = |key: &&RowKey| matches!(key, RowKey::Service(_) | RowKey::MeshService(_));
         let (services, others): (Vec<&RowKey>, Vec<&RowKey>) = changed.iter().partition(is_of_service);
         let others: Vec<ReplicaRow> =

@@ -18,7 +18,8 @@
 //! - `server_status`: status of all servers for operators
 //! - `router`: decides which server handles a request
 //! - `operator`: changes of the Raft configuration by operators
-//! - `permitted`, `permitted_catalogs`: the parts of the catalog that tokens may read, for DNS queries and replicas
+//! - `permitted`, `permitted_catalogs`, `permitted_source`: the parts of the catalog that tokens may read, for DNS
+//!   queries and replicas
 //! - `replica`: replicas on client agents
 //! - `replica_reads`: reads of such a replica, and waits for its changes
 //! - `followed_nodes`: waits for changes of the nodes that alias checks refer to
@@ -49,6 +50,7 @@ mod operator;
 mod own_coordinate;
 mod permitted;
 mod permitted_catalogs;
+mod permitted_source;
 mod recovery_token;
 mod remote_tokens;
 mod replica;

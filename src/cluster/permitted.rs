@@ -15,7 +15,8 @@ use super::{
     Cluster,
     acls::{Acls, Resolution, now_nanos},
     dns_token::{self, DnsToken, MissingRights},
-    permitted_catalogs::{PermittedCatalogs, Readable, TooManyParts, catalog_topics},
+    permitted_catalogs::{PermittedCatalogs, Readable, TooManyParts},
+    permitted_source::catalog_topics,
     replica::Source,
 };
 use crate::{
@@ -95,7 +96,9 @@ impl Cluster {
         let acls = self.acls().ok_or(Failure::NoLeader)?;
         let (authorization, readable) =
             self.readable(acls, &request.token, PermittedCatalogs::for_replica).await?;
-        timeout(PUBLISH_WAIT, readable.catalog()).await.map_err(|_| Failure::NoLeader)?;
+        // The agent may have received a newer index from another server.
+        let index = self.catalog().index();
+        timeout(PUBLISH_WAIT, readable.catalog_since(index)).await.map_err(|_| Failure::NoLeader)?;
         let parts = readable.feed.serve(&request)?;
         let change = async move {
             self.rights_changed(&request.token, &authorization, CHANGE_PAUSE).await;
@@ -203,11 +206,17 @@ impl Cluster {
 impl Readable {
     /// Waits until the catalog is published, and returns it.
     pub async fn catalog(&self) -> Arc<Catalog> {
+        self.catalog_since(0).await
+    }
+
+    /// Waits until a catalog with at least this index is published, and returns it.
+    pub(super) async fn catalog_since(&self, index: u64) -> Arc<Catalog> {
         loop {
             let changed = self.source.subscribe(catalog_topics());
-            if let Some(catalog) = self.source.published().load_full() {
+            if let Some(catalog) = self.source.published().load_full().filter(|own| own.index() >= index) {
                 return catalog;
             }
+            self.update_wanted.notify_one();
             changed.await;
         }
     }

@@ -174,6 +174,16 @@ impl Authorization {
         ReadScope { queries: Uuid::nil(), ..self.read_scope() }
     }
 
+    /// Returns the names of all objects of a resource that the caller may read. `None` if a prefix permits reading.
+    pub(crate) fn readable_names(&self, resource: Resource) -> Option<Vec<&str>> {
+        let rules = self.authorizer.read_rules(resource);
+        // A rule for the empty prefix replaces the default, which comes first.
+        let has_default = !matches!(rules.get(1), Some(("", Match::Prefix, _)));
+        let allowed =
+            rules.into_iter().skip(usize::from(!has_default)).filter(|(_, _, is_allowed)| *is_allowed);
+        allowed.map(|(name, matches, _)| (matches == Match::Exact).then_some(name)).collect()
+    }
+
     /// Returns a digest of the rules for reading these resources, and of another right.
     fn read_digest(&self, resources: &[Resource], other_right: bool) -> Uuid {
         let mut digest = Context::new(&SHA256);

@@ -33,15 +33,24 @@ fn rows(catalog: &Catalog) -> Vec<ReplicaRow> {
 #[test]
 fn permitted_catalog_has_all_visible_rows_after_each_change() {
     let all = r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }"#;
-    for hidden in [
+    let hidden = [
         "",
         r#"query_prefix "" { policy = "read" } query "a" { policy = "deny" }"#,
         r#"query "a" { policy = "read" } node "a" { policy = "deny" }"#,
         r#"node "a" { policy = "deny" }"#,
         r#"service "a" { policy = "deny" } node "b" { policy = "deny" }"#,
         r#"node "B" { policy = "deny" } service "B" { policy = "deny" }"#,
-    ] {
-        let authorization = authorization(&format!("{all} {hidden}"));
+    ];
+    let named_nodes = [
+        r#"node "a" { policy = "write" } service_prefix "" { policy = "read" }"#,
+        r#"node "b" { policy = "read" } service "a" { policy = "read" } query "a" { policy = "read" }"#,
+        r#"node "a" { policy = "read" } node "B" { policy = "read" } node "b" { policy = "read" } acl = "write"
+           service_prefix "" { policy = "read" }"#,
+    ];
+    for hidden in
+        hidden.map(|hidden| format!("{all} {hidden}")).into_iter().chain(named_nodes.map(String::from))
+    {
+        let authorization = authorization(&hidden);
         let may_read = |resource, name: &str| {
             authorization.may(&Right::new(resource, crate::acl::Operation::Read, name))
         };
@@ -50,9 +59,14 @@ fn permitted_catalog_has_all_visible_rows_after_each_change() {
             let (mut original, mut journal) = (Catalog::default(), Journal::default());
             let mut permitted = PermittedCatalog::new(authorization.clone(), authorization.read_scope());
             let (mut known, mut visible, mut replica) = (None, Catalog::default(), Catalog::default());
+            let (own_topics, mut is_woken) = (permitted.own_topics(), false);
+            assert_eq!(own_topics.is_some(), !hidden.starts_with(all));
             for _ in 0..100 {
                 let (_, changes) = original.apply(any_command(&mut random));
                 journal.add(&changes);
+                is_woken |= own_topics
+                    .as_ref()
+                    .is_none_or(|own| own.iter().any(|topic| changes.topics.contains(topic)));
                 if random.u8(..3) > 0 {
                     continue;
                 }
@@ -64,6 +78,11 @@ fn permitted_catalog_has_all_visible_rows_after_each_change() {
                 let visible_changes;
                 (visible, visible_changes) = permitted.update(&original, changed).unwrap();
                 visible.assert_consistent();
+                let is_woken = std::mem::take(&mut is_woken);
+                assert!(
+                    is_woken || rows(&former) == rows(&visible),
+                    "seed {seed}, {hidden}: a topic is missing"
+                );
                 known = Some(original.index());
                 let is_known =
                     |key: &RowKey| [&former, &visible].iter().any(|it| it.row_keys().any(|it| it == *key));

@@ -1,0 +1,81 @@
+//! Finds the changes for a token that may read only a few nodes by their exact names, as a node identity does. Neither
+//! the size of the catalog nor the changes of other nodes cost such a token anything.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::{Authorization, Catalog, Key, NodeEntry, ReadScope, RowKey, Table, Topic, fold_key};
+use crate::acl::{Operation, Resource};
+
+/// The nodes that a token may read.
+pub(super) struct NamedNodes {
+    /// Lower-case names of the nodes, and their state at the last comparison.
+    nodes: Vec<(Key, Option<Arc<NodeEntry>>)>,
+    /// Whether the token may read any prepared query.
+    reads_queries: bool,
+}
+
+/// Maximum number of nodes. A token with more follows all changes of the catalog.
+const NODES_MAX: usize = 16;
+
+impl NamedNodes {
+    /// Returns `None` if the token may read many nodes.
+    pub(super) fn new(authorization: &Authorization, scope: ReadScope) -> Option<NamedNodes> {
+        let names = authorization.readable_names(Resource::Node).filter(|names| names.len() <= NODES_MAX)?;
+        let reads_queries = scope.queries.is_nil()
+            || authorization.may_all(Resource::Acl, Operation::Write)
+            || authorization.readable_names(Resource::Query).is_none_or(|names| !names.is_empty());
+        let nodes = names.into_iter().map(|name| (fold_key(&name.into()), None)).collect();
+        Some(NamedNodes { nodes, reads_queries })
+    }
+
+    /// Returns the topics of all changes that the token may read, except those of indexes and coordinates.
+    pub(super) fn topics(&self) -> Vec<Topic> {
+        let of_nodes = self
+            .nodes
+            .iter()
+            .flat_map(|(name, _)| [Topic::Node(name.clone()), Topic::NodeChecks(name.clone())]);
+        of_nodes.chain([Topic::DatacenterId]).chain(self.reads_queries.then_some(Topic::Queries)).collect()
+    }
+
+    /// Returns the rows that may differ between the original and `former`, which has what the token could read at the
+    /// last call. If that is `None`, all rows are returned.
+    pub(super) fn changed_rows(&mut self, original: &Catalog, former: Option<&Catalog>) -> BTreeSet<RowKey> {
+        let mut rows = BTreeSet::new();
+        for (name, known) in &mut self.nodes {
+            let current = original.node(name);
+            let known = std::mem::replace(known, current.cloned()).filter(|_| former.is_some());
+            if known.as_ref().map(Arc::as_ptr) == current.map(Arc::as_ptr) {
+                continue;
+            }
+            rows.insert(RowKey::Node(name.clone()));
+            let Some(current) = current else { continue };
+            // A node with another spelling may be hidden, so that all its instances appear or disappear.
+            let comparable = known.as_ref().filter(|known| known.node.name == current.node.name);
+            for (id, instance) in &current.instances {
+                let stored = comparable.and_then(|known| known.instances.get(id));
+                if stored.is_none_or(|stored| !Arc::ptr_eq(stored, instance)) {
+                    rows.insert(RowKey::Instance(name.clone(), id.clone()));
+                    rows.insert(RowKey::Service(fold_key(&instance.service.name)));
+                    rows.extend(instance.service.mesh_name().map(|mesh| RowKey::MeshService(fold_key(mesh))));
+                }
+            }
+            let removed = known.iter().flat_map(|known| known.instances.keys());
+            let removed = removed.filter(|id| !current.instances.contains_key(*id));
+            rows.extend(removed.map(|id| RowKey::Instance(name.clone(), id.clone())));
+        }
+        if let Some(former) = former {
+            // Instances on other nodes change the indexes of services.
+            let services = former.service_names.iter().cloned().map(RowKey::Service);
+            let services = services.chain(former.mesh_services.keys().cloned().map(RowKey::MeshService));
+            rows.extend(services.filter(|key| former.replica_row(key) != original.replica_row(key)));
+        }
+        let queries_index = |catalog: &Catalog| catalog.table_index(Table::Queries);
+        if self.reads_queries && former.map(queries_index) != Some(queries_index(original)) {
+            let ids =
+                original.queries().chain(former.into_iter().flat_map(Catalog::queries)).map(|query| query.id);
+            let changed = ids.filter(|id| former.and_then(|former| former.query(*id)) != original.query(*id));
+            rows.extend(changed.map(RowKey::Query));
+        }
+        rows
+    }
+}
