@@ -25,7 +25,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use lictor::{
-    catalog::{Catalog, Command, Node, Register, Service},
+    catalog::{Catalog, Command, FailedHosts, Node, Register, Service},
     dns::{
         CatalogState, Client, Datacenter, Datacenters, Published, Responder, Server, Settings, StaticZones,
         Transport, TransportSettings, UnknownDatacenters, View,
@@ -156,6 +156,13 @@ fn micro(calls: usize) {
         let state = if case.stale { CatalogState::Stale } else { CatalogState::Current };
         let view = View::new(Some(&catalog), &settings, &zones, state);
         measure(case.name, &view, &case.questions(), calls);
+    }
+    // No server responds, and every tenth host has failed.
+    let failed: FailedHosts = catalog.nodes().step_by(10).map(|it| (it.node().name.clone(), None)).collect();
+    for case in CASES.iter().filter(|case| case.stale) {
+        let view = View::new(Some(&catalog), &settings, &zones, CatalogState::Stale);
+        let name = case.name.replace("stale", "failed");
+        measure(&name, &View { failed_hosts: Some(&failed), ..view }, &case.questions(), calls);
     }
     // The same services in another datacenter, of which there is a replica.
     let south = Datacenter::new("south");

@@ -6,6 +6,7 @@ mod data_dir;
 mod datacenters;
 mod debug_config;
 mod events;
+mod failed_hosts;
 mod forward;
 mod freshness;
 mod gossip_metrics;
@@ -441,7 +442,13 @@ impl Shared {
             counters: self.metrics.dns.clone(),
             rights: if has_acls { dns::Rights::OwnToken } else { dns::Rights::Unlimited },
             token_catalogs,
+            failed_hosts: Arc::default(),
         };
+        tasks.spawn(failed_hosts::publish(
+            self.cluster.members(),
+            published.failed_hosts.clone(),
+            stop.clone(),
+        ));
         let datacenters = published.datacenters.clone();
         let settings = self.settings.dns.clone();
         tasks.spawn(datacenters::publish(self.cluster.clone(), settings, datacenters, stop.clone()));

@@ -27,7 +27,9 @@ mod autopilot;
 mod blob;
 mod coordinate;
 mod digest;
+mod failed_hosts;
 mod failing;
+mod former;
 mod group;
 mod intern;
 mod kv;
@@ -66,6 +68,8 @@ pub use autopilot::{Autopilot, SetAutopilot};
 pub use blob::Blob;
 pub use coordinate::{Coordinate, NodeCoordinate};
 pub(crate) use digest::Digester;
+pub use failed_hosts::FailedHosts;
+pub use former::FormerCatalog;
 pub use group::{Chunk, HealthCounts, Instance, ServiceEntry};
 pub use kv::{Entry, KvVerb, KvWrite, LockDelay};
 pub use map::Map;
@@ -131,6 +135,10 @@ pub struct Catalog {
     node_gone: u64,
     /// Index at which any service last lost its last instance that accepts mesh connections.
     mesh_service_gone: u64,
+    /// Index of the last restore, or 0. It is sent to replicas, but not stored.
+    restore_index: u64,
+    /// See [`Catalog::former`]. Only published replicas have one.
+    former: Option<Arc<FormerCatalog>>,
     /// Cache of short texts, so that records with equal texts share memory.
     words: intern::Interner,
 }

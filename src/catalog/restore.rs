@@ -94,7 +94,7 @@ impl Catalog {
         // again.
         let has_tokens = restored.acl_reset_index().is_some();
         let acls = if has_tokens { restored.acls.clone() } else { take(&mut self.acls) };
-        *self = Catalog { index, datacenter_id, staging: None, acls, ..restored };
+        *self = Catalog { index, datacenter_id, staging: None, acls, restore_index: index, ..restored };
         Ok(())
     }
 }

@@ -76,6 +76,9 @@ pub struct Indexes {
     pub acl_auth_methods: u64,
     #[serde(skip_serializing_if = "is_zero")]
     pub acl_binding_rules: u64,
+    /// Index of the last restore, if the server remembers it. It is 0 in snapshots.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub restore: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -157,6 +160,7 @@ impl Catalog {
             acl_roles: self.table_index(Table::AclRoles),
             acl_auth_methods: self.table_index(Table::AclAuthMethods),
             acl_binding_rules: self.table_index(Table::AclBindingRules),
+            restore: self.restore_index,
         }
     }
 
@@ -182,12 +186,12 @@ impl Catalog {
         }
         (self.index, self.service_gone, self.node_gone) =
             (indexes.index, indexes.service_gone, indexes.node_gone);
-        self.mesh_service_gone = indexes.mesh_service_gone;
+        (self.mesh_service_gone, self.restore_index) = (indexes.mesh_service_gone, indexes.restore);
     }
 
     /// Returns the rows of the catalog. They share memory with it.
     pub fn rows(&self) -> impl Iterator<Item = Row> {
-        let indexes = Row::Indexes(self.indexes());
+        let indexes = Row::Indexes(Indexes { restore: 0, ..self.indexes() });
         let groups = self.services().map(|group| Row::Group { name: group.name.clone(), index: group.index });
         let nodes = self.nodes().flat_map(|home| home.rows());
         let sessions = self.sessions().cloned().map(Row::Session);

@@ -74,6 +74,7 @@ impl AnswerContext<'_> {
                 Some(_) => {}
             }
         }
+        has_unhealthy |= self.leave_out_failed(&mut healthy);
         (healthy, has_unhealthy)
     }
 
@@ -206,12 +207,9 @@ impl AnswerContext<'_> {
     fn healthy_servers(&self, random: &mut fastrand::Rng) -> Vec<&Node> {
         let is_host = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         let entry = self.catalog.service("consul");
-        let healthy = entry
-            .into_iter()
-            .flat_map(|entry| entry.instances())
-            .filter(|instance| self.is_healthy(instance));
+        let healthy = entry.map_or(vec![], |entry| self.select(entry, &[]).0);
         let mut nodes: Vec<&Node> =
-            healthy.map(|instance| &*instance.node).filter(|node| is_host(&node.name)).collect();
+            healthy.into_iter().map(|instance| &*instance.node).filter(|node| is_host(&node.name)).collect();
         // Instances are sorted by node.
         nodes.dedup_by_key(|node| &node.name);
         random.shuffle(&mut nodes);

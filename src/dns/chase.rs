@@ -95,7 +95,14 @@ impl AnswerContext<'_> {
             let Some(catalog) = replica else { return Some(without_replica()) };
             let addresses = self.settings.address_kind(true);
             let datacenter = &other.labels;
-            context = AnswerContext { catalog, is_replica: true, datacenter, addresses, ..context };
+            context = AnswerContext {
+                catalog,
+                is_replica: true,
+                failed_hosts: None,
+                datacenter,
+                addresses,
+                ..context
+            };
             lookup = other.labels.parse(&name, depth);
         }
         if matches!(&lookup, Lookup::Query(part) if !context.has_query(part)) {
@@ -106,15 +113,11 @@ impl AnswerContext<'_> {
             Some(service) => {
                 let kind = fast::Kind::new(qtype);
                 let most = instances_max.min(self.items_max);
-                let drawn = fast::draw(
-                    service,
-                    &texts[1],
-                    kind,
-                    context.addresses,
-                    self.settings.only_passing,
-                    most,
-                    random,
-                );
+                let (marked, only_passing) = (context.mark_failed(Some(service)), self.settings.only_passing);
+                let draw = |service| {
+                    fast::draw(service, &texts[1], kind, context.addresses, only_passing, most, random)
+                };
+                let drawn = context.draw_living(service, marked.as_ref(), draw);
                 context.drawn_answer(drawn, secs(self.settings.service_ttl.for_service(&texts[0])))
             }
             None => context.answer(&lookup, random),

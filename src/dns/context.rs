@@ -16,7 +16,7 @@ use super::{
     wire::name_of,
     zones::StaticZones,
 };
-use crate::catalog::{Access, Catalog, Health, Instance, Node, Query, ServiceEntry};
+use crate::catalog::{Access, Catalog, FailedHosts, Health, Instance, Node, Query, ServiceEntry};
 
 const SVCB: u16 = 64;
 const HTTPS: u16 = 65;
@@ -45,6 +45,10 @@ pub struct AnswerContext<'a> {
     pub prepared_query: Option<&'a Query>,
     /// Whether `catalog` is a replica. With access control, it has only what the token of this agent may read.
     pub is_replica: bool,
+    /// Whether `catalog` is the replica from before the servers lost their data.
+    pub is_former: bool,
+    /// The hosts whose instances are left out. `None` while the catalog is current.
+    pub failed_hosts: Option<&'a FailedHosts>,
     pub rights: Rights,
     /// Address for which prepared queries choose the nearest instances.
     pub source: Option<IpAddr>,

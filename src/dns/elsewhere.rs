@@ -75,7 +75,7 @@ impl Responder {
             (_, state) => state,
         };
         let catalog = catalog.as_deref().filter(|_| view.rights.may_use_replicas());
-        let view = View { catalog, state, hosts: None, ..*view }.without_unused_catalog();
+        let view = View { catalog, state, hosts: None, failed_hosts: None, ..*view }.without_unused_catalog();
         self.answer_from_catalog(&view, Some(other), catalog_query, lookup, limits, out)
     }
 

@@ -10,6 +10,7 @@
 //! responder        one query -> one response
 //! trace, suggestions     how a response was built, for explanations
 //! from_zone, answer, reverse, prepared, chase     the records of a response
+//! failed_hosts, former   what responses contain while the servers are down, or have lost their data
 //! service_query, fast/            responses for large services, from precomputed tables
 //! zones/           zone files
 //! recursor/        recursors: choice, queries, cache
@@ -24,7 +25,9 @@ mod context;
 mod datacenters;
 mod elsewhere;
 mod explain;
+mod failed_hosts;
 mod fast;
+mod former;
 mod forward;
 mod freshness;
 mod from_zone;

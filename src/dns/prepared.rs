@@ -9,7 +9,7 @@ use super::{
     record::Answer,
     request::Rights,
 };
-use crate::catalog::{Caller, Instance, QueryNotFound, Secret, Source, fold};
+use crate::catalog::{Caller, Instance, Query, QueryNotFound, SERF_HEALTH, Secret, Source, fold};
 
 const TEMPLATE_BY_ID: Ede = Ede { code: 0, text: "a query template can only be executed by name, not by ID" };
 
@@ -62,7 +62,10 @@ impl AnswerContext<'_> {
         let node = if self.is_in_own_datacenter() { &self.settings.node } else { "" };
         let caller = Caller { node: node.into(), address: self.source, ..Caller::default() };
         let source = Source { caller, near: "" };
-        let found = self.catalog.execute(&query, &source, random);
+        let mut found = self.catalog.execute(&query, &source, random);
+        if !ignores_failed_hosts(&query) {
+            found.has_unhealthy |= self.leave_out_failed(&mut found.instances);
+        }
         if found.instances.is_empty() {
             return self.none_healthy(found.has_unhealthy);
         }
@@ -73,4 +76,9 @@ impl AnswerContext<'_> {
         let service_ttl = || secs(self.settings.service_ttl.for_service(&fold(&query.service.service)));
         self.instances_answer(&instances, false, query.ttl_secs.unwrap_or_else(service_ttl))
     }
+}
+
+/// Returns whether a prepared query also finds instances on failed hosts.
+pub fn ignores_failed_hosts(query: &Query) -> bool {
+    query.service.ignore_checks.as_ref().is_some_and(|ids| ids.iter().any(|id| **id == *SERF_HEALTH))
 }

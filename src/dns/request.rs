@@ -4,6 +4,7 @@
 use std::{
     net::IpAddr,
     pin::Pin,
+    ptr,
     sync::{Arc, LazyLock},
     time::Duration,
 };
@@ -20,7 +21,7 @@ use super::{
     wire,
     zones::StaticZones,
 };
-use crate::catalog::{Catalog, Query as PreparedQuery, Secret, Text};
+use crate::catalog::{Catalog, FailedHosts, FormerCatalog, Query as PreparedQuery, Secret, Text};
 
 /// Transport protocol of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +52,8 @@ pub struct Published {
     pub rights: Rights,
     /// Finds the catalog for other tokens. `None` on client agents, and without access control.
     pub token_catalogs: Option<Arc<dyn TokenCatalogs>>,
+    /// See [`View::failed_hosts`].
+    pub failed_hosts: Arc<ArcSwap<FailedHosts>>,
 }
 
 /// The rights that determine the content of a catalog.
@@ -94,18 +97,24 @@ pub struct Snapshot {
     settings: Guard<Arc<Settings>>,
     zones: Guard<Arc<StaticZones>>,
     datacenters: Guard<Arc<Datacenters>>,
+    /// `None` if no response depends on them.
+    failed_hosts: Option<Guard<Arc<FailedHosts>>>,
     state: CatalogState,
     rights: Rights,
 }
 
 impl Published {
     pub fn load(&self) -> Snapshot {
+        let (catalog, state) = (self.catalog.load(), self.freshness.get());
+        let may_be_stale =
+            state != CatalogState::Current || catalog.as_ref().is_some_and(|it| it.former().is_some());
         Snapshot {
-            catalog: self.catalog.load(),
+            catalog,
+            failed_hosts: may_be_stale.then(|| self.failed_hosts.load()).filter(|hosts| !hosts.is_empty()),
             settings: self.settings.load(),
             zones: self.zones.load(),
             datacenters: self.datacenters.load(),
-            state: self.freshness.get(),
+            state,
             rights: self.rights,
         }
     }
@@ -122,6 +131,8 @@ impl Snapshot {
             prepared_query: None,
             hosts: None,
             rights: self.rights,
+            failed_hosts: self.failed_hosts.as_ref().map(|hosts| &***hosts),
+            former: None,
         }
     }
 }
@@ -142,6 +153,10 @@ pub struct View<'a> {
     /// prepared query must not reveal other nodes and services than its instances.
     pub hosts: Option<&'a Catalog>,
     pub rights: Rights,
+    /// The hosts that have failed according to gossip. Stale responses leave out their instances.
+    pub failed_hosts: Option<&'a FailedHosts>,
+    /// The replica from before the servers lost their data. The responder takes it from `catalog`.
+    pub former: Option<&'a FormerCatalog>,
 }
 
 /// Used by agents that know no other datacenter.
@@ -156,7 +171,18 @@ impl<'a> View<'a> {
         state: CatalogState,
     ) -> Self {
         let (datacenters, prepared_query, rights) = (&*NO_DATACENTERS, None, Rights::default());
-        View { catalog, settings, zones, state, datacenters, prepared_query, hosts: None, rights }
+        View {
+            catalog,
+            settings,
+            zones,
+            state,
+            datacenters,
+            prepared_query,
+            hosts: None,
+            rights,
+            failed_hosts: None,
+            former: None,
+        }
     }
 }
 
@@ -169,7 +195,12 @@ impl View<'_> {
     /// Returns a view without the catalog if queries must be forwarded.
     pub fn without_unused_catalog(self) -> Self {
         let catalog = self.catalog.filter(|_| self.state != CatalogState::Forwarded);
-        View { catalog, ..self }
+        View { catalog, former: self.catalog.and_then(Catalog::former), ..self }
+    }
+
+    /// Returns whether `catalog` is the former replica.
+    pub(super) fn is_former(&self) -> bool {
+        self.former.zip(self.catalog).is_some_and(|(former, catalog)| ptr::eq(former.catalog(), catalog))
     }
 
     /// Returns whether prepared queries with a token need another catalog than this one.

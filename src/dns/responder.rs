@@ -274,6 +274,12 @@ impl Responder {
         out: &mut Vec<u8>,
     ) -> Option<WaitsFor> {
         let CatalogQuery { query, name, depth, source } = *catalog_query;
+        if view.former.is_some()
+            && let Some((view, prepared_query)) = view.for_former_name(name, lookup)
+        {
+            let view = &View { prepared_query: prepared_query.as_deref(), ..view };
+            return self.answer_from_catalog(view, other, catalog_query, lookup, limits, out);
+        }
         let (settings, zone_at) = (view.settings, catalog_query.zone_at());
         self.query_kind = query_kind(lookup);
         if let Some(trace) = &mut self.trace {
@@ -325,6 +331,8 @@ impl Responder {
             static_zones: view.zones,
             prepared_query: view.prepared_query,
             is_replica,
+            is_former: view.is_former(),
+            failed_hosts: view.failed_hosts.filter(|_| view.is_stale()),
             rights: view.rights,
             source,
             zone_bytes: query.name.len() - name.offset(depth),
@@ -364,9 +372,10 @@ impl Responder {
         let service_query =
             ServiceQuery { context: &context, query, limits, zone_at, stale: view.is_stale() };
         let service = context.find_service(lookup, &mut self.texts).filter(|_| self.fast);
-        let mut answer = match service
-            .map(|service| service_query.write(service, &self.texts, &mut self.writer, &mut self.random, out))
-        {
+        let marked = context.mark_failed(service);
+        let write =
+            |service| service_query.write(service, &self.texts, &mut self.writer, &mut self.random, out);
+        let mut answer = match service.map(|service| context.draw_living(service, marked.as_ref(), write)) {
             Some(fast::Outcome::Written { .. }) => return None,
             Some(outcome) => {
                 context.drawn_answer(outcome, secs(settings.service_ttl.for_service(&self.texts[0])))
@@ -419,6 +428,8 @@ impl Responder {
             is_in && self.zones.split(name).is_none() && !(limits.is_for_parent(query) && is_apex(zone))
         });
         let reverse = Reverse::parse(name, &settings.reverse).filter(|_| is_in);
+        let former = view.former.and_then(|_| view.for_former_address(reverse?.address()?));
+        let view = former.as_ref().unwrap_or(view);
         // All other reverse names go to the recursors, whatever the catalog contains.
         let needs_catalog =
             reverse.is_some_and(|reverse| reverse.is_address() || reverse.zone.is_some() || served.is_some());
@@ -450,6 +461,8 @@ impl Responder {
             static_zones: view.zones,
             prepared_query: None,
             is_replica: forwards,
+            is_former: view.is_former(),
+            failed_hosts: view.failed_hosts.filter(|_| view.is_stale()),
             rights: view.rights,
             source: None,
             zone_bytes: query.name.len(),

@@ -75,6 +75,11 @@ impl Reverse {
     pub fn is_address(&self) -> bool {
         self.is_valid && self.range.0 == self.range.1
     }
+
+    /// Returns the address with this name. `None` if it is the name of a network.
+    pub fn address(&self) -> Option<IpAddr> {
+        self.is_address().then_some(self.range.0)
+    }
 }
 
 /// Parses one part of an address: a decimal octet, or a hexadecimal digit.

@@ -43,6 +43,7 @@ impl<'a> ServiceQuery<'a, '_> {
         };
         let (ede, ttl_max) = if stale { (Some(STALE), STALE_TTL_SECS) } else { (None, u32::MAX) };
         let opt_bytes = limits.opt.map_or(0, |opt| opt.bytes() + ede.map_or(0, |ede| ede.bytes()));
+        out.clear();
         put_question(out, query, limits, Rcode::NoError, AA);
         let request = fast::Request {
             service,

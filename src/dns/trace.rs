@@ -13,6 +13,7 @@ use crate::{
         context::AnswerContext,
         message::kind,
         name::{DatacenterLabels, Lookup, Name, NamePart},
+        prepared::ignores_failed_hosts,
         raw_record::{RawRecord, name_at, records},
         record::{Data, Owner},
         suggestions,
@@ -37,6 +38,10 @@ pub struct Finding {
     pub datacenter: Text,
     /// Whether this is not the datacenter of this agent.
     pub is_elsewhere: bool,
+    /// Whether the response comes from the replica from before the servers lost their data.
+    pub is_former: bool,
+    /// Whether all instances that the response may contain are on failed hosts, so that none is left out.
+    pub has_only_failed_hosts: bool,
     /// The prepared query with this name.
     pub query: Option<Arc<Query>>,
     /// Empty if nothing is known about the instances.
@@ -70,6 +75,8 @@ pub enum Subject {
 pub enum InstanceResult {
     Answered,
     Excluded(Exclusion),
+    /// Gossip says that its host has failed, but the catalog does not say so yet.
+    HostFailed,
     /// The response has no space for all instances, and contains others.
     NotChosen,
     /// The instance has no record of the queried type.
@@ -118,6 +125,8 @@ impl Trace {
             subject: Subject::new(name, lookup),
             datacenter: other.unwrap_or(own.name()).into(),
             is_elsewhere: other.is_some(),
+            is_former: false,
+            has_only_failed_hosts: false,
             query: None,
             instances: Vec::new(),
             has_reasons: false,
@@ -130,7 +139,7 @@ impl Trace {
     /// Records for each instance of the last added name whether it is in the response, and why not.
     pub fn add_instances(&mut self, context: &AnswerContext, lookup: &Lookup) {
         let Some(finding) = self.findings.last_mut() else { return };
-        finding.addresses = context.addresses;
+        (finding.addresses, finding.is_former) = (context.addresses, context.is_former);
         if let Lookup::Node(part) = lookup
             && let Some(entry) = context.find_node(&context.text(part))
         {
@@ -148,11 +157,26 @@ impl Trace {
         let Some(reader) = &self.reader else { return };
         finding.has_reasons = true;
         let query = finding.query.clone();
+        let uses_gossip = !query.as_deref().is_some_and(ignores_failed_hosts);
         let instances = candidates(reader, context, lookup, query);
+        let mut eligible = instances
+            .iter()
+            .filter(|(it, exclusion)| exclusion.is_none() && is_known(reader, context, it))
+            .peekable();
+        let keeps_failed = uses_gossip
+            && !context.is_former
+            && eligible.peek().is_some()
+            && eligible.all(|(it, _)| context.is_on_failed_host(it));
+        finding.has_only_failed_hosts = keeps_failed;
         let (mut found, mut has_unreadable) = (Vec::new(), false);
         let is_local_token = reader.authorization().is_some_and(|reader| reader.token().is_local);
         for (instance, exclusion) in instances {
-            let result = self.result(reader, context, &instance, exclusion);
+            let result = match exclusion {
+                None if uses_gossip && !keeps_failed && context.is_on_failed_host(&instance) => {
+                    InstanceResult::HostFailed
+                }
+                exclusion => self.result(reader, context, &instance, exclusion),
+            };
             // A local token is not valid in other datacenters.
             let is_valid = context.is_in_own_datacenter() || !is_local_token;
             if is_valid && reader.has_instance(&instance) {
@@ -224,7 +248,7 @@ fn candidates(
         }
         _ => return Vec::new(),
     };
-    let is_own = context.is_in_own_datacenter();
+    let is_own = context.is_in_own_datacenter() && !context.is_former;
     let catalog = if is_own { reader.unfiltered() } else { context.catalog };
     let known = context.catalog.service_by(access, &service);
     let Some(entry) = known.or_else(|| catalog.service_by(access, &service)) else { return Vec::new() };

@@ -21,3 +21,4 @@ mod full_disk;
 mod lock;
 mod patroni;
 mod random;
+mod replicas;

@@ -131,7 +131,7 @@ impl Catalog {
         self.queries.rows.values()
     }
 
-    fn query_by_name(&self, name: &str) -> Option<&Arc<Query>> {
+    pub(super) fn query_by_name(&self, name: &str) -> Option<&Arc<Query>> {
         self.query(*self.queries.by_name.get(name)?)
     }
 }

@@ -15,6 +15,8 @@ pub struct ServerChoice {
 
 /// Time for which a server is avoided.
 const AVOID_TIME: Duration = Duration::from_secs(60);
+/// Time with each server if all of them pass on an outdated replica. Another datacenter may be unreachable for days.
+const INDIRECT_PAUSE: Duration = Duration::from_secs(30);
 
 /// The server that a replica follows, after one of its batches.
 #[derive(Clone, Copy)]
@@ -24,6 +26,8 @@ pub struct Followed {
     pub since: Instant,
     /// Whether the server lacks recent writes, or cannot know that.
     pub is_lagging: bool,
+    /// Whether the server belongs to the datacenter of the replica. Otherwise it passes on its own replica.
+    pub is_direct: bool,
 }
 
 impl ServerChoice {
@@ -55,7 +59,7 @@ impl ServerChoice {
     /// this agent would use without some servers. It changes regularly, to distribute the load.
     pub fn must_leave(
         &mut self,
-        Followed { server, since, is_lagging }: Followed,
+        Followed { server, since, is_lagging, is_direct }: Followed,
         first_except: impl Fn(&[SocketAddr]) -> Option<SocketAddr>,
         now: Instant,
     ) -> bool {
@@ -65,7 +69,7 @@ impl ServerChoice {
         }
         self.avoid(server, now);
         // If all servers lag, there is probably no leader. The pause limits the connections of thousands of agents.
-        let is_pause_over = now - since >= REPLICA_LAG_MAX;
+        let is_pause_over = now - since >= if is_direct { REPLICA_LAG_MAX } else { INDIRECT_PAUSE };
         first_except(&self.avoided(now)).is_some() || is_pause_over && first_except(&[server]).is_some()
     }
 }
@@ -88,7 +92,11 @@ mod tests {
             found.push(((now - start).as_secs(), server.port()));
             while now - start < AVOID_TIME {
                 let is_lagging = lags(server.port(), (now - start).as_secs());
-                if choice.must_leave(Followed { server, since, is_lagging }, first_except, now) {
+                if choice.must_leave(
+                    Followed { server, since, is_lagging, is_direct: true },
+                    first_except,
+                    now,
+                ) {
                     break;
                 }
                 now += REPLICA_REPORT_INTERVAL;
@@ -110,7 +118,7 @@ mod tests {
             let (mut choice, now) = (ServerChoice::default(), Instant::now());
             choice.connected(servers[1], first_except, now);
             assert!(!choice.must_leave(
-                Followed { server: servers[1], since: now, is_lagging },
+                Followed { server: servers[1], since: now, is_lagging, is_direct: true },
                 first_except,
                 now
             ));

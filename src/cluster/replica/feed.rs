@@ -80,6 +80,8 @@ struct Follower {
     digest_due: Instant,
     /// See [`ReplicaRequest::compares_digests`].
     compares_digests: bool,
+    /// Whether the last batch said that this server does not lag.
+    was_current: bool,
     /// Number of the last report that it has received.
     reported: u64,
     /// Names of the other datacenters that were sent last.
@@ -210,6 +212,7 @@ impl Feed {
             is_report_due: true,
             digest_due: Instant::now(),
             compares_digests: request.compares_digests,
+            was_current: false,
             reported: self.0.newest.borrow().as_ref().map_or(0, |newest| newest.report),
             sent_datacenters: None,
             sending: None,
@@ -436,6 +439,13 @@ impl Follower {
             return Some(ReplicaPart { is_complete: batch.is_complete, rows, ..ReplicaPart::default() });
         }
         let (mut end, is_complete) = (self.feed.end_of(batch), batch.is_complete);
+        if std::mem::replace(&mut self.was_current, !end.is_lagging)
+            && end.is_lagging
+            && !self.compares_digests
+        {
+            // An agent of an older version looks for another server only if its stream ends.
+            return None;
+        }
         if batch.ensures_equality() {
             // Usually, a batch for all followers has the next digest sooner. A slow follower may skip that one.
             self.digest_due = Instant::now() + 2 * DIGEST_INTERVAL;

@@ -2,42 +2,40 @@
 //! server. Nothing that a server sends can stop the agent: if the replica cannot be updated, the old one stays, and DNS
 //! queries are forwarded to a server.
 
+mod receive;
+
 use std::{
     collections::BTreeSet,
-    mem::replace,
     net::SocketAddr,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use bytes::Bytes;
 use tokio::{
-    sync::watch,
-    time::{Instant, sleep, timeout},
+    sync::{Notify, watch},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
-    choice::{Followed, ServerChoice},
+    choice::ServerChoice,
     file::{self, Label, Stored},
+    retention::{RETENTION_TIME, Retention},
 };
 use crate::{
     atomic_file,
     catalog::{
-        Catalog, Command, Digester, Indexes, Journal, Key, ReadScope, ReplicaRow, ReplicaUpdate, RowKey,
-        Secret, Subscribe, Subscription, Target, Text, Topic, fold,
+        Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe, Subscription, Target,
+        Text, Topic, fold,
     },
     cluster::{
         dns_token::{DnsToken, MissingRights},
         node_cache::NodeCache,
     },
     raft::{Published, Publisher, Waiters, bytes_of},
-    rpc::{
-        self, CallError, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaRequest, ReplicaStream,
-        unpack_rows,
-    },
+    rpc::{self, CallError, REPLICA_LAG_MAX, ReplicaRequest},
     telemetry::Metric,
 };
 
@@ -71,6 +69,8 @@ struct Shared {
     data: Mutex<ReplicaData>,
     /// Separate from `data`, because a digest takes long.
     digester: Mutex<Digester>,
+    /// Notified when a former replica is kept.
+    retained: Notify,
     state: watch::Sender<ReplicaState>,
     /// Names of the other datacenters, as the server has sent them. `None` if it has sent none.
     datacenters: watch::Sender<Option<Vec<Text>>>,
@@ -86,11 +86,12 @@ struct ReplicaData {
     received: Catalog,
     /// Number of times that `received` was replaced, or that its index went back.
     generation: u64,
+    retention: Retention,
     /// Token with which this was received.
     token: Secret,
     /// Label of the stored replica, until it is published.
     label: Option<Label>,
-    /// See [`ReplicaEnd::scope`].
+    /// See [`rpc::ReplicaEnd::scope`].
     scope: ReadScope,
     missing_rights: MissingRights,
     /// Number of rows that have arrived since the last complete copy, and their size before compression.
@@ -140,8 +141,8 @@ impl ReplicaState {
 /// Why this agent stopped receiving changes from a server.
 enum Fault {
     Disconnected(CallError),
-    /// The servers do not accept the token.
-    Rejected(CallError),
+    /// The servers do not accept the token. They may have sent the ID of their datacenter.
+    Rejected(CallError, Option<Uuid>),
     /// The rows do not fit, or cannot be decoded.
     Invalid(String),
     TooLarge(u64),
@@ -165,12 +166,11 @@ const UNUSABLE_PAUSE: Duration = Duration::from_secs(60);
 const REJECTIONS_MAX: u32 = 3;
 /// Pause until a rejected token is sent again.
 const REJECTED_PAUSE: Duration = Duration::from_secs(10);
-const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";
+/// The same pause while a former replica is in use, because a restore makes the token valid again.
+const RESTORE_PAUSE: Duration = Duration::from_secs(2);
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause before the replica is stored after a server was reached. Often, several agents start together.
 const SETTLE_WAIT: Duration = Duration::from_secs(1);
-/// Larger batches are processed outside the runtime's worker threads. This is their size after compression.
-const INLINE_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of rows in the journal of a replica that no other agent follows. After more changes within a second,
 /// events summarize them.
 const OWN_ROWS_MAX: usize = 4096;
@@ -206,6 +206,7 @@ impl Replica {
             rows: received.row_count() as u64,
             received,
             generation: 0,
+            retention: Retention::default(),
             token: Secret::default(),
             label,
             scope,
@@ -233,6 +234,7 @@ impl Replica {
             waiters,
             data: Mutex::new(data),
             digester: Mutex::default(),
+            retained: Notify::new(),
             state: watch::Sender::new(state),
             datacenters: watch::Sender::new(None),
             saved: Arc::default(),
@@ -258,7 +260,7 @@ impl Replica {
         self.data().journal.since(index)
     }
 
-    /// See [`ReplicaEnd::scope`].
+    /// See [`rpc::ReplicaEnd::scope`].
     pub(super) fn scope(&self) -> ReadScope {
         self.data().scope
     }
@@ -282,6 +284,7 @@ impl Replica {
                 () = stop.cancelled() => {}
                 () = self.follow() => {}
                 () = self.save_regularly() => {}
+                () = self.expire_former() => {}
             }
             self.save().await;
         }
@@ -301,7 +304,7 @@ impl Replica {
                 datacenter,
                 "the stored replica of the catalog was received with another token: queries are forwarded until a server sends a new one"
             );
-            return self.drop_received();
+            return self.drop_received(None);
         }
         data.token = token.clone();
         let catalog = data.received.clone();
@@ -334,7 +337,7 @@ impl Replica {
                     Ok(()) => continue,
                     Err(fault) => fault,
                 },
-                Err(error @ CallError::Forbidden(_)) => Fault::Rejected(error),
+                Err(error @ CallError::Forbidden(_)) => Fault::Rejected(error, None),
                 Err(error) => Fault::Disconnected(error),
             };
             self.0.state.send_modify(|state| state.server = None);
@@ -343,11 +346,13 @@ impl Replica {
                     self.use_own_registrations();
                     retry.pause(&self.0.settings.datacenter, &error).await;
                 }
-                Fault::Rejected(error) => {
+                Fault::Rejected(error, datacenter_id) => {
                     retry.rejections += 1;
                     match retry.rejections {
                         ..REJECTIONS_MAX => sleep(RETRY_PAUSE).await,
-                        rejections => self.reject(&token, &error, rejections == REJECTIONS_MAX).await,
+                        rejections => {
+                            self.reject(&token, &error, datacenter_id, rejections == REJECTIONS_MAX).await
+                        }
                     }
                     if self.0.token.get() != token {
                         retry.rejections = 0;
@@ -377,7 +382,8 @@ impl Replica {
                         bytes_max = self.0.settings.bytes_max,
                         "the catalog is larger than lictor.replica.{setting}: this agent forwards DNS queries to servers"
                     );
-                    self.drop_received();
+                    self.data().retention = Retention::default();
+                    self.drop_received(None);
                     self.set_unusable(TOO_LARGE_PAUSE).await;
                 }
             }
@@ -385,8 +391,8 @@ impl Replica {
     }
 
     /// Drops the replica, because the servers do not accept the token any more, and waits until it can be tried again.
-    /// `is_new` is false if this was done before.
-    async fn reject(&self, token: &Secret, error: &CallError, is_new: bool) {
+    /// `datacenter_id` is that of the servers. `is_new` is false if this was done before.
+    async fn reject(&self, token: &Secret, error: &CallError, datacenter_id: Option<Uuid>, is_new: bool) {
         if is_new {
             let datacenter = &*self.0.settings.datacenter;
             match self.0.node_cache {
@@ -395,19 +401,58 @@ impl Replica {
                     tracing::info!(datacenter, %error, "the servers reject the request for a replica of another datacenter with the token for DNS of this agent: queries for that datacenter are forwarded")
                 }
             }
-            self.drop_received();
+            self.drop_received(datacenter_id);
             self.remove_file().await;
         }
-        drop(timeout(REJECTED_PAUSE, self.0.token.changed(token)).await);
+        let pause = if self.data().retention.expiry().is_some() { RESTORE_PAUSE } else { REJECTED_PAUSE };
+        drop(timeout(pause, self.0.token.changed(token)).await);
     }
 
-    /// Drops the replica. DNS queries are then forwarded.
-    fn drop_received(&self) {
+    /// Drops the replica. DNS queries are then forwarded. It becomes the former replica if the servers are known to
+    /// have another `datacenter_id`.
+    fn drop_received(&self, datacenter_id: Option<Uuid>) {
         let mut data = self.data();
+        match (data.received.datacenter_id(), datacenter_id) {
+            (Some(own), Some(other)) if own != other => {
+                // The published version also has the registrations that this agent cannot write now.
+                data.retention.keep(&self.catalog(), Instant::now());
+                self.former_kept();
+            }
+            (Some(_), _) => data.retention = Retention::default(),
+            (None, _) => {}
+        }
         (data.received, data.scope) = Default::default();
         *self.digester() = Digester::default();
-        self.0.published.store(None);
+        self.publish(&mut data, vec![]);
         self.0.state.send_modify(|state| (state.is_unusable, state.bytes) = (true, 0));
+    }
+
+    fn former_kept(&self) {
+        tracing::warn!(
+            datacenter = &*self.0.settings.datacenter,
+            minutes = RETENTION_TIME.as_secs() / 60,
+            "the servers have lost their data: the former replica answers DNS queries for missing names for some minutes, or until a snapshot is restored"
+        );
+        self.0.retained.notify_one();
+    }
+
+    /// Drops each former replica when its time is over.
+    async fn expire_former(&self) {
+        loop {
+            let expiry = self.data().retention.expiry();
+            match expiry {
+                Some(expiry) => sleep_until(expiry).await,
+                None => self.0.retained.notified().await,
+            }
+            let mut data = self.data();
+            if data.retention.expire(Instant::now()) {
+                tracing::info!(
+                    datacenter = &*self.0.settings.datacenter,
+                    "dropping the replica from before the servers lost their data"
+                );
+                self.publish(&mut data, vec![]);
+            }
+        }
     }
 
     /// Deletes the stored replica.
@@ -429,169 +474,13 @@ impl Replica {
         sleep(pause.mul_f64(0.75 + fastrand::f64() / 2.0)).await;
     }
 
-    /// Receives changes until the token of this agent is another one, or until [`ServerChoice`] selects another server.
-    async fn receive(
-        &self,
-        mut stream: ReplicaStream,
-        token: &Secret,
-        retry: &mut Retry,
-    ) -> Result<(), Fault> {
-        let (mut parts, mut bytes) = (Vec::new(), 0);
-        let (server, since, mut silence_max) = (stream.server(), Instant::now(), SERVER_TIMEOUT);
-        let first_except = |except: &[SocketAddr]| self.0.rpc.server_except(except);
-        retry.choice.connected(server, first_except, since);
-        let mut has_received = false;
-        loop {
-            let part = tokio::select! {
-                part = timeout(silence_max, stream.next()) => part.unwrap_or(Err(CallError::TimedOut)),
-                () = self.0.token.changed(token) => return Ok(()),
-            };
-            let part = part.map_err(|error| {
-                retry.choice.avoid(server, Instant::now());
-                if matches!(error, CallError::Forbidden(_)) {
-                    return Fault::Rejected(error);
-                }
-                // A server of an older version sends nothing while its index is lower than that of the replica.
-                retry.needs_complete_copy |=
-                    error == CallError::TimedOut && !has_received && stream.datacenter_id().is_none();
-                self.blame(server);
-                Fault::Disconnected(error)
-            })?;
-            if part.rows.is_empty() && part.end.is_none() {
-                // The server has nothing to send yet.
-                continue;
-            }
-            bytes += part.rows.len();
-            self.check_size(bytes as u64)?;
-            parts.push(part.rows);
-            let Some(mut end) = part.end else { continue };
-            if let Some(datacenters) = end.datacenters.take() {
-                self.0.datacenters.send_replace(Some(datacenters));
-            }
-            let confirmed = Instant::now().checked_sub(Duration::from_millis(end.age_millis));
-            let is_filtered = !end.scope.services.is_nil();
-            let report_interval =
-                (end.report_millis > 0).then(|| Duration::from_millis(end.report_millis).min(SERVER_TIMEOUT));
-            if report_interval.is_some() {
-                silence_max = REPLICA_REPORT_INTERVAL + REPLICA_LAG_MAX;
-            }
-            // The first batch of an older server may have been encoded long ago.
-            let is_first = !replace(&mut has_received, true);
-            let is_lagging = end.is_lagging || !is_first && self.lags_with_older_version(&end);
-            let (is_small, generation) =
-                (std::mem::take(&mut bytes) <= INLINE_BYTES_MAX && end.digest.is_none(), self.generation());
-            let (replica, parts, token) = (self.clone(), std::mem::take(&mut parts), token.clone());
-            let merge = move || replica.merge(&end, part.is_complete, &parts, token);
-            if is_small {
-                merge()?;
-            } else {
-                let merged = tokio::task::spawn_blocking(merge).await;
-                merged.unwrap_or_else(|error| Err(Fault::Invalid(error.to_string())))?;
-            }
-            retry.succeeded(&self.0.settings.datacenter);
-            let memory = self.data().memory();
-            let is_replaced = self.generation() != generation;
-            self.0.state.send_modify(|state| {
-                *state = ReplicaState {
-                    server: Some(server),
-                    confirmed: if is_replaced { confirmed } else { confirmed.max(state.confirmed) },
-                    is_unusable: false,
-                    is_filtered,
-                    bytes: memory,
-                    report_interval,
-                }
-            });
-            if is_lagging {
-                self.use_own_registrations();
-            }
-            if retry.choice.must_leave(Followed { server, since, is_lagging }, first_except, Instant::now()) {
-                if is_lagging {
-                    tracing::debug!(%server, "a server may lack changes of the catalog: following another one");
-                    self.blame(server);
-                }
-                return Ok(());
-            }
-        }
-    }
-
-    /// Sends other requests to another server, too. The servers of a client agent are not to blame for the replica of
-    /// another datacenter.
-    fn blame(&self, server: SocketAddr) {
-        if self.is_direct() {
-            self.0.rpc.server_failed(server);
-        }
-    }
-
-    /// Returns whether a batch is from a server that lags, and whose version cannot say so.
-    fn lags_with_older_version(&self, end: &ReplicaEnd) -> bool {
-        let usual_age = if self.is_direct() { Duration::ZERO } else { OLD_REPORT_INTERVAL };
-        end.report_millis == 0 && Duration::from_millis(end.age_millis) > usual_age + REPLICA_LAG_MAX
-    }
-
-    fn check_size(&self, memory: u64) -> Result<(), Fault> {
-        if memory > self.0.settings.bytes_max { Err(Fault::TooLarge(memory)) } else { Ok(()) }
-    }
-
-    /// Adds received rows to the replica, and publishes it.
-    fn merge(
-        &self,
-        end: &ReplicaEnd,
-        is_complete: bool,
-        parts: &[Bytes],
-        token: Secret,
-    ) -> Result<(), Fault> {
-        // Only the task that receives changes replaces the received rows.
-        let catalog = if is_complete { Catalog::default() } else { self.data().received.clone() };
-        let before = catalog.indexes();
-        let (mut merging, mut rows, mut bytes) = (ReplicaUpdate::new(catalog), 0, 0);
-        let mut changed = Vec::new();
-        for part in parts {
-            let (more, length) = unpack_rows(part).map_err(Fault::Invalid)?;
-            (rows, bytes) = (rows + more.len() as u64, bytes + length as u64);
-            self.check_size(bytes * MEMORY_FACTOR)?;
-            if !is_complete {
-                changed.extend(more.iter().map(ReplicaRow::key));
-            }
-            merging.add(more).map_err(|mismatch| Fault::Invalid(mismatch.to_string()))?;
-        }
-        let merged = merging.finish(end.datacenter_id, &end.indexes);
-        let (catalog, changes) = merged.map_err(|mismatch| Fault::Invalid(mismatch.to_string()))?;
-        if is_complete {
-            // Frees the nodes of the replica that is replaced.
-            *self.digester() = Digester::default();
-        }
-        let digest = || self.digester().digest(&catalog);
-        if goes_back(&before, &end.indexes) || end.digest.is_some_and(|expected| expected != digest()) {
-            return Err(Fault::Invalid(DIFFERS.into()));
-        }
-        let is_replaced = is_complete || end.indexes.index < before.index;
-        let mut copy = self.data();
-        if is_complete {
-            (copy.rows, copy.bytes) = (0, 0);
-        }
-        (copy.rows, copy.bytes) = (copy.rows + rows, copy.bytes + bytes);
-        self.check_size(copy.memory_of(&catalog))?;
-        let is_missing = !end.scope.services.is_nil() && self.0.node_cache.is_some();
-        if copy.missing_rights.must_log(&token, is_missing) {
-            self.0.token.warn_of_missing_rights();
-        }
-        (copy.received, copy.token, copy.scope) = (catalog, token, end.scope);
-        let index = end.indexes.index;
-        copy.generation += u64::from(is_replaced);
-        match is_replaced {
-            true => copy.journal.restart(index),
-            false => copy.journal.add_rows(index, [changed, changes.rows].concat()),
-        }
-        if copy.registrations_index.is_some_and(|written| written <= index) {
-            (copy.has_own_changes, copy.registrations_index) = (false, None);
-        }
-        self.publish(&mut copy, if is_replaced { vec![Topic::Everything] } else { changes.topics });
-        Ok(())
-    }
-
-    /// Publishes the received rows, with this agent's own registrations if they may be newer.
+    /// Publishes the received rows, with this agent's own registrations if they may be newer. Without rows, only a
+    /// former replica is published.
     fn publish(&self, copy: &mut ReplicaData, topics: Vec<Topic>) {
-        let mut catalog = copy.received.clone();
+        let mut catalog = copy.received.clone().with_former(copy.retention.former());
+        if position(&catalog).is_none() {
+            return self.0.published.store(catalog.former().is_some().then(|| Arc::new(catalog)));
+        }
         if let Some(node_cache) = self.0.node_cache.as_ref().filter(|_| copy.has_own_changes) {
             let (own, node) = (node_cache.catalog(), node_cache.own_node());
             let own =
@@ -761,12 +650,6 @@ fn readable_part(replica: &Catalog, own: &Arc<Catalog>, node: &Key) -> Arc<Catal
         let _never_refused = part.apply(Command::Deregister { node: entry.node().name.clone(), target });
     }
     Arc::new(part)
-}
-
-/// Returns whether a table had a later change before. Only a catalog with other writes can cause that.
-fn goes_back(before: &Indexes, after: &Indexes) -> bool {
-    let tables = |it: &Indexes| [it.nodes, it.services, it.checks, it.queries];
-    tables(before).into_iter().zip(tables(after)).any(|(before, after)| after < before)
 }
 
 /// Returns the datacenter and the index of a replica. `None` if there is none.

@@ -10,6 +10,7 @@
 //! - `follower`: receives them, and publishes the replica
 //! - `choice`: decides which server a follower uses
 //! - `file`: stores the replica, so that an agent can answer queries when it starts without a server
+//! - `retention`: keeps the former replica for a while if the servers lose their data
 //! - `source`: catalogs whose changes are sent, possibly only the part that a token may read
 //! - `selection`: decides of which other datacenters a server has a replica
 
@@ -17,6 +18,7 @@ mod choice;
 mod feed;
 mod file;
 mod follower;
+mod retention;
 mod selection;
 mod source;
 

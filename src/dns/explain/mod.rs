@@ -39,6 +39,7 @@ const INSTANCES_MAX: usize = 200;
 const ANSWERED_MIN: usize = 10;
 /// Maximum size of a check's output.
 const OUTPUT_CHARS_MAX: usize = 1024;
+const ONLY_FAILED_HOSTS: &str = "gossip says that the nodes of all healthy instances have failed or left; they are answered anyway, because this agent may be the one that is cut off";
 
 /// Returns what the name in a query refers to. `None` if this agent cannot parse the name.
 pub fn subject(view: &View, forwarding: Forwarding, query: &ExplainedQuery) -> Option<Subject> {
@@ -95,6 +96,9 @@ pub fn explain(
     explanation.add_instances(view, &query, &limits, &findings);
     if let ([own, .., other], true) = (&findings[..], explanation.response.is_successful()) {
         explanation.notes.push(failover_note(&own.datacenter, &other.datacenter));
+    }
+    if findings.iter().any(|finding| finding.has_only_failed_hosts) {
+        explanation.notes.push(ONLY_FAILED_HOSTS.into());
     }
     if findings.iter().any(|finding| finding.has_unreadable) {
         explanation.hide_records();
@@ -230,7 +234,7 @@ impl From<&Check> for ExplainedCheck {
 /// Returns the position of instances in the list: those that an operator should look at come first.
 fn rank(result: &InstanceResult) -> usize {
     match result {
-        InstanceResult::Excluded(Exclusion::Unhealthy) => 0,
+        InstanceResult::Excluded(Exclusion::Unhealthy) | InstanceResult::HostFailed => 0,
         InstanceResult::Hidden => 1,
         InstanceResult::NoRecord | InstanceResult::HostNotUsed | InstanceResult::HostNotResolved => 2,
         InstanceResult::Excluded(_) => 3,
@@ -261,6 +265,9 @@ fn source(outcome: &Outcome, query_kind: QueryKind, forwarding: Forwarding, find
         _ => match (query_kind, findings) {
             (QueryKind::StaticZone, _) => "a zone file or a built-in zone of this agent".into(),
             (QueryKind::Reverse, _) => "the addresses in the catalog".into(),
+            (_, [.., last]) if last.is_former => {
+                "the replica from before the servers lost their data, because their new catalog has never had this name".into()
+            }
             (_, [.., other]) if other.is_elsewhere => {
                 format!("a replica of the catalog of the datacenter {}", other.datacenter)
             }

@@ -43,6 +43,10 @@ impl ReasonContext<'_> {
                 return (format!("left out: {text}"), cause);
             }
             InstanceResult::Excluded(exclusion) => excluded(instance, exclusion),
+            InstanceResult::HostFailed => format!(
+                "its node {} has failed or left according to the gossip of this agent; the servers have not confirmed that",
+                instance.node.name
+            ),
             InstanceResult::NotChosen if !self.is_successful => "the query failed".into(),
             InstanceResult::NotChosen => self.not_chosen(),
             InstanceResult::NoRecord => match self.qtype {

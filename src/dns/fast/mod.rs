@@ -7,6 +7,7 @@
 //! addresses that a response may contain.
 
 mod dedup;
+mod marked;
 mod sampling;
 mod table;
 #[cfg(test)]
@@ -20,9 +21,10 @@ use std::{
 use ahash::AHashSet;
 
 use dedup::{Seen, mixed};
+pub use marked::Marked;
 pub use sampling::sort_key;
 use sampling::{Candidate, Sampler, Weights};
-use table::{Lists, Record, Source, Table, Tagged, Whole};
+use table::{Lists, Record, ServiceData, Source, Table, Tagged, Whole};
 
 use super::{
     address::AddressKind,
@@ -32,7 +34,7 @@ use super::{
     record_writer::PRIORITY,
     txt, wire,
 };
-use crate::catalog::{Chunk, Instance, ServiceEntry};
+use crate::catalog::{Chunk, FailedHosts, Instance, ServiceEntry};
 
 /// A query for a service, and the limits of its response.
 pub struct Request<'a, 'q> {
@@ -341,6 +343,11 @@ impl Writer {
         let listed_once = matches!(pool.parts, [Part { candidates: Candidates::Listed(_), .. }]);
         self.sampler.repeats() || !listed_once || pool.source == Source::Instances
     }
+}
+
+/// Returns the copy of a service in which the instances on failed hosts are critical.
+pub fn mark_failed(service: &ServiceEntry, hosts: &FailedHosts) -> Marked {
+    Marked::load(&ServiceData::of(service).marked, service, hosts)
 }
 
 /// Draws about `instances_max` instances of a service. `context` builds the response from them.

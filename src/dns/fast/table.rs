@@ -14,7 +14,7 @@ use std::{
 
 use ahash::{AHashMap, AHashSet};
 
-use super::{dedup::mixed, sampling::Weights};
+use super::{dedup::mixed, marked::MarkedSlot, sampling::Weights};
 use crate::{
     catalog::{Chunk, Health, Instance, ServiceEntry, Text, fold},
     dns::{
@@ -148,17 +148,29 @@ pub struct Whole {
     pub weight: u16,
 }
 
-/// `Whole` for all instances that are not critical, and for the passing ones. The second two have WAN addresses.
-type Wholes = [OnceLock<Option<Whole>>; 4];
+/// Data that is computed from all instances of a service.
+#[derive(Default)]
+pub struct ServiceData {
+    /// `Whole` for all instances that are not critical, and for the passing ones. The second two have WAN addresses.
+    wholes: [OnceLock<Option<Whole>>; 4],
+    pub marked: MarkedSlot,
+}
+
 /// Tables of a chunk: one with LAN addresses, and one with WAN addresses.
 type Tables = [OnceLock<Table>; 2];
+
+impl ServiceData {
+    pub fn of(service: &ServiceEntry) -> &ServiceData {
+        let data = service.dns_slot().get_or_init(|| Box::new(ServiceData::default()));
+        data.downcast_ref().expect("only this function fills the slot")
+    }
+}
 
 impl Whole {
     /// Returns the candidates of a service, or `None` if the weights of its instances differ. The first call
     /// collects them, and later calls reuse them.
     pub fn for_service(service: &ServiceEntry, addresses: AddressKind, only_passing: bool) -> Option<&Whole> {
-        let wholes = service.dns_slot().get_or_init(|| Box::new(Wholes::default()));
-        let wholes: &Wholes = wholes.downcast_ref().expect("only this function fills the slot");
+        let wholes = &ServiceData::of(service).wholes;
         let position = 2 * addresses as usize + usize::from(only_passing);
         wholes[position].get_or_init(|| Whole::new(service, addresses, only_passing)).as_ref()
     }

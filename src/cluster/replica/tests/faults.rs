@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Mutex};
 
+use nix::time::ClockId;
 use tokio::time::Instant;
 
 use super::{super::Source, *};
@@ -98,6 +99,12 @@ async fn server_without_its_peers_says_within_seven_seconds_that_it_lags() {
         }
         assert!(cut.elapsed() <= Duration::from_millis(7_010), "{:?}", cut.elapsed());
     }
+    *source.since.lock().unwrap() = None;
+    let mut of_older_version = feed.serve(&ReplicaRequest::default()).unwrap();
+    Follower::default().batch(&mut of_older_version).await;
+    *source.since.lock().unwrap() = Some(Instant::now());
+    let end = async { while of_older_version.next().await.is_some() {} };
+    timeout(Duration::from_millis(7_010), end).await.expect("the stream of an older agent ends");
     // Such a server does not replace a replica that may be newer.
     for known in [(DATACENTER, 1_000), (Uuid::from_u128(8), 1)] {
         let request = ReplicaRequest { known: Some(known), ..ReplicaRequest::default() };
@@ -174,5 +181,29 @@ fn digest_depends_only_on_what_replicas_have() {
         replica.merge(DATACENTER, &catalog.indexes(), copied(&catalog).1).unwrap();
         assert_eq!(Digester::default().digest(&replica), digest);
         assert_eq!(std::mem::replace(&mut last, digest) == digest, before == rows(&catalog));
+    }
+}
+
+#[test]
+#[ignore = "a measurement: cargo test --release --lib cost_of_digests -- --ignored --nocapture"]
+fn cost_of_digests() {
+    let cpu_time = || Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap());
+    let instance = |number: u32, status| {
+        let Command::Register(mut register) = register(number % 5, status) else { unreachable!() };
+        register.node.name = format!("node-{}", number / 5).into();
+        register.service.as_mut().unwrap().name = format!("web-{}", number % 1_000).into();
+        Command::Register(register)
+    };
+    let (mut catalog, mut digester) = (Catalog::default(), Digester::default());
+    for (changes, status) in [(100_000, "passing"), (100, "critical"), (0, "")] {
+        let start = cpu_time();
+        (0..changes).for_each(|number| drop(catalog.apply(instance(number * (100_000 / changes), status))));
+        let written = cpu_time();
+        digester.digest(&catalog);
+        println!(
+            "{changes} changes: {:.1?} to apply them, {:.1?} for the digest",
+            written - start,
+            cpu_time() - written
+        );
     }
 }

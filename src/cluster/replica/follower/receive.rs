@@ -1,0 +1,194 @@
+//! Receives the batches of one server, checks them, and adds them to the replica.
+
+use std::{mem::replace, net::SocketAddr, time::Duration};
+
+use bytes::Bytes;
+use tokio::time::{Instant, timeout};
+
+use super::{
+    Fault, MEMORY_FACTOR, OLD_REPORT_INTERVAL, Replica, ReplicaData, ReplicaState, Retry, SERVER_TIMEOUT,
+};
+use crate::{
+    catalog::{Catalog, Digester, Indexes, ReplicaRow, ReplicaUpdate, Secret, Topic},
+    cluster::replica::choice::Followed,
+    rpc::{CallError, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaStream, unpack_rows},
+};
+
+const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";
+/// Larger batches are processed outside the runtime's worker threads. This is their size after compression.
+const INLINE_BYTES_MAX: usize = 8 << 10;
+
+impl Replica {
+    /// Receives changes until the token of this agent is another one, or until `choice` selects another server.
+    pub(super) async fn receive(
+        &self,
+        mut stream: ReplicaStream,
+        token: &Secret,
+        retry: &mut Retry,
+    ) -> Result<(), Fault> {
+        let (mut parts, mut bytes) = (Vec::new(), 0);
+        let (server, since, mut silence_max) = (stream.server(), Instant::now(), SERVER_TIMEOUT);
+        let first_except = |except: &[SocketAddr]| self.0.rpc.server_except(except);
+        retry.choice.connected(server, first_except, since);
+        let mut has_received = false;
+        loop {
+            let part = tokio::select! {
+                part = timeout(silence_max, stream.next()) => part.unwrap_or(Err(CallError::TimedOut)),
+                () = self.0.token.changed(token) => return Ok(()),
+            };
+            let part = part.map_err(|error| {
+                retry.choice.avoid(server, Instant::now());
+                if matches!(error, CallError::Forbidden(_)) {
+                    return Fault::Rejected(error, stream.datacenter_id().filter(|_| self.is_direct()));
+                }
+                // A server of an older version sends nothing while its index is lower than that of the replica.
+                retry.needs_complete_copy |=
+                    error == CallError::TimedOut && !has_received && stream.datacenter_id().is_none();
+                self.blame(server);
+                Fault::Disconnected(error)
+            })?;
+            if part.rows.is_empty() && part.end.is_none() {
+                // The server has nothing to send yet.
+                continue;
+            }
+            bytes += part.rows.len();
+            self.check_size(bytes as u64)?;
+            parts.push(part.rows);
+            let Some(mut end) = part.end else { continue };
+            if let Some(datacenters) = end.datacenters.take() {
+                self.0.datacenters.send_replace(Some(datacenters));
+            }
+            let confirmed = Instant::now().checked_sub(Duration::from_millis(end.age_millis));
+            let is_filtered = !end.scope.services.is_nil();
+            let report_interval =
+                (end.report_millis > 0).then(|| Duration::from_millis(end.report_millis).min(SERVER_TIMEOUT));
+            if report_interval.is_some() {
+                silence_max = REPLICA_REPORT_INTERVAL + REPLICA_LAG_MAX;
+            }
+            // The first batch of an older server may have been encoded long ago.
+            let is_first = !replace(&mut has_received, true);
+            let is_lagging = end.is_lagging || !is_first && self.lags_with_older_version(&end);
+            let (is_small, generation) =
+                (std::mem::take(&mut bytes) <= INLINE_BYTES_MAX && end.digest.is_none(), self.generation());
+            let (replica, parts, token) = (self.clone(), std::mem::take(&mut parts), token.clone());
+            let merge = move || replica.merge(&end, part.is_complete, &parts, token);
+            if is_small {
+                merge()?;
+            } else {
+                let merged = tokio::task::spawn_blocking(merge).await;
+                merged.unwrap_or_else(|error| Err(Fault::Invalid(error.to_string())))?;
+            }
+            retry.succeeded(&self.0.settings.datacenter);
+            let memory = self.data().memory();
+            let is_replaced = self.generation() != generation;
+            self.0.state.send_modify(|state| {
+                *state = ReplicaState {
+                    server: Some(server),
+                    confirmed: if is_replaced { confirmed } else { confirmed.max(state.confirmed) },
+                    is_unusable: false,
+                    is_filtered,
+                    bytes: memory,
+                    report_interval,
+                }
+            });
+            if is_lagging {
+                self.use_own_registrations();
+            }
+            let followed = Followed { server, since, is_lagging, is_direct: self.is_direct() };
+            if retry.choice.must_leave(followed, first_except, Instant::now()) {
+                if is_lagging {
+                    tracing::debug!(%server, "a server may lack changes of the catalog: following another one");
+                    self.blame(server);
+                }
+                return Ok(());
+            }
+        }
+    }
+
+    /// Sends other requests to another server, too. The servers of a client agent are not to blame for the replica of
+    /// another datacenter.
+    fn blame(&self, server: SocketAddr) {
+        if self.is_direct() {
+            self.0.rpc.server_failed(server);
+        }
+    }
+
+    /// Returns whether a batch is from a server that lags, and whose version cannot say so.
+    fn lags_with_older_version(&self, end: &ReplicaEnd) -> bool {
+        let usual_age = if self.is_direct() { Duration::ZERO } else { OLD_REPORT_INTERVAL };
+        end.report_millis == 0 && Duration::from_millis(end.age_millis) > usual_age + REPLICA_LAG_MAX
+    }
+
+    fn check_size(&self, memory: u64) -> Result<(), Fault> {
+        if memory > self.0.settings.bytes_max { Err(Fault::TooLarge(memory)) } else { Ok(()) }
+    }
+
+    /// Adds received rows to the replica, and publishes it.
+    fn merge(
+        &self,
+        end: &ReplicaEnd,
+        is_complete: bool,
+        parts: &[Bytes],
+        token: Secret,
+    ) -> Result<(), Fault> {
+        // Only the task that receives changes replaces the received rows.
+        let catalog = if is_complete { Catalog::default() } else { self.data().received.clone() };
+        let before = catalog.indexes();
+        let (mut merging, mut rows, mut bytes) = (ReplicaUpdate::new(catalog), 0, 0);
+        let mut changed = Vec::new();
+        for part in parts {
+            let (more, length) = unpack_rows(part).map_err(Fault::Invalid)?;
+            (rows, bytes) = (rows + more.len() as u64, bytes + length as u64);
+            self.check_size(bytes * MEMORY_FACTOR)?;
+            if !is_complete {
+                changed.extend(more.iter().map(ReplicaRow::key));
+            }
+            merging.add(more).map_err(|mismatch| Fault::Invalid(mismatch.to_string()))?;
+        }
+        let merged = merging.finish(end.datacenter_id, &end.indexes);
+        let (catalog, changes) = merged.map_err(|mismatch| Fault::Invalid(mismatch.to_string()))?;
+        if is_complete {
+            // Frees the nodes of the replica that is replaced.
+            *self.digester() = Digester::default();
+        }
+        let digest = || self.digester().digest(&catalog);
+        if goes_back(&before, &end.indexes) || end.digest.is_some_and(|expected| expected != digest()) {
+            return Err(Fault::Invalid(DIFFERS.into()));
+        }
+        let is_replaced = is_complete || end.indexes.index < before.index;
+        let mut copy = self.data();
+        if is_complete {
+            (copy.rows, copy.bytes) = (0, 0);
+        }
+        (copy.rows, copy.bytes) = (copy.rows + rows, copy.bytes + bytes);
+        self.check_size(copy.memory_of(&catalog))?;
+        let is_missing = !end.scope.services.is_nil() && self.0.node_cache.is_some();
+        if copy.missing_rights.must_log(&token, is_missing) {
+            self.0.token.warn_of_missing_rights();
+        }
+        let ReplicaData { retention, received, .. } = &mut *copy;
+        let expiry = retention.expiry();
+        retention.update(received, &catalog, (!is_complete).then_some(&*changed), Instant::now());
+        if retention.expiry() > expiry {
+            self.former_kept();
+        }
+        (copy.received, copy.token, copy.scope) = (catalog, token, end.scope);
+        let index = end.indexes.index;
+        copy.generation += u64::from(is_replaced);
+        match is_replaced {
+            true => copy.journal.restart(index),
+            false => copy.journal.add_rows(index, [changed, changes.rows].concat()),
+        }
+        if copy.registrations_index.is_some_and(|written| written <= index) {
+            (copy.has_own_changes, copy.registrations_index) = (false, None);
+        }
+        self.publish(&mut copy, if is_replaced { vec![Topic::Everything] } else { changes.topics });
+        Ok(())
+    }
+}
+
+/// Returns whether a table had a later change before. Only a catalog with other writes can cause that.
+fn goes_back(before: &Indexes, after: &Indexes) -> bool {
+    let tables = |it: &Indexes| [it.nodes, it.services, it.checks, it.queries];
+    tables(before).into_iter().zip(tables(after)).any(|(before, after)| after < before)
+}
