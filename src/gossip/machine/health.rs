@@ -15,6 +15,7 @@ use crate::{
         wire::{
             item::{Item, Vote},
             packet::{Body, Packet},
+            stream::{self, Request},
         },
     },
 };
@@ -127,7 +128,7 @@ impl Machine {
         let Some(probe) = self.probe.as_ref().filter(|it| it.target == target && !it.acked) else {
             return;
         };
-        let bytes = probe.bytes.clone();
+        let bytes = stream::encode(&Request::Ping(probe.bytes.clone()));
         let timing = &self.settings.timing;
         let deadline = timing.probe_interval.saturating_sub(timing.probe_timeout);
         self.send_request(target.address, Purpose::Ping { of: target }, bytes, deadline, now);
@@ -318,8 +319,8 @@ impl Machine {
         self.run_foca(now, |foca, out| foca.handle_timer(timer, out));
     }
 
-    /// Suspects a member that did not respond to [`Machine::verify`].
-    pub(super) fn suspect(&mut self, id: Id, refused: bool, now: Instant) {
+    /// Suspects a member that foca itself has not found unresponsive. See [`Suspicion::reported_failed`].
+    pub(super) fn suspect(&mut self, id: Id, refused: bool, reported_failed: bool, now: Instant) {
         let Some(known) = self.foca.iter_members().find(|it| *it.id() == id) else { return };
         let incarnation = known.incarnation();
         if known.state() == State::Alive {
@@ -327,7 +328,7 @@ impl Machine {
             self.run_foca(now, |foca, out| foca.apply_many(std::iter::once(update), true, out));
         }
         self.add_suspicion(id, incarnation, self.token, refused, now);
-        if let Some(suspicion) = self.suspicions.get_mut(&id.key) {
+        if reported_failed && let Some(suspicion) = self.suspicions.get_mut(&id.key) {
             suspicion.reported_failed = true;
             self.schedule_suspicion_timeout(id.key, now);
         }

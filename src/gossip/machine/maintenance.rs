@@ -42,6 +42,7 @@ impl Machine {
         self.expire_requests(now);
         self.verify_members(now);
         self.check_own_id(now);
+        self.sweep(now);
         self.remove_expired(now);
         let at = self.age(now);
         self.local.leave_intents.retain(|_, it| at - it.at < LEAVE_INTENT_MILLIS);

@@ -11,6 +11,7 @@ mod receive;
 mod rejoin;
 mod send;
 mod stream_requests;
+mod sweep;
 mod sync;
 #[cfg(test)]
 mod tests;

@@ -42,7 +42,11 @@ pub(super) enum Purpose {
     Ping {
         of: Id,
     },
-    /// Find out whether a member is alive, and suspect it if it does not respond.
+    /// Find out whether a member is alive while many others are suspected.
+    Sweep {
+        of: Id,
+    },
+    /// Find out whether a member is alive that is probably gone.
     Verify {
         of: Id,
     },
@@ -76,13 +80,6 @@ impl Machine {
             self.counters.over_limit.add(1);
             return false;
         }
-        let bytes = match purpose {
-            Purpose::Ping { .. }
-            | Purpose::Verify { .. }
-            | Purpose::IdConflict { .. }
-            | Purpose::Check { .. } => stream::encode(&Request::Ping(bytes)),
-            _ => bytes,
-        };
         self.last_request += 1;
         let id = RequestId(self.last_request);
         self.requests.insert(id, PendingRequest { purpose, to, since: now });
@@ -92,7 +89,8 @@ impl Machine {
 
     /// Pings a member over a stream. Returns whether the ping was sent.
     pub(super) fn ping_by_request(&mut self, to: Id, purpose: Purpose, now: Instant) -> bool {
-        let (bytes, deadline) = (self.build_ping(&to), self.settings.timing.probe_interval);
+        let (bytes, deadline) =
+            (stream::encode(&Request::Ping(self.build_ping(&to))), self.settings.timing.probe_interval);
         self.send_request(to.address, purpose, bytes, deadline, now)
     }
 
@@ -148,9 +146,12 @@ impl Machine {
                     Err(RequestError::Refused) => self.on_connection_refused(of, now),
                     _ => {}
                 },
-                Purpose::Verify { of } => match reply {
+                purpose @ (Purpose::Verify { of } | Purpose::Sweep { of }) => match reply {
                     Ok(Reply::Ack(bytes)) => drop(self.process_packet(&bytes, now)),
-                    outcome => self.suspect(of, outcome == Err(RequestError::Refused), now),
+                    outcome => {
+                        let refused = outcome == Err(RequestError::Refused);
+                        self.suspect(of, refused, purpose == Purpose::Verify { of }, now);
+                    }
                 },
                 Purpose::IdConflict { of } => {
                     if let Ok(Reply::Ack(_)) = reply {

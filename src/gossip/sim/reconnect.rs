@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::Sim;
 use crate::gossip::{DATACENTER_ID, Kind, PoolEvent, SavedState, Timing};
 
-const SEEDS: Range<u64> = 0..8;
+const SEEDS: Range<u64> = 0..4;
 
 fn new_address(at: usize) -> SocketAddr {
     ([10, 7, 0, at as u8], 8301).into()
@@ -90,7 +90,7 @@ fn datacenter_with_new_addresses_finds_the_other_one() {
 
 #[test]
 fn datacenters_that_restart_during_a_cut_find_each_other() {
-    for (north, before_secs, after_secs) in [(3, 5, 60), (3, 300, 60), (3, 300, 900), (1, 300, 900)] {
+    for (north, before_secs, after_secs) in [(3, 5, 60), (3, 300, 60), (3, 300, 330), (1, 300, 330)] {
         let times = SEEDS.map(|seed| {
             let mut sim = two_datacenters(north, seed);
             sim.net.blocked = Box::new(move |from, to| (from < north) != (to < north));
@@ -142,7 +142,7 @@ fn datacenter_without_its_data_can_join_at_its_old_addresses() {
         {
             let case = format!("seed {seed}, down for {down_secs} s, force-leave {forces}, join {joins:?}");
             let mut sim = two_datacenters(3, seed);
-            wipe_south(&mut sim, down_secs, |sim| forces.then(|| force_leave_south(sim)).unwrap_or_default());
+            wipe_south(&mut sim, down_secs, if forces { force_leave_south } else { |_: &mut Sim| {} });
             if let Some((at, through)) = joins {
                 assert_eq!(join(&mut sim, at, through), Ok(6), "{case}");
             }

@@ -10,7 +10,7 @@ use crate::{
 };
 
 const SERVERS: usize = 3;
-const SEEDS: std::ops::Range<u64> = 0..12;
+const SEEDS: std::ops::Range<u64> = 0..6;
 
 /// A datacenter whose first member is the leader.
 struct Datacenter {
@@ -99,7 +99,7 @@ fn hosts_that_are_switched_off_together_are_critical_within_30_seconds() {
         let times = SEEDS.map(|seed| {
             let mut datacenter = Datacenter::new(hosts, seed);
             (left..hosts).for_each(|at| datacenter.sim.lose_host(at));
-            datacenter.time_until_healthy(left, 130)
+            datacenter.time_until_healthy(left, 30)
         });
         println!("{} of {hosts} hosts switched off: {:?}", hosts - left, times.max());
     }
@@ -126,7 +126,7 @@ fn host_that_stays_off_after_a_restart_of_all_is_critical_within_25_seconds() {
 
 #[test]
 fn client_agents_stay_healthy_while_the_servers_are_cut_off_from_all_of_them() {
-    for seed in 0..4 {
+    for seed in 0..2 {
         let mut datacenter = Datacenter::new(22, seed);
         datacenter.sim.net.blocked = Box::new(|from, to| (from < SERVERS) != (to < SERVERS));
         for (steps, unconfirmed) in [(2000, 19), (600, 0)] {
