@@ -162,6 +162,66 @@ fn handlers_check_rights_before_they_write() {
     assert!(uses.is_empty(), "these files write without a check: {}", uses.join(", "));
 }
 
+/// If a result does not match the pattern of its branch, `select!` drops it and stops polling that branch. So a pattern
+/// may fail only if the source has ended: `Some(name)` for a stream, and `Ok(())` for a change of a watched value.
+#[test]
+fn patterns_in_select_drop_no_results() {
+    let mut errors = Vec::new();
+    for (file, text) in sources("src") {
+        errors.extend(lossy_branches(&text).iter().map(|branch| format!("{}: {branch}", file.display())));
+    }
+    assert!(errors.is_empty(), "match these results in the body of the branch:\n{}", errors.join("\n"));
+}
+
+/// Returns the branches of `select!` whose pattern can fail although more results may follow.
+fn lossy_branches(text: &str) -> Vec<&str> {
+    const STREAMS: [&str; 3] = [".next()", ".join_next()", ".recv()"];
+    let indentation = |line: &str| line.len() - line.trim_start().len();
+    let is_refutable = |pattern: &str| {
+        pattern.contains(|c: char| c.is_uppercase() || "[|\"".contains(c))
+            || pattern.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| {
+                ["true", "false"].contains(&word) || word.starts_with(|c: char| c.is_ascii_digit())
+            })
+    };
+    let is_lossy = |branch: &&str| {
+        let Some((pattern, rest)) = branch.split_once(" = ") else { return false };
+        let future = rest.split(" =>").next().and_then(|head| head.split(", if ").next()).unwrap_or(rest);
+        match pattern.strip_prefix("Some(") {
+            Some(inner) => is_refutable(inner) || !STREAMS.iter().any(|call| future.ends_with(call)),
+            None if pattern == "Ok(())" => !future.ends_with(".changed()"),
+            None => is_refutable(pattern),
+        }
+    };
+    let lines: Vec<&str> = text.lines().collect();
+    let starts = lines.iter().enumerate().filter(|(_, line)| line.ends_with("select! {"));
+    let branches = starts.flat_map(|(at, start)| {
+        let outer = indentation(start);
+        let body =
+            lines[at + 1..].iter().take_while(move |line| line.is_empty() || indentation(line) > outer);
+        body.filter(move |line| indentation(line) == outer + 4).map(|line| line.trim())
+    });
+    branches.filter(|branch| !branch.starts_with(['/', '}', '.'])).filter(is_lossy).collect()
+}
+
+#[test]
+fn lossy_branches_are_found() {
+    let is_lossy =
+        |branch: &str| !lossy_branches(&format!("select! {{\n    {branch} => {{}}\n}}")).is_empty();
+    for branch in [
+        "Some(Ok(answer)) = set.join_next()",
+        "Ok(stream) = tcp.accept()",
+        "true = is_done()",
+        "Some(x) = find()",
+    ] {
+        assert!(is_lossy(branch), "{branch}");
+    }
+    for branch in
+        ["Some(answer) = set.join_next(), if waits", "Ok(()) = members.changed()", "(a, _) = both()"]
+    {
+        assert!(!is_lossy(branch), "{branch}");
+    }
+}
+
 #[test]
 fn unsafe_code_is_forbidden() {
     assert!(fs::read_to_string("src/lib.rs").unwrap().contains("#![forbid(unsafe_code)]"));
