@@ -87,6 +87,27 @@ fn page_says_that_old_data_may_be_outdated() {
 }
 
 #[test]
+fn page_shows_problems_and_says_if_they_are_not_known() {
+    let folder = fresh_folder();
+    let data = format!("-data-dir={}", folder.display());
+    let agent = Agent::start(&[
+        "-server",
+        "-bootstrap",
+        &data,
+        "-hcl",
+        r#"lictor { free_bytes_min = 9000000000000000 }"#,
+    ]);
+    let Some(page) = open(&agent, "") else { return };
+    let text = page.wait_for_text("the disk of this server is almost full");
+    assert_eq!(text.matches("almost full, so").count(), 1, "{text}");
+    page.run(
+        "await page.route(/operator.problems/, (route) => route.fulfill({ status: 500, body: 'No leader' }))",
+    );
+    page.wait_for_text("The state of the servers is not known: No leader");
+    fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
 fn page_shows_another_datacenter() {
     let north = start(&["-datacenter=north"]);
     let join = format!("-retry-join-wan={}", north.address);

@@ -7,6 +7,10 @@ tests:
     interval: 30s
     input_series:
       - {series: 'up{job="lictor", instance="a"}', values: 1x60}
+      - {series: 'lictor_problems{job="lictor", kind="disk_full", instance="a"}', values: 0x60}
+      - {series: 'lictor_problems{job="lictor", kind="replica_lags", instance="a"}', values: 0x60}
+      - {series: 'lictor_problems{job="lictor", kind="certificate_expired", instance="a"}', values: 0x60}
+      - {series: 'consul_autopilot_healthy{job="lictor", instance="a"}', values: 1x60}
       - {series: 'consul_server_isLeader{job="lictor", instance="a"}', values: 1x60}
       - {series: 'consul_server_isLeader{job="lictor", instance="b"}', values: 0x60}
       - {series: 'lictor_service_instances{service="web", datacenter="dc1", status="healthy", instance="a"}', values: 2x60}
@@ -34,6 +38,10 @@ tests:
     interval: 30s
     input_series:
       - {series: 'up{job="lictor", instance="a"}', values: 0x60}
+      - {series: 'lictor_problems{job="lictor", kind="disk_full", instance="a"}', values: 1x60}
+      - {series: 'lictor_problems{job="lictor", kind="replica_lags", instance="a"}', values: 1x60}
+      - {series: 'lictor_problems{job="lictor", kind="certificate_expired", instance="a"}', values: 1x60}
+      - {series: 'consul_autopilot_healthy{job="lictor", instance="a"}', values: 0x60}
       - {series: 'consul_server_isLeader{job="lictor", instance="a"}', values: 0x60}
       - {series: 'lictor_service_instances{service="web", datacenter="dc1", status="healthy", instance="a"}', values: 0x60}
       - {series: 'lictor_service_instances{service="web", datacenter="dc1", status="healthy", instance="b"}', values: 0x60}
@@ -75,6 +83,10 @@ tests:
           - {labels: '{alertname="LictorRegistrationFails"}', value: 1}
           - {labels: '{alertname="LictorCertificateExpires"}', value: 1}
           - {labels: '{alertname="LictorFilesRunOut"}', value: 1}
+          - {labels: '{alertname="LictorServersUnhealthy"}', value: 1}
+          - {labels: '{alertname="LictorDiskFull"}', value: 1}
+          - {labels: '{alertname="LictorReplicaLags"}', value: 1}
+          - {labels: '{alertname="LictorCertificateExpired"}', value: 1}
     alert_rule_test:
       - alertname: ServiceDown
         eval_time: 5m

@@ -32,6 +32,19 @@ groups:
         annotations:
           summary: "No server of {{ $labels.job }} is the leader, so writes fail"
           runbook: docs/troubleshooting.md#servers-and-their-clients
+      - alert: LictorServersUnhealthy
+        expr: max by (job) (consul_autopilot_healthy) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Not all servers of {{ $labels.job }} are healthy; `lictor status` says why"
+          runbook: docs/monitoring.md#problems
+      - alert: LictorDiskFull
+        expr: max by (job) (lictor_problems{kind="disk_full"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of a server of {{ $labels.job }} is almost full; `lictor status` names it"
+          runbook: docs/troubleshooting.md#storage
       - alert: LictorWritesFail
         expr: sum by (instance, reason) (increase(lictor_raft_refused_total{reason=~"disk_full|late|overloaded"}[5m])) > 0
         labels: {severity: critical}
@@ -82,6 +95,13 @@ groups:
         annotations:
           summary: "The copy of the catalog on {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
           runbook: docs/troubleshooting.md#servers-and-their-clients
+      - alert: LictorReplicaLags
+        expr: lictor_problems{kind="replica_lags"} > 0 unless on (job, instance) lictor_replica_age > 25
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a copy of the catalog that lags or is missing; `lictor status` there names it"
+          runbook: docs/monitoring.md#problems
       - alert: LictorServerUnreachable
         expr: increase(consul_client_rpc_failed[5m]) > 0
         for: 5m
@@ -109,6 +129,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          runbook: docs/secure.md#renew-certificates
+      - alert: LictorCertificateExpired
+        expr: lictor_problems{kind="certificate_expired"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports an expired certificate; `lictor status` there names the agent"
           runbook: docs/secure.md#renew-certificates
       - alert: LictorFilesRunOut
         expr: process_open_fds{job=~"lictor.*"} / process_max_fds > 0.8

@@ -167,6 +167,7 @@ impl Agent {
         .await?;
         let (cluster, cluster_tasks) = opened;
         cluster.follow_admission(membership.pool.admitted());
+        cluster.configure_autopilot(settings.autopilot);
         let token_file =
             data_dir.filter(|_| settings.saves_tokens).map(|folder| folder.join("acl-tokens.json"));
         cluster.tokens().open(take(&mut reloadable.tokens), token_file).await;

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use super::{data_dir::DataDir, membership::PoolSettings, socket_activation::Activation};
 use crate::{
+    catalog::Autopilot,
     check::{self, Definition, ServiceDefinition},
     cluster::{AclSettings, AgentSecrets, MassFailure, ReplicaLimits},
     dns, gossip, http, local,
@@ -49,6 +50,8 @@ pub struct Settings {
     pub free_bytes_min: u64,
     /// Factor for the times of heartbeats and elections between servers.
     pub raft_multiplier: u32,
+    /// Settings of autopilot that a leader stores if the datacenter has none. `None` if they are not configured.
+    pub autopilot: Option<Autopilot>,
     pub replicas: ReplicaLimits,
     /// Settings of access control. `None` if it is disabled.
     pub acls: Option<AclSettings>,

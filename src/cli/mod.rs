@@ -28,6 +28,7 @@ mod monitor;
 mod notify;
 mod operator;
 mod output;
+mod problems;
 mod reload;
 mod rtt;
 mod services;

@@ -9,6 +9,7 @@ use super::{
     Failure, Outcome, ResultExt,
     client::{Client, Request},
     output::{OutputFormat, print, print_json, table, without_control_characters},
+    problems::{self, Problem},
 };
 
 #[derive(Deserialize)]
@@ -72,26 +73,38 @@ const OUTPUT_CHARS_MAX: usize = 120;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Exit code if something fails.
 const FAILING: u8 = 1;
+/// Exit code if nothing is known to fail, but a part of the state could not be read.
+const UNKNOWN: u8 = 2;
 
 pub async fn status(client: Client, output: OutputFormat) -> Outcome {
     // A client agent answers from its replica if no server responds.
     let request = Request::get("/v1/catalog/overview").with("stale", "").with("limit", LINES_MAX.to_string());
-    let mut overview: Value =
-        client.read(request).await.context("Error reading the status").map_err(Failure::unknown)?;
-    let servers = servers(&client).await.map_err(Failure::unknown)?;
+    let (overview, servers, problems) =
+        tokio::join!(client.read::<Value>(request), servers(&client), problems::read(&client));
+    if overview.is_err() && !output.is_json() && problems.iter().any(Problem::is_fault) {
+        // The problems of the agent may be the reason.
+        print(without_control_characters(&describe_problems(&problems)))?;
+    }
+    let mut overview = overview.context("Error reading the status").map_err(Failure::unknown)?;
+    let servers = servers.map_err(Failure::unknown)?;
     let is_failing = overview["Checks"]["Failing"] != 0
+        || problems.iter().any(Problem::is_fault)
         || servers.leader.is_empty()
         || servers.all.iter().any(|server| !server.is_alive);
     if output.is_json() {
         overview["Leader"] = servers.leader.into();
         overview["Servers"] = servers.all.iter().map(Server::to_json).collect();
+        overview["Problems"] = json!(problems);
         print_json(overview.to_string().as_bytes())?;
     } else {
         let overview: Overview =
             serde_json::from_value(overview).context("Error reading the status").map_err(Failure::unknown)?;
-        print(without_control_characters(&describe(&overview, &servers)))?;
+        print(without_control_characters(&describe(&overview, &servers, &problems)))?;
     }
-    if is_failing { Err(Failure::silent(FAILING)) } else { Ok(()) }
+    if is_failing {
+        return Err(Failure::silent(FAILING));
+    }
+    if problems.iter().any(Problem::is_unknown) { Err(Failure::silent(UNKNOWN)) } else { Ok(()) }
 }
 
 async fn servers(client: &Client) -> Result<Servers, Failure> {
@@ -122,7 +135,7 @@ impl Server {
     }
 }
 
-fn describe(overview: &Overview, servers: &Servers) -> String {
+fn describe(overview: &Overview, servers: &Servers, problems: &[Problem]) -> String {
     let Overview { datacenter, services, nodes, checks } = overview;
     let (alive, failed): (Vec<&Server>, Vec<&Server>) = servers.all.iter().partition(|it| it.is_alive);
     let leader = match &*servers.leader {
@@ -138,6 +151,9 @@ fn describe(overview: &Overview, servers: &Servers) -> String {
         format!("Nodes\t{}", healthy(nodes.failing, nodes.total)),
         format!("Services\t{}", healthy(services.failing, services.total)),
     ])];
+    if !problems.is_empty() {
+        sections.push(describe_problems(problems));
+    }
     if !checks.items.is_empty() {
         let mut lines = vec!["Status\tCheck\tOf\tOutput".to_string()];
         lines.extend(checks.items.iter().map(Check::line));
@@ -150,6 +166,16 @@ fn describe(overview: &Overview, servers: &Servers) -> String {
         sections.push(table(&lines) + &more(services, "services"));
     }
     sections.join("\n\n")
+}
+
+fn describe_problems(problems: &[Problem]) -> String {
+    let line = |Problem { kind, node, text }: &Problem| {
+        let node = if node.is_empty() { "-" } else { node };
+        format!("{kind}\t{node}\t{}", text.replace(['\t', '\n'], " "))
+    };
+    let mut lines = vec!["Problem\tNode\tDescription".to_string()];
+    lines.extend(problems.iter().map(line));
+    table(&lines)
 }
 
 fn more<T>(list: &List<T>, what: &str) -> String {
@@ -192,7 +218,11 @@ mod tests {
         let server = |name: &str, is_alive| Server { name: name.into(), address: String::new(), is_alive };
         let all = vec![server("ash", true), server("elm", false), server("oak", false)];
         let servers = Servers { all, leader: String::new() };
-        let text = describe(&serde_json::from_value(overview).unwrap(), &servers);
+        let text = describe(
+            &serde_json::from_value(overview).unwrap(),
+            &servers,
+            &[Problem { kind: "disk_full".into(), node: "ash".into(), text: "is\nfull".into() }],
+        );
         assert_eq!(
             text,
             "\
@@ -200,6 +230,9 @@ Datacenter  dc1
 Servers     1 of 3 alive, NO LEADER: the catalog cannot be changed; FAILED: elm, oak
 Nodes       2 of 3 healthy
 Services    8 of 9 healthy
+
+Problem    Node  Description
+disk_full  ash   is full
 
 Status    Check  Of        Output
 critical  c      node oak  refused by peer

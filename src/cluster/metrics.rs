@@ -127,12 +127,6 @@ pub fn raft(raft: &Raft, read: ReadSummary) -> Vec<Metric> {
     let (is_leader, peers) = (f64::from(u8::from(raft.is_leader())), raft.peers().len());
     let mut metrics = vec![
         Metric::gauge("consul.server.isLeader", "1 if this server is the leader, else 0.", is_leader),
-        Metric::gauge("consul.autopilot.healthy", "1 if all servers are healthy, else 0.", is_leader),
-        Metric::gauge(
-            "consul.autopilot.failure_tolerance",
-            "Number of servers that can fail while writes remain possible.",
-            (peers.saturating_sub(1) / 2) as f64,
-        ),
         Metric::count("consul.raft.apply", "Committed commands.", commands.sum as u64),
         Metric::time(
             "consul.raft.commitTime",

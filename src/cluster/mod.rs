@@ -16,6 +16,7 @@
 //! - `bootstrap`: creation of a datacenter by several servers
 //! - `departure`: what a server does before it stops or leaves
 //! - `server_status`: status of all servers for operators
+//! - `problems`: faults of this agent and of the servers, for operators
 //! - `router`: decides which server handles a request
 //! - `operator`: changes of the Raft configuration by operators
 //! - `permitted`, `permitted_catalogs`, `permitted_source`: the parts of the catalog that tokens may read, for DNS
@@ -51,6 +52,7 @@ mod own_coordinate;
 mod permitted;
 mod permitted_catalogs;
 mod permitted_source;
+mod problems;
 mod recovery_token;
 mod remote_tokens;
 mod replica;
@@ -107,8 +109,10 @@ pub use identity::{COMPATIBLE_VERSION, Identity};
 pub use leader::{AclReplicationStatus, MassFailure, Suspicion};
 pub use node_cache::NodeCache;
 pub use operator::PeerName;
+pub(crate) use problems::Problem;
 pub use replica::{Replica, ReplicaSettings, ReplicaState};
 pub use router::{Consistency, Contact, Place, Repeat, Rules, Sender};
+pub(crate) use server_status::HealthSummary;
 pub use snapshot::Archive;
 pub use token_purpose::TokenPurpose;
 pub use write_error::{WriteError, affects_all_calls};
@@ -169,6 +173,8 @@ struct Server {
     coordinates: CoordinateUpdates,
     snapshots: SnapshotTasks,
     bootstrap: BootstrapTask,
+    /// The health of the servers, as the leader has last reported it to this follower.
+    reported_health: Mutex<Option<server_status::ReportedHealth>>,
 }
 
 /// Settings of the replicas on an agent.
@@ -204,7 +210,9 @@ pub struct ServerStatus {
     pub leads: bool,
     /// Whether it is a voter.
     pub votes: bool,
-    /// Whether it is alive and has an up-to-date log.
+    /// Its status in the gossip pool, such as `alive` or `failed`. `none` if it is not a member.
+    pub gossip_status: Text,
+    /// Whether it is alive, has an up-to-date log, and has free disk space.
     pub healthy: bool,
     /// Term of the last entry in its log.
     pub last_term: u64,
@@ -242,6 +250,7 @@ impl Cluster {
             let (leadership, members) = (raft.leadership(), self.members.clone());
             tasks.spawn(duties.run(raft, leadership, members, self.ready.clone(), stop.clone()));
             tasks.spawn(join_datacenter(server.bootstrap.clone(), stop.clone()));
+            tasks.spawn(self.clone().follow_health(stop.clone()));
             tasks.spawn(identify(self.clone(), stop.clone()));
         }
     }
@@ -263,6 +272,7 @@ impl Cluster {
         let server = self.require_server()?;
         let (stats, identity) = (server.raft.stats(), &self.identity);
         let (last_log_index, last_log_term) = stats.last;
+        let summary = HealthSummary::of(&self.servers());
         Ok(rpc::Description {
             raft_id: server.raft.id(),
             node_id: identity.node_id,
@@ -272,6 +282,10 @@ impl Cluster {
             last_log_index,
             command_version: COMMAND_VERSION,
             last_contact_millis: server.raft.last_contact().map(|contact| contact.as_millis() as u64),
+            is_disk_full: server.raft.is_disk_full(),
+            has_expired_certificate: self.has_expired_certificate(),
+            are_servers_healthy: summary.is_healthy,
+            failure_tolerance: summary.failure_tolerance,
         })
     }
 
@@ -617,6 +631,7 @@ impl Cluster {
                 let mut metrics = metrics::raft(&server.raft, read);
                 metrics.extend(counts.metrics(&self.identity.datacenter));
                 metrics.push(metrics::unconfirmed(unconfirmed));
+                metrics.extend(self.health_summary().metrics());
                 metrics.extend(server.feed.metrics());
                 metrics
             }
@@ -634,6 +649,7 @@ impl Cluster {
             let of_replica = replica.iter().flat_map(|replica| replica.metrics());
             metrics.extend(of_replica.map(|metric| metric.with("datacenter", &**datacenter.name())));
         }
+        metrics.extend(self.problem_metrics());
         metrics.extend(self.write_durations.metrics(read));
         metrics
     }

@@ -69,6 +69,7 @@ impl Cluster {
                     rpc: rpc.clone(),
                     pool: settings.pool,
                     health: Arc::default(),
+                    configured: Arc::default(),
                 };
                 let mut duties =
                     leader::Duties::new(own, mass_failure, settings.suspicion, voters, acls.clone());
@@ -95,6 +96,7 @@ impl Cluster {
                     coordinates: CoordinateUpdates::new(settings.coordinate_interval),
                     snapshots: SnapshotTasks::default(),
                     bootstrap,
+                    reported_health: Mutex::default(),
                 }))
             }
             None => {

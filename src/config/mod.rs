@@ -3,6 +3,7 @@
 
 mod acl;
 mod addresses;
+mod autopilot;
 mod definitions;
 mod encryption;
 mod flags;
@@ -106,6 +107,7 @@ impl Config {
             ("gossip_lan, serf_lan or another key of gossip", old.pool != new.pool),
             ("gossip_wan, serf_wan or another key of gossip", old.wan_pool != new.wan_pool),
             ("lictor.mass_failure_guard", old.mass_failure != new.mass_failure),
+            ("autopilot", old.autopilot != new.autopilot),
             ("bootstrap", self.may_bootstrap != other.may_bootstrap),
             ("bootstrap_expect", self.bootstrap_expect != other.bootstrap_expect),
             ("bind_addr", old.rpc.local_address != new.rpc.local_address),

@@ -10,8 +10,6 @@ use crate::syntax::{Diagnostic, Kind, SourceLocation, Value};
 pub enum ValueType {
     Bool,
     Int,
-    /// An integer that is not negative.
-    Count,
     Float,
     Text,
     Texts,
@@ -30,7 +28,7 @@ pub enum ValueType {
 /// Names and types of the unsupported keys of a block.
 pub type Keys = &'static [(&'static str, ValueType)];
 
-use ValueType::{Any, AnyBlock, Block, Bool, Count, DurationMin, Fixed, Float, Int, Texts};
+use ValueType::{Any, AnyBlock, Block, Bool, DurationMin, Fixed, Float, Int, Texts};
 const TEXT: ValueType = ValueType::Text;
 const DURATION: ValueType = ValueType::Duration;
 
@@ -45,7 +43,6 @@ pub const TOP_LEVEL: Keys = &[
     ("audit", AnyBlock),
     ("auto_config", AnyBlock),
     ("auto_encrypt", Block(&[("tls", Bool), ("allow_tls", Bool), ("dns_san", Texts), ("ip_san", Texts)])),
-    ("autopilot", Block(AUTOPILOT)),
     ("build_date", Fixed),
     ("cache", Block(&[("entry_fetch_max_burst", Int), ("entry_fetch_rate", Float)])),
     ("check_deregister_interval_min", Fixed),
@@ -95,17 +92,6 @@ pub const ACL: Keys = &[("msp_disable_bootstrap", Bool)];
 
 /// Unsupported keys in the block `acl.tokens`.
 pub const ACL_TOKENS: Keys = &[("managed_service_provider", Any)];
-
-const AUTOPILOT: Keys = &[
-    ("cleanup_dead_servers", Bool),
-    ("disable_upgrade_migration", Bool),
-    ("last_contact_threshold", DURATION),
-    ("max_trailing_logs", Count),
-    ("min_quorum", Count),
-    ("redundancy_zone_tag", TEXT),
-    ("server_stabilization_time", DURATION),
-    ("upgrade_version_tag", TEXT),
-];
 
 /// Unsupported keys in the block `performance`.
 pub const PERFORMANCE: Keys = &[
@@ -239,7 +225,6 @@ fn read(block: &mut Fields, key: &str, value_type: &ValueType) {
     match value_type {
         Bool => drop(block.bool(key)),
         Int => drop(block.int(key)),
-        Count => drop(block.count::<i64>(key, i64::MAX)),
         Float => drop(block.float(key)),
         ValueType::Text => drop(block.text(key)),
         Texts => drop(block.texts(key)),

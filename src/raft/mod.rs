@@ -491,6 +491,11 @@ impl Raft {
         self.log.id()
     }
 
+    /// Returns whether the disk has less free space than `free_bytes_min`.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.space.is_insufficient_for(0)
+    }
+
     pub(crate) fn timing(&self) -> Timing {
         *self.network.election().timing()
     }

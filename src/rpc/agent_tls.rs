@@ -35,6 +35,12 @@ impl AgentTls {
         format!("server.{}.{}", self.datacenter, self.domain)
     }
 
+    /// Returns whether a certificate of this agent has expired, also one for HTTPS or gRPC.
+    pub(crate) fn has_expired_certificate(&self) -> bool {
+        let (current, now_secs) = (self.certificates.current(), chrono::Utc::now().timestamp());
+        current.certificates().iter().any(|certificate| certificate.expires_secs <= now_secs)
+    }
+
     /// Returns whether this agent accepts connections without TLS.
     pub fn accepts_plain(&self) -> bool {
         !self.certificates.current().settings().internal_rpc.verify_incoming

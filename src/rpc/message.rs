@@ -199,6 +199,14 @@ pub struct Description {
     pub command_version: u32,
     /// Time since the last message of a leader. `None` if there was none.
     pub last_contact_millis: Option<u64>,
+    /// Whether its disk is almost full.
+    pub is_disk_full: bool,
+    /// Whether one of its certificates for TLS has expired.
+    pub has_expired_certificate: bool,
+    /// Whether it leads and all servers are healthy.
+    pub are_servers_healthy: bool,
+    /// Number of servers that can fail while writes remain possible. 0 unless it leads.
+    pub failure_tolerance: usize,
 }
 
 /// Asks a server to take part in a new datacenter.

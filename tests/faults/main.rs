@@ -22,3 +22,4 @@ mod lock;
 mod patroni;
 mod random;
 mod replicas;
+mod status;

@@ -147,12 +147,15 @@ impl Duties {
         let member_sync = self.member_sync.clone();
         tasks.spawn(voters.run(raft.clone(), term.clone(), members.clone(), member_sync, ended.clone()));
         // The previous leader may have stopped during a restore.
-        let (term, ended) = (term.clone(), ended.clone());
-        tasks.spawn(async move { ended.run_until_cancelled(give_up(&term)).await.unwrap_or_default() });
+        let (own_term, own_ended) = (term.clone(), ended.clone());
+        tasks.spawn(
+            async move { own_ended.run_until_cancelled(give_up(&own_term)).await.unwrap_or_default() },
+        );
         let ready = async {
             if is_registered.await.is_err() {
                 return;
             }
+            ended.run_until_cancelled(self.voters.store_autopilot(term)).await;
             if is_new {
                 // Clients of a new datacenter need the first token. Servers of an older version can delay it.
                 let _prepared_in_time = timeout(ACLS_WAIT, is_prepared).await;

@@ -26,6 +26,7 @@ pub use member::Member;
 pub use member_reconciler::Suspicion;
 pub use restore::restore;
 pub use term::Term;
+pub use voters::{Fault, Health};
 pub use voters_task::VotersTask;
 
 #[cfg(test)]

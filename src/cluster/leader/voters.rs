@@ -46,6 +46,8 @@ pub struct Input<'a> {
     pub datacenter_id: Uuid,
     /// Term and index of the last entry in the leader's log.
     pub last_log: (u64, u64),
+    /// Whether the disk of the leader is almost full.
+    pub is_disk_full: bool,
     /// The command version that a server needs for the data in the catalog.
     pub required_version: u32,
     /// Interval at which the leader sends heartbeats.
@@ -75,6 +77,9 @@ pub struct Description {
     pub last_contact: Option<Duration>,
     /// The newest command version that it understands.
     pub command_version: u32,
+    /// Whether its disk is almost full, so that it rejects log entries.
+    pub is_disk_full: bool,
+    pub has_expired_certificate: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -97,14 +102,46 @@ pub enum Action {
 /// The health of a server in the Raft configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Health {
-    /// Whether the server is alive, hears from the leader, and has an up-to-date log.
-    pub is_healthy: bool,
-    /// When `is_healthy` last changed, or when this leadership began.
+    /// Why the server is not healthy. `None` if it is.
+    pub fault: Option<Fault>,
+    /// When [`Health::is_healthy`] last changed, or when this leadership began.
     pub stable_since: Instant,
     /// Time since it last heard from the leader. `None` if it does not answer.
     pub last_contact: Option<Duration>,
     /// Term and index of the last entry in its log. Both are 0 if it does not answer.
     pub last_log: (u64, u64),
+    /// Whether it has reported this. The leader does not report it to itself.
+    pub has_expired_certificate: bool,
+    /// Time at which its answer becomes too old. `None` for the leader, and if it does not answer.
+    valid_until: Option<Instant>,
+}
+
+/// Why a server is not healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// It does not answer the leader.
+    Silent,
+    DiskFull,
+    /// It is not alive in the gossip pool.
+    NotInGossip,
+    /// The heartbeats of the leader reach it late, or not at all.
+    NoContact,
+    /// Its log lacks too many entries.
+    Lags,
+}
+
+impl Health {
+    /// Returns whether the server is alive, hears from the leader, has an up-to-date log, and can store more.
+    pub fn is_healthy(&self) -> bool {
+        self.fault.is_none()
+    }
+
+    /// Returns the health at a later time. No server is asked while a change of the Raft configuration is in progress.
+    pub fn at(&self, now: Instant) -> Health {
+        let Some(until) = self.valid_until.filter(|until| now > *until) else { return self.clone() };
+        let stable_since = if self.is_healthy() { until } else { self.stable_since };
+        Health { fault: Some(Fault::Silent), stable_since, last_contact: None, ..self.clone() }
+    }
 }
 
 struct Answer {
@@ -115,7 +152,7 @@ struct Answer {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Age at which an answer does not count any more. It allows for one lost request.
+/// Age at which an answer does not count any more. It allows for one slow request.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -146,6 +183,11 @@ impl Voters {
         }
     }
 
+    /// Discards the earlier answer of a server, because the request that was sent at `sent` has failed.
+    pub fn not_described(&mut self, node_id: Uuid, sent: Instant) {
+        self.answers.retain(|id, answer| *id != node_id || answer.sent > sent);
+    }
+
     /// Returns what to do now, with at most one change to the Raft configuration. Call it after each answer, when the
     /// input has changed, and at [`Voters::next_timer`], but not while a change is in progress.
     pub fn next(&mut self, input: &Input, now: Instant) -> Vec<Action> {
@@ -169,17 +211,28 @@ impl Voters {
 
     fn update_health(&mut self, input: &Input, now: Instant) {
         let health = input.servers.iter().map(|server| {
-            let (is_healthy, last_contact, last_log) = match self.answer(server) {
-                _ if server.id == self.raft_id => (true, Some(Duration::ZERO), input.last_log),
-                Some((node_id, answer)) => {
-                    let Description { last_contact, last_log, .. } = answer.description;
-                    (is_healthy(input, node_id, answer), last_contact, last_log)
-                }
-                None => (false, None, (0, 0)),
+            let mut health = Health {
+                fault: Some(Fault::Silent),
+                stable_since: now,
+                last_contact: None,
+                last_log: (0, 0),
+                has_expired_certificate: false,
+                valid_until: None,
             };
-            let former = self.health.get(&server.id).filter(|former| former.is_healthy == is_healthy);
-            let stable_since = former.map_or(now, |former| former.stable_since);
-            (server.id, Health { is_healthy, stable_since, last_contact, last_log })
+            if server.id == self.raft_id {
+                health.fault = input.is_disk_full.then_some(Fault::DiskFull);
+                (health.last_contact, health.last_log) = (Some(Duration::ZERO), input.last_log);
+            } else if let Some((node_id, answer)) = self.answer(server) {
+                health.fault = fault(input, node_id, answer);
+                (health.last_contact, health.last_log) =
+                    (answer.description.last_contact, answer.description.last_log);
+                health.has_expired_certificate = answer.description.has_expired_certificate;
+                health.valid_until = Some(answer.sent + ANSWER_AGE_MAX);
+            }
+            let former =
+                self.health.get(&server.id).filter(|former| former.is_healthy() == health.is_healthy());
+            health.stable_since = former.map_or(now, |former| former.stable_since);
+            (server.id, health)
         });
         self.health = health.collect();
     }
@@ -258,7 +311,7 @@ impl Voters {
     /// Returns whether a server has been healthy for the stabilization time.
     fn is_stable(&self, input: &Input, server: &Server, now: Instant) -> bool {
         let time = duration(input.autopilot.server_stabilization_nanos);
-        let health = self.health.get(&server.id).filter(|health| health.is_healthy);
+        let health = self.health.get(&server.id).filter(|health| health.is_healthy());
         health.is_some_and(|health| now >= health.stable_since + time)
     }
 
@@ -350,14 +403,19 @@ fn current(input: &Input, id: u64, node_id: Uuid, votes: bool, version: u32) -> 
     })
 }
 
-fn is_healthy(input: &Input, node_id: Uuid, answer: &Answer) -> bool {
-    let Description { last_contact, last_log, .. } = answer.description;
+/// Returns why a server that has answered is not healthy.
+fn fault(input: &Input, node_id: Uuid, answer: &Answer) -> Option<Fault> {
+    let Description { last_contact, last_log, is_disk_full, .. } = answer.description;
     // The threshold counts from the time at which the next heartbeat is due.
     let threshold = input.heartbeat + duration(input.autopilot.last_contact_threshold_nanos);
-    input.members.get(&node_id).is_some_and(|member| member.status.is_present())
-        && last_contact.is_some_and(|last_contact| last_contact <= threshold)
-        && last_log.0 == input.last_log.0
-        && answer.missing_entries <= input.autopilot.max_trailing_logs
+    let lags = last_log.0 != input.last_log.0 || answer.missing_entries > input.autopilot.max_trailing_logs;
+    let faults = [
+        (is_disk_full, Fault::DiskFull),
+        (input.members.get(&node_id).is_none_or(|member| !member.status.is_present()), Fault::NotInGossip),
+        (last_contact.is_none_or(|last_contact| last_contact > threshold), Fault::NoContact),
+        (lags, Fault::Lags),
+    ];
+    faults.into_iter().find_map(|(is_found, fault)| is_found.then_some(fault))
 }
 
 fn duration(nanos: i64) -> Duration {

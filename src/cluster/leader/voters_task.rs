@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -17,7 +17,7 @@ use super::{
     voters::{Action, Description, Health, Input, Server, Voters},
 };
 use crate::{
-    catalog::{Command, Subscribe, Text, fold_key},
+    catalog::{Autopilot, Command, SetAutopilot, Subscribe, Text, fold_key},
     cluster::server_member::server_members,
     gossip::{Members, Pool},
     raft::{Change, Peer, Raft},
@@ -34,6 +34,8 @@ pub struct VotersTask {
     pub pool: Option<Pool>,
     /// The health of the servers, by Raft ID. Empty if this server does not lead.
     pub health: Arc<Mutex<BTreeMap<u64, Health>>>,
+    /// The block `autopilot` in the configuration of this server, if there is one.
+    pub configured: Arc<OnceLock<Autopilot>>,
 }
 
 /// Pause after a failed change.
@@ -67,7 +69,10 @@ impl VotersTask {
         let datacenter_id = self.datacenter_id(&term).await;
         let mut voters = Voters::new(raft.id(), self.node_id, Instant::now().into_std());
         let mut answers = JoinSet::new();
+        self.warn_of_ignored_settings(&term);
         loop {
+            // A restored snapshot may lack the settings.
+            self.store_autopilot(&term).await;
             if let Err(error) = raft.complete_change().await {
                 tracing::warn!(error, "failed to complete a change of the Raft configuration, will retry");
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -76,14 +81,16 @@ impl VotersTask {
             let now = Instant::now().into_std();
             let (last_index, last_term) = raft.stats().last;
             let servers = servers(&raft);
-            let catalog = raft.catalog();
+            let stored = raft.catalog().autopilot();
+            let configured = self.configured.get().filter(|_| stored.modified == 0);
             let actions = voters.next(
                 &Input {
                     members: &server_members(&members.borrow_and_update(), &self.datacenter),
                     servers: &servers,
-                    autopilot: &catalog.autopilot(),
+                    autopilot: configured.unwrap_or(&stored),
                     datacenter_id,
                     last_log: (last_term, last_index),
+                    is_disk_full: raft.is_disk_full(),
                     required_version: raft.required_command_version(),
                     heartbeat: raft.timing().heartbeat,
                 },
@@ -135,14 +142,36 @@ impl VotersTask {
                 }
             }
             tokio::select! {
-                Some(answer) = answers.join_next() => {
-                    if let Ok((node_id, sent, Ok(described))) = answer {
-                        voters.described(node_id, sent, Description::from(described));
-                    }
-                }
+                Some(answer) = answers.join_next() => match answer {
+                    Ok((node_id, sent, Ok(described))) => voters.described(node_id, sent, described.into()),
+                    Ok((node_id, sent, Err(_))) => voters.not_described(node_id, sent),
+                    Err(error) => tracing::error!(%error, "a request to another server panicked"),
+                },
                 () = tokio::time::sleep_until(voters.next_timer().into()) => {}
                 Ok(()) = members.changed() => {}
             }
+        }
+    }
+
+    /// Writes the configured settings of autopilot, unless the datacenter has some.
+    pub async fn store_autopilot(&self, term: &Term) {
+        let Some(autopilot) = self.configured.get().filter(|_| term.catalog().autopilot().modified == 0)
+        else {
+            return;
+        };
+        let set = SetAutopilot { autopilot: autopilot.clone(), cas: Some(0) };
+        if let Err(error) = term.propose(Command::Autopilot(set)).await {
+            tracing::debug!(%error, "failed to store the settings of autopilot, will retry");
+        }
+    }
+
+    fn warn_of_ignored_settings(&self, term: &Term) {
+        let stored = term.catalog().autopilot();
+        let settings = Autopilot { created: 0, modified: 0, ..(*stored).clone() };
+        if stored.modified != 0 && self.configured.get().is_some_and(|configured| *configured != settings) {
+            tracing::warn!(
+                "the block autopilot of this server is ignored, because the datacenter already has other settings; change them with `lictor operator autopilot set-config`"
+            );
         }
     }
 
@@ -192,6 +221,8 @@ impl From<rpc::Description> for Description {
             last_log: (described.last_log_term, described.last_log_index),
             last_contact: described.last_contact_millis.map(Duration::from_millis),
             command_version: described.command_version,
+            is_disk_full: described.is_disk_full,
+            has_expired_certificate: described.has_expired_certificate,
         }
     }
 }

@@ -11,6 +11,8 @@ const RETRY_MIN = 1_000;
 const RETRY_MAX = 30_000;
 /** Longest time for a response, in ms. */
 const TIMEOUT = 30_000;
+/** Time between two loads of data whose changes cause no event, in ms. */
+const POLL_PAUSE = 5_000;
 const EVENT_WAIT_SECS = 60;
 
 /** Number of the current load. When it changes, all components load their data again. It is 0 until the agent responds. */
@@ -66,6 +68,24 @@ export function useData(path, { keepsOld = false } = {}) {
     return () => stop.abort();
   }, [path, load]);
   return keepsOld || state.path === path ? state : {};
+}
+
+/** Loads `path` at intervals while the page is visible. Returns `data` or `error`. */
+export function usePolled(path) {
+  const [state, setState] = useState({});
+  useEffect(() => {
+    const stop = new AbortController();
+    (async () => {
+      while (!stop.signal.aborted) {
+        const result = await get(path, stop.signal).catch((error) => ({ error }));
+        if (!stop.signal.aborted) setState(result);
+        await sleep(POLL_PAUSE);
+        await untilVisible();
+      }
+    })();
+    return () => stop.abort();
+  }, [path]);
+  return state;
 }
 
 /** Follows the events of the agent. `isLost` says that the agent does not respond, `error` that it sends no events. */

@@ -36,6 +36,7 @@ const EMBEDDED: &[(&str, &[u8])] = embedded![
     "catalog.js",
     "keys.js",
     "parts.js",
+    "problems.js",
     "vendor/preact.js",
     "vendor/licenses.txt",
 ];

@@ -6,6 +6,7 @@ import { Failing, Node, Nodes, Services } from "./catalog.js";
 import { Dns } from "./dns.js";
 import { Keys } from "./keys.js";
 import { Link, Mark, Missing, ROWS, Table, count, navigate, pathOf, view } from "./parts.js";
+import { Problems } from "./problems.js";
 
 const clock = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
 /** Age of the agent's data from which the page mentions it, in ms. */
@@ -65,6 +66,7 @@ function Sections({ events, eventsError }) {
     </header>
     ${denial && html`<${TokenForm} denial=${denial.message} />`}
     <main>
+      <${Problems} />
       <${Dns} domain=${domain} />
       <${Missing} error=${overview.error} hasData=${overview.data} />
       ${

@@ -19,6 +19,7 @@ mod kv;
 mod member;
 mod operator;
 mod overview;
+mod problems;
 mod query;
 mod register;
 mod rights;
@@ -46,6 +47,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent_health::ROUTES,
     event::LIST_ROUTES,
     member::ROUTES,
+    problems::AGENT_ROUTES,
     telemetry::ROUTES,
 ];
 
@@ -61,6 +63,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     kv::ROUTES,
     operator::ROUTES,
     overview::ROUTES,
+    problems::ROUTES,
     query::ROUTES,
     session::ROUTES,
     snapshot::ROUTES,

@@ -5,7 +5,7 @@ use hyper::StatusCode;
 use crate::{
     catalog::{Answer, Autopilot, Catalog, Command, SetAutopilot},
     check::format_duration,
-    cluster::{PeerName, ServerStatus},
+    cluster::{HealthSummary, PeerName, ServerStatus},
     http::{
         blocking_query::Scope,
         call::Call,
@@ -148,26 +148,14 @@ pub fn decode_autopilot(mut body: Object) -> Result<Autopilot, Malformed> {
     Ok(autopilot)
 }
 
-/// Whether there are servers and all of them are healthy.
-fn is_healthy(servers: &[ServerStatus]) -> bool {
-    !servers.is_empty() && servers.iter().all(|server| server.healthy)
-}
-
-/// Returns how many servers may fail before the quorum is lost.
-fn failure_tolerance(servers: &[ServerStatus]) -> usize {
-    let voters = servers.iter().filter(|server| server.votes);
-    let healthy = voters.clone().filter(|server| server.healthy).count();
-    healthy.saturating_sub(voters.count() / 2 + 1)
-}
-
 async fn health(call: Call) -> Outcome {
     call.current_catalog()?;
     let servers = call.api.cluster.servers();
-    let healthy = is_healthy(&servers);
+    let HealthSummary { is_healthy, failure_tolerance } = HealthSummary::of(&servers);
     let mut reply = Reply::json(|json| {
         json.object(|json| {
-            json.key("Healthy").flag(healthy);
-            json.key("FailureTolerance").number(failure_tolerance(&servers) as u64);
+            json.key("Healthy").flag(is_healthy);
+            json.key("FailureTolerance").number(failure_tolerance as u64);
             json.key("Servers").list(|json| {
                 for server in &servers {
                     json.object(|json| {
@@ -179,7 +167,7 @@ async fn health(call: Call) -> Outcome {
             });
         });
     });
-    if !healthy {
+    if !is_healthy {
         reply.status = StatusCode::TOO_MANY_REQUESTS;
     }
     Ok(reply)
@@ -190,9 +178,11 @@ fn write_server(json: &mut Json, server: &ServerStatus, status_key: &str) {
     json.key("ID").text(&server.id.to_string());
     json.key("Name").text(&server.node);
     json.key("Address").text(&server.address.to_string());
-    json.key(status_key).text("alive");
+    json.key(status_key).text(&server.gossip_status);
     json.key("Version").text(&server.version);
-    json.key("LastContact").text("0s");
+    // A negative time says that the server does not respond.
+    let last_contact = server.last_contact.map_or(-1, |time| time.as_nanos().try_into().unwrap_or(i64::MAX));
+    json.key("LastContact").text(&format_duration(last_contact));
     json.key("LastTerm").number(server.last_term);
     json.key("LastIndex").number(server.last_index);
     json.key("Healthy").flag(server.healthy);
@@ -202,11 +192,12 @@ fn write_server(json: &mut Json, server: &ServerStatus, status_key: &str) {
 async fn state(call: Call) -> Outcome {
     let catalog = call.current_catalog()?;
     let servers = call.api.cluster.servers();
+    let HealthSummary { is_healthy, failure_tolerance } = HealthSummary::of(&servers);
     Ok(Reply::json(|json| {
         json.object(|json| {
-            json.key("Healthy").flag(is_healthy(&servers));
-            json.key("FailureTolerance").number(failure_tolerance(&servers) as u64);
-            json.key("OptimisticFailureTolerance").number(failure_tolerance(&servers) as u64);
+            json.key("Healthy").flag(is_healthy);
+            json.key("FailureTolerance").number(failure_tolerance as u64);
+            json.key("OptimisticFailureTolerance").number(failure_tolerance as u64);
             json.key("Servers").object(|json| {
                 for server in &servers {
                     write_state(json.key(&server.id.to_string()), server, catalog.unfiltered());

@@ -208,7 +208,10 @@ impl Certificate {
     fn new(file: &Path, key: &CertifiedKey) -> Result<Certificate, String> {
         let parsed = key.end_entity_cert().ok().and_then(|der| X509Certificate::from_der(der).ok());
         let (_, parsed) = parsed.ok_or_else(|| format!("{}: the certificate is invalid", file.display()))?;
-        Ok(Certificate { file: file.into(), expires_secs: parsed.validity().not_after.timestamp() })
+        // Others also reject the certificate if an intermediate one in its chain has expired.
+        let chain = key.cert.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1));
+        let end = |certificate: X509Certificate| certificate.validity().not_after.timestamp();
+        Ok(Certificate { file: file.into(), expires_secs: chain.map(end).fold(end(parsed), i64::min) })
     }
 }
 

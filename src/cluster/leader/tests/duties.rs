@@ -29,6 +29,7 @@ fn voters_task(shutdown: &CancellationToken) -> VotersTask {
         rpc,
         pool: None,
         health: Default::default(),
+        configured: Default::default(),
     }
 }
 

@@ -50,6 +50,7 @@ impl Scene {
             autopilot,
             datacenter_id: DATACENTER,
             last_log: LAST_LOG,
+            is_disk_full: false,
             required_version: 3,
             heartbeat: HEARTBEAT,
         }
@@ -72,6 +73,8 @@ impl Scene {
             last_log: LAST_LOG,
             last_contact,
             command_version: COMMAND_VERSION,
+            is_disk_full: false,
+            has_expired_certificate: false,
         };
         self.running.insert(number, description);
     }
@@ -161,14 +164,15 @@ fn health_depends_on_contact_term_and_log() {
         let mut scene = Scene::new();
         scene.change(2, change);
         scene.run(4);
-        assert!(scene.voters.health()[&1].is_healthy, "the leader is always healthy");
-        scene.voters.health()[&2].is_healthy
+        assert!(scene.voters.health()[&1].is_healthy(), "the leader is always healthy");
+        scene.voters.health()[&2].is_healthy()
     };
     assert!(is_healthy(|_| {}));
     assert!(is_healthy(|server| server.last_log.1 -= 250));
     assert!(!is_healthy(|server| server.last_log.1 -= 251));
     assert!(!is_healthy(|server| server.last_log.0 -= 1));
     assert!(!is_healthy(|server| server.last_contact = None));
+    assert!(!is_healthy(|server| server.is_disk_full = true));
     assert!(is_healthy(|server| server.last_contact = Some(HEARTBEAT + Duration::from_millis(200))));
     assert!(!is_healthy(|server| server.last_contact = Some(HEARTBEAT + Duration::from_millis(201))));
 }
@@ -303,6 +307,25 @@ fn silent_server_is_removed_within_15_seconds_however_late_gossip_notices_it() {
         scene.fail(2);
         let log = scene.run(13 - detection);
         assert!(log.ends_with("s remove 2 and srv-2"), "failed after {detection} s: {log:?}");
-        assert!(scene.voters.health()[&3].is_healthy);
+        assert!(scene.voters.health()[&3].is_healthy());
     }
+}
+
+#[test]
+fn server_is_not_healthy_without_a_recent_answer() {
+    let mut scene = Scene::new();
+    let health = &scene.voters.health()[&2];
+    assert_eq!(health.at(scene.now).fault, None);
+    assert_eq!(
+        health.at(scene.now + ANSWER_AGE_MAX).fault,
+        Some(Fault::Silent),
+        "the leader has stopped asking"
+    );
+    scene.running.remove(&2);
+    scene.voters.not_described(Uuid::from_u128(2), scene.now);
+    scene.voters.not_described(Uuid::from_u128(3), scene.start);
+    scene.running.remove(&3);
+    scene.run(1);
+    assert_eq!(scene.voters.health()[&2].fault, Some(Fault::Silent));
+    assert_eq!(scene.voters.health()[&3].fault, None, "server 3 has answered a later request");
 }

@@ -1,0 +1,60 @@
+//! Reads the problems that `lictor status` shows: those of the agent, and those that the leader knows.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::client::{Client, ClientError, Request};
+
+/// A fault that no health check shows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Problem {
+    pub kind: String,
+    /// Empty if it concerns the datacenter, or if the access token does not permit reading the name.
+    pub node: String,
+    pub text: String,
+}
+
+/// Kind of the entry for problems that could not be read.
+const UNKNOWN: &str = "unknown";
+/// Kind of the entry for an agent whose version does not report problems.
+const UNSUPPORTED: &str = "unsupported";
+/// Timeout of each request. An agent waits some seconds for a leader.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Problem {
+    /// Returns whether this is a fault, and not a note about missing information.
+    pub fn is_fault(&self) -> bool {
+        ![UNKNOWN, UNSUPPORTED].contains(&&*self.kind)
+    }
+
+    /// Returns whether this says that problems could not be read, although the agent would report them.
+    pub fn is_unknown(&self) -> bool {
+        self.kind == UNKNOWN
+    }
+}
+
+/// Returns the problems of the agent and of its datacenter. A list that cannot be read becomes an entry that says so.
+pub async fn read(client: &Client) -> Vec<Problem> {
+    let (mut problems, of_servers) = tokio::join!(
+        read_list(client, "/v1/agent/problems", "this agent"),
+        read_list(client, "/v1/operator/problems", "the servers")
+    );
+    // Both lists have the problems of this agent if it is a server.
+    let own = problems.clone();
+    problems.extend(of_servers.into_iter().filter(|problem| !own.contains(problem)));
+    problems
+}
+
+async fn read_list(client: &Client, path: &str, owner: &str) -> Vec<Problem> {
+    let (kind, reason) = match client.read(Request::get(path).deadline(TIMEOUT)).await {
+        Ok(problems) => return problems,
+        Err(ClientError::Status(404, _)) => {
+            (UNSUPPORTED, "an older version of lictor does not report it".into())
+        }
+        Err(error) => (UNKNOWN, error.to_string()),
+    };
+    let text = format!("the state of {owner} is not known: {reason}");
+    vec![Problem { kind: kind.into(), node: String::new(), text }]
+}

@@ -1,0 +1,24 @@
+// Faults of this agent and of the servers that no health check shows, such as a full disk.
+
+import { html } from "./vendor/preact.js";
+import { usePolled } from "./api.js";
+import { Mark, pathOf } from "./parts.js";
+
+export function Problems() {
+  const lists = [
+    ["this agent", usePolled("/v1/agent/problems")],
+    ["the servers", usePolled(pathOf("/v1/operator/problems"))],
+  ];
+  const lines = lists.flatMap(([owner, { data = [], error }]) => {
+    if (error) return [`The state of ${owner} is not known: ${error.message}`];
+    return data.map(({ Node, Text }) => (Node ? `${Node}: ${Text}` : Text));
+  });
+  if (lines.length === 0) return null;
+  // Both lists have the problems of this agent if it is a server.
+  return html`
+    <section class="alert" role="status" aria-label="Problems">
+      <h2>Problems</h2>
+      ${[...new Set(lines)].map((line) => html`<p><${Mark} status="critical" /> ${line}</p>`)}
+    </section>
+  `;
+}

@@ -1,0 +1,48 @@
+//! `/v1/agent/problems` and `/v1/operator/problems`, which Consul does not have: faults that no health check shows, such
+//! as a full disk. The web page and `lictor status` use them.
+
+use crate::{
+    acl::{Operation, Resource},
+    cluster::Problem,
+    http::{
+        call::Call,
+        reply::{Outcome, Reply},
+        route::{AnsweredBy, Enterprise, Route},
+    },
+};
+
+pub const AGENT_ROUTES: &[Route] =
+    &[Route::get("/v1/agent/problems", |call| Box::pin(of_agent(call))).rejects(Enterprise::None)];
+
+pub const ROUTES: &[Route] = &[Route::get("/v1/operator/problems", |call| Box::pin(of_datacenter(call)))
+    .rejects(Enterprise::None)
+    .answered_by(AnsweredBy::Leader)];
+
+async fn of_agent(call: Call) -> Outcome {
+    list(&call, &call.api.cluster.own_problems())
+}
+
+async fn of_datacenter(call: Call) -> Outcome {
+    call.consistency()?;
+    list(&call, &call.api.cluster.known_problems())
+}
+
+/// Lists problems. Each token may see all of them, so that missing rights do not look like health. Only the names of
+/// nodes need a right. A client without a token needs the right to read the node of this agent.
+fn list(call: &Call, problems: &[Problem]) -> Outcome {
+    if call.authorization.as_ref().is_some_and(|authorization| authorization.is_anonymous()) {
+        call.check(Resource::Node, Operation::Read, &*call.api.cluster.identity().node_name)?;
+    }
+    Ok(Reply::json(|json| {
+        json.list(|json| {
+            for Problem { kind, node, text } in problems {
+                let is_visible = node.is_empty() || call.may_list(Resource::Node, &**node);
+                json.object(|json| {
+                    json.key("Kind").text(kind);
+                    json.key("Node").text(if is_visible { node } else { "" });
+                    json.key("Text").text(text);
+                });
+            }
+        });
+    }))
+}
