@@ -76,8 +76,9 @@ impl PermittedCatalog {
         rows.extend(changes.rows.into_iter().filter(is_of_object));
         // Prepared queries sort instances by distance.
         catalog.coordinates = original.coordinates.clone();
+        // Clones lack the cache of texts, which needs 64 KiB and would be most of a small part.
         self.catalog = catalog.clone();
-        Ok((catalog, rows))
+        Ok((self.catalog.clone(), rows))
     }
 
     /// Updates the catalog of a token that may read all nodes and services. Only prepared queries are left out, so the
