@@ -15,8 +15,6 @@ mod client_agents;
 mod datacenters;
 #[path = "http/forwarded.rs"]
 mod forwarded;
-#[path = "support/jwt.rs"]
-mod jwt;
 #[path = "http/limits.rs"]
 mod limits;
 #[path = "http/registrations.rs"]
@@ -29,6 +27,7 @@ mod rights;
 mod script;
 #[path = "http/servers.rs"]
 mod servers;
+mod support;
 
 use std::{
     io::Read,
@@ -141,7 +140,7 @@ async fn acls_can_be_bootstrapped_again_with_a_file() {
 #[tokio::test]
 async fn login() {
     let api = Running::with_backend(Settings::default(), Backend::with_acls().await);
-    let issuer = jwt::Issuer::new();
+    let issuer = support::jwt::Issuer::new();
     let (provider, fetches) = serve_keys(issuer.key_set()).await;
     let mut script =
         include_str!("http/login.txt").replace("$KEY", &issuer.public_key_pem().replace('\n', "\\n"));
@@ -158,7 +157,7 @@ async fn login() {
         ("provider", json!({ "iss": provider })),
         ("forged", json!({ "sub": "bob" })),
     ] {
-        let signer = if name == "forged" { &jwt::Issuer::new() } else { &issuer };
+        let signer = if name == "forged" { &support::jwt::Issuer::new() } else { &issuer };
         script = script.replace(&format!("$jwt-{name}\""), &format!("{}\"", signer.sign(&claims)));
     }
     script::run(api.addr, &script.replace("$PROVIDER", &provider)).await;
