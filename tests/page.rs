@@ -93,6 +93,7 @@ fn page_shows_problems_and_says_if_they_are_not_known() {
     let agent = Agent::start(&[
         "-server",
         "-bootstrap",
+        "-ui",
         &data,
         "-hcl",
         r#"lictor { free_bytes_min = 9000000000000000 }"#,
