@@ -4,7 +4,7 @@
 
 pub mod change;
 pub mod persisted;
-pub mod tags;
+mod tags;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -18,7 +18,6 @@ use std::{
 
 use imbl::{OrdMap, ordmap::DiffItem};
 
-use self::tags::{FailedTags, TagsWritten};
 use super::refusals::{Item, Refusals};
 use crate::{
     catalog::{Check, Key, Map, Secret, Service, ServiceAddress, Status, Text, fold},
@@ -80,6 +79,24 @@ struct LocalService {
     failed_tags: Vec<FailedTags>,
     token: Secret,
     source: Source,
+}
+
+/// Whether the catalog has received the tags of a service's definition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TagsWritten {
+    /// No write was confirmed. The tags of the definition replace those in the catalog.
+    No,
+    /// A write was confirmed at this index of the catalog. Later changes in the catalog are adopted.
+    At(u64),
+    /// The agent has started without a record of the service, for example after an upgrade.
+    Unknown,
+}
+
+/// Tags of a write that failed and may still be applied, for example when a frozen server continues.
+#[derive(Clone, Debug, PartialEq)]
+struct FailedTags {
+    tags: Arc<[Text]>,
+    at: Instant,
 }
 
 #[derive(Clone, PartialEq)]

@@ -18,8 +18,8 @@ use crate::{
     catalog::{Secret, Text, fold},
     check::{CheckSpec, NODE_MAINTENANCE},
     local::registry::{
+        TagsWritten,
         persisted::{PersistedEntry, RegisteredService},
-        tags::TagsWritten,
     },
 };
 

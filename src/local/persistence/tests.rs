@@ -15,10 +15,9 @@ use crate::{
     catalog::{Proxy, Secret, Service, Status, fold},
     check::{CheckSpec, DurationText, ServiceSpec},
     local::registry::{
-        Local,
+        Local, TagsWritten,
         change::Change,
         persisted::{PersistedEntry, RegisteredService},
-        tags::TagsWritten,
     },
 };
 

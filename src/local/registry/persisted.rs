@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use super::{Local, LocalCheck, LocalService, Source, tags::TagsWritten};
+use super::{Local, LocalCheck, LocalService, Source, TagsWritten};
 use crate::{
     catalog::{Check, Key, Secret, Service, Status, Text, fold},
     check::{Definition, NODE_MAINTENANCE, ServiceDefinition},

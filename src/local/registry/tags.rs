@@ -6,26 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Local, LocalService};
-use crate::catalog::{Key, Service, Text};
-
-/// Whether the catalog has received the tags of a service's definition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TagsWritten {
-    /// No write was confirmed. The tags of the definition replace those in the catalog.
-    No,
-    /// A write was confirmed at this index of the catalog. Later changes in the catalog are adopted.
-    At(u64),
-    /// The agent has started without a record of the service, for example after an upgrade.
-    Unknown,
-}
-
-/// Tags of a write that failed and may still be applied, for example when a frozen server continues.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct FailedTags {
-    tags: Arc<[Text]>,
-    at: Instant,
-}
+use super::{FailedTags, Local, LocalService, TagsWritten};
+use crate::catalog::{Key, Service};
 
 /// Time for which the tags of a failed write are not adopted from the catalog.
 const LATE_WRITE_MAX: Duration = Duration::from_secs(600);
