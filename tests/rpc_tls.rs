@@ -1,5 +1,7 @@
 //! Tests of TLS between agents, with real agents.
 
+#[path = "rpc_tls/busy_server.rs"]
+mod busy_server;
 mod support;
 
 use std::{

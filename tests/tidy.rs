@@ -30,6 +30,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("atomic_file.rs", &[]),
     ("file_watch.rs", &[]),
     ("suggest.rs", &[]),
+    ("threads.rs", &[]),
     ("lib.rs", &[]),
     ("main.rs", &["cli"]),
 ];

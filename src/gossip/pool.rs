@@ -22,7 +22,10 @@ use super::{
     settings,
     traffic::Traffic,
 };
-use crate::catalog::{Coordinate, Network, Text};
+use crate::{
+    catalog::{Coordinate, Network, Text},
+    threads::ReservedThread,
+};
 
 /// Handle of a running pool. The pool keeps running if all handles are dropped.
 #[derive(Clone)]
@@ -75,6 +78,8 @@ pub enum StartError {
     /// The name or tags of this member do not fit into a packet.
     #[error(transparent)]
     Node(#[from] TooLarge),
+    #[error("cannot start the thread for gossip: {0}")]
+    Thread(std::io::Error),
 }
 
 /// Why a pool ended.
@@ -128,7 +133,8 @@ const REQUESTS_MAX: usize = 256;
 pub(super) const EVENTS_MAX: usize = 256;
 
 impl Pool {
-    /// Binds the sockets and starts the pool's task, which runs until the pool is stopped or left.
+    /// Binds the sockets and starts the pool's task, which runs until the pool is stopped or left. The task has a
+    /// thread of its own, so that a busy agent still responds to probes.
     ///
     /// # Errors
     /// If the address is in use or the keyring cannot be loaded.
@@ -138,8 +144,10 @@ impl Pool {
     ) -> Result<(Pool, JoinHandle<EndReason>), StartError> {
         let keyring = driver::load_keyring(&settings.encryption).map_err(StartError::Keyring)?;
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
-        let (driver, shared) = driver::Driver::new(settings, keyring, received, stop)?;
-        let task = tokio::spawn(driver.run());
+        let thread = ReservedThread::start("gossip").map_err(StartError::Thread)?;
+        let bind = || driver::Driver::new(settings, keyring, received, stop);
+        let (driver, shared) = thread.executor().enter(bind)?;
+        let task = thread.spawn_last(driver.run());
         Ok((Pool { requests, shared }, task))
     }
 

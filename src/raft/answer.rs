@@ -71,6 +71,12 @@ impl RaftConnection for Connection {
         let (responder, state) = (self.responder.clone(), self.state.clone());
         Box::pin(async move { responder.answer(request, &state).await })
     }
+
+    fn is_urgent(&self, request: &[u8]) -> bool {
+        decode(request).is_ok_and(|envelope: Envelope| {
+            !matches!(envelope.request, Request::Append { .. } | Request::Snapshot { .. })
+        })
+    }
 }
 
 impl Drop for Connection {

@@ -15,7 +15,7 @@ use openraft::{
     storage::{LogFlushed, RaftLogStorage},
 };
 use serde::Serialize;
-use tokio::sync::watch;
+use tokio::{sync::watch, task::spawn_blocking};
 
 use super::{
     Types,
@@ -40,7 +40,7 @@ struct Shared {
 struct Rows {
     /// The newest entries: all that are not yet durable, and others up to `TAIL_BYTES_MAX`. Without a disk,
     /// all entries.
-    tail: BTreeMap<u64, Entry<Types>>,
+    tail: BTreeMap<u64, Arc<Entry<Types>>>,
     /// Sizes of all entries.
     sizes: EntrySizes,
     vote: Option<Vote<u64>>,
@@ -54,23 +54,56 @@ const TAIL_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the entries that are sent to another server in one message. Further ones follow in the next
 /// message. A larger entry is sent alone.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Entries above this size are encoded, copied and freed on another thread, because the caller also sends heartbeats.
+const INLINE_BYTES_MAX: usize = 32 << 10;
 
 /// Returns the size of a value when it is encoded. Its size in memory is similar.
 pub fn bytes_of<T: Serialize>(value: &T) -> usize {
-    struct Count(usize);
+    count_bytes(value, usize::MAX)
+}
+
+/// Returns the size of a value when it is encoded, but stops counting above `bytes_max`.
+fn count_bytes<T: Serialize>(value: &T, bytes_max: usize) -> usize {
+    struct Count(usize, usize);
     impl io::Write for Count {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0 += bytes.len();
-            Ok(bytes.len())
+            if self.0 > self.1 { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.len()) }
         }
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
     }
-    let mut count = Count(0);
-    // Writing to a counter cannot fail. If a value cannot be encoded, the part before the error is counted.
+    let mut count = Count(0, bytes_max);
+    // If a value cannot be encoded, the part before the error is counted.
     drop(rmp_serde::encode::write_named(&mut count, value));
     count.0
+}
+
+/// Returns the size of the commands in an entry, but stops counting above `bytes_max`.
+fn command_bytes(entry: &Entry<Types>, bytes_max: usize) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(commands) => count_bytes(commands, bytes_max),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
+}
+
+/// Runs work on entries of this size: at once if they are small, otherwise on another thread.
+async fn run_by_size<T: Send + 'static>(
+    bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> StorageResult<T> {
+    if bytes <= INLINE_BYTES_MAX {
+        return Ok(work());
+    }
+    spawn_blocking(work).await.map_err(|error| StorageIOError::write_logs(AnyError::new(&error)).into())
+}
+
+/// Frees entries of this size: at once if they are small, otherwise on another thread.
+fn free(entries: impl Send + 'static, bytes: usize) {
+    if bytes > INLINE_BYTES_MAX {
+        spawn_blocking(move || drop(entries));
+    }
 }
 
 type StorageResult<T> = Result<T, StorageError<u64>>;
@@ -204,6 +237,23 @@ impl Log {
         read(&mut self.0.rows.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Adds entries to those in memory. If there is a disk, returns them encoded and with their indexes.
+    fn put(&self, entries: Vec<Entry<Types>>) -> Result<Vec<(u64, Vec<u8>)>, String> {
+        let mut encoded = Vec::new();
+        for entry in entries {
+            let length = if self.0.disk.is_some() {
+                let bytes = format::entry_bytes(&entry).map_err(|fault| fault.to_string())?;
+                let length = bytes.len();
+                encoded.push((entry.log_id.index, bytes));
+                length
+            } else {
+                command_bytes(&entry, usize::MAX)
+            };
+            self.rows(|rows| rows.put(entry, length));
+        }
+        Ok(encoded)
+    }
+
     /// Reads entries from disk that are no longer in memory.
     async fn read(&self, from: u64, upto: u64) -> StorageResult<Vec<Entry<Types>>> {
         let read = match &self.0.disk {
@@ -218,28 +268,35 @@ impl Rows {
     fn put(&mut self, entry: Entry<Types>, bytes: usize) {
         self.last = Some(entry.log_id);
         self.sizes.push(entry.log_id.index, bytes);
-        self.tail.insert(entry.log_id.index, entry);
+        self.tail.insert(entry.log_id.index, Arc::new(entry));
     }
 
     /// Removes the oldest durable entries from memory until the rest fits into `TAIL_BYTES_MAX`.
     fn evict(&mut self, durable_end: u64) {
+        let (mut evicted, bytes) = (Vec::new(), self.tail_bytes());
         while let Some((index, _)) = self.tail.first_key_value().filter(|(index, _)| **index < durable_end)
             && self.sizes.between(*index..u64::MAX) > TAIL_BYTES_MAX
         {
-            self.tail.pop_first();
+            evicted.extend(self.tail.pop_first());
         }
+        free(evicted, bytes - self.tail_bytes());
+    }
+
+    fn tail_bytes(&self) -> usize {
+        self.tail.first_key_value().map_or(0, |(first, _)| self.sizes.between(*first..u64::MAX))
     }
 
     /// Removes all entries with index `from` or higher. `last` is the log ID of the entry before them.
     fn truncate(&mut self, from: u64, last: Option<LogId<u64>>) {
-        self.tail.split_off(&from);
+        free(self.tail.split_off(&from), self.sizes.between(from..u64::MAX));
         self.sizes.truncate(from);
         self.last = last.or(self.purged);
     }
 
     /// Removes all entries up to and including `upto`.
     fn purge(&mut self, upto: LogId<u64>) {
-        self.tail = self.tail.split_off(&(upto.index + 1));
+        let kept = self.tail.split_off(&(upto.index + 1));
+        free(std::mem::replace(&mut self.tail, kept), self.sizes.between(0..upto.index + 1));
         self.sizes.purge(upto.index);
         self.purged = Some(upto);
         self.last = self.last.max(Some(upto));
@@ -251,13 +308,13 @@ impl RaftLogReader<Types> for Log {
         &mut self,
         range: R,
     ) -> StorageResult<Vec<Entry<Types>>> {
-        let (tail, missing) = self.rows(|rows| {
+        let (tail, bytes, missing) = self.rows(|rows| {
             let from = match range.start_bound() {
                 Bound::Included(from) => *from,
                 Bound::Excluded(from) => from + 1,
                 Bound::Unbounded => 0,
             };
-            let tail: Vec<Entry<Types>> =
+            let tail: Vec<Arc<Entry<Types>>> =
                 rows.tail.range(range.clone()).map(|(_, entry)| entry.clone()).collect();
             let in_memory =
                 rows.tail.first_key_value().map_or(rows.last.map_or(0, |last| last.index + 1), |row| *row.0);
@@ -266,8 +323,10 @@ impl RaftLogReader<Types> for Log {
                 Bound::Excluded(end) => *end,
                 Bound::Unbounded => u64::MAX,
             };
-            (tail, from.max(rows.sizes.first())..end.min(in_memory))
+            let bytes = if tail.is_empty() { 0 } else { rows.sizes.between(from.max(in_memory)..end) };
+            (tail, bytes, from.max(rows.sizes.first())..end.min(in_memory))
         });
+        let tail = run_by_size(bytes, || tail.into_iter().map(Arc::unwrap_or_clone).collect()).await?;
         if missing.is_empty() {
             return Ok(tail);
         }
@@ -322,27 +381,18 @@ impl RaftLogStorage<Types> for Log {
         I: IntoIterator<Item = Entry<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let entries: Vec<Entry<Types>> = entries.into_iter().collect();
+        let mut bytes = 0;
+        for entry in &entries {
+            bytes += command_bytes(entry, INLINE_BYTES_MAX.saturating_sub(bytes));
+        }
+        let log = self.clone();
+        let error = |text: String| StorageIOError::write_logs(AnyError::error(text));
+        let encoded = run_by_size(bytes, move || log.put(entries)).await?.map_err(error)?;
         let Some(disk) = &self.0.disk else {
-            self.rows(|rows| {
-                for entry in entries {
-                    let bytes = match &entry.payload {
-                        EntryPayload::Normal(commands) => bytes_of(commands),
-                        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-                    };
-                    rows.put(entry, bytes);
-                }
-            });
             flushed.log_io_completed(Ok(()));
             return Ok(());
         };
-        let error = |text: String| StorageIOError::write_logs(AnyError::error(text));
-        let mut encoded = Vec::new();
-        for entry in entries {
-            let bytes = format::entry_bytes(&entry).map_err(|fault| error(fault.to_string()))?;
-            let (index, length) = (entry.log_id.index, bytes.len());
-            self.rows(|rows| rows.put(entry, length));
-            encoded.push((index, bytes));
-        }
         disk.append(encoded, flushed).map_err(error)?;
         self.rows(|rows| rows.evict(disk.durable_end()));
         Ok(())

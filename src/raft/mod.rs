@@ -9,6 +9,9 @@
 //!                                                                 v
 //! waiters <──changed topics── published Arc<Catalog> <── state_machine ──> snapshot
 //! ```
+//!
+//! openraft and `election_task` have a thread of their own. They pass all work that grows with the size of commands to
+//! other threads, so that it cannot delay a heartbeat.
 
 mod answer;
 mod archive;
@@ -29,6 +32,7 @@ mod leadership;
 mod log;
 mod messages;
 mod network;
+mod on_workers;
 mod peer;
 mod processes;
 mod recover;
@@ -64,7 +68,10 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::{stop_reason::StopReason, storage::Storage};
-use crate::catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic};
+use crate::{
+    catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic},
+    threads::{Executor, ReservedThread},
+};
 
 pub use answer::Connection;
 pub use archive::{
@@ -236,9 +243,16 @@ impl Raft {
             ..Config::default()
         });
         let election = election::Election::new(log.id(), timing, fastrand::u64(..), Instant::now());
-        let network = network::Network::new((log.id(), peer.clone()), transport, published.clone(), election);
-        let consensus =
-            openraft::Raft::new(log.id(), config, network.clone(), log.clone(), state_machine).await;
+        let thread = ReservedThread::start("raft");
+        let thread = thread.map_err(|error| format!("cannot start the thread for Raft: {error}"))?;
+        let (reserved, workers) = (thread.executor().clone(), Executor::current());
+        let executors = network::Executors { reserved: reserved.clone(), workers: workers.clone() };
+        let own = (log.id(), peer.clone());
+        let network = network::Network::new(own, transport, published.clone(), election, executors);
+        let state_machine = on_workers::OnWorkers::new(state_machine, workers);
+        // The tasks of openraft run where it is created.
+        let create = openraft::Raft::new(log.id(), config, network.clone(), log.clone(), state_machine);
+        let consensus = reserved.run(create).await.map_err(|stopped| stopped.to_string())?;
         let consensus = consensus.map_err(|error| error.to_string())?;
         let (sender, leadership) = watch::channel(Leadership::None);
         let elections = election_task::ElectionTask {
@@ -274,7 +288,9 @@ impl Raft {
         };
         let (writer, own) = (batch::Writer::new(raft.clone()), raft.clone());
         let task = tokio::spawn(async move {
-            tokio::join!(elections.run(shutdown.clone()), compaction, writer.run(waiting, shutdown));
+            let elections = reserved.run(elections.run(shutdown.clone()));
+            let (_has_stopped, (), ()) = tokio::join!(elections, compaction, writer.run(waiting, shutdown));
+            drop(thread);
             if own.network.stop_reason() == Some(StopReason::LogIsIncomplete) && folder.is_dir() {
                 Storage::move_aside(&folder);
             }

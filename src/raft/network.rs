@@ -30,7 +30,10 @@ use super::{
     snapshot_transfer::Reader,
     stop_reason::StopReason,
 };
-use crate::rpc::{Lane, LaneError, Pending};
+use crate::{
+    rpc::{Lane, LaneError, Pending},
+    threads::Executor,
+};
 
 /// Carries messages to other servers. Tests simulate it.
 pub trait Transport: Send + Sync + 'static {
@@ -51,6 +54,14 @@ impl Transport for NoPeers {
 #[derive(Clone)]
 pub struct Network(Arc<Shared>);
 
+/// Where messages are encoded and sent.
+pub struct Executors {
+    /// For heartbeats and votes.
+    pub reserved: Executor,
+    /// For log entries and snapshots.
+    pub workers: Executor,
+}
+
 /// The last entry that each server has confirmed, and the vote under which it did.
 type Confirmed = BTreeMap<ServerId, (Vote<ServerId>, LogId<ServerId>)>;
 
@@ -61,6 +72,7 @@ struct Shared {
     /// Random number of this process.
     process: u64,
     transport: Arc<dyn Transport>,
+    executors: Executors,
     published: Published,
     election: Mutex<Election>,
     /// Wakes the task that runs elections.
@@ -74,6 +86,7 @@ struct Shared {
 }
 
 /// Sends openraft's messages to one server.
+#[derive(Clone)]
 pub struct PeerClient {
     network: Network,
     id: ServerId,
@@ -91,12 +104,14 @@ impl Network {
         transport: Arc<dyn Transport>,
         published: Published,
         election: Election,
+        executors: Executors,
     ) -> Network {
         Network(Arc::new(Shared {
             id,
             peer,
             process: fastrand::u64(1..),
             transport,
+            executors,
             published,
             election: Mutex::new(election),
             election_changed: Notify::new(),
@@ -163,7 +178,15 @@ impl Network {
             request,
         };
         let request = encode(&envelope).map_err(LaneError::Rejected)?;
-        let response = self.0.transport.call(peer, lane, request).await?;
+        let call = self.0.transport.call(peer, lane, request);
+        let response = match lane {
+            // Callers on the worker threads must neither own the connection for heartbeats nor keep it locked.
+            Lane::Control => {
+                let response = self.0.executors.reserved.run(call).await;
+                response.map_err(|stopped| LaneError::Broken(stopped.to_string()))??
+            }
+            Lane::Log | Lane::Snapshot => call.await?,
+        };
         let response = decode(&response).map_err(LaneError::Broken)?;
         match &response {
             Response::IdInUse(address) => drop(self.stop(StopReason::IdInUse(*address))),
@@ -240,6 +263,53 @@ impl RaftNetwork<Types> for PeerClient {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<ServerId>, CallError> {
+        let sent = self.network.0.executors.workers.run(self.clone().send_entries(request)).await;
+        sent.map_err(|stopped| Unreachable::new(&stopped))?
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<ServerId>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<ServerId>, CallError> {
+        let request = Request::Vote { vote: request.vote.into(), last: request.last_log_id.map(Into::into) };
+        match self.call(Lane::Control, request).await? {
+            Response::Voted { vote, last, is_granted } => {
+                Ok(VoteResponse::new(Vote::from(vote), last.map(Into::into), is_granted))
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote<ServerId>,
+        snapshot: Snapshot<Types>,
+        cancelled: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<ServerId>, StreamingError<Types, Fatal<ServerId>>> {
+        let sent = self.network.0.executors.workers.run(self.clone().send_snapshot(vote, snapshot));
+        tokio::select! {
+            closed = cancelled => Err(closed.into()),
+            sent = sent => sent.map_err(|stopped| Unreachable::new(&stopped))?,
+        }
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
+    }
+}
+
+/// Size of the parts in which a snapshot is sent.
+const SNAPSHOT_PART_BYTES: usize = 256 << 10;
+/// Time limit for the response to one part. The last one includes the time to install the snapshot.
+const SNAPSHOT_PART_WAIT: Duration = Duration::from_secs(300);
+
+impl PeerClient {
+    async fn send_entries(
+        self,
+        request: AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<ServerId>, CallError> {
         let AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: committed } = request;
         if !self.network.election().may_replicate() {
             return Err(unreachable("no majority of the servers responds to this one".into()).into());
@@ -277,46 +347,8 @@ impl RaftNetwork<Types> for PeerClient {
         }
     }
 
-    async fn vote(
-        &mut self,
-        request: VoteRequest<ServerId>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<ServerId>, CallError> {
-        let request = Request::Vote { vote: request.vote.into(), last: request.last_log_id.map(Into::into) };
-        match self.call(Lane::Control, request).await? {
-            Response::Voted { vote, last, is_granted } => {
-                Ok(VoteResponse::new(Vote::from(vote), last.map(Into::into), is_granted))
-            }
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    async fn full_snapshot(
-        &mut self,
-        vote: Vote<ServerId>,
-        snapshot: Snapshot<Types>,
-        cancelled: impl Future<Output = ReplicationClosed> + Send + 'static,
-        _: RPCOption,
-    ) -> Result<SnapshotResponse<ServerId>, StreamingError<Types, Fatal<ServerId>>> {
-        tokio::select! {
-            closed = cancelled => Err(closed.into()),
-            sent = self.send_snapshot(vote, snapshot) => sent,
-        }
-    }
-
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
-    }
-}
-
-/// Size of the parts in which a snapshot is sent.
-const SNAPSHOT_PART_BYTES: usize = 256 << 10;
-/// Time limit for the response to one part. The last one includes the time to install the snapshot.
-const SNAPSHOT_PART_WAIT: Duration = Duration::from_secs(300);
-
-impl PeerClient {
     async fn send_snapshot(
-        &self,
+        self,
         vote: Vote<ServerId>,
         snapshot: Snapshot<Types>,
     ) -> Result<SnapshotResponse<ServerId>, StreamingError<Types, Fatal<ServerId>>> {

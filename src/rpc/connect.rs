@@ -3,6 +3,7 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    os::fd::AsFd,
     sync::Arc,
 };
 
@@ -12,9 +13,12 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
 use super::agent_tls::AgentTls;
-use crate::net::{
-    self,
-    tls::{certificate_error, explain},
+use crate::{
+    net::{
+        self,
+        tls::{certificate_error, explain},
+    },
+    threads::Executor,
 };
 
 /// A connection between two agents: `Left` without TLS, `Right` with TLS.
@@ -86,6 +90,28 @@ pub fn socket(stream: &Stream) -> &TcpStream {
         Either::Left(socket) => socket,
         Either::Right(tls) => tls.get_ref().0,
     }
+}
+
+/// Moves a connection to the threads of an executor, and serves it there. The calling thread has no further work with
+/// it, not even waiting for its data.
+///
+/// # Errors
+/// If `serve` fails, the process has too many open files, or the executor has stopped.
+pub async fn serve_on<F: Future<Output = io::Result<()>> + Send + 'static>(
+    executor: &Executor,
+    mut stream: Stream,
+    serve: impl FnOnce(Stream) -> F,
+) -> io::Result<()> {
+    if !executor.is_current() {
+        let socket = match &mut stream {
+            Either::Left(socket) => socket,
+            Either::Right(tls) => tls.get_mut().0,
+        };
+        // TLS does not give up its socket, so it gets a duplicate.
+        let duplicate = socket.as_fd().try_clone_to_owned()?;
+        *socket = executor.enter(|| TcpStream::from_std(duplicate.into()))?;
+    }
+    executor.run(serve(stream)).await.map_err(io::Error::other)?
 }
 
 /// Returns why TLS failed, and what to change. The texts start like Go's, because operators search for them.

@@ -65,10 +65,36 @@ pub async fn write(stream: &mut (impl AsyncWrite + Unpin), kind: u8, content: By
     stream.flush().await
 }
 
+/// Waits for a frame and leaves it in the buffer. Returns its content if it is small, and `None` if it is large or the
+/// connection was closed instead. Of a large frame only the beginning is read.
+pub async fn peek_small<'a>(
+    stream: &mut (impl AsyncRead + Unpin),
+    buffer: &'a mut BytesMut,
+) -> io::Result<Option<&'a [u8]>> {
+    if !read_header(stream, buffer).await? {
+        return Ok(None);
+    }
+    let end = HEADER_BYTES.saturating_add((&buffer[1..]).get_u32() as usize);
+    if end > BUFFER_BYTES {
+        return Ok(None);
+    }
+    while buffer.len() < end {
+        read_more(stream, buffer).await?;
+    }
+    Ok(Some(&buffer[HEADER_BYTES..end]))
+}
+
 /// Waits for a frame and returns it, or `None` if the connection was closed instead. The peer must not send anything
 /// after the frame until it has received a frame itself.
 pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Frame>> {
-    let mut buffer = BytesMut::new();
+    read_rest(stream, BytesMut::new()).await
+}
+
+/// Continues to [`read`] a frame whose beginning is in the buffer.
+pub async fn read_rest(
+    stream: &mut (impl AsyncRead + Unpin),
+    mut buffer: BytesMut,
+) -> io::Result<Option<Frame>> {
     let frame = read_next(stream, &mut buffer).await?;
     if !buffer.is_empty() {
         return Err(invalid("there is data after the end of a frame".into()));
@@ -82,14 +108,8 @@ pub async fn read_next(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
 ) -> io::Result<Option<Frame>> {
-    if buffer.is_empty() {
-        buffer.reserve(BUFFER_BYTES);
-        if stream.read_buf(buffer).await? == 0 {
-            return Ok(None);
-        }
-    }
-    while buffer.len() < HEADER_BYTES {
-        read_more(stream, buffer).await?;
+    if !read_header(stream, buffer).await? {
+        return Ok(None);
     }
     let (kind, length) = (buffer.get_u8(), buffer.get_u32() as usize);
     if length > CONTENT_BYTES_MAX {
@@ -103,6 +123,20 @@ pub async fn read_next(
         read_more(stream, buffer).await?;
     }
     Ok(Some(Frame { kind, content: buffer.split_to(length).freeze() }))
+}
+
+/// Waits until the buffer has the header of a frame. Returns `false` if the connection was closed instead.
+async fn read_header(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<bool> {
+    if buffer.is_empty() {
+        buffer.reserve(BUFFER_BYTES);
+        if stream.read_buf(buffer).await? == 0 {
+            return Ok(false);
+        }
+    }
+    while buffer.len() < HEADER_BYTES {
+        read_more(stream, buffer).await?;
+    }
+    Ok(true)
 }
 
 async fn read_more(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<()> {

@@ -1,5 +1,8 @@
 //! The RPC server: accepts connections from other agents and limits them. [`Server::run`] returns only after all tasks
 //! of its connections have ended.
+//!
+//! The listener has a thread of its own. Connections with heartbeats and votes are served there, and so are the TLS
+//! handshakes of known servers. All other connections move to the worker threads.
 
 use std::{
     convert::Infallible,
@@ -25,14 +28,17 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     accept::{Accepted, Acceptor, Permission},
     agent_tls::AgentTls,
-    connect::{Stream, socket},
+    connect::{Stream, serve_on, socket},
     connection::{CONNECTION_WINDOW_BYTES, KEEP_ALIVE, KEEP_ALIVE_WAIT, STREAM_WINDOW_BYTES, Tasks},
     counters::Counters,
     dispatch,
     message::Handler,
     raft_connection, replica_connection,
 };
-use crate::net::{self, ClientLimiter, ClientLimits, Permit};
+use crate::{
+    net::{self, ClientLimiter, ClientLimits, Permit},
+    threads::{Executor, ReservedThread},
+};
 
 /// A bound socket for RPCs. [`Server::run`] starts to accept connections.
 pub struct Server {
@@ -107,12 +113,24 @@ impl Server {
     /// Accepts connections until `shutdown` is cancelled. Requests then have two seconds to finish.
     ///
     /// # Errors
-    /// Fails if the socket cannot be registered with the async runtime.
+    /// Fails if the thread of the listener cannot be started, or the socket cannot be registered with it.
     pub async fn run(
         self,
         handler: Arc<dyn Handler>,
         limits: Arc<ArcSwap<Limits>>,
         shutdown: CancellationToken,
+    ) -> io::Result<()> {
+        let thread = ReservedThread::start("rpc")?;
+        let listen = self.listen(handler, limits, shutdown, Executor::current());
+        thread.executor().run(listen).await.map_err(io::Error::other)?
+    }
+
+    async fn listen(
+        self,
+        handler: Arc<dyn Handler>,
+        limits: Arc<ArcSwap<Limits>>,
+        shutdown: CancellationToken,
+        workers: Executor,
     ) -> io::Result<()> {
         let listener = TcpListener::from_std(self.listener)?;
         let tasks = Tasks { tracker: TaskTracker::new(), stop: CancellationToken::new() };
@@ -140,9 +158,15 @@ impl Server {
                 tasks: tasks.clone(),
                 handshake_wait: limits.handshake_wait,
                 shutdown: shutdown.clone(),
+                reserved: Executor::current(),
+                workers: workers.clone(),
                 _permit: permit,
             };
-            Some(connection.serve(stream, from.ip()))
+            let executor = if is_server { connection.reserved.clone() } else { workers.clone() };
+            let stream = stream.into_std().ok()?;
+            Some(async move {
+                let _has_stopped = executor.run(connection.serve(stream, from.ip())).await;
+            })
         };
         net::serve(listener, &shutdown, handle).await;
         tasks.stop.cancel();
@@ -160,6 +184,12 @@ async fn rejects_plain(tls: Option<AgentTls>) {
     }
 }
 
+fn log_end(result: io::Result<()>) {
+    if let Err(error) = result {
+        tracing::debug!(%error, "a connection of another agent ended");
+    }
+}
+
 struct Connection {
     acceptor: Arc<Acceptor>,
     handler: Arc<dyn Handler>,
@@ -167,15 +197,18 @@ struct Connection {
     tasks: Tasks,
     handshake_wait: Duration,
     shutdown: CancellationToken,
+    /// The thread of the listener.
+    reserved: Executor,
+    workers: Executor,
     _permit: Permit,
 }
 
 impl Connection {
     /// Serves the connection until the client closes it, this server stops, or no request arrives in `handshake_wait`.
-    async fn serve(mut self, stream: TcpStream, from: IpAddr) {
-        if stream.set_nodelay(true).is_err() {
+    async fn serve(mut self, stream: std::net::TcpStream, from: IpAddr) {
+        let Ok(stream) = stream.set_nodelay(true).and_then(|()| TcpStream::from_std(stream)) else {
             return; // the client has closed the connection
-        }
+        };
         let (deadline, shutdown) = (Instant::now() + self.handshake_wait, self.shutdown.clone());
         let accepted = shutdown.run_until_cancelled(self.acceptor.accept(stream, from, deadline)).await;
         let Some(Some(accepted)) = accepted else { return };
@@ -195,7 +228,12 @@ impl Connection {
         let (Accepted { stream, first_byte, permission }, shutdown) = (accepted, self.shutdown.clone());
         let is_raft = first_byte == raft_connection::OPENING[0];
         if !is_raft && first_byte != replica_connection::OPENING[0] {
-            return self.serve_http(stream, permission, deadline).await;
+            let workers = self.workers.clone();
+            let serve = |stream| async move {
+                self.serve_http(stream, permission, deadline).await;
+                Ok(())
+            };
+            return log_end(serve_on(&workers, stream, serve).await);
         }
         let serve = async {
             if let Err(reason) = permission.check(is_raft) {
@@ -204,14 +242,17 @@ impl Connection {
             }
             if is_raft {
                 net::close_if_peer_dies(socket(&stream))?;
-                return raft_connection::serve(stream, self.handler, deadline).await;
+                let Connection { handler, reserved, workers, .. } = &self;
+                return raft_connection::serve(stream, handler.clone(), deadline, reserved, workers).await;
             }
             net::close_if_peer_stalls(socket(&stream), REPLICA_STALL_MAX)?;
-            replica_connection::serve(stream, self.handler, &permission, deadline).await
+            let handler = self.handler.clone();
+            let serve = |stream| async move {
+                replica_connection::serve(stream, handler, &permission, deadline).await
+            };
+            serve_on(&self.workers, stream, serve).await
         };
-        if let Some(Err(error)) = shutdown.run_until_cancelled(serve).await {
-            tracing::debug!(%error, "a connection of another agent ended");
-        }
+        log_end(shutdown.run_until_cancelled(serve).await.unwrap_or(Ok(())));
     }
 
     /// Serves requests over HTTP/2. If the caller has no permission at all, they are rejected until `deadline`.

@@ -1,39 +1,63 @@
 //! Serves a connection that another server opened for Raft.
 
-use std::{io, sync::Arc};
+use std::{io, mem::take, sync::Arc};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite},
+    io::AsyncReadExt,
     time::{Instant, timeout_at},
 };
 
 use super::{
+    connect::{Stream, serve_on},
     frame::{self, CONTENT_BYTES_MAX, Frame, Opening},
     message::{Handler, Pending},
 };
+use crate::threads::Executor;
 
 /// Answers the requests of one connection. It is dropped as soon as the connection ends, even if a request is still
 /// being answered, so that Raft notices when another server dies.
 pub trait RaftConnection: Send {
     /// Answers a request with a response or an error text.
     fn answer(&mut self, request: Bytes) -> Pending<Result<Bytes, String>>;
+
+    /// Returns whether a request is about heartbeats or elections. A connection that begins with such a request has
+    /// only those, and is served by a thread that does no work for clients.
+    fn is_urgent(&self, _request: &[u8]) -> bool {
+        false
+    }
 }
 
 pub const OPENING: Opening = *b"raft\x01";
 
-/// Serves the connection until it is closed. The first bytes must arrive before `deadline`.
+/// Serves the connection until it is closed. The first bytes must arrive before `deadline`. Heartbeats and votes are
+/// answered on `reserved`, log entries and snapshots on `workers`.
 ///
 /// # Errors
 /// Returns why the connection ended, unless the other server has closed it.
 pub async fn serve(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    mut stream: Stream,
     handler: Arc<dyn Handler>,
     deadline: Instant,
+    reserved: &Executor,
+    workers: &Executor,
 ) -> io::Result<()> {
     timeout_at(deadline, frame::read_opening(&mut stream, OPENING)).await??;
-    let mut connection = handler.raft_connection();
-    while let Some(Frame { kind: frame::REQUEST, content }) = frame::read(&mut stream).await? {
+    let (connection, mut received) = (handler.raft_connection(), BytesMut::new());
+    let first = frame::peek_small(&mut stream, &mut received).await?;
+    let executor = if first.is_some_and(|first| connection.is_urgent(first)) { reserved } else { workers };
+    serve_on(executor, stream, |stream| answer_requests(stream, received, connection)).await
+}
+
+/// Answers requests until the connection is closed. `received` has the beginning of the first one.
+async fn answer_requests(
+    mut stream: Stream,
+    mut received: BytesMut,
+    mut connection: Box<dyn RaftConnection>,
+) -> io::Result<()> {
+    while let Some(Frame { kind: frame::REQUEST, content }) =
+        frame::read_rest(&mut stream, take(&mut received)).await?
+    {
         let result = tokio::select! {
             biased;
             result = connection.answer(content) => result,
