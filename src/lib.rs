@@ -30,6 +30,7 @@
 //! - `suggest`: finds the name that a user probably meant
 //! - [`catalog`]: replicated state and the commands that change it, without I/O
 //! - [`acl`]: rules of access control, and decisions with them
+//! - `pattern`: limits for the regular expressions that clients send
 //! - [`syntax`]: parsers for HCL and JSON
 
 #![forbid(unsafe_code)]
@@ -49,6 +50,7 @@ pub mod http;
 mod journal;
 pub mod local;
 pub mod net;
+mod pattern;
 pub mod raft;
 pub mod rpc;
 mod suggest;

@@ -161,6 +161,11 @@ impl Authorizer {
         decision(covering, operation, is_default).allowed && rules.all(|rule| permits(rule.level, operation))
     }
 
+    /// Returns whether the token may read any object of a resource.
+    pub(crate) fn may_read_any(&self, resource: Resource) -> bool {
+        self.table(resource).decide_read_any(self.default_policy == DefaultPolicy::Allow).allowed
+    }
+
     /// Returns the rules that decide which objects of a resource the token may read: names, and whether reading is
     /// allowed. The first one is the default. Tokens with the same result may read the same objects.
     pub fn read_rules(&self, resource: Resource) -> Vec<(&str, Match, bool)> {

@@ -77,8 +77,8 @@ impl Events {
     /// # Errors
     /// Returns an error if a filter is invalid or the event is too large.
     pub fn encode(&self, event: &Event) -> Result<(Text, Vec<u8>), EventError> {
-        is_match(event, "", &[])?;
         check_size(event, self.time)?;
+        is_match(event, "", &[])?;
         let message = EventMessage {
             id: event.id.to_string(),
             name: event.name.clone(),

@@ -253,10 +253,12 @@ impl Call {
 
     /// Parses the parameter `filter` for lists of this kind of record.
     pub fn filter<S: Shape>(&self) -> Result<Filter<S>, HttpError> {
-        match self.query.get("filter") {
-            None => Ok(Filter::everything()),
-            Some(text) => Filter::parse(text).map_err(|invalid| HttpError::failed(invalid.to_string())),
-        }
+        let Some(text) = self.query.get("filter") else { return Ok(Filter::everything()) };
+        let filter = match self.authorization.as_ref().is_some_and(Authorization::reads_no_records) {
+            true => Filter::parse_deferred(text),
+            false => Filter::parse(text),
+        };
+        filter.map_err(|invalid| HttpError::failed(invalid.to_string()))
     }
 
     /// Returns a boolean parameter. It is true if it has no value.

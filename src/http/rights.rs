@@ -268,6 +268,16 @@ impl Call {
         }
     }
 
+    /// Checks the rights for a command before expensive work. [`Call::propose`] checks them again.
+    ///
+    /// # Errors
+    /// If the caller lacks a right.
+    pub(super) fn check_command(&self, command: &Command) -> Result<(), HttpError> {
+        let Some(authorization) = &self.authorization else { return Ok(()) };
+        let needs = self.catalog().unfiltered().needs(command);
+        Ok(needs.iter().try_for_each(|need| authorization.meet(need).map(drop))?)
+    }
+
     /// Proposes a command to Raft if this server leads and the caller has the rights for the command.
     ///
     /// # Errors

@@ -254,6 +254,13 @@ impl Authorization {
         denied.map(|(at, denied)| OpError { at, what: denied.to_string() }).collect()
     }
 
+    /// Returns whether the caller may read no node and no service.
+    pub(crate) fn reads_no_records(&self) -> bool {
+        [Resource::Node, Resource::Service]
+            .into_iter()
+            .all(|resource| !self.authorizer.may_read_any(resource))
+    }
+
     /// Returns whether a list lacks objects because the caller may not read them.
     pub fn is_filtered(&self) -> bool {
         self.is_filtered.load(Ordering::Relaxed)

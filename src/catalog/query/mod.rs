@@ -5,6 +5,7 @@
 
 mod execute;
 mod failover;
+mod patterns;
 mod template;
 
 use std::sync::Arc;

@@ -6,10 +6,9 @@
 
 use std::sync::Arc;
 
-use regex::{Regex, RegexBuilder};
 use uuid::Uuid;
 
-use super::{PREFIX, Query, ServiceQuery};
+use super::{PREFIX, Query, ServiceQuery, patterns};
 use crate::catalog::{Catalog, Map, Text, fold};
 
 /// Reason why no query was found.
@@ -32,8 +31,8 @@ pub enum InvalidTemplate {
     Text { field: &'static str, text: Text, fault: String },
 }
 
-/// Maximum size of a compiled regular expression. Larger ones are rejected.
-const REGEXP_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of variables in a template, because each can be replaced by a long name. More are rejected.
+const VARIABLES_MAX: usize = 256;
 
 impl Catalog {
     /// Returns the query with this name or ID. If it is a template, its variables are filled in.
@@ -82,11 +81,18 @@ impl Query {
             return Err(InvalidTemplate::Kind(self.template.kind.clone()));
         }
         if !self.template.regexp.is_empty() {
-            compile(&self.template.regexp).map_err(InvalidTemplate::Regexp)?;
+            patterns::check(&self.template.regexp).map_err(InvalidTemplate::Regexp)?;
         }
-        let mut fault = None;
+        let (mut fault, mut variables) = (None, 0);
         self.service.with_texts(|field, text| {
-            if let Err(found) = parse(text) {
+            let checked = parse(text).and_then(|parts| {
+                variables += parts.iter().filter(|part| !matches!(part, Part::Plain(_))).count();
+                match variables > VARIABLES_MAX {
+                    true => Err(format!("the template has more than {VARIABLES_MAX} variables")),
+                    false => Ok(()),
+                }
+            });
+            if let Err(found) = checked {
                 fault.get_or_insert_with(|| InvalidTemplate::Text {
                     field,
                     text: text.clone(),
@@ -153,7 +159,7 @@ struct Expansion<'a> {
 impl<'a> Expansion<'a> {
     fn new(query: &'a Query, name: &'a str) -> Self {
         let regexp = &query.template.regexp;
-        let regexp = (!regexp.is_empty()).then(|| compile(regexp).ok()).flatten();
+        let regexp = (!regexp.is_empty()).then(|| patterns::stored(regexp)).flatten();
         let found = regexp.and_then(|regexp| regexp.captures(name));
         let groups =
             found.map(|groups| groups.iter().map(|group| group.map_or("", |text| text.as_str())).collect());
@@ -232,17 +238,5 @@ fn variable(text: &str) -> Result<Part<'static>, String> {
             };
             Part::Match(group.and_then(|group| group.trim().parse().ok()).ok_or_else(expected)?)
         }
-    })
-}
-
-/// Compiles a regular expression. It is not used to apply commands, so servers with different regex versions
-/// still have equal catalogs.
-fn compile(regexp: &str) -> Result<Regex, String> {
-    let built = RegexBuilder::new(regexp).size_limit(REGEXP_BYTES_MAX).build();
-    built.map_err(|error| match error {
-        regex::Error::CompiledTooBig(_) => {
-            format!("the compiled expression needs more than {REGEXP_BYTES_MAX} bytes")
-        }
-        error => error.to_string(),
     })
 }

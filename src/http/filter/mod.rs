@@ -6,9 +6,12 @@ mod fuzz;
 mod parse;
 mod shape;
 
-use regex::{Regex, RegexBuilder};
+use std::{fmt::Display, sync::OnceLock};
+
+use regex::Regex;
 
 use super::query::parse_flag;
+use crate::pattern::{self, Budget, PatternError};
 use parse::{Comparison, Operator, Tree};
 use shape::{Field, Found, Kind};
 
@@ -37,13 +40,19 @@ enum Test {
     Number(i128),
     In(String),
     Empty,
-    Matches(Regex),
+    /// A regular expression and its compiled form, which is `None` if it is too large.
+    Matches(String, OnceLock<Option<Regex>>),
 }
 
-/// Maximum number of regular expressions in a filter, because compiling them takes time. Filters with more
-/// are rejected.
-const REGEXES_MAX: usize = 32;
-/// Maximum size of a compiled regular expression, and of its cache while it runs.
+/// How the regular expressions of a filter are limited and compiled.
+struct Patterns {
+    /// `None` if the filter is stored.
+    budget: Option<Budget>,
+    /// Whether an expression is compiled only when a record needs it.
+    is_deferred: bool,
+}
+
+/// Maximum size of a compiled regular expression. Larger ones are rejected.
 const REGEX_BYTES_MAX: usize = 256 * 1024;
 
 impl<S: Shape> Filter<S> {
@@ -53,9 +62,23 @@ impl<S: Shape> Filter<S> {
     /// Fails if the syntax is invalid, a field does not exist, an operator does not suit a field, or the expression is
     /// too large.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
-        let mut regexes_left = REGEXES_MAX;
+        Self::parse_with(text, Patterns { budget: Some(Budget::default()), is_deferred: false })
+    }
+
+    /// Parses an expression of a caller that may read no record. Its regular expressions are checked, but not compiled
+    /// unless the caller gets rights while its request waits.
+    pub(crate) fn parse_deferred(text: &str) -> Result<Self, Invalid> {
+        Self::parse_with(text, Patterns { budget: Some(Budget::default()), is_deferred: true })
+    }
+
+    /// Parses a stored expression. It may exceed the limits for new ones, because an earlier version may have stored it.
+    pub(crate) fn parse_stored(text: &str) -> Result<Self, Invalid> {
+        Self::parse_with(text, Patterns { budget: None, is_deferred: false })
+    }
+
+    fn parse_with(text: &str, mut patterns: Patterns) -> Result<Self, Invalid> {
         let tree = parse::parse(text).map_err(Invalid)?;
-        Ok(Filter(Some(compile::<S>(tree, &mut regexes_left).map_err(Invalid)?)))
+        Ok(Filter(Some(compile::<S>(tree, &mut patterns).map_err(Invalid)?)))
     }
 
     pub fn everything() -> Self {
@@ -67,19 +90,19 @@ impl<S: Shape> Filter<S> {
     }
 }
 
-fn compile<S: Shape>(tree: Tree, regexes_left: &mut usize) -> Result<Matcher<S::Record>, String> {
+fn compile<S: Shape>(tree: Tree, patterns: &mut Patterns) -> Result<Matcher<S::Record>, String> {
     let mut each = |trees: Vec<Tree>| -> Result<Vec<_>, String> {
-        trees.into_iter().map(|tree| compile::<S>(tree, regexes_left)).collect()
+        trees.into_iter().map(|tree| compile::<S>(tree, patterns)).collect()
     };
     Ok(match tree {
         Tree::Any(trees) => Matcher::Any(each(trees)?),
         Tree::All(trees) => Matcher::All(each(trees)?),
-        Tree::Not(tree) => Matcher::Not(compile::<S>(*tree, regexes_left)?.into()),
+        Tree::Not(tree) => Matcher::Not(compile::<S>(*tree, patterns)?.into()),
         Tree::Match(comparison) => {
             let selector = comparison.selector.join(".");
             let path: Vec<&str> = comparison.selector.iter().map(String::as_str).collect();
             let field = S::field(&path).ok_or_else(|| format!("Selector {selector:?} is not valid"))?;
-            let test = test(field.kind, &comparison, &selector, regexes_left)?;
+            let test = test(field.kind, &comparison, &selector, patterns)?;
             Matcher::Match { field, test, negated: comparison.negated }
         }
     })
@@ -90,7 +113,7 @@ fn test(
     kind: Kind,
     comparison: &Comparison,
     selector: &str,
-    regexes_left: &mut usize,
+    patterns: &mut Patterns,
 ) -> Result<Test, String> {
     let Comparison { value, negated, .. } = comparison;
     let wrong = |type_name: &str, fault: &str| {
@@ -107,7 +130,7 @@ fn test(
         (Operator::Equal, Kind::Number) => Test::Number(number(value).map_err(|fault| wrong("Int", fault))?),
         (Operator::In, Kind::Text | Kind::Texts | Kind::Keys) => Test::In(value.clone()),
         (Operator::Empty, Kind::Texts | Kind::Keys | Kind::List) => Test::Empty,
-        (Operator::Matches, Kind::Text) => Test::Matches(regex(value, regexes_left)?),
+        (Operator::Matches, Kind::Text) => patterns.test(value)?,
         (operator, _) => {
             let name = match (operator, negated) {
                 (Operator::Equal, false) => "Equal",
@@ -145,24 +168,36 @@ fn number(text: &str) -> Result<i128, &'static str> {
     number.filter(|number| i64::try_from(*number).is_ok()).ok_or("value out of range")
 }
 
-fn regex(text: &str, left: &mut usize) -> Result<Regex, String> {
-    *left = left.checked_sub(1).ok_or_else(|| format!("more than {REGEXES_MAX} regular expressions"))?;
-    pattern(text).map_err(|fault| format!("Failed to compile regular expression {text:?}: {fault}"))
+impl Patterns {
+    fn test(&mut self, text: &str) -> Result<Test, String> {
+        let failed = |fault: String| format!("Failed to compile regular expression {text:?}: {fault}");
+        self.budget.as_mut().map_or(Ok(()), |budget| budget.spend(text)).map_err(|error| match error {
+            PatternError::TooMany => error.to_string(),
+            _ => failed(describe(error)),
+        })?;
+        if self.is_deferred {
+            return Ok(Test::Matches(text.into(), OnceLock::new()));
+        }
+        let regex = pattern::compile(text, REGEX_BYTES_MAX).map_err(|error| failed(describe(error)))?;
+        Ok(Test::Matches(text.into(), Some(regex).into()))
+    }
 }
 
-/// Compiles a regular expression from a client, with a limit for its size.
+/// Compiles a regular expression from a client, with limits for its size and its cost.
 ///
 /// # Errors
 /// Returns Go's prefix and the reason.
 pub fn pattern(text: &str) -> Result<Regex, String> {
-    let mut builder = RegexBuilder::new(text);
-    builder.size_limit(REGEX_BYTES_MAX).dfa_size_limit(REGEX_BYTES_MAX);
-    builder.build().map_err(|error| {
-        let text = error.to_string();
-        // The error has several lines that show the position. The last one contains the reason.
-        let fault = text.lines().last().unwrap_or_default();
-        format!("error parsing regexp: {}", fault.strip_prefix("error: ").unwrap_or(fault))
-    })
+    Budget::default().spend(text).map_err(describe)?;
+    pattern::compile(text, REGEX_BYTES_MAX).map_err(describe)
+}
+
+/// Returns Go's prefix and the reason why a regular expression is rejected.
+fn describe(error: impl Display) -> String {
+    let text = error.to_string();
+    // The error has several lines that show the position. The last one contains the reason.
+    let fault = text.lines().last().unwrap_or_default();
+    format!("error parsing regexp: {}", fault.strip_prefix("error: ").unwrap_or(fault))
 }
 
 impl<T: 'static> Matcher<T> {
@@ -182,7 +217,7 @@ impl Test {
     fn holds(&self, found: &Found, negated: bool) -> bool {
         let holds = match (self, found) {
             // As in Consul, a missing key satisfies both `matches` and `not matches`.
-            (Test::Matches(_), Found::Missing) => return true,
+            (Test::Matches(..), Found::Missing) => return true,
             (Test::Text(wanted), Found::Text(text)) => wanted == text,
             (Test::Flag(wanted), Found::Flag(flag)) => wanted == flag,
             (Test::Number(wanted), Found::Number(number)) => wanted == number,
@@ -191,7 +226,10 @@ impl Test {
             (Test::In(key), Found::Keys { has, .. }) => has(key),
             (Test::Empty, Found::Texts(texts)) => texts.is_empty(),
             (Test::Empty, Found::Keys { is_empty, .. } | Found::List { is_empty }) => *is_empty,
-            (Test::Matches(regex), Found::Text(text)) => regex.is_match(text),
+            (Test::Matches(pattern, compiled), Found::Text(text)) => {
+                let regex = compiled.get_or_init(|| pattern::compile(pattern, REGEX_BYTES_MAX).ok());
+                regex.as_ref().is_some_and(|regex| regex.is_match(text))
+            }
             _ => false,
         };
         holds != negated
@@ -262,8 +300,33 @@ mod tests {
         let large = invalid::<NodeRecord>("Node matches `(a{1000}){1000}`");
         assert!(large.contains("Compiled regex exceeds size limit"), "{large}");
         let many = |count| vec!["Node matches a"; count].join(" or ");
-        assert!(Filter::<NodeRecord>::parse(&many(REGEXES_MAX)).is_ok());
-        assert_eq!(invalid::<NodeRecord>(&many(REGEXES_MAX + 1)), "more than 32 regular expressions");
+        assert!(Filter::<NodeRecord>::parse(&many(pattern::PATTERNS_MAX)).is_ok());
+        assert_eq!(
+            invalid::<NodeRecord>(&many(pattern::PATTERNS_MAX + 1)),
+            "more than 32 regular expressions"
+        );
+        let costly = invalid::<NodeRecord>(&format!("Node matches `(?i){}`", r"[\s\S]".repeat(200)));
+        assert!(costly.contains("too many large character classes"), "{costly}");
+    }
+
+    #[test]
+    fn stored_filter_may_exceed_the_limits() {
+        let text = format!("Node matches `{}`", "(a)".repeat(100));
+        assert!(invalid::<NodeRecord>(&text).contains("more than 64 capture groups"));
+        assert!(Filter::<NodeRecord>::parse_stored(&text).unwrap().matches(&node(&"a".repeat(100))));
+    }
+
+    #[test]
+    fn deferred_filter_is_checked_at_once_and_compiled_for_its_first_record() {
+        assert!(Filter::<NodeRecord>::parse_deferred("Node matches `[`").is_err());
+        let filter = Filter::<NodeRecord>::parse_deferred("Node matches `^o`").unwrap();
+        let Some(Matcher::Match { test: Test::Matches(_, compiled), .. }) = &filter.0 else { panic!() };
+        assert!(compiled.get().is_none());
+        assert!(filter.matches(&node("oak")) && !filter.matches(&node("elm")));
+    }
+
+    fn node(name: &str) -> crate::catalog::Node {
+        crate::catalog::Node { name: name.into(), ..Default::default() }
     }
 
     #[test]

@@ -118,17 +118,28 @@ async fn create(call: Call) -> Outcome {
     }
     let id = Uuid::new_v4();
     let query = validate(decoded, id)?;
-    check_token(&call, &query)?;
-    propose(&call, QueryWrite::Create(query.into())).await?;
+    store(&call, query, QueryWrite::Create).await?;
     Ok(Reply::json(|json| json.object(|json| json.key("ID").text(&id.to_string()))))
 }
 
 async fn update(call: Call) -> Outcome {
     let (decoded, _) = decode(call.body()?)?;
     let query = validate(decoded, existing_id(&call)?)?;
-    check_token(&call, &query)?;
-    propose(&call, QueryWrite::Update(query.into())).await?;
+    store(&call, query, QueryWrite::Update).await?;
     Ok(Reply::empty())
+}
+
+/// Creates or updates a prepared query. The rights are checked first, because compiling a template takes time.
+async fn store(call: &Call, query: Query, write: fn(Box<Query>) -> QueryWrite) -> Result<(), HttpError> {
+    let write = write(query.clone().into());
+    call.check_command(&Command::Query(write.clone()))?;
+    check_template(&query)?;
+    check_token(call, &query)?;
+    propose(call, write).await
+}
+
+fn check_template(query: &Query) -> Result<(), HttpError> {
+    query.check_template().map_err(|fault| raft_error(format!("failed compiling template: {fault}")))
 }
 
 /// Checks the token with which a query will run.
@@ -190,7 +201,8 @@ struct DecodedQuery {
 /// Decodes and validates a prepared query with this ID.
 #[cfg(test)]
 pub fn definition(body: Object, id: Uuid) -> Result<Query, HttpError> {
-    validate(decode(body)?.0, id)
+    let query = validate(decode(body)?.0, id)?;
+    check_template(&query).map(|()| query)
 }
 
 /// Decodes a prepared query. Also returns the ID from the body.
@@ -267,7 +279,7 @@ fn texts(body: &mut Object, key: &str) -> Result<Option<Arc<[Text]>>, Malformed>
     Ok(body.texts(key)?.map(|texts| texts.into_iter().map(Text::from).collect()))
 }
 
-/// Validates a prepared query before it is proposed.
+/// Validates a prepared query, except for its template.
 fn validate(decoded: DecodedQuery, id: Uuid) -> Result<Query, HttpError> {
     let DecodedQuery { mut query, session, nearest } = decoded;
     let invalid = |text: String| HttpError::failed(format!("Invalid prepared query: {text}"));
@@ -284,7 +296,6 @@ fn validate(decoded: DecodedQuery, id: Uuid) -> Result<Query, HttpError> {
         let unknown = |_| raft_error(Refusal::NoSession(session.as_str().into()));
         query.session = Some(Uuid::try_parse(&session).map_err(unknown)?);
     }
-    query.check_template().map_err(|fault| raft_error(format!("failed compiling template: {fault}")))?;
     query.id = id;
     Ok(query)
 }

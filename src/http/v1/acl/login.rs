@@ -102,7 +102,7 @@ fn bind(
     let mut token = TokenWrite::default();
     for rule in catalog.binding_rules().filter(|rule| rule.auth_method == method.name) {
         if !rule.selector.is_empty() {
-            let selector = Filter::<LoginClaims>::parse(&rule.selector);
+            let selector = Filter::<LoginClaims>::parse_stored(&rule.selector);
             if !selector.map_err(|error| HttpError::failed(error.to_string()))?.matches(claims) {
                 continue;
             }
