@@ -507,9 +507,7 @@ impl Write<'_> {
             service.id = service.id_or_name().clone();
             self.put_service(&node, service);
         }
-        for check in register.checks {
-            self.put_check(&node, check);
-        }
+        self.put_checks(&node, register.checks);
         Ok(())
     }
 

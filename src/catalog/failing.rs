@@ -3,6 +3,7 @@
 
 use std::{cmp::Ordering, sync::Arc};
 
+use ahash::AHashSet;
 use imbl::OrdSet;
 
 use super::{
@@ -28,15 +29,16 @@ pub(super) struct FailingCheck(pub Arc<Check>);
 impl FailingIndex {
     /// Replaces the checks of a node or an instance.
     pub fn replace_checks(&mut self, former: &[Arc<Check>], current: &[Arc<Check>]) {
-        let only_in = |checks: &[Arc<Check>], others: &[Arc<Check>]| {
-            let is_new = |check: &&Arc<Check>| !others.iter().any(|other| Arc::ptr_eq(check, other));
-            let fails = |check: &&Arc<Check>| check.status != Status::Passing;
-            checks.iter().filter(fails).filter(is_new).cloned().map(FailingCheck).collect::<Vec<_>>()
-        };
-        for check in only_in(former, current) {
-            self.checks.remove(&check);
+        if std::ptr::eq(former, current) {
+            return;
         }
-        self.checks.extend(only_in(current, former));
+        let fails = |check: &&Arc<Check>| check.status != Status::Passing;
+        let mut gone: AHashSet<*const Check> = former.iter().filter(fails).map(Arc::as_ptr).collect();
+        let added = current.iter().filter(fails).filter(|check| !gone.remove(&Arc::as_ptr(check)));
+        self.checks.extend(added.cloned().map(FailingCheck));
+        for check in former.iter().filter(|check| gone.contains(&Arc::as_ptr(check))) {
+            self.checks.remove(&FailingCheck(check.clone()));
+        }
     }
 
     /// Replaces the checks of a node itself.

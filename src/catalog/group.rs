@@ -293,17 +293,6 @@ impl Clone for Chunk {
 }
 
 impl Instance {
-    pub(super) fn new(
-        node: Arc<Node>,
-        node_checks: Arc<[Arc<Check>]>,
-        service: Arc<Service>,
-        checks: Arc<[Arc<Check>]>,
-    ) -> Self {
-        let all_checks = node_checks.iter().chain(checks.iter());
-        let health = all_checks.map(|check| check.status.health()).max().unwrap_or(Health::Passing);
-        Instance { node, node_checks, service, checks, health }
-    }
-
     /// Returns whether the instance has a tag. Case is ignored.
     pub fn has_tag(&self, tag: &str) -> bool {
         self.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
@@ -317,6 +306,10 @@ impl Instance {
 
 /// Compares two texts without regard to ASCII case.
 pub(super) fn fold_cmp(a: &str, b: &str) -> Ordering {
+    // Records usually share the name of their node, which can be long.
+    if std::ptr::eq(a, b) {
+        return Ordering::Equal;
+    }
     a.bytes().map(|byte| byte.to_ascii_lowercase()).cmp(b.bytes().map(|byte| byte.to_ascii_lowercase()))
 }
 
@@ -327,7 +320,7 @@ mod tests {
     fn instance(node: &str) -> Arc<Instance> {
         let node = Node { name: node.into(), ..Node::default() };
         let service = Service { id: "s".into(), name: "s".into(), ..Service::default() };
-        Arc::new(Instance::new(Arc::new(node), Arc::new([]), Arc::new(service), Arc::new([])))
+        crate::catalog::NodeEntry::new(Arc::new(node), Arc::new([]), 0).join(Arc::new(service), Arc::new([]))
     }
 
     /// Chunks stay sorted, and each has between 1 and `CHUNK_MAX` instances.

@@ -50,9 +50,11 @@ mod subscribe;
 mod txn;
 mod view;
 mod write;
+mod write_checks;
 
 use std::{borrow::Cow, sync::Arc};
 
+use ahash::{AHashMap, AHashSet};
 use uuid::Uuid;
 
 pub use acl::{
@@ -159,6 +161,8 @@ pub struct NodeEntry {
     node: Arc<Node>,
     /// Checks of the node itself, sorted by ID.
     checks: Arc<[Arc<Check>]>,
+    /// The worst health of these checks.
+    health: Health,
     instances: imbl::OrdMap<Key, Arc<Instance>>,
     index: u64,
 }
@@ -269,6 +273,28 @@ impl Catalog {
 }
 
 impl NodeEntry {
+    fn new(node: Arc<Node>, checks: Arc<[Arc<Check>]>, index: u64) -> NodeEntry {
+        NodeEntry { node, health: worst_health(&checks), checks, instances: imbl::OrdMap::new(), index }
+    }
+
+    /// Replaces the checks of the node itself, and returns the former ones. The caller then rebuilds the instances.
+    fn set_checks(&mut self, checks: Arc<[Arc<Check>]>) -> Arc<[Arc<Check>]> {
+        self.health = worst_health(&checks);
+        std::mem::replace(&mut self.checks, checks)
+    }
+
+    /// Returns an instance on this node, without adding it.
+    fn join(&self, service: Arc<Service>, checks: Arc<[Arc<Check>]>) -> Arc<Instance> {
+        let (node, node_checks) = (self.node.clone(), self.checks.clone());
+        Arc::new(Instance {
+            node,
+            node_checks,
+            service,
+            health: self.health.max(worst_health(&checks)),
+            checks,
+        })
+    }
+
     pub fn node(&self) -> &Arc<Node> {
         &self.node
     }
@@ -298,10 +324,30 @@ impl NodeEntry {
         self.index
     }
 
+    /// Returns the checks with these IDs, by lower-cased ID. It reads the checks of the node only once.
+    pub(crate) fn find_checks<'a>(
+        &'a self,
+        ids: impl IntoIterator<Item = &'a str>,
+    ) -> AHashMap<Cow<'a, str>, &'a Arc<Check>> {
+        let (mut missing, mut found): (AHashSet<_>, _) =
+            (ids.into_iter().map(fold).collect(), AHashMap::new());
+        let mut checks = self.all_checks();
+        while !missing.is_empty()
+            && let Some(check) = checks.next()
+        {
+            found.extend(missing.take(&fold(&check.id)).map(|id| (id, check)));
+        }
+        found
+    }
+
     /// Returns all checks on the node: first its own, then those of its services.
     pub fn all_checks(&self) -> impl Iterator<Item = &Arc<Check>> {
         self.checks.iter().chain(self.instances().flat_map(|instance| instance.checks.iter()))
     }
+}
+
+fn worst_health(checks: &[Arc<Check>]) -> Health {
+    checks.iter().map(|check| check.status.health()).max().unwrap_or(Health::Passing)
 }
 
 fn reversed(name: &str) -> Key {
@@ -388,6 +434,8 @@ impl Catalog {
                     Arc::ptr_eq(&instance.node_checks, &node_entry.checks),
                     "instance {id} on {name} has outdated node checks"
                 );
+                let health = instance.all_checks().map(|check| check.status.health()).max();
+                assert_eq!(instance.health, health.unwrap_or(Health::Passing), "health of {id} on {name}");
                 assert!(instance.checks.iter().all(|check| check.service_id.eq_ignore_ascii_case(id)));
                 assert!(
                     node_entry.instance(&fold(id)).is_some(),

@@ -397,7 +397,7 @@ impl Building {
         let checks: Arc<[Arc<Check>]> =
             checks.into_iter().map(|check| self.shared_check(check, &node, None)).collect();
         self.catalog.failing.replace_node_checks(&key, &[], &checks);
-        let mut home = NodeEntry { node, checks, instances: Default::default(), index };
+        let mut home = NodeEntry::new(node, checks, index);
         self.add_instances(&mut home, services)?;
         if let Some(id) = home.node.id {
             self.catalog.ids.insert(id, key.clone());
@@ -445,7 +445,7 @@ impl Building {
         let (key, service) = (fold_key(&gathered.name), Arc::new(service));
         let checks =
             checks.into_iter().map(|check| self.shared_check(check, &home.node, Some(&service))).collect();
-        let instance = Arc::new(Instance::new(home.node.clone(), home.checks.clone(), service, checks));
+        let instance = home.join(service, checks);
         self.catalog.failing.replace_checks(&[], &instance.checks);
         if let Some(gathered) = self.groups.get_mut(&key) {
             gathered.instances.push(instance.clone());

@@ -173,8 +173,9 @@ impl Write<'_> {
         let Some(node_entry) = self.catalog.node(&fold(&session.node)) else {
             return Err(Refusal::NoSuchNode);
         };
+        let checks = node_entry.find_checks(session.all_checks().map(|id| &**id));
         for id in session.all_checks() {
-            match node_entry.all_checks().find(|check| check.id.eq_ignore_ascii_case(id)) {
+            match checks.get(&fold(id)) {
                 None => return Err(Refusal::NoSuchCheck(id.clone())),
                 Some(check) if check.status == Status::Critical => {
                     return Err(Refusal::CriticalCheck(id.clone()));

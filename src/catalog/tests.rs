@@ -5,6 +5,7 @@ mod overview;
 mod permitted;
 mod replica;
 mod restore;
+mod scaling;
 mod state;
 
 use super::*;

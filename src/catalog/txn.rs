@@ -338,7 +338,7 @@ impl Write<'_> {
                 if id.is_empty() {
                     return Err(Refusal::NoCheckId(node).to_string());
                 }
-                self.put_check(&key, check);
+                self.put_checks(&key, vec![check]);
                 results.extend(self.find_check(&key, &id).map(OpResult::Check));
             }
             RowVerb::DeleteCas if modified.is_some_and(|modified| modified != check.modified) => {

@@ -3,14 +3,14 @@
 //! Each function also updates the joined instances, and records which tables and topics changed. Writing a
 //! record that equals the stored one changes nothing.
 
-use std::{mem::replace, sync::Arc};
+use std::sync::Arc;
 
 use super::{
     Access, Catalog, Changes, Instance, Key, Mismatch, NodeEntry, RowKey, ServiceEntry, Table, Topic,
     address_index::AddressEntry,
     fold, fold_key,
     intern::alike,
-    record::{Check, Node, Service, Status, Text},
+    record::{Check, Node, Service, Text},
     replica::differ_in_replicas,
 };
 
@@ -96,7 +96,7 @@ impl<'a> Write<'a> {
         self.store_node(key, node, former);
         let checks: Arc<[Arc<Check>]> = checks.into();
         let node_entry = self.node_entry(key);
-        let former = replace(&mut node_entry.checks, checks.clone());
+        let former = node_entry.set_checks(checks.clone());
         node_entry.index = index;
         self.catalog.failing.replace_node_checks(key, &former, &checks);
         self.rebuild_instances(key);
@@ -140,9 +140,7 @@ impl<'a> Write<'a> {
             // The service ID now has another name, so the instance moves to the service with that name.
             self.remove_instance(&former);
         }
-        let service = Arc::new(service);
-        let instance = Instance::new(node_entry.node.clone(), node_entry.checks.clone(), service, checks);
-        self.insert_instance(&key, &name, fold_key(&id), Arc::new(instance));
+        self.insert_instance(&key, &name, fold_key(&id), node_entry.join(Arc::new(service), checks));
     }
 
     /// Stores an instance as another catalog has it, with those of its checks that do not pass. `index` is that of the
@@ -193,53 +191,6 @@ impl<'a> Write<'a> {
         Ok(())
     }
 
-    pub fn put_check(&mut self, node: &Key, mut check: Check) {
-        let Some(node_entry) = self.catalog.nodes.get(node).cloned() else { return };
-        check.node = node_entry.node.name.clone();
-        if let Some(service) = node_entry.instance(&fold(&check.service_id)).map(|instance| &instance.service)
-        {
-            check.service_id = service.id.clone();
-            check.service_name = service.name.clone();
-            check.service_tags = service.tags.clone();
-        }
-        if check.status == Status::Critical {
-            self.end_sessions_of_check(node, &check.id);
-        }
-        check.created = self.index;
-        let former = node_entry.all_checks().find(|former| former.id.eq_ignore_ascii_case(&check.id));
-        if let Some(former) = former {
-            (check.created, check.modified) = (former.created, former.modified);
-            if check == **former {
-                return;
-            }
-            self.touch_state(former);
-            if former.service_id != check.service_id {
-                // The check continues to exist under another service, so sessions that depend on it do not
-                // end.
-                self.delete_check(node, &node_entry, &former.id);
-            }
-        }
-        check.modified = self.index;
-        self.store_check(node, check, former);
-    }
-
-    fn store_check(&mut self, node: &Key, mut check: Check, former: Option<&Arc<Check>>) {
-        let Some(node_entry) = self.catalog.nodes.get(node).cloned() else { return };
-        let instance = node_entry.instance(&fold(&check.service_id));
-        let neighbour = self.similar_check(&node_entry, instance, &check.id);
-        let similar: Vec<&Check> = former.into_iter().chain(&neighbour).map(|other| &**other).collect();
-        self.catalog.words.check(&mut check, &similar);
-        let check = Arc::new(check);
-        self.touch_check(node, &check);
-        match instance {
-            Some(instance) => {
-                let checks = with_check(&instance.checks, check);
-                self.replace(instance, |instance| instance.checks = checks.clone());
-            }
-            None => self.set_node_checks(node, with_check(&node_entry.checks, check)),
-        }
-    }
-
     /// Removes a node with its services, checks, sessions and coordinates. Does nothing if the node does not
     /// exist.
     pub fn remove_node(&mut self, node: &Key) {
@@ -284,34 +235,8 @@ impl<'a> Write<'a> {
         self.touch_service_row(node);
     }
 
-    pub fn remove_check(&mut self, node: &Key, id: &str) {
-        let Some(node_entry) = self.catalog.nodes.get(node).cloned() else { return };
-        if node_entry.all_checks().any(|check| check.id.eq_ignore_ascii_case(id)) {
-            self.end_sessions_of_check(node, id);
-            self.delete_check(node, &node_entry, id);
-        }
-    }
-
-    fn delete_check(&mut self, node: &Key, node_entry: &NodeEntry, id: &str) {
-        let is_it = |check: &Arc<Check>| check.id.eq_ignore_ascii_case(id);
-        let without =
-            |checks: &Arc<[Arc<Check>]>| checks.iter().filter(|check| !is_it(check)).cloned().collect();
-        if let Some(check) = node_entry.checks.iter().find(|check| is_it(check)) {
-            self.set_node_checks(node, without(&node_entry.checks));
-            self.touch_check(node, check);
-            self.touch(Table::Services, []);
-        } else if let Some(instance) =
-            node_entry.instances().find(|instance| instance.checks.iter().any(is_it))
-        {
-            for check in instance.checks.iter().filter(|check| is_it(check)) {
-                self.touch_check(node, check);
-            }
-            self.replace(instance, |instance| instance.checks = without(&instance.checks));
-        }
-    }
-
-    fn set_node_checks(&mut self, node: &Key, checks: Arc<[Arc<Check>]>) {
-        let former = replace(&mut self.node_entry(node).checks, checks.clone());
+    pub(super) fn set_node_checks(&mut self, node: &Key, checks: Arc<[Arc<Check>]>) {
+        let former = self.node_entry(node).set_checks(checks.clone());
         self.catalog.failing.replace_node_checks(node, &former, &checks);
         if differ_in_replicas(&former, &checks) {
             self.changes.rows.push(RowKey::Node(node.clone()));
@@ -322,8 +247,7 @@ impl<'a> Write<'a> {
     fn insert_node(&mut self, key: &Key, node: Arc<Node>) {
         let mut key = key.clone();
         alike(&mut key, [&node.name]);
-        let node_entry =
-            NodeEntry { node, checks: Arc::new([]), instances: Default::default(), index: self.index };
+        let node_entry = NodeEntry::new(node, Arc::new([]), self.index);
         self.catalog.add_node_name(key.clone());
         self.catalog.nodes.insert(key, Arc::new(node_entry));
     }
@@ -332,20 +256,15 @@ impl<'a> Write<'a> {
     fn rebuild_instances(&mut self, node: &Key) {
         let Some(node_entry) = self.catalog.nodes.get(node).cloned() else { return };
         for instance in node_entry.instances() {
-            self.replace(instance, |instance| {
-                instance.node = node_entry.node.clone();
-                instance.node_checks = node_entry.checks.clone();
-            });
+            self.replace(&node_entry, instance, instance.checks.clone());
         }
     }
 
-    /// Replaces an instance by a modified copy, both in its node and in its service.
-    fn replace(&mut self, former: &Instance, change: impl Fn(&mut Instance)) {
-        let mut instance = former.clone();
-        change(&mut instance);
-        let instance = Instance::new(instance.node, instance.node_checks, instance.service, instance.checks);
-        let (name, id) = (instance.service.name.clone(), fold_key(&instance.service.id));
-        self.insert_instance(&fold_key(&name), &name, id, Arc::new(instance));
+    /// Replaces an instance by a copy with this node and these checks, both in its node and in its service.
+    pub(super) fn replace(&mut self, node_entry: &NodeEntry, former: &Instance, checks: Arc<[Arc<Check>]>) {
+        let Service { name, id, .. } = &*former.service;
+        let instance = node_entry.join(former.service.clone(), checks);
+        self.insert_instance(&fold_key(name), name, fold_key(id), instance);
     }
 
     fn insert_instance(&mut self, key: &Key, name: &Text, id: Key, instance: Arc<Instance>) {
@@ -431,8 +350,9 @@ impl<'a> Write<'a> {
 
     /// Returns the corresponding check of a neighbouring instance or node. It probably has equal texts that
     /// can be shared.
-    fn similar_check(
+    pub(super) fn similar_check(
         &self,
+        node: &Key,
         node_entry: &NodeEntry,
         instance: Option<&Arc<Instance>>,
         id: &str,
@@ -445,11 +365,11 @@ impl<'a> Write<'a> {
                     .clone()
             }
             None => {
-                let neighbour = self.previous_node(&fold_key(&node_entry.node.name))?;
+                let neighbour = self.previous_node(node)?;
                 self.catalog.nodes.get(&fold_key(&neighbour.name))?.checks.clone()
             }
         };
-        checks.iter().find(|check| *check.id == *id).or(checks.first()).cloned()
+        checks.get(checks.binary_search_by(|check| (*check.id).cmp(id)).unwrap_or(0)).cloned()
     }
 
     fn similar_instance(&self, service: &Key, node: &str, id: &str) -> Option<Arc<Instance>> {
@@ -491,12 +411,8 @@ impl<'a> Write<'a> {
     }
 
     fn touch_check(&mut self, node: &Key, check: &Check) {
-        self.touch_state(check);
-        self.touch(Table::Checks, [Topic::Checks, Topic::NodeChecks(node.clone())]);
-    }
-
-    fn touch_state(&mut self, check: &Check) {
-        self.touch(Table::Checks, [Topic::State(check.status.clone())]);
+        let state = Topic::State(check.status.clone());
+        self.touch(Table::Checks, [state, Topic::Checks, Topic::NodeChecks(node.clone())]);
     }
 
     pub(super) fn touch<const N: usize>(&mut self, table: Table, topics: [Topic; N]) {
@@ -522,13 +438,4 @@ impl<'a> Write<'a> {
         service_entry.index = self.index;
         self.catalog.failing.update_service(service_entry, failed);
     }
-}
-
-/// Returns the checks with `check` added, or in place of the one with the same ID.
-fn with_check(checks: &[Arc<Check>], check: Arc<Check>) -> Arc<[Arc<Check>]> {
-    let mut checks: Vec<_> =
-        checks.iter().filter(|other| !other.id.eq_ignore_ascii_case(&check.id)).cloned().collect();
-    let at = checks.partition_point(|other| other.id < check.id);
-    checks.insert(at, check);
-    checks.into()
 }

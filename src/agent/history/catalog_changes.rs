@@ -1,6 +1,9 @@
 //! Finds out what has happened to nodes, instances and checks from two versions of the catalog. It does no I/O.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use crate::{
     catalog::{Catalog, Check, Health, Instance, Node, NodeEntry, RowKey, Status, Text, fold},
@@ -56,14 +59,14 @@ impl CatalogChanges {
             )];
         };
         let mut comparison =
-            Comparison { former: &former, current, own_checks: Vec::new(), is_replica: false };
+            Comparison { former: &former, current, own_checks: HashMap::new(), is_replica: false };
         if let Some(own) = &self.replica_on {
             let own = fold(own);
             let entries = [former.node(&own), current.node(&own)];
             let instances = entries.iter().flatten().flat_map(|entry| entry.instances());
             changed.extend(instances.map(|it| RowKey::Instance((&*own).into(), fold(&it.service.id).into())));
             changed.insert(RowKey::Node((&*own).into()));
-            comparison.own_checks = own_checks();
+            comparison.own_checks = own_checks().into_iter().map(|own| (own.id.clone(), own)).collect();
             comparison.is_replica = true;
         }
         let mut rows = changed.iter().filter(|row| !row.is_only_index());
@@ -85,8 +88,8 @@ impl CatalogChanges {
 struct Comparison<'a> {
     former: &'a Catalog,
     current: &'a Catalog,
-    /// Checks of this agent with their output, if the catalog lacks it.
-    own_checks: Vec<Arc<Check>>,
+    /// Checks of this agent with their output, if the catalog lacks it, by ID.
+    own_checks: HashMap<Text, Arc<Check>>,
     is_replica: bool,
 }
 
@@ -135,7 +138,10 @@ impl Comparison<'_> {
         instance: Option<&Arc<Instance>>,
         events: &mut Vec<AgentEvent>,
     ) {
-        let find = |checks: &[Arc<Check>], id: &str| checks.iter().find(|check| *check.id == *id).cloned();
+        // The checks are sorted by ID.
+        let find = |checks: &[Arc<Check>], id: &str| {
+            checks.binary_search_by(|check| (*check.id).cmp(id)).ok().map(|at| checks[at].clone())
+        };
         let mut add = |check: &Check, status: &'static str, change: String| {
             let name = check.name_or_id();
             let owner = match instance {
@@ -167,7 +173,7 @@ impl Comparison<'_> {
 
     /// Returns the first line of a check's output.
     fn output(&self, check: &Check) -> String {
-        let own = self.own_checks.iter().find(|own| own.id == check.id && own.node == check.node);
+        let own = self.own_checks.get(&check.id).filter(|own| own.node == check.node);
         let output = output_or_reason(own.map_or(check, |own| own));
         let line = output.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
         line[..line.floor_char_boundary(OUTPUT_BYTES_MAX)].to_string()

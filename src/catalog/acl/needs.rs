@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use ahash::AHashSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -99,7 +100,9 @@ impl Catalog {
 
     /// Returns whether a command still needs only these rights.
     pub(in crate::catalog) fn is_permitted(&self, command: &Command, rights: &[OwnedRight]) -> bool {
-        self.needs(command).iter().all(|need| need.any_of.iter().any(|right| rights.contains(right)))
+        let key = |right: &OwnedRight| (right.resource as u8, right.operation as u8, right.name.clone());
+        let rights: AHashSet<_> = rights.iter().map(key).collect();
+        self.needs(command).iter().all(|need| need.any_of.iter().any(|right| rights.contains(&key(right))))
     }
 
     /// Returns the right to read or write a prepared query. One without a name belongs to the node of its session.
@@ -121,14 +124,22 @@ impl Catalog {
         if let Some(service) = service {
             needs.extend(needs_of_service(entry, service));
         }
+        let stored = entry.map(|entry| entry.find_checks(checks.iter().map(|check| &*check.id)));
+        // Many checks have the same owner, and its name can be long.
+        let mut known = AHashSet::new();
         for check in checks {
             let is_of = |service: &&Service| service.id_or_name().eq_ignore_ascii_case(&check.service_id);
             let service = service.as_ref().filter(is_of).filter(|_| !check.service_id.is_empty());
             let new = match service {
-                Some(service) => Some(write_service(&service.name)),
-                None => right_for_check(entry, &node.name, check, Operation::Write),
+                Some(service) => Some((Resource::Service, &*service.name)),
+                None => new_owner(entry, &node.name, check),
             };
-            needs.extend(new.into_iter().chain(stored_check(entry, check, Operation::Write)));
+            let stored = stored.as_ref().and_then(|stored| stored.get(&fold(&check.id)));
+            for (resource, name) in new.into_iter().chain(stored.map(|stored| stored_owner(stored))) {
+                if known.insert((resource as u8, std::ptr::from_ref(name))) {
+                    needs.push(OwnedRight::new(resource, Operation::Write, name));
+                }
+            }
         }
         needs
     }
@@ -249,20 +260,32 @@ fn right_for_check(
     check: &Check,
     operation: Operation,
 ) -> Option<OwnedRight> {
+    new_owner(entry, node, check).map(|(resource, name)| OwnedRight::new(resource, operation, name))
+}
+
+/// Returns the node or service of a check as the request describes it. `None` if its service does not exist.
+fn new_owner<'a>(
+    entry: Option<&'a Arc<NodeEntry>>,
+    node: &'a str,
+    check: &Check,
+) -> Option<(Resource, &'a str)> {
     if check.service_id.is_empty() {
-        return Some(OwnedRight::new(Resource::Node, operation, node));
+        return Some((Resource::Node, node));
     }
-    let instance = entry?.instance(&fold(&check.service_id))?;
-    Some(OwnedRight::new(Resource::Service, operation, &*instance.service.name))
+    Some((Resource::Service, &entry?.instance(&fold(&check.service_id))?.service.name))
 }
 
 /// Returns the right for the stored check with the same ID, which may belong to another service.
 fn stored_check(entry: Option<&Arc<NodeEntry>>, check: &Check, operation: Operation) -> Option<OwnedRight> {
-    let stored = find_check(entry?, &check.id)?;
-    Some(match stored.service_id.is_empty() {
-        true => OwnedRight::new(Resource::Node, operation, &*stored.node),
-        false => OwnedRight::new(Resource::Service, operation, &*stored.service_name),
-    })
+    let (resource, name) = stored_owner(find_check(entry?, &check.id)?);
+    Some(OwnedRight::new(resource, operation, name))
+}
+
+fn stored_owner(stored: &Check) -> (Resource, &str) {
+    match stored.service_id.is_empty() {
+        true => (Resource::Node, &stored.node),
+        false => (Resource::Service, &stored.service_name),
+    }
 }
 
 fn find_check<'a>(entry: &'a Arc<NodeEntry>, id: &str) -> Option<&'a Arc<Check>> {

@@ -540,13 +540,13 @@ fn ids(
     kind: LinkKind,
     find: impl Fn(&Link) -> Option<Uuid>,
 ) -> Result<Vec<Uuid>, AclRefusal> {
-    let mut ids = Vec::with_capacity(links.len());
+    let (mut ids, mut known) = (Vec::with_capacity(links.len()), ahash::AHashSet::new());
     for link in links {
         let id = find(link).ok_or_else(|| match link {
             Link::Id(id) => AclRefusal::NoLinkById { kind, id: *id },
             Link::Name(name) => AclRefusal::NoLinkByName { kind, name: name.clone() },
         })?;
-        if !ids.contains(&id) {
+        if known.insert(id) {
             ids.push(id);
         }
     }
