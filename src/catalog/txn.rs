@@ -109,11 +109,12 @@ impl Catalog {
     /// # Errors
     /// Returns all operations that failed.
     pub fn dry_run(&self, ops: Vec<Op>) -> Result<Vec<OpResult>, Vec<OpError>> {
-        self.clone().run(ops, |_, _, _| ()).0
+        self.clone().run(ops, |_, _, _| true).0
     }
 
-    /// Calls a function before each operation, with the catalog as earlier operations leave it. Nothing is written.
-    pub(super) fn before_each(&self, ops: Vec<Op>, call: impl FnMut(&Catalog, usize, &Op)) {
+    /// Calls a function before each operation, with the catalog as earlier operations leave it. An operation is skipped
+    /// if the function returns `false`. Nothing is written.
+    pub(super) fn before_each(&self, ops: Vec<Op>, call: impl FnMut(&Catalog, usize, &Op) -> bool) {
         let _ = self.clone().run(ops, call);
     }
 
@@ -121,7 +122,7 @@ impl Catalog {
     pub(super) fn transact(&mut self, ops: Vec<Op>) -> (Result<Vec<OpResult>, Refusal>, Changes) {
         let mut next = self.clone();
         next.words = std::mem::take(&mut self.words);
-        match next.run(ops, |_, _, _| ()) {
+        match next.run(ops, |_, _, _| true) {
             (Ok(results), changes) => {
                 *self = next;
                 (Ok(results), changes)
@@ -133,16 +134,18 @@ impl Catalog {
         }
     }
 
-    /// Runs operations, and calls `before` before each of them.
+    /// Runs operations, except those for which `before` returns `false`.
     fn run(
         &mut self,
         ops: Vec<Op>,
-        mut before: impl FnMut(&Catalog, usize, &Op),
+        mut before: impl FnMut(&Catalog, usize, &Op) -> bool,
     ) -> (Result<Vec<OpResult>, Vec<OpError>>, Changes) {
         let (mut results, mut errors) = (Vec::new(), Vec::new());
         let mut write = Write::new(self);
         for (at, op) in ops.into_iter().enumerate() {
-            before(write.catalog, at, &op);
+            if !before(write.catalog, at, &op) {
+                continue;
+            }
             let done = match op {
                 Op::Kv(op) => write.kv_op(op, &mut results),
                 Op::Node { verb, node } => write.node_op(verb, *node, &mut results),

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     acl::{Operation, Resource, Right},
     catalog::{
-        Blob, Catalog, Check, Command, KvOp, KvVerb, Node, NodeEntry, Op, Query, QueryWrite, Register,
-        RowVerb, Service, SessionWrite, Target, fold,
+        Authorization, Blob, Catalog, Check, Command, KvOp, KvVerb, Node, NodeEntry, Op, OpError, Query,
+        QueryWrite, Register, RowVerb, Service, SessionWrite, Target, fold,
     },
 };
 
@@ -173,14 +173,29 @@ impl Catalog {
 
     /// Returns the needs of each operation in a transaction, given the results of the operations before it.
     pub fn needs_of_txn(&self, ops: &[Op]) -> Vec<Need> {
+        self.needs_if(ops, |_| true)
+    }
+
+    /// Returns the operations of a transaction for which the caller lacks a right. They are not tried, so that a caller
+    /// without rights causes little work.
+    pub(crate) fn denied_ops(&self, ops: &[Op], caller: &Authorization) -> Vec<OpError> {
+        caller.denied_ops(&self.needs_if(ops, |need| caller.meet(need).is_ok()))
+    }
+
+    /// Returns the needs of each operation, given the results of the earlier operations whose needs are met.
+    fn needs_if(&self, ops: &[Op], is_met: impl Fn(&Need) -> bool) -> Vec<Need> {
         let mut needs = Vec::new();
         let mut add = |catalog: &Catalog, at, op: &Op| {
+            let first = needs.len();
             needs.extend(catalog.needs_of_op(op).into_iter().map(|right| Need { at, ..Need::one(right) }));
+            needs[first..].iter().all(&is_met)
         };
         // The rights for operations on keys do not depend on the stored data. These operations change no other rows.
         let (keys, others): (Vec<_>, Vec<_>) =
             ops.iter().enumerate().partition(|(_, op)| matches!(op, Op::Kv(_)));
-        keys.into_iter().for_each(|(at, op)| add(self, at, op));
+        for (at, op) in keys {
+            add(self, at, op);
+        }
         if !others.is_empty() {
             let (positions, others): (Vec<usize>, Vec<Op>) =
                 others.into_iter().map(|(at, op)| (at, op.clone())).unzip();

@@ -28,6 +28,7 @@ mod snapshot;
 mod status;
 mod telemetry;
 mod txn;
+mod txn_results;
 mod unsupported;
 
 use super::route::Route;

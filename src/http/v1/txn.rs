@@ -2,10 +2,12 @@
 
 use hyper::StatusCode;
 
-use super::register;
+use super::{register, txn_results};
 use crate::{
     acl::{Operation, Resource},
-    catalog::{Answer, Authorization, Command, KvOp, Op, OpError, OpResult, Refusal, RowVerb, Text},
+    catalog::{
+        Answer, Authorization, Blob, Catalog, Command, KvOp, Op, OpError, OpResult, Refusal, RowVerb, Text,
+    },
     http::{
         call::Call,
         encode::{self, Json},
@@ -36,19 +38,43 @@ async fn txn(call: Call) -> Outcome {
     let mut ops = operations(&call.body, call.api.datacenter()).map_err(malformed)?;
     ops.iter_mut().for_each(|op| hide_existence(&call, op));
     check_limits(&ops, call.api.settings.load().limits.kv_value_bytes_max)?;
-    let denied = denied_lists(&call, &ops)?;
+    let denied = denied_lists(&call, &ops);
     if !denied.is_empty() {
         return Ok(refusal(|json| write_faults(json, &denied)));
-    }
-    if ops.iter().all(Op::is_read) && !ops.is_empty() {
-        return Ok(read_only(&call, ops));
     }
     if ops.is_empty() {
         return Ok(results(&[]));
     }
+    let (bytes_max, catalog) = (txn_results::bytes_max(&call.api.settings.load().limits), call.catalog());
+    let denied =
+        catalog.authorization().map_or_else(Vec::new, |caller| catalog.unfiltered().denied_ops(&ops, caller));
+    if denied.is_empty() {
+        check_key_count(catalog.unfiltered(), &ops)?;
+    }
+    if ops.iter().all(Op::is_read) {
+        let found = if denied.is_empty() { catalog.unfiltered().dry_run(ops) } else { Err(denied) };
+        return read_only(&call, found, bytes_max);
+    }
+    if !denied.is_empty() {
+        return Ok(refusal(|json| write_faults(json, &denied)));
+    }
+    // Servers apply a transaction whatever the size of its results, because older ones know no limit.
+    if ops.iter().any(returns_stored_data)
+        && let Ok(found) = catalog.unfiltered().dry_run(ops.clone())
+    {
+        txn_results::check_size(&visible(&call, found), bytes_max)?;
+    }
+    drop(catalog);
     match call.propose(Command::Txn(ops)).await? {
         Ok(applied) => Ok(match applied.answer {
-            Answer::Found(found) => results(&visible(&call, found)),
+            Answer::Found(found) => {
+                let found = visible(&call, found);
+                // Other writes may have added data since the size was checked.
+                let too_large =
+                    |_| HttpError::failed("Transaction was applied, but its results are too large");
+                txn_results::check_size(&found, bytes_max.saturating_mul(2)).map_err(too_large)?;
+                results(&found)
+            }
             Answer::Done | Answer::NotDone => results(&[]),
         }),
         Err(Refusal::Txn(faults)) => Ok(refusal(|json| write_faults(json, &faults))),
@@ -61,31 +87,39 @@ pub fn operations(body: &[u8], own: &Text) -> Result<Vec<Op>, Malformed> {
     Object::parse_list(body)?.into_iter().filter_map(|body| decode(body, own).transpose()).collect()
 }
 
+/// Returns whether the result of an operation can be larger than the operation.
+fn returns_stored_data(op: &Op) -> bool {
+    match op {
+        Op::Kv(op) => op.verb.starts_with("get"),
+        Op::Node { verb, .. } | Op::Service { verb, .. } => *verb == RowVerb::Get,
+        // A check that is written gets the tags of its service.
+        Op::Check { verb, .. } => !matches!(verb, RowVerb::Delete | RowVerb::DeleteCas),
+    }
+}
+
 /// Answers a transaction that only reads.
-fn read_only(call: &Call, ops: Vec<Op>) -> Reply {
+fn read_only(call: &Call, found: Result<Vec<OpResult>, Vec<OpError>>, bytes_max: usize) -> Outcome {
     let contact = call.api.cluster.contact();
     let meta = |json: &mut Json| {
         let is_filtered = call.authorization.as_ref().is_some_and(Authorization::is_filtered);
         encode::query_meta(json, 1, "", contact, is_filtered);
     };
-    let catalog = call.catalog();
-    let denied = call.authorization.as_ref().map_or_else(Vec::new, |authorization| {
-        authorization.denied_ops(&catalog.unfiltered().needs_of_txn(&ops))
-    });
-    let found = if denied.is_empty() { catalog.unfiltered().dry_run(ops) } else { Err(denied) };
     let reply = match found.map(|found| visible(call, found)) {
-        Ok(found) => Reply::json(|json| {
-            json.object(|json| {
-                write_results(json, &found);
-                meta(json);
-            });
-        }),
+        Ok(found) => {
+            txn_results::check_size(&found, bytes_max)?;
+            Reply::json(|json| {
+                json.object(|json| {
+                    txn_results::write(json, &found);
+                    meta(json);
+                });
+            })
+        }
         Err(faults) => refusal(|json| {
             write_faults(json, &faults);
             meta(json);
         }),
     };
-    reply.with_contact(contact)
+    Ok(reply.with_contact(contact))
 }
 
 /// A read of a missing key fails. If the caller may not read the key, it succeeds without a result whether the key
@@ -100,29 +134,32 @@ fn hide_existence(call: &Call, op: &mut Op) {
     }
 }
 
-/// Returns the lists of keys that the caller may not request, if lists need their own right.
-///
-/// # Errors
-/// If all lists together have too many keys.
-fn denied_lists(call: &Call, ops: &[Op]) -> Result<Vec<OpError>, HttpError> {
-    let lists = ops.iter().enumerate().filter_map(|(at, op)| match op {
+/// Returns the prefixes whose keys a transaction reads, with the positions of their operations.
+fn lists(ops: &[Op]) -> impl Iterator<Item = (usize, &Blob)> {
+    ops.iter().enumerate().filter_map(|(at, op)| match op {
         Op::Kv(op) if &*op.verb == "get-tree" => Some((at, &op.key)),
         _ => None,
+    })
+}
+
+/// Returns the lists of keys that the caller may not request, if lists need their own right.
+fn denied_lists(call: &Call, ops: &[Op]) -> Vec<OpError> {
+    let needs_right = call.api.cluster.acls().is_some_and(|acls| acls.settings().key_list_policy);
+    let denied = lists(ops).filter(|_| needs_right).filter_map(|(at, prefix)| {
+        let error = call.check(Resource::Key, Operation::List, &**prefix).err()?;
+        Some(OpError { at, what: error.text })
     });
-    let (catalog, mut denied, mut results) = (call.catalog(), Vec::new(), 0);
-    for (at, prefix) in lists {
-        results += catalog.unfiltered().entries_under(prefix).take(RESULTS_MAX + 1 - results).count();
-        if results > RESULTS_MAX {
-            let text = format!("Transaction reads too many keys (more than {RESULTS_MAX})");
-            return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
-        }
-        if call.api.cluster.acls().is_some_and(|acls| acls.settings().key_list_policy)
-            && let Err(error) = call.check(Resource::Key, Operation::List, &**prefix)
-        {
-            denied.push(OpError { at, what: error.text.to_string() });
-        }
+    denied.collect()
+}
+
+/// # Errors
+/// If all lists together have too many keys.
+fn check_key_count(catalog: &Catalog, ops: &[Op]) -> Result<(), HttpError> {
+    if lists(ops).flat_map(|(_, prefix)| catalog.entries_under(prefix)).nth(RESULTS_MAX).is_none() {
+        return Ok(());
     }
-    Ok(denied)
+    let text = format!("Transaction reads too many keys (more than {RESULTS_MAX})");
+    Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text))
 }
 
 /// Returns the results without the keys that the caller may not read.
@@ -200,27 +237,13 @@ fn decode_kv(mut body: Object) -> Result<Op, Malformed> {
 }
 
 fn results(found: &[OpResult]) -> Reply {
-    Reply::json(|json| json.object(|json| write_results(json, found)))
+    Reply::json(|json| json.object(|json| txn_results::write(json, found)))
 }
 
 fn refusal(fill: impl FnOnce(&mut Json)) -> Reply {
     let mut json = Json::default();
     json.object(fill);
     Reply::new(StatusCode::CONFLICT, Body::Json(json.into_bytes()))
-}
-
-fn write_results(json: &mut Json, found: &[OpResult]) {
-    json.key("Results").list(|json| {
-        for one in found {
-            json.object(|json| match one {
-                OpResult::Entry(entry) => encode::entry(json.key("KV"), entry),
-                OpResult::Node(node) => encode::node(json.key("Node"), node),
-                OpResult::Service(service) => encode::node_service_of_txn(json.key("Service"), service),
-                OpResult::Check(check) => encode::check_of_txn(json.key("Check"), check),
-            });
-        }
-    });
-    json.key("Errors").null();
 }
 
 fn write_faults(json: &mut Json, faults: &[OpError]) {
