@@ -3,6 +3,8 @@
 
 #![cfg(target_os = "linux")]
 
+#[path = "overload/large_requests.rs"]
+mod large_requests;
 mod support;
 
 use std::{

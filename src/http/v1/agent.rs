@@ -110,6 +110,7 @@ fn token_to_store(call: &Call) -> Secret {
 
 async fn register_service(call: Call) -> Outcome {
     let definition = definition::service(call.body()?, token_to_store(&call))?;
+    super::check_copies::check_definition(&definition)?;
     let replace = call.query.all("replace-existing-checks").next();
     let replace_checks = matches!(replace, Some("" | "true"));
     definition.checks.iter().try_for_each(|check| call.api.registrations.may_run(check))?;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::register;
 use crate::{
-    catalog::{Access, Instance, NodeEntry, ServiceEntry, Text, View, fold},
+    catalog::{Access, Command, Instance, NodeEntry, ServiceEntry, Text, View, fold},
     cluster::Datacenters,
     http::{
         agent::Pending,
@@ -41,6 +41,9 @@ pub const ROUTES: &[Route] = &[
 /// Decodes the body as a command and proposes it.
 async fn write(call: Call, decode: register::Decode) -> Outcome {
     let command = decode(call.body()?, call.api.datacenter())?;
+    if let Command::Register(register) = &command {
+        super::check_copies::check_registration(register, call.catalog().unfiltered())?;
+    }
     call.propose(command).await??;
     Ok(Reply::json(|json| json.flag(true)))
 }

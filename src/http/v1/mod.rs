@@ -5,6 +5,7 @@ mod agent;
 mod agent_events;
 mod agent_health;
 mod catalog;
+mod check_copies;
 mod confirm_failed;
 mod coordinate;
 mod definition;
