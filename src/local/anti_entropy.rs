@@ -23,6 +23,11 @@ use crate::{
 
 /// Name of the service that servers register for themselves. Agents never change it.
 const SERVERS: &str = "consul";
+/// Maximum number of checks of a service that are written one by one. More are written together, because each command
+/// costs the servers time for all checks of the node.
+const SINGLE_CHECKS_MAX: usize = 16;
+/// Maximum number of checks in a command for a stored service, so that it fits into an RPC message with their output.
+const CHECKS_PER_WRITE_MAX: usize = 512;
 
 /// Which services and checks to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,22 +115,32 @@ pub fn difference(
         let command = register(node, false, None, vec![]);
         writes.push(Write::new(command, own_token.clone(), &no_id, &no_id));
     }
-    let differing = ids.checks.iter().filter_map(|id| Some((id, differing_check(local, entry, id)?)));
+    let stored_checks = entry.map(|entry| entry.find_checks(ids.checks.iter().map(|id| &**id)));
+    let stored_check = |id: &str| stored_checks.as_ref()?.get(id).copied();
+    let differing =
+        ids.checks.iter().filter_map(|id| Some((id, differing_check(local, stored_check(id), id)?)));
     let mut differing: BTreeMap<(Key, &Key), &Arc<Check>> =
         differing.map(|(id, check)| ((fold(&check.service_id).into(), id), check)).collect();
-    for id in &ids.services {
+    let crowded = with_many_checks(local, differing.keys().map(|(service, _)| service));
+    for id in ids.services.union(&crowded) {
         let stored = entry.and_then(|entry| entry.instance(id)).map(|stored| &stored.service);
         match (local.service(id).zip(local.token_of_service(id, tokens)), stored) {
             (Some((own, token)), stored)
                 if local.has_unwritten_tags(id)
+                    || crowded.contains(id)
                     || stored.is_none_or(|stored| !service_is_same(own, stored)) =>
             {
-                let checks = differing.extract_if(.., |(service, check), _| {
-                    service == id && local.token_of_check(check, tokens).secret == token.secret
+                let of_service = (id.clone(), &no_id)..(format!("{id}\0").into(), &no_id);
+                let checks = differing.extract_if(of_service, |(_, check), _| {
+                    local.token_of_check(check, tokens).secret == token.secret
                 });
-                let checks = checks.map(|(_, check)| check.clone()).collect();
-                let command = register(node, true, Some(Service::clone(own)), checks);
-                writes.push(Write::new(command, token, &own.id, &no_id));
+                let checks: Vec<Arc<Check>> = checks.map(|(_, check)| check.clone()).collect();
+                // A new instance must not appear without some of its checks.
+                let part_max = if stored.is_some() { CHECKS_PER_WRITE_MAX } else { usize::MAX };
+                for part in checks.chunks(part_max).chain(checks.is_empty().then_some(&checks[..])) {
+                    let command = register(node, true, Some(Service::clone(own)), part.to_vec());
+                    writes.push(Write::new(command, token.clone(), &own.id, &no_id));
+                }
             }
             (None, Some(stored)) if &**id != SERVERS => {
                 let token = local.token_of_removed_service(id, tokens);
@@ -140,17 +155,24 @@ pub fn difference(
         let token = local.token_of_check(id, tokens);
         Write { needs_service, ..Write::new(command, token, &check.service_id, &check.id) }
     }));
-    let removed = ids.checks.iter().filter_map(|id| check_to_remove(local, entry?, id));
+    let removed = ids.checks.iter().filter_map(|id| check_to_remove(local, stored_check(id)?, id));
     writes.extend(removed.map(|check| {
         let token = local.token_of_service(&fold(&check.service_id), tokens);
         deregister(Target::Check(check.id.clone()), &check.service_id, &check.id, token)
     }));
-    for item in repeated {
-        if !writes.iter().any(|write| write.item() == item) {
-            local.refusals.remove(&item);
-        }
+    for item in repeated.difference(&writes.iter().map(Write::item).collect()) {
+        local.refusals.remove(item);
     }
     writes
+}
+
+/// Returns the services that are written together with their checks, because so many of these differ. `services` has
+/// the service of each differing check, sorted. A service whose tags others may change is never written needlessly.
+fn with_many_checks<'a>(local: &Local, services: impl Iterator<Item = &'a Key>) -> BTreeSet<Key> {
+    let services: Vec<&Key> = services.collect();
+    let many = services.chunk_by(|a, b| a == b).filter(|checks| checks.len() > SINGLE_CHECKS_MAX);
+    let many = many.map(|checks| checks[0].clone());
+    many.filter(|id| local.service(id).is_some_and(|service| !service.enable_tag_override)).collect()
 }
 
 /// What to compare.
@@ -246,15 +268,8 @@ fn add_all_ids(ids: &mut Ids, local: &Local, entry: Option<&NodeEntry>) {
 }
 
 /// Returns the check if it differs from the catalog.
-fn differing_check<'a>(local: &'a Local, entry: Option<&NodeEntry>, id: &str) -> Option<&'a Arc<Check>> {
+fn differing_check<'a>(local: &'a Local, stored: Option<&Arc<Check>>, id: &str) -> Option<&'a Arc<Check>> {
     let own = local.check(id)?;
-    let stored = entry.and_then(|entry| {
-        let checks = match &*own.service_id {
-            "" => entry.checks(),
-            service => &entry.instance(&fold(service))?.checks,
-        };
-        checks.iter().find(|stored| stored.id.eq_ignore_ascii_case(id))
-    });
     let Some(stored) = stored else { return Some(own) };
     let output = if local.output_waits(id) { &stored.output } else { &own.output };
     let expected = Check {
@@ -268,11 +283,10 @@ fn differing_check<'a>(local: &'a Local, entry: Option<&NodeEntry>, id: &str) ->
 }
 
 /// Returns the check if it must be removed from the catalog. Checks of a removed service are removed with it.
-fn check_to_remove<'a>(local: &Local, entry: &'a NodeEntry, id: &str) -> Option<&'a Arc<Check>> {
+fn check_to_remove<'a>(local: &Local, stored: &'a Arc<Check>, id: &str) -> Option<&'a Arc<Check>> {
     if local.check(id).is_some() || id.eq_ignore_ascii_case(SERF_HEALTH) {
         return None;
     }
-    let stored = entry.all_checks().find(|stored| stored.id.eq_ignore_ascii_case(id))?;
     let needs_command = stored.service_id.is_empty() || local.service(&stored.service_id).is_some();
     needs_command.then_some(stored)
 }

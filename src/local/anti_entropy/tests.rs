@@ -485,3 +485,23 @@ fn refusals_of_a_service_are_logged_once_a_minute() {
         assert_eq!(add(at, later(secs)), is_logged, "{} after {secs} s", writes[at].service);
     }
 }
+
+#[test]
+fn many_changed_checks_of_a_service_are_written_in_few_commands() {
+    let mut world = World::new();
+    let mut register = |notes: &str| {
+        let ttl = Some(DurationText { nanos: 1_000_000_000, text: "1s".into() });
+        let checks = (0..600).map(|_| CheckSpec {
+            ttl: ttl.clone(),
+            notes: Some(notes.into()),
+            ..CheckSpec::default()
+        });
+        let spec =
+            ServiceSpec { name: Some("web".into()), checks: checks.collect(), ..ServiceSpec::default() };
+        world.local.register_service(spec.build().unwrap(), Source::Api, false);
+        let writes = world.sync(Scope::Changed).len();
+        assert_eq!(world.difference(Scope::Everything), []);
+        writes
+    };
+    assert_eq!((register("first"), register("second")), (2, 2), "the node and the service, then two parts");
+}

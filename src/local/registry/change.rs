@@ -1,5 +1,7 @@
 //! Changes to the registrations of an agent, and whose registrations they affect.
 
+use std::collections::BTreeSet;
+
 use super::{Local, Source, Unknown};
 use crate::{
     catalog::{SERF_HEALTH, Text, fold},
@@ -61,7 +63,7 @@ fn is_reserved(id: &str) -> bool {
 }
 
 /// The node or service to which a registration belongs. Clients need the right to write it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
     /// The node of this agent, which owns the checks without a service.
     Node,
@@ -90,6 +92,7 @@ impl Local {
                 Ok(())
             }
             Change::Permitted { change, owners } => {
+                let owners = BTreeSet::from_iter(owners);
                 match self.owners(&change).iter().all(|owner| owners.contains(owner)) {
                     true => self.apply(*change),
                     false => Err(Unknown::OtherOwners),
