@@ -19,6 +19,7 @@ mod writes;
 mod failover;
 mod full_disk;
 mod lock;
+mod membership;
 mod patroni;
 mod random;
 mod replicas;
