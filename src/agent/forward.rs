@@ -8,7 +8,7 @@ use crate::{
     cluster::Cluster,
     dns::{self, ForwardError, ForwardedQuery, ForwardedResponse},
     http::Pending,
-    rpc::{CallError, DnsRequest, DnsResponse, Failure},
+    rpc::{self, CallError, DnsRequest, DnsResponse, Failure},
 };
 
 /// Forwards DNS queries from a client agent to a server.
@@ -16,7 +16,7 @@ pub struct DnsForward {
     pub cluster: Arc<Cluster>,
 }
 
-/// Forwards DNS queries from a server to another datacenter.
+/// Forwards DNS queries from a server to another datacenter, or to the leader while this server lags.
 pub struct DatacenterForward {
     pub cluster: Arc<Cluster>,
 }
@@ -27,19 +27,29 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl dns::Forwarder for DnsForward {
     fn ask(&self, query: ForwardedQuery) -> Pending<'static, Result<ForwardedResponse, ForwardError>> {
-        let (rpc, token) = (self.cluster.rpc().clone(), self.cluster.tokens().dns());
-        Box::pin(async move {
-            let response = rpc.dns(&request(query, token), DNS_TIMEOUT).await;
-            response.map(forwarded_response).map_err(|error| match error {
-                CallError::Forbidden(reason) => ForwardError::Forbidden(reason),
-                other => ForwardError::Failed(other.to_string()),
-            })
-        })
+        Box::pin(ask_own_server(Some(self.cluster.rpc().clone()), query, self.cluster.tokens().dns()))
     }
+}
+
+/// Sends a query to a server of this datacenter. `rpc` is `None` if no suitable server is known.
+async fn ask_own_server(
+    rpc: Option<rpc::Client>,
+    query: ForwardedQuery,
+    token: Secret,
+) -> Result<ForwardedResponse, ForwardError> {
+    let response = rpc.ok_or(ForwardError::Unreachable)?.dns(&request(query, token), DNS_TIMEOUT).await;
+    response.map(forwarded_response).map_err(|error| match error {
+        CallError::Forbidden(reason) => ForwardError::Forbidden(reason),
+        other => ForwardError::Failed(other.to_string()),
+    })
 }
 
 impl dns::Forwarder for DatacenterForward {
     fn ask(&self, mut query: ForwardedQuery) -> Pending<'static, Result<ForwardedResponse, ForwardError>> {
+        if query.datacenter.is_empty() {
+            let leader = self.cluster.leader().map(|leader| self.cluster.rpc().at(leader));
+            return Box::pin(ask_own_server(leader, query, self.cluster.tokens().dns()));
+        }
         let token = self.token_elsewhere(&mut query);
         let datacenters = self.cluster.datacenters();
         let datacenter = datacenters.and_then(|datacenters| datacenters.get(&query.datacenter).ok());

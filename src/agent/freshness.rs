@@ -28,9 +28,15 @@ const LAG_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn follow(raft: Raft, freshness: Arc<Freshness>, stop: CancellationToken) {
     let mut leadership = raft.leadership();
     loop {
-        let has_leader = *leadership.borrow_and_update() != Leadership::None;
+        let current = *leadership.borrow_and_update();
+        let (has_leader, follows) =
+            (current != Leadership::None, matches!(current, Leadership::Follows { .. }));
         let is_recent = raft.catalog_age().is_some_and(|age| age <= REPLICA_LAG_MAX);
         let state = match (raft.is_complete(), is_recent && raft.fresh().load(Ordering::Acquire)) {
+            // The leader answers for a server that lacks its entries, for example because the disk is full.
+            (is_complete, false) if follows && !is_recent && (is_complete || raft.is_disk_exhausted()) => {
+                CatalogState::Forwarded
+            }
             (false, _) => CatalogState::Incomplete,
             (true, false) => CatalogState::Stale,
             (true, true) => CatalogState::Current,
@@ -44,7 +50,7 @@ pub async fn follow(raft: Raft, freshness: Arc<Freshness>, stop: CancellationTok
                 stop.cancelled().await;
             }
         };
-        let catches_up = has_leader && state != CatalogState::Current;
+        let catches_up = has_leader && matches!(state, CatalogState::Incomplete | CatalogState::Stale);
         let wait = if catches_up { CHECK_INTERVAL } else { LAG_INTERVAL };
         if stop.run_until_cancelled(timeout(wait, change)).await.is_none() {
             return;

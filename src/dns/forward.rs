@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
+    freshness::CatalogState,
     message::{Ede, Rcode},
     record::Answer,
     request::{Client, FailoverQuery, INVALID_TOKEN, Outcome, Published, Rights, Transport, View, WaitsFor},
@@ -138,7 +139,7 @@ pub struct ForwardHandler {
 /// Result of answering a forwarded query on this server.
 enum LocalResult {
     Response(ForwardedResponse),
-    /// The name is missing, and the catalog is still being rebuilt.
+    /// Another server must answer: the catalog lags, or it is still being rebuilt and lacks the name.
     Incomplete,
     /// The query must be forwarded to this datacenter.
     Elsewhere(Text),
@@ -258,6 +259,9 @@ impl ForwardHandler {
         readable: &ReadableCatalog,
         forwarding: Forwarding,
     ) -> Result<LocalResult, String> {
+        if self.published.freshness.get() == CatalogState::Forwarded {
+            return Ok(LocalResult::Incomplete);
+        }
         let unused = lock(&self.responders).pop();
         let responder = unused.unwrap_or_else(|| Responder::new(fastrand::u64(..)));
         let mut responder = responder.with_forwarding(forwarding);

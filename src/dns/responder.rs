@@ -74,7 +74,7 @@ pub enum Forwarding {
     /// None, because no server responded. Replicas are used even if they are outdated. Without a replica, the response
     /// is SERVFAIL with this extended error.
     Failed(Ede),
-    /// Queries for other datacenters, because this agent is a server.
+    /// Queries for other datacenters, because this agent is a server. While its catalog lags, also those for its own.
     OtherDatacenters,
     /// All queries for the catalog, because this is a client agent.
     All,
@@ -293,6 +293,7 @@ impl Responder {
         };
         let (forwards, ede) = match self.forwarding {
             Forwarding::Failed(ede) => (false, ede),
+            Forwarding::OtherDatacenters if view.state == CatalogState::Forwarded => (true, NOT_READY),
             // Without a valid token, a server has no catalog for DNS.
             Forwarding::OtherDatacenters if view.rights == Rights::OwnToken => {
                 (other.is_some(), INVALID_TOKEN)
@@ -420,7 +421,8 @@ impl Responder {
         out: &mut Vec<u8>,
     ) -> Option<WaitsFor> {
         let settings = view.settings;
-        let forwards = self.forwarding == Forwarding::All;
+        let forwards = self.forwarding == Forwarding::All
+            || (self.forwarding == Forwarding::OtherDatacenters && view.state == CatalogState::Forwarded);
         self.query_kind = QueryKind::Outside;
         let is_in = matches!(query.qclass, class::IN | class::ANY);
         let is_apex = |zone: &Served| zone.as_ref().is_some_and(|zone| zone.depth_of(name) == 0);

@@ -60,7 +60,7 @@ pub struct Client<'a> {
 
 /// A node without an agent, with the service `fixed`. It is registered before the first fault, and has all sessions.
 pub const FIXED: &str = r#"{"Node":"fixed","Address":"192.0.2.7","Service":{"Service":"fixed"}}"#;
-const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_millis(200);
 /// Maximum number of attempts to release a lock. It exceeds what the longest round needs.
 const RELEASES_MAX: usize = 3000;
 

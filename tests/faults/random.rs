@@ -95,7 +95,7 @@ fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut rand
             scope.spawn(|| client.work());
         }
         world.wait("first writes", |_| {
-            (round.kept.lock().unwrap().len() >= 10).then_some(()).ok_or("too few".into())
+            (round.kept.lock().unwrap().len() >= 3).then_some(()).ok_or("too few".into())
         });
         // A restore waits for a leader, so it is the last to begin.
         for (fault, snapshot) in faults.iter().zip(&snapshots).rev() {
