@@ -21,9 +21,9 @@ use super::{
     write_token::WriteToken,
 };
 use crate::{
-    catalog::{Command, Key, Reply, Subscribe, Topic, fold},
+    catalog::{Command, Key, Reply, Subscribe, Topic, WakeReason, fold},
     check::CheckUpdate,
-    cluster::{WriteError, affects_all_calls},
+    cluster::{Cluster, WriteError, affects_all_calls},
     rpc::CallError,
 };
 
@@ -244,6 +244,7 @@ async fn anti_entropy_loop(registrations: &Registrations) {
     let mut changed = state.changes.subscribe();
     let mut catalog_replaced = cluster.subscribe(vec![Topic::Everything]);
     let (mut servers_changed, mut tokens_changed) = (cluster.server_changes(), cluster.tokens().subscribe());
+    let mut node_replaced = Box::pin(own_node_replaced(cluster));
     let (mut ready, mut is_missing_logged) = (cluster.ready(), false);
     loop {
         let due = state.lock().local.next_due().map_or(schedule.due(), |due| due.min(schedule.due()));
@@ -260,6 +261,12 @@ async fn anti_entropy_loop(registrations: &Registrations) {
             _ = tokens_changed.changed() => {
                 state.lock().local.refusals.repeat_all(now());
                 schedule = Schedule::new(now());
+            }
+            () = &mut node_replaced => {
+                node_replaced = Box::pin(own_node_replaced(cluster));
+                state.lock().local.refusals.repeat_all(now());
+                schedule.servers_changed(now(), fastrand::f64(), cluster.member_count());
+                continue;
             }
             // A restored snapshot may lack the registrations of this agent.
             _ = &mut catalog_replaced => {
@@ -297,6 +304,23 @@ async fn anti_entropy_loop(registrations: &Registrations) {
         let outcome = registrations.sync(scope, &mut sync).await;
         schedule.done(outcome, start, now(), fastrand::f64(), cluster.member_count());
         registrations.synced_changes.send_replace(change_count);
+    }
+}
+
+/// Returns a future that completes when the node of this agent may have lost its registrations: when it is created again
+/// after a removal, or when the whole catalog or replica is replaced.
+fn own_node_replaced(cluster: &Cluster) -> impl Future<Output = ()> + Send {
+    let (source, name): (_, Key) = (cluster.read_source(), fold(&cluster.identity().node_name).into());
+    let topic = Topic::Node(name.clone());
+    let created = move || source.catalog().node(&name).map(|entry| entry.node().created);
+    let (mut changed, former) = (source.subscribe(vec![topic.clone()]), created());
+    async move {
+        while changed.await == WakeReason::Change {
+            changed = source.subscribe(vec![topic.clone()]);
+            if created().is_some_and(|created| Some(created) != former) {
+                return;
+            }
+        }
     }
 }
 

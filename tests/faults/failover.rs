@@ -1,13 +1,34 @@
-//! The loss of a leader.
+//! The loss and the return of servers and of their data.
 
-use crate::world::World;
+use std::time::Duration;
+
+use crate::{support::security::ROOT, world::World};
+
+/// Shorter than the interval of anti-entropy, so that only an agent that notices the loss of its services is in time.
+const BEFORE_ANTI_ENTROPY: Duration = Duration::from_secs(40);
 
 #[test]
-fn host_of_the_leader_leaves_dns_when_it_is_switched_off() {
+fn lost_registrations_return_without_waiting_for_anti_entropy() {
     World::run(&[(3, 1)], "", |world| {
-        let leader = world.leader("dc1");
-        world.switch_off(&[leader]);
+        let (leader, client) = (world.leader("dc1"), world.api(3));
+        let snapshot = world.wait("a snapshot", |_| client.send_as(ROOT, "GET", "/v1/snapshot", b""));
+        world.cut_off(&[leader]);
         let others = world.others(&[leader]);
         world.wait_for_web(&others, "dc1", &others);
+        let path = format!("/v1/catalog/node/{}", world.hosts[leader].name);
+        world.wait("the removal of the node", |_| client.get(&path)?.as_null().ok_or("it exists".into()));
+        world.network.heal();
+        world.wait("the node", |_| client.get(&path)?.as_object().map(drop).ok_or("it is missing".into()));
+        world.deadline = BEFORE_ANTI_ENTROPY;
+        world.wait_for_web(&world.all(), "dc1", &world.all());
+
+        world.wait("a registration", |_| client.put("/v1/agent/service/register", r#"{"Name":"late"}"#));
+        let is_registered = |_: &World| match client.get("/v1/catalog/service/late")? {
+            instances if instances[0].is_object() => Ok(()),
+            instances => Err(instances.to_string()),
+        };
+        world.wait("the service", is_registered);
+        world.restore(3, &snapshot);
+        world.wait("the service that the snapshot lacks", is_registered);
     });
 }
