@@ -288,8 +288,9 @@ async fn server_without_a_majority_answers_only_stale_reads() {
     put(apis[0], "/v1/catalog/register", WEB).await;
     let last = apis[0];
     let leading = servers.0.iter().position(|server| server.http.addr == last).unwrap();
-    let query = wait_for(&servers.0[leading].http, "/v1/catalog/nodes", 1).await;
-    let stale_query = wait_for(&servers.0[leading].http, "/v1/catalog/nodes?stale", 1).await;
+    let index = index(&get(last, "/v1/catalog/nodes").await);
+    let query = wait_for(&servers.0[leading].http, "/v1/catalog/nodes", index).await;
+    let stale_query = wait_for(&servers.0[leading].http, "/v1/catalog/nodes?stale", index).await;
     servers.kill(apis[1]).await;
     servers.kill(apis[2]).await;
     servers.0[0].wait_until(|leadership| *leadership == Leadership::None).await;
