@@ -1,8 +1,6 @@
 //! Tests of secured datacenters while things fail. Real agents run in network namespaces, with a gossip key, TLS and
 //! `default_policy = "deny"`. The tests need root, `ip` and `nft`; without them they are skipped, except in CI.
 
-#![allow(dead_code, reason = "temporary")]
-
 #[path = "../support/mod.rs"]
 mod support;
 
