@@ -13,10 +13,6 @@ mod backend;
 #[allow(dead_code, reason = "tests/http.rs uses the rest")]
 #[path = "http/client.rs"]
 mod client;
-#[allow(dead_code, reason = "tests/http.rs uses the rest")]
-#[path = "support/jwt.rs"]
-mod jwt;
-
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
@@ -142,7 +138,7 @@ fn acl() {
             (http, backend)
         });
     let folder = support::fresh_folder();
-    let issuer = jwt::Issuer::new();
+    let issuer = support::jwt::Issuer::new();
     let config = json!({ "JWTValidationPubKeys": [issuer.public_key_pem()], "BoundAudiences": ["aud"], "ClaimMappings": { "sub": "user" } });
     fs::write(folder.join("root"), format!("{ROOT}\n")).unwrap();
     fs::write(folder.join("method.json"), config.to_string()).unwrap();
