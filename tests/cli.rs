@@ -13,6 +13,7 @@ mod backend;
 #[allow(dead_code, reason = "tests/http.rs uses the rest")]
 #[path = "http/client.rs"]
 mod client;
+
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},

@@ -62,7 +62,7 @@ groups:
         expr: max by (job) (lictor_members_unconfirmed) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} members of {{ $labels.job }} failed at once"
+          summary: "the leader of {{ $labels.job }} doubts the failure of {{ $value }} members"
           runbook: docs/members.md#mass-failures
       - alert: LictorMembersFailed
         expr: max by (job) (lictor_members{status="failed"}) > 0
