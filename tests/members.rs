@@ -357,8 +357,9 @@ fn coordinates_are_measured() {
 fn mass_failure_changes_no_health_until_it_is_confirmed() {
     let oak = start("oak", &[]);
     let join = format!("-retry-join={}", oak.address);
+    let client = [&join, "-server=false", "-bootstrap=false"];
     let others: Vec<Agent> =
-        (0..11).map(|number| spawn(fresh_address(), &format!("n{number:02}"), &[&join])).collect();
+        (0..11).map(|number| spawn(fresh_address(), &format!("n{number:02}"), &client)).collect();
     let with_health = |agent: &Agent, output: &str| {
         let checks = agent.get("/v1/health/state/any");
         let checks = checks.as_array().unwrap().iter();
@@ -372,9 +373,9 @@ fn mass_failure_changes_no_health_until_it_is_confirmed() {
         );
     };
     wait_for_count(12, "Agent alive");
-    // The other agents are servers, too. The leader would remove them after ten seconds.
-    run_cli(&oak, &["operator", "autopilot", "set-config", "-cleanup-dead-servers=false"]);
-    others.iter().for_each(|agent| agent.signal("KILL"));
+    // One command kills all, because the first failure is believed while the other agents still respond.
+    let ids = others.iter().map(|agent| agent.id().to_string());
+    assert!(std::process::Command::new("kill").arg("-KILL").args(ids).status().unwrap().success());
     wait_for_count(11, "Unconfirmed: ");
     assert_eq!(oak.get("/v1/health/state/critical"), json!([]));
     oak.wait_for_log("many members failed at once");

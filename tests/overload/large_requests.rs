@@ -66,7 +66,8 @@ fn transaction_with_too_large_results_is_rejected_and_writes_nothing() {
             "true",
         );
     }
-    let check = json!({ "CheckID": "c", "Output": "<".repeat(400_000) });
+    // Only with its escapes is this output large enough.
+    let check = json!({ "CheckID": "c", "Output": "x".repeat(300_000) + &"<".repeat(45_000) });
     let node = json!({ "Node": "oak", "Address": "10.0.0.1", "Check": check });
     assert_response(send(&agent, "PUT", "/v1/catalog/register", node), 200, "true");
     let key = |verb: &str, key: &str| json!({ "KV": { "Verb": verb, "Key": key } });
