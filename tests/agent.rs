@@ -379,7 +379,13 @@ fn readme_commands_work() {
     let commands: Vec<&str> = readme.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     let start = "cargo run --release -- agent -dev -config-dir examples/one-agent";
     assert!(commands.contains(&start), "{commands:?}");
-    let agent = Agent::start(&["-dev", &format!("-config-dir={}", examples().join("one-agent").display())]);
+    // A check of the example asks the agent itself, which has another address here.
+    let (own, example) = (support::fresh_address(), examples().join("one-agent"));
+    let read = |name| {
+        fs::read_to_string(example.join(name)).unwrap().replace("127.0.0.1:8500", &format!("{own}:8500"))
+    };
+    let files = ["agent.hcl", "api.json", "web.hcl"].map(|name| (name, read(name)));
+    let agent = Agent::start_at(own, &["-dev"], &files.each_ref().map(|(name, text)| (*name, text.as_str())));
     agent.wait_for_answers("web.service.consul.", RecordType::A, &["A 127.0.0.1", "A 127.0.0.2"]);
     let service = readme.split("```hcl\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let folder = fresh_folder();

@@ -76,6 +76,29 @@ fn agents_return_with_another_name_or_node_id_and_leave_dns_when_they_die() {
     });
 }
 
+/// The agent knows the servers from its last run, but now has the node ID of a living member.
+#[test]
+fn refused_agent_registers_nothing() {
+    World::run(&[(1, 2)], "", |world| {
+        let (owner, refused) = (1, 2);
+        let id = world.api(owner).get("/v1/agent/self").unwrap()["Config"]["NodeID"].clone();
+        let nodes = |world: &World| world.api(0).get("/v1/catalog/nodes").unwrap().to_string();
+        let (owner_name, refused_host) = (world.hosts[owner].name.clone(), &mut world.hosts[refused]);
+        refused_host.name.push_str("-b");
+        refused_host.config = format!("node_id = {id}");
+        world.start(refused);
+        world.wait("repeated refusals", |world| {
+            let count = world.hosts[refused].log().matches("Join cluster failed").count();
+            if count >= 5 { Ok(()) } else { Err(format!("{count} refusals")) }
+        });
+        assert!(nodes(world).contains(&owner_name) && !nodes(world).contains(&world.hosts[refused].name));
+
+        world.hosts[refused].config.clear();
+        world.start(refused);
+        wait_for_node(world, refused);
+    });
+}
+
 #[test]
 fn host_that_stays_off_after_a_restart_of_all_leaves_dns() {
     World::run(&[(3, 2)], "", |world| {

@@ -71,20 +71,18 @@ fn client_agent_leaves_a_server_that_is_cut_off_or_frozen() {
 }
 
 #[test]
-fn server_with_a_full_disk_marks_its_responses_as_stale() {
+fn leader_answers_for_a_server_with_a_full_disk() {
     World::run(&[(3, 1)], "", |world| {
         let (client, leader) = (world.clients("dc1")[0], world.leader("dc1"));
         let (server, others) = followed(world, client);
         let full = if server == leader { others[0] } else { server };
         world.fill_disk(full, 1024);
-        // A server notices after a moment that its disk is full.
-        world.wait("a stale response", |world| {
-            let key = format!("/v1/kv/{}", fastrand::u64(..));
-            world.api(leader).put(&key, "value")?;
-            world.api(full).resolve(DB)?.is_stale.then_some(()).ok_or("it is not stale".into())
-        });
         register_db(world, leader, &[1]);
         wait_for(world, client, DB, &db(&[1]), false);
+        wait_for(world, full, DB, &db(&[1]), false);
+        // Without the leader, the server has only its own catalog.
+        world.cut_off(&[full]);
+        wait_for(world, full, DB, &db(&[]), true);
     });
 }
 
