@@ -184,7 +184,8 @@ async fn agent_cannot_join_itself() {
     oak.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// With this runtime, all pools share one thread. Otherwise the member that all others join would get too little CPU time.
+#[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "durations are only printed")]
 async fn two_hundred_members_join_and_detect_failures() {
     let mut members: Vec<Member> = (0..MEMBERS)
