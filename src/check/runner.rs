@@ -226,7 +226,7 @@ impl Runner {
                 self.tasks.spawn(run_alias(id, alias.clone(), generation, shared))
             }
             _ => {
-                let first = self.first_probe(definition.interval, Instant::now());
+                let first = self.first_probe(&definition, Instant::now());
                 self.tasks.spawn(run_probe_loop(
                     definition.clone(),
                     first,
@@ -239,11 +239,12 @@ impl Runner {
         Running { definition, task, cancel, generation, reports }
     }
 
-    /// Returns a random time for the first probe of a new check.
-    fn first_probe(&mut self, interval: Duration, now: Instant) -> Instant {
-        let (start, count) = self.burst;
+    /// Returns a random time for the first probe of a new check. A check whose definition has a status keeps
+    /// it for up to an interval.
+    fn first_probe(&mut self, definition: &Definition, now: Instant) -> Instant {
+        let ((start, count), interval) = (self.burst, definition.interval);
         self.burst = if now < start + BURST_TIME { (start, count + 1) } else { (now, 1) };
-        let is_prompt = self.burst.1 <= PROMPT_CHECKS_MAX;
+        let is_prompt = definition.status.is_none() && self.burst.1 <= PROMPT_CHECKS_MAX;
         now + if is_prompt { interval.min(FIRST_PROBE_WAIT) } else { interval }.mul_f64(fastrand::f64())
     }
 }

@@ -63,7 +63,7 @@ impl Cluster {
         let doubted = self.unconfirmed().len();
         if doubted > 0 {
             let text = format!(
-                "many members failed at once, and DNS still returns {doubted} of them; see `lictor operator confirm-failed -list`"
+                "the leader doubts that members have failed, and DNS still returns {doubted} of them; see `lictor operator confirm-failed -list`"
             );
             problems.push(Problem { kind: MASS_FAILURE, node: Text::default(), text });
         }
