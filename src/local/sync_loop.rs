@@ -84,14 +84,14 @@ impl Registrations {
                 let modified = |service: &_| self.cluster.modified_on_servers(service);
                 anti_entropy::adopt_tags(&mut state.local, entry, modified, now());
             }
-            anti_entropy::difference(
-                &mut state.local,
-                &self.node(),
-                entry,
-                scope,
-                self.cluster.tokens(),
-                now(),
-            )
+            let (node, tokens) = (self.node(), self.cluster.tokens());
+            let mut writes = anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, now());
+            // A server without disk space does not see what the leader has removed, so it writes everything again.
+            if scope == Scope::Everything && self.cluster.raft().is_some_and(|raft| raft.is_disk_exhausted())
+            {
+                writes.extend(anti_entropy::difference(&mut state.local, &node, None, scope, tokens, now()));
+            }
+            writes
         };
         if scope == Scope::Everything && writes.is_empty() {
             tracing::debug!("compared with the catalog: nothing differs");
