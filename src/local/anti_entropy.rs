@@ -166,7 +166,7 @@ pub fn difference(
     writes
 }
 
-/// Returns the services that are written together with their checks, because so many of these differ. `services` has
+/// Returns the services that are written together with their checks, because many of the checks differ. `services` has
 /// the service of each differing check, sorted. A service whose tags others may change is never written needlessly.
 fn with_many_checks<'a>(local: &Local, services: impl Iterator<Item = &'a Key>) -> BTreeSet<Key> {
     let services: Vec<&Key> = services.collect();

@@ -105,7 +105,7 @@ fn round(uptime: Duration) -> (Duration, usize) {
     match uptime.as_secs() {
         // Other members may be starting, too.
         ..10 => (Duration::from_secs(1), 3),
-        // Most saved members may be dead, so many are tried.
+        // Each attempt contacts many saved members, because most of them may be dead.
         10..300 => (Duration::from_secs(5), 16),
         _ => (Duration::from_secs(5), 3),
     }
