@@ -343,8 +343,11 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(3);
         let mut catalog = Catalog::default();
         (0..2_000).for_each(|_| drop(catalog.apply(change(&mut random, 3_000))));
-        let addresses = |catalog: &Catalog| -> Vec<*const u8> {
+        // The texts are kept, because a new text could get the address of one that was freed.
+        let mut texts = Vec::new();
+        let mut addresses = |catalog: &Catalog| -> Vec<*const u8> {
             let list = List::of(catalog.service("web"), Form::Health, false);
+            texts.extend(list.lists().map(|list| list.json.clone()));
             list.lists().map(|list| list.json.as_ptr()).collect()
         };
         let first = addresses(&catalog);
