@@ -4,7 +4,7 @@ use std::{collections::HashMap, time::Duration};
 
 use hyper::{Method, StatusCode};
 
-use super::v1;
+use super::route_table::routes;
 use crate::{
     net::LimitReached,
     telemetry::{Counter, Histogram, Metric, ReadSummary, Summary},
@@ -73,11 +73,10 @@ impl From<LimitReached> for Refused {
 
 impl Default for Counters {
     fn default() -> Self {
-        let routes = v1::routes();
         Counters {
             answers: Default::default(),
             refused: Default::default(),
-            durations: routes.map(|route| (route.path, Default::default())).collect(),
+            durations: routes().map(|route| (route.path, Default::default())).collect(),
             response_times: Default::default(),
         }
     }

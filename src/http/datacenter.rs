@@ -34,7 +34,7 @@ pub fn other_datacenter(route: &Route, call: &Call, sender: Sender) -> Option<Te
     let primary_if = |is_wanted: bool| (is_server && is_wanted).then(|| cluster.primary_datacenter().clone());
     let name = match route.datacenter_in {
         DatacenterIn::Nothing => None,
-        DatacenterIn::Parameter => parameter(),
+        DatacenterIn::Parameter | DatacenterIn::ParameterAtServer => parameter(),
         DatacenterIn::Body => in_body(),
         DatacenterIn::ParameterOrBody => parameter().or_else(in_body),
         DatacenterIn::Primary if call.is_get() => parameter(),

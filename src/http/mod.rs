@@ -4,7 +4,7 @@
 //!
 //! A request passes through these modules:
 //! - `serve`, `connection`, `requests`, `stream`: connections and their limits
-//! - `router`, `route`, `access`: table of routes; access rules and rate limits
+//! - `router`, `route_table`, `route`, `access`: routes with their rights; access rules and rate limits
 //! - `rights`: tokens, and the rights that requests need
 //! - `v1`: handlers, one file per API group
 //! - `json`, `query`, `filter`: request bodies, query parameters and filter expressions
@@ -40,6 +40,7 @@ mod requests;
 mod response_body;
 mod rights;
 mod route;
+mod route_table;
 mod router;
 mod serve;
 mod settings;

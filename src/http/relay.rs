@@ -22,9 +22,8 @@ use super::{
     query,
     reply::{HttpError, Outcome, Reply},
     rights::{self, TOKEN_HEADER},
-    route::{AnsweredBy, Route},
+    route::{AnsweredBy, DatacenterIn, Route},
     router::Router,
-    v1,
 };
 use crate::{
     catalog::Secret,
@@ -64,9 +63,6 @@ const SERVER_WAIT: Duration = Duration::from_secs(1);
 /// A stale read is answered from the replica if no server has sent changes or a response for this time.
 const SERVER_LOST_WAIT: Duration = Duration::from_millis(500);
 
-/// Paths of writes that have the same effect if they are executed twice.
-const IDEMPOTENT: [&str; 2] = ["/v1/catalog/register", "/v1/catalog/deregister"];
-
 /// Calls the handler of a request, or sends the request to the server that must answer it.
 pub fn handle(
     router: &Arc<Router>,
@@ -76,14 +72,14 @@ pub fn handle(
     forwardable: impl FnOnce() -> HttpRequest,
 ) -> Pending<'static, Outcome> {
     let is_disabled = route.needs_acls && call.api.cluster.acls().is_none();
-    if is_disabled || !v1::is_of_datacenter(route) {
+    if is_disabled || route.answered_by == AnsweredBy::ThisAgent {
         return rights::answer(route, call);
     }
     let cluster = call.api.cluster.clone();
     let is_client_agent = cluster.raft().is_none();
     let other_datacenter = other_datacenter(route, &call, sender);
     let is_answered_by_each = match route.answered_by {
-        AnsweredBy::EachAgent => true,
+        AnsweredBy::ThisAgent | AnsweredBy::EachAgent => true,
         AnsweredBy::EachServer => !is_client_agent,
         AnsweredBy::CurrentServer | AnsweredBy::Leader => false,
     };
@@ -91,7 +87,8 @@ pub fn handle(
         return rights::answer(route, call);
     }
     let reject = |error| -> Pending<'static, Outcome> { Box::pin(std::future::ready(Err(error))) };
-    if is_client_agent && other_datacenter.is_some() && route.path == v1::SESSION_CREATE {
+    if is_client_agent && other_datacenter.is_some() && route.datacenter_in == DatacenterIn::ParameterAtServer
+    {
         return reject(HttpError::failed("cross datacenter lock must be created at server agent"));
     }
     let consistency = match needed_consistency(route, &call) {
@@ -111,11 +108,7 @@ pub fn handle(
     if is_here && (sender == Sender::Server || (call.is_get() && wait.is_none())) {
         return rights::answer(route, call);
     }
-    let repeat = match call.is_get() || IDEMPOTENT.contains(&route.path) {
-        _ if call.stream.is_some() => Repeat::Never,
-        true => Repeat::Always,
-        false => Repeat::IfNotExecuted,
-    };
+    let repeat = route.rule(&call.method).map_or(Repeat::Never, |(_, repeat)| repeat);
     let relay = Relay {
         router: router.clone(),
         request: forwardable(),
@@ -167,7 +160,7 @@ pub fn handle(
 
 /// Returns how current the catalog must be for a request.
 fn needed_consistency(route: &Route, call: &Call) -> Result<Consistency, HttpError> {
-    match call.is_get() || route.path == v1::TXN {
+    match call.is_get() || route.may_only_read {
         true => call.read_consistency().map(|read| match route.answered_by {
             AnsweredBy::Leader => read.not_stale(),
             _ => read,

@@ -14,8 +14,7 @@ use super::{
     call::{Api, Call},
     query::Query,
     reply::{HttpError, Outcome},
-    route::Route,
-    v1::{Requirement, requirement},
+    route::{Requirement, Route},
 };
 use crate::{
     acl::{Operation, Resource, Right},
@@ -75,7 +74,7 @@ pub fn answer(route: &'static Route, call: Call) -> Pending<'static, Outcome> {
     // A request that only waits returns no data.
     let resolution = if call.only_waits { None } else { call.api.resolve(&call.caller) };
     let Some(resolution) = resolution else { return route.call_handler(call) };
-    let Some(requirement) = requirement(route.path, &call.method) else {
+    let Some((requirement, _)) = route.rule(&call.method) else {
         let text = format!("the rights for {} are not defined", route.path);
         return Box::pin(ready(Err(HttpError::failed(text))));
     };
@@ -125,18 +124,17 @@ fn answer_with(
 impl Call {
     /// Checks what a route needs before its handler is called.
     fn meet(&mut self, requirement: Requirement) -> Result<(), HttpError> {
-        match requirement {
-            Requirement::Nothing | Requirement::Objects => Ok(()),
-            Requirement::Right(resource, operation) => self.require(resource, operation, ""),
-            Requirement::OwnNode(resource, operation) => {
-                let own_node = self.api.cluster.identity().node_name.clone();
-                self.require(resource, operation, &*own_node)
-            }
-            Requirement::Rest(resource, operation) => {
-                let rest = self.rest.clone();
-                self.require(resource, operation, &rest)
-            }
-        }
+        let own_node = || self.api.cluster.identity().node_name.to_string();
+        let (resource, operation, name) = match requirement {
+            Requirement::Nothing | Requirement::Objects => return Ok(()),
+            Requirement::Read(resource) => (resource, Operation::Read, String::new()),
+            Requirement::Write(resource) => (resource, Operation::Write, String::new()),
+            Requirement::ReadOwn(resource) => (resource, Operation::Read, own_node()),
+            Requirement::WriteOwn(resource) => (resource, Operation::Write, own_node()),
+            Requirement::ReadNamed(resource) => (resource, Operation::Read, self.rest.clone()),
+            Requirement::WriteNamed(resource) => (resource, Operation::Write, self.rest.clone()),
+        };
+        self.require(resource, operation, &name)
     }
 
     /// # Errors
@@ -325,12 +323,6 @@ pub fn token(query: &Query, headers: &HeaderMap) -> Secret {
     let given = |token: &&str| !token.is_empty();
     let token = query.get("token").or_else(|| header(TOKEN_HEADER).filter(given)).or_else(bearer);
     Secret(token.unwrap_or_default().into())
-}
-
-/// Returns whether a route responds with the caller's token or deletes it. It must not do so with the token of the
-/// agent.
-pub fn is_about_own_token(route: &Route) -> bool {
-    matches!(route.path, "/v1/acl/token/self" | "/v1/acl/logout")
 }
 
 /// Adds the agent's default token to a request without a token. Returns whether it had none.

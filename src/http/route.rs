@@ -1,8 +1,6 @@
-//! The table of routes, and the lookup of a path in it.
+//! A route: a path with its handler, the rights that it needs, and the agents that may answer it.
 
-use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
-
-use hyper::HeaderMap;
+use hyper::{HeaderMap, Method};
 
 use super::{
     agent::Pending,
@@ -10,16 +8,20 @@ use super::{
     query::Query,
     reply::{HttpError, Outcome},
     settings::Limits,
-    v1,
 };
+use crate::{acl::Resource, cluster::Repeat};
 
 /// A path with its handler. If the path ends in `/`, the route also matches all paths below it.
+#[derive(Clone, Copy)]
 pub struct Route {
     pub path: &'static str,
     pub methods: &'static [&'static str],
+    /// What GET requests need. `None` if the route has only other methods.
+    reads: Option<Requirement>,
+    /// What the other requests need, and when they may be sent again. `None` if the route has only GET.
+    writes: Option<(Requirement, Repeat)>,
     pub enterprise: Enterprise,
     pub body: BodyRule,
-    /// Unused for routes of the agent.
     pub answered_by: AnsweredBy,
     /// Where a request names the datacenter that must answer it. Unused for routes of the agent.
     pub datacenter_in: DatacenterIn,
@@ -30,15 +32,46 @@ pub struct Route {
     /// Whether the route belongs to the API for access control. While that is disabled, each agent rejects the requests
     /// itself.
     pub needs_acls: bool,
+    /// Whether the response contains the caller's token, or the request deletes it. Such a request does not get the
+    /// agent's default token.
+    pub is_about_own_token: bool,
+    /// Whether requests with other methods than GET may contain only reads. They accept the parameter `stale`.
+    pub may_only_read: bool,
+    /// Whether the response to OPTIONS is an empty JSON object, as in Consul. Otherwise it has no body.
+    pub has_options_body: bool,
     /// Only `rights::answer` calls it, after it has checked the rights of the caller.
     handler: Handler,
 }
 
 pub type Handler = fn(Call) -> Pending<'static, Outcome>;
 
+/// What a request needs before its handler is called, if access control is enabled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requirement {
+    /// Nothing. Even an unknown token is accepted.
+    Nothing,
+    /// A valid token, or none. The rights depend on the requested objects: the handler checks them or leaves objects
+    /// out.
+    Objects,
+    /// The right to read a resource without names.
+    Read(Resource),
+    /// The right to write a resource without names.
+    Write(Resource),
+    /// The right to read the object with the name of this agent's node.
+    ReadOwn(Resource),
+    /// The right to write the object with the name of this agent's node.
+    WriteOwn(Resource),
+    /// The right to read the object whose name is the rest of the path.
+    ReadNamed(Resource),
+    /// The right to write the object whose name is the rest of the path.
+    WriteNamed(Resource),
+}
+
 /// The agents of a datacenter that can answer a request about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnsweredBy {
+    /// Only the agent to which the client has sent the request. Other agents may not forward it.
+    ThisAgent,
     /// Each agent, also if it knows no server.
     EachAgent,
     /// Each server, also if there is no leader.
@@ -56,6 +89,8 @@ pub enum DatacenterIn {
     Nothing,
     /// In the parameter `datacenter`, or else in `dc`.
     Parameter,
+    /// As in `Parameter`, but a client agent rejects requests for other datacenters. Sessions are created this way.
+    ParameterAtServer,
     /// In the key `Datacenter` of the body. The parameters are ignored.
     Body,
     /// In a parameter, or else in the body.
@@ -89,28 +124,53 @@ pub struct BodyRule {
 }
 
 impl Route {
-    pub const fn new(path: &'static str, methods: &'static [&'static str], handler: Handler) -> Route {
-        let (enterprise, body) = (Enterprise::NamespacesAndPartitions, BodyRule::DEFAULT);
+    /// Returns a route for GET, whose requests need `reads`, and for other methods, whose requests need `writes`.
+    /// `repeat` applies to the other methods, because a GET request may always be sent again.
+    pub const fn new(
+        path: &'static str,
+        methods: &'static [&'static str],
+        reads: Requirement,
+        writes: Requirement,
+        repeat: Repeat,
+        handler: Handler,
+    ) -> Route {
+        Route { methods, writes: Some((writes, repeat)), ..Route::get(path, reads, handler) }
+    }
+
+    /// Returns a route that has only the method GET.
+    pub const fn get(path: &'static str, reads: Requirement, handler: Handler) -> Route {
         Route {
             path,
-            methods,
-            enterprise,
-            body,
+            methods: &["GET"],
+            reads: Some(reads),
+            writes: None,
+            enterprise: Enterprise::NamespacesAndPartitions,
+            body: BodyRule::DEFAULT,
             answered_by: AnsweredBy::CurrentServer,
             datacenter_in: DatacenterIn::Parameter,
             is_cached: false,
             is_in_replica: false,
             needs_acls: false,
+            is_about_own_token: false,
+            may_only_read: false,
+            has_options_body: false,
             handler,
         }
     }
 
-    pub const fn get(path: &'static str, handler: Handler) -> Route {
-        Route::new(path, &["GET"], handler)
+    /// Returns a route without the method GET.
+    pub const fn write(
+        path: &'static str,
+        methods: &'static [&'static str],
+        writes: Requirement,
+        repeat: Repeat,
+        handler: Handler,
+    ) -> Route {
+        Route { reads: None, ..Route::new(path, methods, writes, writes, repeat, handler) }
     }
 
-    pub const fn put(path: &'static str, handler: Handler) -> Route {
-        Route::new(path, &["PUT"], handler)
+    pub const fn put(path: &'static str, writes: Requirement, repeat: Repeat, handler: Handler) -> Route {
+        Route::write(path, &["PUT"], writes, repeat, handler)
     }
 
     pub const fn rejects(self, enterprise: Enterprise) -> Route {
@@ -137,8 +197,29 @@ impl Route {
         Route { needs_acls: true, ..self }
     }
 
+    pub const fn about_own_token(self) -> Route {
+        Route { is_about_own_token: true, ..self }
+    }
+
+    pub const fn may_only_read(self) -> Route {
+        Route { may_only_read: true, ..self }
+    }
+
+    pub const fn with_options_body(self) -> Route {
+        Route { has_options_body: true, ..self }
+    }
+
     pub const fn body(self, body: BodyRule) -> Route {
+        assert!(
+            !body.is_streamed || matches!(self.writes, Some((_, Repeat::Never))),
+            "a stream is sent only once"
+        );
         Route { body, ..self }
+    }
+
+    /// Returns what a request needs, and when it may be sent again. `None` if the route has no such method.
+    pub fn rule(&self, method: &Method) -> Option<(Requirement, Repeat)> {
+        if *method == Method::GET { self.reads.map(|reads| (reads, Repeat::Always)) } else { self.writes }
     }
 
     /// Calls the handler without any checks. Use [`answer`](super::rights::answer) instead.
@@ -177,96 +258,5 @@ impl Enterprise {
             }
         }
         Ok(())
-    }
-}
-
-/// The result of looking up a path.
-pub enum Found<'a> {
-    /// A route, and the part of the path after its prefix.
-    Route(&'static Route, &'a str),
-    /// The path is a route if a slash is appended.
-    WithSlash,
-    Nothing,
-}
-
-/// All routes by their path.
-static ROUTES: LazyLock<HashMap<&'static str, &'static Route, ahash::RandomState>> =
-    LazyLock::new(|| v1::routes().map(|route| (route.path, route)).collect());
-
-/// Finds the route with this path, or the one with the longest prefix of it. The number of lookups depends only on the
-/// number of slashes in the path.
-pub fn find(path: &str) -> Found<'_> {
-    if let Some(route) = ROUTES.get(path).filter(|_| !path.ends_with('/')) {
-        return Found::Route(route, "");
-    }
-    // This comes before the search for prefixes: `/v1/kv` must not match a route `/v1/`.
-    if ROUTES.contains_key(format!("{path}/").as_str()) {
-        return Found::WithSlash;
-    }
-    let mut prefixes = path.rmatch_indices('/').map(|(at, _)| &path[..=at]);
-    match prefixes.find_map(|prefix| ROUTES.get(prefix)) {
-        Some(route) => Found::Route(route, &path[route.path.len()..]),
-        None => Found::Nothing,
-    }
-}
-
-/// Removes empty segments, `.` and `..` from a path. A final slash remains.
-pub fn clean(path: &str) -> Cow<'_, str> {
-    if path.starts_with('/') && !path.contains("//") && !path.contains("/.") {
-        return Cow::Borrowed(path);
-    }
-    let mut segments = Vec::new();
-    for segment in path.split('/') {
-        match segment {
-            "" | "." => {}
-            ".." => drop(segments.pop()),
-            segment => segments.push(segment),
-        }
-    }
-    let end = if path.ends_with('/') && !segments.is_empty() { "/" } else { "" };
-    Cow::Owned(format!("/{}{end}", segments.join("/")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_are_cleaned() {
-        let table = [
-            ("/", "/"),
-            ("", "/"),
-            ("/v1//kv/a", "/v1/kv/a"),
-            ("/v1/./kv/../kv/", "/v1/kv/"),
-            ("/..", "/"),
-            ("//", "/"),
-            ("/v1/kv/a", "/v1/kv/a"),
-        ];
-        for (path, wanted) in table {
-            assert_eq!(clean(path), wanted, "{path}");
-        }
-    }
-
-    #[test]
-    fn route_with_the_longest_prefix_is_found() {
-        let found = |path| match find(path) {
-            Found::Route(route, rest) => format!("{} {rest}", route.path),
-            Found::WithSlash => "slash".into(),
-            Found::Nothing => "nothing".into(),
-        };
-        assert_eq!(found("/v1/agent/service/register"), "/v1/agent/service/register ");
-        assert_eq!(found("/v1/agent/service/deregister/a/b"), "/v1/agent/service/deregister/ a/b");
-        assert_eq!(found("/v1/agent/service/deregister"), "slash");
-        assert_eq!(found("/v1/agent/service/web"), "/v1/agent/service/ web");
-        assert_eq!(found("/v1/status/leader/"), "nothing");
-    }
-
-    #[test]
-    fn each_path_has_only_one_route() {
-        let mut paths: Vec<_> = v1::routes().map(|route| route.path).collect();
-        let all = paths.len();
-        paths.sort();
-        paths.dedup();
-        assert_eq!(paths.len(), all);
     }
 }

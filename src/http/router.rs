@@ -26,9 +26,9 @@ use super::{
     request_body::{self, RequestBody},
     response_body::ResponseBody,
     rights,
-    route::{Found, Route, clean, find},
+    route::{AnsweredBy, Route},
+    route_table::{Found, clean, find},
     settings::Settings,
-    v1,
 };
 use crate::{
     acl::DefaultPolicy,
@@ -140,7 +140,7 @@ impl Router {
         // The agent that forwards a request has checked its own access rules already.
         let access = match &origin {
             Origin::Client(_) => access::may_ask(&settings, route.path, &rest),
-            Origin::Agent(..) if v1::is_of_datacenter(route) => Ok(()),
+            Origin::Agent(..) if route.answered_by != AnsweredBy::ThisAgent => Ok(()),
             Origin::Agent(..) => Err(HttpError::new(StatusCode::FORBIDDEN, NOT_FORWARDABLE)),
         };
         if let Err(error) = access {
@@ -168,8 +168,8 @@ impl Router {
     ) -> Result<Pending<'static, Outcome>, Reply> {
         let allow = || format!("OPTIONS,{}", route.methods.join(","));
         if request.method() == Method::OPTIONS {
-            let is_query = route.path == v1::QUERY;
-            let reply = if is_query { Reply::json(|json| json.object(|_| {})) } else { Reply::empty() };
+            let reply =
+                if route.has_options_body { Reply::json(|json| json.object(|_| {})) } else { Reply::empty() };
             return Err(reply.with("allow", allow()));
         }
         if !route.methods.contains(&request.method().as_str()) {
@@ -183,7 +183,7 @@ impl Router {
         let (sender, caller, received) = match origin {
             Origin::Client(connection) => {
                 let has_default_token = self.api.cluster.acls().is_some()
-                    && !rights::is_about_own_token(route)
+                    && !route.is_about_own_token
                     && rights::add_default_token(&query, request.headers_mut(), self.api.cluster.tokens());
                 let node = self.api.cluster.identity().node_name.clone();
                 let address = forwarded_for(request.headers()).or(connection);

@@ -10,12 +10,13 @@ use crate::{
         call::Call,
         encode::Json,
         reply::{Outcome, Reply},
-        route::{Enterprise, Route},
+        route::{Enterprise, Requirement::ReadOwn, Route},
     },
 };
 
 pub const ROUTES: &[Route] =
-    &[Route::get("/v1/agent/events", |call| Box::pin(list(call))).rejects(Enterprise::None)];
+    &[Route::get("/v1/agent/events", ReadOwn(Resource::Agent), |call| Box::pin(list(call)))
+        .rejects(Enterprise::None)];
 
 /// Lists the events that the caller may read, or waits for a new one. The index is that of the latest event. It begins
 /// again when the agent is restarted, so a client waits only if it has exactly this index.

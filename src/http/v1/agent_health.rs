@@ -12,13 +12,18 @@ use crate::{
         call::Call,
         encode::{self, Json},
         reply::{Body, HttpError, Outcome, Reply},
-        route::Route,
+        route::{
+            Requirement::{Objects, ReadNamed},
+            Route,
+        },
     },
 };
 
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/agent/health/service/id/", |call| Box::pin(by_id(call))),
-    Route::get("/v1/agent/health/service/name/", |call| Box::pin(by_name(call))),
+    Route::get("/v1/agent/health/service/id/", Objects, |call| Box::pin(by_id(call))),
+    Route::get("/v1/agent/health/service/name/", ReadNamed(Resource::Service), |call| {
+        Box::pin(by_name(call))
+    }),
 ];
 
 /// The combined status of all checks of a service, from best to worst.

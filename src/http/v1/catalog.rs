@@ -4,8 +4,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::register;
 use crate::{
+    acl::Resource,
     catalog::{Access, Command, Instance, NodeEntry, ServiceEntry, Text, View, fold},
-    cluster::Datacenters,
+    cluster::{Datacenters, Repeat},
     http::{
         agent::Pending,
         blocking_query::{Scope, visible_node},
@@ -14,28 +15,39 @@ use crate::{
         filter::{CatalogService, NodeRecord, ServiceRecord},
         instance_list::Form,
         reply::{Outcome, Reply},
-        route::{AnsweredBy, DatacenterIn, Enterprise, Route},
+        route::{
+            AnsweredBy, DatacenterIn, Enterprise,
+            Requirement::{Nothing, Objects, ReadNamed},
+            Route,
+        },
     },
 };
 
 pub const ROUTES: &[Route] = &[
-    Route::put("/v1/catalog/register", |call| Box::pin(write(call, register::registration)))
-        .datacenter_in(DatacenterIn::Body),
-    Route::put("/v1/catalog/deregister", |call| Box::pin(write(call, register::deregistration)))
-        .datacenter_in(DatacenterIn::Body),
-    Route::get("/v1/catalog/datacenters", |call| Box::pin(datacenters(call)))
+    Route::put("/v1/catalog/register", Objects, Repeat::Always, |call| {
+        Box::pin(write(call, register::registration))
+    })
+    .datacenter_in(DatacenterIn::Body),
+    Route::put("/v1/catalog/deregister", Objects, Repeat::Always, |call| {
+        Box::pin(write(call, register::deregistration))
+    })
+    .datacenter_in(DatacenterIn::Body),
+    Route::get("/v1/catalog/datacenters", Nothing, |call| Box::pin(datacenters(call)))
         .rejects(Enterprise::None)
         .answered_by(AnsweredBy::EachServer)
         .datacenter_in(DatacenterIn::Nothing),
-    Route::get("/v1/catalog/nodes", |call| Box::pin(nodes(call)))
+    Route::get("/v1/catalog/nodes", Objects, |call| Box::pin(nodes(call)))
         .rejects(Enterprise::Partitions)
         .in_replica(),
-    Route::get("/v1/catalog/services", |call| Box::pin(services(call))).cached().in_replica(),
-    Route::get("/v1/catalog/service/", |call| instances(call, Access::Direct)).cached().in_replica(),
-    Route::get("/v1/catalog/connect/", |call| instances(call, Access::Mesh)).cached().in_replica(),
-    Route::get("/v1/catalog/gateway-services/", |call| Box::pin(gateway_services(call))).in_replica(),
-    Route::get("/v1/catalog/node/", |call| Box::pin(node(call))).in_replica(),
-    Route::get("/v1/catalog/node-services/", |call| Box::pin(node_services(call))).in_replica(),
+    Route::get("/v1/catalog/services", Objects, |call| Box::pin(services(call))).cached().in_replica(),
+    Route::get("/v1/catalog/service/", Objects, |call| instances(call, Access::Direct)).cached().in_replica(),
+    Route::get("/v1/catalog/connect/", Objects, |call| instances(call, Access::Mesh)).cached().in_replica(),
+    Route::get("/v1/catalog/gateway-services/", ReadNamed(Resource::Service), |call| {
+        Box::pin(gateway_services(call))
+    })
+    .in_replica(),
+    Route::get("/v1/catalog/node/", Objects, |call| Box::pin(node(call))).in_replica(),
+    Route::get("/v1/catalog/node-services/", Objects, |call| Box::pin(node_services(call))).in_replica(),
 ];
 
 /// Decodes the body as a command and proposes it.

@@ -1,17 +1,35 @@
 //! `/v1/operator/confirm-failed`, which Consul does not have. If many members become unreachable at once, they stay in
 //! the catalog until an operator confirms here that they have failed.
 
-use crate::http::{
-    call::Call,
-    reply::{Outcome, Reply},
-    route::{AnsweredBy, Enterprise, Route},
+use crate::{
+    acl::Resource,
+    cluster::Repeat,
+    http::{
+        call::Call,
+        reply::{Outcome, Reply},
+        route::{
+            AnsweredBy, Enterprise,
+            Requirement::{Read, Write},
+            Route,
+        },
+    },
 };
 
 pub const ROUTES: &[Route] = &[
-    Route::new("/v1/operator/confirm-failed", &["GET", "PUT"], |call| Box::pin(all(call)))
-        .rejects(Enterprise::None)
-        .answered_by(AnsweredBy::Leader),
-    Route::put("/v1/operator/confirm-failed/", |call| Box::pin(confirm(call))).rejects(Enterprise::None),
+    Route::new(
+        "/v1/operator/confirm-failed",
+        &["GET", "PUT"],
+        Read(Resource::Operator),
+        Write(Resource::Operator),
+        Repeat::IfNotExecuted,
+        |call| Box::pin(all(call)),
+    )
+    .rejects(Enterprise::None)
+    .answered_by(AnsweredBy::Leader),
+    Route::put("/v1/operator/confirm-failed/", Write(Resource::Operator), Repeat::IfNotExecuted, |call| {
+        Box::pin(confirm(call))
+    })
+    .rejects(Enterprise::None),
 ];
 
 async fn all(call: Call) -> Outcome {

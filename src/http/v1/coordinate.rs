@@ -7,24 +7,30 @@ use hyper::StatusCode;
 use crate::{
     acl::{Operation, Resource},
     catalog::{Coordinate, NodeCoordinate, Text, fold},
+    cluster::Repeat,
     http::{
         blocking_query::Scope,
         call::Call,
         encode::{self, Json},
         json::{Malformed, Object},
         reply::{Body, HttpError, Outcome, Reply},
-        route::{AnsweredBy, DatacenterIn, Enterprise, Route},
+        route::{
+            AnsweredBy, DatacenterIn, Enterprise,
+            Requirement::{Nothing, Objects, ReadNamed},
+            Route,
+        },
     },
 };
 
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/coordinate/datacenters", |call| Box::pin(datacenters(call)))
+    Route::get("/v1/coordinate/datacenters", Nothing, |call| Box::pin(datacenters(call)))
         .rejects(Enterprise::None)
         .answered_by(AnsweredBy::EachServer)
         .datacenter_in(DatacenterIn::Nothing),
-    Route::get("/v1/coordinate/nodes", |call| Box::pin(nodes(call))).rejects(Enterprise::Partitions),
-    Route::get("/v1/coordinate/node/", |call| Box::pin(node(call))).rejects(Enterprise::Partitions),
-    Route::put("/v1/coordinate/update", |call| Box::pin(update(call)))
+    Route::get("/v1/coordinate/nodes", Objects, |call| Box::pin(nodes(call))).rejects(Enterprise::Partitions),
+    Route::get("/v1/coordinate/node/", ReadNamed(Resource::Node), |call| Box::pin(node(call)))
+        .rejects(Enterprise::Partitions),
+    Route::put("/v1/coordinate/update", Objects, Repeat::IfNotExecuted, |call| Box::pin(update(call)))
         .rejects(Enterprise::Partitions)
         .datacenter_in(DatacenterIn::ParameterOrBody),
 ];

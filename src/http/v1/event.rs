@@ -7,21 +7,29 @@ use uuid::Uuid;
 
 use crate::{
     acl::Resource,
+    cluster::Repeat,
     http::{
         agent::Event,
         call::Call,
         encode::Json,
         reply::{HttpError, Outcome, Reply},
-        route::{AnsweredBy, Enterprise, Route},
+        route::{
+            AnsweredBy, Enterprise,
+            Requirement::{Objects, WriteNamed},
+            Route,
+        },
     },
 };
 
-pub const FIRE_ROUTES: &[Route] = &[Route::put("/v1/event/fire/", |call| Box::pin(fire(call)))
+pub const FIRE_ROUTES: &[Route] =
+    &[Route::put("/v1/event/fire/", WriteNamed(Resource::Event), Repeat::IfNotExecuted, |call| {
+        Box::pin(fire(call))
+    })
     .rejects(Enterprise::None)
     .answered_by(AnsweredBy::EachAgent)];
 
 pub const LIST_ROUTES: &[Route] =
-    &[Route::get("/v1/event/list", |call| Box::pin(list(call))).rejects(Enterprise::None)];
+    &[Route::get("/v1/event/list", Objects, |call| Box::pin(list(call))).rejects(Enterprise::None)];
 
 /// How long a list request waits, by default and at most.
 const WAIT_MAX: Duration = Duration::from_secs(600);

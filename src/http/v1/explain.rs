@@ -19,14 +19,14 @@ use crate::{
         call::Call,
         reply::{Body, HttpError, Outcome, Reply},
         rights::FILTERED,
-        route::{AnsweredBy, Route},
+        route::{AnsweredBy, Requirement::Objects, Route},
     },
     net::reachable_address,
     rpc::{self, HttpRequest},
 };
 
-pub const ROUTES: &[Route] =
-    &[Route::get("/v1/agent/explain", |call| Box::pin(explain(call))).answered_by(AnsweredBy::EachAgent)];
+pub const ROUTES: &[Route] = &[Route::get("/v1/agent/explain", Objects, |call| Box::pin(explain(call)))
+    .answered_by(AnsweredBy::EachAgent)];
 
 /// Time limit for the response of a server. Without one, the explanation lacks the output of checks.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
+    acl::Resource,
     catalog::{Access, Check, Health, Instance, Status, fold},
     http::{
         agent::Pending,
@@ -12,17 +13,23 @@ use crate::{
         filter::{Filter, HealthCheck, HealthService},
         instance_list::Form,
         reply::Outcome,
-        route::Route,
+        route::{
+            Requirement::{Objects, ReadNamed},
+            Route,
+        },
     },
 };
 
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/health/service/", |call| instances(call, Access::Direct)).cached().in_replica(),
-    Route::get("/v1/health/connect/", |call| instances(call, Access::Mesh)).cached().in_replica(),
-    Route::get("/v1/health/ingress/", |call| Box::pin(ingress(call))).in_replica(),
-    Route::get("/v1/health/node/", |call| Box::pin(node(call))).in_replica(),
-    Route::get("/v1/health/checks/", |call| Box::pin(checks(call))).in_replica(),
-    Route::get("/v1/health/state/", |call| Box::pin(state(call))).in_replica(),
+    Route::get("/v1/health/service/", Objects, |call| instances(call, Access::Direct)).cached().in_replica(),
+    Route::get("/v1/health/connect/", ReadNamed(Resource::Service), |call| instances(call, Access::Mesh))
+        .cached()
+        .in_replica(),
+    Route::get("/v1/health/ingress/", ReadNamed(Resource::Service), |call| Box::pin(ingress(call)))
+        .in_replica(),
+    Route::get("/v1/health/node/", Objects, |call| Box::pin(node(call))).in_replica(),
+    Route::get("/v1/health/checks/", Objects, |call| Box::pin(checks(call))).in_replica(),
+    Route::get("/v1/health/state/", Objects, |call| Box::pin(state(call))).in_replica(),
 ];
 
 /// Returns the instances of a service with their checks. If no parameter selects or sorts instances, the response is a

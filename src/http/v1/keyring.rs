@@ -6,21 +6,33 @@ use futures_util::future::join_all;
 use tokio_stream::StreamExt;
 
 use crate::{
+    acl::Resource,
     catalog::Text,
+    cluster::Repeat,
     http::{
         agent::{KeyOperation, KeyReport, KeyScope},
         call::Call,
         reply::{HttpError, Outcome, Reply},
-        route::{AnsweredBy, DatacenterIn, Enterprise, Route},
+        route::{
+            AnsweredBy, DatacenterIn, Enterprise,
+            Requirement::{Read, Write},
+            Route,
+        },
     },
     rpc::{self, HttpRequest},
 };
 
-pub const ROUTES: &[Route] =
-    &[Route::new(PATH, &["GET", "POST", "PUT", "DELETE"], |call| Box::pin(keyring(call)))
-        .rejects(Enterprise::None)
-        .answered_by(AnsweredBy::EachServer)
-        .datacenter_in(DatacenterIn::Nothing)];
+pub const ROUTES: &[Route] = &[Route::new(
+    PATH,
+    &["GET", "POST", "PUT", "DELETE"],
+    Read(Resource::Keyring),
+    Write(Resource::Keyring),
+    Repeat::IfNotExecuted,
+    |call| Box::pin(keyring(call)),
+)
+.rejects(Enterprise::None)
+.answered_by(AnsweredBy::EachServer)
+.datacenter_in(DatacenterIn::Nothing)];
 
 const PATH: &str = "/v1/operator/keyring";
 /// Time limit for the response of another datacenter, which waits until all its agents have responded.

@@ -7,13 +7,14 @@ use hyper::Method;
 use crate::{
     acl::{Operation, Resource},
     catalog::{Answer, Blob, Command, KvVerb, KvWrite, Refusal, View},
+    cluster::Repeat,
     http::{
         blocking_query::Scope,
         call::Call,
         encode,
         query::encode as encode_query,
         reply::{Body, HttpError, Outcome, Reply},
-        route::{BodyRule, Route},
+        route::{BodyRule, Requirement::Objects, Route},
     },
 };
 
@@ -23,16 +24,17 @@ const VALUE: BodyRule = BodyRule {
     ..BodyRule::DEFAULT
 };
 
-pub const ROUTES: &[Route] = &[Route::new("/v1/kv/", &["GET", "PUT", "DELETE"], |call| {
-    Box::pin(async move {
-        match call.method {
-            Method::PUT => put(call).await,
-            Method::DELETE => delete(call).await,
-            _ => get(call).await,
-        }
+pub const ROUTES: &[Route] =
+    &[Route::new("/v1/kv/", &["GET", "PUT", "DELETE"], Objects, Objects, Repeat::IfNotExecuted, |call| {
+        Box::pin(async move {
+            match call.method {
+                Method::PUT => put(call).await,
+                Method::DELETE => delete(call).await,
+                _ => get(call).await,
+            }
+        })
     })
-})
-.body(VALUE)];
+    .body(VALUE)];
 
 fn key(call: &Call) -> Blob {
     Blob::from(call.rest_bytes.as_deref().unwrap_or(call.rest.as_bytes()))

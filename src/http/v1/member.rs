@@ -2,20 +2,30 @@
 
 use crate::{
     acl::Resource,
+    cluster::Repeat,
     http::{
         call::Call,
         encode,
         filter::AgentMember,
         reply::{HttpError, Outcome, Reply},
-        route::{Enterprise, Route},
+        route::{
+            Enterprise,
+            Requirement::{Objects, Write, WriteOwn},
+            Route,
+        },
     },
 };
 
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/agent/members", |call| Box::pin(members(call))).rejects(Enterprise::Partitions),
-    Route::put("/v1/agent/join/", |call| Box::pin(join(call))).rejects(Enterprise::Partitions),
-    Route::put("/v1/agent/leave", |call| Box::pin(leave(call))).rejects(Enterprise::None),
-    Route::put("/v1/agent/force-leave/", |call| Box::pin(force_leave(call))).rejects(Enterprise::Partitions),
+    Route::get("/v1/agent/members", Objects, |call| Box::pin(members(call))).rejects(Enterprise::Partitions),
+    Route::put("/v1/agent/join/", WriteOwn(Resource::Agent), Repeat::Never, |call| Box::pin(join(call)))
+        .rejects(Enterprise::Partitions),
+    Route::put("/v1/agent/leave", WriteOwn(Resource::Agent), Repeat::Never, |call| Box::pin(leave(call)))
+        .rejects(Enterprise::None),
+    Route::put("/v1/agent/force-leave/", Write(Resource::Operator), Repeat::Never, |call| {
+        Box::pin(force_leave(call))
+    })
+    .rejects(Enterprise::Partitions),
 ];
 
 /// Whether the parameter `wan` has any value. As in Consul, even `false` counts.

@@ -23,7 +23,6 @@ mod overview;
 mod problems;
 mod query;
 mod register;
-mod rights;
 mod session;
 mod snapshot;
 mod status;
@@ -35,10 +34,6 @@ mod unsupported;
 use super::route::Route;
 
 pub use acl::LoginKeys;
-pub use query::QUERY;
-pub use rights::{Requirement, requirement};
-pub use session::SESSION_CREATE;
-pub use txn::TXN;
 
 /// Routes that the agent which received the request always answers itself.
 pub static AGENT_ROUTES: &[&[Route]] = &[
@@ -74,57 +69,3 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     confirm_failed::ROUTES,
     unsupported::CONFIG_ROUTES,
 ];
-
-/// Whether client agents forward requests for this route. It must be an element of [`routes`].
-pub fn is_of_datacenter(route: &Route) -> bool {
-    DATACENTER_ROUTES.iter().copied().flatten().any(|other| std::ptr::eq(other, route))
-}
-
-pub fn routes() -> impl Iterator<Item = &'static Route> {
-    AGENT_ROUTES.iter().chain(DATACENTER_ROUTES).copied().flatten()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::http::route::{DatacenterIn, Found, find};
-
-    #[test]
-    fn each_route_belongs_to_the_agent_or_to_the_datacenter() {
-        assert!(AGENT_ROUTES.iter().copied().flatten().all(|route| !is_of_datacenter(route)));
-        assert!(DATACENTER_ROUTES.iter().copied().flatten().all(is_of_datacenter));
-    }
-
-    /// The table contains a request for each route and method. Another test sends them.
-    #[test]
-    fn table_of_requests_for_other_datacenters_is_complete() {
-        let table = include_str!("../../../tests/http/datacenters.txt");
-        let requests = table.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let tested: Vec<_> = requests
-            .map(|line| {
-                let [place, method, path] = line.splitn(4, ' ').take(3).collect::<Vec<_>>()[..] else {
-                    panic!("cannot parse the line {line:?}");
-                };
-                let Found::Route(route, _) = find(path.split('?').next().unwrap_or_default()) else {
-                    panic!("no route has the path {path}");
-                };
-                let expected = match route.datacenter_in {
-                    DatacenterIn::Nothing => "nowhere",
-                    DatacenterIn::Parameter => "parameter",
-                    DatacenterIn::Body => "body",
-                    DatacenterIn::ParameterOrBody => "either",
-                    DatacenterIn::Primary | DatacenterIn::Tokens if method != "GET" => "nowhere",
-                    DatacenterIn::Primary | DatacenterIn::Tokens => "parameter",
-                    DatacenterIn::ParameterOrToken => "parameter",
-                };
-                assert_eq!(place, expected, "{line}");
-                (route.path, method)
-            })
-            .collect();
-        for route in DATACENTER_ROUTES.iter().copied().flatten() {
-            for method in route.methods {
-                assert!(tested.contains(&(route.path, method)), "{method} {} is missing", route.path);
-            }
-        }
-    }
-}

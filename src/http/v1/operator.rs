@@ -3,35 +3,61 @@
 use hyper::StatusCode;
 
 use crate::{
+    acl::Resource,
     catalog::{Answer, Autopilot, Catalog, Command, SetAutopilot},
     check::format_duration,
-    cluster::{HealthSummary, PeerName, ServerStatus},
+    cluster::{HealthSummary, PeerName, Repeat, ServerStatus},
     http::{
         blocking_query::Scope,
         call::Call,
         encode::{self, Json},
         json::{Malformed, Object},
         reply::{HttpError, Outcome, Reply},
-        route::{AnsweredBy, DatacenterIn, Enterprise, Route},
+        route::{
+            AnsweredBy, DatacenterIn, Enterprise,
+            Requirement::{Read, Write},
+            Route,
+        },
     },
 };
 
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/operator/raft/configuration", |call| Box::pin(configuration(call)))
-        .rejects(Enterprise::None),
-    Route::new("/v1/operator/raft/peer", &["DELETE"], |call| Box::pin(remove_peer(call)))
-        .rejects(Enterprise::None),
-    Route::new("/v1/operator/raft/transfer-leader", &["POST"], |call| Box::pin(transfer_leader(call)))
-        .rejects(Enterprise::None),
-    Route::new("/v1/operator/autopilot/configuration", &["GET", "PUT"], |call| Box::pin(autopilot(call)))
-        .rejects(Enterprise::None),
-    Route::get("/v1/operator/autopilot/health", |call| Box::pin(health(call)))
+    Route::get("/v1/operator/raft/configuration", Read(Resource::Operator), |call| {
+        Box::pin(configuration(call))
+    })
+    .rejects(Enterprise::None),
+    Route::write(
+        "/v1/operator/raft/peer",
+        &["DELETE"],
+        Write(Resource::Operator),
+        Repeat::IfNotExecuted,
+        |call| Box::pin(remove_peer(call)),
+    )
+    .rejects(Enterprise::None),
+    Route::write(
+        "/v1/operator/raft/transfer-leader",
+        &["POST"],
+        Write(Resource::Operator),
+        Repeat::IfNotExecuted,
+        |call| Box::pin(transfer_leader(call)),
+    )
+    .rejects(Enterprise::None),
+    Route::new(
+        "/v1/operator/autopilot/configuration",
+        &["GET", "PUT"],
+        Read(Resource::Operator),
+        Write(Resource::Operator),
+        Repeat::IfNotExecuted,
+        |call| Box::pin(autopilot(call)),
+    )
+    .rejects(Enterprise::None),
+    Route::get("/v1/operator/autopilot/health", Read(Resource::Operator), |call| Box::pin(health(call)))
         .rejects(Enterprise::None)
         .answered_by(AnsweredBy::Leader),
-    Route::get("/v1/operator/autopilot/state", |call| Box::pin(state(call)))
+    Route::get("/v1/operator/autopilot/state", Read(Resource::Operator), |call| Box::pin(state(call)))
         .rejects(Enterprise::None)
         .answered_by(AnsweredBy::Leader),
-    Route::get("/v1/operator/usage", |call| Box::pin(usage(call)))
+    Route::get("/v1/operator/usage", Read(Resource::Operator), |call| Box::pin(usage(call)))
         .rejects(Enterprise::None)
         .datacenter_in(DatacenterIn::Nothing),
 ];

@@ -11,12 +11,12 @@ use crate::{
         call::Call,
         encode::Json,
         reply::{HttpError, Outcome},
-        route::Route,
+        route::{Requirement::Objects, Route},
     },
 };
 
 pub const ROUTES: &[Route] =
-    &[Route::get("/v1/catalog/overview", |call| Box::pin(overview(call))).in_replica()];
+    &[Route::get("/v1/catalog/overview", Objects, |call| Box::pin(overview(call))).in_replica()];
 
 /// Number of items in each list, by default and at most.
 const ITEMS: usize = 50;

@@ -7,16 +7,17 @@ use crate::{
     http::{
         call::Call,
         reply::{Outcome, Reply},
-        route::{AnsweredBy, Enterprise, Route},
+        route::{AnsweredBy, Enterprise, Requirement::Objects, Route},
     },
 };
 
 pub const AGENT_ROUTES: &[Route] =
-    &[Route::get("/v1/agent/problems", |call| Box::pin(of_agent(call))).rejects(Enterprise::None)];
+    &[Route::get("/v1/agent/problems", Objects, |call| Box::pin(of_agent(call))).rejects(Enterprise::None)];
 
-pub const ROUTES: &[Route] = &[Route::get("/v1/operator/problems", |call| Box::pin(of_datacenter(call)))
-    .rejects(Enterprise::None)
-    .answered_by(AnsweredBy::Leader)];
+pub const ROUTES: &[Route] =
+    &[Route::get("/v1/operator/problems", Objects, |call| Box::pin(of_datacenter(call)))
+        .rejects(Enterprise::None)
+        .answered_by(AnsweredBy::Leader)];
 
 async fn of_agent(call: Call) -> Outcome {
     list(&call, &call.api.cluster.own_problems())

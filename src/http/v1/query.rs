@@ -13,6 +13,7 @@ use crate::{
         Secret, ServiceQuery, Source, Template, Text, View,
     },
     check::parse_duration,
+    cluster::Repeat,
     http::{
         blocking_query::Scope,
         call::Call,
@@ -20,16 +21,20 @@ use crate::{
         json::{Malformed, Object},
         query::parse_flag,
         reply::{Body, HttpError, Outcome, Reply},
-        route::{Enterprise, Route},
+        route::{Enterprise, Requirement::Objects, Route},
     },
 };
 
-/// The prefix of all paths for a single query. Unlike other routes, its response to OPTIONS has a body.
-pub const QUERY: &str = "/v1/query/";
-
 pub const ROUTES: &[Route] = &[
-    Route::new("/v1/query", &["GET", "POST"], |call| Box::pin(all(call))).rejects(Enterprise::None),
-    Route::new(QUERY, &["GET", "PUT", "DELETE"], |call| Box::pin(one(call))).rejects(Enterprise::None),
+    Route::new("/v1/query", &["GET", "POST"], Objects, Objects, Repeat::IfNotExecuted, |call| {
+        Box::pin(all(call))
+    })
+    .rejects(Enterprise::None),
+    Route::new("/v1/query/", &["GET", "PUT", "DELETE"], Objects, Objects, Repeat::IfNotExecuted, |call| {
+        Box::pin(one(call))
+    })
+    .rejects(Enterprise::None)
+    .with_options_body(),
 ];
 
 async fn all(call: Call) -> Outcome {

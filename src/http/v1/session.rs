@@ -8,26 +8,25 @@ use crate::{
     acl::{Operation, Resource},
     catalog::{Behavior, Catalog, Command, SERF_HEALTH, Session, SessionCheck, SessionWrite, Text, fold},
     check::parse_duration,
+    cluster::Repeat,
     http::{
         blocking_query::Scope,
         call::Call,
         encode,
         json::{Json, Malformed, Object},
         reply::{HttpError, Outcome, Reply},
-        route::Route,
+        route::{DatacenterIn, Requirement::Objects, Route},
     },
 };
 
-/// Path at which sessions are created. A client agent creates none in other datacenters.
-pub const SESSION_CREATE: &str = "/v1/session/create";
-
 pub const ROUTES: &[Route] = &[
-    Route::put(SESSION_CREATE, |call| Box::pin(create(call))),
-    Route::put("/v1/session/destroy/", |call| Box::pin(destroy(call))),
-    Route::put("/v1/session/renew/", |call| Box::pin(renew(call))),
-    Route::get("/v1/session/info/", |call| Box::pin(info(call))),
-    Route::get("/v1/session/node/", |call| Box::pin(of_node(call))),
-    Route::get("/v1/session/list", |call| Box::pin(list(call))),
+    Route::put("/v1/session/create", Objects, Repeat::IfNotExecuted, |call| Box::pin(create(call)))
+        .datacenter_in(DatacenterIn::ParameterAtServer),
+    Route::put("/v1/session/destroy/", Objects, Repeat::IfNotExecuted, |call| Box::pin(destroy(call))),
+    Route::put("/v1/session/renew/", Objects, Repeat::IfNotExecuted, |call| Box::pin(renew(call))),
+    Route::get("/v1/session/info/", Objects, |call| Box::pin(info(call))),
+    Route::get("/v1/session/node/", Objects, |call| Box::pin(of_node(call))),
+    Route::get("/v1/session/list", Objects, |call| Box::pin(list(call))),
 ];
 
 /// A lock delay below this number is in seconds, and any other in nanoseconds, as in Consul.

@@ -3,15 +3,27 @@
 use hyper::StatusCode;
 use tokio::sync::mpsc;
 
-use crate::http::{
-    call::Call,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{BodyRule, Enterprise, Route},
+use crate::{
+    acl::Resource,
+    cluster::Repeat,
+    http::{
+        call::Call,
+        reply::{Body, HttpError, Outcome, Reply},
+        route::{BodyRule, Enterprise, Requirement::Write, Route},
+    },
 };
 
-pub const ROUTES: &[Route] = &[Route::new("/v1/snapshot", &["GET", "PUT"], |call| Box::pin(snapshot(call)))
-    .rejects(Enterprise::None)
-    .body(BodyRule::STREAM)];
+/// Both methods need the highest right, because an archive contains all secrets.
+pub const ROUTES: &[Route] = &[Route::new(
+    "/v1/snapshot",
+    &["GET", "PUT"],
+    Write(Resource::Acl),
+    Write(Resource::Acl),
+    Repeat::Never,
+    |call| Box::pin(snapshot(call)),
+)
+.rejects(Enterprise::None)
+.body(BodyRule::STREAM)];
 
 /// Maximum number of received pieces that are waiting to be read.
 const PIECES_MAX: usize = 8;

@@ -3,14 +3,14 @@
 use crate::http::{
     call::Call,
     reply::{Outcome, Reply},
-    route::{AnsweredBy, Enterprise, Route},
+    route::{AnsweredBy, Enterprise, Requirement::Nothing, Route},
 };
 
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/status/leader", |call| Box::pin(leader(call)))
+    Route::get("/v1/status/leader", Nothing, |call| Box::pin(leader(call)))
         .rejects(Enterprise::None)
         .answered_by(AnsweredBy::EachServer),
-    Route::get("/v1/status/peers", |call| Box::pin(peers(call)))
+    Route::get("/v1/status/peers", Nothing, |call| Box::pin(peers(call)))
         .rejects(Enterprise::None)
         .answered_by(AnsweredBy::EachServer),
 ];

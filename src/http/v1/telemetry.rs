@@ -6,20 +6,26 @@ use hyper::StatusCode;
 use tokio::time::{Instant, sleep_until};
 use tracing::Level;
 
-use crate::http::{
-    agent::ByteStream,
-    call::Call,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{Enterprise, Route},
+use crate::{
+    acl::Resource,
+    http::{
+        agent::ByteStream,
+        call::Call,
+        reply::{Body, HttpError, Outcome, Reply},
+        route::{Enterprise, Requirement::ReadOwn, Route},
+    },
 };
 
 /// Interval at which the rights of clients that receive a stream are checked again.
 const RIGHTS_INTERVAL: Duration = Duration::from_secs(60);
 
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/agent/metrics", |call| Box::pin(metrics(call))).rejects(Enterprise::None),
-    Route::get("/v1/agent/metrics/stream", |call| Box::pin(stream(call))).rejects(Enterprise::None),
-    Route::get("/v1/agent/monitor", |call| Box::pin(monitor(call))).rejects(Enterprise::None),
+    Route::get("/v1/agent/metrics", ReadOwn(Resource::Agent), |call| Box::pin(metrics(call)))
+        .rejects(Enterprise::None),
+    Route::get("/v1/agent/metrics/stream", ReadOwn(Resource::Agent), |call| Box::pin(stream(call)))
+        .rejects(Enterprise::None),
+    Route::get("/v1/agent/monitor", ReadOwn(Resource::Agent), |call| Box::pin(monitor(call)))
+        .rejects(Enterprise::None),
 ];
 
 /// The content type of Prometheus' text format.

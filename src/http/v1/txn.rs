@@ -8,12 +8,13 @@ use crate::{
     catalog::{
         Answer, Authorization, Blob, Catalog, Command, KvOp, Op, OpError, OpResult, Refusal, RowVerb, Text,
     },
+    cluster::Repeat,
     http::{
         call::Call,
         encode::{self, Json},
         json::{Malformed, Object},
         reply::{Body, HttpError, Outcome, Reply},
-        route::{BodyRule, Route},
+        route::{BodyRule, Requirement::Objects, Route},
     },
 };
 
@@ -23,10 +24,10 @@ const BATCH: BodyRule = BodyRule {
     ..BodyRule::DEFAULT
 };
 
-/// Path of transactions. One that only reads may be stale, although it is a PUT request.
-pub const TXN: &str = "/v1/txn";
-
-pub const ROUTES: &[Route] = &[Route::put(TXN, |call| Box::pin(txn(call))).body(BATCH)];
+pub const ROUTES: &[Route] =
+    &[Route::put("/v1/txn", Objects, Repeat::IfNotExecuted, |call| Box::pin(txn(call)))
+        .body(BATCH)
+        .may_only_read()];
 
 /// Maximum number of keys that a transaction reads. A request can name the same prefix many times.
 const RESULTS_MAX: usize = 1_000_000;

@@ -6,43 +6,95 @@ use std::future::ready;
 
 use hyper::StatusCode;
 
-use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{AnsweredBy, Route},
+use crate::{
+    acl::Resource,
+    cluster::Repeat,
+    http::{
+        agent::Pending,
+        blocking_query::Scope,
+        call::Call,
+        reply::{Body, HttpError, Outcome, Reply},
+        route::{
+            AnsweredBy,
+            Requirement::{Nothing, Objects, Read, ReadNamed, Write, WriteNamed},
+            Route,
+        },
+    },
 };
 
 pub const ROUTES: &[Route] = &[
-    mesh("/v1/agent/connect/authorize", &["POST"]),
-    mesh("/v1/agent/connect/ca/leaf/", &["GET"]),
-    mesh("/v1/agent/connect/ca/roots", &["GET"]),
-    mesh("/v1/connect/ca/configuration", &["GET", "PUT"]),
-    mesh("/v1/connect/ca/roots", &["GET"]),
-    mesh("/v1/connect/intentions", &["GET", "POST"]),
-    mesh("/v1/connect/intentions/", &["GET", "PUT", "DELETE"]),
-    mesh("/v1/connect/intentions/check", &["GET"]),
-    mesh("/v1/connect/intentions/exact", &["GET", "PUT", "DELETE"]),
-    mesh("/v1/connect/intentions/match", &["GET"]),
-    mesh("/v1/discovery-chain/", &["GET", "POST"]),
-    Route::new("/v1/config", &["PUT"], |_| {
+    Route::write("/v1/agent/connect/authorize", &["POST"], Objects, Repeat::Never, no_mesh),
+    Route::get("/v1/agent/connect/ca/leaf/", WriteNamed(Resource::Service), no_mesh),
+    Route::get("/v1/agent/connect/ca/roots", Nothing, no_mesh),
+    Route::new(
+        "/v1/connect/ca/configuration",
+        &["GET", "PUT"],
+        Write(Resource::Operator),
+        Write(Resource::Operator),
+        Repeat::Never,
+        no_mesh,
+    ),
+    Route::get("/v1/connect/ca/roots", Nothing, no_mesh),
+    Route::new("/v1/connect/intentions", &["GET", "POST"], Objects, Objects, Repeat::Never, no_mesh),
+    Route::new(
+        "/v1/connect/intentions/",
+        &["GET", "PUT", "DELETE"],
+        Objects,
+        Objects,
+        Repeat::Never,
+        no_mesh,
+    ),
+    Route::get("/v1/connect/intentions/check", Objects, no_mesh),
+    Route::new(
+        "/v1/connect/intentions/exact",
+        &["GET", "PUT", "DELETE"],
+        Objects,
+        Objects,
+        Repeat::Never,
+        no_mesh,
+    ),
+    Route::get("/v1/connect/intentions/match", Objects, no_mesh),
+    Route::new(
+        "/v1/discovery-chain/",
+        &["GET", "POST"],
+        ReadNamed(Resource::Service),
+        ReadNamed(Resource::Service),
+        Repeat::Never,
+        no_mesh,
+    ),
+    Route::put("/v1/config", Write(Resource::Mesh), Repeat::Never, |_| {
         Box::pin(ready(Err(HttpError::failed("Config entries are not supported by this agent"))))
     }),
-    Route::new("/v1/peerings", &["GET"], |call| Box::pin(empty_list(call))),
-    Route::new("/v1/peering/", &["GET", "DELETE"], |call| Box::pin(peering(call))),
-    Route::new("/v1/peering/token", &["POST"], |call| Box::pin(peer(call, "generating a new peering token"))),
-    Route::new("/v1/peering/establish", &["POST"], |call| Box::pin(peer(call, "establishing a peering"))),
+    Route::get("/v1/peerings", Read(Resource::Peering), |call| Box::pin(empty_list(call))),
+    Route::new(
+        "/v1/peering/",
+        &["GET", "DELETE"],
+        Read(Resource::Peering),
+        Write(Resource::Peering),
+        Repeat::Never,
+        |call| Box::pin(peering(call)),
+    ),
+    Route::write("/v1/peering/token", &["POST"], Write(Resource::Peering), Repeat::Never, |call| {
+        Box::pin(peer(call, "generating a new peering token"))
+    }),
+    Route::write("/v1/peering/establish", &["POST"], Write(Resource::Peering), Repeat::Never, |call| {
+        Box::pin(peer(call, "establishing a peering"))
+    }),
 ];
 
 /// Config entries, of which there are none in any datacenter.
-pub const CONFIG_ROUTES: &[Route] =
-    &[Route::new("/v1/config/", &["GET", "DELETE"], |call| Box::pin(config_entry(call)))
-        .answered_by(AnsweredBy::EachAgent)];
+pub const CONFIG_ROUTES: &[Route] = &[Route::new(
+    "/v1/config/",
+    &["GET", "DELETE"],
+    Objects,
+    Write(Resource::Mesh),
+    Repeat::IfNotExecuted,
+    |call| Box::pin(config_entry(call)),
+)
+.answered_by(AnsweredBy::EachAgent)];
 
-const fn mesh(path: &'static str, methods: &'static [&'static str]) -> Route {
-    Route::new(path, methods, |_| {
-        Box::pin(ready(Err(HttpError::failed("Connect must be enabled in order to use this endpoint"))))
-    })
+fn no_mesh(_: Call) -> Pending<'static, Outcome> {
+    Box::pin(ready(Err(HttpError::failed("Connect must be enabled in order to use this endpoint"))))
 }
 
 /// Returns an empty list. With an index, it waits until the timeout.

@@ -26,65 +26,139 @@ use self::{
 use crate::{
     acl::{Operation, Resource, Right},
     catalog::{AclRefusal, AclWrite, Answer, Authorization, Catalog, Command, Refusal, Table, Text, View},
-    cluster::unix_nanos,
+    cluster::{Repeat, unix_nanos},
     http::{
         blocking_query::Scope,
         call::Call,
         datacenter::has_tokens,
         reply::{HttpError, Outcome, Reply},
-        route::{AnsweredBy, DatacenterIn, Enterprise, Handler, Route},
+        route::{
+            AnsweredBy, DatacenterIn, Enterprise,
+            Requirement::{Nothing, Objects, Read, Write, WriteOwn},
+            Route,
+        },
     },
 };
 
 pub use jwt::LoginKeys;
 
-pub const ROUTES: &[Route] = &[
-    route("/v1/acl/bootstrap", PUT, |call| Box::pin(bootstrap::bootstrap(call))),
-    route("/v1/acl/replication", GET, |call| Box::pin(replication::status(call)))
+pub const ROUTES: &[Route] = &of_acls([
+    Route::put("/v1/acl/bootstrap", Nothing, Repeat::IfNotExecuted, |call| {
+        Box::pin(bootstrap::bootstrap(call))
+    }),
+    Route::get("/v1/acl/replication", Nothing, |call| Box::pin(replication::status(call)))
         .answered_by(AnsweredBy::Leader),
-    route("/v1/internal/acl/export", GET, |call| Box::pin(replication::export(call))),
-    route("/v1/internal/acl/authorize", POST, |call| Box::pin(authorize::authorize(call))),
-    route("/v1/acl/token/self", GET, |call| Box::pin(own_token(call))).datacenter_in(DatacenterIn::Tokens),
-    route("/v1/acl/login", POST, |call| Box::pin(login::login(call))),
-    route("/v1/acl/logout", POST, |call| Box::pin(login::logout(call)))
-        .datacenter_in(DatacenterIn::ParameterOrToken),
-    route("/v1/acl/auth-methods", GET, |call| Box::pin(auth_method::list(call))),
-    route("/v1/acl/auth-method", PUT, |call| Box::pin(auth_method::handle(call))),
-    route("/v1/acl/auth-method/", ONE, |call| Box::pin(auth_method::handle(call))),
-    route("/v1/acl/binding-rules", GET, |call| Box::pin(binding_rule::list(call))),
-    route("/v1/acl/binding-rule", PUT, |call| Box::pin(binding_rule::handle(call))),
-    route("/v1/acl/binding-rule/", ONE, |call| Box::pin(binding_rule::handle(call))),
-    route("/v1/acl/policies", GET, |call| Box::pin(handle(call, Target::All(Kind::Policy)))),
-    route("/v1/acl/policy", PUT, |call| Box::pin(handle(call, Target::One(Kind::Policy))))
-        .datacenter_in(DatacenterIn::Primary),
-    route("/v1/acl/policy/", ONE, |call| Box::pin(handle(call, Target::One(Kind::Policy))))
-        .datacenter_in(DatacenterIn::Primary),
-    route("/v1/acl/policy/name/", GET, |call| Box::pin(handle(call, Target::Named(Kind::Policy)))),
-    route("/v1/acl/roles", GET, |call| Box::pin(handle(call, Target::All(Kind::Role)))),
-    route("/v1/acl/role", PUT, |call| Box::pin(handle(call, Target::One(Kind::Role))))
-        .datacenter_in(DatacenterIn::Primary),
-    route("/v1/acl/role/", ONE, |call| Box::pin(handle(call, Target::One(Kind::Role))))
-        .datacenter_in(DatacenterIn::Primary),
-    route("/v1/acl/role/name/", GET, |call| Box::pin(handle(call, Target::Named(Kind::Role)))),
-    route("/v1/acl/tokens", GET, |call| Box::pin(handle(call, Target::All(Kind::Token))))
-        .datacenter_in(DatacenterIn::Tokens),
-    route("/v1/acl/token", PUT, |call| Box::pin(handle(call, Target::One(Kind::Token))))
-        .datacenter_in(DatacenterIn::Tokens),
-    route("/v1/acl/token/", ONE, |call| Box::pin(handle(call, Target::One(Kind::Token))))
-        .datacenter_in(DatacenterIn::Tokens),
-];
+    Route::get("/v1/internal/acl/export", Read(Resource::Acl), |call| Box::pin(replication::export(call))),
+    Route::write("/v1/internal/acl/authorize", &["POST"], Objects, Repeat::IfNotExecuted, |call| {
+        Box::pin(authorize::authorize(call))
+    }),
+    Route::get("/v1/acl/token/self", Nothing, |call| Box::pin(own_token(call)))
+        .datacenter_in(DatacenterIn::Tokens)
+        .about_own_token(),
+    Route::write("/v1/acl/login", &["POST"], Nothing, Repeat::IfNotExecuted, |call| {
+        Box::pin(login::login(call))
+    }),
+    Route::write("/v1/acl/logout", &["POST"], Objects, Repeat::IfNotExecuted, |call| {
+        Box::pin(login::logout(call))
+    })
+    .datacenter_in(DatacenterIn::ParameterOrToken)
+    .about_own_token(),
+    Route::get("/v1/acl/auth-methods", Read(Resource::Acl), |call| Box::pin(auth_method::list(call))),
+    Route::put("/v1/acl/auth-method", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
+        Box::pin(auth_method::handle(call))
+    }),
+    Route::new(
+        "/v1/acl/auth-method/",
+        ONE,
+        Read(Resource::Acl),
+        Write(Resource::Acl),
+        Repeat::IfNotExecuted,
+        |call| Box::pin(auth_method::handle(call)),
+    ),
+    Route::get("/v1/acl/binding-rules", Read(Resource::Acl), |call| Box::pin(binding_rule::list(call))),
+    Route::put("/v1/acl/binding-rule", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
+        Box::pin(binding_rule::handle(call))
+    }),
+    Route::new(
+        "/v1/acl/binding-rule/",
+        ONE,
+        Read(Resource::Acl),
+        Write(Resource::Acl),
+        Repeat::IfNotExecuted,
+        |call| Box::pin(binding_rule::handle(call)),
+    ),
+    Route::get("/v1/acl/policies", Read(Resource::Acl), |call| {
+        Box::pin(handle(call, Target::All(Kind::Policy)))
+    }),
+    Route::put("/v1/acl/policy", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
+        Box::pin(handle(call, Target::One(Kind::Policy)))
+    })
+    .datacenter_in(DatacenterIn::Primary),
+    Route::new(
+        "/v1/acl/policy/",
+        ONE,
+        Read(Resource::Acl),
+        Write(Resource::Acl),
+        Repeat::IfNotExecuted,
+        |call| Box::pin(handle(call, Target::One(Kind::Policy))),
+    )
+    .datacenter_in(DatacenterIn::Primary),
+    Route::get("/v1/acl/policy/name/", Read(Resource::Acl), |call| {
+        Box::pin(handle(call, Target::Named(Kind::Policy)))
+    }),
+    Route::get("/v1/acl/roles", Read(Resource::Acl), |call| Box::pin(handle(call, Target::All(Kind::Role)))),
+    Route::put("/v1/acl/role", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
+        Box::pin(handle(call, Target::One(Kind::Role)))
+    })
+    .datacenter_in(DatacenterIn::Primary),
+    Route::new(
+        "/v1/acl/role/",
+        ONE,
+        Read(Resource::Acl),
+        Write(Resource::Acl),
+        Repeat::IfNotExecuted,
+        |call| Box::pin(handle(call, Target::One(Kind::Role))),
+    )
+    .datacenter_in(DatacenterIn::Primary),
+    Route::get("/v1/acl/role/name/", Read(Resource::Acl), |call| {
+        Box::pin(handle(call, Target::Named(Kind::Role)))
+    }),
+    Route::get("/v1/acl/tokens", Read(Resource::Acl), |call| {
+        Box::pin(handle(call, Target::All(Kind::Token)))
+    })
+    .datacenter_in(DatacenterIn::Tokens),
+    Route::put("/v1/acl/token", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
+        Box::pin(handle(call, Target::One(Kind::Token)))
+    })
+    .datacenter_in(DatacenterIn::Tokens),
+    Route::new(
+        "/v1/acl/token/",
+        ONE,
+        Read(Resource::Acl),
+        Write(Resource::Acl),
+        Repeat::IfNotExecuted,
+        |call| Box::pin(handle(call, Target::One(Kind::Token))),
+    )
+    .datacenter_in(DatacenterIn::Tokens),
+]);
 
 /// Routes that concern only the agent which receives the request.
-pub const AGENT_ROUTES: &[Route] = &[route("/v1/agent/token/", PUT, |call| Box::pin(agent_token::set(call)))];
+pub const AGENT_ROUTES: &[Route] =
+    &of_acls([Route::put("/v1/agent/token/", WriteOwn(Resource::Agent), Repeat::Never, |call| {
+        Box::pin(agent_token::set(call))
+    })]);
 
-const GET: &[&str] = &["GET"];
-const PUT: &[&str] = &["PUT"];
-const POST: &[&str] = &["POST"];
 /// Methods for a single object.
 const ONE: &[&str] = &["GET", "PUT", "DELETE"];
 
-const fn route(path: &'static str, methods: &'static [&'static str], handler: Handler) -> Route {
-    Route::new(path, methods, handler).rejects(Enterprise::None).needs_acls()
+/// Adds the settings that all routes for access control have.
+const fn of_acls<const N: usize>(mut routes: [Route; N]) -> [Route; N] {
+    let mut at = 0;
+    while at < N {
+        routes[at] = routes[at].rejects(Enterprise::None).needs_acls();
+        at += 1;
+    }
+    routes
 }
 
 /// Returns the response to every request while access control is disabled.
