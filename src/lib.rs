@@ -30,6 +30,7 @@
 //! - `suggest`: finds the name that a user probably meant
 //! - [`catalog`]: replicated state and the commands that change it, without I/O
 //! - [`acl`]: rules of access control, and decisions with them
+//! - `msgpack`: encoding of stored records and of messages between agents
 //! - `pattern`: limits for the regular expressions that clients send
 //! - [`syntax`]: parsers for HCL and JSON
 
@@ -49,6 +50,7 @@ pub mod gossip;
 pub mod http;
 mod journal;
 pub mod local;
+mod msgpack;
 pub mod net;
 mod pattern;
 pub mod raft;

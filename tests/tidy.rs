@@ -29,6 +29,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("journal.rs", &["atomic_file"]),
     ("atomic_file.rs", &[]),
     ("file_watch.rs", &[]),
+    ("msgpack.rs", &[]),
     ("pattern.rs", &[]),
     ("suggest.rs", &[]),
     ("threads.rs", &[]),

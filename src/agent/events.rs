@@ -10,6 +10,7 @@ use uuid::Uuid;
 use crate::{
     catalog::{Blob, Service, Text},
     http::{Event, pattern},
+    msgpack,
 };
 
 #[derive(Debug)]
@@ -88,7 +89,7 @@ impl Events {
             tag_filter: event.tag_filter.clone(),
             version: VERSION,
         };
-        let bytes = rmp_serde::to_vec_named(&message).map_err(|_| EventError::TooLarge)?;
+        let bytes = msgpack::encode(&message).map_err(|_| EventError::TooLarge)?;
         Ok((format!("{PREFIX}{}", event.name).into(), bytes))
     }
 
@@ -97,7 +98,7 @@ impl Events {
     pub fn receive(&mut self, name: &str, payload: &[u8], time: u64, node: &str, services: &[Arc<Service>]) {
         self.time = self.time.max(time.saturating_add(1));
         let message =
-            rmp_serde::from_slice::<EventMessage>(payload).ok().filter(|message| message.version == VERSION);
+            msgpack::decode::<EventMessage>(payload).ok().filter(|message| message.version == VERSION);
         let Some(message) = message.filter(|message| name.strip_prefix(PREFIX) == Some(&*message.name))
         else {
             return;

@@ -86,11 +86,11 @@ mod tests {
             assert_eq!(text.parse::<Network>(), Err(ParseNetworkError), "{text}");
         }
         let sent: Network = "192.0.2.0/24".parse().unwrap();
-        let bytes = rmp_serde::to_vec_named(&sent).unwrap();
-        assert_eq!(rmp_serde::from_slice::<Network>(&bytes).unwrap(), sent);
-        let none = rmp_serde::to_vec_named(&(IpAddr::from([192, 0, 2, 0]), 33_u8)).unwrap();
+        let bytes = crate::msgpack::encode(&sent).unwrap();
+        assert_eq!(crate::msgpack::decode::<Network>(&bytes).unwrap(), sent);
+        let none = crate::msgpack::encode(&(IpAddr::from([192, 0, 2, 0]), 33_u8)).unwrap();
         assert!(
-            rmp_serde::from_slice::<Network>(&none).is_err(),
+            crate::msgpack::decode::<Network>(&none).is_err(),
             "a received network with an invalid prefix is rejected"
         );
         let mapped: Network = "::ffff:10.0.0.0/104".parse().unwrap();

@@ -25,7 +25,10 @@ use super::{
     settings::Settings,
     zones::StaticZones,
 };
-use crate::catalog::{Catalog, Query, Secret, Text};
+use crate::{
+    catalog::{Catalog, Query, Secret, Text},
+    msgpack,
+};
 
 /// Sends queries to a server.
 pub trait Forwarder: Send + Sync + 'static {
@@ -118,7 +121,7 @@ const DATACENTER_UNREACHABLE: Ede = Ede { code: 22, text: "no server of the data
 impl PartialAnswer {
     /// Decodes the partial answer of another agent. `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<PartialAnswer> {
-        let partial: PartialAnswer = rmp_serde::from_slice(bytes).ok()?;
+        let partial: PartialAnswer = msgpack::decode(bytes).ok()?;
         let Answer { items, unresolved, .. } = &partial.answer;
         unresolved.iter().all(|host| host.srv.is_none_or(|srv| srv < items.len())).then_some(partial)
     }
@@ -296,7 +299,7 @@ impl ForwardHandler {
                 WaitsFor::Failover { failover, .. } => return Ok(LocalResult::Failover(failover)),
                 _ if reverse_without_ptr.is_some() => ForwardedResponse::default(),
                 WaitsFor::Hosts { answer, for_subnet, .. } => {
-                    let left = rmp_serde::to_vec_named(&PartialAnswer { answer, for_subnet });
+                    let left = msgpack::encode(&PartialAnswer { answer, for_subnet });
                     let left = left.map_err(|error| error.to_string())?.into();
                     ForwardedResponse { left, ..ForwardedResponse::default() }
                 }
@@ -324,7 +327,7 @@ impl ForwardHandler {
         if let Some(known) = lock(&self.settings).get(encoded) {
             return Ok(known.clone());
         }
-        let mut decoded: Settings = rmp_serde::from_slice(encoded).map_err(|error| error.to_string())?;
+        let mut decoded: Settings = msgpack::decode(encoded)?;
         if decoded.datacenter != own_datacenter {
             decoded.is_client_elsewhere = true;
             // This server may know another node with the same name.

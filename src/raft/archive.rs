@@ -8,11 +8,13 @@ use openraft::{CommittedLeaderId, LogId, SnapshotMeta};
 use serde::Serialize;
 
 use super::{
-    log::bytes_of,
     peer::{ServerId, VersionedPeer},
     snapshot::{self, Fault},
 };
-use crate::catalog::{Blob, Catalog, NodeRow, Row, ServiceRow};
+use crate::{
+    catalog::{Blob, Catalog, NodeRow, Row, ServiceRow},
+    msgpack::bytes_of,
+};
 
 /// Position in the Raft log at which an archive was taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

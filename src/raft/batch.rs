@@ -11,8 +11,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Counters, Leadership, Raft, disk_space::Space, log, reserve::may_use_reserve};
-use crate::catalog::{Command, Reply, Subscribe};
+use super::{Counters, Leadership, Raft, disk_space::Space, reserve::may_use_reserve};
+use crate::{
+    catalog::{Command, Reply, Subscribe},
+    msgpack::bytes_of,
+};
 
 /// Reason why a command was not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -106,7 +109,7 @@ async fn send(
     term: Option<u64>,
 ) -> Result<Reply, ProposeError> {
     let (reply, result) = oneshot::channel();
-    let bytes = log::bytes_of(&command);
+    let bytes = bytes_of(&command);
     proposals.try_send(Proposal { command, term, bytes, reply }).map_err(|error| match error {
         mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
         mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,

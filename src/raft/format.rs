@@ -15,7 +15,10 @@ use super::{
     Types,
     peer::{Peer, ServerId, VersionedPeer},
 };
-use crate::catalog::{Command, Text};
+use crate::{
+    catalog::{Command, Text},
+    msgpack,
+};
 
 /// Version of a stored value.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -121,8 +124,7 @@ pub fn entry_bytes(entry: &Entry<Types>) -> Result<Vec<u8>, FormatError> {
         3 => StoredLog::V3(stored),
         _ => StoredLog::V4(stored),
     };
-    let mut bytes =
-        rmp_serde::to_vec_named(&stored).map_err(|error| FormatError::Decode(error.to_string()))?;
+    let mut bytes = msgpack::encode(&stored).map_err(FormatError::Decode)?;
     let sum = checksum(entry.log_id.index, &bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
     Ok(bytes)
@@ -130,8 +132,8 @@ pub fn entry_bytes(entry: &Entry<Types>) -> Result<Vec<u8>, FormatError> {
 
 /// Decodes the entry with this index.
 pub fn entry(index: u64, bytes: &[u8]) -> Result<Entry<Types>, FormatError> {
-    let stored: StoredLog<Vec<Command>> = rmp_serde::from_slice(verify_checksum(index, bytes)?)
-        .map_err(|error| FormatError::Decode(error.to_string()))?;
+    let stored: StoredLog<Vec<Command>> =
+        msgpack::decode(verify_checksum(index, bytes)?).map_err(FormatError::Decode)?;
     let (StoredLog::V1(stored) | StoredLog::V2(stored) | StoredLog::V3(stored) | StoredLog::V4(stored)) =
         stored;
     if stored.at.index != index {
@@ -196,12 +198,11 @@ fn checksum(index: u64, body: &[u8]) -> u32 {
 }
 
 fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, FormatError> {
-    rmp_serde::to_vec_named(&Stored::V1(value)).map_err(|error| FormatError::Decode(error.to_string()))
+    msgpack::encode(&Stored::V1(value)).map_err(FormatError::Decode)
 }
 
 fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
-    let Stored::V1(value) =
-        rmp_serde::from_slice(bytes).map_err(|error| FormatError::Decode(error.to_string()))?;
+    let Stored::V1(value) = msgpack::decode(bytes).map_err(FormatError::Decode)?;
     Ok(value)
 }
 
@@ -308,8 +309,7 @@ mod tests {
         }
         let voters = |address: &str| {
             let stored = Earlier { voters: [[1]], addresses: [(1, address.into())].into() };
-            let stored: StoredVoters =
-                rmp_serde::from_slice(&rmp_serde::to_vec_named(&stored).unwrap()).unwrap();
+            let stored: StoredVoters = msgpack::decode(&msgpack::encode(&stored).unwrap()).unwrap();
             stored.into_membership()
         };
         let peer = Peer { address: ([10, 0, 0, 1], 8300).into(), ..Peer::default() };
@@ -320,7 +320,7 @@ mod tests {
 
     #[test]
     fn newer_format_version_is_rejected() {
-        let newer = rmp_serde::to_vec_named(&BTreeMap::from([("V2", 1)])).unwrap();
+        let newer = msgpack::encode(&BTreeMap::from([("V2", 1)])).unwrap();
         assert!(matches!(vote(&newer), Err(FormatError::Decode(text)) if text.contains("V2")));
     }
 }

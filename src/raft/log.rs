@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeMap,
     fmt::Debug,
-    io,
     ops::{Bound, Range, RangeBounds},
     sync::{Arc, Mutex, PoisonError},
 };
@@ -14,7 +13,6 @@ use openraft::{
     StorageError, StorageIOError, Vote,
     storage::{LogFlushed, RaftLogStorage},
 };
-use serde::Serialize;
 use tokio::{sync::watch, task::spawn_blocking};
 
 use super::{
@@ -24,7 +22,7 @@ use super::{
     format,
     peer::{self, ServerId},
 };
-use crate::telemetry::Summary;
+use crate::{msgpack::count_bytes, telemetry::Summary};
 
 /// The Raft log. Clones share the same log.
 #[derive(Clone)]
@@ -56,29 +54,6 @@ const TAIL_BYTES_MAX: usize = 1 << 20;
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// Entries above this size are encoded, copied and freed on another thread, because the caller also sends heartbeats.
 const INLINE_BYTES_MAX: usize = 32 << 10;
-
-/// Returns the size of a value when it is encoded. Its size in memory is similar.
-pub fn bytes_of<T: Serialize>(value: &T) -> usize {
-    count_bytes(value, usize::MAX)
-}
-
-/// Returns the size of a value when it is encoded, but stops counting above `bytes_max`.
-fn count_bytes<T: Serialize>(value: &T, bytes_max: usize) -> usize {
-    struct Count(usize, usize);
-    impl io::Write for Count {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0 += bytes.len();
-            if self.0 > self.1 { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.len()) }
-        }
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-    let mut count = Count(0, bytes_max);
-    // If a value cannot be encoded, the part before the error is counted.
-    drop(rmp_serde::encode::write_named(&mut count, value));
-    count.0
-}
 
 /// Returns the size of the commands in an entry, but stops counting above `bytes_max`.
 fn command_bytes(entry: &Entry<Types>, bytes_max: usize) -> usize {

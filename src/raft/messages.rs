@@ -11,6 +11,7 @@ use super::{
     ServerId,
     format::{StoredLogId, StoredVote},
 };
+use crate::msgpack;
 
 /// A request with its sender and receiver. The address of a server can change, so a request may reach the wrong server.
 #[derive(Debug, Serialize, Deserialize)]
@@ -114,11 +115,11 @@ pub enum Response {
 
 /// Encodes a message. This fails only if a value cannot be represented, which is a bug.
 pub fn encode<T: Serialize>(message: &T) -> Result<Bytes, String> {
-    rmp_serde::to_vec_named(message).map(Bytes::from).map_err(|error| error.to_string())
+    msgpack::encode(message).map(Bytes::from)
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    rmp_serde::from_slice(bytes).map_err(|error| format!("received an invalid message about Raft: {error}"))
+    msgpack::decode(bytes).map_err(|error| format!("received an invalid message about Raft: {error}"))
 }
 
 impl From<Vote<ServerId>> for StoredVote {

@@ -73,6 +73,7 @@ use crate::{
     threads::{Executor, ReservedThread},
 };
 
+pub use crate::msgpack::bytes_of;
 pub use answer::Connection;
 pub use archive::{
     ArchiveError, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive, write_archive,
@@ -82,7 +83,6 @@ pub use configuration::{Change, Server};
 pub use counters::Counters;
 pub use election::Timing;
 pub use leadership::Leadership;
-pub use log::bytes_of;
 pub use network::{NoPeers, Transport};
 pub use peer::{Peer, ServerId};
 pub use recover::Recovery;

@@ -4,13 +4,15 @@
 use std::io::{self, Read, Write};
 
 use openraft::SnapshotMeta;
-use serde::Deserialize;
 
 use super::{
     format::{self, FormatError},
     peer::{ServerId, VersionedPeer},
 };
-use crate::catalog::{Catalog, Mismatch, Row};
+use crate::{
+    catalog::{Catalog, Mismatch, Row},
+    msgpack,
+};
 
 /// Position of a snapshot in the Raft log, and the Raft configuration there.
 pub type Meta = SnapshotMeta<ServerId, VersionedPeer>;
@@ -23,9 +25,6 @@ const MAGIC: &[u8; 8] = b"lictsnap";
 const VERSION_MAX: u32 = 4;
 /// A frame ends after the row with which it reaches this size.
 pub const FRAME_BYTES: usize = 64 << 10;
-/// Maximum nesting depth of a row, about twice what valid rows need. Deeper rows are rejected, because
-/// decoding them could overflow the stack.
-const DEPTH_MAX: usize = 64;
 
 /// An error while reading or writing a snapshot, without the path of the file.
 #[derive(Debug)]
@@ -73,8 +72,7 @@ pub fn write(out: &mut impl Write, meta: &Meta, catalog: &Catalog) -> Result<(),
     write_frame(&format::head_bytes(meta)?, out)?;
     let mut frame = Vec::with_capacity(2 * FRAME_BYTES);
     for row in catalog.rows() {
-        rmp_serde::encode::write_named(&mut frame, &row)
-            .map_err(|error| Fault::Damaged(error.to_string()))?;
+        msgpack::append(&mut frame, &row).map_err(Fault::Damaged)?;
         if frame.len() >= FRAME_BYTES {
             write_frame(&frame, out)?;
             frame.clear();
@@ -116,7 +114,7 @@ pub fn open<R: Read>(mut from: R) -> Result<(Head, Rows<R>), Fault> {
     let mut frames = Frames { from, number: 0, ended: false };
     let head = frames.next_frame()?.ok_or_else(|| Fault::Damaged("it has no header".into()))?;
     let meta = format::head(&head)?;
-    Ok((Head { version, meta }, Rows { frames, frame: io::Cursor::new(Vec::new()) }))
+    Ok((Head { version, meta }, Rows { frames, rows: Vec::new().into_iter() }))
 }
 
 struct Frames<R> {
@@ -150,7 +148,8 @@ impl<R: Read> Frames<R> {
 
 pub struct Rows<R> {
     frames: Frames<R>,
-    frame: io::Cursor<Vec<u8>>,
+    /// The remaining rows of the current frame.
+    rows: std::vec::IntoIter<Row>,
 }
 
 impl<R: Read> Rows<R> {
@@ -167,15 +166,14 @@ impl<R: Read> Iterator for Rows<R> {
     type Item = Result<Row, Fault>;
 
     fn next(&mut self) -> Option<Result<Row, Fault>> {
-        if self.frame.position() as usize == self.frame.get_ref().len() {
-            match self.frames.next_frame() {
-                Ok(frame) => self.frame = io::Cursor::new(frame?),
+        if self.rows.as_slice().is_empty() {
+            let frame = self.frames.next_frame().transpose()?;
+            match frame.and_then(|frame| msgpack::decode_all(&frame).map_err(Fault::Damaged)) {
+                Ok(rows) => self.rows = rows.into_iter(),
                 Err(fault) => return Some(Err(fault)),
             }
         }
-        let mut row = rmp_serde::Deserializer::new(&mut self.frame);
-        row.set_max_depth(DEPTH_MAX);
-        Some(Row::deserialize(&mut row).map_err(|error| Fault::Damaged(error.to_string())))
+        self.rows.next().map(Ok)
     }
 }
 

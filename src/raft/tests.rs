@@ -124,7 +124,7 @@ async fn log_size_is_bounded() {
     let (mut most, mut written) = (0, 0);
     for turn in 0..2_000 {
         let command = register_with_output(&format!("node-{}", turn % 3), 1_000 + turn);
-        written += log::bytes_of(&command);
+        written += bytes_of(&command);
         raft.propose(command).await.unwrap().unwrap();
         most = most.max(raft.stats().log_bytes);
     }

@@ -5,9 +5,11 @@ use std::marker::PhantomData;
 use bytes::{Buf, BufMut};
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::{
-    Code, Status,
+    Status,
     codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
+
+use crate::msgpack;
 
 /// A codec that sends messages of type `E` and receives messages of type `D`.
 pub struct MessagePack<E, D>(PhantomData<fn(E) -> D>);
@@ -47,8 +49,8 @@ impl<E: Serialize, D> Encoder for MessagePack<E, D> {
     type Error = Status;
 
     fn encode(&mut self, item: E, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        rmp_serde::encode::write_named(&mut out.writer(), &item)
-            .map_err(|error| Status::new(Code::DataLoss, error.to_string()))
+        out.put_slice(&msgpack::encode(&item).map_err(Status::data_loss)?);
+        Ok(())
     }
 
     fn buffer_settings(&self) -> BufferSettings {
@@ -61,9 +63,9 @@ impl<E, D: DeserializeOwned> Decoder for MessagePack<E, D> {
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<D>, Status> {
-        let item = rmp_serde::from_slice(bytes.chunk());
+        let item = msgpack::decode(bytes.chunk());
         bytes.advance(bytes.remaining());
-        item.map(Some).map_err(|error| Status::new(Code::DataLoss, error.to_string()))
+        item.map(Some).map_err(Status::data_loss)
     }
 
     fn buffer_settings(&self) -> BufferSettings {

@@ -1,7 +1,7 @@
 //! Messages that keep a replica of the catalog up to date on another agent.
 
 use std::{
-    io::{self, Read, Write},
+    io::{Read, Write},
     pin::Pin,
     time::Duration,
 };
@@ -12,7 +12,10 @@ use serde::{Deserialize, Serialize};
 use tokio_stream::Stream;
 use uuid::Uuid;
 
-use crate::catalog::{Indexes, ReadScope, ReplicaRow, Secret, Text};
+use crate::{
+    catalog::{Indexes, ReadScope, ReplicaRow, Secret, Text},
+    msgpack,
+};
 
 /// Requests the changes of the catalog since an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +94,7 @@ const UNPACKED_BYTES_MAX: u64 = 64 << 20;
 pub fn pack_rows(rows: impl IntoIterator<Item = ReplicaRow>) -> Result<Vec<Bytes>, String> {
     let (mut parts, mut part) = (Vec::new(), Vec::new());
     for row in rows {
-        rmp_serde::encode::write_named(&mut part, &row).map_err(|error| error.to_string())?;
+        msgpack::append(&mut part, &row)?;
         if part.len() >= PART_BYTES {
             parts.push(pack(&part)?);
             part.clear();
@@ -123,10 +126,5 @@ pub fn unpack_rows(packed: &[u8]) -> Result<(Vec<ReplicaRow>, usize), String> {
     if bytes.len() as u64 > UNPACKED_BYTES_MAX {
         return Err(format!("it has more than {UNPACKED_BYTES_MAX} bytes"));
     }
-    let (mut rows, length) = (Vec::new(), bytes.len());
-    let mut rest = io::Cursor::new(bytes);
-    while (rest.position() as usize) < length {
-        rows.push(rmp_serde::from_read(&mut rest).map_err(|error| error.to_string())?);
-    }
-    Ok((rows, length))
+    Ok((msgpack::decode_all(&bytes)?, bytes.len()))
 }

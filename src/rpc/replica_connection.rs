@@ -19,6 +19,7 @@ use super::{
     message::{Failure, Handler},
     replica::{ReplicaPart, ReplicaRequest},
 };
+use crate::msgpack;
 
 /// The parts that a server sends to this agent. Dropping it closes the connection.
 pub struct ReplicaStream {
@@ -73,8 +74,7 @@ impl ReplicaStream {
         let broken = |error: io::Error| CallError::Broken(error.to_string());
         match frame::read_next(&mut self.connection, &mut self.buffer).await.map_err(broken)? {
             Some(Frame { kind: frame::RESPONSE, content }) => {
-                let part: ReplicaPart =
-                    rmp_serde::from_slice(&content).map_err(|error| CallError::Refused(error.to_string()))?;
+                let part: ReplicaPart = msgpack::decode(&content).map_err(CallError::Refused)?;
                 if part.refusal.is_empty() { Ok(part) } else { Err(CallError::Forbidden(part.refusal)) }
             }
             Some(Frame { kind: frame::DENIED, content }) => {
@@ -104,7 +104,7 @@ pub async fn serve(
 ) -> io::Result<()> {
     timeout_at(deadline, frame::read_opening(&mut stream, OPENING)).await??;
     let Some(request) = timeout_at(deadline, frame::read(&mut stream)).await?? else { return Ok(()) };
-    let request: ReplicaRequest = rmp_serde::from_slice(&request.content).map_err(io::Error::other)?;
+    let request: ReplicaRequest = msgpack::decode(&request.content).map_err(io::Error::other)?;
     if let Err(reason) = permission.check(request.is_preparation) {
         return frame::write(&mut stream, frame::DENIED, reason.to_string().into()).await;
     }
@@ -136,5 +136,5 @@ pub async fn serve(
 }
 
 fn encode(message: &impl Serialize) -> io::Result<Bytes> {
-    rmp_serde::to_vec_named(message).map(Bytes::from).map_err(io::Error::other)
+    msgpack::encode(message).map(Bytes::from).map_err(io::Error::other)
 }

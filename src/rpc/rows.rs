@@ -6,7 +6,10 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
 use super::message::NodeResponse;
-use crate::catalog::{Check, Node, NodeEntry, Service};
+use crate::{
+    catalog::{Check, Node, NodeEntry, Service},
+    msgpack::{self, bytes_of},
+};
 
 /// A node with its checks and services. Empty if the node does not exist.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -96,12 +99,6 @@ impl Rows {
 /// Target size of a message, a quarter of the maximum. A larger record is sent alone.
 const PART_BYTES: usize = 1 << 20;
 
-/// Returns the encoded size of a record. Encoding errors are ignored here, because they are reported when the record is
-/// sent.
-fn bytes_of(record: &impl Serialize) -> usize {
-    rmp_serde::to_vec_named(record).map_or(0, |bytes| bytes.len())
-}
-
 /// Computes a digest of records in their order, without their indexes.
 struct Digest(Context);
 
@@ -121,7 +118,7 @@ impl Digest {
     }
 
     fn add(&mut self, record: &impl Serialize) {
-        match rmp_serde::to_vec_named(record) {
+        match msgpack::encode(record) {
             Ok(bytes) => {
                 self.0.update(&(bytes.len() as u64).to_le_bytes());
                 self.0.update(&bytes);

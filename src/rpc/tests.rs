@@ -654,8 +654,8 @@ fn messages_tolerate_unknown_and_missing_fields() {
         more: Vec<u64>,
     }
     let tomorrow = Tomorrow { packet: "q".into(), tcp: true, more: vec![1, 2] };
-    let read: DnsRequest = rmp_serde::from_slice(&rmp_serde::to_vec_named(&tomorrow).unwrap()).unwrap();
+    let read: DnsRequest = crate::msgpack::decode(&crate::msgpack::encode(&tomorrow).unwrap()).unwrap();
     assert_eq!(read, DnsRequest { packet: "q".into(), tcp: true, ..DnsRequest::default() });
-    let empty: HttpResponse = rmp_serde::from_slice(&[0x80]).unwrap();
+    let empty: HttpResponse = crate::msgpack::decode(&[0x80]).unwrap();
     assert_eq!(empty, HttpResponse::default());
 }

@@ -25,6 +25,7 @@ use crate::{
         datacenters::{Datacenter, Datacenters},
         token_purpose::TokenPurpose,
     },
+    msgpack,
     raft::bytes_of,
     rpc::{Body, HttpRequest, Pieces},
 };
@@ -186,9 +187,7 @@ impl AclReplication {
             .await
             .unwrap_or_else(|_| Err("the response takes too long".into()))?;
         match head.status {
-            200 => {
-                rmp_serde::from_slice(&body).map_err(|error| format!("the response is malformed: {error}"))
-            }
+            200 => msgpack::decode(&body).map_err(|error| format!("the response is malformed: {error}")),
             _ if secret.is_empty() => {
                 Err(format!("acl.tokens.replication is not set: {}", String::from_utf8_lossy(&body)))
             }

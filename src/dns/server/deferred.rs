@@ -33,6 +33,7 @@ use crate::{
         settings::{Recursion, Settings},
         wire,
     },
+    msgpack,
     net::{ClientLimiter, ClientLimits, Permit, tls::Tls},
 };
 
@@ -509,7 +510,7 @@ impl Shared {
 }
 
 fn forwarded_query(client: &Client, packet: &[u8], settings: &Settings) -> Result<ForwardedQuery, String> {
-    let settings = rmp_serde::to_vec_named(settings).map_err(|error| error.to_string())?;
+    let settings = msgpack::encode(settings)?;
     Ok(ForwardedQuery {
         packet: Bytes::copy_from_slice(packet),
         tcp: client.transport == Transport::Tcp,

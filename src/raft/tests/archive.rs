@@ -218,7 +218,7 @@ fn with_row(row: &Row) -> Vec<u8> {
     let mut plain = Vec::new();
     snapshot::write(&mut plain, &openraft::SnapshotMeta::default(), &Catalog::default()).unwrap();
     plain.truncate(plain.len() - 8);
-    let frame = rmp_serde::to_vec_named(row).unwrap();
+    let frame = crate::msgpack::encode(row).unwrap();
     for (number, frame) in [(2, &frame[..]), (3, &[])] {
         plain.extend((frame.len() as u32).to_le_bytes());
         plain.extend(snapshot::checksum(number, frame).to_le_bytes());

@@ -169,7 +169,7 @@ async fn disk_usage_is_bounded() {
     let (mut written, mut most) = (0, 0);
     for turn in 0..2_000 {
         let command = register_with_output(&format!("node-{}", turn % 3), 1_000 + turn);
-        written += log::bytes_of(&command);
+        written += bytes_of(&command);
         raft.propose(command).await.unwrap().unwrap();
         if turn % 100 == 0 {
             most = most.max(bytes_of_folder(&folder.0));
@@ -520,7 +520,7 @@ async fn server_continues_if_a_snapshot_cannot_be_written() {
     let (mut written, mut turn) = (0, 0);
     while fs::read_dir(&snapshots).unwrap().count() == 0 {
         let command = register_with_check(&format!("node-{}", turn % 9), 1_000 + turn);
-        written += log::bytes_of(&command);
+        written += bytes_of(&command);
         raft.propose(command).await.unwrap().unwrap();
         turn += 1;
         assert!(written < most, "no new snapshot was attempted");

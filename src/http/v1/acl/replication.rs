@@ -9,6 +9,7 @@ use crate::{
         call::Call,
         reply::{Body, HttpError, Outcome, Reply},
     },
+    msgpack,
 };
 
 /// Time that Consul uses for `never`.
@@ -56,7 +57,7 @@ pub async fn export(call: Call) -> Outcome {
         if let (Some(export), true, Err(denied)) = (&mut export, wants_tokens, checked) {
             export.tokens_denied = denied.to_string().as_str().into();
         }
-        let body = rmp_serde::to_vec_named(&export).map_err(|error| HttpError::failed(error.to_string()))?;
+        let body = msgpack::encode(&export).map_err(HttpError::failed)?;
         Ok(Reply::new(hyper::StatusCode::OK, Body::Raw(body)))
     })
     .await
