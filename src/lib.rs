@@ -10,7 +10,7 @@
 //!                                 cluster ─> raft ─> catalog ─> DNS and HTTP responses
 //! ```
 //!
-//! Each module may depend only on modules that come after it in this list, and `tests/tidy.rs` has the exact rules:
+//! Each module may depend only on modules that come after it in this list, and `tests/repository/tidy.rs` has the exact rules:
 //! - [`cli`]: command line
 //! - [`config`]: reads files and flags into one validated configuration
 //! - [`agent`]: starts, reloads and stops the other modules; membership in the gossip pool

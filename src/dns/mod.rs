@@ -1,6 +1,6 @@
 //! DNS server: builds responses from the catalog, from zone files and with the help of recursors.
 //!
-//! Files depend on each other in one direction; `tests/tidy.rs` checks it. This file only re-exports.
+//! Files depend on each other in one direction; `tests/repository/tidy.rs` checks it. This file only re-exports.
 //!
 //! ```text
 //! server/          UDP, TCP, TLS and HTTPS; queries that have to wait for recursors or servers

@@ -1,5 +1,5 @@
-//! Tests of secured datacenters while things fail. Real agents run in network namespaces, with a gossip key, TLS and
-//! `default_policy = "deny"`. The tests need root, `ip` and `nft`; without them they are skipped, except in CI.
+//! Tests of real agents while things fail: kills, full disks, partitions and floods. Most of them run in network
+//! namespaces, and need root, `ip` and `nft`. They are a program of their own, so that their load disturbs no other test.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -8,16 +8,20 @@ mod api;
 mod clients;
 mod expected;
 mod fault;
-#[path = "../linearizable/history.rs"]
 mod history;
 mod network;
 mod world;
 mod writes;
 
+mod crash_recovery;
 mod failover;
 mod full_disk;
+mod linearizable;
 mod lock;
 mod membership;
+mod netns;
+mod outages;
+mod overload;
 mod patroni;
 mod random;
 mod replicas;

@@ -1,7 +1,7 @@
 //! Starts real agents for tests. Each agent is a process with its own loopback address. It is stopped, and its files
 //! are deleted, when its test ends.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
+#![allow(dead_code, reason = "each program uses its own part")]
 
 pub mod authority;
 pub mod browser;
@@ -9,6 +9,7 @@ pub mod certificate;
 pub mod host;
 pub mod jwt;
 pub mod security;
+pub mod upstream;
 
 use std::{
     fs,
@@ -45,10 +46,49 @@ pub struct Agent {
 
 /// Returns a loopback address that no other running test uses, so that every agent can use the default ports.
 pub fn fresh_address() -> Ipv4Addr {
-    static NEXT: AtomicU16 = AtomicU16::new(1);
-    let pid = std::process::id();
-    let [low, high] = NEXT.fetch_add(1, Ordering::Relaxed).to_le_bytes();
-    Ipv4Addr::new(127, 16 + (pid >> 8) as u8 % 200, pid as u8, 2 + (low ^ high) % 250)
+    static UNUSED: Mutex<Vec<Ipv4Addr>> = Mutex::new(Vec::new());
+    let mut unused = UNUSED.lock().unwrap();
+    if unused.is_empty() {
+        let [first, second, third] = fresh_network();
+        unused.extend((2..=251).rev().map(|host| Ipv4Addr::new(first, second, third, host)));
+    }
+    unused.pop().unwrap()
+}
+
+/// Returns the first three numbers of loopback addresses that no other running test uses. A socket in that network
+/// reserves it until this process ends.
+pub fn fresh_network() -> [u8; 3] {
+    static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
+    loop {
+        let (second, third) = (fastrand::u8(16..255), fastrand::u8(..));
+        match UdpSocket::bind((Ipv4Addr::new(127, second, third, 254), 8599)) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => continue,
+            // A new network namespace has no addresses yet, and needs no reservation.
+            socket => RESERVED.lock().unwrap().extend(socket),
+        }
+        return [127, second, third];
+    }
+}
+
+/// Returns `true` in a process that runs only the calling test. Elsewhere it runs that process with these environment
+/// variables, fails if the test fails there, and returns `false`. It is for tests that measure their whole process.
+pub fn is_own_process(variables: &[(&str, String)]) -> bool {
+    const MARK: &str = "LICTOR_TEST_OWN_PROCESS";
+    if std::env::var_os(MARK).is_some() {
+        return true;
+    }
+    let thread = thread::current();
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", "--nocapture", thread.name().expect("the thread has the name of its test")]);
+    command.env(MARK, "1").envs(variables.iter().cloned()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let output = wait_for_exit(command.spawn().unwrap(), 20 * DEADLINE);
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(
+        output.status.success() && text.contains(" 1 passed"),
+        "the test failed in its own process:\n{text}"
+    );
+    print!("{text}");
+    false
 }
 
 /// Creates an empty directory.
@@ -401,8 +441,7 @@ pub struct ExampleCluster {
 
 impl ExampleCluster {
     pub fn new(example: &str) -> ExampleCluster {
-        let [_, _, third, fourth] = fresh_address().octets();
-        let net = format!("127.{}.{third}", 216 + fourth % 39);
+        let net = fresh_network().map(|number| number.to_string()).join(".");
         ExampleCluster { folder: examples().join(example), net, data: fresh_folder() }
     }
 

@@ -1,4 +1,4 @@
-//! Tests of the saved files, including interrupted writes. `tests/restart.rs` restarts real agents.
+//! Tests of the saved files, including interrupted writes. `tests/cluster/restart.rs` restarts real agents.
 
 use std::{
     fs,

@@ -6,7 +6,7 @@
 //! failure may need several runs to appear again. `LICTOR_FUZZ_SEED` runs only this seed. `LICTOR_FUZZ_SECS` runs this
 //! seed and the following ones for this number of seconds.
 
-#[path = "../../../tests/linearizable/history.rs"]
+#[path = "../../../tests/faults/history.rs"]
 mod history;
 
 use std::{

@@ -1,0 +1,17 @@
+//! Runs the text cases in `tests/dns`, `tests/http`, `tests/cli` and `tests/config`, and other tests of single modules
+//! over real sockets.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod cli;
+mod config;
+mod differential;
+mod dns;
+mod gossip_sockets;
+mod http;
+mod leaks;
+mod packets;
+mod recursion;
+mod transports;
+mod zones;

@@ -1,0 +1,25 @@
+//! Tests of real agents: alone, in a datacenter, and in several datacenters.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod agent;
+mod api;
+mod checks;
+mod client;
+mod datacenters;
+mod durability;
+mod encryption;
+mod explain;
+mod import;
+mod members;
+mod metrics;
+mod monitor;
+mod process;
+mod remote_requests;
+mod replica;
+mod restart;
+mod rpc_rights;
+mod rpc_tls;
+mod servers;
+mod sessions;

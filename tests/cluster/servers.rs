@@ -1,0 +1,656 @@
+//! Tests of several real servers in one datacenter: its creation, failures, replaced servers and commands of operators.
+
+use std::{
+    fs,
+    io::Write,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+use hickory_proto::{op::ResponseCode, rr::RecordType};
+use serde_json::{Value, json};
+
+use crate::support::{
+    self, Agent, DEADLINE, ExampleCluster, fresh_address, fresh_folder,
+    host::{
+        Host, NAMES, ONE_OF_THREE, addresses, check_failover, create_datacenter, lead_where_requests_arrive,
+        leader, three_servers, time_until, vote_after_one_second,
+    },
+    run_cli, try_ask, try_request, wait_for, wait_for_exit,
+};
+
+#[test]
+fn every_agent_of_a_new_datacenter_answers_and_accepts_writes() {
+    let hosts = three_servers();
+    let mut fir = Host::new("fir");
+    fir.start(&addresses(&hosts), &[r#"-hcl=service { name = "web" port = 80 }"#]);
+    let found = format!("A {}", fir.address);
+    let agents: Vec<&Host> = hosts.iter().chain([&fir]).collect();
+    for agent in &agents {
+        agent.wait_for_answers("web.service.consul.", RecordType::A, &[&found]);
+        for consistency in ["", "?stale", "?consistent"] {
+            let instances = agent.get(&format!("/v1/catalog/service/web{consistency}"));
+            assert_eq!(instances[0]["Node"], "fir", "{} {consistency}", agent.name);
+        }
+        assert!(agent.put(agent.name), "{}", agent.log());
+    }
+    assert_eq!(fir.get("/v1/kv/?keys&consistent"), json!(["ash", "elm", "fir", "oak"]));
+}
+
+/// Parts of the errors of writes whose result is unknown. Any other error says that nothing was written.
+const UNKNOWN_RESULT: [&str; 3] =
+    ["leadership lost while committing log", "stream closed", "the server does not respond"];
+
+/// Sets a flag when it is dropped, so that the other threads of a test end even if the test fails.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Writes keys through `host` until `end` is set. Returns the keys whose write was confirmed. The result of all other
+/// writes must be unknown, because requests wait for a new leader.
+fn write_keys(host: &Host, prefix: &str, confirmed: &AtomicUsize, end: &AtomicBool) -> Vec<String> {
+    let mut keys = Vec::new();
+    for number in 0.. {
+        if end.load(Ordering::Relaxed) {
+            break;
+        }
+        let key = format!("{prefix}-{number}");
+        let (status, body) = host.request("PUT", &format!("/v1/kv/{key}"), "");
+        if status == 200 {
+            keys.push(key);
+            confirmed.fetch_add(1, Ordering::Relaxed);
+        } else {
+            println!("{key}: {body}");
+            assert!(UNKNOWN_RESULT.iter().any(|text| body.contains(text)), "{status} {body}");
+        }
+    }
+    keys
+}
+
+/// Waits until 20 more writes are confirmed.
+fn wait_for_writes(confirmed: &AtomicUsize, host: &Host) {
+    let enough = confirmed.load(Ordering::Relaxed) + 20;
+    let are_confirmed = || (confirmed.load(Ordering::Relaxed) >= enough).then_some(());
+    wait_for("20 writes", are_confirmed, || host.log());
+}
+
+#[test]
+fn killed_servers_lose_no_confirmed_write() {
+    let mut hosts = three_servers();
+    let join = addresses(&hosts);
+    let killed = leader(&hosts, &hosts[0]);
+    let other = (killed + 1) % 3;
+    let (confirmed, end) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let mut leader = hosts[killed].agent.take();
+    let keys = thread::scope(|scope| {
+        let writer = scope.spawn(|| write_keys(&hosts[other], "key", &confirmed, &end));
+        let load = SetOnDrop(&end);
+        wait_for_writes(&confirmed, &hosts[other]);
+        leader = None;
+        wait_for_writes(&confirmed, &hosts[other]);
+        drop(load);
+        writer.join().unwrap()
+    });
+    assert!(leader.is_none(), "the leader was killed");
+    hosts[killed].start(&join, ONE_OF_THREE);
+    hosts.iter().for_each(|host| host.wait_for_keys(&keys));
+    hosts[other].wait_for_voters(&NAMES);
+
+    hosts.iter_mut().for_each(Host::kill);
+    hosts.iter_mut().for_each(|host| host.start(&join, ONE_OF_THREE));
+    hosts[0].wait_for_voters(&NAMES);
+    hosts.iter().for_each(|host| host.wait_for_keys(&keys));
+}
+
+#[test]
+fn one_of_three_servers_answers_but_accepts_no_writes() {
+    let mut hosts = three_servers();
+    let join = addresses(&hosts);
+    hosts[0].register_web();
+    hosts[0].wait_for_web();
+    hosts[1..].iter_mut().for_each(Host::kill);
+
+    // The result of a write is unknown if the leader loses its followers during the write.
+    let mut error = String::new();
+    let mut rejected_after = Duration::ZERO;
+    while !error.contains("No cluster leader") {
+        rejected_after = time_until("a response", || {
+            let (status, body) = hosts[0].request("PUT", "/v1/kv/a", "");
+            assert_eq!(status, 500, "{body}");
+            error = body;
+            true
+        });
+    }
+    println!("a write without a leader failed after {rejected_after:.1?}");
+    let hold_timeout = Duration::from_secs(7);
+    assert!((hold_timeout..hold_timeout * 3).contains(&rejected_after), "{rejected_after:?}");
+    assert_eq!(hosts[0].answers("web.service.consul.", RecordType::A), ["A 10.0.0.7"]);
+    assert_eq!(hosts[0].get("/v1/catalog/service/web?stale")[0]["Node"], "web-1");
+    wait_for_event(&hosts[0], "there is no leader");
+
+    hosts[1].start(&join, ONE_OF_THREE);
+    hosts[0].wait_for_write("b");
+    wait_for_event(&hosts[0], "there is a leader again");
+    hosts[1].wait_for_keys(&["b".into()]);
+}
+
+fn wait_for_event(host: &Host, text: &str) {
+    wait_for(text, || host.run(&["events"]).contains(text).then_some(()), || host.log());
+}
+
+#[test]
+fn fourth_server_joins_the_datacenter_of_the_first_three() {
+    let names = ["ash", "elm", "fir", "oak"];
+    let mut hosts = names.map(Host::new);
+    let join = addresses(&hosts);
+    hosts.iter_mut().for_each(|host| host.start(&join, ONE_OF_THREE));
+    hosts[0].wait_for_write("a");
+    vote_after_one_second(&hosts[0]);
+    hosts[0].wait_for_voters(&names);
+    hosts.iter().for_each(|host| host.wait_for_keys(&["a".into()]));
+}
+
+#[test]
+fn single_server_with_data_can_get_two_more() {
+    let mut hosts = NAMES.map(Host::new);
+    hosts[0].start(&[], &["-server", "-bootstrap-expect=1"]);
+    hosts[0].wait_for_write("a");
+    vote_after_one_second(&hosts[0]);
+    let join = [hosts[0].address];
+    hosts[1..].iter_mut().for_each(|host| host.start(&join, &["-server"]));
+    hosts[0].wait_for_voters(&NAMES);
+    assert!(hosts[2].put("b"), "{}", hosts[2].log());
+    hosts.iter().for_each(|host| host.wait_for_keys(&["a".into(), "b".into()]));
+}
+
+/// Copies a data directory with the command `cp`.
+fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-aT").args([from, to]).status().unwrap();
+    assert!(copied.success(), "{from:?} was copied");
+}
+
+#[test]
+fn server_that_lost_its_data_gets_it_from_the_others() {
+    let mut hosts = three_servers();
+    let join = addresses(&hosts);
+    // The leader then does not remove a killed server, and remembers which entries it has confirmed.
+    hosts[0].run(&["operator", "autopilot", "set-config", "-cleanup-dead-servers=false"]);
+    let lost = (leader(&hosts, &hosts[0]) + 1) % 3;
+    let other = (lost + 1) % 3;
+    hosts[other].wait_for_write("a");
+    hosts[lost].wait_for_keys(&["a".into()]);
+    hosts[lost].kill();
+    let old_copy = hosts[lost].data.with_extension("old");
+    copy(&hosts[lost].data, &old_copy);
+    let mut second = Host::new("yew");
+    copy(&old_copy, &second.data);
+    hosts[lost].start(&join, ONE_OF_THREE);
+    hosts[other].wait_for_voters(&NAMES);
+
+    // Two processes with the same data would vote twice.
+    second.start(&join, ONE_OF_THREE);
+    let code = second.agent.as_mut().unwrap().exit_code();
+    second.wait_for_log("runs with the same data: this data directory is a copy");
+    assert_eq!(code, Some(1), "{}", second.log());
+    hosts[other].wait_for_write("b");
+    hosts[lost].wait_for_keys(&["b".into()]);
+    hosts[other].wait_for_voters(&NAMES);
+
+    hosts[lost].kill();
+    fs::remove_dir_all(&hosts[lost].data).unwrap();
+    fs::rename(&old_copy, &hosts[lost].data).unwrap();
+    hosts[lost].start(&join, ONE_OF_THREE);
+    let code = hosts[lost].agent.as_mut().unwrap().exit_code();
+    hosts[lost].wait_for_log("its disk was replaced by an older copy");
+    hosts[lost].wait_for_log("moved the incomplete log aside: start this server again");
+    assert_eq!(code, Some(1), "{}", hosts[lost].log());
+    hosts[lost].start(&join, ONE_OF_THREE);
+    hosts[lost].wait_for_keys(&["a".into(), "b".into()]);
+    hosts[other].wait_for_voters(&NAMES);
+
+    // Without its data, the server also has a new node ID. The leader removes the old one as a dead server.
+    hosts[lost].kill();
+    fs::remove_dir_all(&hosts[lost].data).unwrap();
+    hosts[other].run(&["operator", "autopilot", "set-config", "-cleanup-dead-servers=true"]);
+    hosts[lost].start(&join, ONE_OF_THREE);
+    hosts[lost].wait_for_keys(&["a".into(), "b".into()]);
+    hosts[other].wait_for_voters(&NAMES);
+}
+
+#[test]
+fn operator_can_move_the_leadership_and_remove_servers() {
+    let mut hosts = three_servers();
+    let old = leader(&hosts, &hosts[0]);
+    hosts[old].run(&["operator", "raft", "transfer-leader"]);
+    let new = leader(&hosts, &hosts[old]);
+    assert_ne!(new, old, "another server leads");
+    let row = |host: &Host, state: &str| {
+        let id = host.get("/v1/agent/self")["Config"]["NodeID"].as_str().unwrap().to_string();
+        format!("{} {id} {}:8300 {state} true 3", host.name, host.address)
+    };
+    let peers = |host: &Host| {
+        let table = host.run(&["operator", "raft", "list-peers"]);
+        let rows =
+            table.lines().skip(1).map(|row| row.split_whitespace().take(6).collect::<Vec<_>>().join(" "));
+        let mut rows: Vec<String> = rows.collect();
+        rows.sort();
+        rows
+    };
+    let state = |at: usize| if at == new { "leader" } else { "follower" };
+    let expected: Vec<String> = (0..3).map(|at| row(&hosts[at], state(at))).collect();
+    hosts.iter().for_each(|host| assert_eq!(peers(host), expected, "{}", host.name));
+
+    // The leader adds a removed server again if it is still alive.
+    hosts[old].run(&["operator", "raft", "remove-peer", &format!("-address={}:8300", hosts[old].address)]);
+    hosts[new].wait_for_log("an operator removed a server from the Raft configuration");
+    hosts[new].wait_for_voters(&NAMES);
+
+    // The leader can leave, too.
+    let mut left = hosts[new].agent.take().unwrap();
+    let (output, errors, code) = run_cli(&left, &["leave"]);
+    assert_eq!((&*output, code), ("Graceful leave complete\n", 0), "{errors}");
+    assert_eq!(left.exit_code(), Some(0), "{}", left.log());
+    let remaining: Vec<&str> =
+        hosts.iter().filter(|host| host.agent.is_some()).map(|host| host.name).collect();
+    assert_eq!(peers(&hosts[old]).len(), 2, "the command waits until the server is removed");
+    hosts[old].wait_for_voters(&remaining);
+    assert!(hosts[old].put("a"), "{}", hosts[old].log());
+}
+
+#[test]
+fn two_datacenters_that_meet_continue_separately() {
+    let mut hosts = ["ash", "elm"].map(Host::new);
+    for host in &mut hosts {
+        host.start(&[], &["-server", "-bootstrap-expect=1"]);
+        host.wait_for_write(host.name);
+    }
+    let [ash, elm] = &hosts;
+    ash.run(&["join", &elm.address.to_string()]);
+    // Returns the ID of the other datacenter and the own one.
+    let ids = |host: &Host, other: &Host| {
+        let name = format!("{} at {}:8300 is not added", other.name, other.address);
+        host.wait_for_log(&name);
+        let log = host.log();
+        let line = log.lines().find(|line| line.contains(&name)).unwrap();
+        let (_, ids) = line.split_once("its ID is ").expect("the log contains both IDs");
+        let (other, own) = ids.split_once(", here ").expect("the log contains both IDs");
+        [other, own].map(|id| id[..36].to_string())
+    };
+    let ([elm_id, ash_id], found) = (ids(ash, elm), ids(elm, ash));
+    assert_eq!(found, [ash_id, elm_id], "both servers report the same IDs");
+    for host in &hosts {
+        assert!(host.put("after"), "{}", host.log());
+        assert_eq!(host.get("/v1/kv/?keys"), json!(["after", host.name]));
+        assert_eq!(host.wait_for_voters(&[host.name]), host.name);
+    }
+}
+
+#[test]
+fn servers_that_all_have_new_addresses_find_each_other() {
+    let mut hosts = three_servers();
+    hosts[0].wait_for_write("a");
+    hosts.iter_mut().for_each(Host::kill);
+    hosts.iter_mut().for_each(|host| host.address = fresh_address());
+    let join = addresses(&hosts);
+    hosts.iter_mut().for_each(|host| host.start(&join, ONE_OF_THREE));
+    let time = time_until("a write", || hosts[1].put("b"));
+    println!("the first write was confirmed {time:.1?} after the start with new addresses");
+    hosts[0].wait_for_voters(&NAMES);
+    hosts.iter().for_each(|host| host.wait_for_keys(&["a".into(), "b".into()]));
+}
+
+#[test]
+fn client_agent_continues_soon_after_its_server_is_frozen() {
+    let hosts = three_servers();
+    let mut fir = Host::new("fir");
+    fir.start(&addresses(&hosts), &[]);
+    fir.register_web();
+    fir.wait_for_web();
+    lead_where_requests_arrive(&fir, &hosts);
+    let frozen = leader(&hosts, &hosts[0]);
+    check_failover(&hosts[(frozen + 1) % 3], &fir, || hosts[frozen].signal("STOP"));
+    hosts[frozen].signal("CONT");
+    hosts[frozen].wait_for_keys(&["b".into(), "c".into()]);
+}
+
+/// Sends DNS queries for an existing name to these agents until `end` is set. Agents may be restarted meanwhile.
+/// Returns the number of responses with an address.
+fn query_web(agents: &[SocketAddr], end: &AtomicBool) -> usize {
+    let mut answers = 0;
+    while !end.load(Ordering::Relaxed) {
+        for agent in agents {
+            if let Ok(response) = try_ask(*agent, "web.service.consul.", RecordType::A) {
+                assert_ne!(response.response_code, ResponseCode::NXDomain, "{agent}: {response}");
+                answers += response.answers.len();
+            }
+        }
+    }
+    answers
+}
+
+#[test]
+fn rolling_restart_loses_no_write_and_no_name() {
+    let program = Path::new(env!("CARGO_BIN_EXE_lictor"));
+    check_rolling_restart(program);
+}
+
+/// Runs servers of both versions together. `.ci/run` builds the released program.
+#[test]
+fn rolling_upgrade_from_the_release_loses_no_write_and_no_name() {
+    let Some(previous) = std::env::var_os("LICTOR_PREVIOUS").map(PathBuf::from) else {
+        println!("skipped: LICTOR_PREVIOUS does not name the released program");
+        return;
+    };
+    check_rolling_restart(&previous);
+}
+
+/// Restarts three servers one after the other, while clients write and send DNS queries. At first, all agents run the
+/// given program, and afterwards the current one.
+fn check_rolling_restart(program: &Path) {
+    let mut hosts = NAMES.map(|name| Host::with_program(name, program));
+    create_datacenter(&mut hosts);
+    let join = addresses(&hosts);
+    let mut fir = Host::with_program("fir", program);
+    fir.start(&join, &[]);
+    fir.register_web();
+    hosts.iter().chain([&fir]).for_each(Host::wait_for_web);
+    let agents: Vec<SocketAddr> = hosts.iter().chain([&fir]).map(|host| host.dns()).collect();
+    let (confirmed, end) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let keys = thread::scope(|scope| {
+        let writers = ["x", "y"].map(|prefix| scope.spawn(|| write_keys(&fir, prefix, &confirmed, &end)));
+        let queries = scope.spawn(|| query_web(&agents, &end));
+        let load = SetOnDrop(&end);
+        for host in &mut hosts {
+            let mut agent = host.agent.take().unwrap();
+            agent.signal("TERM");
+            agent.exit_code();
+            host.program = env!("CARGO_BIN_EXE_lictor").into();
+            host.start(&join, ONE_OF_THREE);
+            host.wait_for_voters(&NAMES);
+            wait_for_writes(&confirmed, &fir);
+        }
+        drop(load);
+        assert!(queries.join().unwrap() > 0, "DNS queries were answered");
+        writers.map(|writer| writer.join().unwrap()).concat()
+    });
+    println!("{} writes were confirmed", keys.len());
+    hosts.iter().for_each(|host| host.wait_for_keys(&keys));
+}
+
+/// Returns the library of the program faketime, which changes the time that another program sees.
+fn faketime_library() -> Option<PathBuf> {
+    let folders = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok);
+    folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1")).find(|library| library.exists())
+}
+
+#[test]
+fn clock_of_the_leader_can_jump_by_an_hour() {
+    let Some(library) = faketime_library() else {
+        println!("skipped: faketime is not installed");
+        return;
+    };
+    let folder = fresh_folder();
+    let mut hosts = NAMES.map(Host::new);
+    for host in &mut hosts {
+        let offset = folder.join(host.name);
+        fs::write(&offset, "+0").unwrap();
+        host.environment = vec![
+            ("LD_PRELOAD", library.clone()),
+            ("FAKETIME_TIMESTAMP_FILE", offset),
+            ("FAKETIME_NO_CACHE", "1".into()),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
+        ];
+    }
+    create_datacenter(&mut hosts);
+    let leader = leader(&hosts, &hosts[0]);
+    let term = || hosts[leader].get("/v1/agent/self")["Stats"]["raft"]["term"].clone();
+    let before = term();
+    let clock = |host: &Host| host.get("/v1/agent/host")["CollectionTime"].as_i64().unwrap() / 1_000_000_000;
+    for (offset, seconds) in [("+1h", 3600), ("-1h", -3600)] {
+        fs::write(folder.join(hosts[leader].name), offset).unwrap();
+        let difference = || clock(&hosts[leader]) - clock(&hosts[(leader + 1) % 3]);
+        let has_jumped = || ((difference() - seconds).abs() < 100).then_some(());
+        wait_for("another time on the leader", has_jumped, || difference().to_string());
+        hosts.iter().for_each(|host| assert!(host.put(offset), "{}", host.log()));
+    }
+    assert_eq!(term(), before, "there was no election");
+    fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the session is renewed at an interval")]
+fn only_a_renewed_session_survives_leader_changes() {
+    let hosts = three_servers();
+    let create = || {
+        let body = r#"{"TTL":"10s","NodeChecks":[]}"#;
+        let (status, body) = hosts[0].request("PUT", "/v1/session/create", body);
+        let session: Value = serde_json::from_str(&body).ok().filter(|_| status == 200)?;
+        session["ID"].as_str().map(String::from)
+    };
+    let [renewed, expired] = [(); 2].map(|()| wait_for("a session", create, || hosts[0].log()));
+    let exists = |id: &str| hosts[1].get(&format!("/v1/session/info/{id}")) != json!([]);
+    let mut last_renewal = Instant::now();
+    let mut renew_after = |pause: Duration| {
+        if last_renewal.elapsed() >= pause {
+            last_renewal = Instant::now();
+            let (status, body) = hosts[1].request("PUT", &format!("/v1/session/renew/{renewed}"), "");
+            assert_eq!(status, 200, "{body}");
+        }
+    };
+    for _ in 0..10 {
+        hosts[2].transfer_leadership();
+        renew_after(Duration::from_secs(3));
+    }
+    let ended = || {
+        renew_after(Duration::from_secs(3));
+        (!exists(&expired)).then_some(())
+    };
+    wait_for("the end of the session that is not renewed", ended, || hosts[0].log());
+    assert!(exists(&renewed), "the renewed session exists");
+}
+
+#[test]
+fn leader_killed_during_a_restore_leaves_one_complete_catalog() {
+    const LARGE_KEYS: usize = 12;
+    let mut hosts = three_servers();
+    let join = addresses(&hosts);
+    let change = |host: &Host, method: &str, key: &str, value: &str| {
+        let (status, body) = host.request(method, &format!("/v1/kv/{key}"), value);
+        assert_eq!(status, 200, "{body}");
+    };
+    // The restore consists of many log entries, because these values are large.
+    (0..LARGE_KEYS).for_each(|at| change(&hosts[0], "PUT", &format!("large-{at}"), &"x".repeat(256 << 10)));
+    ["a-new", "z-new"].iter().for_each(|key| change(&hosts[0], "PUT", key, ""));
+    let (status, archive) = hosts[0].request_bytes("GET", "/v1/snapshot", b"");
+    assert_eq!(status, 200);
+    // The last one of these entries completes the restore.
+    for entries in [LARGE_KEYS / 2, LARGE_KEYS + 3] {
+        let killed = leader(&hosts, &hosts[0]);
+        let other = (killed + 1) % 3;
+        ["a-new", "z-new"].iter().for_each(|key| change(&hosts[other], "DELETE", key, ""));
+        ["a-old", "z-old"].iter().for_each(|key| change(&hosts[other], "PUT", key, ""));
+        let last_entry = |host: &Agent| -> usize {
+            let stats = host.get("/v1/agent/self");
+            stats["Stats"]["raft"]["last_log_index"].as_str().unwrap().parse().unwrap()
+        };
+        let mut leader = hosts[killed].agent.take().unwrap();
+        let start = last_entry(&leader);
+        let status = thread::scope(|scope| {
+            let restore = scope.spawn(|| hosts[other].request_bytes("PUT", "/v1/snapshot", &archive).0);
+            let is_written = || (last_entry(&leader) >= start + entries).then_some(());
+            wait_for("a part of the snapshot in the log", is_written, || leader.log());
+            leader.signal("KILL");
+            restore.join().unwrap()
+        });
+        leader.exit_code();
+        hosts[killed].start(&join, ONE_OF_THREE);
+        let is_new = |host: &Host| {
+            let keys = host.stale_keys()?;
+            let small: Vec<&str> =
+                keys.iter().map(String::as_str).filter(|key| !key.starts_with("large")).collect();
+            assert_eq!(keys.len(), LARGE_KEYS + 2, "{keys:?}");
+            match small[..] {
+                ["a-old", "z-old"] => Some(false),
+                ["a-new", "z-new"] => Some(true),
+                _ => panic!("mixed catalog at {}: {small:?}", host.name),
+            }
+        };
+        let all_agree = || {
+            let [first, second, third] = [0, 1, 2].map(|at| is_new(&hosts[at]));
+            first.filter(|_| first == second && second == third)
+        };
+        hosts[killed].wait_for_voters(&NAMES);
+        let is_new = wait_for("the same catalog at all servers", all_agree, || hosts[other].log());
+        println!("killed after {entries} entries: status {status}, restored: {is_new}");
+        assert!(is_new || status != 200, "a confirmed restore is durable");
+    }
+}
+
+#[test]
+fn servers_that_rebuild_the_catalog_give_no_old_answers() {
+    const TRANSACTIONS: usize = 250;
+    let mut hosts = three_servers();
+    let join = addresses(&hosts);
+    let change = |path: &str, body: &str| {
+        let (status, body) = hosts[0].request("PUT", path, body);
+        assert_eq!(status, 200, "{body}");
+    };
+    change("/v1/kv/value", "old");
+    for number in 0..TRANSACTIONS {
+        let set = |key| format!(r#"{{"KV":{{"Verb":"set","Key":"{number}/{key}","Value":"YQ=="}}}}"#);
+        change("/v1/txn", &format!("[{}]", (0..60).map(set).collect::<Vec<_>>().join(",")));
+    }
+    // These are the last entries in the log.
+    change("/v1/kv/value", "new");
+    hosts[0].register_web();
+    hosts.iter().for_each(Host::wait_for_web);
+
+    hosts.iter_mut().for_each(Host::kill);
+    hosts.iter_mut().for_each(|host| host.start(&join, ONE_OF_THREE));
+    let failures = AtomicUsize::new(0);
+    let reads_new_value = |host: &Host| {
+        let response = try_request(host.http(), "GET", "/v1/kv/value?raw", "").ok()?;
+        match (response.0, &*response.1) {
+            (200, "new") => return Some(()),
+            (500, _) => failures.fetch_add(1, Ordering::Relaxed),
+            _ => panic!("default read at {}: {response:?}", host.name),
+        };
+        None
+    };
+    let finds_web = |host: &Host| {
+        let response = try_ask(host.dns(), "web.service.consul.", RecordType::A).ok()?;
+        match response.response_code {
+            ResponseCode::NoError if response.answers.len() == 1 => return Some(()),
+            ResponseCode::ServFail => failures.fetch_add(1, Ordering::Relaxed),
+            _ => panic!("DNS response of {}: {response}", host.name),
+        };
+        None
+    };
+    thread::scope(|scope| {
+        for host in &hosts {
+            scope.spawn(|| wait_for("the new value", || reads_new_value(host), || host.log()));
+            scope.spawn(|| wait_for("a DNS answer", || finds_web(host), || host.log()));
+        }
+    });
+    println!("{} requests failed before the catalog was complete", failures.into_inner());
+}
+
+/// Runs `lictor operator raft recover` and types the name of a datacenter. Returns the output and the exit code.
+fn recover(data: &Path, datacenter: &str) -> (String, i32) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
+    command.args(["operator", "raft", "recover"]).arg(format!("-data-dir={}", data.display()));
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    // The command may end before it reads its input.
+    let _written = writeln!(child.stdin.take().unwrap(), "{datacenter}");
+    let output = wait_for_exit(child, DEADLINE);
+    let text = [output.stdout, output.stderr].concat();
+    (String::from_utf8_lossy(&text).into_owned(), output.status.code().unwrap())
+}
+
+#[test]
+fn datacenter_can_be_recovered_from_one_server() {
+    let mut hosts = three_servers();
+    hosts[2].wait_for_write("a");
+    hosts[0].wait_for_keys(&["a".into()]);
+    let [ash, lost @ ..] = &mut hosts;
+    lost.iter_mut().for_each(Host::kill);
+
+    let refused = |data: &Path, datacenter: &str, reason: &str| {
+        let (output, code) = recover(data, datacenter);
+        assert!(code == 1 && output.contains(reason), "{code}: {output}");
+    };
+    refused(&ash.data, "dc1", "is in use by another agent");
+    ash.kill();
+    refused(&ash.data, "dc2", r#"found "dc2", expected "dc1": nothing was changed"#);
+    let missing = ash.data.join("missing");
+    refused(&missing, "dc1", "is not the data directory of a server");
+    assert!(!missing.exists(), "the command creates no directory");
+    let (output, code) = recover(&ash.data, "dc1");
+    assert_eq!(code, 0, "{output}");
+    assert!(output.contains("keys: 1 "), "{output}");
+
+    ash.start(&[], ONE_OF_THREE);
+    assert_eq!(ash.wait_for_voters(&["ash"]), "ash");
+    ash.wait_for_keys(&["a".into()]);
+    ash.wait_for_write("b");
+    let mut new = ["fir", "yew"].map(Host::new);
+    new.iter_mut().for_each(|host| host.start(&[ash.address], ONE_OF_THREE));
+    ash.wait_for_voters(&["ash", "fir", "yew"]);
+    new.iter().for_each(|host| host.wait_for_keys(&["a".into(), "b".into()]));
+}
+
+/// Runs all commands of the README of the example, in order.
+#[test]
+fn commands_of_the_three_servers_example_work() {
+    let cluster = ExampleCluster::new("three-servers");
+    let client = format!("{}.4:8500", cluster.net);
+    let (mut servers, mut steps) = (3..=3, 0);
+    for line in cluster.readme().lines() {
+        let line = line.replace("127.0.2", &cluster.net);
+        let words: Vec<&str> = line.split(' ').collect();
+        let (output, succeeded) = match words[0] {
+            "./cluster" => cluster.run(&words[1..]),
+            "lictor" => {
+                let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
+                let output = command.args(&words[1..]).env("CONSUL_HTTP_ADDR", &client).output().unwrap();
+                let text = [output.stdout, output.stderr].concat();
+                (String::from_utf8_lossy(&text).into_owned(), output.status.success())
+            }
+            "dig" => {
+                let server = (cluster.net.clone() + ".4:8600").parse().unwrap();
+                let response = support::ask(server, "web.service.consul.", RecordType::A);
+                (line.clone(), response.answers.len() == 1)
+            }
+            _ => continue,
+        };
+        assert!(succeeded, "{line}: {output}\n{}", cluster.logs());
+        match words[1..] {
+            ["leave", _] => servers = 2..=2,
+            ["return"] => servers = 3..=3,
+            ["operator", "raft", "list-peers"] => {
+                assert_eq!(output.matches(" leader ").count(), 1, "{line}: {output}");
+                let voters = output.matches(" true ").count();
+                assert!(servers.contains(&voters), "{line}: {output}");
+            }
+            ["members"] => assert_eq!(output.matches("alive").count(), 4, "{output}"),
+            ["kill", _] => {
+                assert!(output.contains("the longest pause between two was"), "{output}");
+                // The leader removes the killed server after some seconds.
+                servers = 2..=3;
+            }
+            ["stop"] => assert!(!cluster.data.exists(), "the data directory is deleted"),
+            _ => {}
+        }
+        steps += 1;
+    }
+    assert_eq!(steps, 12, "all commands were run");
+}

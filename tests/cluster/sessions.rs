@@ -1,0 +1,92 @@
+//! Tests of sessions and locks with a real agent: TTLs, lock delays, and restarts.
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::support::{Agent, fresh_folder, wait_for};
+
+const SHORT: &[(&str, &str)] = &[("session.hcl", "session_ttl_min = \"10ms\"")];
+
+fn create(agent: &Agent, body: &str) -> String {
+    let (status, answer) = agent.request("PUT", "/v1/session/create", body);
+    assert_eq!(status, 200, "{answer}");
+    serde_json::from_str::<Value>(&answer).unwrap()["ID"].as_str().unwrap().to_string()
+}
+
+fn acquires(agent: &Agent, session: &str) -> bool {
+    let (status, answer) = agent.request("PUT", &format!("/v1/kv/lock?acquire={session}"), "mine");
+    assert_eq!(status, 200, "{answer}");
+    answer.trim_end() == "true"
+}
+
+fn holder(agent: &Agent) -> Option<String> {
+    Some(agent.get("/v1/kv/lock")[0]["Session"].as_str()?.to_string())
+}
+
+fn wait_until(what: &str, agent: &Agent, holds: impl Fn() -> bool) {
+    wait_for(what, || holds().then_some(()), || agent.log());
+}
+
+#[test]
+fn session_that_is_not_renewed_releases_its_lock() {
+    let agent = Agent::start_with(&["-dev"], SHORT);
+    let long = create(&agent, r#"{"TTL":"1h"}"#);
+    let short = create(&agent, r#"{"TTL":"300ms","LockDelay":"400ms"}"#);
+    assert!(acquires(&agent, &short) && !acquires(&agent, &long));
+    // Renewals keep the session for several times its TTL.
+    for _ in 0..6 {
+        let blocked = format!("/v1/session/info/{short}?index={}&wait=150ms", u64::MAX);
+        assert_ne!(agent.get(&blocked), serde_json::json!([]), "a renewed session does not end");
+        assert_eq!(agent.request("PUT", &format!("/v1/session/renew/{short}"), "").0, 200);
+    }
+    wait_until("the session to end", &agent, || {
+        agent.get(&format!("/v1/session/info/{short}")) == serde_json::json!([])
+    });
+    assert_eq!(holder(&agent), None);
+    assert!(!acquires(&agent, &long), "the lock delay has started");
+    assert_eq!(agent.request("PUT", &format!("/v1/session/renew/{short}"), "").0, 404);
+    wait_until("the delay to end", &agent, || acquires(&agent, &long));
+    assert_eq!(holder(&agent), Some(long));
+}
+
+#[test]
+fn locks_survive_a_restart() {
+    let data = fresh_folder();
+    let flag = format!("-data-dir={}", data.display());
+    let start = || Agent::start_with(&["-server", "-bootstrap-expect=1", &flag], SHORT);
+    let agent = start();
+    let (holding, other) = (create(&agent, r#"{"LockDelay":"1h"}"#), create(&agent, ""));
+    let passing = create(&agent, r#"{"TTL":"200ms"}"#);
+    assert!(acquires(&agent, &holding));
+    let before = agent.get("/v1/kv/lock");
+    agent.signal("KILL");
+    drop(agent);
+    let agent = start();
+    assert_eq!(agent.get("/v1/kv/lock"), before, "index and session of the lock are unchanged");
+    assert!(acquires(&agent, &holding) && !acquires(&agent, &other));
+    wait_until("the TTL of the restored session to expire", &agent, || {
+        agent.get(&format!("/v1/session/info/{passing}")) == serde_json::json!([])
+    });
+    assert_eq!(agent.request("PUT", &format!("/v1/session/destroy/{holding}"), "").1, "true");
+    agent.signal("KILL");
+    drop(agent);
+    let agent = start();
+    assert_eq!(holder(&agent), None);
+    assert!(!acquires(&agent, &other), "the lock delay survives a restart");
+    drop(agent);
+    fs::remove_dir_all(data).unwrap();
+}
+
+#[test]
+fn session_ends_when_its_node_is_deregistered() {
+    let agent = Agent::start(&["-dev"]);
+    let register = r#"{"Node":"oak","Address":"10.0.0.1"}"#;
+    assert_eq!(agent.request("PUT", "/v1/catalog/register", register).0, 200);
+    let session = create(&agent, r#"{"Node":"oak","NodeChecks":[],"LockDelay":"0s","Behavior":"delete"}"#);
+    assert!(acquires(&agent, &session));
+    assert_eq!(agent.request("PUT", "/v1/catalog/deregister", r#"{"Node":"oak"}"#).0, 200);
+    assert_eq!(agent.request("GET", "/v1/kv/lock", "").0, 404, "the session has the behavior `delete`");
+    let own = create(&agent, "");
+    assert!(acquires(&agent, &own), "the lock delay is 0");
+}

@@ -1,0 +1,245 @@
+//! Tests with unmodified clients for Consul: py-consul, node-consul, Consul's Go client, and Prometheus' service
+//! discovery. They register services, wait for changes and use locks. The programs in `examples/clients` run here, too.
+//! `.ci/run` installs the clients; tests of missing ones are skipped.
+
+use std::{
+    io::{BufRead, BufReader},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::{Arc, Mutex},
+    thread,
+    time::Duration,
+};
+
+use hickory_proto::rr::RecordType;
+
+use crate::support::{Agent, examples, wait_for, wait_for_exit};
+
+/// Maximum run time of a client. Clients also have their own timeouts.
+const CLIENT_LIMIT: Duration = Duration::from_secs(180);
+
+/// Returns the path of an installed client, or `None`.
+fn installed(language: &str, file: &str) -> Option<PathBuf> {
+    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    Some(root.join("target/clients").join(language).join(file)).filter(|path| path.exists())
+}
+
+/// Whether a program is installed.
+fn starts(program: &str) -> bool {
+    Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success())
+}
+
+/// Starts an agent with the given flags, and runs a client until it ends.
+fn run(mut client: Command, flags: &[&str]) {
+    let agent = Agent::start(flags);
+    client.arg(agent.address.to_string()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let output = wait_for_exit(client.spawn().expect("the client starts"), CLIENT_LIMIT);
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success() && out.ends_with("done\n"), "{out}{err}\n{}", agent.log());
+}
+
+/// Configuration of an agent with access control.
+const ACLS: &str = r#"acl { enabled = true, default_policy = "deny" }"#;
+
+/// Returns the command for a program that uses py-consul, or `None` if it is not installed.
+fn py_consul(program: &str) -> Option<Command> {
+    let package = installed("python", "consul").filter(|_| starts("python3"))?;
+    let mut client = Command::new("python3");
+    client.env("PYTHONPATH", package.parent()?).arg(format!("tests/clients/python/{program}"));
+    Some(client)
+}
+
+#[test]
+fn py_consul_works() {
+    let (Some(client), Some(acl)) = (py_consul("client.py"), py_consul("acl.py")) else {
+        return eprintln!("skipped: py-consul is not installed");
+    };
+    run(client, &["-dev"]);
+    run(acl, &["-dev", "-hcl", ACLS]);
+}
+
+#[test]
+fn node_consul_works() {
+    let Some(modules) = installed("node", "node_modules").filter(|_| starts("node")) else {
+        return eprintln!("skipped: node-consul is not installed");
+    };
+    let mut client = Command::new("node");
+    client.env("NODE_PATH", modules).arg("tests/clients/node/client.js");
+    run(client, &["-dev"]);
+}
+
+#[test]
+fn consuls_go_client_works() {
+    let Some(client) = installed("go", "client") else {
+        return eprintln!("skipped: the Go client is not built");
+    };
+    let proxy = r#"service {
+        name = "web-proxy"
+        kind = "connect-proxy"
+        port = 21001
+        proxy {
+            destination_service_name = "web"
+            envoy_extensions { name = "builtin/lua", required = true, arguments { listener = "inbound" } }
+            transparent_proxy { outbound_listener_port = 15001, dialed_directly = true }
+            access_logs { enabled = true, disable_listener_logs = true, type = "file", path = "/x", json_format = "{}", text_format = "x" }
+        }
+    }"#;
+    run(Command::new(&client), &["-dev", "-hcl", proxy]);
+    let mut acl = Command::new(client);
+    acl.env("LICTOR_CLIENT_TEST", "acl");
+    run(acl, &["-dev", "-hcl", ACLS]);
+}
+
+/// A running client that prints one line for each change.
+struct Watcher {
+    child: Child,
+    lines: Arc<Mutex<Vec<String>>>,
+}
+
+impl Watcher {
+    fn start(mut program: Command) -> Watcher {
+        program.stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut child = program.spawn().expect("the client starts");
+        let lines = Arc::<Mutex<Vec<String>>>::default();
+        let (out, printed) = (child.stdout.take().expect("stdout is a pipe"), lines.clone());
+        thread::spawn(move || {
+            let output = BufReader::new(out).lines().map_while(Result::ok);
+            output.for_each(|line| printed.lock().unwrap().push(line));
+        });
+        Watcher { child, lines }
+    }
+
+    fn lines(&self) -> Vec<String> {
+        self.lines.lock().unwrap().clone()
+    }
+
+    /// Waits until the last line is the expected one.
+    fn wait_for(&self, line: &str) {
+        let is_last = || (self.lines().last()? == line).then_some(());
+        wait_for(line, is_last, || format!("{:?}", self.lines()));
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        let _already_gone = self.child.kill();
+        let _reaped = self.child.wait();
+    }
+}
+
+/// In `examples/clients`, programs in three languages register instances of one service, and find all of them.
+#[test]
+fn example_clients_find_each_other() {
+    let agent = Agent::start(&["-dev"]);
+    let (mut instances, mut finders) = (Vec::new(), Vec::new());
+    for language in ["python", "node", "go"] {
+        let Some(register) = example_client(language, "register", &agent) else {
+            eprintln!("skipped: the packages for the examples in {language} are not installed");
+            continue;
+        };
+        let instance = Watcher::start(register);
+        let port = || instance.lines().first()?.strip_prefix("registered web-")?.parse::<u16>().ok();
+        let port = wait_for("the registration", port, || agent.log());
+        instances.push((port, instance));
+        finders.extend(example_client(language, "find", &agent));
+    }
+    let sorted = |instances: &[(u16, Watcher)]| -> Vec<String> {
+        let mut addresses: Vec<String> =
+            instances.iter().map(|(port, _)| format!("127.0.0.1:{port}")).collect();
+        addresses.sort();
+        addresses
+    };
+    let srv_records = || agent.answers("web.service.consul.", RecordType::SRV).len();
+    wait_for("all instances", || (srv_records() == instances.len()).then_some(()), || agent.log());
+    let finders: Vec<Watcher> = finders.into_iter().map(Watcher::start).collect();
+    for finder in &finders {
+        finder.wait_for(&format!("healthy: {}", sorted(&instances).join(" ")));
+        let lines = finder.lines();
+        let mut by_dns: Vec<&str> = lines.iter().filter_map(|line| line.strip_prefix("DNS: ")).collect();
+        by_dns.sort();
+        assert_eq!(by_dns, sorted(&instances));
+    }
+    while let Some((_, mut instance)) = instances.pop() {
+        let sent = Command::new("kill").arg(instance.child.id().to_string()).status();
+        assert!(sent.unwrap().success());
+        wait_for("the program to end", || instance.child.try_wait().unwrap(), || agent.log());
+        let left = format!("healthy: {}", sorted(&instances).join(" "));
+        finders.iter().for_each(|finder| finder.wait_for(left.trim_end()));
+    }
+}
+
+/// Returns the command for a program in `examples/clients`, or `None` if its packages are not installed.
+fn example_client(language: &str, program: &str, agent: &Agent) -> Option<Command> {
+    let source = |extension| format!("examples/clients/{language}/{program}.{extension}");
+    let mut command = match language {
+        "go" => Command::new(installed("examples", program)?),
+        "node" => {
+            let mut node = Command::new("node");
+            node.env("NODE_PATH", installed("node", "node_modules").filter(|_| starts("node"))?)
+                .arg(source("js"));
+            node
+        }
+        _ => {
+            let package = installed("python", "dns").filter(|_| starts("python3"))?;
+            let mut python = Command::new("python3");
+            python.env("PYTHONPATH", package.parent()?).arg(source("py"));
+            python
+        }
+    };
+    command.arg(agent.address.to_string());
+    Some(command)
+}
+
+/// Starts Prometheus' service discovery. It searches as the first job in the Prometheus configuration `config` does, or by
+/// default for `web`.
+fn discover(program: &Path, agent: &Agent, config: Option<&Path>) -> Watcher {
+    let mut command = Command::new(program);
+    command.arg(agent.address.to_string()).args(config).stderr(Stdio::null());
+    Watcher::start(command)
+}
+
+#[test]
+fn prometheus_discovers_agents_with_the_example() {
+    let Some(program) = installed("prometheus", "client") else {
+        return eprintln!("skipped: Prometheus' discovery is not built");
+    };
+    let example = examples().join("monitoring");
+    let service = std::fs::read_to_string(example.join("agent.hcl")).unwrap();
+    let agent = Agent::start_with(&["-dev"], &[("agent.hcl", &service)]);
+    let discovery = discover(&program, &agent, Some(&example.join("prometheus-discovery.yml")));
+    discovery.wait_for(&format!("targets {}", agent.http()));
+}
+
+/// The discovery finds `web` by a tag and a filter.
+#[test]
+fn prometheus_discovers_services() {
+    let Some(program) = installed("prometheus", "client") else {
+        return eprintln!("skipped: Prometheus' discovery is not built");
+    };
+    let agent = Agent::start(&["-dev"]);
+    let put = |path: &str, body: &str| {
+        let (status, text) = agent.request("PUT", path, body);
+        assert_eq!(status, 200, "{text}");
+    };
+    let register = |number: u8, tag: &str, env: &str| {
+        let body = format!(
+            r#"{{"Name":"web","ID":"web-{number}","Address":"127.0.0.{number}","Port":80,"Tags":["{tag}"],"Meta":{{"env":"{env}"}}}}"#
+        );
+        put("/v1/agent/service/register", &body);
+    };
+    register(1, "v1", "live");
+    register(3, "v2", "live");
+    register(4, "v1", "staging");
+    let discovery = discover(&program, &agent, None);
+    discovery.wait_for("targets 127.0.0.1:80");
+    register(2, "v1", "live");
+    discovery.wait_for("targets 127.0.0.1:80 127.0.0.2:80");
+    put("/v1/agent/service/deregister/web-1", "");
+    discovery.wait_for("targets 127.0.0.2:80");
+    // The last instance with this tag is removed, and so the target group is empty.
+    for number in [2, 4] {
+        put(&format!("/v1/agent/service/deregister/web-{number}"), "");
+    }
+    discovery.wait_for("targets ");
+}

@@ -1,0 +1,192 @@
+//! Tests of agents whose recursors use DNS over TLS or HTTPS: scripted ones with good and bad certificates, and
+//! Unbound.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, TcpStream},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use hickory_proto::rr::RecordType;
+
+use crate::{
+    support::upstream::{Script, Upstream},
+    support::{
+        self, Agent,
+        authority::{Authority, Issued},
+        fresh_address, fresh_folder, wait_for,
+    },
+};
+
+const SCRIPT: [&str; 2] = ["record one.test. 300 A 203.0.113.1", "record two.test. 300 A 203.0.113.2"];
+const NAME: &str = "dns.test";
+
+/// Starts an agent with these recursors, which trusts the authority.
+fn start_agent(authority: &Authority, recursors: &[String]) -> Agent {
+    let (address, folder) = (fresh_address(), fresh_folder());
+    let ca = folder.join("ca.pem");
+    fs::write(&ca, &authority.pem).unwrap();
+    let config = format!(
+        r#"recursors = {recursors:?}
+        dns_config {{ recursor_timeout = "10s" }}
+        lictor {{ dns {{ tls {{ recursor_ca_file = {ca:?} }} }} }}"#
+    );
+    let agent = Agent::start_at(address, &["-dev"], &[("a.hcl", &config)]);
+    fs::remove_dir_all(folder).unwrap();
+    agent
+}
+
+async fn start_recursor(lines: &[&str], issued: &Issued) -> Upstream {
+    Upstream::start_tls(Script::of(&[&SCRIPT, lines].concat()), issued.server_config("dot")).await
+}
+
+fn url(recursor: &Upstream) -> String {
+    format!("tls://{}#{NAME}", recursor.addr)
+}
+
+/// Sends a query from a thread on which it may block.
+fn answers(agent: &Agent, name: &str) -> Vec<String> {
+    tokio::task::block_in_place(|| agent.answers(name, RecordType::A))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_share_a_connection() {
+    let authority = Authority::new();
+    let recursor = start_recursor(&["silent-for slow.test."], &authority.issue(&[NAME])).await;
+    let agent = start_agent(&authority, &[url(&recursor)]);
+    let _unanswered = std::net::UdpSocket::bind("127.0.0.1:0")
+        .unwrap()
+        .send_to(&support::query("slow.test.", RecordType::A).to_vec().unwrap(), agent.dns());
+    assert_eq!(answers(&agent, "one.test."), ["A 203.0.113.1"]);
+    assert_eq!(answers(&agent, "two.test."), ["A 203.0.113.2"]);
+    let clients: Vec<_> = recursor.asked().iter().map(|query| (query.from, query.tcp)).collect();
+    assert!(
+        clients.len() >= 3 && clients.iter().all(|client| *client == (clients[0].0, true)),
+        "{clients:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_connection_is_opened_again() {
+    let authority = Authority::new();
+    let recursor = start_recursor(&["close"], &authority.issue(&["127.0.0.1"])).await;
+    let agent = start_agent(&authority, &[format!("tls://{}", recursor.addr)]);
+    for (name, address) in [("one.test.", "A 203.0.113.1"), ("two.test.", "A 203.0.113.2")] {
+        assert_eq!(answers(&agent, name), [address]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recursors_with_bad_certificates_are_not_used() {
+    let authority = Authority::new();
+    for (issued, reason) in [
+        (authority.issue_expired(&[NAME]), "certificate has expired or is not yet valid"),
+        (authority.issue(&["other.test"]), "certificate is valid for other.test, not dns.test"),
+        (Authority::new().issue(&[NAME]), "certificate signed by unknown authority"),
+    ] {
+        let (bad, good) = (start_recursor(&[], &issued).await, authority.issue(&[NAME]));
+        let good = start_recursor(&[], &good).await;
+        let agent = start_agent(&authority, &[url(&bad), url(&good)]);
+        assert_eq!(answers(&agent, "one.test."), ["A 203.0.113.1"], "{reason}");
+        assert_eq!((bad.asked().len(), good.asked().len()), (0, 1), "{reason}");
+        tokio::task::block_in_place(|| {
+            agent.wait_for_log(&format!("{}: TLS handshake error", url(&bad)));
+            agent.wait_for_log(reason);
+        });
+    }
+}
+
+/// An Unbound that serves `one.test` and `two.test` over TLS and HTTPS. It is killed when this is dropped.
+struct Unbound {
+    process: Child,
+    address: Ipv4Addr,
+    folder: PathBuf,
+}
+
+impl Unbound {
+    /// Returns `None` if Unbound is not installed.
+    fn start(authority: &Authority) -> Option<Unbound> {
+        if Command::new("unbound").arg("-V").stdout(Stdio::null()).status().is_err() {
+            println!("skipped: unbound is not installed");
+            return None;
+        }
+        let (address, folder) = (fresh_address(), fresh_folder());
+        let issued = authority.issue(&[NAME]);
+        fs::write(folder.join("a.pem"), issued.certificate).unwrap();
+        fs::write(folder.join("a-key.pem"), issued.key).unwrap();
+        let directory = folder.display();
+        let config = format!(
+            r#"server:
+            interface: {address}@8853
+            interface: {address}@8443
+            access-control: 127.0.0.0/8 allow
+            tls-port: 8853
+            https-port: 8443
+            tls-service-pem: "{directory}/a.pem"
+            tls-service-key: "{directory}/a-key.pem"
+            do-daemonize: no
+            use-syslog: no
+            chroot: ""
+            username: ""
+            pidfile: ""
+            local-data: "one.test. A 203.0.113.1"
+            local-data: "two.test. A 203.0.113.2"
+            remote-control:
+            control-enable: no
+            "#
+        );
+        fs::write(folder.join("unbound.conf"), config).unwrap();
+        let unbound = Unbound { process: Unbound::spawn(&folder), address, folder };
+        unbound.wait_until_ready();
+        Some(unbound)
+    }
+
+    fn spawn(folder: &Path) -> Child {
+        let mut command = Command::new("unbound");
+        command.arg("-c").arg(folder.join("unbound.conf")).stderr(Stdio::null()).spawn().unwrap()
+    }
+
+    fn wait_until_ready(&self) {
+        for port in [8853, 8443] {
+            wait_for("unbound", || TcpStream::connect((self.address, port)).ok(), String::new);
+        }
+    }
+
+    fn restart(&mut self) {
+        self.process.kill().unwrap();
+        self.process.wait().unwrap();
+        self.process = Unbound::spawn(&self.folder);
+        self.wait_until_ready();
+    }
+}
+
+impl Drop for Unbound {
+    fn drop(&mut self) {
+        let _already_gone = self.process.kill();
+        let _reaped = self.process.wait();
+        let _best_effort = fs::remove_dir_all(&self.folder);
+    }
+}
+
+#[test]
+fn unbound_can_be_an_encrypted_recursor() {
+    let authority = Authority::new();
+    let Some(mut unbound) = Unbound::start(&authority) else { return };
+    let address = unbound.address;
+    for url in [format!("tls://{address}:8853#{NAME}"), format!("https://{address}:8443/dns-query#{NAME}")] {
+        let agent = start_agent(&authority, &[url]);
+        assert_eq!(agent.answers("one.test.", RecordType::A), ["A 203.0.113.1"]);
+        unbound.restart();
+        assert_eq!(agent.answers("two.test.", RecordType::A), ["A 203.0.113.2"], "a new connection");
+    }
+}
+
+#[test]
+fn next_recursor_is_asked_if_the_path_is_wrong() {
+    let authority = Authority::new();
+    let Some(unbound) = Unbound::start(&authority) else { return };
+    let address = unbound.address;
+    let urls = ["/wrong", ""].map(|path| format!("https://{address}:8443{path}#{NAME}"));
+    assert_eq!(start_agent(&authority, &urls).answers("one.test.", RecordType::A), ["A 203.0.113.1"]);
+}

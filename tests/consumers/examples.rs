@@ -1,0 +1,291 @@
+//! Runs the examples for HAProxy, nginx and `lictor watch` with a real agent and real instances. The files are used as
+//! they are, except that the agent and the proxies have another loopback address. Tests of programs that are not installed
+//! are skipped.
+
+use std::{
+    collections::BTreeSet,
+    env, fs,
+    io::{BufRead, BufReader, Write},
+    net::{SocketAddr, TcpListener},
+    os::unix::{fs::PermissionsExt, process::CommandExt},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    thread,
+};
+
+use crate::support::{
+    Agent, DEADLINE, examples, fresh_address, fresh_folder, try_request, wait_for, wait_for_exit,
+};
+
+/// Port of the proxies in the examples.
+const PROXY_PORT: u16 = 8080;
+/// Port of all instances that nginx finds by DNS.
+const INSTANCE_PORT: u16 = 8081;
+
+#[test]
+fn haproxy_sends_requests_to_healthy_instances() {
+    if !is_installed("haproxy") {
+        return eprintln!("skipped: haproxy is not installed");
+    }
+    let test = ProxyTest::start();
+    let config = test.copy_example("haproxy/haproxy.cfg", "haproxy.cfg");
+    let _haproxy = test.run(Command::new("haproxy").arg("-db").arg("-f").arg(config));
+    test.check_requests();
+}
+
+#[test]
+fn nginx_sends_requests_to_healthy_instances() {
+    if !is_installed("nginx") {
+        return eprintln!("skipped: nginx is not installed");
+    }
+    let test = ProxyTest::start();
+    test.copy_example("nginx/web.conf", "web.conf");
+    let _nginx = test.run(&mut test.nginx());
+    test.check_requests();
+}
+
+/// The README has another configuration for newer versions, which also finds the ports.
+#[test]
+fn new_nginx_sends_requests_while_the_agent_does_not_respond() {
+    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/clients/nginx/bin/nginx");
+    if !program.exists() {
+        return eprintln!("skipped: .ci/run has not installed a new version of nginx");
+    }
+    let mut test = ProxyTest::start();
+    let readme = test.copy_example("nginx/README.md", "README.md");
+    let readme = fs::read_to_string(readme).unwrap();
+    let config = readme.split("```nginx\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
+    fs::write(test.folder.join("web.conf"), config).unwrap();
+    test.nginx();
+    let mut nginx = Command::new(program);
+    let globals = format!("user root; pid {}/pid;", test.folder.display());
+    let _nginx = test.run(nginx.args(["-e", "stderr", "-g", &globals, "-c"]).arg(test.folder.join("main")));
+    test.check_requests();
+    test.agent.signal("KILL");
+    test.agent.exit_code();
+    assert_eq!(test.responses(), ["web-1", "web-2"].map(String::from).into(), "{}", test.log());
+}
+
+/// `lictor watch` runs before nginx, because nginx does not start without the file for the upstream.
+#[test]
+fn nginx_is_reloaded_if_instances_change() {
+    if !is_installed("nginx") || !is_installed("jq") {
+        return eprintln!("skipped: nginx or jq is not installed");
+    }
+    let test = ProxyTest::start();
+    let readme = fs::read_to_string(examples().join("reload/README.md")).unwrap();
+    let command = readme.lines().find(|line| line.starts_with("lictor watch ")).expect("a command");
+    let file = test.folder.join("web-upstream.conf");
+    let command = command.replace("/etc/nginx/conf.d", test.folder.to_str().unwrap()).replacen(
+        "lictor",
+        env!("CARGO_BIN_EXE_lictor"),
+        1,
+    );
+    let mut watch = Command::new("sh");
+    watch.args(["-c", &command]).current_dir(examples().join("reload"));
+    watch
+        .env("PATH", test.programs())
+        .env("SHELL", "/bin/sh")
+        .env("CONSUL_HTTP_ADDR", test.agent.http().to_string());
+    let _watch = test.run(&mut watch);
+    let has_file = || fs::read_to_string(&file).ok().filter(|text| text.matches("server ").count() == 2);
+    wait_for("both instances in the file", has_file, || test.log());
+
+    let site = format!("server {{ listen {}; location / {{ proxy_pass http://web; }} }}", test.proxy());
+    fs::write(test.folder.join("site.conf"), site).unwrap();
+    let _nginx = test.run(&mut test.nginx());
+    wait_for(
+        "both instances",
+        || (test.responses() == ["web-1", "web-2"].map(String::from).into()).then_some(()),
+        || test.log(),
+    );
+    // This changes what `lictor watch` sends, but not the file.
+    let runs = || fs::read_to_string(test.folder.join("runs")).unwrap_or_default().lines().count();
+    let before = runs();
+    test.set_check("web-1", "pass", "still fine");
+    wait_for("another run of the script", || (runs() > before).then_some(()), || test.log());
+    assert_eq!(test.log().matches("nginx was reloaded").count(), 0, "{}", test.log());
+    test.check_requests();
+    assert_eq!(test.log().matches("nginx was reloaded").count(), 2, "{}", test.log());
+}
+
+#[test]
+fn script_keeps_the_last_file_if_the_new_one_is_invalid() {
+    if !is_installed("nginx") || !is_installed("jq") {
+        return eprintln!("skipped: nginx or jq is not installed");
+    }
+    let test = ProxyTest::start();
+    let file = test.folder.join("upstream.conf");
+    let write = |instances: &[(&str, u32)]| {
+        let service = |(address, port): &(&str, u32)| {
+            format!(
+                r#"{{"Node": {{"Address": "10.0.0.9"}}, "Service": {{"Address": "{address}", "Port": {port}}}}}"#
+            )
+        };
+        let json = format!("[{}]", instances.iter().map(service).collect::<Vec<_>>().join(","));
+        let mut script = Command::new(examples().join("reload/upstream"));
+        script
+            .arg("web")
+            .arg(&file)
+            .env("PATH", test.programs())
+            .stdin(Stdio::piped())
+            .stderr(Stdio::piped());
+        let mut child = script.spawn().unwrap();
+        child.stdin.take().unwrap().write_all(json.as_bytes()).unwrap();
+        let output = wait_for_exit(child, DEADLINE);
+        // Otherwise `lictor watch` would end, too.
+        assert!(output.status.success());
+        (fs::read_to_string(&file).unwrap_or_default(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    let (first, _) = write(&[("", 80), ("fd00::1", 81), ("1.1.1.1; } evil {", 82)]);
+    assert_eq!(first, "upstream web {\n  server 10.0.0.9:80;\n  server [fd00::1]:81;\n}\n");
+    let (kept, error) = write(&[("10.0.0.1", 99999)]);
+    assert!(kept == first && error.contains("invalid port"), "{kept}{error}");
+    let (kept, error) = write(&[]);
+    assert!(kept == first && error.contains("web has no healthy instance"), "{kept}{error}");
+    let left: Vec<_> = fs::read_dir(&test.folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert!(!left.iter().any(|name| name.to_string_lossy().contains(".new")), "{left:?}");
+}
+
+/// An agent with two instances of the service `web`, and files for a proxy.
+struct ProxyTest {
+    agent: Agent,
+    folder: PathBuf,
+}
+
+impl ProxyTest {
+    fn start() -> ProxyTest {
+        let test = ProxyTest { agent: Agent::start(&["-dev"]), folder: fresh_folder() };
+        for id in ["web-1", "web-2"] {
+            let address = (fresh_address(), INSTANCE_PORT).into();
+            serve(address, id);
+            let body = format!(
+                r#"{{"Name": "web", "ID": "{id}", "Address": "{}", "Port": {INSTANCE_PORT}, "Check": {{"TTL": "1h", "Status": "passing"}}}}"#,
+                address.ip()
+            );
+            let (status, text) = test.agent.request("PUT", "/v1/agent/service/register", &body);
+            assert_eq!(status, 200, "{text}");
+        }
+        test
+    }
+
+    fn proxy(&self) -> SocketAddr {
+        (self.agent.address, PROXY_PORT).into()
+    }
+
+    /// Copies a file of an example, with the address of the agent instead of 127.0.0.1.
+    fn copy_example(&self, example: &str, name: &str) -> PathBuf {
+        let text = fs::read_to_string(examples().join(example)).unwrap();
+        let path = self.folder.join(name);
+        fs::write(&path, text.replace("127.0.0.1", &self.agent.address.to_string())).unwrap();
+        path
+    }
+
+    /// Returns a `PATH` in which `nginx` uses the files of this test, and `jq` counts its runs.
+    fn programs(&self) -> String {
+        let (folder, path) = (self.folder.display(), env::var("PATH").unwrap());
+        let scripts = [
+            ("nginx", format!("exec nginx -e stderr -g 'pid {folder}/pid;' -c '{folder}/main' \"$@\"")),
+            ("jq", format!("echo run >>'{folder}/runs'\nexec jq \"$@\"")),
+        ];
+        let own = self.folder.join("bin");
+        fs::create_dir_all(&own).unwrap();
+        for (name, script) in scripts {
+            let file = own.join(name);
+            fs::write(&file, format!("#!/bin/sh\nPATH='{path}'\n{script}\n")).unwrap();
+            fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        format!("{}:{path}", own.display())
+    }
+
+    /// Returns the command for nginx with all `*.conf` files of this test.
+    fn nginx(&self) -> Command {
+        let folder = self.folder.display();
+        let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+            .map(|name| format!("{name}_temp_path {folder}/{name};"))
+            .join(" ");
+        let config = format!(
+            "daemon off;\nevents {{}}\nhttp {{ access_log off; {temporary} include {folder}/*.conf; }}\n"
+        );
+        fs::write(self.folder.join("main"), config).unwrap();
+        self.programs();
+        Command::new(self.folder.join("bin/nginx"))
+    }
+
+    /// Starts a program that writes to the log of this test.
+    fn run(&self, command: &mut Command) -> Process {
+        let log = fs::File::options().create(true).append(true).open(self.folder.join("log")).unwrap();
+        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).process_group(0);
+        Process(command.spawn().unwrap())
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.folder.join("log")).unwrap_or_default()
+    }
+
+    fn set_check(&self, id: &str, status: &str, note: &str) {
+        let path = format!("/v1/agent/check/{status}/service:{id}?note={}", note.replace(' ', "%20"));
+        assert_eq!(self.agent.request("PUT", &path, "").0, 200);
+    }
+
+    /// Sends 20 requests to the proxy, and returns the different responses.
+    fn responses(&self) -> BTreeSet<String> {
+        let response = |_| match try_request(self.proxy(), "GET", "/", "") {
+            Ok((200, body)) => body,
+            other => format!("{other:?}"),
+        };
+        (0..20).map(response).collect()
+    }
+
+    /// Both instances get requests. One whose check fails gets none until the check passes again.
+    fn check_requests(&self) {
+        let wait_for_responses = |expected: &[&str]| {
+            let expected: BTreeSet<String> = expected.iter().map(|id| id.to_string()).collect();
+            let are_expected = || (self.responses() == expected).then_some(());
+            wait_for(&format!("{expected:?}"), are_expected, || {
+                format!("{:?}\n{}", self.responses(), self.log())
+            });
+        };
+        wait_for_responses(&["web-1", "web-2"]);
+        self.set_check("web-1", "fail", "");
+        wait_for_responses(&["web-2"]);
+        self.set_check("web-1", "pass", "");
+        wait_for_responses(&["web-1", "web-2"]);
+    }
+}
+
+impl Drop for ProxyTest {
+    fn drop(&mut self) {
+        let _best_effort = fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// A program, which is killed together with its child processes when this is dropped.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _already_gone = Command::new("kill").args(["-KILL", "--", &format!("-{}", self.0.id())]).status();
+        let _reaped = self.0.wait();
+    }
+}
+
+/// Answers all HTTP requests with this text, until the tests end.
+fn serve(address: SocketAddr, text: &'static str) {
+    let listener = TcpListener::bind(address).unwrap();
+    thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            let head = BufReader::new(&stream).lines().map_while(Result::ok);
+            head.take_while(|line| !line.is_empty()).for_each(drop);
+            let length = text.len();
+            let response =
+                format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{text}");
+            let _client_may_be_gone = (&stream).write_all(response.as_bytes());
+        }
+    });
+}
+
+fn is_installed(program: &str) -> bool {
+    let folders = env::var_os("PATH").unwrap_or_default();
+    env::split_paths(&folders).any(|folder| Path::new(&folder).join(program).exists())
+}

@@ -1,0 +1,15 @@
+//! Tests of agents together with the programs that users have: clients, resolvers, proxies, a browser and systemd.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod clients;
+mod encrypted_dns;
+mod encrypted_recursors;
+mod examples;
+mod install;
+mod monitoring;
+mod page;
+mod resolvers;
+mod systemd;
+mod tls;

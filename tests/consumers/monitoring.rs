@@ -1,0 +1,270 @@
+//! Tests of `examples/monitoring` with promtool and Prometheus, and of the metrics that it uses.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::Path,
+    process::{Child, Command, Stdio},
+};
+
+use hickory_proto::rr::RecordType;
+use serde_json::Value;
+
+use crate::support::{
+    self, Agent, DEADLINE, ask, examples, fresh_address, fresh_folder, wait_for, wait_for_exit,
+};
+
+fn example(name: &str) -> String {
+    fs::read_to_string(examples().join("monitoring").join(name)).unwrap()
+}
+
+/// Returns the metrics in Prometheus' format, as a client with this token sees them.
+fn metrics(agent: &Agent, token: &str) -> String {
+    let path = format!("/v1/agent/metrics?format=prometheus&token={token}");
+    let (status, text) = agent.request("GET", &path, "");
+    assert_eq!(status, 200, "{text}");
+    text
+}
+
+/// Returns the lines whose metric has this name.
+fn lines_of<'a>(metrics: &'a str, name: &str) -> Vec<&'a str> {
+    let rest = metrics.lines().filter_map(|line| line.strip_prefix(name));
+    rest.filter(|rest| rest.starts_with(['{', ' '])).collect()
+}
+
+#[test]
+fn health_of_services_is_published_to_clients_that_may_read_them() {
+    const SERVICES: &str = r#"
+        acl {
+            enabled = true
+            default_policy = "deny"
+            tokens {
+                initial_management = "7a1c9f0e-0000-4000-8000-000000000001"
+                default = "7a1c9f0e-0000-4000-8000-000000000001"
+            }
+        }
+        services { name = "web" id = "web-1" check { ttl = "1h" status = "passing" } }
+        services { name = "web" id = "web-2" check { ttl = "1h" status = "critical" } }
+        services { name = "db" check { ttl = "1h" status = "warning" } }"#;
+    let agent = Agent::start_with(&["-dev"], &[("services.hcl", SERVICES)]);
+    // Requests without a token have all rights, once the leader has created the default token.
+    let put = |path: &str, body: &str| {
+        let sent = || agent.request("PUT", path, body);
+        wait_for(path, || (sent().0 == 200).then_some(()), || format!("{:?}", sent()));
+    };
+    let rules = r#"agent_prefix \"\" { policy = \"read\" } node_prefix \"\" { policy = \"read\" } service \"web\" { policy = \"read\" }"#;
+    put("/v1/acl/policy", &format!(r#"{{"Name":"metrics","Rules":"{rules}"}}"#));
+    let reader = "7a1c9f0e-0000-4000-8000-000000000002";
+    put("/v1/acl/token", &format!(r#"{{"SecretID":"{reader}","Policies":[{{"Name":"metrics"}}]}}"#));
+
+    let instances = |token: &str| -> Vec<String> {
+        let text = metrics(&agent, token);
+        let lines = lines_of(&text, "lictor_service_instances").into_iter();
+        let lines = lines.filter(|line| !line.contains(r#"service="consul""#));
+        lines.map(|line| line.replace(r#"datacenter="dc1",service="#, "").replace('"', "")).collect()
+    };
+    let web = ["{web,status=healthy} 1", "{web,status=failing} 1"];
+    let all = [&["{db,status=healthy} 1", "{db,status=failing} 0"], &web[..]].concat();
+    let has_all = || (instances("") == all).then_some(());
+    wait_for("all services", has_all, || format!("{:?}\n{}", instances(""), agent.log()));
+    assert_eq!(instances(reader), web);
+}
+
+#[test]
+fn histograms_include_forwarded_dns_queries_but_no_blocking_queries() {
+    // No recursor listens at this address, so that the response is SERVFAIL.
+    let agent = Agent::start(&["-dev", "-hcl", r#"recursors = ["127.0.0.1:1"]"#]);
+    let value = |metrics: &str, name: &str, labels: &str| -> f64 {
+        let found = lines_of(metrics, name).into_iter().find_map(|line| line.strip_prefix(labels));
+        found.unwrap_or_else(|| panic!("{name}{labels}: {metrics}")).trim().parse().unwrap()
+    };
+    ask(agent.dns(), "example.com.", RecordType::A);
+    ask(agent.dns(), "consul.service.consul.", RecordType::A);
+    let before = metrics(&agent, "");
+    let dns = "lictor_dns_duration_seconds_count";
+    assert_eq!(value(&before, dns, r#"{source="forwarded"}"#), 1.0);
+    assert_eq!(value(&before, dns, r#"{source="agent"}"#), 1.0);
+    assert!(value(&before, "lictor_dns_duration_seconds_sum", r#"{source="forwarded"}"#) > 0.0);
+
+    // The first request is counted, and so is the request for `before`.
+    for path in
+        ["/v1/catalog/nodes?index=0", "/v1/catalog/nodes?index=1", "/v1/catalog/nodes?index=9999&wait=1ms"]
+    {
+        agent.get(path);
+    }
+    let after = metrics(&agent, "");
+    let http = |metrics| value(metrics, "lictor_http_duration_seconds_count", r#"{method="GET"}"#);
+    assert_eq!(http(&after) - http(&before), 2.0);
+    let all = |metrics| value(metrics, "lictor_http_duration_seconds_bucket", r#"{method="GET",le="+Inf"}"#);
+    assert_eq!(all(&after), http(&after));
+}
+
+/// Returns the names of lictor's metrics in a text.
+fn names_in(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    words
+        .filter(|word| ["consul_", "lictor_", "process_"].iter().any(|first| word.starts_with(first)))
+        .collect()
+}
+
+/// The datacenter has a server and a client agent, because some metrics exist on one of them only.
+#[test]
+fn metrics_in_the_example_and_its_documentation_exist() {
+    let folder = fresh_folder();
+    for kind in [&["ca", "create"][..], &["cert", "create", "-server"]] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
+        let output = command.arg("tls").args(kind).current_dir(&folder).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let tls = format!(
+        r#"ports {{ https = 8501 }}
+        tls {{ https {{ cert_file = "{0}/dc1-server-consul-0.pem" key_file = "{0}/dc1-server-consul-0-key.pem" }} }}
+        service {{ name = "web" check {{ tcp = "127.0.0.1:1" interval = "1s" }} }}"#,
+        folder.display()
+    );
+    let server = Agent::start_with(&["-dev"], &[("tls.hcl", &tls)]);
+    let join = format!("-retry-join={}", server.address);
+    let client = support::spawn(fresh_address(), "ash", &["-server=false", "-bootstrap=false", &join]);
+    client.wait_for_log("agent running!");
+    ask(server.dns(), "web.service.consul.", RecordType::A);
+
+    let (alerts, dashboard) = (example("alerts.yml"), example("dashboard.json"));
+    let page = fs::read_to_string("docs/monitoring.md").unwrap();
+    let mut used = names_in(&alerts);
+    assert!(used.len() > 10, "{used:?}");
+    used.extend(names_in(&dashboard));
+    used.extend(names_in(&page));
+    // These need a second datacenter.
+    used.retain(|name| !name.starts_with("lictor_datacenter_"));
+    let missing = || {
+        let texts = [metrics(&server, ""), metrics(&client, "")];
+        // The names of histograms and summaries are in comments only.
+        let published: BTreeSet<&str> = texts.iter().flat_map(|text| names_in(text)).collect();
+        used.iter().filter(|name| !published.contains(*name)).copied().collect::<Vec<_>>()
+    };
+    // The check may not have run yet.
+    wait_for("all metrics", || missing().is_empty().then_some(()), || format!("missing: {:?}", missing()));
+    assert!(lines_of(&metrics(&client, ""), "lictor_service_instances").is_empty());
+    fs::remove_dir_all(folder).unwrap();
+}
+
+/// Runs promtool in a directory, and returns whether it succeeded, with its output.
+fn promtool(folder: &Path, arguments: &[&str]) -> (bool, String) {
+    let mut command = Command::new("promtool");
+    command.args(arguments).current_dir(folder).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let output = wait_for_exit(command.spawn().unwrap(), DEADLINE);
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8_lossy(&text).into_owned())
+}
+
+fn is_installed(program: &str) -> bool {
+    let is_installed = Command::new(program).arg("--version").output().is_ok();
+    if !is_installed {
+        eprintln!("skipped: {program} (Debian: prometheus) is not installed");
+    }
+    is_installed
+}
+
+#[test]
+fn promtool_accepts_the_example() {
+    if !is_installed("promtool") {
+        return;
+    }
+    let folder = examples().join("monitoring");
+    for arguments in [
+        ["check", "config", "prometheus.yml"],
+        ["check", "rules", "alerts.yml"],
+        ["test", "rules", "alerts.test.yml"],
+    ] {
+        let (succeeded, text) = promtool(&folder, &arguments);
+        assert!(succeeded, "{arguments:?}: {text}");
+    }
+    // Debian's Prometheus has no discovery of services in Consul. `tests/consumers/clients.rs` tests this part.
+    let discovery = example("prometheus-discovery.yml");
+    let is_discovery = |line: &&str| ["services:", "tags:"].iter().any(|key| line.trim().starts_with(key));
+    let lines: Vec<&str> = discovery.lines().filter(|line| !is_discovery(line)).collect();
+    let fixed = lines.join("\n").replace("consul_sd_configs", "static_configs");
+    let fixed = fixed.replace("server: 127.0.0.1:8500", "targets: [127.0.0.1:8500]");
+    let copy = fresh_folder();
+    fs::write(copy.join("alerts.yml"), example("alerts.yml")).unwrap();
+    fs::write(copy.join("prometheus.yml"), &fixed).unwrap();
+    let (succeeded, text) = promtool(&copy, &["check", "config", "prometheus.yml"]);
+    assert!(succeeded, "{text}\n{fixed}");
+    fs::remove_dir_all(copy).unwrap();
+}
+
+/// A running Prometheus. It is stopped when this is dropped.
+struct Prometheus(Child);
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        let _already_gone = self.0.kill();
+        let _reaped = self.0.wait();
+    }
+}
+
+/// Replaces the text after each occurrence of `key` up to the end of its line.
+fn with_value(text: &str, key: &str, value: &str) -> String {
+    assert!(text.contains(key), "{key} in {text}");
+    let lines = text.lines().map(|line| match line.split_once(key) {
+        Some((before, _)) => format!("{before}{key}{value}\n"),
+        None => format!("{line}\n"),
+    });
+    lines.collect()
+}
+
+#[test]
+fn prometheus_fires_an_alert_for_a_failing_service_and_no_other() {
+    if !is_installed("prometheus") {
+        return;
+    }
+    let web = r#"service { name = "web" port = 80 check { tcp = "127.0.0.1:1" interval = "1s" } }"#;
+    let agent = Agent::start_with(&["-dev"], &[("web.hcl", web)]);
+    let folder = fresh_folder();
+    let config = example("prometheus.yml").replace("127.0.0.1:8500", &agent.http().to_string());
+    let config = with_value(&config, "_interval: ", "1s");
+    fs::write(folder.join("prometheus.yml"), config).unwrap();
+    fs::write(folder.join("alerts.yml"), with_value(&example("alerts.yml"), " for: ", "1s")).unwrap();
+    let log = fs::File::create(folder.join("log")).unwrap();
+    let address = format!("{}:9090", agent.address);
+    let prometheus = Command::new("prometheus")
+        .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
+        .arg(format!("--web.listen-address={address}"))
+        .current_dir(&folder)
+        .stdout(Stdio::null())
+        .stderr(log)
+        .spawn();
+    let prometheus = Prometheus(prometheus.unwrap());
+    let address = address.parse().unwrap();
+    let alerts = || {
+        let (_, body) = support::try_request(address, "GET", "/api/v1/alerts", "").unwrap_or_default();
+        serde_json::from_str::<Value>(&body).unwrap_or_default()["data"]["alerts"].clone()
+    };
+    let firing = || -> BTreeSet<String> {
+        let alerts = alerts();
+        let firing = alerts.as_array().into_iter().flatten().filter(|alert| alert["state"] == "firing");
+        // On a slow machine, the agent may take longer than a second to respond.
+        let firing = firing.filter(|alert| alert["labels"]["alertname"] != "LictorAgentDown");
+        firing
+            .map(|alert| format!("{} {}", alert["labels"]["alertname"], alert["labels"]["service"]))
+            .collect()
+    };
+    let expected = [r#""ServiceDown" "web""#, r#""ServiceInstancesFail" "web""#].map(String::from);
+    let state = || format!("{}\n{}", alerts(), fs::read_to_string(folder.join("log")).unwrap_or_default());
+    wait_for("the alerts", || (firing().len() >= expected.len()).then_some(()), state);
+    assert_eq!(firing(), BTreeSet::from(expected));
+
+    let dashboard: Value = serde_json::from_str(&example("dashboard.json")).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap().iter();
+    let targets: Vec<&Value> = panels.filter_map(|panel| panel["targets"].as_array()).flatten().collect();
+    assert!(targets.len() > 10, "{targets:?}");
+    for target in targets {
+        let query = target["expr"].as_str().unwrap().replace("$__rate_interval", "1m");
+        let query = query.replace("$job", ".*").replace("$instance", ".*");
+        let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let (status, text) = support::request(address, "GET", &format!("/api/v1/query?query={encoded}"), "");
+        assert_eq!(status, 200, "{query}: {text}");
+    }
+    drop(prometheus);
+    fs::remove_dir_all(folder).unwrap();
+}

@@ -1,0 +1,342 @@
+//! Tests of outages between datacenters, with real agents in a network namespace of their own. A packet filter cuts the
+//! connections between datacenters. The tests are skipped if the system does not allow namespaces or has no `nft`.
+
+use std::{
+    fs,
+    net::Ipv4Addr,
+    process::{Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use hickory_proto::{op::ResponseCode, rr::RecordType};
+use nix::sched::{CloneFlags, unshare};
+
+use crate::support::{
+    Agent, DEADLINE, ask_with_edns, examples, exchange, fresh_folder, host::Host, is_stale, request, run_cli,
+    try_ask, wait_for, wait_for_exit,
+};
+
+/// A datacenter with servers and one client agent, which runs an instance of the service `web`.
+struct Datacenter {
+    name: &'static str,
+    network: u8,
+    servers: Vec<Host>,
+    client: Host,
+}
+
+impl Datacenter {
+    /// Starts a datacenter whose agents have the addresses 127.0.`network`.1 and following.
+    fn start(name: &'static str, network: u8, servers: usize, more: &[&str]) -> Datacenter {
+        let host = |name, number| {
+            let mut host = Host::new(name);
+            host.address = Ipv4Addr::new(127, 0, network, number);
+            host
+        };
+        let names = ["oak", "ash", "elm"].into_iter().zip(1..).take(servers);
+        let mut datacenter = Datacenter {
+            name,
+            network,
+            servers: names.map(|(name, number)| host(name, number)).collect(),
+            client: host("fir", 9),
+        };
+        for at in 0..servers {
+            datacenter.start_server(at, more);
+        }
+        let own = format!("-datacenter={name}");
+        let web = r#"-hcl=service { name = "web" port = 80 }"#;
+        let encryption = more.iter().filter(|argument| argument.starts_with("-encrypt="));
+        let arguments: Vec<&str> =
+            [own.as_str(), web, "-retry-interval=1s"].into_iter().chain(encryption.copied()).collect();
+        datacenter.client.start(&datacenter.addresses(), &arguments);
+        datacenter.client.wait_for_log("agent running!");
+        datacenter.wait_for_answer(&format!("web.service.{name}.consul"), false);
+        datacenter
+    }
+
+    fn addresses(&self) -> Vec<Ipv4Addr> {
+        self.servers.iter().map(|host| host.address).collect()
+    }
+
+    fn start_server(&mut self, at: usize, more: &[&str]) {
+        let join = self.addresses();
+        let own = format!("-datacenter={}", self.name);
+        let expect = format!("-bootstrap-expect={}", join.len());
+        // Failures are detected sooner than with the defaults.
+        let timing =
+            r#"-hcl=gossip_wan { probe_interval = "1s" probe_timeout = "500ms" suspicion_mult = 4 }"#;
+        let arguments = ["-server", &own, &expect, timing, "-retry-interval=1s"];
+        self.servers[at].start(&join, &[&arguments, more].concat());
+    }
+
+    fn join(&self, other: &Datacenter) {
+        let address = other.servers[0].address.to_string();
+        // The other datacenter may not have a leader yet.
+        let join = || {
+            let (_, _, code) = run_cli(&self.servers[0], &["join", "-wan", &address]);
+            (code == 0).then_some(())
+        };
+        wait_for("a join between datacenters", join, || self.servers[0].log());
+    }
+
+    /// Waits until the client agent answers a query with the address of an instance. `stale`: whether the response is
+    /// marked as stale.
+    #[expect(clippy::disallowed_methods, reason = "tests print durations")]
+    fn wait_for_answer(&self, name: &str, stale: bool) {
+        let start = Instant::now();
+        let found = || {
+            let message = ask_with_edns(self.client.dns(), name, RecordType::A);
+            (message.answers.len() == 1 && is_stale(&message) == stale).then_some(())
+        };
+        let state = || {
+            let message = ask_with_edns(self.client.dns(), name, RecordType::A);
+            let agents = self.servers.iter().chain([&self.client]).filter_map(|host| host.agent.as_ref());
+            format!("{message}\n{}", agents.map(Agent::log).collect::<String>())
+        };
+        let what = format!("{name} in {}, stale: {stale}", self.name);
+        wait_for(&what, found, state);
+        println!("{what}: after {:.1?}", start.elapsed());
+    }
+}
+
+/// Returns the index of the last change of a node or a service.
+fn catalog_index(datacenter: &Datacenter) -> u64 {
+    let server = datacenter.servers[0].http();
+    let indexes = ["/v1/catalog/nodes", "/v1/catalog/services"].map(|path| {
+        let (head, _) = exchange(server, "GET", path, "").unwrap();
+        let index = head.lines().find_map(|line| line.strip_prefix("x-consul-index: "));
+        index.unwrap().parse::<u64>().unwrap()
+    });
+    indexes.into_iter().max().unwrap()
+}
+
+/// Runs a test in a new network namespace, which has only a loopback interface.
+fn in_own_network(test: impl FnOnce() + Send) {
+    let isolated = || {
+        if unshare(CloneFlags::CLONE_NEWNET).is_err() || !filter(&["add", "table", "ip", "cut"]) {
+            println!("skipped: network namespaces or nft are not available");
+            return;
+        }
+        assert!(
+            Command::new("ip").args(["link", "set", "lo", "up"]).status().is_ok_and(|done| done.success())
+        );
+        assert!(filter(&["add", "chain", "ip", "cut", "out", "{ type filter hook output priority 0; }"]));
+        test();
+    };
+    thread::scope(|scope| scope.spawn(isolated).join()).unwrap();
+}
+
+fn filter(words: &[&str]) -> bool {
+    Command::new("nft").args(words).status().is_ok_and(|status| status.success())
+}
+
+/// Drops all packets from one datacenter to another.
+fn cut(from: &Datacenter, to: &Datacenter) {
+    let [from, to] = [from, to].map(|datacenter| format!("127.0.{}.0/24", datacenter.network));
+    assert!(filter(&["add", "rule", "ip", "cut", "out", "ip", "saddr", &from, "ip", "daddr", &to, "drop"]));
+}
+
+/// Drops all packets from and to an agent.
+fn cut_off(host: &Host) {
+    let address = host.address.to_string();
+    for (direction, other) in [("saddr", "daddr"), ("daddr", "saddr")] {
+        let rule = format!("add rule ip cut out ip {direction} {address} ip {other} != {address} drop");
+        assert!(filter(&rule.split(' ').collect::<Vec<_>>()));
+    }
+}
+
+fn heal() {
+    assert!(filter(&["flush", "chain", "ip", "cut", "out"]));
+}
+
+/// Ends the threads that send queries, also if the test fails.
+struct Done<'a>(&'a AtomicBool);
+
+impl Drop for Done<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Sends queries until `is_done`, and panics if one of them has no answer.
+#[expect(clippy::disallowed_methods, reason = "tests print durations")]
+fn query_until(is_done: &AtomicBool, agent: &Host, name: &str) {
+    let (mut queries, mut longest) = (0, Duration::ZERO);
+    while !is_done.load(Ordering::Relaxed) {
+        let start = Instant::now();
+        let response = try_ask(agent.dns(), name, RecordType::A).unwrap();
+        longest = longest.max(start.elapsed());
+        assert_eq!(response.answers.len(), 1, "query {queries} for {name}: {response}\n{}", agent.log());
+        queries += 1;
+    }
+    println!("{queries} queries for {name}; the longest took {longest:.1?}");
+}
+
+#[test]
+fn names_of_other_datacenters_are_answered_through_outages() {
+    in_own_network(|| {
+        let mut north = Datacenter::start("north", 3, 1, &[]);
+        let mut south = Datacenter::start("south", 4, 3, &[]);
+        let name = "web.service.south.consul";
+        let unknown = ask_with_edns(north.client.dns(), name, RecordType::A);
+        assert_eq!(unknown.metadata.response_code, ResponseCode::NXDomain, "{unknown}");
+        north.join(&south);
+        north.wait_for_answer(name, false);
+        south.wait_for_answer("web.service.north.consul", false);
+        // Client agents may use any server while the other datacenter cannot be reached.
+        for server in &south.servers {
+            server.wait_for_log("following the catalog of another datacenter: datacenter=north");
+        }
+        let before = catalog_index(&north);
+
+        // A third datacenter joins, and the leader of the second one is killed, while both receive queries.
+        let is_done = AtomicBool::new(false);
+        let west = thread::scope(|scope| {
+            let done = Done(&is_done);
+            let names = [name, "web.service.consul", "web.service.north.consul"];
+            let north = &north;
+            let threads = names.map(|name| scope.spawn(|| query_until(&is_done, &north.client, name)));
+            let west = Datacenter::start("west", 5, 1, &["-retry-join-wan=127.0.4.2"]);
+            for datacenter in [north, &south] {
+                datacenter.wait_for_answer("web.service.west.consul", false);
+            }
+            west.wait_for_answer("web.service.north.consul", false);
+            let leader = south.servers[0].wait_for_voters(&["ash", "elm", "oak"]);
+            let leader = south.servers.iter_mut().find(|host| host.name == leader).unwrap();
+            leader.kill();
+            let rest = south.servers.iter().find(|host| host.agent.is_some()).unwrap();
+            rest.wait_for_write("a");
+            drop(done);
+            for thread in threads {
+                thread.join().unwrap();
+            }
+            west
+        });
+
+        // First, packets pass only in one direction between two datacenters, and then in none.
+        cut(&south, &north);
+        north.wait_for_answer(name, true);
+        south.wait_for_answer("web.service.north.consul", true);
+        cut(&north, &south);
+        north.wait_for_answer("web.service.consul", false);
+        north.wait_for_answer("web.service.west.consul", false);
+        assert_eq!(catalog_index(&north), before, "nothing was written");
+        let log = north.servers[0].log();
+        assert!(!log.lines().any(|line| line.contains("failed") && line.contains("member=fir")), "{log}");
+        north.servers[0].kill();
+        north.start_server(0, &[]);
+        north.wait_for_answer("web.service.consul", false);
+        north.wait_for_answer(name, true);
+        heal();
+        north.wait_for_answer(name, false);
+        south.wait_for_answer("web.service.north.consul", false);
+
+        south.servers.iter_mut().for_each(Host::kill);
+        let last_answer = || {
+            let message = ask_with_edns(north.servers[0].dns(), name, RecordType::A);
+            (message.answers.len() == 1 && is_stale(&message)).then_some(())
+        };
+        wait_for("the last known answer", last_answer, || north.servers[0].log());
+        drop(west);
+    });
+}
+
+/// A server that is cut off keeps its old keys, so the operator must learn its name.
+#[test]
+fn gossip_key_is_replaced_in_all_datacenters() {
+    let [old, new, later] = [1, 2, 3].map(|byte| STANDARD.encode([byte; 32]));
+    let encrypt = format!("-encrypt={old}");
+    in_own_network(|| {
+        let north = Datacenter::start("north", 3, 1, &[&encrypt]);
+        let south = Datacenter::start("south", 4, 3, &[&encrypt]);
+        north.join(&south);
+        south.servers[0].wait_for_log("member=oak.north");
+        for step in [["-install", &new], ["-use", &new], ["-remove", &old]] {
+            north.servers[0].run(&["keyring", step[0], step[1]]);
+        }
+        let expected =
+            format!("\nWAN:\n  {new} [4/4]\n\nnorth (LAN):\n  {new} [2/2]\n\nsouth (LAN):\n  {new} [4/4]\n");
+        let listed = north.client.run(&["keyring", "-list"]);
+        assert!(listed.ends_with(&expected), "{listed}");
+
+        cut_off(&south.servers[1]);
+        let install = || {
+            let (output, errors, _) = run_cli(&north.servers[0], &["keyring", "-install", &later]);
+            output + &errors
+        };
+        let output = install();
+        assert!(output.contains("* ash.south: no response"), "{output}");
+        let warning = "Warning: these members have failed, and keep their old keys: ash, ash.south";
+        wait_for("a warning", || install().contains(warning).then_some(()), install);
+
+        cut(&north, &south);
+        let last = STANDARD.encode([4; 32]);
+        let (_, errors, code) = run_cli(&north.servers[0], &["keyring", "-install", &last]);
+        assert!(code == 1 && errors.contains("south (LAN) error: "), "{errors}");
+        let own = north.servers[0].run(&["keyring", "-list", "-local-only"]);
+        assert!(own.contains(&last), "the datacenters that can be reached have the key: {own}");
+    });
+}
+
+#[test]
+fn second_datacenter_with_the_same_name_is_refused() {
+    in_own_network(|| {
+        let north = Datacenter::start("north", 3, 1, &[]);
+        let south = Datacenter::start("south", 4, 1, &[]);
+        north.join(&south);
+        let other =
+            Datacenter::start("south", 5, 1, &["-retry-join-wan=127.0.3.1", "-retry-interval-wan=1s"]);
+        let text = "belong to two datacenters with the name 'south'";
+        other.servers[0].wait_for_log(text);
+        north.servers[0].wait_for_log(text);
+        north.wait_for_answer("web.service.south.consul", false);
+        other.wait_for_answer("web.service.south.consul", false);
+    });
+}
+
+#[test]
+fn commands_of_the_example_work() {
+    in_own_network(|| {
+        let (folder, data) = (examples().join("two-datacenters"), fresh_folder());
+        let run = |words: &str| {
+            let mut command = Command::new("sh");
+            command.args(["-c", words]).current_dir(&folder).env("LICTOR_DATA", &data);
+            command.env("LICTOR", env!("CARGO_BIN_EXE_lictor")).env("CONSUL_HTTP_ADDR", "127.0.3.4:8500");
+            let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+            let output = wait_for_exit(child, DEADLINE);
+            let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            assert!(output.status.success(), "{words}: {text}");
+            text
+        };
+        let readme = fs::read_to_string(folder.join("README.md")).unwrap();
+        let mut steps = 0;
+        for line in readme.lines() {
+            if line.starts_with("./cluster ") {
+                run(line);
+            } else if line.starts_with("lictor ") {
+                let output = run(&line.replacen("lictor", env!("CARGO_BIN_EXE_lictor"), 1));
+                match line.contains("members") {
+                    true => assert_eq!(output.lines().count(), 7, "{output}"),
+                    false => assert_eq!(output, "north\nsouth\n"),
+                }
+            } else if let Some(words) = line.strip_prefix("dig @127.0.3.4 -p 8600 ") {
+                let name = words.trim_start_matches("+short ");
+                let expected = if name.contains("south") { "127.0.4.4" } else { "127.0.3.4" };
+                let answers = || try_ask(([127, 0, 3, 4], 8600).into(), name, RecordType::A).unwrap().answers;
+                let found = || answers().iter().any(|one| one.data.to_string() == expected).then_some(());
+                wait_for(line, found, || format!("{:?}", answers()));
+            } else if let Some(address) = line.strip_prefix("curl '127.0.3.4:8500") {
+                let path = address.trim_end_matches('\'');
+                let (status, body) = request(([127, 0, 3, 4], 8500).into(), "GET", path, "");
+                assert!(status == 200 && body.contains("127.0.4.4"), "{line}: {status} {body}");
+            } else {
+                continue;
+            }
+            steps += 1;
+        }
+        assert!(steps > 10, "{steps} commands in the README");
+        assert!(!data.exists(), "the data directory is deleted");
+    });
+}

@@ -1,0 +1,7 @@
+//! Checks the source code and the documentation.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod documents;
+mod tidy;
