@@ -1,71 +1,32 @@
 //! The servers of the datacenter, as an agent uses them: [`Cluster`] reads the catalog, waits for its changes, and
 //! writes to it. On a server, Raft runs in this process. A client agent sends requests to servers over RPC.
 //!
-//! - `leader`: duties of the leader
-//! - `acls`: settings of access control, and what tokens may do
-//! - `admission`: whether this agent may register its node
-//! - `agent_tokens`, `token_purpose`, `saved_tokens`: tokens that this agent uses; the file with those that clients
-//!   have set
-//! - `remote_tokens`, `token_cache`, `token_requests`: tokens that only other agents have; requests for them
-//! - `coordinates`: network coordinates that a server has received
-//! - `known_servers`: updates the list of servers to which requests are sent
-//! - `open`: creates the state of a server or client agent
-//! - `dns_token`: the token with which an agent receives replicas
-//! - `datacenters`, `datacenter_replicas`: the other datacenters and their servers; replicas of their catalogs
-//! - `recovery_token`: token that is valid only on this agent
-//! - `bootstrap`: creation of a datacenter by several servers
-//! - `departure`: what a server does before it stops or leaves
-//! - `server_status`: status of all servers for operators
-//! - `problems`: faults of this agent and of the servers, for operators
+//! - `tokens`: the tokens that this agent uses, and what the tokens of clients may do
+//! - `datacenters`: the other datacenters, and replicas of their catalogs
+//! - `replica`: sends and receives replicas
+//! - `server`, `leader`: state and tasks of a server; duties of the leader
+//! - `client`: state and tasks of a client agent
 //! - `router`: decides which server handles a request
-//! - `operator`: changes of the Raft configuration by operators
-//! - `permitted`, `permitted_catalogs`, `permitted_source`: the parts of the catalog that tokens may read, for DNS
-//!   queries and replicas
-//! - `replica`: replicas on client agents
-//! - `replica_reads`: reads of such a replica, and waits for its changes
-//! - `followed_nodes`: waits for changes of the nodes that alias checks refer to
-//! - `node_cache`, `own_coordinate`: further state of a client agent
-//! - `snapshot`: saves and restores the catalog
-//! - `metrics`: metrics of the catalog and of Raft
 //! - `writes`, `write_error`: writes to the catalog, and their errors
+//! - `admission`: whether this agent may register its node
+//! - `known_servers`: updates the list of servers to which requests are sent
+//! - `problems`: faults of this agent and of the servers, for operators
+//! - `open`: creates the state of a server or client agent
 
-mod acls;
 mod admission;
-mod agent_tokens;
-mod bootstrap;
-mod bootstrap_task;
+mod client;
 mod clock;
-mod coordinates;
-mod datacenter_replicas;
 mod datacenters;
-mod departure;
-mod dns_token;
-mod followed_nodes;
 mod identity;
 mod known_servers;
 mod leader;
-mod metrics;
-mod node_cache;
 mod open;
-mod operator;
-mod own_coordinate;
-mod permitted;
-mod permitted_catalogs;
-mod permitted_source;
 mod problems;
-mod recovery_token;
-mod remote_tokens;
 mod replica;
-mod replica_reads;
 mod router;
-mod saved_tokens;
+mod server;
 mod server_member;
-mod server_status;
-mod snapshot;
-mod token_cache;
-mod token_purpose;
-mod token_requests;
-mod transport;
+mod tokens;
 mod write_error;
 mod writes;
 
@@ -91,30 +52,31 @@ use crate::{
     rpc::{self, CallError, Failure, Lanes, ServerIdentity},
     telemetry::{Metric, ReadSummary},
 };
-use bootstrap_task::BootstrapTask;
-use coordinates::CoordinateUpdates;
-use datacenter_replicas::DatacenterReplicas;
-use metrics::{RowCounter, WriteDurations};
-use own_coordinate::OwnCoordinate;
-use permitted_catalogs::PermittedCatalogs;
+use client::own_coordinate::OwnCoordinate;
+use datacenters::replicas::DatacenterReplicas;
 use replica::Feed;
+use replica::permitted_catalogs::PermittedCatalogs;
 use router::Router;
-use snapshot::SnapshotTasks;
+use server::bootstrap_task::BootstrapTask;
+use server::coordinates::CoordinateUpdates;
+use server::metrics::{RowCounter, WriteDurations};
+use server::snapshot::SnapshotTasks;
+use server::{metrics, operator, snapshot};
 
-pub use acls::{AclSettings, Acls, DownPolicy, Resolution};
-pub use agent_tokens::{AgentSecrets, AgentTokens};
+pub use client::node_cache::NodeCache;
 pub use clock::unix_nanos;
-pub use datacenters::{Datacenter, DatacenterError, Datacenters, RemoteServer};
+pub use datacenters::known::{Datacenter, DatacenterError, Datacenters, RemoteServer};
 pub use identity::{COMPATIBLE_VERSION, Identity};
 pub use leader::{AclReplicationStatus, MassFailure, Suspicion};
-pub use node_cache::NodeCache;
-pub use operator::PeerName;
 pub(crate) use problems::Problem;
 pub use replica::{Replica, ReplicaSettings, ReplicaState};
 pub use router::{Consistency, Contact, Place, Repeat, Rules, Sender};
-pub(crate) use server_status::HealthSummary;
-pub use snapshot::Archive;
-pub use token_purpose::TokenPurpose;
+pub use server::operator::PeerName;
+pub use server::snapshot::Archive;
+pub(crate) use server::status::HealthSummary;
+pub use tokens::acls::{AclSettings, Acls, DownPolicy, Resolution};
+pub use tokens::agent::{AgentSecrets, AgentTokens};
+pub use tokens::purpose::TokenPurpose;
 pub use write_error::{WriteError, affects_all_calls};
 
 /// The servers of this agent's datacenter.
@@ -174,7 +136,7 @@ struct Server {
     snapshots: SnapshotTasks,
     bootstrap: BootstrapTask,
     /// The health of the servers, as the leader has last reported it to this follower.
-    reported_health: Mutex<Option<server_status::ReportedHealth>>,
+    reported_health: Mutex<Option<server::status::ReportedHealth>>,
 }
 
 /// Settings of the replicas on an agent.

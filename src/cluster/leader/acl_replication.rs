@@ -21,9 +21,8 @@ use super::{
 use crate::{
     catalog::{AclDifference, AclExport, AclId, AclRow, AclWrite, Answer, Subscribe, Text, Topic},
     cluster::{
-        agent_tokens::AgentTokens,
-        datacenters::{Datacenter, Datacenters},
-        token_purpose::TokenPurpose,
+        datacenters::known::{Datacenter, Datacenters},
+        tokens::{agent::AgentTokens, purpose::TokenPurpose},
     },
     msgpack,
     raft::bytes_of,

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     catalog::{ANONYMOUS, Subscribe},
-    cluster::acls::AclSettings,
+    cluster::tokens::acls::AclSettings,
     gossip::Members,
     raft::{Leadership, Raft},
 };

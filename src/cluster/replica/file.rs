@@ -7,7 +7,7 @@ use uuid::Uuid;
 use crate::{
     atomic_file,
     catalog::{Catalog, ReadScope, Secret},
-    cluster::dns_token::DnsToken,
+    cluster::tokens::dns::DnsToken,
     raft::{ArchiveHead, read_archive, write_archive},
 };
 
@@ -92,7 +92,7 @@ pub fn save(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::agent_tokens::AgentTokens;
+    use crate::cluster::tokens::agent::AgentTokens;
 
     #[test]
     fn stored_replica_belongs_to_the_token_with_which_it_was_received() {

@@ -31,8 +31,8 @@ use crate::{
         Text, Topic, fold,
     },
     cluster::{
-        dns_token::{DnsToken, MissingRights},
-        node_cache::NodeCache,
+        client::node_cache::NodeCache,
+        tokens::dns::{DnsToken, MissingRights},
     },
     raft::{Published, Publisher, Waiters, bytes_of},
     rpc::{self, CallError, REPLICA_LAG_MAX, ReplicaRequest},

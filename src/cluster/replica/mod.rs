@@ -12,12 +12,15 @@
 //! - `file`: stores the replica, so that an agent can answer queries when it starts without a server
 //! - `retention`: keeps the former replica for a while if the servers lose their data
 //! - `source`: catalogs whose changes are sent, possibly only the part that a token may read
+//! - `permitted_catalogs`, `permitted_source`: the parts of the catalog that tokens may read
 //! - `selection`: decides of which other datacenters a server has a replica
 
 mod choice;
 mod feed;
 mod file;
 mod follower;
+pub(super) mod permitted_catalogs;
+pub(super) mod permitted_source;
 mod retention;
 mod selection;
 mod source;

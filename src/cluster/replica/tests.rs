@@ -11,7 +11,7 @@ use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::Feed;
+use super::{Feed, permitted_catalogs::PermittedCatalogs};
 use crate::{
     acl::DefaultPolicy,
     catalog::{
@@ -19,7 +19,6 @@ use crate::{
         Link, Node, Policy, Query, QueryWrite, ReadScope, Register, ReplicaRow, Restore, RowKey, Secret,
         Service, Subscribe, Target, TokenWrite,
     },
-    cluster::permitted_catalogs::PermittedCatalogs,
     raft::{NoPeers, Raft, Settings},
     rpc::{ReplicaPart, ReplicaRequest, pack_rows, unpack_rows},
 };

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     acl::Builtin,
-    cluster::{acls::AclSettings, leader::tokens::prepare_acls},
+    cluster::{leader::tokens::prepare_acls, tokens::acls::AclSettings},
     raft::{Leadership, ProposeError},
 };
 

@@ -5,8 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::agent_tokens::AgentTokens;
-use crate::{catalog::NodeCoordinate, rpc};
+use crate::{catalog::NodeCoordinate, cluster::tokens::agent::AgentTokens, rpc};
 
 /// Latest network coordinate of this node that has not been sent to a server. A lost update is not retried,
 /// because a newer one follows.

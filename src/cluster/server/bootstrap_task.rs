@@ -13,12 +13,12 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::{
-    bootstrap::{Action, Bootstrap, Event},
-    identity::Identity,
-    server_member::{ServerMembers, server_members},
-};
+use super::bootstrap::{Action, Bootstrap, Event};
 use crate::{
+    cluster::{
+        identity::Identity,
+        server_member::{ServerMembers, server_members},
+    },
     gossip::Members,
     raft::{Peer, Raft},
     rpc::{self, FollowRequest, FollowResponse},
@@ -74,10 +74,12 @@ impl BootstrapTask {
                 match action {
                     Action::Notice(text) => tracing::warn!("{text}"),
                     Action::Initialize(servers) => {
-                        let peer =
-                            |(id, (node_id, server)): (u64, (Uuid, super::server_member::ServerMember))| {
-                                (id, Peer { node_id, name: server.name, address: server.address })
-                            };
+                        let peer = |(id, (node_id, server)): (
+                            u64,
+                            (Uuid, crate::cluster::server_member::ServerMember),
+                        )| {
+                            (id, Peer { node_id, name: server.name, address: server.address })
+                        };
                         let voters: BTreeMap<_, Peer> = servers.into_iter().map(peer).collect();
                         let names: Vec<String> = voters.values().map(ToString::to_string).collect();
                         tracing::info!(servers = names.join(", "), "creating a new datacenter");

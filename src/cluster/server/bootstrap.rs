@@ -26,8 +26,10 @@ use std::{
 
 use uuid::Uuid;
 
-use super::server_member::{ServerMember, ServerMembers};
-use crate::gossip::Status;
+use crate::{
+    cluster::server_member::{ServerMember, ServerMembers},
+    gossip::Status,
+};
 
 /// The creation of a datacenter, as seen by a server without data.
 pub struct Bootstrap {

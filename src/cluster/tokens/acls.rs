@@ -8,14 +8,13 @@ use std::{
 use tokio::sync::Semaphore;
 
 use super::{
-    clock::unix_nanos,
-    datacenters::Datacenters,
-    remote_tokens::{RemoteToken, RemoteTokens, Settings},
-    token_cache::{LookupError, Reuse},
+    cache::{LookupError, Reuse},
+    remote::{RemoteToken, RemoteTokens, Settings},
 };
 use crate::{
     acl::DefaultPolicy,
     catalog::{AclRefusal, Authorization, Authorizers, Catalog, Secret, Text, Token, TokenError},
+    cluster::{clock::unix_nanos, datacenters::known::Datacenters},
     rpc::{self, Pending},
 };
 
@@ -76,7 +75,7 @@ pub struct Acls {
     /// Tokens that only other agents have. `None` if the catalog of this agent has all of them.
     remote: Option<Arc<RemoteTokens>>,
     /// Limits the requests to the leader for tokens that this server does not have.
-    pub(super) leader_requests: Semaphore,
+    pub(crate) leader_requests: Semaphore,
 }
 
 /// What the owner of a secret may do.
@@ -155,7 +154,7 @@ impl Acls {
     }
 
     /// Returns the tokens of other agents if `catalog`, which is that of this agent, has no token with this secret.
-    pub(super) fn remote_for(&self, catalog: &Catalog, secret: &Secret) -> Option<&Arc<RemoteTokens>> {
+    pub(crate) fn remote_for(&self, catalog: &Catalog, secret: &Secret) -> Option<&Arc<RemoteTokens>> {
         // Each datacenter has the anonymous token.
         let secret = if secret.0.is_empty() { "anonymous" } else { &*secret.0 };
         self.remote.as_ref().filter(|_| catalog.token_by_secret(secret).is_none())
@@ -172,7 +171,7 @@ impl Acls {
     }
 
     /// Returns the valid token with this secret in a catalog.
-    pub(super) fn find(&self, catalog: &Catalog, secret: &Secret) -> Result<Arc<Token>, AclRefusal> {
+    pub(crate) fn find(&self, catalog: &Catalog, secret: &Secret) -> Result<Arc<Token>, AclRefusal> {
         catalog.resolve_token(&secret.0, now_nanos()).map_err(|refusal| match refusal {
             // Only the primary datacenter is bootstrapped.
             AclRefusal::NotBootstrapped if self.settings.primary_datacenter != self.datacenter => {
@@ -229,6 +228,6 @@ fn check_expiry(token: RemoteToken) -> Result<Authorization, TokenError> {
 }
 
 /// Returns the time in nanoseconds since 1970. An unknown time must not make expired tokens valid.
-pub(super) fn now_nanos() -> u64 {
+pub(crate) fn now_nanos() -> u64 {
     unix_nanos().unwrap_or(u64::MAX)
 }

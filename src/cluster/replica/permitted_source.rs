@@ -20,7 +20,7 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::replica::Source;
+use super::source::Source;
 use crate::{
     catalog::{
         Catalog, Journal, Mismatch, PermittedCatalog, ReadScope, RowKey, Subscribe, Subscription, Topic,
@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Publishes a part of the catalog.
-pub(super) struct PermittedSource {
+pub(crate) struct PermittedSource {
     raft: Raft,
     scope: ReadScope,
     published: Published,
@@ -44,7 +44,7 @@ pub(super) struct PermittedSource {
 }
 
 /// Limits the CPU time of all wide parts together.
-pub(super) struct WideParts {
+pub(crate) struct WideParts {
     pub count: AtomicUsize,
     updates: Semaphore,
 }
@@ -66,14 +66,14 @@ impl Default for WideParts {
 }
 
 impl PermittedSource {
-    pub(super) fn new(raft: Raft, scope: ReadScope, journal: Journal, wide_rows: usize) -> PermittedSource {
+    pub(crate) fn new(raft: Raft, scope: ReadScope, journal: Journal, wide_rows: usize) -> PermittedSource {
         let (published, waiters, update_wanted) = Default::default();
         let (journal, wide_rows) = (Mutex::new(journal), wide_rows.into());
         PermittedSource { raft, scope, published, waiters, journal, update_wanted, wide_rows }
     }
 
     /// Publishes what a caller may read after each change of it. Returns only if the runtime stops.
-    pub(super) async fn follow(&self, mut permitted: PermittedCatalog, wide: &WideParts) {
+    pub(crate) async fn follow(&self, mut permitted: PermittedCatalog, wide: &WideParts) {
         let mut publisher = Publisher::new(self.published.clone(), self.waiters.clone());
         let (own_topics, mut known, mut count_at) = (permitted.own_topics(), None::<u64>, Instant::now());
         loop {
@@ -185,6 +185,6 @@ pub fn catalog_topics() -> Vec<Topic> {
     ]
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,12 +7,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
-    Cluster, Consistency, Place, Repeat, Rules, Sender, acls::Acls, affects_all_calls,
-    remote_tokens::RemoteTokens, token_cache::LookupError,
-};
+use super::{acls::Acls, cache::LookupError, remote::RemoteTokens};
 use crate::{
     catalog::{AclRefusal, AclRow, Authorization, Secret, Subscribe, TokenError},
+    cluster::{Cluster, Consistency, Place, Repeat, Rules, Sender, affects_all_calls},
     rpc::{CallError, Failure, TokenRequest, TokenResponse},
 };
 

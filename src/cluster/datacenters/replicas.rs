@@ -18,12 +18,16 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    datacenters::{Datacenter, Datacenters},
-    dns_token::DnsToken,
-    replica::{Action, Observed, Replica, ReplicaSettings, Selection},
+use super::known::{Datacenter, Datacenters};
+use crate::{
+    atomic_file,
+    catalog::Text,
+    cluster::{
+        replica::{Action, Observed, Replica, ReplicaSettings, Selection},
+        tokens::dns::DnsToken,
+    },
+    rpc,
 };
-use crate::{atomic_file, catalog::Text, rpc};
 
 /// Starts and drops replicas of other datacenters.
 pub struct DatacenterReplicas {

@@ -10,9 +10,9 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::agent_tokens::AgentTokens;
 use crate::{
     catalog::{Catalog, Command, Key, NodeEntry, Register, RowKey, Service, Target, Text, fold},
+    cluster::tokens::agent::AgentTokens,
     rpc::{self, CallError, Rows},
 };
 
@@ -83,7 +83,7 @@ impl NodeCache {
     }
 
     /// Returns the index that a service of this agent had when a server last sent it. The cache has its own indexes.
-    pub(super) fn modified_on_servers(&self, service: &Service) -> u64 {
+    pub(crate) fn modified_on_servers(&self, service: &Service) -> u64 {
         self.0.modified.load().get(&service.id).copied().unwrap_or(0)
     }
 

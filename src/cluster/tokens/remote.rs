@@ -8,15 +8,11 @@ use std::{
 
 use tokio::{sync::watch, time::timeout};
 
-use super::{
-    clock::now,
-    datacenters::Datacenters,
-    token_cache::{LookupError, Reuse, Step, TokenCache},
-    write_error::affects_all_calls,
-};
+use super::cache::{LookupError, Reuse, Step, TokenCache};
 use crate::{
     acl::DefaultPolicy,
     catalog::{AclRow, Authorization, Authorizers, Secret, Text, TokenError},
+    cluster::{clock::now, datacenters::known::Datacenters, write_error::affects_all_calls},
     rpc::{self, CallError, Pending, TokenRequest, TokenResponse},
 };
 

@@ -20,9 +20,9 @@ use tokio::{
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::replica::{Feed, Replica};
 use crate::{
     catalog::Text,
+    cluster::replica::{Feed, Replica},
     rpc::{
         self, Address, CallError, DnsRequest, DnsResponse, Failure, Pending, ReplicaParts, ReplicaRequest,
     },
@@ -133,7 +133,7 @@ impl Datacenters {
     }
 
     /// Creates the list for a client agent. `rpc` is its client for requests to its own servers.
-    pub(super) fn of_client_agent(rpc: rpc::Client, stop: CancellationToken) -> Datacenters {
+    pub(crate) fn of_client_agent(rpc: rpc::Client, stop: CancellationToken) -> Datacenters {
         Datacenters::with(Connections::OwnServers(rpc), stop)
     }
 
@@ -167,13 +167,13 @@ impl Datacenters {
     }
 
     /// Returns once a query was forwarded to a datacenter of which there is no replica.
-    pub(super) async fn forwarded(&self) {
+    pub(crate) async fn forwarded(&self) {
         self.forwarded.notified().await;
     }
 
     /// Adds datacenters that were known before the start. They are removed if gossip does not report them for
     /// [`RESTORED_MAX`].
-    pub(super) fn restore(&self, names: impl IntoIterator<Item = Text>) {
+    pub(crate) fn restore(&self, names: impl IntoIterator<Item = Text>) {
         let mut known = BTreeMap::clone(&self.known.load());
         for name in names {
             let datacenter = known.entry(name.clone()).or_insert_with(|| self.create(name));
@@ -183,7 +183,7 @@ impl Datacenters {
     }
 
     /// Replaces the datacenters on a client agent by those that its servers know.
-    pub(super) fn set_names(&self, names: &[Text]) {
+    pub(crate) fn set_names(&self, names: &[Text]) {
         let before = self.known.load();
         let datacenter = |name: &Text| before.get(name).cloned().unwrap_or_else(|| self.create(name.clone()));
         self.replace(names.iter().map(|name| (name.clone(), datacenter(name))).collect());
@@ -198,7 +198,7 @@ impl Datacenters {
     }
 
     /// Returns the names of all known datacenters.
-    pub(super) fn names(&self) -> &Arc<ArcSwap<Vec<Text>>> {
+    pub(crate) fn names(&self) -> &Arc<ArcSwap<Vec<Text>>> {
         &self.names
     }
 
@@ -207,7 +207,7 @@ impl Datacenters {
     ///
     /// # Errors
     /// If there is no such datacenter.
-    pub(super) fn feed_replica(self: &Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
+    pub(crate) fn feed_replica(self: &Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
         let datacenter = self.known.load().get(&request.datacenter).cloned();
         let datacenter = datacenter.ok_or_else(|| Failure::Other(DatacenterError::Unknown.to_string()))?;
         let datacenters = self.clone();
@@ -238,7 +238,7 @@ impl Datacenters {
     }
 
     /// Sets or removes the replica of a datacenter.
-    pub(super) fn set_replica(&self, datacenter: &Datacenter, replica: Option<Replica>) {
+    pub(crate) fn set_replica(&self, datacenter: &Datacenter, replica: Option<Replica>) {
         datacenter.replica.store(replica.map(Arc::new));
         *lock(&datacenter.feed) = None;
         self.changes.send_replace(());
@@ -373,7 +373,7 @@ impl Datacenter {
     }
 
     /// Returns the number of client agents that follow it through this server.
-    pub(super) fn followers(&self) -> u32 {
+    pub(crate) fn followers(&self) -> u32 {
         lock(&self.feed).as_ref().map_or(0, |(feed, _)| feed.followers())
     }
 
@@ -383,7 +383,7 @@ impl Datacenter {
     }
 
     /// Returns the number of requests of other agents for its replica.
-    pub(super) fn requests(&self) -> &Counter {
+    pub(crate) fn requests(&self) -> &Counter {
         &self.requests
     }
 
@@ -435,7 +435,7 @@ impl Datacenter {
     }
 
     /// Returns the state of the connection to this datacenter.
-    pub(super) fn metrics(&self) -> Vec<Metric> {
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
         let (is_reachable, calls) = (self.is_reachable.load(Ordering::Acquire), self.rpc.counters());
         let reachable = "Whether another datacenter has a server that is alive.";
         let mut metrics = vec![

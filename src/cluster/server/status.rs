@@ -9,12 +9,12 @@ use std::{
 
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    COMPATIBLE_VERSION, Cluster, Server, ServerStatus, clock::now, leader::Health,
-    server_member::server_members,
-};
 use crate::{
     catalog::Autopilot,
+    cluster::{
+        COMPATIBLE_VERSION, Cluster, Server, ServerStatus, clock::now, leader::Health,
+        server_member::server_members,
+    },
     raft::{self, Leadership, ServerId},
     telemetry::Metric,
 };
@@ -30,7 +30,7 @@ pub(crate) struct HealthSummary {
 
 /// A summary that a follower has received from the leader.
 #[derive(Clone, Copy)]
-pub(super) struct ReportedHealth {
+pub(crate) struct ReportedHealth {
     summary: HealthSummary,
     leader: SocketAddr,
     asked: Instant,
@@ -50,7 +50,7 @@ impl HealthSummary {
         }
     }
 
-    pub(super) fn metrics(self) -> [Metric; 2] {
+    pub(crate) fn metrics(self) -> [Metric; 2] {
         let healthy = "1 if all servers are healthy. 0 if one is not, or if this server does not know it.";
         let tolerance = "Number of servers that can fail while writes remain possible.";
         [
@@ -62,7 +62,7 @@ impl HealthSummary {
 
 impl Server {
     /// Returns the health of each server in the Raft configuration. It is empty unless this server leads.
-    pub(super) fn health(&self) -> BTreeMap<ServerId, Health> {
+    pub(crate) fn health(&self) -> BTreeMap<ServerId, Health> {
         let (health, now) = (self.duties.voters.health.lock().unwrap_or_else(PoisonError::into_inner), now());
         health.iter().map(|(id, health)| (*id, health.at(now))).collect()
     }
@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     /// Returns the health of the servers as the leader sees it, also on a follower.
-    pub(super) fn health_summary(&self) -> HealthSummary {
+    pub(crate) fn health_summary(&self) -> HealthSummary {
         let Some(follower) = self.server().filter(|server| !server.raft.is_leader()) else {
             return HealthSummary::of(&self.servers());
         };
@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Asks the leader for the health of the servers while this server follows it, until `stop`.
-    pub(super) async fn follow_health(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn follow_health(self: Arc<Self>, stop: CancellationToken) {
         let Some(server) = self.server() else { return stop.cancelled().await };
         let follow = async {
             loop {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::server_member::ServerAddresses;
 use crate::{
+    cluster::server_member::ServerAddresses,
     raft::{Peer, Transport},
     rpc::{Lane, LaneError, Lanes, Pending},
 };

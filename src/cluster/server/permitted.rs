@@ -11,16 +11,20 @@ use futures_util::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    Cluster,
-    acls::{Acls, Resolution, now_nanos},
-    dns_token::{self, DnsToken, MissingRights},
-    permitted_catalogs::{PermittedCatalogs, Readable, TooManyParts},
-    permitted_source::catalog_topics,
-    replica::Source,
-};
 use crate::{
     catalog::{Authorization, Catalog, Secret, Subscribe, Table, TokenError, Topic},
+    cluster::{
+        Cluster,
+        replica::{
+            Source,
+            permitted_catalogs::{PermittedCatalogs, Readable, TooManyParts},
+            permitted_source::catalog_topics,
+        },
+        tokens::{
+            acls::{Acls, Resolution, now_nanos},
+            dns::{self, DnsToken, MissingRights},
+        },
+    },
     raft::Published,
     rpc::{Failure, ReplicaPart, ReplicaParts, ReplicaRequest},
 };
@@ -69,7 +73,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If this server does not know the token, or does not have the whole catalog yet.
-    pub(super) fn feed_permitted(
+    pub(crate) fn feed_permitted(
         self: &Arc<Self>,
         acls: &Acls,
         request: ReplicaRequest,
@@ -111,7 +115,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If the client agent has another token, or if there is no such datacenter.
-    pub(super) fn feed_from_elsewhere(
+    pub(crate) fn feed_from_elsewhere(
         self: &Arc<Self>,
         request: ReplicaRequest,
     ) -> Result<ReplicaParts, Failure> {
@@ -138,7 +142,7 @@ impl Cluster {
 
     /// Returns a token as this server sends it to other datacenters.
     pub fn token_elsewhere(&self, token: Secret) -> Secret {
-        dns_token::valid_elsewhere(&self.catalog(), token)
+        dns::valid_elsewhere(&self.catalog(), token)
     }
 
     /// Returns once the owner of a token may read other objects than `former` says, or the token is invalid.
@@ -210,7 +214,7 @@ impl Readable {
     }
 
     /// Waits until a catalog with at least this index is published, and returns it.
-    pub(super) async fn catalog_since(&self, index: u64) -> Arc<Catalog> {
+    pub(crate) async fn catalog_since(&self, index: u64) -> Arc<Catalog> {
         loop {
             let changed = self.source.subscribe(catalog_topics());
             if let Some(catalog) = self.source.published().load_full().filter(|own| own.index() >= index) {

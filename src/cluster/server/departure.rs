@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cluster, clock::now};
+use crate::cluster::{Cluster, clock::now};
 
 /// Time limit for another server to become the leader before this one stops.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::token_purpose::TokenPurpose;
+use super::purpose::TokenPurpose;
 use crate::{atomic_file, catalog::Secret};
 
 /// The saved tokens, by purpose.

@@ -11,8 +11,9 @@ use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    feed::Feed,
     permitted_source::{PermittedSource, WideParts, lock},
-    replica::{Feed, Source},
+    source::Source,
 };
 use crate::{
     catalog::{Authorization, Journal, PermittedCatalog, ReadScope, Subscribe},
@@ -36,7 +37,7 @@ pub struct Readable {
     /// Sends changes of the source to other agents.
     pub feed: Feed,
     /// Asks the source to publish the newest index.
-    pub(super) update_wanted: Arc<Notify>,
+    pub(crate) update_wanted: Arc<Notify>,
 }
 
 struct Part {

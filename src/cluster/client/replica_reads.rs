@@ -5,8 +5,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::{Client, Cluster, Contact, ReplicaState, Source};
-use crate::catalog::{RowKey, Subscribe};
+use crate::{
+    catalog::{RowKey, Subscribe},
+    cluster::{Client, Cluster, Contact, ReplicaState, Source},
+};
 
 /// Longest time that a write is delayed until the replica of this agent shows it.
 const WRITE_WAIT: Duration = Duration::from_secs(1);
@@ -79,7 +81,7 @@ impl Cluster {
 
     /// Updates [`Client::follows_server`] until `stop`. Thousands of requests may wait for a change of it, so it
     /// changes less often than the state of the replica.
-    pub(super) async fn watch_server(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn watch_server(self: Arc<Self>, stop: CancellationToken) {
         let Some(client) = self.client() else { return stop.cancelled().await };
         let mut state = client.replica.state();
         let watch = async {
@@ -109,7 +111,7 @@ impl Cluster {
     }
 
     /// Returns how up to date the replica of this client agent is.
-    pub(super) fn replica_contact(&self) -> Contact {
+    pub(crate) fn replica_contact(&self) -> Contact {
         Contact { has_leader: false, age: self.replica_age().unwrap_or_default() }
     }
 }

@@ -17,9 +17,9 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::leader::{Term, restore};
 use crate::{
     catalog::Subscribe,
+    cluster::leader::{Term, restore},
     raft::{ArchiveHead, Raft, read_archive, write_archive},
     rpc::Failure,
 };

@@ -6,8 +6,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use tokio::{sync::watch, time::timeout};
 
-use super::{Client, NodeCache, Replica};
-use crate::catalog::{Key, Subscribe, Subscription, Topic, WakeReason};
+use crate::{
+    catalog::{Key, Subscribe, Subscription, Topic, WakeReason},
+    cluster::{Client, NodeCache, Replica},
+};
 
 /// Nodes other than that of this agent, whose changes a subscriber waits for.
 struct FollowedNodes {

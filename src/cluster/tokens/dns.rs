@@ -7,7 +7,7 @@ use std::{
 
 use ring::digest::{Context, SHA256};
 
-use super::{agent_tokens::AgentTokens, token_purpose::TokenPurpose};
+use super::{agent::AgentTokens, purpose::TokenPurpose};
 use crate::{
     catalog::{Catalog, Secret, Subscribe},
     raft::Raft,

@@ -1,7 +1,9 @@
 //! The recovery token, with which an operator can administer this agent while no server can be reached.
 
-use super::{Cluster, TokenPurpose};
-use crate::catalog::{Authorization, Secret};
+use crate::{
+    catalog::{Authorization, Secret},
+    cluster::{Cluster, TokenPurpose},
+};
 
 impl Cluster {
     /// Returns what the owner of this agent's recovery token may do. Returns `None` if `secret` belongs to another

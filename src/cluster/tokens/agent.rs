@@ -7,7 +7,7 @@ use tokio::{
     task::spawn_blocking,
 };
 
-use super::{saved_tokens::SavedTokens, token_purpose::TokenPurpose};
+use super::{purpose::TokenPurpose, saved::SavedTokens};
 use crate::catalog::Secret;
 
 /// A secret for each [`TokenPurpose`], in the order of [`TokenPurpose::ALL`]. An empty secret means that there is none.
