@@ -46,6 +46,9 @@ pub mod cluster;
 pub mod config;
 pub mod dns;
 mod file_watch;
+#[cfg(test)]
+#[path = "../tests/fuzz/shared/mod.rs"]
+mod fuzz;
 pub mod gossip;
 pub mod http;
 mod journal;

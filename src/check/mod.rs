@@ -16,6 +16,8 @@ pub use counters::Counters;
 pub use definition::{Alias, Definition, Kind, ServiceDefinition, Thresholds, Tls};
 pub use duration::{format_duration, parse_duration};
 pub use output::cut_output;
+#[cfg(any(test, fuzzing))]
+pub use probe::fuzz;
 pub use probe::{HttpProbe, Trust, run_command};
 pub use runner::{CheckUpdate, Runner, Settings};
 pub use spec::{CheckSpec, DurationText, Invalid, ServiceSpec};

@@ -1,148 +1,29 @@
-//! Fuzz tests of the configuration parsers: they must never panic, and must agree with serde_json.
-//!
-//! They mutate the files in `tests/corpus/config/` for `LICTOR_FUZZ_SECS` seconds (default 1).
-//! `LICTOR_FUZZ_SEED` repeats a run.
+//! Fuzz target for HCL, JSON and the configuration that is read from them.
 
-#![allow(clippy::disallowed_methods, reason = "the clock only determines how long the test runs")]
-
-use std::{
-    env, fs,
-    path::Path,
-    sync::Arc,
-    time::{Duration, Instant},
-};
-
-use fastrand::Rng;
+use std::sync::Arc;
 
 use super::{Flags, definitions::Definitions, reader::Diagnostics, settings, sources};
 use crate::syntax::{Kind, Member, Value, hcl, json};
 
-/// Texts that mutations insert.
-const WORDS: &[&str] = &[
-    "{",
-    "}",
-    "[",
-    "]",
-    ",",
-    "=",
-    ":",
-    "\"",
-    "\\",
-    "\\u",
-    "\\ud83d",
-    "\\udc00",
-    "\\x4",
-    "/*",
-    "*/",
-    "//",
-    "#",
-    "<<E\n",
-    "<<-E\n",
-    "\nE\n",
-    "null",
-    "true",
-    "0x",
-    "-",
-    "1e999",
-    "99999999999999999999",
-    "services",
-    "check",
-    "ports {",
-    "\r\n",
-    "\u{feff}",
-    "\u{0}",
-    "é",
-    "acl",
-    "\"5s\"",
-];
-
-#[test]
-fn parsers_never_panic_on_mutated_files() {
-    let seed = env::var("LICTOR_FUZZ_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(|| fastrand::u64(..));
-    let secs = env::var("LICTOR_FUZZ_SECS").ok().and_then(|secs| secs.parse().ok()).unwrap_or(1);
-    println!("LICTOR_FUZZ_SEED={seed}");
-    let corpus = corpus();
-    let mut rng = Rng::with_seed(seed);
-    for text in &corpus {
-        check(text);
-    }
-    let end = Instant::now() + Duration::from_secs(secs);
-    let mut rounds = 0;
-    while Instant::now() < end {
-        for _ in 0..100 {
-            check(&mutate(&mut rng, &corpus));
-        }
-        rounds += 100;
-    }
-    println!("{rounds} texts");
-}
-
-#[test]
-fn corpus_files_are_valid() {
-    let files = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap().path());
-    for path in files {
-        let text = fs::read_to_string(&path).unwrap();
-        let is_json = path.extension().is_some_and(|extension| extension == "json");
-        let read = if is_json { json::parse } else { hcl::parse };
-        read(&"corpus".into(), &text).unwrap_or_else(|error| panic!("{}: {error:?}", path.display()));
-    }
-}
-
-#[test]
-fn too_deep_nesting_is_an_error() {
-    for (open, close) in
-        [("a = [", "]"), ("a {", "}"), ("a = { b = [", "]}"), ("a a a a a a a a {", "}"), ("a ", "")]
-    {
-        for text in [open.repeat(100_000), open.repeat(100_000) + &close.repeat(100_000)] {
-            assert!(hcl::parse(&"deep".into(), &text).is_err(), "{open}");
-        }
-    }
-    for open in ["[", "{\"a\":", "[{\"a\":"] {
-        assert!(json::parse(&"deep".into(), &open.repeat(100_000)).is_err(), "{open}");
-    }
-}
-
-fn directory() -> std::path::PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus/config")
-}
-
-fn corpus() -> Vec<String> {
-    let files = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> = files.collect();
-    files.sort();
-    files.iter().map(|path| fs::read_to_string(path).unwrap()).collect()
-}
-
-fn mutate(rng: &mut Rng, corpus: &[String]) -> String {
-    let pick = |rng: &mut Rng| corpus[rng.usize(..corpus.len())].as_bytes();
-    let mut text = pick(rng).to_vec();
-    for _ in 0..rng.usize(1..6) {
-        let at = rng.usize(..=text.len());
-        let to = rng.usize(at..=text.len().min(at + 40));
-        let piece = match rng.u8(..4) {
-            0 => vec![],
-            1 => WORDS[rng.usize(..WORDS.len())].as_bytes().to_vec(),
-            2 => vec![rng.u8(..)],
-            _ => {
-                let other = pick(rng);
-                let from = rng.usize(..other.len());
-                other[from..rng.usize(from..=other.len())].to_vec()
-            }
-        };
-        text.splice(at..to, piece);
-    }
-    String::from_utf8_lossy(&text).into_owned()
-}
-
-/// Runs both parsers, and reads the configuration from their results.
-fn check(text: &str) {
-    let file: Arc<str> = "fuzz".into();
+/// Runs both parsers, and reads the configuration from their results. The JSON parser must agree with serde_json.
+pub fn file(input: &[u8]) -> bool {
+    let (file, text): (Arc<str>, _) = ("fuzz".into(), &*String::from_utf8_lossy(input));
+    let mut is_valid = false;
     for parsed in [hcl::parse(&file, text), json::parse(&file, text)] {
-        if let Ok(Value { kind: Kind::Object(members), .. }) = parsed {
-            read_config(members);
+        is_valid |= parsed.is_ok();
+        match parsed {
+            Ok(mut value) => {
+                remove_host_keys(&mut value);
+                let Kind::Object(members) = value.kind else { continue };
+                read_config(members);
+            }
+            Err(error) => {
+                let lines = 1..=text.split('\n').count();
+                assert!(
+                    lines.contains(&(error.location.line as usize)) && !error.text.is_empty(),
+                    "{error:?}"
+                );
+            }
         }
     }
     let (ours, theirs) = (json::parse(&file, text), serde_json::from_str::<serde_json::Value>(text));
@@ -155,6 +36,19 @@ fn check(text: &str) {
             assert!(text.contains("\\u") || text.starts_with('\u{feff}'), "{text:?}\n{error}")
         }
         (Err(_), Err(_)) => {}
+    }
+    is_valid
+}
+
+/// Removes the keys whose values are looked up in the files of the host.
+fn remove_host_keys(value: &mut Value) {
+    match &mut value.kind {
+        Kind::List(values) => values.iter_mut().for_each(remove_host_keys),
+        Kind::Object(members) => {
+            members.retain(|member| !["zones", "user", "group"].contains(&&*member.key.to_lowercase()));
+            members.iter_mut().for_each(|member| remove_host_keys(&mut member.value));
+        }
+        _ => {}
     }
 }
 
@@ -189,5 +83,30 @@ fn same(ours: &Value, theirs: &serde_json::Value) -> bool {
             ours.len() == theirs.len() && ours.iter().all(found)
         }
         _ => false,
+    }
+}
+
+#[test]
+fn corpus_files_are_valid() {
+    let files = std::fs::read_dir("tests/corpus/config").unwrap().map(|entry| entry.unwrap().path());
+    for path in files {
+        let text = std::fs::read_to_string(&path).unwrap();
+        let is_json = path.extension().is_some_and(|extension| extension == "json");
+        let read = if is_json { json::parse } else { hcl::parse };
+        read(&"corpus".into(), &text).unwrap_or_else(|error| panic!("{}: {error:?}", path.display()));
+    }
+}
+
+#[test]
+fn too_deep_nesting_is_an_error() {
+    for (open, close) in
+        [("a = [", "]"), ("a {", "}"), ("a = { b = [", "]}"), ("a a a a a a a a {", "}"), ("a ", "")]
+    {
+        for text in [open.repeat(100_000), open.repeat(100_000) + &close.repeat(100_000)] {
+            assert!(hcl::parse(&"deep".into(), &text).is_err(), "{open}");
+        }
+    }
+    for open in ["[", "{\"a\":", "[{\"a\":"] {
+        assert!(json::parse(&"deep".into(), &open.repeat(100_000)).is_err(), "{open}");
     }
 }

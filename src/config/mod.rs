@@ -7,8 +7,8 @@ mod autopilot;
 mod definitions;
 mod encryption;
 mod flags;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod go_flags;
 mod gossip;
 mod load;

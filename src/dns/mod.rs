@@ -76,3 +76,5 @@ pub use settings::{
 };
 pub use trace::Subject;
 pub use zones::{LoadEvent as ZoneLoadEvent, StaticZones, ZoneFiles};
+#[cfg(any(test, fuzzing))]
+pub use {recursor::fuzz as recursor_fuzz, zones::fuzz as zone_fuzz};

@@ -89,7 +89,7 @@ impl MemberJournal {
 
 /// Returns the saved state, the members that were present when the node left, and the number of damaged
 /// lines.
-fn read(bytes: &[u8]) -> Result<(SavedState, Peers, usize), String> {
+pub(super) fn read(bytes: &[u8]) -> Result<(SavedState, Peers, usize), String> {
     let (entries, damaged) = journal::read(bytes, FIRST_LINE)?;
     let (mut saved_state, mut former_peers) = (SavedState::default(), Peers::new());
     entries.iter().for_each(|entry| apply(&mut saved_state, &mut former_peers, entry));

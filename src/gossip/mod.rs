@@ -24,6 +24,8 @@ mod broadcast_queue;
 mod coordinates;
 mod counters;
 mod driver;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod identity;
 mod keyring;
 mod machine;

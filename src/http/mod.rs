@@ -61,3 +61,5 @@ pub use page::{PATH as PAGE_PATH, PageFiles};
 pub use proxy::{Key, PROXY, Shape, decode_proxy};
 pub use serve::{BindError, Server, UnixError};
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
+#[cfg(any(test, fuzzing))]
+pub use v1::fuzz;

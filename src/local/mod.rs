@@ -24,6 +24,8 @@ mod state;
 mod sync_loop;
 mod write_token;
 
+#[cfg(any(test, fuzzing))]
+pub use persistence::fuzz;
 pub use persistence::node_id;
 pub use registrations::{Registrations, StorageThread};
 pub use registry::{

@@ -3,6 +3,9 @@
 //! The resolver of the C library is not used, because it loads libraries at run time. This is not safe in a static
 //! program. It also blocks a thread for each name.
 
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+
 use std::{
     fs,
     io::{self, ErrorKind},

@@ -18,6 +18,8 @@ use tokio::net::{TcpSocket, TcpStream};
 
 pub use client_limit::{ClientLimiter, ClientLimits, LimitReached, Permit};
 pub use listen::{Accept, bind, serve};
+#[cfg(any(test, fuzzing))]
+pub use lookup::fuzz;
 pub use lookup::{connect_to_host, lookup, lookup_blocking};
 
 /// A connection is closed if sent data is not acknowledged in this time.

@@ -28,6 +28,8 @@ mod election_task;
 mod entry_sizes;
 mod format;
 mod freshness;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod leadership;
 mod log;
 mod messages;

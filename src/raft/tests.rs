@@ -7,7 +7,6 @@ mod command_versions;
 mod disks;
 mod failover;
 mod formats;
-mod fuzz;
 mod reserve;
 mod sim_disks;
 mod simulated;

@@ -21,6 +21,8 @@ mod connection;
 mod counters;
 mod dispatch;
 mod frame;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod lanes;
 mod listen;
 mod message;

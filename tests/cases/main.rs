@@ -11,7 +11,6 @@ mod dns;
 mod gossip_sockets;
 mod http;
 mod leaks;
-mod packets;
 mod recursion;
 mod transports;
 mod zones;

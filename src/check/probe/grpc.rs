@@ -195,7 +195,7 @@ fn encode_request(service: &str) -> Bytes {
 }
 
 /// Decodes `HealthCheckResponse { ServingStatus status = 1 }` with its gRPC frame. Skips all other fields.
-fn decode_status(framed: &[u8]) -> Option<u64> {
+pub(super) fn decode_status(framed: &[u8]) -> Option<u64> {
     let (&[compressed, a, b, c, d], rest) = framed.split_first_chunk::<5>()?;
     let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).ok()?;
     let mut message = rest.get(..length).filter(|_| compressed == 0)?;

@@ -3,6 +3,8 @@
 
 mod connect;
 mod docker;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod grpc;
 mod h2;
 mod h2ping;

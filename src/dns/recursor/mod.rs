@@ -12,8 +12,8 @@
 mod cache;
 mod codec;
 mod connections;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod health;
 mod hedging;
 mod https;

@@ -8,8 +8,8 @@ mod answer;
 mod builtin;
 mod display;
 mod files;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod lex;
 mod master;
 mod rdata;

@@ -12,8 +12,8 @@ mod definition;
 mod event;
 mod explain;
 mod failover;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod health;
 mod keyring;
 mod kv;

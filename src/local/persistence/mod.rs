@@ -10,8 +10,8 @@
 //! ```
 
 mod file_format;
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod node_id;
 mod registrations;
 #[cfg(test)]

@@ -11,6 +11,8 @@ mod binding_rule;
 mod bootstrap;
 mod encode;
 mod expanded;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod jwt;
 mod login;
 mod replication;

@@ -1,0 +1,88 @@
+//! Fuzz target for log entries, snapshots, archives and the messages between servers.
+
+use openraft::EntryPayload;
+
+use super::{
+    format, inspect_archive,
+    messages::{self, Envelope, Response},
+    read_archive, snapshot,
+};
+use crate::catalog::Catalog;
+
+/// Decodes the input as each stored format and message. Parts of files get correct checksums, so that the decoders behind
+/// them run, too.
+pub fn stored(input: &[u8]) -> bool {
+    let head = format::head_bytes(&snapshot::Meta::default()).expect("a head can be encoded");
+    let files = [input.to_vec(), join_frames(&[input, &[]]), join_frames(&[&head, input, &[]])];
+    let envelope = is_stable(input, messages::decode::<Envelope>, messages::encode);
+    let response = is_stable(input, messages::decode::<Response>, messages::encode);
+    files.map(|file| check_snapshot(&file)).contains(&true)
+        | check_archive(input)
+        | check_entry(input)
+        | envelope
+        | response
+}
+
+/// Returns the contents of all frames of a valid snapshot, including the empty last one.
+pub fn split_frames(snapshot: &[u8]) -> Vec<&[u8]> {
+    let (mut frames, mut rest) = (Vec::new(), &snapshot[12..]);
+    while let Some((&[a, b, c, d, ..], more)) = rest.split_first_chunk::<8>() {
+        let frame;
+        (frame, rest) = more.split_at(u32::from_le_bytes([a, b, c, d]) as usize);
+        frames.push(frame);
+    }
+    assert_eq!(join_frames(&frames)[12..], snapshot[12..], "the frames are split correctly");
+    frames
+}
+
+/// Returns a snapshot with these frames and correct checksums.
+fn join_frames(frames: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = b"lictsnap\x04\0\0\0".to_vec();
+    for (number, frame) in (0..).zip(frames) {
+        bytes.extend((frame.len() as u32).to_le_bytes());
+        bytes.extend(snapshot::checksum(number, frame).to_le_bytes());
+        bytes.extend(*frame);
+    }
+    bytes
+}
+
+/// Returns whether the input can be decoded. If so, its encoding must survive another round trip.
+fn is_stable<T, B: AsRef<[u8]>, E: std::fmt::Debug>(
+    input: &[u8],
+    decode: impl Fn(&[u8]) -> Result<T, E>,
+    encode: impl Fn(&T) -> Result<B, E>,
+) -> bool {
+    let Ok(value) = decode(input) else { return false };
+    let encoded = encode(&value).expect("a decoded value can be encoded");
+    let again =
+        decode(encoded.as_ref()).and_then(|value| encode(&value)).expect("an encoded value can be decoded");
+    assert!(encoded.as_ref() == again.as_ref(), "a round trip changes the value");
+    true
+}
+
+fn check_snapshot(file: &[u8]) -> bool {
+    let read = |file: &[u8]| snapshot::read(file).inspect(|(_, catalog)| catalog.assert_consistent());
+    is_stable(file, read, |(meta, catalog)| {
+        let mut bytes = Vec::new();
+        snapshot::write(&mut bytes, meta, catalog).map(|()| bytes)
+    })
+}
+
+fn check_archive(file: &[u8]) -> bool {
+    let Ok((head, catalog)) = read_archive(file, 1 << 20) else { return false };
+    catalog.assert_consistent();
+    assert_eq!(inspect_archive(file).expect("an archive that can be restored can be inspected").head, head);
+    true
+}
+
+/// Checks the entry with the log index 7. Every server applies its commands, so none of them may panic.
+fn check_entry(body: &[u8]) -> bool {
+    let sum = crc32fast::hash(&[&7u64.to_le_bytes(), body].concat());
+    let bytes = [body, &sum.to_le_bytes()].concat();
+    if let Ok(EntryPayload::Normal(commands)) = format::entry(7, &bytes).map(|entry| entry.payload) {
+        let mut catalog = Catalog::default();
+        commands.into_iter().for_each(|command| drop(catalog.apply(command)));
+        catalog.assert_consistent();
+    }
+    is_stable(&bytes, |bytes| format::entry(7, bytes), format::entry_bytes)
+}
