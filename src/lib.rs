@@ -25,7 +25,7 @@
 //! - [`telemetry`]: counters, metrics and logs
 //! - [`net`]: TCP listeners and connections, with limits per client; host names
 //! - `journal`, `atomic_file`: append-only files with checksums, and files that are replaced atomically
-//! - `threads`: threads that are reserved for heartbeats and gossip
+//! - `threads`, `task`: threads that are reserved for heartbeats and gossip; starts tasks
 //! - `file_watch`: detects changed files
 //! - `suggest`: finds the name that a user probably meant
 //! - [`catalog`]: replicated state and the commands that change it, without I/O
@@ -60,5 +60,6 @@ pub mod raft;
 pub mod rpc;
 mod suggest;
 pub mod syntax;
+mod task;
 pub mod telemetry;
 mod threads;

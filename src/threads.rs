@@ -9,12 +9,15 @@
 
 use std::{io, panic::resume_unwind, thread};
 
+use futures_util::FutureExt;
 use tokio::{
     runtime::{Builder, Handle, RuntimeFlavor},
     sync::oneshot,
     task::JoinHandle,
 };
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::task::spawn;
 
 /// A thread with an async runtime of its own: its sockets and timers do not depend on any other thread. Dropping it
 /// cancels its tasks.
@@ -69,10 +72,10 @@ impl ReservedThread {
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
         if self.running.is_none() {
-            return tokio::spawn(task);
+            return spawn(task);
         }
         let task = self.executor.spawn(task);
-        tokio::spawn(async move {
+        spawn(async move {
             let _thread = self;
             // The task cannot be cancelled while its thread exists.
             task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
@@ -112,7 +115,7 @@ impl Executor {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> AbortOnDropHandle<T> {
-        AbortOnDropHandle::new(self.0.spawn(task))
+        AbortOnDropHandle::new(self.0.spawn(task.boxed()))
     }
 
     /// Runs a future on this executor, and returns its result. The work is cancelled if the caller stops waiting. A
@@ -125,14 +128,16 @@ impl Executor {
         work: F,
     ) -> impl Future<Output = Result<T, Stopped>> + Send + use<T, F> {
         // Boxed, so that a caller that waits for another thread needs no memory for the work.
-        let (executor, work) = (self.clone(), Box::pin(work));
+        let (executor, work) = (self.clone(), work.boxed());
         async move {
             if executor.is_current() {
                 return Ok(work.await);
             }
-            executor.spawn(work).await.map_err(|error| match error.try_into_panic() {
-                Ok(panic) => resume_unwind(panic),
-                Err(_) => Stopped,
+            AbortOnDropHandle::new(executor.0.spawn(work)).await.map_err(|error| {
+                match error.try_into_panic() {
+                    Ok(panic) => resume_unwind(panic),
+                    Err(_) => Stopped,
+                }
             })
         }
     }

@@ -10,6 +10,7 @@ use crate::{
     file_watch::FileWatch,
     net::tls::{Certificate, Tls},
     rpc::AgentTls,
+    task::spawn_blocking,
     telemetry::Metric,
 };
 
@@ -42,7 +43,7 @@ pub async fn watch(tls: Arc<Tls>, agent_tls: Option<AgentTls>, stop: Cancellatio
             return;
         }
         let checked = tls.clone();
-        let check = tokio::task::spawn_blocking(move || {
+        let check = spawn_blocking(move || {
             let loaded = checked.reload_changed(&mut files);
             (loaded, files)
         });

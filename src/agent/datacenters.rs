@@ -10,6 +10,7 @@ use crate::{
     catalog::Text,
     cluster::{Cluster, Datacenter, Replica},
     dns::{self, CatalogState, Freshness, UnknownDatacenters},
+    task::spawn,
 };
 
 /// A datacenter as it was published.
@@ -70,12 +71,7 @@ impl Known {
             let (freshness, stop) = (Arc::new(Freshness::new(CatalogState::Forwarded)), stop.child_token());
             published.catalog = replica.published().clone();
             published.freshness = freshness.clone();
-            tokio::spawn(freshness::follow_replica(
-                replica.state(),
-                settings.clone(),
-                freshness,
-                stop.clone(),
-            ));
+            spawn(freshness::follow_replica(replica.state(), settings.clone(), freshness, stop.clone()));
             stop.drop_guard()
         });
         Known { published: Arc::new(published), replica, _freshness_task: freshness_task }

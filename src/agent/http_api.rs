@@ -8,6 +8,7 @@ use super::{host, members, metrics, shared::Shared, wan};
 use crate::{
     catalog::{Coordinate, Text, View},
     http::{About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, Pending},
+    task::spawn_blocking,
 };
 
 /// Error for requests about the pool between datacenters.
@@ -143,7 +144,7 @@ impl Agent for Shared {
 
     fn host(&self) -> Pending<'static, Vec<u8>> {
         Box::pin(async {
-            let described = tokio::task::spawn_blocking(host::describe).await;
+            let described = spawn_blocking(host::describe).await;
             described.unwrap_or_else(|_| b"null".to_vec())
         })
     }
@@ -166,7 +167,7 @@ impl Agent for Shared {
     fn prometheus(self: Arc<Self>, catalog: View) -> Pending<'static, Option<String>> {
         Box::pin(async move {
             // If the task panicked, there would be no metrics and no other harm.
-            tokio::task::spawn_blocking(move || self.prometheus_text(&catalog)).await.unwrap_or_default()
+            spawn_blocking(move || self.prometheus_text(&catalog)).await.unwrap_or_default()
         })
     }
 }

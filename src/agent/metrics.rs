@@ -10,6 +10,7 @@ use crate::{
     catalog::View,
     cluster::COMPATIBLE_VERSION,
     http::ByteStream,
+    task::spawn_blocking,
     telemetry::{Interval, LogLines, Metric, ReadSummary, Summary, process_metrics},
 };
 
@@ -57,7 +58,7 @@ impl Shared {
     async fn collect_metrics(self: &Arc<Self>, read: ReadSummary) -> Vec<Metric> {
         let shared = self.clone();
         // If the task panicked, there would be no metrics and no other harm.
-        tokio::task::spawn_blocking(move || shared.read_metrics(read)).await.unwrap_or_default()
+        spawn_blocking(move || shared.read_metrics(read)).await.unwrap_or_default()
     }
 }
 

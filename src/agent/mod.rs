@@ -46,6 +46,7 @@ use crate::{
     local::{self, Local, Registrations},
     net::tls::Tls,
     raft, rpc,
+    task::SpawnBoxed,
     telemetry::{Telemetry, send_statsd},
 };
 use shared::{Addresses, LiveSettings, Metrics, Shared};
@@ -226,9 +227,17 @@ impl Agent {
         shared.registrations.set(reloadable.local, &reloadable.node_meta);
         let storage_thread = shared.registrations.start(storage_files);
         let Shared { cluster, registrations, membership, settings, .. } = &*shared;
-        tasks.spawn(local::process_check_results(registrations.clone(), results_queue, services.clone()));
-        tasks.spawn(local::run(registrations.clone(), membership.leave_started.clone(), services.clone()));
-        tasks.spawn(membership::run_gossip(
+        tasks.spawn_boxed(local::process_check_results(
+            registrations.clone(),
+            results_queue,
+            services.clone(),
+        ));
+        tasks.spawn_boxed(local::run(
+            registrations.clone(),
+            membership.leave_started.clone(),
+            services.clone(),
+        ));
+        tasks.spawn_boxed(membership::run_gossip(
             membership.clone(),
             cluster.clone(),
             registrations.clone(),
@@ -238,7 +247,7 @@ impl Agent {
             services.clone(),
         ));
         if let (Some(wan), Some(task)) = (&shared.wan, wan_task) {
-            tasks.spawn(wan::run(
+            tasks.spawn_boxed(wan::run(
                 wan.clone(),
                 cluster.clone(),
                 wan_pool,
@@ -248,23 +257,23 @@ impl Agent {
                 services.clone(),
             ));
         }
-        tasks.spawn(history::record(
+        tasks.spawn_boxed(history::record(
             membership.history.clone(),
             cluster.clone(),
             registrations.clone(),
             services.clone(),
         ));
-        tasks.spawn(zones::watch(settings.zones.clone(), settings.dns.clone(), services.clone()));
+        tasks.spawn_boxed(zones::watch(settings.zones.clone(), settings.dns.clone(), services.clone()));
         let own_certificate = identity.server.then(|| agent_tls.clone());
-        tasks.spawn(certificates::watch(shared.tls.clone(), own_certificate, services.clone()));
-        tasks.spawn(interfaces::watch(settings.dns.clone(), services.clone()));
-        tasks.spawn(metrics::close_intervals(shared.clone(), services.clone()));
+        tasks.spawn_boxed(certificates::watch(shared.tls.clone(), own_certificate, services.clone()));
+        tasks.spawn_boxed(interfaces::watch(settings.dns.clone(), services.clone()));
+        tasks.spawn_boxed(metrics::close_intervals(shared.clone(), services.clone()));
         if let Some(address) = reloadable.telemetry.statsd {
             let intervals = shared.metrics.telemetry.follow();
-            tasks.spawn(send_statsd(address, intervals, services.clone()));
+            tasks.spawn_boxed(send_statsd(address, intervals, services.clone()));
         }
         let (grpc, stop) = (listeners.grpc, services.clone());
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             if let Err(error) = grpc.run(stop).await {
                 tracing::error!(%error, "the server for gRPC failed");
             }
@@ -419,11 +428,11 @@ impl Shared {
         };
         let freshness = Arc::new(dns::Freshness::new(state));
         if let Some(raft) = self.cluster.raft() {
-            tasks.spawn(freshness::follow(raft.clone(), freshness.clone(), stop.clone()));
+            tasks.spawn_boxed(freshness::follow(raft.clone(), freshness.clone(), stop.clone()));
         }
         if let Some(replica) = self.cluster.replica() {
             let (state, settings) = (replica.state(), self.settings.dns.clone());
-            tasks.spawn(freshness::follow_replica(state, settings, freshness.clone(), stop.clone()));
+            tasks.spawn_boxed(freshness::follow_replica(state, settings, freshness.clone(), stop.clone()));
         }
         let has_acls = self.cluster.acls().is_some();
         let catalog = match has_acls && is_server {
@@ -445,14 +454,14 @@ impl Shared {
             token_catalogs,
             failed_hosts: Arc::default(),
         };
-        tasks.spawn(failed_hosts::publish(
+        tasks.spawn_boxed(failed_hosts::publish(
             self.cluster.members(),
             published.failed_hosts.clone(),
             stop.clone(),
         ));
         let datacenters = published.datacenters.clone();
         let settings = self.settings.dns.clone();
-        tasks.spawn(datacenters::publish(self.cluster.clone(), settings, datacenters, stop.clone()));
+        tasks.spawn_boxed(datacenters::publish(self.cluster.clone(), settings, datacenters, stop.clone()));
         let forwarder = Arc::new(forward::DatacenterForward { cluster: self.cluster.clone() });
         let server = match is_server {
             true => server.with_datacenter_forwarder(forwarder.clone()),
@@ -460,7 +469,7 @@ impl Shared {
         };
         let handler = dns::ForwardHandler::new(published.clone(), forwarder);
         let (https_queries, served) = server.start(published, stop.clone());
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             if let Err(error) = served.await {
                 tracing::error!(%error, "the DNS server failed");
             }
@@ -471,7 +480,7 @@ impl Shared {
     /// Starts to publish the part of the catalog that the token for DNS of this agent may read.
     fn publish_permitted(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) -> raft::Published {
         let published = raft::Published::default();
-        tasks.spawn(self.cluster.clone().publish_permitted(published.clone(), stop.clone()));
+        tasks.spawn_boxed(self.cluster.clone().publish_permitted(published.clone(), stop.clone()));
         published
     }
 
@@ -497,13 +506,13 @@ impl Shared {
             let (http_handler, cluster) = (http.forward_handler(api.clone()), self.cluster.clone());
             let handler = Arc::new(rpc_handler::RpcHandler::new(cluster, http_handler, dns_handler));
             let (limits, stop) = (self.settings.rpc_limits.clone(), stop.clone());
-            tasks.spawn(async move {
+            tasks.spawn_boxed(async move {
                 if let Err(error) = rpc.run(handler, limits, stop).await {
                     tracing::error!(%error, "the RPC server failed: requests of other agents are not answered");
                 }
             });
         }
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             if let Err(error) = http.run(api).await {
                 tracing::error!(%error, "the HTTP server failed");
             }

@@ -9,7 +9,10 @@ use arc_swap::ArcSwap;
 use tokio::{sync::Notify, time};
 use tokio_util::sync::CancellationToken;
 
-use crate::dns::{Settings, StaticZones, ZoneFiles};
+use crate::{
+    dns::{Settings, StaticZones, ZoneFiles},
+    task::spawn_blocking,
+};
 
 /// Interval at which the files are checked. A change is loaded by the second check that sees it, so that the
 /// file is complete.
@@ -72,7 +75,7 @@ pub async fn watch(zones: Arc<Zones>, settings: Arc<ArcSwap<Settings>>, stop: Ca
 }
 
 async fn run_blocking(work: impl FnOnce() + Send + 'static) {
-    if let Err(error) = tokio::task::spawn_blocking(work).await {
+    if let Err(error) = spawn_blocking(work).await {
         tracing::error!(%error, "reading the zone files panicked");
     }
 }

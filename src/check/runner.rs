@@ -26,6 +26,7 @@ use super::{
 use crate::{
     catalog::{Key, Status, Subscribe, Text, fold},
     net::tls::Tls,
+    task::SpawnBoxed,
 };
 
 /// Result of a check: its status, which may be unchanged, and its output.
@@ -219,15 +220,15 @@ impl Runner {
             Kind::Ttl(ttl) => {
                 let (sender, receiver) = watch::channel(Report { output: String::new(), generation });
                 reports = Some(sender);
-                self.tasks.spawn(run_ttl(id, *ttl, receiver, shared))
+                self.tasks.spawn_boxed(run_ttl(id, *ttl, receiver, shared))
             }
             Kind::Alias(alias) => {
                 shared.aliases().insert(fold(&id).into(), alias.clone());
-                self.tasks.spawn(run_alias(id, alias.clone(), generation, shared))
+                self.tasks.spawn_boxed(run_alias(id, alias.clone(), generation, shared))
             }
             _ => {
                 let first = self.first_probe(&definition, Instant::now());
-                self.tasks.spawn(run_probe_loop(
+                self.tasks.spawn_boxed(run_probe_loop(
                     definition.clone(),
                     first,
                     generation,

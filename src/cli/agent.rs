@@ -13,7 +13,6 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,
-    task::spawn_blocking,
     time::{Interval, MissedTickBehavior, interval},
 };
 use uuid::Uuid;
@@ -30,6 +29,7 @@ use crate::{
         reachable_address,
         tls::{Loaded, Tls},
     },
+    task::spawn_blocking,
     telemetry::Monitor,
 };
 

@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use crate::net::reason;
+use crate::{net::reason, task::spawn};
 
 /// How long to wait after each signal for the program to exit.
 pub(super) const EXIT_LIMIT: Duration = Duration::from_secs(5);
@@ -83,7 +83,7 @@ impl Child {
         let group = id.filter(|_| has_own_group).map(Pid::from_raw);
         if let (Input::Text(text), Some(mut stdin)) = (input, process.stdin.take()) {
             // Writing fails if the program does not read its input. This is not an error.
-            tokio::spawn(async move { stdin.write_all(text.as_bytes()).await });
+            spawn(async move { stdin.write_all(text.as_bytes()).await });
         }
         Ok(Child { process, group })
     }

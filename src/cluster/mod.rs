@@ -50,6 +50,7 @@ use crate::{
     gossip::{Members, Pool},
     raft::{self, Raft},
     rpc::{self, CallError, Failure, Lanes, ServerIdentity},
+    task::SpawnBoxed,
     telemetry::{Metric, ReadSummary},
 };
 use client::own_coordinate::OwnCoordinate;
@@ -197,23 +198,23 @@ impl Cluster {
     /// Starts the tasks that connect this agent with the catalog. [`Cluster::ready`] says when there is a leader.
     pub fn start(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         self.write_coordinates(tasks, stop);
-        tasks.spawn(self.clone().follow_servers(stop.clone()));
+        tasks.spawn_boxed(self.clone().follow_servers(stop.clone()));
         let others = self.datacenter_replicas.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(others) = others {
-            tasks.spawn(others.run(stop.clone()));
+            tasks.spawn_boxed(others.run(stop.clone()));
         }
         if let Source::Client(client) = &self.source {
-            tasks.spawn(client.replica.clone().run(stop.clone()));
-            tasks.spawn(self.clone().watch_server(stop.clone()));
+            tasks.spawn_boxed(client.replica.clone().run(stop.clone()));
+            tasks.spawn_boxed(self.clone().watch_server(stop.clone()));
         }
         if let Source::Server(server) = &self.source {
-            tasks.spawn(server.feed.clone().run(stop.clone()));
+            tasks.spawn_boxed(server.feed.clone().run(stop.clone()));
             let (raft, duties) = (server.raft.clone(), server.duties.clone());
             let (leadership, members) = (raft.leadership(), self.members.clone());
-            tasks.spawn(duties.run(raft, leadership, members, self.ready.clone(), stop.clone()));
-            tasks.spawn(join_datacenter(server.bootstrap.clone(), stop.clone()));
-            tasks.spawn(self.clone().follow_health(stop.clone()));
-            tasks.spawn(identify(self.clone(), stop.clone()));
+            tasks.spawn_boxed(duties.run(raft, leadership, members, self.ready.clone(), stop.clone()));
+            tasks.spawn_boxed(join_datacenter(server.bootstrap.clone(), stop.clone()));
+            tasks.spawn_boxed(self.clone().follow_health(stop.clone()));
+            tasks.spawn_boxed(identify(self.clone(), stop.clone()));
         }
     }
 
@@ -275,7 +276,7 @@ impl Cluster {
     /// Starts the task that writes network coordinates to the catalog, or sends them to a server.
     pub fn write_coordinates(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         let (cluster, stop) = (self.clone(), stop.clone());
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             match &cluster.source {
                 Source::Server(server) => {
                     stop.run_until_cancelled(cluster.write_collected(&server.coordinates)).await;

@@ -36,6 +36,7 @@ use super::{
 use crate::{
     dns::HttpsQueries,
     net::{ClientLimiter, ClientLimits, LimitReached},
+    task::SpawnBoxed,
 };
 
 /// What a connection needs to serve its requests.
@@ -189,7 +190,7 @@ impl<T: Future<Output = ()> + Send + 'static> Executor<T> for Tasks {
     fn execute(&self, task: T) {
         let mut tasks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
+        tasks.spawn_boxed(task);
     }
 }
 

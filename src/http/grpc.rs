@@ -27,9 +27,12 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::serve::{BindError, bind_all};
-use crate::net::{
-    self, ClientLimiter, ClientLimits,
-    tls::{self, HandshakeLog, Tls},
+use crate::{
+    net::{
+        self, ClientLimiter, ClientLimits,
+        tls::{self, HandshakeLog, Tls},
+    },
+    task::SpawnBoxed,
 };
 
 /// The bound sockets of the port. [`GrpcServer::run`] starts to accept connections.
@@ -64,7 +67,7 @@ impl GrpcServer {
         for listener in self.listeners {
             let listener = TcpListener::from_std(listener)?;
             let (limiter, log, tls, stop) = (limiter.clone(), log.clone(), self.tls.clone(), stop.clone());
-            tasks.spawn(async move {
+            tasks.spawn_boxed(async move {
                 let handle = |(stream, from): (TcpStream, SocketAddr)| {
                     let permit = limiter.acquire(Some(from.ip()), LIMITS).ok()?;
                     let (serve, stop) = (serve(stream, from.ip(), tls.clone(), log.clone()), stop.clone());

@@ -27,7 +27,10 @@ use super::{
     encode::{self, Json},
     response_body::ResponseBody,
 };
-use crate::catalog::{Chunk, Health, Instance, ServiceEntry};
+use crate::{
+    catalog::{Chunk, Health, Instance, ServiceEntry},
+    task::spawn_blocking,
+};
 
 /// A list of the instances of a service.
 pub struct List {
@@ -198,7 +201,7 @@ impl EncodedList {
             match json.len() <= INLINE_GZIP_BYTES_MAX {
                 true => GzipMember::of(&json).map_err(drop),
                 false => {
-                    let made = tokio::task::spawn_blocking(move || GzipMember::of(&json)).await;
+                    let made = spawn_blocking(move || GzipMember::of(&json)).await;
                     made.map_err(drop)?.map_err(drop)
                 }
             }

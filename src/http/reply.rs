@@ -27,6 +27,7 @@ use crate::{
     cluster::{Contact, WriteError},
     local::{ChangeError, Unknown},
     rpc::{Failure, HttpResponse, Pieces},
+    task::spawn_blocking,
 };
 
 pub struct Reply {
@@ -303,5 +304,5 @@ async fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
         return gzip(bytes).ok();
     }
     let bytes = bytes.to_vec();
-    tokio::task::spawn_blocking(move || gzip(&bytes)).await.ok()?.ok()
+    spawn_blocking(move || gzip(&bytes)).await.ok()?.ok()
 }

@@ -31,9 +31,12 @@ use super::{
     settings::{Settings, UnixSocket},
     stream::{Bound, Listener, Stream, TimedStream},
 };
-use crate::net::{
-    self, ClientLimiter, ClientLimits, LimitReached,
-    tls::{self, HandshakeLog, Tls},
+use crate::{
+    net::{
+        self, ClientLimiter, ClientLimits, LimitReached,
+        tls::{self, HandshakeLog, Tls},
+    },
+    task::SpawnBoxed,
 };
 
 /// The bound sockets of the HTTP API. [`Server::run`] starts to accept connections.
@@ -176,7 +179,7 @@ impl Server {
                 handshake_log: handshake_log.clone(),
                 shutdown: shutdown.clone(),
             };
-            tasks.spawn(task.serve(Listener::new(listener)?));
+            tasks.spawn_boxed(task.serve(Listener::new(listener)?));
         }
         while let Some(finished) = tasks.join_next().await {
             finished.expect("listener tasks do not panic");

@@ -10,6 +10,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use crate::task::SpawnBoxed;
+
 /// A listener of [`serve`].
 pub trait Accept: Send + Sync {
     /// An accepted connection with the address of its client.
@@ -63,7 +65,7 @@ pub async fn serve<L: Accept, T: Future<Output = ()> + Send + 'static>(
         match accepted {
             Ok(connection) => {
                 if let Some(task) = handle(connection) {
-                    connections.spawn(task);
+                    connections.spawn_boxed(task);
                 }
             }
             Err(_) => sleep(ERROR_PAUSE).await,

@@ -41,7 +41,7 @@ use super::{
     format,
     peer::{self, ServerId},
 };
-use crate::telemetry::Summary;
+use crate::{task::spawn_blocking, telemetry::Summary};
 
 /// The log file and its writer thread.
 pub struct Disk {
@@ -246,7 +246,7 @@ impl Disk {
         let path = self.path.clone();
         let read =
             move || decode(read(&database, range).map_err(|error| redb_error(&path, error).to_string())?);
-        tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()))
+        spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()))
     }
 
     /// Waits until all jobs are written, and closes the file.
@@ -255,7 +255,7 @@ impl Disk {
         match open {
             None => {}
             Some(Open::File(file)) => {
-                if let Err(error) = tokio::task::spawn_blocking(|| file.close()).await {
+                if let Err(error) = spawn_blocking(|| file.close()).await {
                     tracing::error!(%error, "could not close the Raft log");
                 }
             }

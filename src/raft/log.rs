@@ -13,7 +13,7 @@ use openraft::{
     StorageError, StorageIOError, Vote,
     storage::{LogFlushed, RaftLogStorage},
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 
 use super::{
     Types,
@@ -22,7 +22,7 @@ use super::{
     format,
     peer::{self, ServerId},
 };
-use crate::{msgpack::count_bytes, telemetry::Summary};
+use crate::{msgpack::count_bytes, task::spawn_blocking, telemetry::Summary};
 
 /// The Raft log. Clones share the same log.
 #[derive(Clone)]
@@ -77,7 +77,7 @@ async fn run_by_size<T: Send + 'static>(
 /// Frees entries of this size: at once if they are small, otherwise on another thread.
 fn free(entries: impl Send + 'static, bytes: usize) {
     if bytes > INLINE_BYTES_MAX {
-        spawn_blocking(move || drop(entries));
+        drop(spawn_blocking(move || drop(entries)));
     }
 }
 

@@ -72,6 +72,7 @@ use uuid::Uuid;
 use self::{stop_reason::StopReason, storage::Storage};
 use crate::{
     catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic},
+    task::{spawn, spawn_blocking},
     threads::{Executor, ReservedThread},
 };
 
@@ -210,7 +211,7 @@ impl Raft {
             None => Storage::in_memory(),
             Some(folder) => {
                 let open = move || Storage::open(folder, settings.free_bytes_min);
-                let opened = tokio::task::spawn_blocking(open).await;
+                let opened = spawn_blocking(open).await;
                 opened.unwrap_or_else(|error| Err(error.to_string()))?
             }
         };
@@ -289,7 +290,7 @@ impl Raft {
             peer,
         };
         let (writer, own) = (batch::Writer::new(raft.clone()), raft.clone());
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             let elections = reserved.run(elections.run(shutdown.clone()));
             let (_has_stopped, (), ()) = tokio::join!(elections, compaction, writer.run(waiting, shutdown));
             drop(thread);

@@ -15,7 +15,7 @@ use super::{
     messages::{Request, Response},
     network::Network,
 };
-use crate::rpc::Lane;
+use crate::{rpc::Lane, task::spawn};
 
 /// The address at which each Raft ID is in use. Clones share their state.
 #[derive(Clone, Default)]
@@ -42,7 +42,7 @@ impl Processes {
         }
         let (processes, network) = (self.clone(), network.clone());
         // The sender may close the connection before the check ends. Its next connection then finds the result.
-        let check = tokio::spawn(async move {
+        let check = spawn(async move {
             let peer = Peer { address: previous, ..Peer::default() };
             let response =
                 timeout(RESPONSE_WAIT, network.send(id, &peer, Lane::Control, Request::Ping)).await;

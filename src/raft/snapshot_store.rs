@@ -23,7 +23,7 @@ use super::{
     disk_space::FreeSpace,
     snapshot::{self, FRAME_BYTES, Fault, Meta},
 };
-use crate::catalog::Catalog;
+use crate::{catalog::Catalog, task::spawn_blocking};
 
 /// The snapshots of this server. There is one, or two for a short time. Clones share the same state.
 #[derive(Clone)]
@@ -400,6 +400,6 @@ pub async fn run_in_background<T: Send + 'static>(
 pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
 ) -> Result<T, SnapshotError> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = spawn_blocking(work).await;
     done.unwrap_or_else(|error| Err(SnapshotError::Io(PathBuf::from("snapshot"), io::Error::other(error))))
 }

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     catalog::{Catalog, Command, Journal, Reply, Restore, Topic},
+    task::spawn_blocking,
     telemetry::Counter,
 };
 
@@ -174,7 +175,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 let applied = apply(&mut catalog, &recent, entries);
                 (catalog, applied)
             };
-            let (catalog, applied) = tokio::task::spawn_blocking(work)
+            let (catalog, applied) = spawn_blocking(work)
                 .await
                 .map_err(|error| StorageIOError::write_state_machine(AnyError::new(&error)))?;
             self.catalog = catalog;
@@ -278,7 +279,7 @@ impl Publisher {
         }
         for old in self.retired.extract_if(.., |old| Arc::strong_count(&old.catalog) == 1) {
             if old.is_large {
-                tokio::task::spawn_blocking(|| drop(old));
+                drop(spawn_blocking(|| drop(old)));
             }
         }
     }

@@ -23,6 +23,7 @@ use super::{
     connect::{ConnectError, Connector},
     message::ServerIdentity,
 };
+use crate::task::SpawnBoxed;
 
 pub struct ServerConnection {
     address: SocketAddr,
@@ -195,6 +196,6 @@ pub struct Tasks {
 impl<F: Future<Output: Send> + Send + 'static> Executor<F> for Tasks {
     fn execute(&self, work: F) {
         let stop = self.stop.clone();
-        self.tracker.spawn(async move { stop.run_until_cancelled(work).await.map(drop) });
+        self.tracker.spawn_boxed(async move { stop.run_until_cancelled(work).await.map(drop) });
     }
 }

@@ -32,6 +32,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("msgpack.rs", &[]),
     ("pattern.rs", &[]),
     ("suggest.rs", &[]),
+    ("task.rs", &[]),
     ("threads.rs", &[]),
     ("lib.rs", &[]),
     ("main.rs", &["cli"]),

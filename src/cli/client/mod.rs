@@ -15,6 +15,7 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use clap::Args;
+use futures_util::future::LocalBoxFuture;
 use http_body_util::BodyExt;
 use hyper::{
     Uri,
@@ -38,9 +39,12 @@ use self::{
     tls::TlsClient,
 };
 use super::{Failure, Outcome, ResultExt, is_set, output::print_error};
-use crate::net::{
-    connect_to_host, reason,
-    tls::{IdentityFiles, explain},
+use crate::{
+    net::{
+        connect_to_host, reason,
+        tls::{IdentityFiles, explain},
+    },
+    task::spawn,
 };
 
 pub use request::Request;
@@ -161,13 +165,18 @@ impl<T: Args> WithServers<T> {
     /// Runs the command with a client for the agent.
     pub fn run(self, command: impl AsyncFnOnce(Client, T) -> Outcome) -> Outcome {
         let client = Client::new(self.agent, self.servers).context("Error connecting to Consul agent")?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Failure::new(error.to_string()))?;
-        let outcome = runtime.block_on(command(client, self.arguments));
-        // Do not wait for a thread that still reads from standard input.
-        runtime.shutdown_background();
-        outcome
+        block_on(Box::pin(command(client, self.arguments)))
     }
+}
+
+/// Runs a command on this thread. The command is boxed, so that the runtime is compiled only once.
+fn block_on(command: LocalBoxFuture<'_, Outcome>) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::new(error.to_string()))?;
+    let outcome = runtime.block_on(command);
+    // Do not wait for a thread that still reads from standard input.
+    runtime.shutdown_background();
+    outcome
 }
 
 impl Response {
@@ -502,7 +511,7 @@ where
     let (sender, connection) =
         handshake(TokioIo::new(stream)).await.map_err(|error| ClientError::Failed(error_cause(&error)))?;
     // The task ends when the sender is dropped.
-    tokio::spawn(connection);
+    spawn(connection);
     Ok(sender)
 }
 

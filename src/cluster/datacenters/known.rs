@@ -26,6 +26,7 @@ use crate::{
     rpc::{
         self, Address, CallError, DnsRequest, DnsResponse, Failure, Pending, ReplicaParts, ReplicaRequest,
     },
+    task::spawn,
     telemetry::{Counter, Metric},
 };
 
@@ -368,7 +369,7 @@ impl Datacenter {
             return feed.clone();
         }
         let (new, stop) = (Feed::new(replica, self.names.clone()), CancellationToken::new());
-        tokio::spawn(new.clone().run(stop.clone()));
+        spawn(new.clone().run(stop.clone()));
         feed.insert((new, stop.drop_guard())).0.clone()
     }
 

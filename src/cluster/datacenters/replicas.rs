@@ -27,6 +27,7 @@ use crate::{
         tokens::dns::DnsToken,
     },
     rpc,
+    task::{spawn, spawn_blocking},
 };
 
 /// Starts and drops replicas of other datacenters.
@@ -210,7 +211,7 @@ impl DatacenterReplicas {
         };
         let replica = Replica::open(settings, datacenter.rpc().clone(), self.token.clone(), None).await;
         let stop = CancellationToken::new();
-        let task = tokio::spawn(replica.clone().run(stop.clone()));
+        let task = spawn(replica.clone().run(stop.clone()));
         self.datacenters.set_replica(&datacenter, Some(replica.clone()));
         self.running.insert(name, Running { datacenter, replica, task, stop });
     }
@@ -234,7 +235,7 @@ impl DatacenterReplicas {
         let Some(folder) = self.folder.clone().filter(|_| names != self.stored_names) else { return };
         let text = serde_json::to_vec(&names).unwrap_or_default();
         let write = move || atomic_file::write(&folder.join(NAMES), &text);
-        match tokio::task::spawn_blocking(write).await {
+        match spawn_blocking(write).await {
             Ok(Ok(())) => self.stored_names = names,
             Ok(Err(error)) => tracing::warn!(error, "cannot store the names of the other datacenters"),
             Err(error) => tracing::warn!(%error, "cannot store the names of the other datacenters"),

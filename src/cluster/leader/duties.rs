@@ -26,6 +26,7 @@ use crate::{
     cluster::tokens::acls::AclSettings,
     gossip::Members,
     raft::{Leadership, Raft},
+    task::SpawnBoxed,
 };
 
 /// Tasks that run only while this server leads. Clones share the same state, which is empty under another leader.
@@ -130,27 +131,33 @@ impl Duties {
         let is_new = owns_acls && term.catalog().token(ANONYMOUS).is_none();
         let mut tasks = JoinSet::new();
         let member_sync = self.member_sync.clone();
-        tasks.spawn(member_sync.run(term.clone(), members.clone(), registered, ended.clone()));
-        tasks.spawn(self.expiry.clone().run(term.clone(), ended.clone()));
+        tasks.spawn_boxed(member_sync.run(term.clone(), members.clone(), registered, ended.clone()));
+        tasks.spawn_boxed(self.expiry.clone().run(term.clone(), ended.clone()));
         if let Some(replication) = self.acl_replication.clone() {
-            tasks.spawn(replication.run(term.clone(), ended.clone()));
+            tasks.spawn_boxed(replication.run(term.clone(), ended.clone()));
         } else if let Some(acls) = &self.acls {
             let prepare = prepare_acls(term.clone(), acls.initial_management.clone(), ended.clone());
-            tasks.spawn(async move {
+            tasks.spawn_boxed(async move {
                 prepare.await;
                 // This fails if nothing waits for it.
                 let _sent = prepared.send(());
             });
         }
-        tasks.spawn(delete_expired_tokens(term.clone(), self.acl_replication.is_some(), ended.clone()));
+        tasks.spawn_boxed(delete_expired_tokens(term.clone(), self.acl_replication.is_some(), ended.clone()));
         let voters = self.voters.clone();
         let member_sync = self.member_sync.clone();
-        tasks.spawn(voters.run(raft.clone(), term.clone(), members.clone(), member_sync, ended.clone()));
+        tasks.spawn_boxed(voters.run(
+            raft.clone(),
+            term.clone(),
+            members.clone(),
+            member_sync,
+            ended.clone(),
+        ));
         // The previous leader may have stopped during a restore.
         let (own_term, own_ended) = (term.clone(), ended.clone());
-        tasks.spawn(
-            async move { own_ended.run_until_cancelled(give_up(&own_term)).await.unwrap_or_default() },
-        );
+        tasks.spawn_boxed(async move {
+            own_ended.run_until_cancelled(give_up(&own_term)).await.unwrap_or_default()
+        });
         let ready = async {
             if is_registered.await.is_err() {
                 return;

@@ -14,6 +14,7 @@ use crate::{
     catalog::{Subscribe, Subscription, Topic},
     cluster::clock::now,
     raft::ProposeError,
+    task::SpawnBoxed,
 };
 
 /// Minimum time between two checks of the catalog for new or removed entries.
@@ -70,7 +71,7 @@ impl ExpiryTask {
                 writes.join_next().await;
             }
             let term = term.clone();
-            writes.spawn(async move {
+            writes.spawn_boxed(async move {
                 match term.propose(command).await {
                     Ok(_) | Err(ProposeError::NoLeader) => {}
                     // The timer returns the command again later.

@@ -24,6 +24,7 @@ use crate::{
     cluster::clock::now,
     gossip::{Members, Pool},
     raft::ProposeError,
+    task::SpawnBoxed,
 };
 
 /// Interval at which all members are compared with the catalog, to revert changes by others.
@@ -127,7 +128,7 @@ impl MemberSync {
             self.reconciler().follow(&members.borrow_and_update(), &term.catalog(), now());
             let to_ping = self.reconciler().judge(&term.catalog(), now());
             if let Some(to_ping) = to_ping {
-                pings.spawn(ping(self.0.pool.clone(), to_ping));
+                pings.spawn_boxed(ping(self.0.pool.clone(), to_ping));
             }
             let sync_state = self.settle(term).await;
             if sync_state != SyncState::Retry {
@@ -186,7 +187,7 @@ impl MemberSync {
             let mut writes = JoinSet::new();
             for (key, command) in batch {
                 let term = term.clone();
-                writes.spawn(async move { (key, term.propose(command).await) });
+                writes.spawn_boxed(async move { (key, term.propose(command).await) });
             }
             for (key, written) in writes.join_all().await {
                 match written {

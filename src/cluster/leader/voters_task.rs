@@ -22,6 +22,7 @@ use crate::{
     gossip::{Members, Pool},
     raft::{Change, Peer, Raft},
     rpc,
+    task::SpawnBoxed,
 };
 
 /// Manages the Raft configuration. Clones share the health of the servers.
@@ -102,7 +103,7 @@ impl VotersTask {
                 let change = match action {
                     Action::Describe { node_id, address } => {
                         let rpc = self.rpc.clone();
-                        answers.spawn(async move { (node_id, now, rpc.describe(address).await) });
+                        answers.spawn_boxed(async move { (node_id, now, rpc.describe(address).await) });
                         continue;
                     }
                     Action::Notice(text) => {

@@ -27,6 +27,7 @@ use crate::{
         Failure, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL, ReplicaEnd, ReplicaPart,
         ReplicaParts, ReplicaRequest, pack_rows,
     },
+    task::spawn_blocking,
     telemetry::{Counter, Metric},
 };
 
@@ -368,7 +369,7 @@ impl Feed {
             encode(catalog.clone(), self.confirmed(), from, Some(rows.into_iter().collect())).await?;
         if needs_digest {
             let mut digester = self.0.digester.clone().lock_owned().await;
-            let digest = tokio::task::spawn_blocking(move || digester.digest(&catalog)).await;
+            let digest = spawn_blocking(move || digester.digest(&catalog)).await;
             batch.digest = Some(digest.map_err(|error| error.to_string())?);
         }
         Ok(Arc::new(batch))
@@ -588,6 +589,6 @@ async fn encode(
     };
     match is_small {
         true => encode(),
-        false => tokio::task::spawn_blocking(encode).await.unwrap_or_else(|error| Err(error.to_string())),
+        false => spawn_blocking(encode).await.unwrap_or_else(|error| Err(error.to_string())),
     }
 }

@@ -36,6 +36,7 @@ use crate::{
     },
     raft::{Published, Publisher, Waiters, bytes_of},
     rpc::{self, CallError, REPLICA_LAG_MAX, ReplicaRequest},
+    task::spawn_blocking,
     telemetry::Metric,
 };
 
@@ -190,7 +191,7 @@ impl Replica {
             let stored = file::load(&file?)?;
             Some((encoded_bytes(&stored.catalog), stored))
         };
-        let stored = tokio::task::spawn_blocking(load).await.unwrap_or_default();
+        let stored = spawn_blocking(load).await.unwrap_or_default();
         let confirmed = stored.as_ref().and_then(|(_, stored)| Instant::now().checked_sub(stored.age));
         let (bytes, received, label) = match stored {
             Some((bytes, Stored { catalog, label, .. })) => (bytes, catalog, Some(label)),
@@ -464,7 +465,7 @@ impl Replica {
             *saved = None;
             atomic_file::remove(&path)
         };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
+        if let Ok(Err(error)) = spawn_blocking(remove).await {
             tracing::warn!(error, "cannot delete the stored replica of the catalog");
         }
     }
@@ -556,7 +557,7 @@ impl Replica {
             }
             Ok(())
         };
-        let done = tokio::task::spawn_blocking(save).await;
+        let done = spawn_blocking(save).await;
         if let Err(error) = done.unwrap_or_else(|error| Err(error.to_string())) {
             let datacenter = &*self.0.settings.datacenter;
             tracing::warn!(datacenter, error, "cannot store the replica of the catalog, will retry");

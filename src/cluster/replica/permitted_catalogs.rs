@@ -18,6 +18,7 @@ use super::{
 use crate::{
     catalog::{Authorization, Journal, PermittedCatalog, ReadScope, Subscribe},
     raft::Raft,
+    task::spawn,
 };
 
 /// The parts of the catalog that are in use.
@@ -117,7 +118,7 @@ impl PermittedCatalogs {
         parts.insert(scope, Part { readable: readable.clone(), source: source.clone(), is_used: false });
         self.wide.count.fetch_add(is_wide.into(), Ordering::Relaxed);
         let (parts, wide, stop) = (self.parts.clone(), self.wide.clone(), self.stop.child_token());
-        tokio::spawn(async move {
+        spawn(async move {
             // Ends the streams, also if this task panics.
             let _stop = stop.clone().drop_guard();
             tokio::select! {

@@ -15,7 +15,6 @@ use std::{
 
 use tokio::{
     sync::{Notify, Semaphore},
-    task::spawn_blocking,
     time::{Instant, sleep},
 };
 use uuid::Uuid;
@@ -27,6 +26,7 @@ use crate::{
         WakeReason,
     },
     raft::{Published, Publisher, Raft, Waiters},
+    task::spawn_blocking,
 };
 
 /// Publishes a part of the catalog.

@@ -22,6 +22,7 @@ use crate::{
     gossip::Members,
     raft::{Peer, Raft},
     rpc::{self, FollowRequest, FollowResponse},
+    task::SpawnBoxed,
 };
 
 /// The creation of a datacenter. Clones share the same state.
@@ -85,7 +86,7 @@ impl BootstrapTask {
                         tracing::info!(servers = names.join(", "), "creating a new datacenter");
                         return self.raft.initialize(voters).await;
                     }
-                    request => drop(answers.spawn(self.clone().send(request, servers.clone(), now))),
+                    request => drop(answers.spawn_boxed(self.clone().send(request, servers.clone(), now))),
                 }
             }
             let timer = self.bootstrap().next_timer();

@@ -22,6 +22,7 @@ use crate::{
     cluster::leader::{Term, restore},
     raft::{ArchiveHead, Raft, read_archive, write_archive},
     rpc::Failure,
+    task::SpawnBoxed,
 };
 
 /// An archive that is being sent.
@@ -103,7 +104,7 @@ impl SnapshotTasks {
         let (head, catalog) =
             read.await.map_err(broken)?.map_err(|error| Failure::Other(error.to_string()))?;
         let term = Term::current(raft).ok_or(Failure::NoLeader)?;
-        let restored = self.tasks.spawn(async move {
+        let restored = self.tasks.spawn_boxed(async move {
             let _turn = permit;
             let restored = restore(&term, &catalog).await;
             match &restored {

@@ -2,13 +2,10 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use tokio::{
-    sync::{Mutex, watch},
-    task::spawn_blocking,
-};
+use tokio::sync::{Mutex, watch};
 
 use super::{purpose::TokenPurpose, saved::SavedTokens};
-use crate::catalog::Secret;
+use crate::{catalog::Secret, task::spawn_blocking};
 
 /// A secret for each [`TokenPurpose`], in the order of [`TokenPurpose::ALL`]. An empty secret means that there is none.
 pub type AgentSecrets = [Secret; TokenPurpose::ALL.len()];

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use tokio::{
     net::TcpStream,
     runtime::Handle,
@@ -101,7 +102,7 @@ impl Connections {
             let stop = connections.stop.clone();
             stop.run_until_cancelled(connections.serve(&recursor, exchanges)).await;
         };
-        self.tasks.spawn_on(task, &self.runtime);
+        self.tasks.spawn_on(task.boxed(), &self.runtime);
         queue
     }
 

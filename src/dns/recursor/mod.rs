@@ -26,6 +26,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::FutureExt;
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, watch},
@@ -45,7 +46,7 @@ use super::{
     query_stats::Counters,
     settings::{Recursion, Recursor},
 };
-use crate::net::tls::Tls;
+use crate::{net::tls::Tls, task::SpawnBoxed};
 
 pub use cache::{Failure, LookupResult};
 pub use codec::{LoopMarker, Question, is_from_fallback};
@@ -182,7 +183,7 @@ impl Shared {
             let result = shared.finish_query(key, outcome, &settings);
             sender.send_replace(Some(result));
         };
-        self.tasks.spawn_on(task, &self.runtime);
+        self.tasks.spawn_on(task.boxed(), &self.runtime);
         receiver
     }
 
@@ -204,7 +205,7 @@ impl Shared {
                     };
                     let (question, marker, timeout) = (question.clone(), self.marker, settings.timeout);
                     let connections = self.connections.clone();
-                    queries.spawn(async move {
+                    queries.spawn_boxed(async move {
                         let _permit = permit;
                         let outcome = transport::ask(&connections, &recursor, &question, &marker, timeout);
                         let outcome = outcome.await;
@@ -249,7 +250,7 @@ impl Shared {
                 let _response = shared.record_outcome(&recursor, outcome);
             }
         };
-        self.tasks.spawn_on(probe, &self.runtime);
+        self.tasks.spawn_on(probe.boxed(), &self.runtime);
     }
 
     /// Updates the health of a recursor, and returns the outcome unchanged.

@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::{runtime::Handle, task::JoinSet, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -35,6 +36,7 @@ use crate::{
     },
     msgpack,
     net::{ClientLimiter, ClientLimits, Permit, tls::Tls},
+    task::SpawnBoxed,
 };
 
 /// Runs deferred queries. Clones share their tasks and limits.
@@ -182,7 +184,7 @@ impl DeferredQueries {
                 send(response);
             }
         };
-        shared.tasks.spawn_on(task, &shared.runtime);
+        shared.tasks.spawn_on(task.boxed(), &shared.runtime);
     }
 
     /// Waits until all tasks have ended.
@@ -492,7 +494,7 @@ impl Shared {
                 let (recursors, settings) = (self.recursors.clone(), settings.clone());
                 let (name, qclass) = (name.clone(), class::IN);
                 let question = Question { name, qtype, qclass, dnssec_ok: false, cd: query.cd };
-                lookups.spawn(async move { (at, qtype, recursors.ask(question, &settings).await) });
+                lookups.spawn_boxed(async move { (at, qtype, recursors.ask(question, &settings).await) });
             }
         }
         let mut deadline = time::Instant::now() + settings.total_timeout() + OTHER_HOSTS_WAIT;

@@ -8,7 +8,6 @@ use std::{
 
 use tokio::{
     sync::{Semaphore, oneshot},
-    task::spawn_blocking,
     time::timeout,
 };
 
@@ -28,6 +27,7 @@ use crate::{
         trace::Subject,
         wire,
     },
+    task::spawn_blocking,
 };
 
 /// Answers DNS messages from the body of a request, with the limits and rules of the other transports.

@@ -28,7 +28,10 @@ use super::{
     responder::Forwarding,
     settings::Settings,
 };
-use crate::net::{self, tls::Tls};
+use crate::{
+    net::{self, tls::Tls},
+    task::SpawnBoxed,
+};
 
 pub use deferred::DeferredQueries;
 pub use https::{HttpsQueries, HttpsResponse};
@@ -224,7 +227,7 @@ impl Server {
         };
         for socket in self.tcp {
             let listener = tokio::net::TcpListener::from_std(socket.into())?;
-            tasks.spawn(tcp.clone().serve(listener, shutdown.clone()));
+            tasks.spawn_boxed(tcp.clone().serve(listener, shutdown.clone()));
         }
         let tls = tcp::ListenerTask {
             limits: self.tls_limits,
@@ -236,11 +239,16 @@ impl Server {
         };
         for socket in self.tls_sockets {
             let listener = tokio::net::TcpListener::from_std(socket)?;
-            tasks.spawn(tls.clone().serve(listener, shutdown.clone()));
+            tasks.spawn_boxed(tls.clone().serve(listener, shutdown.clone()));
         }
         for socket in self.udp_plain {
             let socket = tokio::net::UdpSocket::from_std(socket.into())?;
-            tasks.spawn(udp::serve(socket, published.clone(), deferred_queries.clone(), shutdown.clone()));
+            tasks.spawn_boxed(udp::serve(
+                socket,
+                published.clone(),
+                deferred_queries.clone(),
+                shutdown.clone(),
+            ));
         }
         #[cfg(target_os = "linux")]
         let threads = {

@@ -15,6 +15,7 @@ use crate::{
         seal::Direction,
     },
     net,
+    task::SpawnBoxed,
 };
 
 impl Driver {
@@ -42,7 +43,7 @@ impl Driver {
         let (seal, traffic, chunks) =
             (Arc::clone(&self.seal), Arc::clone(&self.shared.traffic), Arc::clone(&self.reply_chunks));
         let local = self.sockets.local;
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             let exchange = async {
                 let tcp = net::connect(local.ip(), to).await?;
                 let mut stream = Stream { tcp, seal, traffic, chunks };
@@ -87,7 +88,7 @@ impl Driver {
         let (seal, traffic, chunks) =
             (Arc::clone(&self.seal), Arc::clone(&self.shared.traffic), Arc::clone(&self.served_chunks));
         let (incoming_sender, deadline) = (self.incoming_sender.clone(), self.stream_timeout);
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             let _permit = permit;
             let exchange = async {
                 tcp.set_nodelay(true)?;

@@ -9,7 +9,10 @@ use std::{
 use tokio::time::timeout_at;
 
 use super::{Driver, TaskResult, now};
-use crate::gossip::{member_journal::MemberJournal, pool::EndReason, settings::JournalEntry};
+use crate::{
+    gossip::{member_journal::MemberJournal, pool::EndReason, settings::JournalEntry},
+    task::spawn_blocking,
+};
 
 /// Interval at which changes are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,7 +70,7 @@ impl Driver {
             && self.save_at.is_some()
         {
             let entries = take(&mut self.unsaved);
-            let save = tokio::task::spawn_blocking(move || journal.append(&entries));
+            let save = spawn_blocking(move || journal.append(&entries));
             if let Ok(Ok(Err(error))) = timeout_at(deadline.into(), save).await {
                 tracing::warn!(%error, "cannot save the members of the gossip pool; the next start may not find them");
             }

@@ -34,7 +34,7 @@ use super::{
     registry::{Ids, Local, change::Change},
     state::{ChangeError, LocalState, now},
 };
-use crate::{catalog::Key, check::Kind};
+use crate::{catalog::Key, check::Kind, task::spawn_blocking};
 use registrations::{Files, RegistrationFiles};
 use ttl_journal::{TtlJournal, TtlState};
 
@@ -129,7 +129,7 @@ impl StoreHandle {
     pub async fn stop(&self, thread: JoinHandle<()>) {
         let jobs = self.jobs.clone();
         // This waits while the queue is full, and fails if the thread has already ended.
-        let stopped = tokio::task::spawn_blocking(move || drop(jobs.send(Job::Stop)));
+        let stopped = spawn_blocking(move || drop(jobs.send(Job::Stop)));
         let ended = async { tokio::join!(stopped, thread) };
         if tokio::time::timeout(DISK_TIMEOUT, ended).await.is_err() {
             tracing::warn!("the registrations of this agent were not saved in time before it stopped");

@@ -12,6 +12,7 @@ use crate::{
     catalog::{Catalog, Digester, Indexes, ReplicaRow, ReplicaUpdate, Secret, Topic},
     cluster::replica::choice::Followed,
     rpc::{CallError, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaStream, unpack_rows},
+    task::spawn_blocking,
 };
 
 const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";
@@ -75,7 +76,7 @@ impl Replica {
             if is_small {
                 merge()?;
             } else {
-                let merged = tokio::task::spawn_blocking(merge).await;
+                let merged = spawn_blocking(merge).await;
                 merged.unwrap_or_else(|error| Err(Fault::Invalid(error.to_string())))?;
             }
             retry.succeeded(&self.0.settings.datacenter);

@@ -1,0 +1,46 @@
+//! Starts tasks whose work is boxed. Tokio's own functions compile their whole scheduling code again for each type of
+//! future or closure, and these functions only for each type of result.
+
+use std::any::Any;
+
+use futures_util::FutureExt;
+use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
+use tokio_util::task::TaskTracker;
+
+/// Starts a task on the runtime of the caller.
+pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    tokio::spawn(task.boxed())
+}
+
+/// Starts work that blocks its thread. It runs to its end, also if the result is dropped.
+pub(crate) fn spawn_blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+    work: F,
+) -> impl Future<Output = Result<T, JoinError>> + Send + Unpin + use<T, F> {
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    tokio::task::spawn_blocking(work)
+        .map(|result| Ok(*result?.downcast().expect("the result has the type that the work returns")))
+}
+
+/// A group of tasks.
+pub(crate) trait SpawnBoxed<T> {
+    type Handle;
+
+    /// Starts a task in this group.
+    fn spawn_boxed(self, task: impl Future<Output = T> + Send + 'static) -> Self::Handle;
+}
+
+impl<T: Send + 'static> SpawnBoxed<T> for &mut JoinSet<T> {
+    type Handle = AbortHandle;
+
+    fn spawn_boxed(self, task: impl Future<Output = T> + Send + 'static) -> AbortHandle {
+        self.spawn(task.boxed())
+    }
+}
+
+impl<T: Send + 'static> SpawnBoxed<T> for &TaskTracker {
+    type Handle = JoinHandle<T>;
+
+    fn spawn_boxed(self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        self.spawn(task.boxed())
+    }
+}
