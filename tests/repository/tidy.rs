@@ -29,7 +29,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("journal.rs", &["atomic_file"]),
     ("atomic_file.rs", &[]),
     ("file_watch.rs", &[]),
-    ("msgpack.rs", &[]),
+    ("msgpack", &[]),
     ("pattern.rs", &[]),
     ("suggest.rs", &[]),
     ("task.rs", &[]),

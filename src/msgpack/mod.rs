@@ -3,13 +3,13 @@
 //! The compiler generates the code of a record once for each type of reader and writer. This module has one of each, so
 //! other modules must not call `rmp_serde` themselves.
 
+mod reader;
+
 use std::io;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
-/// Maximum nesting depth of a value in a sequence, about twice what valid rows need. Deeper values are rejected,
-/// because decoding them could overflow the stack.
-const DEPTH_MAX: usize = 64;
+use self::reader::Reader;
 
 pub(crate) fn encode(value: &impl Serialize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
@@ -35,17 +35,14 @@ pub(crate) fn count_bytes(value: &impl Serialize, bytes_max: usize) -> usize {
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
-    rmp_serde::from_slice(bytes).map_err(|error| error.to_string())
+    T::deserialize(&mut Reader::new(bytes)).map_err(|error| error.to_string())
 }
 
 /// Decodes values that follow each other until the end of `bytes`.
 pub(crate) fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Vec<T>, String> {
-    let (mut reader, mut values) = (rmp_serde::Deserializer::from_read_ref(bytes), Vec::new());
-    reader.set_max_depth(DEPTH_MAX);
-    // The reader does not report its position. Only reading the first byte of a value can fail here, so an error is
-    // the end.
-    while let Ok(attempt) = Option::<Attempt<T>>::deserialize(&mut reader) {
-        values.push(attempt.ok_or("a value is nil")?.0?);
+    let (mut reader, mut values) = (Reader::new(bytes), Vec::new());
+    while !reader.is_at_end() {
+        values.push(T::deserialize(&mut reader).map_err(|error| error.to_string())?);
     }
     Ok(values)
 }
@@ -78,18 +75,54 @@ impl io::Write for Writer<'_> {
     }
 }
 
-/// A decoded value, or the reason why it is invalid.
-struct Attempt<T>(Result<T, String>);
-
-impl<'a, T: Deserialize<'a>> Deserialize<'a> for Attempt<T> {
-    fn deserialize<D: Deserializer<'a>>(reader: D) -> Result<Self, D::Error> {
-        Ok(Attempt(T::deserialize(reader).map_err(|error| error.to_string())))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
     use super::*;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Sample {
+        Unit,
+        Numbers(Vec<i64>, Vec<u64>, f32, f64),
+        Nested(Option<Box<Sample>>),
+        Fields {
+            texts: BTreeMap<String, (char, bool, ())>,
+            bytes: bytes::Bytes,
+            peer: (SocketAddr, Duration),
+        },
+    }
+
+    /// The lengths and numbers are on both sides of each limit at which their form changes.
+    #[test]
+    fn reader_accepts_each_form_of_the_writer_and_no_part_of_it() {
+        let limits = || (0..64).flat_map(|bits| [(1_u64 << bits) - 1, 1 << bits]).chain([u64::MAX]);
+        let signed = limits().flat_map(|limit| [limit.cast_signed(), !limit.cast_signed()]).collect();
+        let mut samples =
+            vec![Sample::Numbers(signed, limits().collect(), 0.1, -1e300), Sample::Nested(None)];
+        for length in [0, 15, 16, 31, 32, 255, 256, 65_535, 65_536] {
+            let keys = (0..length).map(|key| key.to_string()).chain(["a".repeat(length)]);
+            let texts = keys.map(|key| (key, ('é', length % 2 == 0, ()))).collect();
+            let peer = ("[2001:db8::1]:53".parse().unwrap(), Duration::from_millis(1_500));
+            samples.push(Sample::Fields { texts, bytes: vec![0xff; length].into(), peer });
+            samples.push(Sample::Numbers(vec![-1; length], Vec::new(), 0.0, 0.0));
+        }
+        for sample in samples.into_iter().chain([Sample::Nested(Some(Box::new(Sample::Unit)))]) {
+            let bytes = encode(&sample).unwrap();
+            assert!(decode(&bytes) == Ok(sample));
+            assert!(decode_all::<serde::de::IgnoredAny>(&bytes).is_ok_and(|values| values.len() == 1));
+            assert!((0..bytes.len().min(500)).all(|length| decode::<Sample>(&bytes[..length]).is_err()));
+        }
+    }
+
+    #[test]
+    fn deep_values_and_false_lengths_are_rejected() {
+        let nested = |depth| [b"\x81\xa6Nested".repeat(depth), vec![0xc0]].concat();
+        assert!(decode::<Sample>(&nested(96)).is_ok());
+        assert!(decode::<Sample>(&nested(97)).is_err_and(|error| error.contains("depth limit")));
+        assert!(decode::<Vec<u8>>(&[0xdd, 0xff, 0xff, 0xff, 0xff, 1]).is_err());
+        assert_eq!(decode::<(u8,)>(&[0x92, 1, 2]), Err("1 items too many".into()));
+    }
 
     #[test]
     fn sequence_ends_only_between_two_values() {
