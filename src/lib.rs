@@ -15,6 +15,7 @@
 //! - [`config`]: reads files and flags into one validated configuration
 //! - [`agent`]: starts, reloads and stops the other modules; membership in the gossip pool
 //! - [`http`]: HTTP API under `/v1/`
+//! - `auth`: logins with JWTs
 //! - [`local`]: services and checks that are registered on this agent, and their anti-entropy
 //! - [`cluster`]: reads and writes the catalog through the servers of the datacenter; tasks of the leader
 //! - [`dns`]: DNS server: queries for the catalog and for zone files, and forwarding to recursors
@@ -22,6 +23,7 @@
 //! - [`rpc`]: requests between agents
 //! - [`gossip`]: membership, failure detection and user events
 //! - [`check`]: runs health checks
+//! - `pki`: creates and signs certificates
 //! - [`telemetry`]: counters, metrics and logs
 //! - [`net`]: TCP listeners and connections, with limits per client; host names
 //! - `journal`, `atomic_file`: append-only files with checksums, and files that are replaced atomically
@@ -31,6 +33,7 @@
 //! - [`catalog`]: replicated state and the commands that change it, without I/O
 //! - [`acl`]: rules of access control, and decisions with them
 //! - `msgpack`: encoding of stored records and of messages between agents
+//! - `filter`: expressions that select records
 //! - `pattern`: limits for the regular expressions that clients send
 //! - [`syntax`]: parsers for HCL and JSON
 
@@ -39,6 +42,7 @@
 pub mod acl;
 pub mod agent;
 mod atomic_file;
+mod auth;
 pub mod catalog;
 pub mod check;
 pub mod cli;
@@ -46,6 +50,7 @@ pub mod cluster;
 pub mod config;
 pub mod dns;
 mod file_watch;
+mod filter;
 #[cfg(test)]
 #[path = "../tests/fuzz/shared/mod.rs"]
 mod fuzz;
@@ -56,6 +61,7 @@ pub mod local;
 mod msgpack;
 pub mod net;
 mod pattern;
+mod pki;
 pub mod raft;
 pub mod rpc;
 mod suggest;

@@ -15,21 +15,22 @@ use tokio_util::sync::CancellationToken;
 use super::{
     agent::Agent,
     encode::Json,
-    filter::{Filter, Shape},
     json::{Malformed, Object},
-    query::{Query, parse_flag},
+    query::Query,
     reply::HttpError,
     request_body::RequestBody,
     settings::Settings,
-    v1::LoginKeys,
 };
 use crate::{
+    auth::LoginKeys,
     catalog::{Authorization, Caller, Instance, Node, OwnedRight, Text, View},
     check::parse_duration,
     cluster::{Cluster, Consistency},
     dns::HttpsQueries,
+    filter::{Filter, Shape},
     local::Registrations,
     rpc::FailoverQuery,
+    syntax::parse_flag,
 };
 
 /// The state that all handlers share.

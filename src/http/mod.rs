@@ -29,7 +29,7 @@ mod filter;
 mod forward;
 mod grpc;
 mod instance_list;
-mod json;
+pub(crate) mod json;
 mod page;
 mod proxy;
 mod query;
@@ -47,13 +47,13 @@ mod settings;
 mod stream;
 mod v1;
 
+pub use crate::filter::pattern;
 pub use agent::{
     About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, MemberStatus,
     Pending,
 };
 pub use call::Api;
 pub use counters::{Counters, Refused};
-pub use filter::pattern;
 pub use forward::ForwardHandler;
 pub use grpc::GrpcServer;
 pub use json::Json;

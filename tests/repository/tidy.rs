@@ -12,7 +12,8 @@ use std::{
 const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("syntax", &[]),
     ("acl", &["syntax"]),
-    ("catalog", &["acl"]),
+    ("filter", &["syntax"]),
+    ("catalog", &["acl", "filter"]),
     ("net", &[]),
     ("telemetry", &["net"]),
     ("check", &["catalog", "telemetry", "net"]),
@@ -22,7 +23,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("dns", &["catalog", "telemetry", "net", "check"]),
     ("cluster", &["acl", "catalog", "telemetry", "raft", "rpc", "gossip"]),
     ("local", &["catalog", "telemetry", "check", "rpc", "cluster"]),
-    ("http", &["acl", "catalog", "telemetry", "net", "check", "rpc", "dns", "cluster", "local"]),
+    ("auth", &["acl", "filter", "catalog", "net", "cluster", "http"]),
+    ("http", &["syntax", "acl", "filter", "auth", "catalog", "telemetry", "net", "check", "rpc", "dns", "cluster", "local"]),
     ("agent", &["acl", "catalog", "telemetry", "net", "check", "raft", "rpc", "gossip", "dns", "cluster", "local", "http"]),
     ("config", &["syntax", "acl", "catalog", "telemetry", "net", "check", "rpc", "gossip", "dns", "cluster", "local", "http", "agent"]),
     ("cli", &["catalog", "telemetry", "net", "check", "raft", "dns", "cluster", "local", "http", "agent", "config"]),
@@ -31,6 +33,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("file_watch.rs", &[]),
     ("msgpack", &[]),
     ("pattern.rs", &[]),
+    ("pki.rs", &["net"]),
     ("suggest.rs", &[]),
     ("task.rs", &[]),
     ("threads.rs", &[]),
@@ -258,12 +261,15 @@ fn files_have_no_import_cycles() {
 /// An item has one path, so that a reader finds the module that defines it.
 #[test]
 fn modules_do_not_reexport_items_of_other_modules() {
+    /// Items that have moved since the release, and keep their released path.
+    const RELEASED: &[(&str, &str)] = &[("src/http/mod.rs", "pub use crate::filter::pattern;")];
     let mut reexports = Vec::new();
     for (file, text) in sources("src") {
         let own = module_of(&file);
         let own = own.split("::").nth(1).unwrap_or_default();
         for line in text.lines().filter(|line| line.starts_with("pub use ")) {
-            if used_modules(line).iter().any(|used| used != own) {
+            let is_released = RELEASED.contains(&(&file.to_string_lossy(), line));
+            if !is_released && used_modules(line).iter().any(|used| used != own) {
                 reexports.push(format!("{}: {line}", file.display()));
             }
         }

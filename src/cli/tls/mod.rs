@@ -1,7 +1,5 @@
 //! `lictor tls`: creates and renews the certificates with which agents, commands and browsers recognize each other.
 
-mod issue;
-
 use std::{
     fs::{self, OpenOptions, Permissions},
     io::{self, Write},
@@ -14,9 +12,11 @@ use clap::Args;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::pki_types::UnixTime;
 
-use self::issue::{Authority, AuthorityRequest, CertificateRequest, Issued, create_authority};
 use super::{Failure, Outcome, ResultExt, is_set, output::print};
-use crate::net::reason;
+use crate::{
+    net::reason,
+    pki::{Authority, AuthorityRequest, CertificateRequest, Issued, create_authority},
+};
 
 #[derive(Args)]
 pub struct CreateAuthority {

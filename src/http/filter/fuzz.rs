@@ -13,9 +13,14 @@ use std::{
 use fastrand::Rng;
 use serde_json::Value;
 
-use super::*;
 use crate::{
-    catalog::{self, Check, Map, Node, Service, ServiceAddress, Text},
+    catalog::{
+        self, CatalogService, Check, HealthService, Map, Node, NodeRecord, Service, ServiceAddress, Text,
+    },
+    filter::{
+        Filter, Kind, Shape,
+        parse::{self, Comparison, Operator, Tree},
+    },
     http::encode::{self, Json},
 };
 

@@ -7,15 +7,13 @@ use hyper::StatusCode;
 use super::definition;
 use crate::{
     acl::{Operation, Resource},
-    catalog::{Check, Secret, Service, Status},
+    catalog::{Check, HealthCheck, Secret, Service, ServiceRecord, Status},
     cluster::{COMPATIBLE_VERSION, Identity, Repeat},
     http::{
         blocking_query::jitter,
         call::Call,
         encode::{self, Json},
-        filter::{HealthCheck, ServiceRecord},
         json::Object,
-        query::parse_flag,
         reply::{Body, HttpError, Outcome, Reply},
         route::{
             Enterprise,
@@ -24,6 +22,7 @@ use crate::{
         },
     },
     local::Change,
+    syntax::parse_flag,
 };
 
 pub const ROUTES: &[Route] = &[

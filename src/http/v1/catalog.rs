@@ -5,14 +5,16 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::register;
 use crate::{
     acl::Resource,
-    catalog::{Access, Command, Instance, NodeEntry, ServiceEntry, Text, View, fold},
+    catalog::{
+        Access, CatalogService, Command, Instance, NodeEntry, NodeRecord, ServiceEntry, ServiceRecord, Text,
+        View, fold,
+    },
     cluster::{Datacenters, Repeat},
     http::{
         agent::Pending,
         blocking_query::{Scope, visible_node},
         call::Call,
         encode::{self, Json},
-        filter::{CatalogService, NodeRecord, ServiceRecord},
         instance_list::Form,
         reply::{Outcome, Reply},
         route::{

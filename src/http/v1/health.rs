@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use crate::{
     acl::Resource,
-    catalog::{Access, Check, Health, Instance, Status, fold},
+    catalog::{Access, Check, Health, HealthCheck, HealthService, Instance, Status, fold},
+    filter::Filter,
     http::{
         agent::Pending,
         blocking_query::{ANY, Scope},
         call::Call,
         encode::{self, Json},
-        filter::{Filter, HealthCheck, HealthService},
         instance_list::Form,
         reply::Outcome,
         route::{

@@ -33,8 +33,6 @@ mod unsupported;
 
 use super::route::Route;
 
-pub use acl::LoginKeys;
-
 /// Routes that the agent which received the request always answers itself.
 pub static AGENT_ROUTES: &[&[Route]] = &[
     unsupported::ROUTES,

@@ -19,10 +19,10 @@ use crate::{
         call::Call,
         encode::{self, Json},
         json::{Malformed, Object},
-        query::parse_flag,
         reply::{Body, HttpError, Outcome, Reply},
         route::{Enterprise, Requirement::Objects, Route},
     },
+    syntax::parse_flag,
 };
 
 pub const ROUTES: &[Route] = &[

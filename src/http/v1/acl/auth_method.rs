@@ -2,8 +2,9 @@
 
 use hyper::Method;
 
-use super::{check_logins, deleted, jwt, jwt::JwtConfig, other_primary, read, refused, write};
+use super::{check_logins, deleted, other_primary, read, refused, write};
 use crate::{
+    auth::{self, JwtConfig},
     catalog::{AclWrite, AuthMethod, Refusal, Table},
     check::format_duration,
     http::{
@@ -118,7 +119,7 @@ fn decode(call: &Call) -> Result<AuthMethod, HttpError> {
 /// Checks the settings for the type of the auth method. The catalog rejects unknown types.
 async fn check_config(method: &AuthMethod) -> Result<(), String> {
     match &*method.kind {
-        "jwt" => jwt::keys(&JwtConfig::parse(&method.config)?).await.map(drop),
+        "jwt" => auth::fetch_keys(&JwtConfig::parse(&method.config)?).await.map(drop),
         "kubernetes" | "aws-iam" => {
             Err(format!("lictor does not support the type {:?} yet; use \"jwt\"", method.kind))
         }

@@ -3,14 +3,15 @@
 use hyper::Method;
 use uuid::Uuid;
 
-use super::{bind_name, check_logins, deleted, jwt::JwtConfig, read, write};
+use super::{check_logins, deleted, read, write};
 use crate::{
+    auth::{JwtConfig, LoginClaims, fill_bind_name},
     catalog::{AclWrite, BindingRule, Catalog, Table},
+    filter::Filter,
     http::{
         blocking_query::Scope,
         call::Call,
         encode::{Json, indexes},
-        filter::{Filter, LoginClaims},
         json::{Malformed, Object},
         reply::{HttpError, Outcome, Reply},
     },
@@ -103,7 +104,7 @@ fn check(rule: &BindingRule, catalog: &Catalog) -> Result<(), String> {
     let Some(method) = catalog.auth_method(&rule.auth_method) else { return Ok(()) };
     let config = JwtConfig::parse(&method.config)?;
     let value = |name: &str| config.has_variable(name).then(String::new);
-    bind_name::fill(&rule.bind_name, value)
+    fill_bind_name(&rule.bind_name, value)
         .map(drop)
         .map_err(|fault| format!("Invalid Binding Rule: invalid BindName: {fault}"))
 }

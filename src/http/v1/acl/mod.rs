@@ -6,14 +6,12 @@
 mod agent_token;
 mod auth_method;
 mod authorize;
-mod bind_name;
 mod binding_rule;
 mod bootstrap;
 mod encode;
 mod expanded;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod jwt;
 mod login;
 mod replication;
 mod request;
@@ -27,6 +25,7 @@ use self::{
 };
 use crate::{
     acl::{Operation, Resource, Right},
+    auth,
     catalog::{AclRefusal, AclWrite, Answer, Authorization, Catalog, Command, Refusal, Table, Text, View},
     cluster::{Repeat, unix_nanos},
     http::{
@@ -41,8 +40,6 @@ use crate::{
         },
     },
 };
-
-pub use jwt::LoginKeys;
 
 pub const ROUTES: &[Route] = &of_acls([
     Route::put("/v1/acl/bootstrap", Nothing, Repeat::IfNotExecuted, |call| {
@@ -258,10 +255,7 @@ async fn own_token(call: Call) -> Outcome {
 /// Checks that clients can log in here. A datacenter without tokens cannot create any.
 fn check_logins(call: &Call) -> Result<(), HttpError> {
     authorization(call)?;
-    match has_tokens(call) {
-        true => Ok(()),
-        false => Err(HttpError::failed("Token replication is required for auth methods to function")),
-    }
+    Ok(auth::check_logins(&call.api.cluster)?)
 }
 
 /// Returns the name of the primary datacenter, if it is another one.

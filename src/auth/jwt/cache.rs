@@ -12,7 +12,7 @@ use super::{
     JwtConfig, KeySource, fetch,
     keys::{self, Key, UNKNOWN_KEY},
 };
-use crate::http::filter::LoginClaims;
+use crate::auth::claims::LoginClaims;
 
 /// Time after which keys are fetched again.
 const AGE_MAX: Duration = Duration::from_secs(300);

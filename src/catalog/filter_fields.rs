@@ -1,138 +1,45 @@
-//! The fields that filters can select from each kind of record. They have the names of the JSON responses, but are read
-//! from the records directly.
-
-use std::net::SocketAddr;
+//! The fields that filters can select from the records of the catalog. They have the names of the JSON responses, but
+//! are read from the records directly.
 
 use serde_json::Value;
 
-use crate::{
-    catalog::{Check, Instance, Map, Node, Service, ServiceAddress, Text},
-    http::{agent::Member, encode},
+use super::{
+    group::Instance,
+    map::Map,
+    record::{Check, Node, Service, ServiceAddress, Text},
 };
-
-/// A kind of record that can be filtered.
-pub trait Shape {
-    type Record: 'static;
-
-    /// Returns the field for a selector, or `None` if there is none.
-    fn field(path: &[&str]) -> Option<Field<Self::Record>>;
-}
-
-/// A field of a record.
-pub struct Field<T> {
-    pub kind: Kind,
-    search: Search<T>,
-}
-
-type Search<T> = Box<dyn Fn(&T, Predicate) -> bool + Send + Sync>;
-
-/// A test for the value of a field.
-type Predicate<'a> = &'a dyn Fn(Found) -> bool;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    Text,
-    Flag,
-    Number,
-    Texts,
-    /// The keys of a map.
-    Keys,
-    /// A list of objects. Filters can only test whether it is empty.
-    List,
-    /// An object. Filters can only select its fields.
-    Struct,
-}
-
-pub enum Found<'a> {
-    Text(&'a str),
-    Flag(bool),
-    Number(i128),
-    Texts(&'a [Text]),
-    Keys {
-        is_empty: bool,
-        has: &'a dyn Fn(&str) -> bool,
-    },
-    List {
-        is_empty: bool,
-    },
-    /// The key is missing from the map.
-    Missing,
-}
+use crate::filter::{Field, Found, Kind, Predicate, Shape};
 
 /// A node, as listed by `/catalog/nodes`.
-pub struct NodeRecord;
+pub(crate) struct NodeRecord;
 /// An instance, as listed by `/catalog/service` and `/catalog/services`. Fields of the service begin with `Service`.
-pub struct CatalogService;
+pub(crate) struct CatalogService;
 /// A service, as listed by `/catalog/node` and `/agent/services`.
-pub struct ServiceRecord;
+pub(crate) struct ServiceRecord;
 /// A check, as listed by `/health/checks`, `/health/node`, `/health/state` and `/agent/checks`.
-pub struct HealthCheck;
+pub(crate) struct HealthCheck;
 /// An instance with its node and checks, as listed by `/health/service`.
-pub struct HealthService;
-/// A member of the gossip pool, as listed by `/agent/members`.
-pub struct AgentMember;
+pub(crate) struct HealthService;
 
-/// Claims about a client that logs in, with the names from its auth method. The selectors of binding rules refer to
-/// them.
-#[derive(Debug, Default)]
-pub struct LoginClaims {
-    pub value: Map<Text>,
-    pub list: Map<Vec<Text>>,
-}
-
-impl<T: 'static> Field<T> {
-    /// Whether the test is true for the value, or for any value if there are several.
-    pub fn any(&self, record: &T, holds: Predicate) -> bool {
-        (self.search)(record, holds)
-    }
-
-    fn new(kind: Kind, search: impl Fn(&T, Predicate) -> bool + Send + Sync + 'static) -> Option<Self> {
-        Some(Field { kind, search: Box::new(search) })
-    }
-
-    fn text(get: fn(&T) -> &str) -> Option<Self> {
-        Self::new(Kind::Text, move |record, holds| holds(Found::Text(get(record))))
-    }
-
-    fn flag(get: fn(&T) -> bool) -> Option<Self> {
-        Self::new(Kind::Flag, move |record, holds| holds(Found::Flag(get(record))))
-    }
-
-    fn number(get: fn(&T) -> i128) -> Option<Self> {
-        Self::new(Kind::Number, move |record, holds| holds(Found::Number(get(record))))
-    }
-
-    fn texts(get: fn(&T) -> &[Text]) -> Option<Self> {
-        Self::new(Kind::Texts, move |record, holds| holds(Found::Texts(get(record))))
-    }
-
-    fn no_operator() -> Option<Self> {
-        Self::new(Kind::Struct, |_, _| false)
-    }
-
+impl<V: 'static> Map<V> {
     /// Returns a field for the keys of a map, or for one of its values.
-    fn map<V: 'static>(
+    pub(crate) fn field<T: 'static>(
         path: &[&str],
         get: fn(&T) -> Option<&Map<V>>,
         value: impl FnOnce(&[&str]) -> Option<Field<V>>,
-    ) -> Option<Self> {
+    ) -> Option<Field<T>> {
         let Some((key, rest)) = path.split_first() else {
-            return Self::new(Kind::Keys, move |record, holds| {
+            return Field::new(Kind::Keys, move |record, holds| {
                 let map = get(record);
                 let has = |key: &str| map.is_some_and(|map| map.get(key).is_some());
                 holds(Found::Keys { is_empty: map.is_none_or(Map::is_empty), has: &has })
             });
         };
         let (key, value) = (key.to_string(), value(rest)?);
-        Self::new(value.kind, move |record, holds| match get(record).and_then(|map| map.get(&key)) {
+        Field::new(value.kind, move |record, holds| match get(record).and_then(|map| map.get(&key)) {
             Some(found) => value.any(found, holds),
             None => holds(Found::Missing),
         })
-    }
-
-    /// Turns a field of `T` into a field of a record that contains a `T`.
-    fn nested_in<U: 'static>(self, get: fn(&U) -> &T) -> Option<Field<U>> {
-        Field::new(self.kind, move |record, holds| self.any(get(record), holds))
     }
 }
 
@@ -150,9 +57,9 @@ impl Shape for NodeRecord {
             ["Datacenter"] => Field::text(|node: &Node| &node.datacenter),
             ["PeerName"] => Field::text(|_| ""),
             ["TaggedAddresses", rest @ ..] => {
-                Field::map(rest, |node: &Node| node.tagged_addresses.as_ref(), text)
+                Map::field(rest, |node: &Node| node.tagged_addresses.as_ref(), text)
             }
-            ["Meta", rest @ ..] => Field::map(rest, |node: &Node| node.meta.as_ref(), text),
+            ["Meta", rest @ ..] => Map::field(rest, |node: &Node| node.meta.as_ref(), text),
             _ => None,
         }
     }
@@ -167,12 +74,12 @@ impl Shape for ServiceRecord {
             ["ID"] => Field::text(|service: &Service| &service.id),
             ["Service"] => Field::text(|service: &Service| &service.name),
             ["Tags"] => Field::texts(|service: &Service| &service.tags),
-            ["Meta", rest @ ..] => Field::map(rest, |service: &Service| service.meta.as_ref(), text),
+            ["Meta", rest @ ..] => Map::field(rest, |service: &Service| service.meta.as_ref(), text),
             ["Port"] => Field::number(|service: &Service| service.port.into()),
             ["Address"] => Field::text(|service: &Service| &service.address),
             ["SocketPath"] => Field::text(|service: &Service| &service.socket_path),
             ["TaggedAddresses", rest @ ..] => {
-                Field::map(rest, |service: &Service| service.tagged_addresses.as_ref(), address)
+                Map::field(rest, |service: &Service| service.tagged_addresses.as_ref(), address)
             }
             ["Weights"] | ["Connect"] => Field::no_operator(),
             ["Weights", "Passing"] => Field::number(|service: &Service| service.weights.passing.into()),
@@ -309,67 +216,6 @@ impl Shape for HealthService {
     }
 }
 
-impl Shape for AgentMember {
-    type Record = Member;
-
-    fn field(path: &[&str]) -> Option<Field<Member>> {
-        match path {
-            ["Name"] => Field::text(|member: &Member| &member.name),
-            ["Addr"] => Field::new(Kind::Text, |member: &Member, holds| {
-                holds(Found::Text(&member.gossip.map(|gossip| gossip.ip().to_string()).unwrap_or_default()))
-            }),
-            ["Port"] => {
-                Field::number(|member: &Member| member.gossip.as_ref().map_or(0, SocketAddr::port).into())
-            }
-            ["Status"] => Field::number(|member: &Member| (member.status as u8).into()),
-            ["Tags"] => Field::new(Kind::Keys, |member: &Member, holds| {
-                let has = |key: &str| member.tags.iter().any(|(tag, _)| **tag == *key);
-                holds(Found::Keys { is_empty: member.tags.is_empty(), has: &has })
-            }),
-            ["Tags", key] => {
-                let key = Text::from(*key);
-                Field::new(Kind::Text, move |member: &Member, holds| {
-                    match member.tags.iter().find(|(tag, _)| *tag == key) {
-                        Some((_, value)) => holds(Found::Text(value)),
-                        None => holds(Found::Missing),
-                    }
-                })
-            }
-            [name] => {
-                let (_, version) = encode::PROTOCOLS.iter().find(|(known, _)| known == name)?;
-                Field::new(Kind::Number, |_, holds| holds(Found::Number((*version).into())))
-            }
-            _ => None,
-        }
-    }
-}
-
-/// A missing claim counts as an empty text or list. In other maps, a missing key satisfies `matches`. For claims, this
-/// would give rights to clients that lack the claim.
-impl Shape for LoginClaims {
-    type Record = LoginClaims;
-
-    fn field(path: &[&str]) -> Option<Field<LoginClaims>> {
-        match *path {
-            ["value"] => Field::map(&[], |claims: &LoginClaims| Some(&claims.value), text),
-            ["list"] => Field::map(&[], |claims: &LoginClaims| Some(&claims.list), |_| None),
-            ["value", key] => {
-                let key = key.to_string();
-                Field::new(Kind::Text, move |claims: &LoginClaims, holds| {
-                    holds(Found::Text(claims.value.get(&key).map_or("", |value| value)))
-                })
-            }
-            ["list", key] => {
-                let key = key.to_string();
-                Field::new(Kind::Texts, move |claims: &LoginClaims, holds| {
-                    holds(Found::Texts(claims.list.get(&key).map_or(&[], |items| items)))
-                })
-            }
-            _ => None,
-        }
-    }
-}
-
 /// Returns the field for a string in a map. `path` must be empty, because a string has no fields.
 fn text(path: &[&str]) -> Option<Field<Text>> {
     if path.is_empty() { Field::text(|text: &Text| text) } else { None }
@@ -381,5 +227,66 @@ fn address(path: &[&str]) -> Option<Field<ServiceAddress>> {
         ["Address"] => Field::text(|address: &ServiceAddress| &address.address),
         ["Port"] => Field::number(|address: &ServiceAddress| address.port.into()),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::filter::Filter;
+
+    fn invalid<S: Shape>(text: &str) -> String {
+        let fault = Filter::<S>::parse(text).err().expect(text).to_string();
+        fault
+            .strip_prefix("Failed to create boolean expression evaluator: ")
+            .expect("the error begins with the prefix")
+            .into()
+    }
+
+    #[test]
+    fn errors_have_the_text_of_consul() {
+        let table = [
+            ("Foo == 1", r#"Selector "Foo" is not valid"#),
+            ("serviceName == 1", r#"Selector "serviceName" is not valid"#),
+            ("ServiceName.x == 1", r#"Selector "ServiceName.x" is not valid"#),
+            (r#"NodeMeta["a-b"].c == 1"#, r#"Selector "NodeMeta.a-b.c" is not valid"#),
+            ("ServicePeerName == x", r#"Selector "ServicePeerName" is not valid"#),
+            ("ServiceTags == x", r#"Invalid match operator "Equal" for selector "ServiceTags""#),
+            ("ServiceTags matches x", r#"Invalid match operator "Matches" for selector "ServiceTags""#),
+            ("ServiceName is empty", r#"Invalid match operator "Is Empty" for selector "ServiceName""#),
+            ("Node is not empty", r#"Invalid match operator "Is Not Empty" for selector "Node""#),
+            ("ServiceWeights != 1", r#"Invalid match operator "Not Equal" for selector "ServiceWeights""#),
+            ("8 not in ServicePort", r#"Invalid match operator "Not In" for selector "ServicePort""#),
+            ("8 in ServicePort", r#"Invalid match operator "In" for selector "ServicePort""#),
+            (
+                "ServicePort not matches 8",
+                r#"Invalid match operator "Not Matches" for selector "ServicePort""#,
+            ),
+            (
+                "ServicePort == abc",
+                r#"Failed to coerce value "abc" for selector "ServicePort": strconv.ParseInt: parsing "abc": invalid syntax"#,
+            ),
+            (
+                "ServicePort == 80.5",
+                r#"Failed to coerce value "80.5" for selector "ServicePort": strconv.ParseInt: parsing "80.5": invalid syntax"#,
+            ),
+            (
+                "ServicePort == 9223372036854775808",
+                r#"Failed to coerce value "9223372036854775808" for selector "ServicePort": strconv.ParseInt: parsing "9223372036854775808": value out of range"#,
+            ),
+            (
+                "ServiceEnableTagOverride == yes",
+                r#"Failed to coerce value "yes" for selector "ServiceEnableTagOverride": strconv.ParseBool: parsing "yes": invalid syntax"#,
+            ),
+            (
+                "ServiceName matches `[`",
+                r#"Failed to compile regular expression "[": error parsing regexp: unclosed character class"#,
+            ),
+        ];
+        for (text, fault) in table {
+            assert_eq!(invalid::<CatalogService>(text), fault, "{text}");
+        }
+        assert!(invalid::<HealthService>("Foo.Bar == x").contains("Selector \"Foo.Bar\""));
+        assert!(invalid::<HealthService>("Service.Proxy == x").contains("operator \"Equal\""));
     }
 }

@@ -1,4 +1,4 @@
-//! Creates and signs certificates for agents.
+//! Creates and signs certificates. The caller provides the time, and stores the results.
 
 use std::{fmt::Write, net::IpAddr, sync::Arc};
 

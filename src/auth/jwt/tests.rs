@@ -9,7 +9,7 @@ use ring::{
 use serde_json::{Value, json};
 
 use super::{keys::Key, *};
-use crate::http::filter::Filter;
+use crate::filter::Filter;
 
 /// Seconds since 1970.
 const NOW: i64 = 1_800_000_000;

@@ -9,10 +9,8 @@ mod keys;
 
 use serde_json::Value;
 
-use crate::http::{
-    filter::LoginClaims,
-    json::{Malformed, Object},
-};
+use super::claims::LoginClaims;
+use crate::http::json::{Malformed, Object};
 
 pub use cache::LoginKeys;
 pub use fetch::keys;

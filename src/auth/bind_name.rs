@@ -4,7 +4,7 @@
 ///
 /// # Errors
 /// Returns line and column of the first variable without a value.
-pub fn fill(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
+pub fn fill_bind_name(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
     let mut filled = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find("${") {
@@ -43,7 +43,7 @@ mod tests {
             ("${nope}", Err("1:3: unknown variable accessed: nope")),
             ("é${value.user", Err("1:4: expected '}' after the variable")),
         ] {
-            assert_eq!(fill(text, value), expected.map(Into::into).map_err(Into::into), "{text}");
+            assert_eq!(fill_bind_name(text, value), expected.map(Into::into).map_err(Into::into), "{text}");
         }
     }
 }

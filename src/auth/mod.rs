@@ -1,0 +1,12 @@
+//! Logins: a client presents a JWT of an identity provider, and gets a token. This module knows no protocol, so each
+//! API only decodes the request and encodes the token.
+
+mod bind_name;
+mod claims;
+mod jwt;
+mod login;
+
+pub use bind_name::fill_bind_name;
+pub use claims::LoginClaims;
+pub use jwt::{JwtConfig, LoginKeys, keys as fetch_keys};
+pub use login::{Login, LoginError, check_logins};
