@@ -69,3 +69,6 @@ pub mod syntax;
 mod task;
 pub mod telemetry;
 mod threads;
+
+#[cfg(any(test, fuzzing))]
+pub use auth::fuzz as auth_fuzz;

@@ -62,4 +62,4 @@ pub use proxy::{Key, PROXY, Shape, decode_proxy};
 pub use serve::{BindError, Server, UnixError};
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
 #[cfg(any(test, fuzzing))]
-pub use v1::fuzz;
+pub use {filter::fuzz as filter_fuzz, v1::fuzz};

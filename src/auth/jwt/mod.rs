@@ -5,6 +5,8 @@
 
 mod cache;
 mod fetch;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod keys;
 
 use serde_json::Value;

@@ -1,14 +1,7 @@
-//! Fuzz test for filters. It writes random expressions as text, parses them and compares the selected records with
-//! those that a simple evaluation of the JSON response selects. Mutated expressions must not panic. `LICTOR_FUZZ_SECS`
-//! sets the duration (default 1) and `LICTOR_FUZZ_SEED` the seed.
+//! Fuzz target for filters. It also writes random expressions as text, parses them and compares the selected records
+//! with those that a simple evaluation of the JSON response selects.
 
-#![allow(clippy::disallowed_methods, reason = "the clock only limits the duration of the test")]
-
-use std::{
-    env,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
 use fastrand::Rng;
 use serde_json::Value;
@@ -24,30 +17,45 @@ use crate::{
     http::encode::{self, Json},
 };
 
+/// Parses an expression for several kinds of records, and evaluates it.
+pub fn expression(input: &[u8]) -> bool {
+    let (text, mut random) = (String::from_utf8_lossy(input), Rng::with_seed(crc32fast::hash(input).into()));
+    if random.u8(..32) == 0 {
+        test_random_filters(&mut random);
+    }
+    let instance = instance(&mut random);
+    check::<CatalogService>(&text, &instance)
+        | check::<HealthService>(&text, &instance)
+        | check::<NodeRecord>(&text, &instance.node)
+}
+
+/// Returns whether an expression is valid. If so, it must select the same when it is stored, and the opposite after `not`.
+fn check<S: Shape>(text: &str, record: &S::Record) -> bool {
+    let Ok(matches) = Filter::<S>::parse(text).map(|filter| filter.matches(record)) else { return false };
+    assert_eq!(Filter::<S>::parse_stored(text).map(|filter| filter.matches(record)), Ok(matches));
+    // The longer expression may exceed a limit.
+    if let Ok(opposite) = Filter::<S>::parse_deferred(&format!("not ({text})")) {
+        assert_ne!(opposite.matches(record), matches);
+    }
+    true
+}
+
 #[test]
 fn filters_select_the_same_records_as_an_evaluation_of_the_json() {
-    let number = |name: &str| env::var(name).ok().and_then(|number| number.parse().ok());
-    let seed = number("LICTOR_FUZZ_SEED").unwrap_or_else(|| fastrand::u64(..));
-    println!("LICTOR_FUZZ_SEED={seed}");
-    let mut random = Rng::with_seed(seed);
-    let (mut matched, mut all) = (0_u64, 0_u64);
-    let end = Instant::now() + Duration::from_secs(number("LICTOR_FUZZ_SECS").unwrap_or(1));
-    while Instant::now() < end || all < 2000 {
-        let instance = instance(&mut random);
-        let test_filter = [
-            test_filter::<CatalogService>(&mut random, CATALOG, &instance, |json, instance| {
-                encode::service_node(json, &instance.node, &instance.service);
-            }),
-            test_filter::<HealthService>(&mut random, HEALTH, &instance, encode::instance),
-            test_filter::<NodeRecord>(&mut random, NODE, &instance.node, encode::node),
-        ];
-        all += 3;
-        matched += test_filter.into_iter().map(u64::from).sum::<u64>();
-    }
-    assert!(
-        matched > all / 10 && matched < all * 9 / 10,
-        "some records match and some do not: {matched} of {all}"
-    );
+    let mut random = Rng::with_seed(1);
+    let matched = (0..700).flat_map(|_| test_random_filters(&mut random)).filter(|matches| *matches).count();
+    assert!((210..1890).contains(&matched), "some records match and some do not: {matched} of 2100");
+}
+
+fn test_random_filters(random: &mut Rng) -> [bool; 3] {
+    let instance = instance(random);
+    [
+        test_filter::<CatalogService>(random, CATALOG, &instance, |json, instance| {
+            encode::service_node(json, &instance.node, &instance.service);
+        }),
+        test_filter::<HealthService>(random, HEALTH, &instance, encode::instance),
+        test_filter::<NodeRecord>(random, NODE, &instance.node, encode::node),
+    ]
 }
 
 /// Paths in a JSON response with the kind of their value. `*` is any key of a map, present or not.
@@ -115,9 +123,6 @@ fn test_filter<S: Shape>(
     let json = serde_json::from_slice(&json.into_bytes()).expect("the encoder writes valid JSON");
     let matched = filter.matches(record);
     assert_eq!(matched, evaluate(&tree, &json), "{text} of {json}");
-    if let Ok(filter) = Filter::<S>::parse(&mutate(random, &text)) {
-        filter.matches(record);
-    }
     matched
 }
 
@@ -189,19 +194,6 @@ fn to_text(random: &mut Rng, tree: &Tree) -> String {
             }
         }
     }
-}
-
-fn mutate(random: &mut Rng, text: &str) -> String {
-    const PIECES: &[&str] =
-        &["(", ")", "not ", " in ", "\"", "`", "[", "]", ".", "0", "\\x", "é", " ", "is", "\0"];
-    let mut chars: Vec<String> = text.chars().map(String::from).collect();
-    for _ in 0..random.usize(1..4) {
-        let at = random.usize(..=chars.len());
-        let to = random.usize(at..=chars.len().min(at + 5));
-        let piece = PIECES[random.usize(..PIECES.len())].to_string();
-        chars.splice(at..to, [piece]);
-    }
-    chars.concat()
 }
 
 /// Evaluates an expression on a JSON response, in the simplest way.

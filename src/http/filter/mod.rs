@@ -1,7 +1,7 @@
 //! The fields that the parameter `filter` can select from the members of a gossip pool.
 
-#[cfg(test)]
-mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 
 use std::net::SocketAddr;
 

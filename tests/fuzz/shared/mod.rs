@@ -48,6 +48,12 @@ pub const TARGETS: &[Target] = &[
         words: "\x07service|\x04_tcp",
     },
     Target { name: "dns_response", body: dns::response, seeds: || files("corpus/replies"), words: "\x03www" },
+    Target {
+        name: "filter",
+        body: lictor::http::filter_fuzz::expression,
+        seeds: || paragraphs("filter"),
+        words: "(|)|not|in|and|or|`|[|]|.|0|0x7|\\x|\\u|is|empty|matches|contains|==|!=|/|~1|Meta",
+    },
     Target { name: "gossip", body: gossip::message, seeds: gossip::seeds, words: "node-0|dc" },
     Target {
         name: "http_body",
@@ -58,6 +64,12 @@ pub const TARGETS: &[Target] = &[
             r#""Service":{"Service":"a"}|"Node":"oak",|{"KV":{"Verb":"set","Key":"a"}},|"lock"|"NodeChecks":[],|"#,
             r#""consul-x":"1"|${match(1)}|${"#
         ),
+    },
+    Target {
+        name: "jwt",
+        body: lictor::auth_fuzz::jwt,
+        seeds: || paragraphs("jwt"),
+        words: r#".|=|null|[]|"-1s"|"RS256"|"none"|"HS256"|9223372036854775807|-9e18|"/a/0"|"EC"|"RSA"|"oct"|${value.user}|$${"#,
     },
     Target {
         name: "local_files",
