@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     catalog::Secret,
-    cluster::Cluster,
+    cluster::{AgentTokens, Cluster, Server},
     dns::{self, ForwardError, ForwardedQuery, ForwardedResponse},
     http::Pending,
     rpc::{self, CallError, DnsRequest, DnsResponse, Failure},
@@ -72,28 +72,29 @@ impl DatacenterForward {
     /// Returns the token with which another datacenter answers a query. It is empty if the token is valid only in this
     /// datacenter. A prepared query with such a token is executed without a token.
     fn token_elsewhere(&self, query: &mut ForwardedQuery) -> Secret {
-        let cluster = &self.cluster;
+        let tokens = self.cluster.token_resolver();
         if let Some(prepared) = query.prepared_query.as_mut().filter(|prepared| !prepared.token.is_empty()) {
-            let token = cluster.token_elsewhere(Secret(prepared.token.clone()));
+            let token = tokens.for_other_datacenters(Secret(prepared.token.clone()));
             if token.0.is_empty() {
                 Arc::make_mut(prepared).token = token.0.clone();
                 return token;
             }
         }
-        cluster.token_elsewhere(query.token.take().unwrap_or_else(|| cluster.tokens().dns()))
+        tokens.for_other_datacenters(query.token.take().unwrap_or_else(|| tokens.agent_tokens().dns()))
     }
 }
 
 /// Finds what the tokens of other agents and of prepared queries may read on this server.
 pub struct TokenCatalogs {
-    pub cluster: Arc<Cluster>,
+    pub server: Arc<Server>,
+    pub tokens: AgentTokens,
 }
 
 impl dns::TokenCatalogs for TokenCatalogs {
     fn find(&self, token: Secret) -> dns::PendingCatalog {
-        let cluster = self.cluster.clone();
+        let server = self.server.clone();
         Box::pin(async move {
-            match cluster.catalog_for(&token).await {
+            match server.catalog_for(&token).await {
                 Ok(catalog) => Ok(Some(catalog)),
                 Err(Failure::NoLeader) => Ok(None),
                 Err(error) => Err(error.to_string()),
@@ -102,7 +103,7 @@ impl dns::TokenCatalogs for TokenCatalogs {
     }
 
     fn is_own(&self, token: &Secret) -> bool {
-        self.cluster.tokens().dns() == *token
+        self.tokens.dns() == *token
     }
 }
 

@@ -96,11 +96,11 @@ impl Agent for Shared {
     }
 
     fn unconfirmed(&self) -> Vec<Text> {
-        self.cluster.unconfirmed()
+        self.cluster.server().map(|server| server.unconfirmed()).unwrap_or_default()
     }
 
     fn confirm_failed(&self, node: Option<&str>) -> usize {
-        self.cluster.confirm_failed(node)
+        self.cluster.server().map_or(0, |server| server.confirm_failed(node))
     }
 
     fn keyring(&self, operation: KeyOperation, scope: KeyScope) -> Pending<'_, Vec<KeyReport>> {

@@ -24,7 +24,7 @@ use crate::{
     gossip::{self, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, Timing, UserEvent},
     http::{self, AgentEvent},
     local::Registrations,
-    raft::{Leadership, Raft},
+    raft::Leadership,
     telemetry::Counter,
 };
 
@@ -231,11 +231,8 @@ impl Membership {
             return;
         }
         let own = self.address();
-        if joining
-            .join_until_success(&self.pool, "LAN", own, stop, || cluster.set_joining(false))
-            .await
-            .is_err()
-        {
+        let tried = || cluster.server().into_iter().for_each(|server| server.set_joining(false));
+        if joining.join_until_success(&self.pool, "LAN", own, stop, tried).await.is_err() {
             tracing::error!(error = "agent: max join LAN retry exhausted, exiting", "Retry join failed");
             return self.join_failed.cancel();
         }
@@ -267,10 +264,10 @@ impl Membership {
     /// Sends an event when this server begins to lead, and whenever a snapshot has replaced the catalog while it leads.
     /// All agents then compare their registrations with the catalog.
     async fn announce_leader(&self, cluster: &Cluster) {
-        let Some(mut leadership) = cluster.raft().map(Raft::leadership) else { return };
-        let mut announced = None;
+        let Some(raft) = cluster.raft() else { return };
+        let (mut leadership, mut announced) = (raft.leadership(), None);
         loop {
-            let replaced = cluster.subscribe(vec![Topic::Everything]);
+            let replaced = raft.subscribe(vec![Topic::Everything]);
             let term = match *leadership.borrow_and_update() {
                 Leadership::Leads { term } => Some(term),
                 _ => None,

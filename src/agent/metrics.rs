@@ -49,7 +49,8 @@ impl Shared {
     pub(super) fn prometheus_text(&self, catalog: &View) -> Option<String> {
         let metrics = || {
             let mut metrics = self.read_metrics(Summary::read);
-            metrics.extend(self.cluster.service_metrics(catalog));
+            metrics
+                .extend(self.cluster.server().into_iter().flat_map(|server| server.service_metrics(catalog)));
             metrics
         };
         self.metrics.telemetry.prometheus_text(metrics)

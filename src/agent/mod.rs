@@ -167,8 +167,11 @@ impl Agent {
         )
         .await?;
         let (cluster, cluster_tasks) = opened;
-        cluster.follow_admission(membership.pool.admitted());
-        cluster.configure_autopilot(settings.autopilot);
+        cluster.admission().follow(membership.pool.admitted());
+        if let Some(server) = cluster.server() {
+            settings.autopilot.into_iter().for_each(|autopilot| server.configure_autopilot(autopilot));
+            server.set_joining(!pool.joining.addresses.is_empty());
+        }
         let token_file =
             data_dir.filter(|_| settings.saves_tokens).map(|folder| folder.join("acl-tokens.json"));
         cluster.tokens().open(take(&mut reloadable.tokens), token_file).await;
@@ -178,12 +181,13 @@ impl Agent {
             reloadable.http.coordinates,
             &encryption,
             state_dir,
-            cluster.catalog().datacenter_id(),
+            cluster.raft().and_then(|raft| raft.catalog().datacenter_id()),
             services.clone(),
         )?;
         let (wan, wan_task) = wan.unzip();
         let (results, results_queue) = mpsc::channel(CHECK_RESULTS_MAX);
-        let runner = Runner::new(settings.checks, results, identity.node_name.clone(), cluster.clone());
+        let runner =
+            Runner::new(settings.checks, results, identity.node_name.clone(), cluster.alias_targets());
         runner.set_tls(resources.tls.clone());
         let metrics = Metrics {
             telemetry: Telemetry::new(&reloadable.telemetry, &identity.node_name),
@@ -222,7 +226,6 @@ impl Agent {
             datacenters.set_joining(true);
         }
         let (dns_handler, https_dns) = shared.serve_dns(listeners.dns, &mut tasks, &services);
-        shared.cluster.set_joining(!pool.joining.addresses.is_empty());
         shared.cluster.start(&mut tasks, &services);
         shared.registrations.set(reloadable.local, &reloadable.node_meta);
         let storage_thread = shared.registrations.start(storage_files);
@@ -346,7 +349,10 @@ impl Agent {
     /// Stops all parts in order: first DNS and HTTP, then the checks, then the files, and finally Raft or
     /// RPC. A leader first transfers its leadership.
     pub async fn stop(mut self) {
-        self.shared.cluster.transfer_leadership().await;
+        let server = self.shared.cluster.server();
+        if let Some(server) = server {
+            server.transfer_leadership().await;
+        }
         self.services.cancel();
         let all = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(STOP_LIMIT, all).await.is_err() {
@@ -356,7 +362,9 @@ impl Agent {
         if tokio::time::timeout(STOP_LIMIT, self.cluster_tasks.stop()).await.is_err() {
             tracing::warn!("Raft or RPC did not stop in time");
         }
-        if tokio::time::timeout(STOP_LIMIT, self.shared.cluster.finish_snapshots()).await.is_err() {
+        if let Some(server) = server
+            && tokio::time::timeout(STOP_LIMIT, server.finish_snapshots()).await.is_err()
+        {
             tracing::warn!("a snapshot was still being saved or restored when the agent stopped");
         }
     }
@@ -435,14 +443,16 @@ impl Shared {
             tasks.spawn_boxed(freshness::follow_replica(state, settings, freshness.clone(), stop.clone()));
         }
         let has_acls = self.cluster.acls().is_some();
-        let catalog = match has_acls && is_server {
-            true => self.publish_permitted(tasks, stop),
+        let (catalog, token_catalogs) = match self.cluster.server().filter(|_| has_acls) {
+            Some(server) => {
+                let permitted = raft::Published::default();
+                tasks.spawn_boxed(server.clone().publish_permitted(permitted.clone(), stop.clone()));
+                let (server, tokens) = (server.clone(), self.cluster.tokens().clone());
+                (permitted, Some(Arc::new(forward::TokenCatalogs { server, tokens }) as _))
+            }
             // The replica of a client agent has only what its token may read.
-            false => self.cluster.published(),
+            None => (self.cluster.published(), None),
         };
-        let token_catalogs = (has_acls && is_server).then(|| {
-            Arc::new(forward::TokenCatalogs { cluster: self.cluster.clone() }) as Arc<dyn dns::TokenCatalogs>
-        });
         let published = dns::Published {
             catalog,
             settings: self.settings.dns.clone(),
@@ -477,13 +487,6 @@ impl Shared {
         (handler, Arc::new(https_queries))
     }
 
-    /// Starts to publish the part of the catalog that the token for DNS of this agent may read.
-    fn publish_permitted(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) -> raft::Published {
-        let published = raft::Published::default();
-        tasks.spawn_boxed(self.cluster.clone().publish_permitted(published.clone(), stop.clone()));
-        published
-    }
-
     /// Starts to answer HTTP requests, and on a server also requests of other agents.
     fn serve_api(
         self: &Arc<Self>,
@@ -502,9 +505,9 @@ impl Shared {
             self.settings.http.clone(),
             stop.clone(),
         ));
-        if let Some(rpc) = rpc {
-            let (http_handler, cluster) = (http.forward_handler(api.clone()), self.cluster.clone());
-            let handler = Arc::new(rpc_handler::RpcHandler::new(cluster, http_handler, dns_handler));
+        if let (Some(rpc), Some(server)) = (rpc, self.cluster.server().cloned()) {
+            let (http, cluster) = (http.forward_handler(api.clone()), self.cluster.clone());
+            let handler = Arc::new(rpc_handler::RpcHandler { cluster, server, http, dns: dns_handler });
             let (limits, stop) = (self.settings.rpc_limits.clone(), stop.clone());
             tasks.spawn_boxed(async move {
                 if let Err(error) = rpc.run(handler, limits, stop).await {

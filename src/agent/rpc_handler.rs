@@ -3,12 +3,10 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use bytes::Bytes;
-
 use crate::{
     acl::{Operation, Resource, Right},
     catalog::{Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text, View},
-    cluster::{Cluster, Sender},
+    cluster::{Cluster, Sender, Server, TokenScope},
     dns::{self, ForwardedQuery},
     http::ForwardHandler,
     rpc::{
@@ -19,26 +17,21 @@ use crate::{
 };
 
 pub struct RpcHandler {
-    cluster: Arc<Cluster>,
-    http: ForwardHandler,
-    dns: dns::ForwardHandler,
-}
-
-impl RpcHandler {
-    pub fn new(cluster: Arc<Cluster>, http: ForwardHandler, dns: dns::ForwardHandler) -> Self {
-        RpcHandler { cluster, http, dns }
-    }
+    pub cluster: Arc<Cluster>,
+    pub server: Arc<Server>,
+    pub http: ForwardHandler,
+    pub dns: dns::ForwardHandler,
 }
 
 impl rpc::Handler for RpcHandler {
     fn node(self: Arc<Self>, name: Text, token: Secret) -> Pending<Result<Option<Arc<NodeEntry>>, Failure>> {
         Box::pin(async move {
-            if self.cluster.lags_behind_leader() {
+            if self.server.lags_behind_leader() {
                 // The agent would compare its registrations with outdated ones. It tries another server.
                 return Err(Failure::NoLeader);
             }
-            let catalog = self.cluster.catalog();
-            let authorization = self.cluster.authorize(&token).await?;
+            let catalog = self.server.raft().catalog();
+            let authorization = self.cluster.token_resolver().authorize(&token, TokenScope::Catalog).await?;
             Ok(View::new(catalog, authorization).node_with_permitted_services(&name))
         })
     }
@@ -55,7 +48,7 @@ impl rpc::Handler for RpcHandler {
             }
         };
         let sender = if forwarded { Sender::Server } else { Sender::ClientAgent };
-        Box::pin(async move { Ok(self.cluster.propose_for(sender, command, token.as_ref()).await?) })
+        Box::pin(async move { Ok(self.server.propose_for(sender, command, token.as_ref()).await?) })
     }
 
     fn http(
@@ -88,7 +81,9 @@ impl rpc::Handler for RpcHandler {
         token: Secret,
     ) -> Pending<Result<(), Failure>> {
         Box::pin(async move {
-            if let Some(authorization) = self.cluster.authorize(&token).await? {
+            if let Some(authorization) =
+                self.cluster.token_resolver().authorize(&token, TokenScope::Catalog).await?
+            {
                 authorization.check(&Right::new(Resource::Node, Operation::Write, &*coordinate.node))?;
             }
             self.cluster.update_coordinate(coordinate);
@@ -97,19 +92,19 @@ impl rpc::Handler for RpcHandler {
     }
 
     fn token(self: Arc<Self>, request: TokenRequest) -> Pending<Result<TokenResponse, Failure>> {
-        Box::pin(async move { self.cluster.describe_token(request).await })
+        Box::pin(async move { self.cluster.token_resolver().describe(request).await })
     }
 
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
-        self.cluster.feed_replica(request)
+        self.server.feed_replica(request)
     }
 
     fn describe(self: Arc<Self>) -> Pending<Result<Description, Failure>> {
-        Box::pin(std::future::ready(self.cluster.describe()))
+        Box::pin(std::future::ready(Ok(self.server.describe())))
     }
 
     fn follow(self: Arc<Self>, request: FollowRequest) -> Pending<Result<FollowResponse, Failure>> {
-        Box::pin(std::future::ready(self.cluster.follow(&request)))
+        Box::pin(std::future::ready(Ok(self.server.follow(&request))))
     }
 
     fn identity(&self) -> Option<Arc<ServerIdentity>> {
@@ -117,22 +112,10 @@ impl rpc::Handler for RpcHandler {
     }
 
     fn raft_connection(self: Arc<Self>) -> Box<dyn RaftConnection> {
-        match self.cluster.raft() {
-            Some(raft) => Box::new(raft.answer_connection()),
-            None => Box::new(NoRaftConnection),
-        }
+        Box::new(self.server.raft().answer_connection())
     }
 
     fn is_server(&self, address: IpAddr) -> bool {
         self.cluster.rpc().is_server(address)
-    }
-}
-
-/// Rejects Raft's requests on a client agent.
-struct NoRaftConnection;
-
-impl RaftConnection for NoRaftConnection {
-    fn answer(&mut self, _: Bytes) -> Pending<Result<Bytes, String>> {
-        Box::pin(std::future::ready(Err("this agent is not a server".into())))
     }
 }

@@ -133,14 +133,18 @@ impl Shared {
     /// Leaves the datacenter: transfers leadership, leaves the gossip pools, and waits until the other agents know.
     /// Returns `false` if they do not know in time; they then detect a failure instead.
     pub async fn leave_datacenter(&self) -> bool {
-        self.cluster.transfer_leadership().await;
+        if let Some(server) = self.cluster.server() {
+            server.transfer_leadership().await;
+        }
         let wan = async {
             if let Some(wan) = &self.wan {
                 wan.leave().await;
             }
         };
         let (left, ()) = tokio::join!(self.membership.leave(), wan);
-        self.cluster.wait_for_removal().await;
+        if let Some(server) = self.cluster.server() {
+            server.wait_for_removal().await;
+        }
         left
     }
 }

@@ -5,6 +5,7 @@
 use std::{collections::HashMap, fs, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use tokio::{
+    sync::watch,
     task::JoinHandle,
     time::{sleep, timeout},
 };
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::{
     catalog::{Coordinate, Text, fold},
-    cluster::{Cluster, Identity, RemoteServer},
+    cluster::{Cluster, Datacenters, Identity, RemoteServer},
     gossip::{
         self, BindError, DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags,
     },
@@ -124,12 +125,13 @@ pub async fn run(
     stop: CancellationToken,
 ) {
     let rest = async {
+        let Some(server) = cluster.server() else { return };
         // Other servers reject this one until its tags contain the ID of its datacenter.
-        wan.announce_datacenter(cluster.wait_for_datacenter_id().await).await;
+        wan.announce_datacenter(server.wait_for_datacenter_id().await).await;
         tokio::join!(
             wan.join(&settings, &join_failed, &stop),
-            wan.add_own_servers(&cluster, &settings),
-            wan.follow_datacenters(&cluster, &agent_tls),
+            wan.add_own_servers(cluster.members(), server.datacenters(), &settings),
+            wan.follow_datacenters(server.datacenters(), &agent_tls),
             membership::log_changes(&wan.pool, &wan.name, &wan.counters, None, || {}),
         );
         // After this server has left the pool, the agent continues until `stop`.
@@ -169,17 +171,20 @@ impl Wan {
     }
 
     /// Adds the other servers of this datacenter to the pool whenever one of them is missing.
-    async fn add_own_servers(&self, cluster: &Cluster, settings: &PoolSettings) {
-        let (mut own, mut all) = (cluster.members(), self.pool.members());
+    async fn add_own_servers(
+        &self,
+        mut own: watch::Receiver<Members>,
+        datacenters: &Datacenters,
+        settings: &PoolSettings,
+    ) {
+        let mut all = self.pool.members();
         let (mut pause, mut has_warned) = (ADD_PAUSE, false);
         loop {
             let missing = missing_servers(&own.borrow_and_update(), &all.borrow_and_update(), &self.identity);
             if missing.is_empty() {
                 pause = ADD_PAUSE;
                 // The other servers know all datacenters, and there are no others to join.
-                if let (Some(datacenters), true) =
-                    (cluster.datacenters(), settings.joining.addresses.is_empty())
-                {
+                if settings.joining.addresses.is_empty() {
                     datacenters.set_joining(false);
                 }
                 tokio::select! {
@@ -204,8 +209,7 @@ impl Wan {
     }
 
     /// Publishes the servers of the other datacenters, and how far away they are.
-    async fn follow_datacenters(&self, cluster: &Cluster, agent_tls: &rpc::AgentTls) {
-        let Some(datacenters) = cluster.datacenters() else { return };
+    async fn follow_datacenters(&self, datacenters: &Datacenters, agent_tls: &rpc::AgentTls) {
         let mut members = self.pool.members();
         let mut is_connected = false;
         loop {

@@ -55,6 +55,7 @@ impl Login {
     /// Verifies the JWT, and creates a token with the rights from the binding rules. Only the leader can do this.
     pub async fn run(&self, cluster: &Cluster, keys: &LoginKeys) -> Result<Arc<Token>, LoginError> {
         check_logins(cluster)?;
+        let server = cluster.server().ok_or(LoginError::NoTokens)?;
         let catalog = || cluster.read_source().catalog();
         let refused = |refusal| LoginError::Refused(Refusal::Acl(refusal));
         let unknown = || refused(AclRefusal::NoAuthMethodAtLogin(self.auth_method.as_str().into()));
@@ -74,7 +75,8 @@ impl Login {
             accessor,
             secret: Secret(Uuid::new_v4().to_string().into()),
             description: self.description(),
-            is_local: *method.token_locality != *"global" || cluster.primary_datacenter() != datacenter,
+            is_local: *method.token_locality != *"global"
+                || cluster.token_resolver().primary_datacenter() != datacenter,
             auth_method: method.name.clone(),
             expires_at: Some(method.token_ttl_nanos)
                 .filter(|ttl| *ttl > 0)
@@ -82,7 +84,7 @@ impl Login {
             now,
             ..bound
         };
-        let reply = cluster.propose_as_leader(Command::Acl(AclWrite::Login(token.into()))).await?;
+        let reply = server.propose_as_leader(Command::Acl(AclWrite::Login(token.into()))).await?;
         reply.map_err(LoginError::Refused)?;
         catalog().token(accessor).cloned().ok_or_else(|| refused(AclRefusal::NotFound))
     }

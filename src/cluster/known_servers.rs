@@ -4,35 +4,33 @@ use std::{collections::HashSet, net::SocketAddr, sync::Arc};
 
 use tokio_util::sync::CancellationToken;
 
-use super::{Cluster, identity::Identity, server_member::server_members};
+use super::{identity::Identity, server_member::server_members, state::Cluster};
 use crate::{
     gossip::{Member, Members, Status},
     rpc::Address,
 };
 
-impl Cluster {
-    /// Updates the list of other servers whenever the members change, until `stop`.
-    pub async fn follow_servers(self: Arc<Self>, stop: CancellationToken) {
-        let mut members = self.members.clone();
-        loop {
-            let known = members.borrow_and_update().clone();
-            let servers = other_servers(&known, &self.identity);
-            if self.rpc.update(&servers, known.len()) {
-                tracing::info!(servers = servers.len(), "found a server");
-                self.servers_changed();
-            }
-            if let Some(server) = self.server() {
-                let members = server_members(&known, &self.identity.datacenter);
-                let present = members.values().filter(|member| member.status != Status::Left);
-                let addresses: HashSet<SocketAddr> = present.map(|member| member.address).collect();
-                server.lanes.retain(|address| addresses.contains(&address));
-            }
-            match stop.run_until_cancelled(members.changed()).await {
-                Some(Ok(())) => {}
-                // Gossip has ended. Keep the servers that are known.
-                Some(Err(_)) => return stop.cancelled().await,
-                None => return,
-            }
+/// Updates the list of other servers whenever the members change, until `stop`.
+pub async fn follow_servers(cluster: Arc<Cluster>, stop: CancellationToken) {
+    let mut members = cluster.members.clone();
+    loop {
+        let known = members.borrow_and_update().clone();
+        let servers = other_servers(&known, &cluster.identity);
+        if cluster.rpc.update(&servers, known.len()) {
+            tracing::info!(servers = servers.len(), "found a server");
+            cluster.servers_changed();
+        }
+        if let Some(server) = cluster.server() {
+            let members = server_members(&known, &cluster.identity.datacenter);
+            let present = members.values().filter(|member| member.status != Status::Left);
+            let addresses: HashSet<SocketAddr> = present.map(|member| member.address).collect();
+            server.lanes.retain(|address| addresses.contains(&address));
+        }
+        match stop.run_until_cancelled(members.changed()).await {
+            Some(Ok(())) => {}
+            // Gossip has ended. Keep the servers that are known.
+            Some(Err(_)) => return stop.cancelled().await,
+            None => return,
         }
     }
 }

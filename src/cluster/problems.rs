@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Cluster, leader::Fault};
+use super::{leader::Fault, state::Cluster};
 use crate::{catalog::Text, telemetry::Metric};
 
 /// A fault that needs the attention of an operator.
@@ -31,81 +31,78 @@ const CATALOG_AGE_MAX: Duration = Duration::from_secs(10);
 /// Age from which the replica of another datacenter lags. Its servers confirm it at least every 10 s.
 const REPLICA_AGE_MAX: Duration = Duration::from_secs(25);
 
-impl Cluster {
-    /// Returns the problems of this agent. It needs no other agent for this.
-    pub(crate) fn own_problems(&self) -> Vec<Problem> {
-        let node = &self.identity.node_name;
-        let mut problems = Vec::new();
-        if self.has_expired_certificate() {
+/// Returns the problems of this agent. It needs no other agent for this.
+pub(crate) fn own(cluster: &Cluster) -> Vec<Problem> {
+    let node = &cluster.identity.node_name;
+    let mut problems = Vec::new();
+    if cluster.rpc.connector().tls.as_ref().is_some_and(|tls| tls.has_expired_certificate()) {
+        problems.push(Problem::of_certificate(node));
+    }
+    if cluster.raft().is_some_and(|raft| raft.is_disk_full()) {
+        problems.push(Problem::of_server(node, Fault::DiskFull));
+    }
+    let lags = own_lag(cluster).into_iter().chain(lags_of_other_datacenters(cluster));
+    problems.extend(lags.map(|text| Problem { kind: REPLICA, node: node.clone(), text }));
+    problems
+}
+
+/// Returns the problems of this agent. On the leader, it adds those of the other servers and of the datacenter.
+pub(crate) fn known(cluster: &Cluster) -> Vec<Problem> {
+    let mut problems = own(cluster);
+    let Some(server) = cluster.server().filter(|server| server.raft().is_leader()) else { return problems };
+    let health = server.health();
+    for other in server.raft().servers().into_iter().filter(|other| other.id != server.raft().id()) {
+        let (health, node) = (health.get(&other.id), &other.peer.name);
+        if health.is_some_and(|health| health.has_expired_certificate) {
             problems.push(Problem::of_certificate(node));
         }
-        if self.raft().is_some_and(|raft| raft.is_disk_full()) {
-            problems.push(Problem::of_server(node, Fault::DiskFull));
+        let fault = health.map_or(Some(Fault::Silent), |health| health.fault);
+        problems.extend(fault.map(|fault| Problem::of_server(node, fault)));
+    }
+    let doubted = server.unconfirmed().len();
+    if doubted > 0 {
+        let text = format!(
+            "the leader doubts that members have failed, and DNS still returns {doubted} of them; see `lictor operator confirm-failed -list`"
+        );
+        problems.push(Problem { kind: MASS_FAILURE, node: Text::default(), text });
+    }
+    problems
+}
+
+pub(super) fn metrics(cluster: &Cluster) -> [Metric; KINDS.len()] {
+    let help = "Problems of this agent, by kind. The leader also counts those of the other servers and of the datacenter.";
+    let problems = known(cluster);
+    KINDS.map(|kind| {
+        let count = problems.iter().filter(|problem| problem.kind == kind).count();
+        Metric::gauge("lictor.problems", help, count as f64).with("kind", kind)
+    })
+}
+
+/// Describes how the catalog of this server, or the replica of this client agent, lags. `None` if it is current.
+fn own_lag(cluster: &Cluster) -> Option<String> {
+    let Some(client) = cluster.client() else {
+        let age = cluster.contact().age;
+        return (age > CATALOG_AGE_MAX).then(|| lag("the catalog of this server", age));
+    };
+    if client.connected_until().is_some_and(|until| until > Instant::now()) {
+        return None;
+    }
+    let state = *client.replica().state().borrow();
+    Some(match state.age().filter(|_| !state.is_unusable) {
+        Some(age) => lag("the replica of the catalog", age),
+        None => {
+            "this client agent has no replica of the catalog and reaches no server; `lictor info` says why"
+                .into()
         }
-        let lags = self.own_lag().into_iter().chain(self.lags_of_other_datacenters());
-        problems.extend(lags.map(|text| Problem { kind: REPLICA, node: node.clone(), text }));
-        problems
-    }
+    })
+}
 
-    /// Returns the problems of this agent. On the leader, it adds those of the other servers and of the datacenter.
-    pub(crate) fn known_problems(&self) -> Vec<Problem> {
-        let mut problems = self.own_problems();
-        let Some(server) = self.server().filter(|server| server.raft.is_leader()) else { return problems };
-        let health = server.health();
-        for other in server.raft.servers().into_iter().filter(|other| other.id != server.raft.id()) {
-            let (health, node) = (health.get(&other.id), &other.peer.name);
-            if health.is_some_and(|health| health.has_expired_certificate) {
-                problems.push(Problem::of_certificate(node));
-            }
-            let fault = health.map_or(Some(Fault::Silent), |health| health.fault);
-            problems.extend(fault.map(|fault| Problem::of_server(node, fault)));
-        }
-        let doubted = self.unconfirmed().len();
-        if doubted > 0 {
-            let text = format!(
-                "the leader doubts that members have failed, and DNS still returns {doubted} of them; see `lictor operator confirm-failed -list`"
-            );
-            problems.push(Problem { kind: MASS_FAILURE, node: Text::default(), text });
-        }
-        problems
-    }
-
-    pub(super) fn problem_metrics(&self) -> [Metric; KINDS.len()] {
-        let help = "Problems of this agent, by kind. The leader also counts those of the other servers and of the datacenter.";
-        let problems = self.known_problems();
-        KINDS.map(|kind| {
-            let count = problems.iter().filter(|problem| problem.kind == kind).count();
-            Metric::gauge("lictor.problems", help, count as f64).with("kind", kind)
-        })
-    }
-
-    pub(super) fn has_expired_certificate(&self) -> bool {
-        self.rpc.connector().tls.as_ref().is_some_and(|tls| tls.has_expired_certificate())
-    }
-
-    /// Describes how the catalog of this server, or the replica of this client agent, lags. `None` if it is current.
-    fn own_lag(&self) -> Option<String> {
-        let Some(replica) = self.replica() else {
-            let age = self.contact().age;
-            return (age > CATALOG_AGE_MAX).then(|| lag("the catalog of this server", age));
-        };
-        if self.connected_until().is_some_and(|until| until > Instant::now()) {
-            return None;
-        }
-        let state = *replica.state().borrow();
-        Some(match state.age().filter(|_| !state.is_unusable) {
-            Some(age) => lag("the replica of the catalog", age),
-            None => "this client agent has no replica of the catalog and reaches no server; `lictor info` says why".into(),
-        })
-    }
-
-    fn lags_of_other_datacenters(&self) -> impl Iterator<Item = String> {
-        self.datacenters.by_distance().into_iter().filter_map(|datacenter| {
-            let state = *datacenter.replica()?.state().borrow();
-            let age = state.age().filter(|age| *age > REPLICA_AGE_MAX && !state.is_unusable)?;
-            Some(lag(&format!("the replica of the datacenter {}", datacenter.name()), age))
-        })
-    }
+fn lags_of_other_datacenters(cluster: &Cluster) -> impl Iterator<Item = String> {
+    cluster.datacenters.by_distance().into_iter().filter_map(|datacenter| {
+        let state = *datacenter.replica()?.state().borrow();
+        let age = state.age().filter(|age| *age > REPLICA_AGE_MAX && !state.is_unusable)?;
+        Some(lag(&format!("the replica of the datacenter {}", datacenter.name()), age))
+    })
 }
 
 impl Problem {

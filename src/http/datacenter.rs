@@ -31,7 +31,9 @@ pub fn other_datacenter(route: &Route, call: &Call, sender: Sender) -> Option<Te
     let is_server = cluster.datacenters().is_some();
     // The handler reports a malformed body.
     let in_body = || is_server.then(|| call.body().ok()).flatten()?.text("Datacenter").ok()?.map(Text::from);
-    let primary_if = |is_wanted: bool| (is_server && is_wanted).then(|| cluster.primary_datacenter().clone());
+    let primary_if = |is_wanted: bool| {
+        (is_server && is_wanted).then(|| cluster.token_resolver().primary_datacenter().clone())
+    };
     let name = match route.datacenter_in {
         DatacenterIn::Nothing => None,
         DatacenterIn::Parameter | DatacenterIn::ParameterAtServer => parameter(),

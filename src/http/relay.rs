@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     catalog::Secret,
-    cluster::{Consistency, Datacenter, Place, Repeat, Rules, Sender, affects_all_calls},
+    cluster::{ClientAgent, Consistency, Datacenter, Place, Repeat, Rules, Sender, affects_all_calls},
     rpc::{self, CallError, HttpRequest},
 };
 
@@ -217,12 +217,14 @@ impl Relay {
 
     /// Whether a blocking query waits for a change of the replica on this client agent.
     fn waits_here(&self) -> bool {
-        self.is_in_replica && (self.router.api().cluster.follows_server() || self.may_read_copy())
+        self.is_in_replica
+            && (self.router.api().cluster.client().is_some_and(ClientAgent::follows_server)
+                || self.may_read_copy())
     }
 
     /// Whether this is a read that the replica on this client agent may answer if no server responds.
     fn may_read_copy(&self) -> bool {
-        let age = self.router.api().cluster.replica_age();
+        let age = self.router.api().cluster.client().and_then(ClientAgent::replica_age);
         let Consistency::Stale { max_age } = self.rules.consistency else { return false };
         self.is_in_replica && age.is_some_and(|age| age <= max_age)
     }
@@ -259,7 +261,7 @@ impl Relay {
     async fn run_elsewhere(mut self, datacenter: Arc<Datacenter>, stream: Option<Stream>) -> Outcome {
         self.request.datacenter = datacenter.name().clone();
         if let Some(token) = &self.unknown_token {
-            self.has_local_token = self.router.api().cluster.is_local_token(token).await?;
+            self.has_local_token = self.router.api().cluster.token_resolver().is_local(token).await?;
         }
         self.remove_local_token();
         let rpc = datacenter.rpc().clone();

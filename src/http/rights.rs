@@ -22,7 +22,7 @@ use crate::{
         Authorization, Caller, Command, Denied, OwnedRight, Reply, Secret, Status, Token, TokenError, fold,
     },
     check::Alias,
-    cluster::{Acls, AgentTokens, Resolution, TokenPurpose},
+    cluster::{Acls, AgentTokens, Resolution, TokenPurpose, TokenScope},
     local::{Change, ChangeError, Owner, Unknown},
     rpc::Failure,
 };
@@ -37,11 +37,7 @@ pub const FILTERED: &str = "x-consul-results-filtered-by-acls";
 impl Api {
     /// Returns what a caller may do, or how to find it out. `None` if access control is disabled.
     fn resolve(&self, caller: &Caller) -> Option<Resolution> {
-        let acls = self.cluster.acls()?;
-        if let Some(authorization) = self.cluster.recovery_authorization(&caller.token) {
-            return Some(Resolution::Known(Ok(authorization)));
-        }
-        Some(acls.resolve(&self.cluster.read_source().catalog(), &caller.token))
+        self.cluster.token_resolver().resolve(&caller.token, TokenScope::Agent)
     }
 
     /// Returns what a caller may do. `None` if access control is disabled.
@@ -49,10 +45,7 @@ impl Api {
     /// # Errors
     /// If the caller has sent an unknown or expired token.
     pub async fn authorize(&self, caller: &Caller) -> Result<Option<Authorization>, HttpError> {
-        match self.resolve(caller) {
-            Some(resolution) => Ok(Some(resolution.wait().await?)),
-            None => Ok(None),
-        }
+        Ok(self.cluster.token_resolver().authorize(&caller.token, TokenScope::Agent).await?)
     }
 
     /// Returns what a caller may do after its request has waited. `former` is what it could do before.
@@ -283,9 +276,9 @@ impl Call {
     pub async fn propose(&self, command: Command) -> Result<Reply, HttpError> {
         let cluster = &self.api.cluster;
         let Some(authorization) = &self.authorization else {
-            return Ok(cluster.propose_as_leader(command).await?);
+            return Ok(cluster.require_server()?.propose_as_leader(command).await?);
         };
-        Ok(cluster.propose_permitted(command, authorization).await?)
+        Ok(cluster.require_server()?.propose_permitted(command, authorization).await?)
     }
 
     /// Returns whether the caller's token is valid only in this datacenter.

@@ -248,7 +248,9 @@ impl Registrations {
         let (change_count, mut synced) = (*self.state.changes.borrow(), self.synced_changes.subscribe());
         // `self` owns the sender, so this cannot fail.
         drop(synced.wait_for(|synced| *synced >= change_count).await);
-        self.cluster.wait_for_replica(self.written_index.load(Ordering::SeqCst)).await;
+        if let Some(client) = self.cluster.client() {
+            client.wait_for_replica(self.written_index.load(Ordering::SeqCst)).await;
+        }
     }
 
     /// Returns the writes to the catalog that the servers refuse, because their tokens lack rights: what is written,

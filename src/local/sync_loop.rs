@@ -21,9 +21,9 @@ use super::{
     write_token::WriteToken,
 };
 use crate::{
-    catalog::{Command, Key, Reply, Subscribe, Topic, WakeReason, fold},
+    catalog::{Command, Key, Reply, Service, Subscribe, Topic, WakeReason, fold},
     check::CheckUpdate,
-    cluster::{Cluster, WriteError, affects_all_calls},
+    cluster::{ClientAgent, Cluster, WriteError, affects_all_calls},
     rpc::CallError,
 };
 
@@ -60,8 +60,10 @@ impl Registrations {
     /// refused ones, and by the next refresh.
     async fn sync(&self, mut scope: Scope, sync: &mut SyncState) -> Outcome {
         let (mut outcome, mut servers_reachable) = (Outcome::Written, true);
+        let (raft, client) = (self.cluster.raft(), self.cluster.client());
         if scope == Scope::Everything
-            && let Err(error) = self.cluster.refresh_own_node().await
+            && let Some(client) = client
+            && let Err(error) = client.refresh_own_node().await
         {
             let is_forbidden = matches!(error, CallError::Forbidden(_));
             let token = is_forbidden.then(|| WriteToken::own(self.cluster.tokens()).origin.to_string());
@@ -76,19 +78,23 @@ impl Registrations {
             // If a server responded, local changes can still be written.
             (scope, servers_reachable) = (Scope::Changed, !affects_all_calls(&error));
         }
-        let catalog = sync.own_writes.catalog(self.cluster.catalog());
-        let entry = catalog.node(&fold(&self.cluster.identity().node_name)).map(|entry| &**entry);
+        let name = fold(&self.cluster.identity().node_name);
+        let entry = match raft {
+            Some(raft) => sync.own_writes.catalog(raft.catalog()).node(&name).cloned(),
+            None => client.and_then(ClientAgent::own_node),
+        };
+        let entry = entry.as_deref();
         let writes = {
             let mut state = self.state.lock();
             if scope == Scope::Everything {
-                let modified = |service: &_| self.cluster.modified_on_servers(service);
+                let modified =
+                    |service: &Service| client.map_or(service.modified, |it| it.modified_on_servers(service));
                 anti_entropy::adopt_tags(&mut state.local, entry, modified, now());
             }
             let (node, tokens) = (self.node(), self.cluster.tokens());
             let mut writes = anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, now());
             // A server without disk space does not see what the leader has removed, so it writes everything again.
-            if scope == Scope::Everything && self.cluster.raft().is_some_and(|raft| raft.is_disk_exhausted())
-            {
+            if scope == Scope::Everything && raft.is_some_and(|raft| raft.is_disk_exhausted()) {
                 writes.extend(anti_entropy::difference(&mut state.local, &node, None, scope, tokens, now()));
             }
             writes
@@ -97,7 +103,7 @@ impl Registrations {
             tracing::debug!("compared with the catalog: nothing differs");
         }
         let commands: Vec<Command> = writes.iter().map(|write| write.command.clone()).collect();
-        let are_copied = self.cluster.expect_writes(&commands);
+        let are_copied = client.map_or_else(|| vec![false; commands.len()], |it| it.expect_writes(&commands));
         let (mut last_index, mut refused) = (0, BTreeSet::new());
         for (write, is_in_replica) in writes.iter().zip(are_copied) {
             if write.needs_service && refused.contains(&Item::Service(fold(&write.service).into())) {
@@ -143,12 +149,13 @@ impl Registrations {
                 }
             }
         }
+        let Some(client) = client else { return outcome };
         if !refused.is_empty() {
             let accepted = writes.into_iter().filter(|write| !refused.contains(&write.item()));
-            self.cluster.correct_writes(&catalog, &accepted.map(|write| write.command).collect::<Vec<_>>());
+            client.correct_writes(entry, &accepted.map(|write| write.command).collect::<Vec<_>>());
         }
         if outcome == Outcome::Written && scope == Scope::Everything {
-            self.cluster.registrations_written(last_index);
+            client.replica().registrations_written(last_index);
         }
         outcome
     }
@@ -156,8 +163,8 @@ impl Registrations {
     /// Records that the leader has applied a write at `index`.
     fn written(&self, write: &Write, index: u64, sync: &mut SyncState) {
         self.state.lock().local.written(&write.item());
-        if self.cluster.raft().is_some() {
-            sync.own_writes.add(&write.command, index, self.cluster.catalog());
+        if let Some(raft) = self.cluster.raft() {
+            sync.own_writes.add(&write.command, index, raft.catalog());
         }
         let Some(service) = write.written_service() else { return };
         let id: Key = fold(&service.id).into();
@@ -242,7 +249,11 @@ async fn anti_entropy_loop(registrations: &Registrations) {
     let Registrations { cluster, state, .. } = registrations;
     let (mut schedule, mut sync) = (Schedule::new(now()), SyncState::default());
     let mut changed = state.changes.subscribe();
-    let mut catalog_replaced = cluster.subscribe(vec![Topic::Everything]);
+    let next_restore = || match cluster.raft() {
+        Some(raft) => raft.subscribe(vec![Topic::Everything]),
+        None => Box::pin(std::future::pending()),
+    };
+    let mut catalog_replaced = next_restore();
     let (mut servers_changed, mut tokens_changed) = (cluster.server_changes(), cluster.tokens().subscribe());
     let mut node_replaced = Box::pin(own_node_replaced(cluster));
     let (mut ready, mut is_missing_logged) = (cluster.ready(), false);
@@ -270,7 +281,7 @@ async fn anti_entropy_loop(registrations: &Registrations) {
             }
             // A restored snapshot may lack the registrations of this agent.
             _ = &mut catalog_replaced => {
-                catalog_replaced = cluster.subscribe(vec![Topic::Everything]);
+                catalog_replaced = next_restore();
                 (schedule, sync) = (Schedule::new(now()), SyncState::default());
             }
         };
@@ -289,11 +300,11 @@ async fn anti_entropy_loop(registrations: &Registrations) {
             continue;
         }
         is_missing_logged = false;
-        if !cluster.is_admitted() {
+        if !cluster.admission().is_admitted() {
             // Clients do not wait. A full comparison follows as soon as the gossip pool has admitted this agent.
             registrations.synced_changes.send_replace(change_count);
             tokio::select! {
-                () = cluster.wait_for_admission() => {}
+                () = cluster.admission().wait() => {}
                 _ = changed.changed() => {}
             }
             schedule.by(now());

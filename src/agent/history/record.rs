@@ -100,12 +100,12 @@ async fn watch_leader(history: &History, cluster: &Cluster) {
 
 /// Reports on a client agent that no server responds, and that one responds again.
 async fn watch_servers(history: &History, cluster: &Cluster) {
-    let Some(mut state) = cluster.replica().map(|replica| replica.state()) else { return };
-    let mut contact = ServerContact::default();
+    let Some(client) = cluster.client() else { return };
+    let (mut state, mut contact) = (client.replica().state(), ServerContact::default());
     loop {
         state.mark_unchanged();
         let now = Instant::now();
-        let (event, next) = contact.update(cluster.connected_until(), now);
+        let (event, next) = contact.update(client.connected_until(), now);
         history.add(event);
         // An agent without a usable replica learns only from its calls that a server responds again.
         let next = next.unwrap_or(now + CONTACT_POLL);

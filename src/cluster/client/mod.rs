@@ -1,6 +1,111 @@
-//! State and tasks of a client agent.
+//! State and tasks of a client agent. It has two copies of the servers' data:
+//!
+//! - The replica has all nodes, without the outputs of their checks. It answers DNS queries and reads.
+//! - The node cache has a few nodes with all fields: that of this agent, and the targets of alias checks.
 
-pub(super) mod followed_nodes;
+mod followed_nodes;
 pub(super) mod node_cache;
-pub(super) mod own_coordinate;
-pub(super) mod replica_reads;
+mod own_coordinate;
+mod replica_reads;
+
+use std::{path::Path, sync::Arc};
+
+use tokio::{sync::watch, task::JoinSet};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    replica::{Replica, ReplicaSettings},
+    setup::Setup,
+    tokens::{agent::AgentTokens, dns::DnsToken},
+};
+use crate::{
+    catalog::{Command, NodeCoordinate, NodeEntry, Service, Subscribe, Text},
+    rpc::{self, CallError},
+    task::SpawnBoxed,
+};
+use followed_nodes::FollowedNodes;
+use node_cache::NodeCache;
+use own_coordinate::OwnCoordinate;
+
+/// An agent that reaches the catalog over RPC.
+pub(crate) struct ClientAgent {
+    node_name: Text,
+    rpc: rpc::Client,
+    tokens: AgentTokens,
+    nodes: NodeCache,
+    own_coordinate: OwnCoordinate,
+    replica: Replica,
+    /// Whether a server sends the changes of the catalog, so that requests can wait for them here.
+    follows_server: watch::Sender<bool>,
+}
+
+impl ClientAgent {
+    /// Loads the replica from `folder`, which is the data directory. `bytes_max` limits its size.
+    pub(super) async fn open(setup: &Setup, bytes_max: u64, folder: Option<&Path>) -> Arc<ClientAgent> {
+        let (node_name, rpc, tokens) =
+            (setup.identity.node_name.clone(), setup.rpc.clone(), setup.tokens.clone());
+        let nodes = NodeCache::new(rpc.clone(), &node_name, tokens.clone());
+        let (datacenter, file) =
+            (setup.identity.datacenter.clone(), folder.map(|it| it.join("replica.snapshot")));
+        let settings = ReplicaSettings { datacenter, bytes_max, file, has_followers: false };
+        let token = DnsToken::new(tokens.clone(), setup.acls.is_some());
+        let replica = Replica::open(settings, rpc.clone(), token, Some(nodes.clone())).await;
+        let (own_coordinate, follows_server) = (OwnCoordinate::default(), watch::Sender::new(false));
+        Arc::new(ClientAgent { node_name, rpc, tokens, nodes, own_coordinate, replica, follows_server })
+    }
+
+    /// Starts to follow a server.
+    pub(super) fn start(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+        tasks.spawn_boxed(self.replica.clone().run(stop.clone()));
+        tasks.spawn_boxed(self.clone().watch_server(stop.clone()));
+    }
+
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// Returns the source in which alias checks find their targets.
+    pub(super) fn alias_targets(&self) -> Arc<dyn Subscribe> {
+        let (node_cache, replica) = (self.nodes.clone(), self.replica.clone());
+        Arc::new(FollowedNodes { node_cache, replica, follows_server: self.follows_server.subscribe() })
+    }
+
+    /// Returns the cached node of this agent.
+    pub fn own_node(&self) -> Option<Arc<NodeEntry>> {
+        self.nodes.catalog().node(self.nodes.own_node()).cloned()
+    }
+
+    /// Reads the node of this agent from a server.
+    pub async fn refresh_own_node(&self) -> Result<(), CallError> {
+        self.nodes.refresh(&self.node_name).await.map(drop)
+    }
+
+    /// Returns the index at which the servers last changed a service of this agent's node.
+    pub fn modified_on_servers(&self, service: &Service) -> u64 {
+        self.nodes.modified_on_servers(service)
+    }
+
+    /// Applies commands of this agent to its cached node, because the same commands are written to the servers. Returns
+    /// for each command whether the replica will show a change.
+    pub fn expect_writes(&self, commands: &[Command]) -> Vec<bool> {
+        let are_copied = self.nodes.apply(commands);
+        self.replica.registrations_changed();
+        are_copied
+    }
+
+    /// Corrects the cached node after [`ClientAgent::expect_writes`], because some commands were refused. `before` is
+    /// the node before all of them.
+    pub fn correct_writes(&self, before: Option<&NodeEntry>, accepted: &[Command]) {
+        self.nodes.reset_own_node(before, accepted);
+        self.replica.registrations_changed();
+    }
+
+    pub(super) fn update_coordinate(&self, coordinate: NodeCoordinate) {
+        self.own_coordinate.put(coordinate);
+    }
+
+    /// Sends the network coordinates of this node to a server, until `stop`.
+    pub(super) async fn write_coordinates(self: Arc<Self>, stop: CancellationToken) {
+        self.own_coordinate.run(&self.rpc, &self.tokens, stop).await;
+    }
+}

@@ -59,9 +59,12 @@ impl NodeCache {
 
     /// Replaces this agent's node in the cache by the one in `before`, and then applies the accepted commands to it.
     pub fn correct(&self, before: &Catalog, accepted: &[Command]) {
+        self.reset_own_node(before.node(self.own_node()).map(|entry| &**entry), accepted);
+    }
+
+    pub(super) fn reset_own_node(&self, before: Option<&NodeEntry>, accepted: &[Command]) {
         self.write(|catalog, _| {
-            let own = self.own_node();
-            replace(catalog, own, Rows::of(before.node(own).map(|entry| &**entry)));
+            replace(catalog, self.own_node(), Rows::of(before));
             for command in accepted {
                 let (_reply, _changes) = catalog.apply(command.clone());
             }
@@ -83,7 +86,7 @@ impl NodeCache {
     }
 
     /// Returns the index that a service of this agent had when a server last sent it. The cache has its own indexes.
-    pub(crate) fn modified_on_servers(&self, service: &Service) -> u64 {
+    pub(super) fn modified_on_servers(&self, service: &Service) -> u64 {
         self.0.modified.load().get(&service.id).copied().unwrap_or(0)
     }
 

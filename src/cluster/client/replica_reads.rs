@@ -1,65 +1,46 @@
-//! Reads of the replica of the catalog on a client agent, and functions that wait until the replica changes.
+//! How up to date the replica of a client agent is, and functions that wait until the replica changes.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    catalog::{RowKey, Subscribe},
-    cluster::{Client, Cluster, Contact, ReplicaState, Source},
-};
+use super::ClientAgent;
+use crate::{catalog::Subscribe, cluster::replica::ReplicaState};
 
 /// Longest time that a write is delayed until the replica of this agent shows it.
 const WRITE_WAIT: Duration = Duration::from_secs(1);
 /// Interval at which an agent without a usable replica checks whether its last call to a server was successful.
 const CALL_INTERVAL: Duration = Duration::from_secs(10);
 
-impl Cluster {
-    /// Returns the catalog that answers the requests of clients: that of a server, or the replica of a client agent.
-    pub fn read_source(&self) -> &dyn Subscribe {
-        match self.replica() {
-            Some(replica) => replica,
-            None => self,
-        }
-    }
-
-    /// Returns the rows of the catalog that have changed after this index. `None` if they are not known any more.
-    pub fn rows_since(&self, index: u64) -> Option<BTreeSet<RowKey>> {
-        match self.replica() {
-            Some(replica) => replica.changed_rows(index),
-            None => self.raft()?.recent_changes().lock().since(index),
-        }
-    }
-
-    /// Whether this is a client agent, and a server sends the changes of the whole catalog to it.
+impl ClientAgent {
+    /// Returns whether a server sends the changes of the whole catalog to this agent.
     pub fn follows_server(&self) -> bool {
-        self.client().is_some_and(|client| *client.follows_server.borrow())
+        *self.follows_server.borrow()
     }
 
     /// Returns the time since the replica of this client agent contained all confirmed writes. `None` if there is no
     /// replica that can be used, or if it lacks what the token of this agent may not read. Clients may have other
     /// tokens.
     pub fn replica_age(&self) -> Option<Duration> {
-        let state = *self.replica()?.state().borrow();
+        let state = *self.replica.state().borrow();
         state.age().filter(|_| !state.is_unusable && !state.is_filtered)
     }
 
     /// Returns until when this client agent counts as connected to the servers without another message from them. `None`
-    /// on a server, and while no server responds.
+    /// while no server responds.
     pub fn connected_until(&self) -> Option<Instant> {
-        let state = *self.replica()?.state().borrow();
+        let state = *self.replica.state().borrow();
         // Without a replica, this agent sends each query to a server.
-        let is_forwarding = state.is_unusable && self.rpc().problem().is_none();
+        let is_forwarding = state.is_unusable && self.rpc.problem().is_none();
         if is_forwarding { Some(Instant::now() + CALL_INTERVAL) } else { state.current_until() }
     }
 
-    /// Returns once this client agent has had no server that sends all changes for `wait`. Never returns on a server.
+    /// Returns once this client agent has had no server that sends all changes for `wait`.
     pub async fn server_lost(&self, wait: Duration) {
-        let Some(client) = self.client() else { return std::future::pending().await };
-        let mut follows_server = client.follows_server.subscribe();
+        let mut follows_server = self.follows_server.subscribe();
         loop {
-            // `client` owns the sender, so only the timeout can fail.
+            // `self` owns the sender, so only the timeout can fail.
             drop(follows_server.wait_for(|follows| !follows).await);
             if timeout(wait, follows_server.wait_for(|follows| *follows)).await.is_err() {
                 return;
@@ -71,7 +52,7 @@ impl Cluster {
     /// what they have written. Returns after [`WRITE_WAIT`] at the latest, and at once without a connection to a
     /// server.
     pub async fn wait_for_replica(&self, index: u64) {
-        let Some(replica) = self.replica() else { return };
+        let replica = &self.replica;
         let is_done =
             |state: &ReplicaState| state.current_until().is_none() || replica.catalog().index() >= index;
         let mut state = replica.state();
@@ -79,21 +60,20 @@ impl Cluster {
         drop(timeout(WRITE_WAIT, state.wait_for(is_done)).await);
     }
 
-    /// Updates [`Client::follows_server`] until `stop`. Thousands of requests may wait for a change of it, so it
+    /// Updates [`ClientAgent::follows_server`] until `stop`. Thousands of requests may wait for a change of it, so it
     /// changes less often than the state of the replica.
-    pub(crate) async fn watch_server(self: Arc<Self>, stop: CancellationToken) {
-        let Some(client) = self.client() else { return stop.cancelled().await };
-        let mut state = client.replica.state();
+    pub(super) async fn watch_server(self: Arc<Self>, stop: CancellationToken) {
+        let mut state = self.replica.state();
         let watch = async {
             loop {
                 let current = *state.borrow_and_update();
                 let is_valid = |until: &Instant| *until > Instant::now() && !current.is_filtered;
                 let until = current.current_until().filter(is_valid);
-                client.follows_server.send_if_modified(|follows| {
+                self.follows_server.send_if_modified(|follows| {
                     let former = std::mem::replace(follows, until.is_some());
                     former != *follows
                 });
-                // `client` owns the sender, so only the timeout can fail.
+                // `self` owns the sender, so only the timeout can fail.
                 match until {
                     Some(until) => drop(timeout_at(until, state.changed()).await),
                     None => drop(state.changed().await),
@@ -101,17 +81,5 @@ impl Cluster {
             }
         };
         stop.run_until_cancelled(watch).await;
-    }
-
-    fn client(&self) -> Option<&Client> {
-        match &self.source {
-            Source::Client(client) => Some(client),
-            Source::Server(_) => None,
-        }
-    }
-
-    /// Returns how up to date the replica of this client agent is.
-    pub(crate) fn replica_contact(&self) -> Contact {
-        Contact { has_leader: false, age: self.replica_age().unwrap_or_default() }
     }
 }

@@ -168,13 +168,13 @@ impl Datacenters {
     }
 
     /// Returns once a query was forwarded to a datacenter of which there is no replica.
-    pub(crate) async fn forwarded(&self) {
+    pub(super) async fn forwarded(&self) {
         self.forwarded.notified().await;
     }
 
     /// Adds datacenters that were known before the start. They are removed if gossip does not report them for
     /// [`RESTORED_MAX`].
-    pub(crate) fn restore(&self, names: impl IntoIterator<Item = Text>) {
+    pub(super) fn restore(&self, names: impl IntoIterator<Item = Text>) {
         let mut known = BTreeMap::clone(&self.known.load());
         for name in names {
             let datacenter = known.entry(name.clone()).or_insert_with(|| self.create(name));
@@ -184,7 +184,7 @@ impl Datacenters {
     }
 
     /// Replaces the datacenters on a client agent by those that its servers know.
-    pub(crate) fn set_names(&self, names: &[Text]) {
+    pub(super) fn set_names(&self, names: &[Text]) {
         let before = self.known.load();
         let datacenter = |name: &Text| before.get(name).cloned().unwrap_or_else(|| self.create(name.clone()));
         self.replace(names.iter().map(|name| (name.clone(), datacenter(name))).collect());
@@ -239,7 +239,7 @@ impl Datacenters {
     }
 
     /// Sets or removes the replica of a datacenter.
-    pub(crate) fn set_replica(&self, datacenter: &Datacenter, replica: Option<Replica>) {
+    pub(super) fn set_replica(&self, datacenter: &Datacenter, replica: Option<Replica>) {
         datacenter.replica.store(replica.map(Arc::new));
         *lock(&datacenter.feed) = None;
         self.changes.send_replace(());
@@ -312,6 +312,17 @@ impl Datacenters {
         all
     }
 
+    /// Returns the state of the replicas, and on a server that of the connections.
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
+        let mut metrics = Vec::new();
+        for datacenter in self.by_distance() {
+            let connection = matches!(self.connections, Connections::Direct(_)).then(|| datacenter.metrics());
+            let all = connection.into_iter().chain(datacenter.replica().map(|replica| replica.metrics()));
+            metrics.extend(all.flatten().map(|metric| metric.with("datacenter", &*datacenter.name)));
+        }
+        metrics
+    }
+
     /// Returns the names of all known datacenters, the nearest first.
     pub fn names_by_distance(&self) -> Vec<Text> {
         self.by_distance().iter().map(|datacenter| datacenter.name.clone()).collect()
@@ -374,7 +385,7 @@ impl Datacenter {
     }
 
     /// Returns the number of client agents that follow it through this server.
-    pub(crate) fn followers(&self) -> u32 {
+    pub(super) fn followers(&self) -> u32 {
         lock(&self.feed).as_ref().map_or(0, |(feed, _)| feed.followers())
     }
 
@@ -384,7 +395,7 @@ impl Datacenter {
     }
 
     /// Returns the number of requests of other agents for its replica.
-    pub(crate) fn requests(&self) -> &Counter {
+    pub(super) fn requests(&self) -> &Counter {
         &self.requests
     }
 
@@ -436,7 +447,7 @@ impl Datacenter {
     }
 
     /// Returns the state of the connection to this datacenter.
-    pub(crate) fn metrics(&self) -> Vec<Metric> {
+    fn metrics(&self) -> Vec<Metric> {
         let (is_reachable, calls) = (self.is_reachable.load(Ordering::Acquire), self.rpc.counters());
         let reachable = "Whether another datacenter has a server that is alive.";
         let mut metrics = vec![
@@ -452,7 +463,7 @@ impl Datacenter {
             let help = "Estimated round trip to another datacenter, in seconds.";
             Metric::gauge("lictor.datacenter.round_trip", help, round_trip.as_secs_f64())
         }));
-        metrics.into_iter().map(|metric| metric.with("datacenter", &*self.name)).collect()
+        metrics
     }
 
     /// Returns whether the last read failed a few seconds ago. Gossip needs up to a minute to notice this.

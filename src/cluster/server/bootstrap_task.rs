@@ -17,7 +17,8 @@ use super::bootstrap::{Action, Bootstrap, Event};
 use crate::{
     cluster::{
         identity::Identity,
-        server_member::{ServerMembers, server_members},
+        server_member::{ServerMember, ServerMembers, server_members},
+        setup::Setup,
     },
     gossip::Members,
     raft::{Peer, Raft},
@@ -33,18 +34,13 @@ pub struct BootstrapTask {
     rpc: rpc::Client,
     members: watch::Receiver<Members>,
     /// Whether this server still tries to contact the agents in `retry_join` for the first time.
-    is_joining: watch::Receiver<bool>,
+    pub is_joining: watch::Sender<bool>,
     bootstrap: Arc<Mutex<Bootstrap>>,
 }
 
 impl BootstrapTask {
-    pub fn new(
-        identity: Arc<Identity>,
-        raft: Raft,
-        rpc: rpc::Client,
-        members: watch::Receiver<Members>,
-        is_joining: watch::Receiver<bool>,
-    ) -> BootstrapTask {
+    pub fn new(setup: &Setup, raft: Raft) -> BootstrapTask {
+        let (identity, rpc, members) = (setup.identity.clone(), setup.rpc.clone(), setup.members.clone());
         let bootstrap = Bootstrap::new(identity.node_id, raft.id(), Instant::now().into_std());
         let bootstrap = Arc::new(Mutex::new(bootstrap));
         let admission = Arc::downgrade(&bootstrap);
@@ -52,7 +48,7 @@ impl BootstrapTask {
             let accepts = |bootstrap: Arc<Mutex<Bootstrap>>| lock(&bootstrap).accepts(sender);
             admission.upgrade().is_none_or(accepts)
         });
-        BootstrapTask { identity, raft, rpc, members, is_joining, bootstrap }
+        BootstrapTask { identity, raft, rpc, members, is_joining: watch::Sender::new(false), bootstrap }
     }
 
     /// Runs until this server has data: its own new datacenter, or the entries of a leader that has added it.
@@ -60,7 +56,7 @@ impl BootstrapTask {
     /// # Errors
     /// If Raft has stopped.
     pub async fn run(self) -> Result<(), String> {
-        let (mut members, mut is_joining) = (self.members.clone(), self.is_joining.clone());
+        let (mut members, mut is_joining) = (self.members.clone(), self.is_joining.subscribe());
         let mut answers = JoinSet::new();
         let mut event: Option<Event> = None;
         while !self.raft.has_data() {
@@ -75,10 +71,7 @@ impl BootstrapTask {
                 match action {
                     Action::Notice(text) => tracing::warn!("{text}"),
                     Action::Initialize(servers) => {
-                        let peer = |(id, (node_id, server)): (
-                            u64,
-                            (Uuid, crate::cluster::server_member::ServerMember),
-                        )| {
+                        let peer = |(id, (node_id, server)): (u64, (Uuid, ServerMember))| {
                             (id, Peer { node_id, name: server.name, address: server.address })
                         };
                         let voters: BTreeMap<_, Peer> = servers.into_iter().map(peer).collect();

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, clock::now};
+use super::Server;
+use crate::cluster::clock::now;
 
 /// Time limit for another server to become the leader before this one stops.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -12,14 +13,14 @@ const REMOVAL_INTERVAL: Duration = Duration::from_millis(50);
 /// Without a leader for this time, this server has been removed. An election is usually shorter.
 const SILENCE_AFTER_REMOVAL: Duration = Duration::from_millis(1_500);
 
-impl Cluster {
+impl Server {
     /// Lets another server lead, because this one will stop. Writes then pause for a shorter time than if the leader
     /// just stopped. Does nothing if this server does not lead, or if there is no other server.
     pub async fn transfer_leadership(&self) {
-        let Some(raft) = self.raft().filter(|raft| raft.is_leader() && raft.peers().len() > 1) else {
+        if !self.raft.is_leader() || self.raft.peers().len() <= 1 {
             return;
-        };
-        let error = match tokio::time::timeout(TRANSFER_TIMEOUT, raft.transfer_leadership(None)).await {
+        }
+        let error = match tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer_leadership(None)).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error,
             Err(_) => "no other server became the leader in time".into(),
@@ -33,7 +34,7 @@ impl Cluster {
     /// Waits until the leader has removed this server from the Raft configuration, because this server has left. Does
     /// nothing if this server still leads.
     pub async fn wait_for_removal(&self) {
-        let Some(raft) = self.raft() else { return };
+        let raft = &self.raft;
         let removed = async {
             let is_peer = || raft.servers().iter().any(|server| server.id == raft.id());
             // The leader sends nothing to a removed server, not even the entry that removes it.

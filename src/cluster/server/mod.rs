@@ -1,12 +1,285 @@
 //! State and tasks of a server.
+//!
+//! - `writes`: writes to the catalog, through the leader
+//! - `permitted`: the catalog as other agents and DNS clients receive it
+//! - `bootstrap`, `bootstrap_task`: creation of a datacenter by several servers
+//! - `departure`, `operator`: changes of the leader and of the Raft configuration
+//! - `status`, `health`, `metrics`: what operators see
 
-pub(super) mod bootstrap;
-pub(super) mod bootstrap_task;
-pub(super) mod coordinates;
-pub(super) mod departure;
+mod bootstrap;
+mod bootstrap_task;
+mod coordinates;
+mod departure;
+pub(super) mod health;
 pub(super) mod metrics;
 pub(super) mod operator;
-pub(super) mod permitted;
+mod permitted;
 pub(super) mod snapshot;
-pub(super) mod status;
-pub(super) mod transport;
+mod status;
+mod transport;
+mod writes;
+
+use std::{
+    sync::{Arc, Mutex, atomic::Ordering},
+    time::Duration,
+};
+
+use tokio::{
+    sync::watch,
+    task::{JoinHandle, JoinSet},
+};
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::{
+    datacenters::known::Datacenters,
+    identity::Identity,
+    leader::{AclReplication, AclReplicationStatus, Duties, MassFailure, Member, Suspicion, VotersTask},
+    replica::{Feed, permitted_catalogs::PermittedCatalogs},
+    router::Router,
+    server_member::ServerAddresses,
+    setup::Setup,
+    tokens::resolver::TokenResolver,
+};
+use crate::{
+    catalog::{Autopilot, NodeCoordinate, Subscribe, Text, Topic, View},
+    gossip::{Members, Pool},
+    raft::{self, Raft},
+    rpc::{self, Failure, Lanes, ServerIdentity},
+    task::SpawnBoxed,
+    telemetry::{Metric, ReadSummary},
+};
+use bootstrap_task::BootstrapTask;
+use coordinates::CoordinateUpdates;
+use health::ReportedHealth;
+use metrics::{RowCounter, WriteDurations};
+use snapshot::{Archive, SnapshotTasks};
+use transport::RaftTransport;
+
+/// An agent that stores the catalog and takes part in Raft.
+pub(crate) struct Server {
+    identity: Arc<Identity>,
+    members: watch::Receiver<Members>,
+    /// Client for requests to the other servers.
+    rpc: rpc::Client,
+    raft: Raft,
+    /// Raft's connections to the other servers.
+    pub(super) lanes: Arc<Lanes>,
+    pub(super) router: Arc<Router>,
+    pub(super) tokens: Arc<TokenResolver>,
+    datacenters: Arc<Datacenters>,
+    /// Sends changes of the catalog to client agents.
+    feed: Feed,
+    /// What other agents and DNS clients may read, if there is access control.
+    permitted: PermittedCatalogs,
+    duties: Duties,
+    /// Network coordinates of nodes that have not been written to the catalog yet.
+    coordinates: CoordinateUpdates,
+    snapshots: SnapshotTasks,
+    bootstrap: BootstrapTask,
+    /// The health of the servers, as the leader has last reported it to this follower.
+    reported_health: Mutex<Option<ReportedHealth>>,
+    pub(super) write_durations: WriteDurations,
+    row_counter: RowCounter,
+}
+
+/// Settings of a server.
+pub struct ServerSettings {
+    /// The gossip pool, from which the leader removes dead servers. `None` if there is none.
+    pub pool: Option<Pool>,
+    pub raft: raft::Settings,
+    /// When a server doubts that failed members are really gone.
+    pub mass_failure: MassFailure,
+    pub suspicion: Suspicion,
+    /// How long network coordinates are collected before they are written together.
+    pub coordinate_interval: Duration,
+}
+
+impl Server {
+    /// Opens the Raft log. Also returns the task of Raft, which ends after `setup.stop`.
+    pub(super) async fn open(
+        setup: &Setup,
+        settings: ServerSettings,
+    ) -> Result<(Arc<Server>, JoinHandle<()>), String> {
+        let Setup { identity, members, rpc, datacenters, acls, stop, .. } = setup;
+        let addresses = Arc::new(ServerAddresses::new(members.clone(), identity.datacenter.clone()));
+        let lanes = Arc::new(Lanes::new(rpc.connector().clone()));
+        let transport = RaftTransport { lanes: lanes.clone(), addresses: addresses.clone() };
+        let (raft, task) = Raft::open(settings.raft, Arc::new(transport), stop.clone()).await?;
+        let voters = VotersTask {
+            node_id: identity.node_id,
+            datacenter: identity.datacenter.clone(),
+            rpc: rpc.clone(),
+            pool: settings.pool,
+            health: Arc::default(),
+            configured: Arc::default(),
+        };
+        let own = Member::from(&**identity);
+        let mut duties = Duties::new(own, settings.mass_failure, settings.suspicion, voters, acls.clone());
+        let secondary = acls.as_ref().filter(|acls| acls.primary_datacenter != identity.datacenter);
+        duties.acl_replication = secondary.map(|acls| {
+            let (source, with_tokens) = (acls.primary_datacenter.clone(), acls.replicates_tokens);
+            AclReplication::new(source, with_tokens, datacenters.clone(), setup.tokens.clone())
+        });
+        let feed = Feed::new(Arc::new(raft.clone()), datacenters.names().clone());
+        let router = Arc::new(Router::new(raft.clone(), addresses, rpc.leader_wait()));
+        let server = Server {
+            identity: identity.clone(),
+            members: members.clone(),
+            rpc: rpc.clone(),
+            tokens: TokenResolver::new(setup, Arc::new(raft.clone()), Some(router.clone())),
+            datacenters: datacenters.clone(),
+            permitted: PermittedCatalogs::new(raft.clone(), feed.clone(), stop.clone()),
+            coordinates: CoordinateUpdates::new(settings.coordinate_interval),
+            snapshots: SnapshotTasks::default(),
+            bootstrap: BootstrapTask::new(setup, raft.clone()),
+            reported_health: Mutex::default(),
+            write_durations: WriteDurations::default(),
+            row_counter: RowCounter::default(),
+            raft,
+            lanes,
+            router,
+            feed,
+            duties,
+        };
+        Ok((Arc::new(server), task))
+    }
+
+    /// Starts the tasks of this server. They set `ready` while there is a leader.
+    pub(super) fn start(
+        self: &Arc<Self>,
+        ready: watch::Sender<bool>,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        tasks.spawn_boxed(self.feed.clone().run(stop.clone()));
+        let (raft, leadership, members) = (self.raft.clone(), self.raft.leadership(), self.members.clone());
+        tasks.spawn_boxed(self.duties.clone().run(raft, leadership, members, ready, stop.clone()));
+        tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));
+        tasks.spawn_boxed(self.clone().follow_health(stop.clone()));
+        tasks.spawn_boxed(self.clone().identify(stop.clone()));
+    }
+
+    /// Creates a datacenter with other servers, or waits until a leader adds this server. After an error, the task ends
+    /// before `stop`, and so does the agent.
+    async fn join_datacenter(self: Arc<Self>, stop: CancellationToken) {
+        match stop.run_until_cancelled(self.bootstrap.clone().run()).await {
+            Some(Err(error)) => tracing::error!(error, "this server cannot take part in a datacenter"),
+            _ => stop.cancelled().await,
+        }
+    }
+
+    /// Adds the ID of the datacenter to the requests of this server as soon as the catalog contains it.
+    async fn identify(self: Arc<Self>, stop: CancellationToken) {
+        if let Some(datacenter_id) = stop.run_until_cancelled(self.wait_for_datacenter_id()).await {
+            self.rpc.set_identity(ServerIdentity { datacenter_id, node: self.identity.node_name.clone() });
+        }
+        stop.cancelled().await;
+    }
+
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub fn datacenters(&self) -> &Datacenters {
+        &self.datacenters
+    }
+
+    /// Waits until this server belongs to a datacenter, and returns the ID of the datacenter.
+    pub async fn wait_for_datacenter_id(&self) -> Uuid {
+        loop {
+            let changed = self.raft.subscribe(vec![Topic::DatacenterId]);
+            if let Some(datacenter_id) = self.raft.catalog().datacenter_id() {
+                return datacenter_id;
+            }
+            changed.await;
+        }
+    }
+
+    /// Sets whether this server still tries to contact the agents in `retry_join` for the first time. Meanwhile, it
+    /// creates no datacenter.
+    pub fn set_joining(&self, is_joining: bool) {
+        self.bootstrap.is_joining.send_replace(is_joining);
+    }
+
+    /// Answers a server that wants to create a datacenter with this one.
+    pub fn follow(&self, request: &rpc::FollowRequest) -> rpc::FollowResponse {
+        self.bootstrap.follow(request)
+    }
+
+    /// Returns whether this server has a leader and lacks its writes, for example because its disk is full.
+    pub fn lags_behind_leader(&self) -> bool {
+        self.raft.leader().is_some() && !self.raft.fresh().load(Ordering::Acquire)
+    }
+
+    /// Sets the settings of autopilot that this server stores as the leader, unless the datacenter has some.
+    pub fn configure_autopilot(&self, autopilot: Autopilot) {
+        self.duties.voters.configured.get_or_init(|| autopilot);
+    }
+
+    /// Returns how this server copies the ACLs of the primary datacenter. `None` if it never does that.
+    pub fn acl_replication(&self) -> Option<AclReplicationStatus> {
+        self.duties.acl_replication.as_ref().map(AclReplication::status)
+    }
+
+    pub(super) fn update_coordinate(&self, coordinate: NodeCoordinate) {
+        self.coordinates.put(coordinate);
+    }
+
+    /// Restarts the TTL of a session, because its client renewed it.
+    ///
+    /// # Errors
+    /// If this server does not lead. The leader has the timers of all sessions.
+    pub fn renew_session(&self, id: Uuid) -> Result<(), Failure> {
+        if !self.raft.may_read() {
+            return Err(Failure::NoLeader);
+        }
+        self.duties.expiry.renew(id);
+        Ok(())
+    }
+
+    /// Returns the names of unreachable members that still count as present, because many members became unreachable at
+    /// once.
+    pub fn unconfirmed(&self) -> Vec<Text> {
+        self.duties.member_sync.unconfirmed()
+    }
+
+    /// Confirms that unreachable members have failed: the given one, or all of them. Returns how many were
+    /// confirmed.
+    pub fn confirm_failed(&self, node: Option<&str>) -> usize {
+        let confirmed = self.duties.member_sync.confirm(node);
+        tracing::warn!(members = confirmed, "an operator confirmed that these members have failed");
+        confirmed
+    }
+
+    /// Returns an archive of the current catalog.
+    pub fn save(&self) -> Result<Archive, Failure> {
+        self.snapshots.save(&self.raft)
+    }
+
+    /// Replaces the catalog with the one in an archive. If this fails, nothing changes. The archive ends when `pieces`
+    /// is closed. Its uncompressed size is limited to `bytes_max`.
+    pub async fn restore(&self, pieces: snapshot::Pieces, bytes_max: u64) -> Result<(), Failure> {
+        self.snapshots.restore(&self.raft, pieces, bytes_max).await
+    }
+
+    /// Stops accepting snapshots, and waits for those that are being saved or restored.
+    pub async fn finish_snapshots(&self) {
+        self.snapshots.finish().await;
+    }
+
+    /// Returns the health of each service in `view`. Client agents have no such metrics, because hundreds of them would
+    /// repeat what the servers publish.
+    pub fn service_metrics(&self, view: &View) -> Vec<Metric> {
+        metrics::services(view, &self.identity.datacenter)
+    }
+
+    pub(super) fn metrics(&self, read: ReadSummary) -> Vec<Metric> {
+        let mut metrics = metrics::raft(&self.raft, read);
+        metrics.extend(self.row_counter.count(&self.raft.catalog()).metrics(&self.identity.datacenter));
+        metrics.push(metrics::unconfirmed(self.unconfirmed().len()));
+        metrics.extend(self.health_summary().metrics());
+        metrics.extend(self.feed.metrics());
+        metrics
+    }
+}

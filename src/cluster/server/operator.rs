@@ -4,7 +4,7 @@
 use uuid::Uuid;
 
 use crate::{
-    raft::{Change, Raft, Server, ServerId},
+    raft::{Change, Server, ServerId},
     rpc::Failure,
 };
 
@@ -17,39 +17,41 @@ pub enum PeerName<'a> {
     Address(&'a str),
 }
 
-/// Removes a server from the Raft configuration. If it is still alive, the leader soon adds it again.
-///
-/// # Errors
-/// If this server does not lead, the server is not known or must stay, or the change was not confirmed in time.
-pub async fn remove_peer(raft: &Raft, own_node_id: Uuid, name: PeerName<'_>) -> Result<(), Failure> {
-    if !raft.is_leader() {
-        return Err(Failure::NoLeader);
+impl super::Server {
+    /// Removes a server from the Raft configuration. If it is still alive, the leader soon adds it again.
+    ///
+    /// # Errors
+    /// If this server does not lead, the server is not known or must stay, or the change was not confirmed in time.
+    pub async fn remove_peer(&self, name: PeerName<'_>) -> Result<(), Failure> {
+        if !self.raft.is_leader() {
+            return Err(Failure::NoLeader);
+        }
+        let id = removable(&self.peers_by_node(), self.raft.id(), name).map_err(Failure::Other)?;
+        self.raft.change_configuration(Change::Remove(id)).await.map_err(Failure::Other)?;
+        tracing::warn!(?name, "an operator removed a server from the Raft configuration");
+        Ok(())
     }
-    let id = removable(&peers_by_node(raft, own_node_id), raft.id(), name).map_err(Failure::Other)?;
-    raft.change_configuration(Change::Remove(id)).await.map_err(Failure::Other)?;
-    tracing::warn!(?name, "an operator removed a server from the Raft configuration");
-    Ok(())
-}
 
-/// Makes another voter the leader: the one with this node ID, or any.
-///
-/// # Errors
-/// If this server does not lead, the other one is not known, or it was not elected. This server then leads again.
-pub async fn transfer_leadership(raft: &Raft, own_node_id: Uuid, to: Option<&str>) -> Result<(), Failure> {
-    if !raft.is_leader() {
-        return Err(Failure::NoLeader);
+    /// Makes another voter the leader: the one with this node ID, or any.
+    ///
+    /// # Errors
+    /// If this server does not lead, the other one is not known, or it was not elected. This server then leads again.
+    pub async fn transfer_leadership_to(&self, to: Option<&str>) -> Result<(), Failure> {
+        if !self.raft.is_leader() {
+            return Err(Failure::NoLeader);
+        }
+        let id = to.map(|to| next_leader(&self.peers_by_node(), self.raft.id(), to)).transpose();
+        self.raft.transfer_leadership(id.map_err(Failure::Other)?).await.map_err(Failure::Other)
     }
-    let id = to.map(|to| next_leader(&peers_by_node(raft, own_node_id), raft.id(), to)).transpose();
-    raft.transfer_leadership(id.map_err(Failure::Other)?).await.map_err(Failure::Other)
-}
 
-/// Returns the Raft configuration. If an earlier version has written it, it lacks the node ID of this server.
-fn peers_by_node(raft: &Raft, own_node_id: Uuid) -> Vec<Server> {
-    let mut servers = raft.servers();
-    for own in servers.iter_mut().filter(|server| server.id == raft.id()) {
-        own.peer.node_id = own_node_id;
+    /// Returns the Raft configuration. If an earlier version has written it, it lacks the node ID of this server.
+    fn peers_by_node(&self) -> Vec<Server> {
+        let mut servers = self.raft.servers();
+        for own in servers.iter_mut().filter(|server| server.id == self.raft.id()) {
+            own.peer.node_id = self.identity.node_id;
+        }
+        servers
     }
-    servers
 }
 
 /// Returns the Raft ID of the server that an operator wants to remove. `leader` is that of this server.

@@ -11,18 +11,19 @@ use futures_util::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::Server;
 use crate::{
     catalog::{Authorization, Catalog, Secret, Subscribe, Table, TokenError, Topic},
     cluster::{
-        Cluster,
         replica::{
             Source,
             permitted_catalogs::{PermittedCatalogs, Readable, TooManyParts},
             permitted_source::catalog_topics,
         },
         tokens::{
-            acls::{Acls, Resolution, now_nanos},
-            dns::{self, DnsToken, MissingRights},
+            acls::{Resolution, now_nanos},
+            dns::{DnsToken, MissingRights},
+            resolver::TokenScope,
         },
     },
     raft::Published,
@@ -42,29 +43,38 @@ const QUERY_WAIT: Duration = Duration::from_secs(2);
 /// Selects the part of the catalog for a caller: [`PermittedCatalogs::for_dns`] or [`PermittedCatalogs::for_replica`].
 type Select = fn(&PermittedCatalogs, &Authorization) -> Result<Readable, TooManyParts>;
 
-impl Cluster {
+impl Server {
+    /// Sends a replica, and then its changes, to another agent. It is that of this datacenter, unless the request names
+    /// another one.
+    ///
+    /// # Errors
+    /// If this server does not have the catalog yet.
+    pub fn feed_replica(self: &Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
+        let is_own = request.datacenter.is_empty() || request.datacenter == self.identity.datacenter;
+        match (is_own, self.tokens.acls().is_some()) {
+            (true, false) => self.feed.serve(&request),
+            (true, true) => self.feed_permitted(request),
+            (false, true) if !request.is_preparation => self.feed_from_elsewhere(request),
+            (false, _) => self.datacenters.feed_replica(request),
+        }
+    }
+
     /// Returns what the owner of a token may read on this server.
     ///
     /// # Errors
     /// If the token is unknown, or if this server may not have the newest tokens.
-    async fn readable(
-        &self,
-        acls: &Acls,
-        token: &Secret,
-        select: Select,
-    ) -> Result<(Authorization, Readable), Failure> {
-        let server = self.require_server()?;
-        let authorization = acls.resolve(&server.raft.catalog(), token).wait().await;
-        let authorization = authorization.map_err(|error| self.token_failure(error))?;
-        let readable = select(&server.permitted, &authorization);
+    async fn readable(&self, token: &Secret, select: Select) -> Result<(Authorization, Readable), Failure> {
+        let authorization = self.tokens.authorize(token, TokenScope::Catalog).await;
+        let authorization =
+            authorization.map_err(|error| self.token_failure(error))?.ok_or(Failure::NoLeader)?;
+        let readable = select(&self.permitted, &authorization);
         Ok((authorization, readable.map_err(|error| Failure::Other(error.to_string()))?))
     }
 
     /// Returns the error for a token that cannot be used. If this server may lack changes, the error for an unknown
     /// token is `NoLeader`, because another server may have the token.
     fn token_failure(&self, error: TokenError) -> Failure {
-        let is_current =
-            self.raft().is_some_and(|raft| raft.is_complete() && raft.fresh().load(Ordering::Acquire));
+        let is_current = self.raft.is_complete() && self.raft.fresh().load(Ordering::Acquire);
         if error.is_unknown_token() && !is_current { Failure::NoLeader } else { error.into() }
     }
 
@@ -73,19 +83,15 @@ impl Cluster {
     ///
     /// # Errors
     /// If this server does not know the token, or does not have the whole catalog yet.
-    pub(crate) fn feed_permitted(
-        self: &Arc<Self>,
-        acls: &Acls,
-        request: ReplicaRequest,
-    ) -> Result<ReplicaParts, Failure> {
-        let raft = &self.require_server()?.raft;
-        Source::datacenter_id(raft).ok_or(Failure::NoLeader)?;
-        if let Resolution::Known(Err(error)) = acls.resolve(&raft.catalog(), &request.token) {
+    fn feed_permitted(self: &Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
+        Source::datacenter_id(&self.raft).ok_or(Failure::NoLeader)?;
+        if let Some(Resolution::Known(Err(error))) = self.tokens.resolve(&request.token, TokenScope::Catalog)
+        {
             return Err(self.token_failure(error));
         }
-        let cluster = self.clone();
+        let server = self.clone();
         let parts = async move {
-            let parts = cluster.permitted_parts(request).await;
+            let parts = server.permitted_parts(request).await;
             parts.unwrap_or_else(|failure| {
                 let refusal = if failure == Failure::NoLeader { String::new() } else { failure.to_string() };
                 Box::pin(stream::iter([ReplicaPart { refusal, ..ReplicaPart::default() }]))
@@ -97,11 +103,9 @@ impl Cluster {
     /// Waits until the part of the catalog is published that the token of a request may read, and returns what the
     /// agent receives.
     async fn permitted_parts(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
-        let acls = self.acls().ok_or(Failure::NoLeader)?;
-        let (authorization, readable) =
-            self.readable(acls, &request.token, PermittedCatalogs::for_replica).await?;
+        let (authorization, readable) = self.readable(&request.token, PermittedCatalogs::for_replica).await?;
         // The agent may have received a newer index from another server.
-        let index = self.catalog().index();
+        let index = self.raft.catalog().index();
         timeout(PUBLISH_WAIT, readable.catalog_since(index)).await.map_err(|_| Failure::NoLeader)?;
         let parts = readable.feed.serve(&request)?;
         let change = async move {
@@ -115,11 +119,8 @@ impl Cluster {
     ///
     /// # Errors
     /// If the client agent has another token, or if there is no such datacenter.
-    pub(crate) fn feed_from_elsewhere(
-        self: &Arc<Self>,
-        request: ReplicaRequest,
-    ) -> Result<ReplicaParts, Failure> {
-        let own = DnsToken::new(self.tokens.clone(), true);
+    fn feed_from_elsewhere(&self, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
+        let own = DnsToken::new(self.tokens.agent_tokens().clone(), true);
         if own.get() != request.token {
             let reason =
                 "the servers use another token for DNS, so they cannot send replicas of other datacenters";
@@ -135,22 +136,18 @@ impl Cluster {
     /// # Errors
     /// If the token is unknown, or if this server does not have the whole catalog yet.
     pub async fn catalog_for(&self, token: &Secret) -> Result<Arc<Catalog>, Failure> {
-        let Some(acls) = self.acls() else { return Ok(self.require_server()?.raft.catalog()) };
-        let (_, readable) = self.readable(acls, token, PermittedCatalogs::for_dns).await?;
+        if self.tokens.acls().is_none() {
+            return Ok(self.raft.catalog());
+        }
+        let (_, readable) = self.readable(token, PermittedCatalogs::for_dns).await?;
         timeout(QUERY_WAIT, readable.catalog()).await.map_err(|_| Failure::NoLeader)
-    }
-
-    /// Returns a token as this server sends it to other datacenters.
-    pub fn token_elsewhere(&self, token: Secret) -> Secret {
-        dns::valid_elsewhere(&self.catalog(), token)
     }
 
     /// Returns once the owner of a token may read other objects than `former` says, or the token is invalid.
     async fn rights_changed(&self, token: &Secret, former: &Authorization, pause: Duration) {
-        let (Some(raft), Some(acls)) = (self.raft(), self.acls()) else { return };
         loop {
-            let changed = raft.subscribe(acl_topics());
-            let Ok(current) = acls.resolve(&raft.catalog(), token).wait().await else { return };
+            let changed = self.raft.subscribe(acl_topics());
+            let Ok(Some(current)) = self.tokens.authorize(token, TokenScope::Catalog).await else { return };
             if current.read_scope() != former.read_scope() {
                 return;
             }
@@ -166,15 +163,17 @@ impl Cluster {
     /// token is unknown or has expired. Clients then receive errors, because missing names would look like services
     /// that do not exist.
     pub async fn publish_permitted(self: Arc<Self>, published: Published, stop: CancellationToken) {
-        let (Some(raft), Some(acls)) = (self.raft(), self.acls()) else { return stop.cancelled().await };
-        let (mut tokens, mut is_valid) = (self.tokens.subscribe(), true);
+        if self.tokens.acls().is_none() {
+            return stop.cancelled().await;
+        }
+        let (mut tokens, mut is_valid) = (self.tokens.agent_tokens().subscribe(), true);
         let mut missing_rights = MissingRights::default();
-        let dns_token = DnsToken::new(self.tokens.clone(), true);
+        let dns_token = DnsToken::new(self.tokens.agent_tokens().clone(), true);
         while !stop.is_cancelled() {
             tokens.mark_unchanged();
-            let (token, changed) = (dns_token.get(), raft.subscribe(acl_topics()));
+            let (token, changed) = (dns_token.get(), self.raft.subscribe(acl_topics()));
             let publish = async {
-                match self.readable(acls, &token, PermittedCatalogs::for_dns).await {
+                match self.readable(&token, PermittedCatalogs::for_dns).await {
                     Ok((authorization, readable)) => {
                         is_valid = true;
                         // Shortly after the first start, there is no anonymous token yet.

@@ -5,8 +5,6 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::Semaphore;
-
 use super::{
     cache::{LookupError, Reuse},
     remote::{RemoteToken, RemoteTokens, Settings},
@@ -74,8 +72,6 @@ pub struct Acls {
     authorizers: Mutex<Authorizers>,
     /// Tokens that only other agents have. `None` if the catalog of this agent has all of them.
     remote: Option<Arc<RemoteTokens>>,
-    /// Limits the requests to the leader for tokens that this server does not have.
-    pub(crate) leader_requests: Semaphore,
 }
 
 /// What the owner of a secret may do.
@@ -85,9 +81,6 @@ pub enum Resolution {
     Remote(Pending<Result<Authorization, TokenError>>),
 }
 
-/// Maximum number of requests to the leader at the same time for tokens that this server does not have. Further ones
-/// wait for a moment, and then fail.
-const LEADER_REQUESTS_MAX: usize = 32;
 /// Replaces the accessor ID in errors if the rights of a token are not known because no server answers.
 const NO_SERVER: &str = "primary-dc-down";
 
@@ -132,8 +125,7 @@ impl Acls {
             }))
         });
         let authorizers = Mutex::new(Authorizers::new(datacenter.clone(), settings.default_policy));
-        let leader_requests = Semaphore::new(LEADER_REQUESTS_MAX);
-        Acls { settings, datacenter, authorizers, remote, leader_requests }
+        Acls { settings, datacenter, authorizers, remote }
     }
 
     pub fn settings(&self) -> &AclSettings {
@@ -154,7 +146,7 @@ impl Acls {
     }
 
     /// Returns the tokens of other agents if `catalog`, which is that of this agent, has no token with this secret.
-    pub(crate) fn remote_for(&self, catalog: &Catalog, secret: &Secret) -> Option<&Arc<RemoteTokens>> {
+    pub(super) fn remote_for(&self, catalog: &Catalog, secret: &Secret) -> Option<&Arc<RemoteTokens>> {
         // Each datacenter has the anonymous token.
         let secret = if secret.0.is_empty() { "anonymous" } else { &*secret.0 };
         self.remote.as_ref().filter(|_| catalog.token_by_secret(secret).is_none())
@@ -171,7 +163,7 @@ impl Acls {
     }
 
     /// Returns the valid token with this secret in a catalog.
-    pub(crate) fn find(&self, catalog: &Catalog, secret: &Secret) -> Result<Arc<Token>, AclRefusal> {
+    pub(super) fn find(&self, catalog: &Catalog, secret: &Secret) -> Result<Arc<Token>, AclRefusal> {
         catalog.resolve_token(&secret.0, now_nanos()).map_err(|refusal| match refusal {
             // Only the primary datacenter is bootstrapped.
             AclRefusal::NotBootstrapped if self.settings.primary_datacenter != self.datacenter => {

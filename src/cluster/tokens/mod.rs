@@ -1,11 +1,18 @@
 //! The tokens that this agent uses, and what the tokens of its clients may do.
+//!
+//! ```text
+//! HTTP, RPC ─> resolver ─> acls ─> catalog of this server
+//!                            └───> remote ─> cache, or RPC ─> resolver of a server
+//! ```
+//!
+//! - `agent`, `purpose`, `saved`: tokens that this agent uses; the file with those that clients have set
+//! - `dns`: the token with which this agent receives replicas
 
 pub(super) mod acls;
 pub(super) mod agent;
-pub(super) mod cache;
+mod cache;
 pub(super) mod dns;
 pub(super) mod purpose;
-pub(super) mod recovery;
-pub(super) mod remote;
+mod remote;
 pub(super) mod resolver;
-pub(super) mod saved;
+mod saved;

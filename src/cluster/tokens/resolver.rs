@@ -1,4 +1,4 @@
-//! Requests for what a token may do: those of this agent, and on a server those of other agents.
+//! Finds out what a token may do: for the requests that this agent handles, and on a server also for other agents.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,28 +7,122 @@ use tokio::{
     time::timeout,
 };
 
-use super::{acls::Acls, cache::LookupError, remote::RemoteTokens};
+use super::{
+    acls::{Acls, Resolution},
+    agent::AgentTokens,
+    cache::LookupError,
+    dns::valid_elsewhere,
+    purpose::TokenPurpose,
+    remote::RemoteTokens,
+};
 use crate::{
-    catalog::{AclRefusal, AclRow, Authorization, Secret, Subscribe, TokenError},
-    cluster::{Cluster, Consistency, Place, Repeat, Rules, Sender, affects_all_calls},
-    rpc::{CallError, Failure, TokenRequest, TokenResponse},
+    catalog::{AclRefusal, AclRow, Authorization, Secret, Subscribe, Text, TokenError},
+    cluster::{
+        identity::Identity,
+        router::{Consistency, Place, Repeat, Router, Rules, Sender},
+        setup::Setup,
+        write_error::affects_all_calls,
+    },
+    rpc::{self, CallError, Failure, TokenRequest, TokenResponse},
 };
 
+/// The entry point of all protocols for the rights of a token.
+pub(crate) struct TokenResolver {
+    identity: Arc<Identity>,
+    agent_tokens: AgentTokens,
+    /// `None` if access control is disabled.
+    acls: Option<Acls>,
+    /// The catalog of this server, or the replica of this client agent.
+    source: Arc<dyn Subscribe>,
+    /// Finds the leader. `None` on a client agent.
+    router: Option<Arc<Router>>,
+    rpc: rpc::Client,
+    /// Limits the requests to the leader for tokens that this server does not have.
+    leader_requests: Semaphore,
+}
+
+/// Which tokens are valid for a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TokenScope {
+    /// The tokens in the catalog.
+    Catalog,
+    /// These, and the recovery token. With it, an operator administers this agent while no server can be reached.
+    Agent,
+}
+
+/// Maximum number of requests to the leader at the same time for tokens that this server does not have. Further ones
+/// wait for a moment, and then fail.
+const LEADER_REQUESTS_MAX: usize = 32;
 /// Time limit for the response of the leader.
 const LEADER_TIME_LIMIT: Duration = Duration::from_secs(2);
 /// Longest time that a request for an unknown token waits until it may be sent to the leader. It is shorter than the
 /// time limits of other agents, because they would take a late response for an outage.
 const PERMIT_WAIT: Duration = Duration::from_millis(500);
 
-impl Cluster {
-    /// Returns what the owner of a secret may do. `None` if access control is disabled.
-    ///
-    /// # Errors
-    /// If no valid token has this secret.
-    pub async fn authorize(&self, secret: &Secret) -> Result<Option<Authorization>, TokenError> {
-        let Some(acls) = self.acls() else { return Ok(None) };
-        let resolution = acls.resolve(&self.catalog(), secret);
+impl TokenResolver {
+    pub(in crate::cluster) fn new(
+        setup: &Setup,
+        source: Arc<dyn Subscribe>,
+        router: Option<Arc<Router>>,
+    ) -> Arc<TokenResolver> {
+        let Setup { identity, rpc, datacenters, .. } = setup;
+        let acls = setup.acls.clone().map(|settings| {
+            Acls::new(
+                identity.datacenter.clone(),
+                settings,
+                router.is_some(),
+                rpc.clone(),
+                datacenters.clone(),
+            )
+        });
+        let (identity, agent_tokens, rpc) = (identity.clone(), setup.tokens.clone(), rpc.clone());
+        let leader_requests = Semaphore::new(LEADER_REQUESTS_MAX);
+        Arc::new(TokenResolver { identity, agent_tokens, acls, source, router, rpc, leader_requests })
+    }
+
+    pub fn agent_tokens(&self) -> &AgentTokens {
+        &self.agent_tokens
+    }
+
+    pub fn acls(&self) -> Option<&Acls> {
+        self.acls.as_ref()
+    }
+
+    /// Returns the name of the datacenter that owns the policies, roles and global tokens.
+    pub fn primary_datacenter(&self) -> &Text {
+        self.acls().map_or(&self.identity.datacenter, |acls| &acls.settings().primary_datacenter)
+    }
+
+    /// Returns what the owner of a secret may do, or how to find it out. `None` if access control is disabled.
+    pub fn resolve(&self, secret: &Secret, scope: TokenScope) -> Option<Resolution> {
+        let acls = self.acls()?;
+        if scope == TokenScope::Agent
+            && let Some(authorization) = self.recovery_authorization(secret)
+        {
+            return Some(Resolution::Known(Ok(authorization)));
+        }
+        Some(acls.resolve(&self.source.catalog(), secret))
+    }
+
+    /// Waits for the result of [`TokenResolver::resolve`]. Fails if no valid token has this secret.
+    pub async fn authorize(
+        &self,
+        secret: &Secret,
+        scope: TokenScope,
+    ) -> Result<Option<Authorization>, TokenError> {
+        let Some(resolution) = self.resolve(secret, scope) else { return Ok(None) };
         resolution.wait().await.map(Some)
+    }
+
+    /// Returns what the owner of this agent's recovery token may do. `None` if `secret` belongs to another token.
+    pub(in crate::cluster) fn recovery_authorization(&self, secret: &Secret) -> Option<Authorization> {
+        let is_own = !secret.0.is_empty() && self.agent_tokens.get(TokenPurpose::AgentRecovery) == *secret;
+        is_own.then(|| Authorization::of_recovery_token(&self.identity.node_name))
+    }
+
+    /// Returns a token as this server sends it to other datacenters. See [`valid_elsewhere`].
+    pub fn for_other_datacenters(&self, secret: Secret) -> Secret {
+        valid_elsewhere(&self.source.catalog(), secret)
     }
 
     /// Responds to an agent that requests the rights of a token. If this server does not know the token, it forwards
@@ -36,26 +130,25 @@ impl Cluster {
     ///
     /// # Errors
     /// If it is not known whether the token exists.
-    pub async fn describe_token(&self, request: TokenRequest) -> Result<TokenResponse, Failure> {
+    pub async fn describe(&self, request: TokenRequest) -> Result<TokenResponse, Failure> {
         let acls = self.acls().ok_or_else(|| Failure::Other("ACL support disabled".into()))?;
-        if let Some(remote) = acls.remote_for(&self.catalog(), &request.secret) {
+        if let Some(remote) = acls.remote_for(&self.source.catalog(), &request.secret) {
             return describe_remote_token(remote, &request.secret).await;
         }
         let response = self.describe_own_token(acls, &request);
-        if !matches!(response.refusal, Some(AclRefusal::NotFound | AclRefusal::NotBootstrapped)) {
-            return Ok(response);
-        }
+        let is_unknown = matches!(response.refusal, Some(AclRefusal::NotFound | AclRefusal::NotBootstrapped));
+        let Some(router) = self.router.as_ref().filter(|_| is_unknown) else { return Ok(response) };
         let sender = if request.forwarded { Sender::Server } else { Sender::ClientAgent };
         let rules = Rules { consistency: Consistency::Leader, sender, repeat: Repeat::Always, waits: false };
         let attempt = async |place| match place {
             Place::Here => Ok(self.describe_own_token(acls, &request)),
             Place::Leader { address, .. } => {
-                let _permit = wait_for_permit(&acls.leader_requests).await?;
+                let _permit = wait_for_permit(&self.leader_requests).await?;
                 self.rpc.at(address).token(&request, LEADER_TIME_LIMIT).await
             }
             Place::AnyServer => self.rpc.token(&request, LEADER_TIME_LIMIT).await,
         };
-        self.handle(rules, attempt).await.map_err(|error| match affects_all_calls(&error) {
+        router.handle(rules, attempt).await.map_err(|error| match affects_all_calls(&error) {
             true => Failure::NoLeader,
             false => Failure::Other(error.to_string()),
         })
@@ -66,15 +159,15 @@ impl Cluster {
     ///
     /// # Errors
     /// If the leader does not respond.
-    pub async fn is_local_token(&self, secret: &Secret) -> Result<bool, Failure> {
+    pub async fn is_local(&self, secret: &Secret) -> Result<bool, Failure> {
         let (secret, datacenter) = (secret.clone(), self.identity.datacenter.clone());
-        let response = self.describe_token(TokenRequest { secret, datacenter, forwarded: false }).await?;
+        let response = self.describe(TokenRequest { secret, datacenter, forwarded: false }).await?;
         Ok(response.rows.iter().any(|row| matches!(row, AclRow::Token(token) if token.is_local)))
     }
 
     /// Describes a token in the catalog of this server.
     fn describe_own_token(&self, acls: &Acls, request: &TokenRequest) -> TokenResponse {
-        let catalog = self.catalog();
+        let catalog = self.source.catalog();
         let is_own = request.datacenter == self.identity.datacenter;
         match acls.find(&catalog, &request.secret) {
             Ok(token) if is_own || !token.is_local => {

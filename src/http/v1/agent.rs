@@ -221,7 +221,9 @@ async fn describe(call: Call) -> Outcome {
     let meta = call.api.registrations.node_meta();
     Ok(Reply::json(|json| {
         json.object(|json| {
-            json.key("Config").object(|json| config(json, cluster.identity(), cluster.primary_datacenter()));
+            json.key("Config").object(|json| {
+                config(json, cluster.identity(), cluster.token_resolver().primary_datacenter())
+            });
             json.key("DebugConfig").raw(&about.debug_config.to_string());
             encode::coordinate(json.key("Coord"), &about.coordinate);
             encode::member(json.key("Member"), &about.member);

@@ -107,7 +107,12 @@ fn add_notes(call: &Call, explanation: &mut Explanation) {
     let cluster = &call.api.cluster;
     let replica = cluster.replica().map(|replica| *replica.state().borrow());
     match replica {
-        Some(replica) if cluster.connected_until().is_none_or(|until| until <= Instant::now()) => {
+        Some(replica)
+            if cluster
+                .client()
+                .and_then(|client| client.connected_until())
+                .is_none_or(|until| until <= Instant::now()) =>
+        {
             let age = replica.age().map_or(String::new(), |age| format!(" for {} s", age.as_secs()));
             let problem = cluster.rpc().problem().map_or(String::new(), |problem| format!(" ({problem})"));
             let what = "the response comes from the last known catalog";

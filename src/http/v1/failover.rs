@@ -60,7 +60,7 @@ fn request(call: &Call, query: &Query, limit: usize, attempts: u64) -> HttpReque
     let mut query = query.clone();
     query.service.near = Text::default();
     // Without a valid token there, the rights of the caller apply.
-    query.token = call.api.cluster.token_elsewhere(Secret(query.token)).0;
+    query.token = call.api.cluster.token_resolver().for_other_datacenters(Secret(query.token)).0;
     let mode = match call.read_consistency() {
         Ok(Consistency::Stale { max_age: Duration::MAX }) => "&stale".into(),
         Ok(Consistency::Stale { max_age }) => format!("&max_stale={}ns", max_age.as_nanos()),

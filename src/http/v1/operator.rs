@@ -64,7 +64,7 @@ pub const ROUTES: &[Route] = &[
 
 async fn configuration(call: Call) -> Outcome {
     call.current_catalog()?;
-    let servers = call.api.cluster.servers();
+    let servers = call.api.cluster.require_server()?.servers();
     Ok(Reply::json(|json| {
         json.object(|json| {
             json.key("Servers").list(|json| servers.iter().for_each(|server| voter(json, server)));
@@ -96,12 +96,12 @@ async fn remove_peer(call: Call) -> Outcome {
         (Some(id), None) => PeerName::Id(id),
         (None, Some(address)) => PeerName::Address(address),
     };
-    call.api.cluster.remove_peer(name).await?;
+    call.api.cluster.require_server()?.remove_peer(name).await?;
     Ok(Reply::empty())
 }
 
 async fn transfer_leader(call: Call) -> Outcome {
-    call.api.cluster.transfer_leadership_to(call.query.get("id")).await?;
+    call.api.cluster.require_server()?.transfer_leadership_to(call.query.get("id")).await?;
     Ok(Reply::json(|json| {
         json.object(|json| {
             json.key("Success").flag(true);
@@ -176,7 +176,7 @@ pub fn decode_autopilot(mut body: Object) -> Result<Autopilot, Malformed> {
 
 async fn health(call: Call) -> Outcome {
     call.current_catalog()?;
-    let servers = call.api.cluster.servers();
+    let servers = call.api.cluster.require_server()?.servers();
     let HealthSummary { is_healthy, failure_tolerance } = HealthSummary::of(&servers);
     let mut reply = Reply::json(|json| {
         json.object(|json| {
@@ -217,7 +217,7 @@ fn write_server(json: &mut Json, server: &ServerStatus, status_key: &str) {
 
 async fn state(call: Call) -> Outcome {
     let catalog = call.current_catalog()?;
-    let servers = call.api.cluster.servers();
+    let servers = call.api.cluster.require_server()?.servers();
     let HealthSummary { is_healthy, failure_tolerance } = HealthSummary::of(&servers);
     Ok(Reply::json(|json| {
         json.object(|json| {

@@ -3,7 +3,7 @@
 
 use crate::{
     acl::{Operation, Resource},
-    cluster::Problem,
+    cluster::problems::{self, Problem},
     http::{
         call::Call,
         reply::{Outcome, Reply},
@@ -20,12 +20,12 @@ pub const ROUTES: &[Route] =
         .answered_by(AnsweredBy::Leader)];
 
 async fn of_agent(call: Call) -> Outcome {
-    list(&call, &call.api.cluster.own_problems())
+    list(&call, &problems::own(&call.api.cluster))
 }
 
 async fn of_datacenter(call: Call) -> Outcome {
     call.consistency()?;
-    list(&call, &call.api.cluster.known_problems())
+    list(&call, &problems::known(&call.api.cluster))
 }
 
 /// Lists problems. Each token may see all of them, so that missing rights do not look like health. Only the names of

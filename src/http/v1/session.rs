@@ -137,7 +137,7 @@ async fn renew(call: Call) -> Outcome {
     call.options()?;
     let session = call.catalog().unfiltered().session(id).cloned().ok_or_else(missing)?;
     call.check(Resource::Session, Operation::Write, &*session.node)?;
-    call.api.cluster.renew_session(id)?;
+    call.api.cluster.require_server()?.renew_session(id)?;
     Ok(Reply::json(|json| json.list(|json| encode::session(json, &session))))
 }
 

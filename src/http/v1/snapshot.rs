@@ -34,7 +34,7 @@ async fn snapshot(call: Call) -> Outcome {
 
 async fn save(call: Call) -> Outcome {
     call.current_catalog()?;
-    let archive = call.api.cluster.save()?;
+    let archive = call.api.cluster.require_server()?.save()?;
     Ok(Reply::new(StatusCode::OK, Body::Archive(archive.pieces))
         .with("x-consul-index", archive.index.max(1))
         .with_contact(call.api.cluster.contact()))
@@ -53,7 +53,8 @@ async fn restore(mut call: Call) -> Outcome {
             stream.send_to(pieces, body_wait).await;
         }
     };
-    let (_, restored) = tokio::join!(receive, call.api.cluster.restore(received, bytes_max));
+    let server = call.api.cluster.require_server()?;
+    let (_, restored) = tokio::join!(receive, server.restore(received, bytes_max));
     Ok(match restored {
         Ok(()) => Reply::empty(),
         Err(failure) => Reply::from(HttpError::from(failure)).last(),

@@ -23,6 +23,6 @@ async fn leader(call: Call) -> Outcome {
 
 async fn peers(call: Call) -> Outcome {
     call.consistency()?;
-    let peers = call.api.cluster.peers();
+    let peers = call.api.cluster.raft().map(|raft| raft.peers()).unwrap_or_default();
     Ok(Reply::json(|json| json.list(|json| peers.iter().for_each(|peer| json.text(&peer.to_string())))))
 }

@@ -260,7 +260,8 @@ fn check_logins(call: &Call) -> Result<(), HttpError> {
 
 /// Returns the name of the primary datacenter, if it is another one.
 fn other_primary(call: &Call) -> Option<&Text> {
-    Some(call.api.cluster.primary_datacenter()).filter(|primary| *primary != call.api.datacenter())
+    Some(call.api.cluster.token_resolver().primary_datacenter())
+        .filter(|primary| *primary != call.api.datacenter())
 }
 
 #[cfg(test)]

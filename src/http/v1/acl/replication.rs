@@ -18,7 +18,7 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 /// Returns the state of the replication. In the primary datacenter, it is disabled.
 pub async fn status(call: Call) -> Outcome {
     authorization(&call)?;
-    let status = call.api.cluster.acl_replication();
+    let status = call.api.cluster.server().and_then(|server| server.acl_replication());
     let is_enabled = status.is_some();
     let status = status.unwrap_or_default();
     let kind = match (is_enabled, status.with_tokens) {

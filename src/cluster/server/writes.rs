@@ -1,12 +1,18 @@
-//! Writes to the catalog: those of this agent, of its clients, and of other agents.
+//! Writes to the catalog on a server: those of this agent, of its clients, and of other agents.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
-use super::{
-    Cluster, Consistency, Place, Repeat, Rules, Sender, Source, clock::now, write_error::WriteError,
-};
+use tokio_util::sync::CancellationToken;
+
+use super::Server;
 use crate::{
-    catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Service, Subscribe},
+    catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe},
+    cluster::{
+        clock::now,
+        router::{Consistency, Place, Repeat, Rules, Sender},
+        tokens::resolver::TokenScope,
+        write_error::WriteError,
+    },
     raft::ProposeError,
     rpc::CallError,
 };
@@ -15,28 +21,7 @@ use crate::{
 /// their check.
 const CHECKS_MAX: usize = 16;
 
-impl Cluster {
-    /// Writes a command of this agent to the catalog, and records how long that took.
-    ///
-    /// # Errors
-    /// If the token lacks a right for the command, or if the write fails.
-    pub async fn propose(&self, command: Command, token: &Secret) -> Result<Reply, WriteError> {
-        self.propose_for(Sender::Client, command, Some(token)).await
-    }
-
-    /// Returns whether this is a server that has a leader and lacks its writes, for example because its disk is full.
-    pub(crate) fn lags_behind_leader(&self) -> bool {
-        self.raft().is_some_and(|raft| raft.leader().is_some() && !raft.fresh().load(Ordering::Acquire))
-    }
-
-    /// Returns the index at which the servers last changed a service of this agent's node.
-    pub(crate) fn modified_on_servers(&self, service: &Service) -> u64 {
-        match &self.source {
-            Source::Server(_) => service.modified,
-            Source::Client(client) => client.nodes.modified_on_servers(service),
-        }
-    }
-
+impl Server {
     /// Writes a command that another agent has sent, or one of this agent. The leader executes it. Without a token, no
     /// rights are checked.
     pub async fn propose_for(
@@ -59,15 +44,15 @@ impl Cluster {
             Place::Leader { address, .. } => Ok(Ok(self.rpc.at(address).propose(&command, &sent).await?)),
             Place::AnyServer => Ok(Ok(self.rpc.propose(&command, &sent).await?)),
         };
-        match self.handle(rules, attempt).await {
-            Err(CallError::NoLeader) if self.server().is_some() => Err(ProposeError::NoLeader.into()),
+        match self.router.handle(rules, attempt).await {
+            Err(CallError::NoLeader) => Err(ProposeError::NoLeader.into()),
             result => result?,
         }
     }
 
     async fn propose_with(&self, command: Command, token: Option<&Secret>) -> Result<Reply, WriteError> {
         let authorization = match token {
-            Some(token) => self.authorize(token).await?,
+            Some(token) => self.tokens.authorize(token, TokenScope::Catalog).await?,
             None => None,
         };
         match authorization {
@@ -87,7 +72,7 @@ impl Cluster {
         authorization: &Authorization,
     ) -> Result<Reply, WriteError> {
         for _ in 0..CHECKS_MAX {
-            let needs = self.catalog().needs(&command);
+            let needs = self.raft.catalog().needs(&command);
             if let Command::Txn(_) = command {
                 let denied = authorization.denied_ops(&needs);
                 if !denied.is_empty() {
@@ -111,11 +96,28 @@ impl Cluster {
     /// Writes a command to the catalog if this server leads. Rights are not checked.
     pub async fn propose_as_leader(&self, command: Command) -> Result<Reply, WriteError> {
         let (summary, start) = (self.write_durations.of(&command), now());
-        let reply = self.raft().ok_or(ProposeError::NoLeader)?.propose(command).await?;
+        let reply = self.raft.propose(command).await?;
         if let Some(summary) = summary {
             summary.record_time(start.elapsed());
         }
         Ok(reply)
+    }
+
+    /// Writes network coordinates through the leader, until `stop`. If this fails, agents send their coordinates again.
+    pub(in crate::cluster) async fn write_coordinates(self: Arc<Self>, stop: CancellationToken) {
+        let write = async {
+            loop {
+                self.coordinates.collect().await;
+                for batch in self.coordinates.batches(&self.raft.catalog()) {
+                    if let Err(error) =
+                        self.propose_for(Sender::Client, Command::Coordinates(batch), None).await
+                    {
+                        tracing::debug!(%error, "failed to write network coordinates");
+                    }
+                }
+            }
+        };
+        stop.run_until_cancelled(write).await;
     }
 }
 

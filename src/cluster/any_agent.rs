@@ -1,0 +1,166 @@
+//! The operations that work on each agent. They only choose between the server and the client agent.
+
+use std::{collections::BTreeSet, future::pending, net::SocketAddr, sync::Arc, time::Duration};
+
+use super::{
+    problems,
+    router::{Consistency, Contact, Place, Rules, Sender},
+    server::metrics::WriteDurations,
+    state::{Cluster, Role},
+    write_error::WriteError,
+};
+use crate::{
+    catalog::{Command, NodeCoordinate, Reply, RowKey, Secret, Subscribe},
+    raft::Published,
+    rpc::{CallError, Failure},
+    telemetry::{Metric, ReadSummary},
+};
+
+impl Cluster {
+    /// Returns the catalog that answers the requests of clients: that of a server, or the replica of a client agent.
+    pub fn read_source(&self) -> &dyn Subscribe {
+        match &self.role {
+            Role::Server(server) => server.raft(),
+            Role::Client(client) => client.replica(),
+        }
+    }
+
+    /// Returns the same catalog as [`Cluster::read_source`], for DNS queries.
+    pub fn published(&self) -> Published {
+        match &self.role {
+            Role::Server(server) => server.raft().published().clone(),
+            Role::Client(client) => client.replica().published().clone(),
+        }
+    }
+
+    /// Returns the rows of the catalog that have changed after this index. `None` if they are not known any more.
+    pub fn rows_since(&self, index: u64) -> Option<BTreeSet<RowKey>> {
+        match self.replica() {
+            Some(replica) => replica.changed_rows(index),
+            None => self.raft()?.recent_changes().lock().since(index),
+        }
+    }
+
+    /// Returns the source in which alias checks find their targets. On a client agent it has only these nodes.
+    pub(crate) fn alias_targets(&self) -> Arc<dyn Subscribe> {
+        match &self.role {
+            Role::Server(server) => Arc::new(server.raft().clone()),
+            Role::Client(client) => client.alias_targets(),
+        }
+    }
+
+    /// Returns the address at which the leader receives RPCs. `None` if there is no leader, if this server was just
+    /// elected and has not applied its log yet, or on a client agent.
+    pub fn leader(&self) -> Option<SocketAddr> {
+        self.server()?.router.leader()
+    }
+
+    /// Returns how up to date the catalog of this server is, or the replica of a client agent.
+    pub fn contact(&self) -> Contact {
+        match &self.role {
+            Role::Server(server) => server.router.contact(),
+            Role::Client(client) => {
+                Contact { has_leader: false, age: client.replica_age().unwrap_or_default() }
+            }
+        }
+    }
+
+    /// Returns which server handles a request, if this can be decided without waiting.
+    pub fn place(&self, consistency: Consistency, sender: Sender) -> Option<Place> {
+        self.server().map_or(Some(Place::AnyServer), |server| server.router.place(consistency, sender))
+    }
+
+    /// Handles a request with `attempt`, which gets the server that must execute it. See `Router::handle`.
+    pub async fn handle<T, A>(
+        &self,
+        rules: Rules,
+        mut attempt: impl FnMut(Place) -> A,
+    ) -> Result<T, CallError>
+    where
+        A: Future<Output = Result<T, CallError>>,
+    {
+        match self.server() {
+            Some(server) => server.router.handle(rules, attempt).await,
+            None => attempt(Place::AnyServer).await,
+        }
+    }
+
+    /// Returns once this server has had no leader for so long that blocking queries end. Never returns on a client
+    /// agent.
+    pub async fn leader_lost(&self, sender: Sender) {
+        match self.server() {
+            Some(server) => server.router.leader_lost(sender).await,
+            None => pending().await,
+        }
+    }
+
+    /// Checks that this server may still answer a read from its catalog. See `Router::check_read`. A client agent may
+    /// always read its replica.
+    pub async fn check_read(&self, consistency: Consistency) -> Result<(), Failure> {
+        match self.server() {
+            Some(server) => server.router.check_read(consistency).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns once this client agent has had no server that sends all changes for `wait`. Never returns on a server.
+    pub async fn server_lost(&self, wait: Duration) {
+        match self.client() {
+            Some(client) => client.server_lost(wait).await,
+            None => pending().await,
+        }
+    }
+
+    /// Returns the reason when Raft has failed permanently. Never returns on a client agent.
+    pub async fn failed(&self) -> String {
+        match self.raft() {
+            Some(raft) => raft.failed().await,
+            None => pending().await,
+        }
+    }
+
+    /// Writes a command of this agent to the catalog, and records how long that took.
+    ///
+    /// # Errors
+    /// If the token lacks a right for the command, or if the write fails.
+    pub async fn propose(&self, command: Command, token: &Secret) -> Result<Reply, WriteError> {
+        self.propose_for(Sender::Client, command, Some(token)).await
+    }
+
+    /// Writes a command that another agent has sent, or one of this agent. The leader executes it. Without a token, no
+    /// rights are checked.
+    pub async fn propose_for(
+        &self,
+        sender: Sender,
+        command: Command,
+        token: Option<&Secret>,
+    ) -> Result<Reply, WriteError> {
+        match self.server() {
+            Some(server) => Box::pin(server.propose_for(sender, command, token)).await,
+            None => Ok(Box::pin(self.rpc.propose(&command, &token.cloned().unwrap_or_default())).await?),
+        }
+    }
+
+    /// Stores the coordinate of a node. The catalog contains it after a short delay, provided that it contains the
+    /// node.
+    pub fn update_coordinate(&self, coordinate: NodeCoordinate) {
+        match &self.role {
+            Role::Server(server) => server.update_coordinate(coordinate),
+            Role::Client(client) => client.update_coordinate(coordinate),
+        }
+    }
+
+    pub fn metrics(&self, read: ReadSummary) -> Vec<Metric> {
+        let mut metrics = match &self.role {
+            Role::Server(server) => server.metrics(read),
+            Role::Client(client) => {
+                [self.rpc.counters().client_metrics(), client.replica().metrics()].concat()
+            }
+        };
+        metrics.extend(self.datacenters.metrics());
+        metrics.extend(problems::metrics(self));
+        let no_writes = WriteDurations::default();
+        metrics.extend(self.server().map_or(&no_writes, |server| &server.write_durations).metrics(read));
+        metrics
+    }
+}

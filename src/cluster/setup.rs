@@ -1,0 +1,27 @@
+//! What the parts of a [`Cluster`](super::Cluster) are created from.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    datacenters::known::Datacenters,
+    identity::Identity,
+    tokens::{acls::AclSettings, agent::AgentTokens},
+};
+use crate::{gossip::Members, rpc};
+
+/// Handles that exist before the server or the client agent does. Each part clones those that it needs.
+pub(super) struct Setup {
+    pub identity: Arc<Identity>,
+    pub members: watch::Receiver<Members>,
+    /// Client for requests to the servers of this datacenter.
+    pub rpc: rpc::Client,
+    pub tokens: AgentTokens,
+    /// `None` if access control is disabled.
+    pub acls: Option<AclSettings>,
+    pub datacenters: Arc<Datacenters>,
+    /// Cancelled after all users of the cluster have stopped.
+    pub stop: CancellationToken,
+}

@@ -1,0 +1,133 @@
+//! [`Cluster`] and the accessors for its parts.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::watch;
+
+use super::{
+    admission::Admission,
+    client::ClientAgent,
+    datacenters::{known::Datacenters, replicas::DatacenterReplicas},
+    identity::Identity,
+    replica::Replica,
+    server::Server,
+    tokens::{acls::Acls, agent::AgentTokens, resolver::TokenResolver},
+};
+use crate::{
+    gossip::Members,
+    raft::Raft,
+    rpc::{self, Failure},
+};
+
+/// The servers of this agent's datacenter. On a server, Raft runs in this process. A client agent sends requests to
+/// servers over RPC.
+pub struct Cluster {
+    pub(super) identity: Arc<Identity>,
+    pub(super) members: watch::Receiver<Members>,
+    pub(super) role: Role,
+    pub(super) rpc: rpc::Client,
+    /// Number of times that a server joined or the leader changed.
+    pub(super) servers_changed: watch::Sender<u64>,
+    pub(super) ready: watch::Sender<bool>,
+    pub(super) admission: Admission,
+    pub(super) resolver: Arc<TokenResolver>,
+    pub(super) datacenters: Arc<Datacenters>,
+    /// Replicas of the other datacenters. `None` after the start, because a task owns them then.
+    pub(super) datacenter_replicas: Mutex<Option<DatacenterReplicas>>,
+}
+
+pub(super) enum Role {
+    Server(Arc<Server>),
+    Client(Arc<ClientAgent>),
+}
+
+impl Cluster {
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Returns the server. `None` on a client agent.
+    pub(crate) fn server(&self) -> Option<&Arc<Server>> {
+        if let Role::Server(server) = &self.role { Some(server) } else { None }
+    }
+
+    /// Returns the server. On a client agent it returns an error for the client of the API.
+    pub(crate) fn require_server(&self) -> Result<&Arc<Server>, Failure> {
+        self.server().ok_or_else(|| Failure::Other("this agent is not a server".into()))
+    }
+
+    /// Returns the client agent. `None` on a server.
+    pub(crate) fn client(&self) -> Option<&ClientAgent> {
+        if let Role::Client(client) = &self.role { Some(client) } else { None }
+    }
+
+    /// Returns Raft. `None` on a client agent.
+    pub fn raft(&self) -> Option<&Raft> {
+        self.server().map(|server| server.raft())
+    }
+
+    /// Returns the replica on a client agent. `None` on a server.
+    pub fn replica(&self) -> Option<&Replica> {
+        self.client().map(ClientAgent::replica)
+    }
+
+    /// Returns the entry point for finding out what a token may do.
+    pub(crate) fn token_resolver(&self) -> &TokenResolver {
+        &self.resolver
+    }
+
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    /// Returns the tokens that this agent uses.
+    pub fn tokens(&self) -> &AgentTokens {
+        self.resolver.agent_tokens()
+    }
+
+    /// Returns what decides about the rights of tokens. `None` if access control is disabled.
+    pub fn acls(&self) -> Option<&Acls> {
+        self.resolver.acls()
+    }
+
+    /// Returns the other datacenters. `None` on a client agent, which sends requests for them to its own servers.
+    pub fn datacenters(&self) -> Option<&Datacenters> {
+        self.server().map(|_| &*self.datacenters)
+    }
+
+    /// Returns the other datacenters that this agent knows. A client agent knows them from its servers.
+    pub fn known_datacenters(&self) -> &Datacenters {
+        &self.datacenters
+    }
+
+    /// Returns the connection to other servers.
+    pub fn rpc(&self) -> &rpc::Client {
+        &self.rpc
+    }
+
+    /// Reports whether requests that need a leader can be answered. This is always true on a client agent. A server
+    /// needs a leader and its current catalog, and a new leader first registers itself.
+    pub fn ready(&self) -> watch::Receiver<bool> {
+        self.ready.subscribe()
+    }
+
+    /// Returns a receiver that is notified when a server joined or the leader changed. Agents then compare their
+    /// registrations with the catalog.
+    pub fn server_changes(&self) -> watch::Receiver<u64> {
+        self.servers_changed.subscribe()
+    }
+
+    pub fn servers_changed(&self) {
+        self.servers_changed.send_modify(|count| *count += 1);
+    }
+
+    /// Returns the members of this datacenter's gossip pool.
+    pub fn members(&self) -> watch::Receiver<Members> {
+        self.members.clone()
+    }
+
+    /// Returns the number of agents in the datacenter, including those that failed recently.
+    pub fn member_count(&self) -> usize {
+        self.members.borrow().len()
+    }
+}
