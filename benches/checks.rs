@@ -9,9 +9,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
+mod support;
+
 use std::{
     env,
-    error::Error,
     io::{BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpStream, UdpSocket},
     process::{Child, Command, Stdio},
@@ -26,14 +27,12 @@ use lictor::{
     check::{CheckSpec, CheckUpdate, DurationText, Runner, Settings},
     local::{Local, Source},
 };
-use nix::sys::resource::{UsageWho, getrusage};
+use support::{Outcome, own_cpu_time};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::mpsc,
     time::timeout_at,
 };
-
-type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// The process with the targets of the checks, and the addresses of the targets.
 struct Targets {
@@ -93,9 +92,9 @@ fn main() -> Outcome<()> {
         print!("{:<18}{each:>12.1}", row.name);
         match row.bare {
             Some(bare) => {
-                let start = cpu_micros()?;
+                let start = cpu_micros();
                 (0..runs).try_for_each(|at| bare(&targets, at))?;
-                let bare = (cpu_micros()? - start) / runs as f64;
+                let bare = (cpu_micros() - start) / runs as f64;
                 println!("{bare:>12.1}{:>12.2}    {spread}", each / bare);
             }
             None => println!("{:>12}{:>12}    {spread}", "-", "-"),
@@ -133,7 +132,7 @@ async fn run(row: &Row, targets: &Targets) -> Outcome<(usize, f64, Vec<usize>)> 
     loop {
         let now = start.elapsed();
         if cpu == 0.0 && now >= WARM {
-            (cpu, spoken) = (cpu_micros()?, 0);
+            (cpu, spoken) = (cpu_micros(), 0);
             buckets.fill(0);
         }
         if now >= WARM + Duration::from_secs(SECONDS as u64) {
@@ -155,7 +154,7 @@ async fn run(row: &Row, targets: &Targets) -> Outcome<(usize, f64, Vec<usize>)> 
         let tenth = start.elapsed().saturating_sub(WARM).as_millis() as usize / 100;
         buckets[tenth.min(SECONDS * 10 - 1)] += 1;
     }
-    let spent = cpu_micros()? - cpu;
+    let spent = cpu_micros() - cpu;
     runner.stop().await;
     let runs = buckets.iter().sum();
     Ok((runs, spent / runs as f64, buckets))
@@ -354,8 +353,6 @@ impl Subscribe for EmptyCatalog {
     }
 }
 
-fn cpu_micros() -> Outcome<f64> {
-    let usage = getrusage(UsageWho::RUSAGE_SELF)?;
-    let micros = |time: nix::sys::time::TimeVal| time.tv_sec() as f64 * 1e6 + time.tv_usec() as f64;
-    Ok(micros(usage.user_time()) + micros(usage.system_time()))
+fn cpu_micros() -> f64 {
+    own_cpu_time().as_secs_f64() * 1e6
 }

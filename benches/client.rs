@@ -14,14 +14,14 @@
 mod support;
 
 use std::{
-    env, fs,
+    env,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
     process::Command,
     thread,
     time::{Duration, Instant},
 };
 
-use support::{Client, Outcome, Served};
+use support::{Client, Folder, Outcome, Served};
 
 const THREADS: usize = 8;
 const QUERIES: usize = 4_000;
@@ -87,8 +87,7 @@ fn compare_agents() -> Outcome<()> {
 
 /// Measures writes over a client agent and its server, without and with TLS between them.
 fn compare_tls() -> Outcome<()> {
-    let folder = env::temp_dir().join(format!("lictor-bench-tls-{}", std::process::id()));
-    fs::create_dir_all(&folder)?;
+    let folder = Folder::new();
     for arguments in [["ca", "create", ""], ["cert", "create", "-server"], ["cert", "create", "-client"]] {
         let arguments = arguments.into_iter().filter(|argument| !argument.is_empty());
         let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
@@ -122,7 +121,7 @@ fn compare_tls() -> Outcome<()> {
             }
         }
     }
-    fs::remove_dir_all(&folder)?;
+
     println!("{:<16}{:>14}{:>14}{:>14}", "us/write", "without TLS", "with TLS", "ratio");
     for (what, at) in [("CPU of both", 0), ("duration", 1)] {
         let [plain, secure] = [least[0][at], least[1][at]];

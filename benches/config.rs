@@ -3,9 +3,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
+mod support;
+
 use std::{fs, io, time::Instant};
 
 use lictor::config;
+use support::Folder;
 
 type Shape = (&'static str, &'static str, fn(usize) -> String);
 
@@ -58,8 +61,7 @@ fn main() -> io::Result<()> {
     } else {
         &[10, 20]
     };
-    let directory = std::env::temp_dir().join(format!("lictor-bench-config-{}", std::process::id()));
-    fs::create_dir_all(&directory)?;
+    let directory = Folder::new();
     println!("{:<28}{:>9}{:>12}{:>10}", "microseconds to load", "size", "us", "growth");
     for (name, extension, text) in SHAPES {
         let mut before = None;
@@ -72,7 +74,7 @@ fn main() -> io::Result<()> {
             before = Some(micros);
         }
     }
-    fs::remove_dir_all(&directory)
+    Ok(())
 }
 
 /// Returns the shortest time of several runs in µs. The result is ignored, because invalid files must be as fast.

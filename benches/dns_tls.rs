@@ -12,7 +12,6 @@ mod authority;
 mod support;
 
 use std::{
-    env, fs,
     io::{self, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket},
     sync::Arc,
@@ -25,7 +24,7 @@ use rustls::{
     pki_types::{CertificateDer, pem::PemObject},
 };
 use socket2::{Domain, Socket, Type};
-use support::{Outcome, Served};
+use support::{Folder, Outcome, Served, framed, query_packet};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 53);
 const UDP_PORT: u16 = 8600;
@@ -39,14 +38,13 @@ const IDLE_CONNECTIONS: usize = 1_000;
 type Exchange = Box<dyn FnMut(&[u8]) -> io::Result<usize> + Send>;
 
 fn main() -> Outcome<()> {
-    let (authority, folder) = (Authority::new(), env::temp_dir().join("lictor-bench-tls"));
-    fs::create_dir_all(&folder)?;
+    let (authority, folder) = (Authority::new(), Folder::new());
     let config = format!(
         r#"{} lictor {{ dns {{ tls {{ listen = ["{ADDRESS}:{TLS_PORT}"] }} }} }}"#,
         authority.write_agent_files(&folder, ADDRESS)
     );
     let agent = Served::agent_at(ADDRESS, &["-server", "-bootstrap", &format!("-hcl={config}")])?;
-    fs::remove_dir_all(&folder)?;
+
     agent.register("web", 3, 0)?;
     let client = Arc::new(client_config(&authority)?);
     println!("{:<10}{:>14}{:>14}{:>8}", "clients", "us/UDP query", "us/TLS query", "ratio");
@@ -63,7 +61,7 @@ fn main() -> Outcome<()> {
         println!("{clients:<10}{udp:>14.1}{tls:>14.1}{:>8.2}", tls / udp);
     }
     let before = agent.rss_mb()?;
-    let question = query();
+    let question = query_packet(1, "web.service.consul", 1);
     let mut idle = Vec::new();
     for at in 0..IDLE_CONNECTIONS {
         // Each client address has a limited number of connections.
@@ -77,7 +75,7 @@ fn main() -> Outcome<()> {
 
 /// Returns the CPU time of the agent per query in µs.
 fn ask(agent: &Served, clients: usize, connect: impl Fn() -> io::Result<Exchange>) -> Outcome<f64> {
-    let (question, per_client) = (query(), QUERIES / clients);
+    let (question, per_client) = (query_packet(1, "web.service.consul", 1), QUERIES / clients);
     let mut exchanges: Vec<Exchange> = (0..clients).map(|_| connect()).collect::<io::Result<_>>()?;
     for exchange in &mut exchanges {
         exchange(&question)?;
@@ -115,7 +113,7 @@ fn connect_tls(config: &Arc<ClientConfig>, last: u8) -> io::Result<Exchange> {
     let connection = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
     let (mut stream, mut response) = (StreamOwned::new(connection, stream), vec![0; 4096]);
     Ok(Box::new(move |question| {
-        stream.write_all(&[&(question.len() as u16).to_be_bytes(), question].concat())?;
+        stream.write_all(&framed(question))?;
         stream.read_exact(&mut response[..2])?;
         let length = usize::from(u16::from_be_bytes([response[0], response[1]]));
         stream.read_exact(&mut response[..length])?;
@@ -131,10 +129,4 @@ fn client_config(authority: &Authority) -> Outcome<ClientConfig> {
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![b"dot".to_vec()];
     Ok(config)
-}
-
-/// Returns a query for the addresses of `web.service.consul`.
-fn query() -> Vec<u8> {
-    let head = [0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    [&head[..], b"\x03web\x07service\x06consul\0", &[0, 1, 0, 1]].concat()
 }

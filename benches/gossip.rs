@@ -8,8 +8,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "the benchmark reads the clock and sleeps")]
 
+mod support;
+
 use std::{
-    error::Error,
     hint::black_box,
     net::{Ipv4Addr, SocketAddr},
     time::{Duration, Instant},
@@ -19,12 +20,11 @@ use lictor::gossip::{
     Encryption, Key, Keyring, Kind, Members, Pool, PoolSettings, SavedState, Seal, SealSettings, Settings,
     Status, Timing,
 };
-use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use support::{Outcome, own_cpu_time};
 use tokio::{net::UdpSocket, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
-
-type Outcome<T> = Result<T, Box<dyn Error>>;
 
 const MEMBERS: [usize; 2] = [100, 1_000];
 /// Duration of the measurement, and maximum time until a pool is idle.
@@ -99,9 +99,9 @@ async fn idle(size: usize) -> Outcome<()> {
             return Err("the pool does not become idle".into());
         }
     }
-    let (before, busy, start) = (Sent::total(&pools), cpu()?, Instant::now());
+    let (before, busy, start) = (Sent::total(&pools), own_cpu_time(), Instant::now());
     tokio::time::sleep(MEASURED).await;
-    let (after, busy, took) = (Sent::total(&pools), cpu()? - busy, start.elapsed().as_secs_f64());
+    let (after, busy, took) = (Sent::total(&pools), own_cpu_time() - busy, start.elapsed().as_secs_f64());
     let each = |count: u64| count as f64 / size as f64 / took;
     let packets = after.packets - before.packets;
     stop.cancel();
@@ -153,9 +153,9 @@ async fn bare(size: usize, packets_per_sec: f64) -> Outcome<f64> {
             }
         });
     }
-    let (busy, start) = (cpu()?, Instant::now());
+    let (busy, start) = (own_cpu_time(), Instant::now());
     tokio::time::sleep(MEASURED).await;
-    let (busy, took) = (cpu()? - busy, start.elapsed().as_secs_f64());
+    let (busy, took) = (own_cpu_time() - busy, start.elapsed().as_secs_f64());
     stop.cancel();
     while let Some(ended) = tasks.join_next().await {
         ended?;
@@ -248,13 +248,6 @@ fn settings(at: usize) -> PoolSettings {
 
 fn address(at: usize) -> Ipv4Addr {
     Ipv4Addr::from_bits(Ipv4Addr::new(127, 85, 0, 1).to_bits() + at as u32)
-}
-
-/// Returns the CPU time of this process.
-fn cpu() -> Outcome<Duration> {
-    let usage = getrusage(UsageWho::RUSAGE_SELF)?;
-    let micros = |time: nix::sys::time::TimeVal| (time.tv_sec() * 1_000_000 + time.tv_usec()) as u64;
-    Ok(Duration::from_micros(micros(usage.user_time()) + micros(usage.system_time())))
 }
 
 #[derive(Clone, Copy, Default)]

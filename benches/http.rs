@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Response, header::CONTENT_TYPE, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use support::{Client, Outcome, Served};
+use support::{Client, Folder, Outcome, Served};
 use tokio::net::TcpListener;
 
 const CONNECTIONS: usize = 64;
@@ -39,10 +39,11 @@ fn measure() -> Outcome<()> {
         agent.register(service, instances, 0)?;
         let path = format!("/v1/health/service/{service}?passing");
         let bytes = Client::connect(agent.http)?.get(&path)?;
-        let file = env::temp_dir().join(format!("lictor-bench-{}.json", std::process::id()));
+        let folder = Folder::new();
+        let file = folder.join("response.json");
         fs::write(&file, &bytes)?;
         let plain = Served::own(&["serve", &file.display().to_string()])?;
-        fs::remove_file(&file)?;
+
         // The first round is a warm-up.
         let (mut agent_micros, mut plain_micros) = (f64::MAX, f64::MAX);
         for round in 0..4 {

@@ -11,10 +11,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
+mod support;
+
 use std::{
     env,
     error::Error,
-    fs,
     net::{IpAddr, Ipv4Addr},
     process,
     sync::{
@@ -29,6 +30,7 @@ use lictor::{
     dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View},
     raft::{self, Raft},
 };
+use support::{own_cpu_time, query_packet, resident_bytes};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -82,9 +84,9 @@ impl Fleet {
         let settings = raft::Settings::in_memory((Ipv4Addr::LOCALHOST, 8300), LOG_BYTES_MAX);
         let (raft, task) = Raft::open(settings, Arc::new(raft::NoPeers), shutdown.clone()).await?;
         raft.lead().await?;
-        let before = resident_bytes()?;
+        let before = resident_bytes(process::id())?;
         let print_memory = |what: &str| -> Result<(), Box<dyn Error>> {
-            let each = resident_bytes()?.saturating_sub(before) / instances;
+            let each = resident_bytes(process::id())?.saturating_sub(before) / instances;
             println!("  {what:<36}{each:>8} resident bytes per instance");
             Ok(())
         };
@@ -103,7 +105,7 @@ impl Fleet {
     /// Registers each instance once, with 64 writers that wait for their replies.
     async fn write_all(self, raft: &Raft, turn: u16) -> Result<(), Box<dyn Error>> {
         let next = Arc::new(AtomicUsize::new(0));
-        let (start, cpu) = (Instant::now(), cpu_secs()?);
+        let (start, cpu) = (Instant::now(), own_cpu_time().as_secs_f64());
         let mut writers = JoinSet::new();
         for _ in 0..WRITERS {
             let (raft, next) = (raft.clone(), next.clone());
@@ -127,7 +129,7 @@ impl Fleet {
         let what = if turn == 0 { "registered" } else { "registered again" };
         println!(
             "  {what:<36}{:>8.1} us CPU per write, {:.1} us elapsed",
-            micros(cpu_secs()? - cpu),
+            micros(own_cpu_time().as_secs_f64() - cpu),
             micros(start.elapsed().as_secs_f64())
         );
         Ok(())
@@ -141,7 +143,7 @@ impl Fleet {
         let mut responder = Responder::new(7);
         for service in 0..self.services {
             for kind in [A, SRV] {
-                let question = question(&format!("{}.service.consul", service_name(service)), kind);
+                let question = query_packet(0, &format!("{}.service.consul", service_name(service)), kind);
                 let view = View::new(Some(&catalog), &settings, &zones, CatalogState::Current);
                 responder.respond(&view, &client, &question, &mut reply);
                 let answers = u16::from_be_bytes([reply[ANSWERS_AT], reply[ANSWERS_AT + 1]]);
@@ -231,29 +233,4 @@ fn service_name(service: usize) -> String {
 
 fn address(node: usize) -> IpAddr {
     Ipv4Addr::from(u32::from(Ipv4Addr::new(10, 0, 0, 1)) + node as u32).into()
-}
-
-fn question(name: &str, kind: u16) -> Vec<u8> {
-    let labels = name.split('.').flat_map(|label| [&[label.len() as u8], label.as_bytes()].concat());
-    let mut packet = vec![0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    packet.extend(labels.chain([0]));
-    packet.extend(kind.to_be_bytes());
-    packet.extend([0, 1]);
-    packet
-}
-
-fn resident_bytes() -> Result<usize, Box<dyn Error>> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
-    Ok(line.trim().trim_end_matches(" kB").parse::<usize>()? * 1024)
-}
-
-/// Returns the CPU time of all threads in seconds, both user and system time.
-fn cpu_secs() -> Result<f64, Box<dyn Error>> {
-    let mut nanos = 0.0;
-    for thread in fs::read_dir("/proc/self/task")? {
-        let stat = fs::read_to_string(thread?.path().join("schedstat"))?;
-        nanos += stat.split(' ').next().ok_or("an empty schedstat")?.parse::<f64>()?;
-    }
-    Ok(nanos / 1e9)
 }

@@ -9,13 +9,15 @@
 
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock and keeps a pace")]
 
+mod support;
+
 use std::{
     env,
     error::Error,
     fs,
-    io::{BufRead, BufReader, Read, Write},
+    io::{BufRead, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket},
-    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+    process::{Command, Stdio},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -29,9 +31,8 @@ use lictor::{
     catalog::{self, Catalog, Node, Register, Service},
     dns::{Published, Recursion, Server, Settings, TransportSettings},
 };
+use support::{Outcome, Process, cpu_micros, query_packet, resident_bytes, wait_for};
 use tokio_util::sync::CancellationToken;
-
-type Outcome<T> = Result<T, Box<dyn Error>>;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Flood {
@@ -112,18 +113,18 @@ struct Phase {
 fn phase(served: &mut Served, flood: Flood, with_local: bool) -> Outcome<Phase> {
     let (stop, flooded, answered) = (AtomicBool::new(false), AtomicUsize::new(0), AtomicUsize::new(0));
     let to = served.addr;
-    let before = served.cpu_micros()?;
+    let before = cpu_micros(served.process.id())?;
     thread::scope(|scope| {
         let flooding = scope.spawn(|| send(flood, to, &stop, &flooded));
         let asking = with_local.then(|| scope.spawn(|| ask(to, &stop, &answered)));
         thread::sleep(PHASE);
-        let cpu_micros = served.cpu_micros()? - before;
+        let spent = cpu_micros(served.process.id())? - before;
         let found = Phase {
             flood: flooded.load(Ordering::Relaxed),
             local: answered.load(Ordering::Relaxed),
-            cpu_micros,
-            rss_mib: served.rss_mib()?,
-            descriptors: fs::read_dir(format!("/proc/{}/fd", served.child.id()))?.count(),
+            cpu_micros: spent,
+            rss_mib: resident_bytes(served.process.id())? as f64 / (1024.0 * 1024.0),
+            descriptors: fs::read_dir(format!("/proc/{}/fd", served.process.id()))?.count(),
             tasks: served.tasks()?,
         };
         stop.store(true, Ordering::Relaxed);
@@ -138,7 +139,7 @@ fn ask(to: SocketAddr, stop: &AtomicBool, answered: &AtomicUsize) -> std::io::Re
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.connect(to)?;
     socket.set_read_timeout(Some(Duration::from_millis(20)))?;
-    let packet = query(LOCAL);
+    let packet = query_packet(7, LOCAL, 1);
     let mut reply = [0; 512];
     let mut in_flight = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -168,12 +169,14 @@ fn send(flood: Flood, to: SocketAddr, stop: &AtomicBool, flooded: &AtomicUsize) 
             sent += 1;
             let done = match flood {
                 Flood::None => break,
-                Flood::Unknown => socket.send_to(&query(&format!("n{sent}.service.consul")), to).is_ok(),
+                Flood::Unknown => {
+                    socket.send_to(&query_packet(7, &format!("n{sent}.service.consul"), 1), to).is_ok()
+                }
                 Flood::Recursion => {
                     let name = format!("n{sent}-{}.example.com", start.elapsed().as_nanos());
-                    socket.send_to(&query(&name), to).is_ok()
+                    socket.send_to(&query_packet(7, &name, 1), to).is_ok()
                 }
-                Flood::Malformed => socket.send_to(&query(LOCAL)[..20], to).is_ok(),
+                Flood::Malformed => socket.send_to(&query_packet(7, LOCAL, 1)[..20], to).is_ok(),
                 Flood::SlowTcp => drip(&mut slow, sent as usize % SLOW, to),
             };
             flooded.fetch_add(usize::from(done), Ordering::Relaxed);
@@ -205,67 +208,27 @@ fn drip(slow: &mut Vec<TcpStream>, at: usize, to: SocketAddr) -> bool {
     false
 }
 
-fn query(name: &str) -> Vec<u8> {
-    let mut packet = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in name.split('.') {
-        packet.push(label.len() as u8);
-        packet.extend_from_slice(label.as_bytes());
-    }
-    packet.extend_from_slice(&[0, 0, 1, 0, 1]);
-    packet
-}
-
 /// A server process, killed when it is dropped.
 struct Served {
-    child: Child,
+    process: Process,
     addr: SocketAddr,
-    asks: ChildStdin,
-    says: BufReader<ChildStdout>,
 }
 
 impl Served {
     fn start(recursor: SocketAddr) -> Outcome<Served> {
-        let mut child = Command::new(env::current_exe()?)
-            .args(["serve", &recursor.to_string()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let asks = child.stdin.take().ok_or("no stdin")?;
-        let mut says = BufReader::new(child.stdout.take().ok_or("no stdout")?);
-        let mut line = String::new();
-        says.read_line(&mut line)?;
-        Ok(Served { child, addr: line.trim().parse()?, asks, says })
-    }
-
-    /// Returns the CPU time of all threads in µs.
-    fn cpu_micros(&self) -> Outcome<f64> {
-        let mut nanos = 0;
-        for task in fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
-            let text = fs::read_to_string(task?.path().join("schedstat"))?;
-            nanos += text.split(' ').next().unwrap_or_default().parse::<u64>()?;
-        }
-        Ok(nanos as f64 / 1e3)
-    }
-
-    fn rss_mib(&self) -> Outcome<f64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
-        let line = status.lines().find(|line| line.starts_with("VmRSS:")).ok_or("no VmRSS")?;
-        let kib: f64 = line.split_whitespace().nth(1).ok_or("no VmRSS")?.parse()?;
-        Ok(kib / 1024.0)
+        let mut command = Command::new(env::current_exe()?);
+        command.args(["serve", &recursor.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let process = Process::start(&mut command);
+        process.wait_for_log("\n");
+        let addr = process.stdout().trim().parse()?;
+        Ok(Served { process, addr })
     }
 
     fn tasks(&mut self) -> Outcome<usize> {
-        self.asks.write_all(b"\n")?;
-        let mut line = String::new();
-        self.says.read_line(&mut line)?;
-        Ok(line.trim().parse()?)
-    }
-}
-
-impl Drop for Served {
-    fn drop(&mut self) {
-        let _gone = self.child.kill();
-        let _reaped = self.child.wait();
+        let lines = self.process.stdout().lines().count();
+        self.process.child.stdin.as_mut().ok_or("no stdin")?.write_all(b"\n")?;
+        let answer = || Some(self.process.stdout().lines().nth(lines)?.parse());
+        Ok(wait_for("the number of tasks", answer, String::new)?)
     }
 }
 

@@ -15,8 +15,6 @@ mod support;
 use std::{
     env, fs,
     net::Ipv4Addr,
-    path::PathBuf,
-    process::{Child, Command, Stdio},
     sync::{
         OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -27,7 +25,7 @@ use std::{
 
 use nix::time::ClockId;
 use serde_json::Value;
-use support::{Client, Outcome};
+use support::{Client, Outcome, Served, own_cpu_time};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -84,7 +82,7 @@ fn kill(kills: usize) -> Outcome<()> {
         let other = cluster.servers[(leader + 1 + round % 2) % 3].address;
         let (written, killed) = write_during(other, &format!("kill-{round}"), || {
             let killed = Instant::now();
-            cluster.servers[leader].kill();
+            cluster.servers[leader].agent.process.kill();
             Ok(killed)
         })?;
         pauses.push(written.last().ok_or("no write")?.confirmed.duration_since(killed).as_secs_f64());
@@ -93,7 +91,7 @@ fn kill(kills: usize) -> Outcome<()> {
         if !has_all(other, &keys, &written) {
             return Err("a confirmed write is lost".into());
         }
-        cluster.servers[leader].start(&cluster.join)?;
+        cluster.servers[leader].agent.restart()?;
         let restarted = cluster.servers[leader].address;
         let index = applied_index(other).ok_or("the server does not report its applied index")?;
         wait_for("the killed server to return", || (applied_index(restarted)? >= index).then_some(()))?;
@@ -354,41 +352,7 @@ async fn put(stream: &mut TcpStream, path: &str, body: &str) -> std::io::Result<
 /// A server whose address and data remain when its process is killed.
 struct Server {
     address: Ipv4Addr,
-    data: PathBuf,
-    process: Option<Child>,
-}
-
-impl Server {
-    /// Starts the process, which joins the servers at the addresses in `join`.
-    fn start(&mut self, join: &[Ipv4Addr]) -> Outcome<()> {
-        let (address, data) = (self.address, self.data.display());
-        let process = Command::new(env!("CARGO_BIN_EXE_lictor"))
-            .args(["agent", "-server", "-bootstrap-expect=3", "-log-level=err", &format!("-bind={address}")])
-            .args([
-                format!("-client={address}"),
-                format!("-node=bench-{address}"),
-                format!("-data-dir={data}"),
-            ])
-            .args(join.iter().map(|address| format!("-retry-join={address}")))
-            .stdout(Stdio::null())
-            .spawn()?;
-        self.process = Some(process);
-        Ok(())
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            let _already_gone = process.kill();
-            let _reaped = process.wait();
-        }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.kill();
-        let _best_effort = fs::remove_dir_all(&self.data);
-    }
+    agent: Served,
 }
 
 struct Cluster {
@@ -409,11 +373,9 @@ impl Cluster {
     /// Starts another server, without data, and returns its address.
     fn add(&mut self) -> Outcome<Ipv4Addr> {
         let address = address(self.servers.len() + 1);
-        let data = env::temp_dir().join(format!("lictor-bench-{address}"));
-        fs::create_dir_all(&data)?;
-        let mut server = Server { address, data, process: None };
-        server.start(&self.join)?;
-        self.servers.push(server);
+        let join: Vec<String> = self.join.iter().map(|address| format!("-retry-join={address}")).collect();
+        let arguments = ["-server", "-bootstrap-expect=3"].into_iter().chain(join.iter().map(String::as_str));
+        self.servers.push(Server { address, agent: Served::spawn(address, &arguments.collect::<Vec<_>>()) });
         Ok(address)
     }
 
@@ -431,8 +393,8 @@ impl Cluster {
     /// Returns the CPU time that all processes have used, including that of threads that have ended.
     fn cpu_time(&self) -> Outcome<Duration> {
         let mut sum = Duration::ZERO;
-        for process in self.servers.iter().filter_map(|server| server.process.as_ref()) {
-            let process = nix::unistd::Pid::from_raw(process.id().try_into()?);
+        for server in &self.servers {
+            let process = nix::unistd::Pid::from_raw(server.agent.process.id().try_into()?);
             sum += ClockId::pid_cpu_clock_id(process)?.now()?.into();
         }
         Ok(sum)
@@ -446,7 +408,7 @@ impl Cluster {
         let ticks = stat.lines().next().unwrap_or_default().split_whitespace().skip(1).take(8);
         let ticks: Vec<f64> = ticks.map(str::parse).collect::<Result<_, _>>()?;
         let busy: f64 = ticks.iter().sum::<f64>() - ticks[3] - ticks[4];
-        let own = Duration::from(ClockId::CLOCK_PROCESS_CPUTIME_ID.now()?) + self.cpu_time()?;
+        let own = own_cpu_time() + self.cpu_time()?;
         Ok(Duration::from_secs_f64(busy / TICKS_PER_SEC).saturating_sub(own))
     }
 }

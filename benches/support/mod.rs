@@ -1,87 +1,90 @@
-//! Starts servers in separate processes and measures their CPU time and memory. Also contains a minimal HTTP client.
+//! Adds to the harness of the tests what only benches need: agents without a log, and HTTP connections for many requests.
 
-#![allow(dead_code, reason = "each bench uses its own part")]
+#![allow(dead_code, unused_imports, reason = "each bench uses its own part")]
+
+#[path = "../../tests/support/dns.rs"]
+mod dns;
+#[path = "../../tests/support/folder.rs"]
+mod folder;
+#[path = "../../tests/support/process.rs"]
+mod process;
+#[path = "../../tests/support/wait.rs"]
+mod wait;
 
 use std::{
     env,
     error::Error,
-    fs,
     io::{BufRead, BufReader, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
-    path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     thread,
-    time::{Duration, Instant},
 };
+
+pub use self::{dns::*, folder::*, process::*, wait::*};
 
 pub type Outcome<T> = Result<T, Box<dyn Error>>;
 
-const STARTS_WITHIN: Duration = Duration::from_secs(20);
-
 /// A server process, killed when it is dropped.
 pub struct Served {
-    child: Child,
+    pub process: Process,
     command: Command,
     pub http: SocketAddr,
-    folder: PathBuf,
+    _data: Option<Folder>,
 }
 
 impl Served {
-    /// Starts an agent with a data directory and a free HTTP port.
+    /// Starts a server with a data directory and a free HTTP port.
     pub fn agent(config: &str) -> Outcome<Served> {
-        let folder = env::temp_dir().join(format!("lictor-bench-{}", std::process::id()));
-        fs::create_dir_all(&folder)?;
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-        let child = command
-            .args(["agent", "-server", "-bootstrap", "-bind=127.0.0.1", "-node=bench", "-log-level=err"])
-            .args([format!("-data-dir={}", folder.display()), format!("-http-port={port}")])
-            .args(["-dns-port=-1", &format!("-hcl={config}")])
-            .stdout(Stdio::null())
-            .spawn()?;
-        let served = Served { child, command, http: (Ipv4Addr::LOCALHOST, port).into(), folder };
-        let start = Instant::now();
-        while !served.has_leader() {
-            if start.elapsed() > STARTS_WITHIN {
-                return Err("the agent did not start".into());
-            }
-            thread::sleep(Duration::from_millis(20));
-        }
+        let (http, config) = (format!("-http-port={port}"), format!("-hcl={config}"));
+        let mut served = Served::spawn(
+            Ipv4Addr::LOCALHOST,
+            &["-server", "-bootstrap", "-node=bench", &http, "-dns-port=-1", &config],
+        );
+        served.http.set_port(port);
+        served.wait_for_leader()?;
         Ok(served)
     }
 
-    /// Starts an agent with the default ports on this address.
+    /// Starts an agent with a data directory and the default ports on this address.
     pub fn agent_at(address: Ipv4Addr, arguments: &[&str]) -> Outcome<Served> {
-        let folder = env::temp_dir().join(format!("lictor-bench-{}-{address}", std::process::id()));
-        fs::create_dir_all(&folder)?;
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-        let child = command
-            .args(["agent", "-log-level=err", &format!("-bind={address}"), &format!("-client={address}")])
-            .args([format!("-data-dir={}", folder.display()), format!("-node=bench-{address}")])
-            .args(arguments)
-            .stdout(Stdio::null())
-            .spawn()?;
-        let served = Served { child, command, http: (address, 8500).into(), folder };
-        let start = Instant::now();
-        while !served.has_leader() {
-            if start.elapsed() > STARTS_WITHIN {
-                return Err("the agent did not start".into());
-            }
-            thread::sleep(Duration::from_millis(20));
-        }
+        let served = Served::spawn(address, arguments);
+        served.wait_for_leader()?;
         Ok(served)
+    }
+
+    /// Like [`agent_at`](Self::agent_at), but does not wait for the agent.
+    pub fn spawn(address: Ipv4Addr, arguments: &[&str]) -> Served {
+        let data = Folder::new();
+        let mut served = Served::spawn_without_data(address, &[&[&*data.data_flag()], arguments].concat());
+        served._data = Some(data);
+        served
+    }
+
+    pub fn spawn_without_data(address: Ipv4Addr, arguments: &[&str]) -> Served {
+        let mut command = Command::new(LICTOR);
+        command.args(["agent", "-log-level=err", &format!("-bind={address}"), &format!("-client={address}")]);
+        command.arg(format!("-node=bench-{address}")).args(arguments).stdout(Stdio::null());
+        Served { process: Process::start(&mut command), command, http: (address, 8500).into(), _data: None }
+    }
+
+    pub fn wait_for_leader(&self) -> Outcome<()> {
+        if poll(2 * DEADLINE, &mut || self.has_leader()) {
+            Ok(())
+        } else {
+            Err("the agent did not start".into())
+        }
     }
 
     /// Kills the process and starts it again with its data.
     pub fn restart(&mut self) -> Outcome<()> {
-        self.child.kill()?;
-        self.child.wait()?;
-        self.child = self.command.spawn()?;
+        self.process.kill();
+        self.process = Process::start(&mut self.command);
         Ok(())
     }
 
     /// Returns whether the agent answers requests and knows a leader.
-    fn has_leader(&self) -> bool {
+    pub fn has_leader(&self) -> bool {
         let leader = Client::connect(self.http).and_then(|mut client| client.get("/v1/status/leader"));
         leader.is_ok_and(|leader| leader.starts_with(b"\"") && leader != *b"\"\"")
     }
@@ -89,27 +92,19 @@ impl Served {
     /// Starts this program again as a server, which prints its address.
     pub fn own(arguments: &[&str]) -> Outcome<Served> {
         let mut command = Command::new(env::current_exe()?);
-        let mut child = command.args(arguments).stdout(Stdio::piped()).spawn()?;
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().ok_or("no stdout")?).read_line(&mut line)?;
-        Ok(Served { child, command, http: line.trim().parse()?, folder: PathBuf::new() })
+        let process = Process::start(command.args(arguments).stdout(Stdio::piped()));
+        process.wait_for_log("\n");
+        let http = process.stdout().trim().parse()?;
+        Ok(Served { process, command, http, _data: None })
     }
 
     /// Returns the CPU time of all threads in µs, both user and system time.
     pub fn cpu_micros(&self) -> Outcome<f64> {
-        let mut nanos = 0;
-        for task in fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
-            let text = fs::read_to_string(task?.path().join("schedstat"))?;
-            nanos += text.split(' ').next().unwrap_or_default().parse::<u64>()?;
-        }
-        Ok(nanos as f64 / 1e3)
+        Ok(cpu_micros(self.process.id())?)
     }
 
     pub fn rss_mb(&self) -> Outcome<f64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
-        let line = status.lines().find(|line| line.starts_with("VmRSS:")).ok_or("no VmRSS")?;
-        let kib: f64 = line.split_whitespace().nth(1).ok_or("no VmRSS")?.parse()?;
-        Ok(kib * 1024.0 / 1e6)
+        Ok(resident_bytes(self.process.id())? as f64 / 1e6)
     }
 
     /// Registers the instances of a service, each on another node, with several threads.
@@ -133,14 +128,6 @@ impl Served {
             writers.into_iter().try_for_each(|writer| writer.join().expect("the thread does not panic"))?;
             Ok(())
         })
-    }
-}
-
-impl Drop for Served {
-    fn drop(&mut self) {
-        let _gone = self.child.kill();
-        let _reaped = self.child.wait();
-        let _never_was = fs::remove_dir_all(&self.folder);
     }
 }
 
@@ -171,25 +158,31 @@ impl Client {
     }
 
     pub fn ask(&mut self, method: &str, path: &str, body: &str) -> std::io::Result<Vec<u8>> {
+        Ok(self.exchange(method, path, body)?.1)
+    }
+
+    /// Returns whether the status of the response is 200, and its body.
+    pub fn exchange(&mut self, method: &str, path: &str, body: &str) -> std::io::Result<(bool, Vec<u8>)> {
         let length = body.len();
         let request =
             format!("{method} {path} HTTP/1.1\r\nHost: bench\r\nContent-Length: {length}\r\n\r\n{body}");
         self.0.get_mut().write_all(request.as_bytes())?;
         let (mut line, mut length) = (String::new(), 0);
+        self.0.read_line(&mut line)?;
+        let is_ok = line.starts_with("HTTP/1.1 200");
         while line != "\r\n" {
             line.clear();
             if self.0.read_line(&mut line)? == 0 {
                 return Err(std::io::ErrorKind::UnexpectedEof.into());
             }
-            if let Some((name, value)) =
+            if let Some((_, value)) =
                 line.split_once(':').filter(|(name, _)| name.eq_ignore_ascii_case("content-length"))
             {
-                let _ = name;
                 length = value.trim().parse().map_err(std::io::Error::other)?;
             }
         }
         let mut body = vec![0; length];
         self.0.read_exact(&mut body)?;
-        Ok(body)
+        Ok((is_ok, body))
     }
 }

@@ -8,24 +8,19 @@ mod script;
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{TcpListener, TcpStream},
     os::unix::net::UnixListener,
     process::{Command, Stdio},
-    sync::{Arc, Mutex},
+    sync::Arc,
     thread,
 };
 
 use lictor::http::{Server, Settings};
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::{sys::signal::kill, unistd::Pid};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{self, Agent};
-
-const BINARY: &str = env!("CARGO_BIN_EXE_lictor");
+use crate::support::{self, Agent, DEADLINE, Finished, Folder, LICTOR, Process, cli, run};
 
 macro_rules! scripts {
     ($($name:ident)*) => {$(
@@ -70,7 +65,7 @@ fn validate_accepts_the_examples() {
         ("systemd/lictor.hcl", ""),
     ] {
         let output =
-            Command::new(BINARY).arg("validate").arg(support::examples().join(path)).output().unwrap();
+            Command::new(LICTOR).arg("validate").arg(support::examples().join(path)).output().unwrap();
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert_eq!((&*out, output.status.code()), ("Configuration is valid!\n", Some(0)), "{path}: {err}");
         assert!(err.starts_with(expected) && err.lines().count() <= 1, "{path}: {err}");
@@ -84,7 +79,7 @@ fn commands_do_not_panic_if_their_output_is_closed() {
     for arguments in ["members", "agent -help", "-help", "kv", "dns install -http-addr=127.0.0.1:1"] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(LICTOR);
         command.args(arguments.split(' ')).env("CONSUL_HTTP_ADDR", agent.http().to_string());
         let status = command.stdout(writer.try_clone().unwrap()).stderr(writer).status().unwrap();
         assert!(matches!(status.code(), Some(0 | 1)), "{arguments}: {status}");
@@ -94,25 +89,13 @@ fn commands_do_not_panic_if_their_output_is_closed() {
 #[test]
 fn keygen_prints_a_key() {
     let key = || {
-        let output = Command::new(BINARY).arg("keygen").output().unwrap();
+        let output = Command::new(LICTOR).arg("keygen").output().unwrap();
         assert!(output.status.success());
         String::from_utf8(output.stdout).unwrap()
     };
     let (one, other) = (key(), key());
     assert_eq!(base64::Engine::decode(&base64::prelude::BASE64_STANDARD, one.trim_end()).unwrap().len(), 32);
     assert_ne!(one, other);
-}
-
-/// Returns a command that uses the agent.
-pub fn lictor(agent: &Agent, words: &[String]) -> Command {
-    lictor_at(agent.http(), words)
-}
-
-/// Returns a command that uses the agent with this HTTP address.
-pub fn lictor_at(http: SocketAddr, words: &[String]) -> Command {
-    let mut command = Command::new(BINARY);
-    command.args(words).env("CONSUL_HTTP_ADDR", http.to_string()).env_remove("CONSUL_HTTP_TOKEN");
-    command
 }
 
 #[test]
@@ -130,76 +113,18 @@ fn acl() {
             )));
             (http, backend)
         });
-    let folder = support::fresh_folder();
+    let folder = Folder::new();
     let issuer = support::jwt::Issuer::new();
     let config = json!({ "JWTValidationPubKeys": [issuer.public_key_pem()], "BoundAudiences": ["aud"], "ClaimMappings": { "sub": "user" } });
     fs::write(folder.join("root"), format!("{ROOT}\n")).unwrap();
     fs::write(folder.join("method.json"), config.to_string()).unwrap();
     fs::write(folder.join("bob.jwt"), issuer.sign(&json!({ "sub": "bob" }))).unwrap();
-    script::run_at("acl.txt", &script::Target { http, folder: folder.clone(), token: ROOT });
-    fs::remove_dir_all(folder).unwrap();
+    script::run_at("acl.txt", &script::Target { http, folder: folder.to_path_buf(), token: ROOT });
 }
 
-/// A running command with its output so far.
-struct Running {
-    child: std::process::Child,
-    out: Arc<Mutex<String>>,
-    err: Arc<Mutex<String>>,
-    readers: [thread::JoinHandle<()>; 2],
-}
-
-impl Running {
-    fn start(mut command: Command) -> Running {
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let (out, err) = (Arc::default(), Arc::default());
-        let readers = [
-            support::collect_lines(child.stdout.take().unwrap(), Arc::clone(&out)),
-            support::collect_lines(child.stderr.take().unwrap(), Arc::clone(&err)),
-        ];
-        Running { child, out, err, readers }
-    }
-
-    fn with_agent(agent: &Agent, words: &[&str]) -> Running {
-        Running::start(lictor(agent, &words.iter().map(|word| word.to_string()).collect::<Vec<_>>()))
-    }
-
-    fn stdout(&self) -> String {
-        self.out.lock().unwrap().clone()
-    }
-
-    fn stderr(&self) -> String {
-        self.err.lock().unwrap().clone()
-    }
-
-    fn wait_for(&self, text: &str) {
-        let state = || format!("{}\n{}", self.stdout(), self.stderr());
-        support::wait_for(&format!("{text:?}"), || state().contains(text).then_some(()), state);
-    }
-
-    fn interrupt(&self) {
-        kill(Pid::from_raw(self.child.id() as i32), Signal::SIGINT).unwrap();
-    }
-
-    /// Waits for the end of the command. Returns the exit code, standard output and standard error.
-    fn finish(mut self) -> (Option<i32>, String, String) {
-        let code = self.code();
-        (code, self.stdout(), self.stderr())
-    }
-
-    fn code(&mut self) -> Option<i32> {
-        let child = &mut self.child;
-        let status = support::wait_for("the command to end", || child.try_wait().unwrap(), String::new);
-        let all_read = || self.readers.iter().all(thread::JoinHandle::is_finished).then_some(());
-        support::wait_for("the end of its streams", all_read, String::new);
-        status.code()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _already_gone = self.child.kill();
-        let _reaped = self.child.wait();
-    }
+/// Starts a command that uses the agent.
+fn start(agent: &Agent, words: &[&str]) -> Process {
+    Process::start(&mut cli(agent.http(), words))
 }
 
 /// Waits for the next connection.
@@ -212,35 +137,33 @@ fn accepted(listener: &TcpListener) -> TcpStream {
 }
 
 fn register(agent: &Agent, name: &str) {
-    let (status, answer) =
-        agent.request("PUT", "/v1/agent/service/register", &format!(r#"{{"Name":"{name}"}}"#));
-    assert_eq!(status, 200, "{answer}");
+    agent.put_ok("/v1/agent/service/register", &format!(r#"{{"Name":"{name}"}}"#));
 }
 
 #[test]
 fn watch_runs_the_program_on_each_change_until_it_is_interrupted() {
     let agent = Agent::start(&["-dev"]);
     let words = ["watch", "-type=services", "cat; test $CONSUL_INDEX -gt 0 && echo changed"];
-    let mut watch = Running::with_agent(&agent, &words);
-    watch.wait_for("{\"consul\":[]}\nchanged");
+    let mut watch = start(&agent, &words);
+    watch.wait_for_log("{\"consul\":[]}\nchanged");
     register(&agent, "web");
-    watch.wait_for("{\"consul\":[],\"web\":[]}\nchanged");
+    watch.wait_for_log("{\"consul\":[],\"web\":[]}\nchanged");
     // The program is not started again if only the index has changed.
     register(&agent, "api");
-    watch.wait_for("\"web\":[]}\nchanged\n{\"api\":[],\"consul\":[],\"web\":[]}\nchanged");
-    watch.interrupt();
-    assert_eq!((watch.code(), watch.stderr()), (Some(0), String::new()));
+    watch.wait_for_log("\"web\":[]}\nchanged\n{\"api\":[],\"consul\":[],\"web\":[]}\nchanged");
+    watch.signal("INT");
+    assert_eq!((watch.finish(DEADLINE).code, watch.stderr()), (Some(0), String::new()));
     assert_eq!(watch.stdout().matches("changed").count(), 3, "{}", watch.stdout());
 }
 
 #[test]
 fn interrupt_also_stops_the_program_of_a_watch() {
     let agent = Agent::start(&["-dev"]);
-    let mut watch = Running::with_agent(&agent, &["watch", "-type=nodes", "echo started $$; sleep 1000"]);
-    watch.wait_for("started");
+    let mut watch = start(&agent, &["watch", "-type=nodes", "echo started $$; sleep 1000"]);
+    watch.wait_for_log("started");
     let program = watch.stdout().trim().trim_start_matches("started ").parse().unwrap();
-    watch.interrupt();
-    assert_eq!(watch.code(), Some(0));
+    watch.signal("INT");
+    assert_eq!(watch.finish(DEADLINE).code, Some(0));
     assert!(kill(Pid::from_raw(program), None).is_err(), "the program still runs");
 }
 
@@ -276,14 +199,14 @@ fn watch_continues_after_errors_and_lower_indexes() {
         // The watch may send one more request before it is interrupted. This request must not fail.
         (each, listener)
     });
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(LICTOR);
     command.args(["watch", "-type=nodes", "cat; echo $CONSUL_INDEX"]);
     command.env("CONSUL_HTTP_ADDR", address.to_string());
     command.env("CONSUL_HTTP_TOKEN", "secret").env("CONSUL_HTTP_AUTH", "a:b");
-    let mut watch = Running::start(command);
-    watch.wait_for("[\"d\"]\n3");
-    watch.interrupt();
-    assert_eq!(watch.code(), Some(0));
+    let mut watch = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    watch.wait_for_log("[\"d\"]\n3");
+    watch.signal("INT");
+    assert_eq!(watch.finish(DEADLINE).code, Some(0));
     assert_eq!(watch.stdout(), "[\"a\"]\n7\n[\"b\"]\n5\n[\"c\"]\n1\n[\"d\"]\n3\n");
     assert_eq!(
         watch.stderr(),
@@ -319,9 +242,9 @@ fn members_are_filtered_by_status_also_as_json() {
         write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}")
             .unwrap();
     });
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(LICTOR);
     command.args(["members", "-status=failed", "-format=json"]).env("CONSUL_HTTP_ADDR", address.to_string());
-    let (code, stdout, stderr) = Running::start(command).finish();
+    let Finished { code, stdout, stderr } = run(&mut command);
     server.join().unwrap();
     let members: Vec<serde_json::Value> = serde_json::from_str(&stdout).expect(&stderr);
     let names: Vec<_> = members.iter().map(|member| member["Name"].as_str()).collect();
@@ -332,21 +255,21 @@ fn members_are_filtered_by_status_also_as_json() {
 fn monitor_prints_the_log_until_an_interrupt_or_the_end_of_the_agent() {
     let agent = Agent::start(&["-dev"]);
     // Nothing shows when the monitor receives the log, so the agent writes lines until one arrives.
-    let hears = |monitor: &Running, text: &str| {
+    let hears = |monitor: &Process, text: &str| {
         let heard = || {
             assert_eq!(agent.request("PUT", "/v1/agent/reload", "").0, 200);
             monitor.stdout().contains(text).then_some(())
         };
         support::wait_for(text, heard, || format!("{}\n{}", monitor.stdout(), monitor.stderr()));
     };
-    let mut monitor = Running::with_agent(&agent, &["monitor"]);
+    let mut monitor = start(&agent, &["monitor"]);
     hears(&monitor, "[INFO]  agent: configuration reloaded\n");
-    monitor.interrupt();
-    assert_eq!((monitor.code(), monitor.stderr()), (Some(0), String::new()));
-    let mut monitor = Running::with_agent(&agent, &["monitor", "-log-level=debug", "-log-json"]);
+    monitor.signal("INT");
+    assert_eq!((monitor.finish(DEADLINE).code, monitor.stderr()), (Some(0), String::new()));
+    let mut monitor = start(&agent, &["monitor", "-log-level=debug", "-log-json"]);
     hears(&monitor, "\"@message\":\"configuration reloaded\"");
     drop(agent);
-    assert_eq!(monitor.code(), Some(1));
+    assert_eq!(monitor.finish(DEADLINE).code, Some(1));
     assert_ne!(monitor.stderr(), "");
 }
 
@@ -354,23 +277,23 @@ fn monitor_prints_the_log_until_an_interrupt_or_the_end_of_the_agent() {
 fn events_are_printed_until_an_interrupt() {
     let agent = Agent::start(&["-dev"]);
     let put = |path: &str, body: &str| assert_eq!(agent.request("PUT", path, body).0, 200);
-    let mut events = Running::with_agent(&agent, &["events", "-follow"]);
-    events.wait_for("this agent was started");
-    events.wait_for("test-1 is the leader now");
+    let mut events = start(&agent, &["events", "-follow"]);
+    events.wait_for_log("this agent was started");
+    events.wait_for_log("test-1 is the leader now");
     put(
         "/v1/agent/service/register",
         r#"{"Name":"web","Check":{"Name":"alive","TTL":"1h","Status":"passing"}}"#,
     );
-    events.wait_for("passing   web was registered on test-1");
+    events.wait_for_log("passing   web was registered on test-1");
     put("/v1/agent/check/fail/service:web?note=queue%1Bis+full", "");
     // Control characters are replaced by spaces.
-    events.wait_for("critical  check 'alive' of web is critical: queue is full");
+    events.wait_for_log("critical  check 'alive' of web is critical: queue is full");
     put("/v1/agent/reload", "");
-    events.wait_for("passing   the configuration was reloaded");
-    events.interrupt();
-    assert_eq!((events.code(), events.stderr()), (Some(0), String::new()));
+    events.wait_for_log("passing   the configuration was reloaded");
+    events.signal("INT");
+    assert_eq!((events.finish(DEADLINE).code, events.stderr()), (Some(0), String::new()));
 
-    let printed = Running::with_agent(&agent, &["events", "-format=json"]).finish().1;
+    let printed = start(&agent, &["events", "-format=json"]).finish(DEADLINE).stdout;
     let events: Vec<serde_json::Value> =
         printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let failed = events.iter().find(|event| event["Status"] == "critical").unwrap();
@@ -381,20 +304,20 @@ fn events_are_printed_until_an_interrupt() {
 fn events_continue_after_a_restart_of_the_agent() {
     let address = support::fresh_address();
     let agent = Agent::start_at(address, &["-dev"], &[]);
-    let mut events = Running::with_agent(&agent, &["events", "-follow"]);
-    events.wait_for("test-1 is the leader now");
+    let mut events = start(&agent, &["events", "-follow"]);
+    events.wait_for_log("test-1 is the leader now");
     drop(agent);
     let _agent = Agent::start_at(address, &["-dev", "-node=second"], &[]);
-    events.wait_for("second is the leader now");
+    events.wait_for_log("second is the leader now");
     assert_eq!(events.stdout().matches("test-1 is the leader now").count(), 1);
-    events.interrupt();
-    assert_eq!(events.code(), Some(0));
+    events.signal("INT");
+    assert_eq!(events.finish(DEADLINE).code, Some(0));
 }
 
 #[test]
 fn leave_ends_the_agent() {
     let mut agent = Agent::start(&["-dev"]);
-    let output = lictor(&agent, &["leave".to_string()]).output().unwrap();
+    let output = cli(agent.http(), &["leave"]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "Graceful leave complete\n");
     assert_eq!((output.status.code(), agent.exit_code()), (Some(0), Some(0)));
 }
@@ -402,22 +325,24 @@ fn leave_ends_the_agent() {
 #[test]
 fn second_lock_waits_until_the_first_is_released() {
     let agent = Agent::start(&["-dev"]);
-    let mut first = Running::with_agent(&agent, &["lock", "p", "echo first; sleep 1000"]);
-    first.wait_for("first");
+    let mut first = start(&agent, &["lock", "p", "echo first; sleep 1000"]);
+    first.wait_for_log("first");
     let held = agent.get("/v1/kv/p/.lock");
     assert_eq!(held[0]["Flags"].as_u64(), Some(3_304_740_253_564_472_344));
-    let mut second = Running::with_agent(&agent, &["lock", "-verbose", "p", "echo second"]);
-    second.wait_for("Attempting lock acquisition");
-    let waited = Running::with_agent(&agent, &["lock", "-timeout=100ms", "p", "echo never"]).finish();
+    let mut second = start(&agent, &["lock", "-verbose", "p", "echo second"]);
+    second.wait_for_log("Attempting lock acquisition");
+    let Finished { code, stdout, stderr } =
+        start(&agent, &["lock", "-timeout=100ms", "p", "echo never"]).finish(DEADLINE);
+    let waited = (code, stdout, stderr);
     assert_eq!(
         waited,
         (Some(1), String::new(), "Shutdown triggered or timeout during lock acquisition\n".into())
     );
     assert!(!second.stdout().contains("second"));
-    first.interrupt();
-    assert_eq!(first.code(), Some(0));
-    second.wait_for("second");
-    assert_eq!(second.code(), Some(0));
+    first.signal("INT");
+    assert_eq!(first.finish(DEADLINE).code, Some(0));
+    second.wait_for_log("second");
+    assert_eq!(second.finish(DEADLINE).code, Some(0));
     assert!(
         second.stdout().ends_with("Child terminated, releasing lock\nCleanup succeeded\n"),
         "{}",
@@ -433,15 +358,15 @@ fn losing_the_lock_stops_the_program() {
     let agent = Agent::start(&["-dev"]);
     for n in ["-n=1", "-n=2"] {
         let stubborn = "trap 'echo asked' TERM; echo started $$; while true; do sleep 0.1; done";
-        let mut lock = Running::with_agent(&agent, &["lock", n, "p", stubborn]);
-        lock.wait_for("started");
+        let mut lock = start(&agent, &["lock", n, "p", stubborn]);
+        lock.wait_for_log("started");
         let program = lock.stdout().trim().trim_start_matches("started ").parse().unwrap();
         let sessions = agent.get("/v1/session/list");
         let session = sessions[0]["ID"].as_str().unwrap();
         assert_eq!(agent.request("PUT", &format!("/v1/session/destroy/{session}"), "").0, 200);
-        lock.wait_for("Lock lost, killing child");
-        lock.wait_for("asked");
-        assert_eq!(lock.code(), Some(0));
+        lock.wait_for_log("Lock lost, killing child");
+        lock.wait_for_log("asked");
+        assert_eq!(lock.finish(DEADLINE).code, Some(0));
         assert!(kill(Pid::from_raw(program), None).is_err(), "the program still runs");
         assert_eq!(agent.get("/v1/kv/?keys"), serde_json::json!([]), "{n}");
     }
@@ -451,11 +376,10 @@ fn losing_the_lock_stops_the_program() {
 #[test]
 fn program_stops_if_the_agent_is_lost() {
     let agent = Agent::start(&["-dev"]);
-    let mut lock =
-        Running::with_agent(&agent, &["lock", "-monitor-retry=0", "p", "echo started; sleep 1000"]);
-    lock.wait_for("started");
+    let mut lock = start(&agent, &["lock", "-monitor-retry=0", "p", "echo started; sleep 1000"]);
+    lock.wait_for_log("started");
     drop(agent);
-    assert_eq!(lock.code(), Some(0));
+    assert_eq!(lock.finish(DEADLINE).code, Some(0));
     assert!(lock.stderr().starts_with("Lock lost, killing child\n"), "{}", lock.stderr());
 }
 
@@ -463,13 +387,13 @@ fn program_stops_if_the_agent_is_lost() {
 #[test]
 fn lock_can_be_interrupted_while_the_agent_hangs() {
     let agent = Agent::start(&["-dev"]);
-    let mut lock = Running::with_agent(&agent, &["lock", "p", "echo started; sleep 1000"]);
-    lock.wait_for("started");
+    let mut lock = start(&agent, &["lock", "p", "echo started; sleep 1000"]);
+    lock.wait_for_log("started");
     agent.signal("STOP");
-    lock.interrupt();
-    lock.wait_for("Error running handler: the program was stopped");
-    lock.interrupt();
-    assert_eq!(lock.code(), Some(0));
+    lock.signal("INT");
+    lock.wait_for_log("Error running handler: the program was stopped");
+    lock.signal("INT");
+    assert_eq!(lock.finish(DEADLINE).code, Some(0));
     let stderr = lock.stderr();
     assert!(stderr.contains("the agent does not respond; the lock ends with its session"), "{stderr}");
 }
@@ -477,27 +401,27 @@ fn lock_can_be_interrupted_while_the_agent_hangs() {
 #[test]
 fn lock_has_at_most_the_allowed_number_of_holders() {
     let agent = Agent::start(&["-dev"]);
-    let hold = || Running::with_agent(&agent, &["lock", "-n=2", "p", "echo held; sleep 1000"]);
+    let hold = || start(&agent, &["lock", "-n=2", "p", "echo held; sleep 1000"]);
     let (mut first, mut second) = (hold(), hold());
-    first.wait_for("held");
-    second.wait_for("held");
+    first.wait_for_log("held");
+    second.wait_for_log("held");
     let mut third = hold();
     let contends = || (agent.get("/v1/session/list").as_array().unwrap().len() == 3).then_some(());
     support::wait_for("the third to contend", contends, String::new);
     assert_eq!(third.stdout(), "");
-    first.interrupt();
-    assert_eq!(first.code(), Some(0));
-    third.wait_for("held");
-    second.interrupt();
-    third.interrupt();
-    assert_eq!((second.code(), third.code()), (Some(0), Some(0)));
+    first.signal("INT");
+    assert_eq!(first.finish(DEADLINE).code, Some(0));
+    third.wait_for_log("held");
+    second.signal("INT");
+    third.signal("INT");
+    assert_eq!((second.finish(DEADLINE).code, third.finish(DEADLINE).code), (Some(0), Some(0)));
     assert_eq!(agent.get("/v1/kv/?keys"), serde_json::json!([]));
 }
 
 #[test]
 fn shells_complete_commands_and_flags() {
     let script = |shell: &str| {
-        let output = Command::new(BINARY).args(["completions", shell]).output().unwrap();
+        let output = Command::new(LICTOR).args(["completions", shell]).output().unwrap();
         assert!(output.status.success(), "{shell}");
         String::from_utf8(output.stdout).unwrap()
     };
@@ -509,7 +433,7 @@ fn shells_complete_commands_and_flags() {
     }
     assert!(script("fish").contains("set -l cmd") && script("fish").contains("\" -o separator "));
     assert!(!script("zsh").contains("(-s "), "flags with one dash are not several flags of one letter");
-    let folder = support::fresh_folder();
+    let folder = Folder::new();
     let complete = |words: &str| {
         let ask = format!(
             "{}\nCOMP_WORDS=({words}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); _lictor lictor \"${{COMP_WORDS[-1]}}\" \"${{COMP_WORDS[-2]}}\"; echo \"${{COMPREPLY[*]}}\"",
@@ -528,22 +452,20 @@ fn shells_complete_commands_and_flags() {
     assert_eq!(complete("lictor operator raft l"), "list-peers");
     assert_eq!(complete("lictor kv get -stale -sep"), "-separator");
     assert_eq!(complete("lictor kv get a"), "");
-    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
 fn every_command_has_a_man_page() {
-    let folder = support::fresh_folder();
-    let output = Command::new(BINARY).arg("man").arg(&folder).output().unwrap();
+    let folder = Folder::new();
+    let output = Command::new(LICTOR).arg("man").arg(&folder).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let page = fs::read_to_string(folder.join("lictor-operator-raft-remove-peer.1")).unwrap();
-    fs::remove_dir_all(folder).unwrap();
     assert!(page.contains(r"\fB\-address\fR \fI<HOST:PORT>\fR") && !page.contains(r"\-\-"), "{page}");
 }
 
 #[test]
 fn agent_is_reached_over_a_unix_socket() {
-    let folder = support::fresh_folder();
+    let folder = Folder::new();
     let path = folder.join("agent.sock");
     let listener = UnixListener::bind(&path).unwrap();
     let asked = thread::spawn(move || {
@@ -559,8 +481,7 @@ fn agent_is_reached_over_a_unix_socket() {
         String::from_utf8_lossy(&head[..length]).into_owned()
     });
     let address = format!("-http-addr=unix://{}", path.display());
-    let output = Command::new(BINARY).args(["catalog", "datacenters", &address]).output().unwrap();
-    fs::remove_dir_all(folder).unwrap();
+    let output = Command::new(LICTOR).args(["catalog", "datacenters", &address]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "dc9\n");
     assert!(String::from_utf8_lossy(&output.stderr).starts_with("Some results are hidden"));
     assert!(asked.join().unwrap().starts_with("GET /v1/catalog/datacenters HTTP/1.1\r\n"));

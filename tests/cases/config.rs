@@ -11,11 +11,7 @@
 //!
 //! `LICTOR_EXPECT=write cargo test --test cases config::` replaces the expected results by the current ones.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    sync::atomic::{AtomicU32, Ordering},
-};
+use std::{fs, path::Path};
 
 use lictor::{
     agent::Reloadable,
@@ -23,6 +19,8 @@ use lictor::{
     cluster::TokenPurpose,
     config::{self, Config},
 };
+
+use crate::support::Folder;
 
 #[test]
 fn all_cases_give_the_expected_settings_or_errors() {
@@ -118,14 +116,14 @@ fn run(path: &Path) {
 }
 
 fn outcome(case: &str) -> String {
-    let scratch = Scratch::new();
+    let scratch = Folder::new();
     let mut parts = case.split("\n-- ");
     let flags = parts.next().and_then(|head| head.split_once('\n')).map_or("", |(_, flags)| flags);
     for part in parts.filter(|part| !part.is_empty()) {
         let (name, text) = part.split_once('\n').unwrap_or((part, ""));
         scratch.write(name, &text.replace('␍', "\r"));
     }
-    let root = format!("{}/", scratch.0.display());
+    let root = format!("{}/", scratch.display());
     let mut words: Vec<String> =
         flags.lines().filter(|line| !line.trim().is_empty()).map(|word| word.replace("$", &root)).collect();
     if words.first().is_none_or(|word| word != "-dev" && !word.starts_with("-data-dir")) {
@@ -259,29 +257,4 @@ fn check_line(check: &lictor::check::Definition) -> String {
         check.deregister_critical_service_after,
         check.output_bytes_max
     )
-}
-
-/// A temporary directory, deleted when it is dropped.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new() -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("lictor-config-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir_all(&path).unwrap();
-        Scratch(path)
-    }
-
-    fn write(&self, name: &str, text: &str) {
-        let path = self.0.join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, text).unwrap();
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
 }

@@ -3,7 +3,6 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -15,10 +14,11 @@ use lictor::gossip::{
     Encryption, EndReason, Key, Keyring, Kind, OpenError, Operation, Pool, PoolSettings, SavedState, Seal,
     SealSettings, Settings, Status, Timing, Traffic,
 };
-use nix::sys::resource::{UsageWho, getrusage};
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
+
+use crate::support::{Folder, fresh_address, has_ipv6, is_own_process, own_cpu_time};
 
 struct Member {
     name: String,
@@ -95,8 +95,7 @@ fn settings(name: &str, ip: IpAddr) -> PoolSettings {
 
 /// Returns a new loopback address. The system chooses the port.
 fn address() -> IpAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(1);
-    Ipv4Addr::from_bits(u32::from_be_bytes([127, 83, 0, 0]) + NEXT.fetch_add(1, Ordering::Relaxed)).into()
+    fresh_address().into()
 }
 
 fn key(byte: u8) -> Key {
@@ -114,32 +113,6 @@ async fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T 
         }
     };
     timeout(DEADLINE, met).await.unwrap_or_else(|_| panic!("timed out while waiting for {what}"))
-}
-
-/// A temporary directory that is removed after the test.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new(name: &str) -> Folder {
-        let folder = std::env::temp_dir().join(format!("lictor-sockets-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        Folder(folder)
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _gone = std::fs::remove_dir_all(&self.0);
-    }
-}
-
-/// Returns the CPU time of this process.
-fn cpu() -> Duration {
-    let usage = getrusage(UsageWho::RUSAGE_SELF).unwrap();
-    let time = |time: nix::sys::time::TimeVal| {
-        Duration::from_micros((time.tv_sec() * 1_000_000 + time.tv_usec()) as u64)
-    };
-    time(usage.user_time()) + time(usage.system_time())
 }
 
 #[derive(Clone, Copy, Default)]
@@ -188,7 +161,7 @@ async fn agent_cannot_join_itself() {
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "durations are only printed")]
 async fn two_hundred_members_join_and_detect_failures() {
-    if !crate::support::is_own_process(&[]) {
+    if !is_own_process(&[]) {
         return;
     }
     let mut members: Vec<Member> = (0..MEMBERS)
@@ -197,7 +170,7 @@ async fn two_hundred_members_join_and_detect_failures() {
             Member::start(PoolSettings { encryption, ..settings(&format!("member-{at}"), address()) })
         })
         .collect();
-    let (began, busy) = (Instant::now(), cpu());
+    let (began, busy) = (Instant::now(), own_cpu_time());
     let seed = members[0].address();
     let joins: Vec<_> = members[1..]
         .iter()
@@ -217,7 +190,7 @@ async fn two_hundred_members_join_and_detect_failures() {
         "{MEMBERS} members joined in {:.2?}: {} bytes and {:.2?} of CPU a member",
         began.elapsed(),
         (joined.bytes + joined.packets * HEADS + joined.stream_bytes) / MEMBERS as u64,
-        (cpu() - busy) / MEMBERS as u32
+        (own_cpu_time() - busy) / MEMBERS as u32
     );
 
     // The pool is idle when only small packets are sent.
@@ -231,7 +204,7 @@ async fn two_hundred_members_join_and_detect_failures() {
             break;
         }
     }
-    let (began, busy) = (Instant::now(), cpu());
+    let (began, busy) = (Instant::now(), own_cpu_time());
     let quiet = idle(&members, settled, 20).await;
     let each = |bytes: u64| bytes as f64 / MEMBERS as f64 / began.elapsed().as_secs_f64();
     println!(
@@ -239,7 +212,7 @@ async fn two_hundred_members_join_and_detect_failures() {
         each(quiet.packets - settled.packets),
         each(quiet.bytes - settled.bytes + (quiet.packets - settled.packets) * HEADS),
         each(quiet.stream_bytes - settled.stream_bytes),
-        (cpu() - busy).as_secs_f64() * 1e6 / MEMBERS as f64 / began.elapsed().as_secs_f64(),
+        (own_cpu_time() - busy).as_secs_f64() * 1e6 / MEMBERS as f64 / began.elapsed().as_secs_f64(),
     );
 
     let lost: Vec<Member> = members.drain(MEMBERS / 10 * 9..).collect();
@@ -289,9 +262,9 @@ fn judge(pool: &Pool, lost: &[Member], wrong: &Arc<AtomicU32>) -> JoinHandle<()>
 
 #[tokio::test]
 async fn keys_can_be_replaced_in_a_running_pool() {
-    let folder = Folder::new("keys");
+    let folder = Folder::new();
     let start = |at: usize, bind: SocketAddr| {
-        let keyring = Some(folder.0.join(format!("{at}/local.keyring")));
+        let keyring = Some(folder.join(format!("{at}/local.keyring")));
         let encryption = Encryption { key: Some(key(1)), keyring, ..Encryption::default() };
         let mut settings = settings(&format!("member-{at}"), bind.ip());
         (settings.bind, settings.node.advertise) = (bind, bind);
@@ -316,7 +289,7 @@ async fn keys_can_be_replaced_in_a_running_pool() {
     assert_eq!(all(Operation::Install(key(2))).await.unwrap().error(), None);
     // Each member saves its keyring before it responds.
     for at in 0..5 {
-        let saved = std::fs::read_to_string(folder.0.join(format!("{at}/local.keyring"))).unwrap();
+        let saved = std::fs::read_to_string(folder.join(format!("{at}/local.keyring"))).unwrap();
         let saved: Vec<String> = serde_json::from_str(&saved).unwrap();
         assert_eq!(saved, [key(1).base64(), key(2).base64()]);
     }
@@ -511,8 +484,7 @@ async fn hosts_outside_the_allowed_networks_are_ignored() {
 #[tokio::test]
 async fn members_can_use_ipv6_and_the_unspecified_address() {
     let v6: IpAddr = "::1".parse().unwrap();
-    if std::net::UdpSocket::bind((v6, 0)).is_err() {
-        println!("skipped: this machine has no IPv6");
+    if !has_ipv6() {
         return;
     }
     let one = Member::start(settings("one", v6));
@@ -548,8 +520,8 @@ async fn second_agent_with_the_same_address_fails_to_start() {
 /// An agent finds the pool again from its saved members, without configuration.
 #[tokio::test]
 async fn restarted_agent_rejoins_with_its_saved_members() {
-    let folder = Folder::new("history");
-    let file = folder.0.join("serf/local.snapshot");
+    let folder = Folder::new();
+    let file = folder.join("serf/local.snapshot");
     let home = address();
     let start = || Member::start(PoolSettings { journal: Some(file.clone()), ..settings("returns", home) });
     let other = Member::start(settings("other", address()));

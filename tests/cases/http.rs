@@ -38,7 +38,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::support;
+use crate::support::{self, Folder};
 
 /// A running HTTP server with its agent.
 struct Running {
@@ -105,9 +105,8 @@ async fn acl() {
 #[tokio::test]
 async fn acls_can_be_bootstrapped_again_with_a_file() {
     let api = Running::with_backend(Settings::default(), Backend::with_acls().await);
-    let folder = std::env::temp_dir().join(format!("lictor-reset-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
-    *api.backend.agent.data_dir.lock().unwrap() = Some(folder.clone());
+    let folder = Folder::new();
+    *api.backend.agent.data_dir.lock().unwrap() = Some(folder.to_path_buf());
     let file = folder.join("acl-bootstrap-reset");
     assert_eq!(put(api.addr, "/v1/acl/bootstrap", "").await.status, 200);
     let refused = put(api.addr, "/v1/acl/bootstrap", "").await;
@@ -121,7 +120,6 @@ async fn acls_can_be_bootstrapped_again_with_a_file() {
     std::fs::write(&file, format!("{index}\n")).unwrap();
     assert_eq!(put(api.addr, "/v1/acl/bootstrap", "").await.status, 200);
     assert!(!file.exists(), "the file permits only one bootstrap");
-    std::fs::remove_dir_all(folder).unwrap();
     api.stop().await;
 }
 

@@ -23,7 +23,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::support::{DEADLINE, fresh_folder, is_own_process};
+use crate::support::{DEADLINE, Folder, is_own_process};
 
 /// Environment variable of the separate process, with the path of its directory.
 const FOLDER: &str = "LICTOR_TEST_LEAKS";
@@ -37,7 +37,7 @@ fn removed_checks_leave_no_resources() {
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         return runtime.block_on(add_and_remove_checks(Path::new(&folder)));
     }
-    let folder = fresh_folder();
+    let folder = Folder::new();
     let systemctl = folder.join("systemctl");
     fs::write(
         &systemctl,
@@ -50,7 +50,6 @@ fn removed_checks_leave_no_resources() {
         ("DOCKER_HOST", format!("unix://{}", folder.join("docker.sock").display())),
         ("PATH", format!("{}:{}", folder.display(), env::var("PATH").unwrap_or_default())),
     ]);
-    let _best_effort = fs::remove_dir_all(&folder);
 }
 
 async fn add_and_remove_checks(folder: &Path) {

@@ -8,15 +8,15 @@ use std::{
     io::{Read, Write},
     net::SocketAddr,
     num::NonZeroUsize,
-    process::{Command, Stdio},
+    process::Command,
     sync::Arc,
     time::Duration,
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use hickory_proto::{
-    op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
-    rr::{DNSClass, Name, RecordType},
+    op::{Message, ResponseCode},
+    rr::{DNSClass, RecordType},
 };
 use lictor::{
     catalog::{self, Catalog, Node, Register, Service},
@@ -34,6 +34,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use crate::support::{has, query_with_edns};
 use crate::{
     support,
     support::upstream::{Script, Upstream},
@@ -80,7 +81,7 @@ impl Running {
     }
 
     async fn ask(&self, name: &str) -> Message {
-        ask(self.addr, &query(name, RecordType::A)).await
+        ask(self.addr, &query_with_edns(name, RecordType::A)).await
     }
 
     async fn stop(self) {
@@ -107,16 +108,6 @@ fn recursion(recursors: &[&Upstream], timeout: Duration) -> Recursion {
     Recursion { recursors, timeout, ..Recursion::default() }
 }
 
-fn query(name: &str, kind: RecordType) -> Message {
-    let mut message = Message::new(fastrand::u16(..), MessageType::Query, OpCode::Query);
-    message.metadata.recursion_desired = true;
-    message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
-    let mut edns = Edns::new();
-    edns.set_max_payload(1232);
-    message.edns = Some(edns);
-    message
-}
-
 async fn ask(to: SocketAddr, query: &Message) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.connect(to).await.unwrap();
@@ -127,23 +118,15 @@ async fn ask(to: SocketAddr, query: &Message) -> Message {
 }
 
 async fn received(socket: &UdpSocket) -> Message {
-    let mut packet = vec![0; 65_535];
-    let length = timeout(SOON, socket.recv(&mut packet)).await.expect("a reply").unwrap();
-    Message::from_vec(&packet[..length]).unwrap()
+    Message::from_vec(&crate::transports::received(socket).await).unwrap()
 }
 
 fn framed(message: &Message) -> Vec<u8> {
-    let packet = message.to_vec().unwrap();
-    [&(packet.len() as u16).to_be_bytes(), &packet[..]].concat()
+    crate::support::framed(&message.to_vec().unwrap())
 }
 
 async fn next_reply(stream: &mut TcpStream) -> std::io::Result<Message> {
-    let read = async {
-        let mut reply = vec![0; stream.read_u16().await?.into()];
-        stream.read_exact(&mut reply).await?;
-        Ok(Message::from_vec(&reply).unwrap())
-    };
-    timeout(SOON, read).await.expect("a reply or the end of the connection")
+    Ok(Message::from_vec(&crate::transports::next_reply(stream).await?).unwrap())
 }
 
 /// Returns the code of the Extended DNS Error (RFC 8914).
@@ -169,7 +152,7 @@ async fn each_forwarded_query_has_a_new_id_and_port() {
     let one = Upstream::start(Script::of(&["fill 1"])).await;
     let running = Running::start(recursion(&[&one], FAR));
     for number in 0..20 {
-        let mut asked = query(&format!("n{number}.example.com."), RecordType::A);
+        let mut asked = query_with_edns(&format!("n{number}.example.com."), RecordType::A);
         asked.metadata.id = 7;
         asked.metadata.checking_disabled = number % 2 == 0;
         asked.edns.as_mut().unwrap().set_dnssec_ok(number % 3 == 0);
@@ -200,7 +183,7 @@ async fn forwarded_queries_are_counted() {
     running.ask("nothing.example.").await;
     running.ask("far.service.consul.").await;
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
-    stream.write_all(&framed(&query("example.com.", RecordType::A))).await.unwrap();
+    stream.write_all(&framed(&query_with_edns("example.com.", RecordType::A))).await.unwrap();
     next_reply(&mut stream).await.unwrap();
     let counters = running.counters.clone();
     running.stop().await;
@@ -234,7 +217,7 @@ async fn responses_are_cached_and_their_ttl_decreases() {
     assert!(!again.metadata.authoritative, "a response from the cache is not authoritative");
     assert_eq!(again.answers[0].name.to_string(), "EXAMPLE.com.");
     assert_eq!(one.asked().len(), 1);
-    let mut other = query("example.com.", RecordType::A);
+    let mut other = query_with_edns("example.com.", RecordType::A);
     other.edns.as_mut().unwrap().set_dnssec_ok(true);
     ask(running.addr, &other).await;
     assert_eq!(one.asked().len(), 2, "queries with the DO bit have their own cache entries");
@@ -266,7 +249,7 @@ async fn equal_queries_are_forwarded_once() {
     let mut clients = JoinSet::new();
     let to = running.addr;
     for _ in 0..30 {
-        clients.spawn(async move { ask(to, &query("example.com.", RecordType::A)).await });
+        clients.spawn(async move { ask(to, &query_with_edns("example.com.", RecordType::A)).await });
     }
     until("the query", async || !one.asked().is_empty()).await;
     // The first recursor never responds, and a retry would take an eighth of the long timeout. The second one responds.
@@ -345,7 +328,7 @@ async fn deferred_queries_are_limited_in_total_and_per_client() {
             let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             socket.connect(running.addr).await.unwrap();
             for number in 0..50 {
-                let query = query(&format!("n{number}.example.com."), RecordType::A);
+                let query = query_with_edns(&format!("n{number}.example.com."), RecordType::A);
                 socket.send(&query.to_vec().unwrap()).await.unwrap();
             }
             for _ in 0..46 {
@@ -355,7 +338,7 @@ async fn deferred_queries_are_limited_in_total_and_per_client() {
             until("four questions", async || one.asked().len() >= 4).await;
             assert_eq!(running.ask("web.service.consul.").await.answers.len(), 1);
             let mut stream = TcpStream::connect(running.addr).await.unwrap();
-            stream.write_all(&framed(&query("tcp.example.com.", RecordType::A))).await.unwrap();
+            stream.write_all(&framed(&query_with_edns("tcp.example.com.", RecordType::A))).await.unwrap();
             assert_eq!(ede(&next_reply(&mut stream).await.unwrap()), Some(0));
             assert_eq!(one.asked().len(), 4);
             let counters = running.counters.clone();
@@ -377,7 +360,10 @@ async fn tcp_responses_do_not_wait_for_deferred_ones() {
     let one = Upstream::start(Script::of(&["silent"])).await;
     let running = Running::start(recursion(&[&one], Duration::from_secs(8)));
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
-    let (far, near) = (query("example.com.", RecordType::A), query("web.service.consul.", RecordType::A));
+    let (far, near) = (
+        query_with_edns("example.com.", RecordType::A),
+        query_with_edns("web.service.consul.", RecordType::A),
+    );
     stream.write_all(&[framed(&far), framed(&near)].concat()).await.unwrap();
     stream.shutdown().await.unwrap();
     assert_eq!(next_reply(&mut stream).await.unwrap().metadata.id, near.metadata.id);
@@ -396,7 +382,7 @@ async fn deferred_queries_per_connection_are_limited() {
     let running = Running::start_with("127.0.0.1:0", recursion(&[&one], SHORT), true, limits);
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
     for number in 0..9 {
-        let query = query(&format!("n{number}.example.com."), RecordType::A);
+        let query = query_with_edns(&format!("n{number}.example.com."), RecordType::A);
         stream.write_all(&framed(&query)).await.unwrap();
     }
     let mut most = 0;
@@ -419,7 +405,7 @@ async fn deferred_response_has_the_address_of_the_query_as_source() {
         let recursion = recursion(&[&one], FAR);
         let running = Running::start_with("0.0.0.0:0", recursion, batch, TcpLimits::default());
         let to = SocketAddr::from(([127, 0, 0, 2], running.addr.port()));
-        assert_eq!(ask(to, &query("example.com.", RecordType::A)).await.answers.len(), 1);
+        assert_eq!(ask(to, &query_with_edns("example.com.", RecordType::A)).await.answers.len(), 1);
         running.stop().await;
     }
 }
@@ -456,8 +442,7 @@ fn agent_uses_the_configured_recursors() {
     stream.read_to_string(&mut explanation).unwrap();
     assert!(explanation.contains("NOERROR"), "{explanation}");
     for (program, arguments) in [("dig", ["+tries=1", "+time=15"]), ("kdig", ["+retry=0", "+timeout=15"])] {
-        if Command::new(program).arg("-v").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
-            println!("skipped: {program} is not installed");
+        if !has(program) {
             continue;
         }
         for transport in ["+notcp", "+tcp"] {
@@ -476,7 +461,7 @@ fn agent_uses_the_configured_recursors() {
 async fn oversized_queries_are_not_forwarded() {
     let one = Upstream::start(Script::of(&["fill 1"])).await;
     let running = Running::start(recursion(&[&one], FAR));
-    let mut packet = query("example.com.", RecordType::A).to_vec().unwrap();
+    let mut packet = query_with_edns("example.com.", RecordType::A).to_vec().unwrap();
     let end = packet.len();
     packet[end - 2..].copy_from_slice(&5_004u16.to_be_bytes());
     packet.extend_from_slice(&[0, 12]); // padding (RFC 7830)
@@ -497,7 +482,7 @@ async fn cache_distinguishes_classes() {
     let one = Upstream::start(Script::of(&["fill 1"])).await;
     let running = Running::start(recursion(&[&one], FAR));
     running.ask("example.com.").await;
-    let mut chaos = query("example.com.", RecordType::A);
+    let mut chaos = query_with_edns("example.com.", RecordType::A);
     chaos.queries[0].set_query_class(DNSClass::CH);
     ask(running.addr, &chaos).await;
     assert_eq!(one.asked().len(), 2);

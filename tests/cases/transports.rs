@@ -4,7 +4,6 @@ use std::{
     io::ErrorKind,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     num::NonZeroUsize,
-    process::{Command, Stdio},
     sync::Arc,
     time::Duration,
 };
@@ -24,6 +23,8 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
+
+use crate::support::{framed, has_ipv6, query_packet, require};
 
 /// Longest time that a test waits for anything.
 const SOON: Duration = Duration::from_secs(20);
@@ -47,7 +48,7 @@ async fn all_transports_give_the_same_responses() {
         let running = Running::start(bound, TransportSettings { udp_batch: batch, ..transports() });
         let to = SocketAddr::new(asked.parse().unwrap(), running.addr.port());
         for (name, kind) in QUERIES {
-            let packet = query(7, name, *kind);
+            let packet = query_packet(7, name, *kind);
             for transport in [Transport::Udp, Transport::Tcp] {
                 let reply = match transport {
                     Transport::Udp => ask_udp(to, &packet).await,
@@ -66,17 +67,18 @@ async fn all_transports_give_the_same_responses() {
 
 #[tokio::test]
 async fn server_can_listen_on_ipv6() {
+    if !has_ipv6() {
+        return;
+    }
     for batch in [true, false] {
         for bound in ["[::1]:0", "[::]:0"] {
-            let Ok(server) = Server::bind(
+            let server = Server::bind(
                 &[bound.parse().unwrap()],
                 &TransportSettings { udp_batch: batch, ..transports() },
-            ) else {
-                println!("skipped: this host has no IPv6");
-                return;
-            };
+            )
+            .unwrap();
             let running = Running::run(server);
-            let packet = query(7, "web.service.consul", A);
+            let packet = query_packet(7, "web.service.consul", A);
             let mut asked = vec![IpAddr::V6(Ipv6Addr::LOCALHOST)];
             // A socket on `::` also receives IPv4 packets.
             asked.extend((bound == "[::]:0").then_some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
@@ -92,8 +94,7 @@ async fn server_can_listen_on_ipv6() {
 
 #[test]
 fn ipv4_and_ipv6_wildcards_can_use_the_same_port() {
-    if std::net::UdpSocket::bind("[::]:0").is_err() {
-        println!("skipped: this host has no IPv6");
+    if !has_ipv6() {
         return;
     }
     // Another test may use the free port before this one binds it, so there are several attempts.
@@ -116,7 +117,7 @@ async fn server_can_have_several_listeners() {
     let addrs = server.addrs().to_vec();
     assert_eq!(addrs.len(), asked.len());
     let running = Running::run(server);
-    let packet = query(7, "web.service.consul", A);
+    let packet = query_packet(7, "web.service.consul", A);
     for addr in addrs {
         let to = if addr.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, addr.port()).into() } else { addr };
         assert_eq!(ask_udp(to, &packet).await, expected(&packet, Transport::Udp), "{addr}");
@@ -130,10 +131,10 @@ async fn server_can_have_several_listeners() {
 #[tokio::test]
 async fn inherited_sockets_are_used_and_stay_open() {
     for (bound, batch) in [(SEPARATE, true), (SEPARATE, false), ("0.0.0.0:0", true), ("[::]:0", true)] {
-        let Ok(tcp) = std::net::TcpListener::bind(bound) else {
-            println!("skipped: this host has no IPv6");
+        if bound.starts_with('[') && !has_ipv6() {
             continue;
-        };
+        }
+        let tcp = std::net::TcpListener::bind(bound).unwrap();
         let addr = tcp.local_addr().unwrap();
         let Ok(udp) = std::net::UdpSocket::bind(addr) else {
             continue; // another test uses this port
@@ -145,10 +146,10 @@ async fn inherited_sockets_are_used_and_stay_open() {
             let transports = TransportSettings { udp_batch: batch, ..transports() };
             let running = Running::run(Server::bind_with_sockets(&[addr], handed, &transports).unwrap());
             for id in 0..50 {
-                let packet = query(id, "web.service.consul", A);
+                let packet = query_packet(id, "web.service.consul", A);
                 assert_eq!(ask_udp(to, &packet).await, expected(&packet, Transport::Udp), "{bound} {batch}");
             }
-            let packet = query(7, "web.service.consul", A);
+            let packet = query_packet(7, "web.service.consul", A);
             assert_eq!(ask_tcp(to, &packet).await, expected(&packet, Transport::Tcp), "{bound} {batch}");
             running.stop().await;
             udp.set_nonblocking(false).unwrap();
@@ -160,7 +161,7 @@ async fn inherited_sockets_are_used_and_stay_open() {
         let alone = InheritedSockets { udp: vec![udp], tcp: Vec::new() };
         drop(tcp);
         let running = Running::run(Server::bind_with_sockets(&[addr], alone, &transports()).unwrap());
-        let packet = query(7, "web.service.consul", A);
+        let packet = query_packet(7, "web.service.consul", A);
         assert_eq!(ask_udp(to, &packet).await, expected(&packet, Transport::Udp), "{bound}");
         assert_eq!(ask_tcp(to, &packet).await, expected(&packet, Transport::Tcp), "{bound}");
         running.stop().await;
@@ -173,7 +174,7 @@ async fn inherited_sockets_are_used_and_stay_open() {
 async fn response_has_the_address_of_the_query_as_source() {
     for batch in [true, false] {
         let running = Running::start("0.0.0.0:0", TransportSettings { udp_batch: batch, ..transports() });
-        let packet = query(9, "web.service.consul", A);
+        let packet = query_packet(9, "web.service.consul", A);
         let to = SocketAddr::from(([127, 0, 0, 2], running.addr.port()));
         assert_eq!(ask_udp(to, &packet).await, expected(&packet, Transport::Udp));
         running.stop().await;
@@ -182,10 +183,7 @@ async fn response_has_the_address_of_the_query_as_source() {
 
 #[tokio::test]
 async fn dig_gets_responses_over_all_transports() {
-    if Command::new("dig").arg("-v").stderr(Stdio::null()).status().is_err() {
-        println!("skipped: dig is not installed");
-        return;
-    }
+    require!("dig");
     for batch in [true, false] {
         let running = Running::start(LOOPBACK, TransportSettings { udp_batch: batch, ..transports() });
         for transport in ["+notcp", "+tcp"] {
@@ -214,7 +212,7 @@ async fn random_packets_do_not_stop_the_server() {
                 tcp = TcpStream::connect(running.addr).await.unwrap(); // the server closed the connection after the maximum number of responses
             }
         }
-        let packet = query(1, "web.service.consul", A);
+        let packet = query_packet(1, "web.service.consul", A);
         assert_eq!(ask_udp(running.addr, &packet).await, expected(&packet, Transport::Udp));
         assert_eq!(ask_tcp(running.addr, &packet).await, expected(&packet, Transport::Tcp));
         running.stop().await;
@@ -226,7 +224,7 @@ async fn random_packets_do_not_stop_the_server() {
 async fn bytes_after_the_message_are_ignored() {
     for batch in [true, false] {
         let running = Running::start(LOOPBACK, TransportSettings { udp_batch: batch, ..transports() });
-        let mut packet = query(1, "web.service.consul", A);
+        let mut packet = query_packet(1, "web.service.consul", A);
         packet.resize(65_507, 0);
         assert_eq!(ask_udp(running.addr, &packet).await, expected(&packet, Transport::Udp));
         running.stop().await;
@@ -243,7 +241,7 @@ async fn simultaneous_clients_get_their_own_responses() {
             clients.spawn(async move {
                 let socket = connected(to).await;
                 for id in client * 100..client * 100 + 100 {
-                    let packet = query(id, &format!("c{client}.service.consul"), A);
+                    let packet = query_packet(id, &format!("c{client}.service.consul"), A);
                     socket.send(&packet).await.unwrap();
                     assert_eq!(received(&socket).await, expected(&packet, Transport::Udp));
                 }
@@ -259,7 +257,7 @@ async fn simultaneous_clients_get_their_own_responses() {
 async fn connection_is_closed_after_128_responses() {
     let running = Running::start(LOOPBACK, transports());
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
-    let packets: Vec<_> = (0..300).map(|id| query(id, "web.service.consul", A)).collect();
+    let packets: Vec<_> = (0..300).map(|id| query_packet(id, "web.service.consul", A)).collect();
     let all: Vec<u8> = packets.iter().flat_map(|packet| framed(packet)).collect();
     stream.write_all(&all).await.unwrap();
     for packet in &packets[..128] {
@@ -273,9 +271,9 @@ async fn connection_is_closed_after_128_responses() {
 async fn packet_without_a_response_does_not_close_the_connection() {
     let running = Running::start(LOOPBACK, transports());
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
-    let mut response = query(1, "web.service.consul", A);
+    let mut response = query_packet(1, "web.service.consul", A);
     response[2] |= 0x80;
-    let packet = query(2, "web.service.consul", A);
+    let packet = query_packet(2, "web.service.consul", A);
     for message in [&b""[..], b"short", &response, &packet] {
         stream.write_all(&framed(message)).await.unwrap();
     }
@@ -288,7 +286,7 @@ async fn query_can_arrive_in_pieces() {
     let running = Running::start(LOOPBACK, transports());
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
     stream.set_nodelay(true).unwrap();
-    let mut packet = query(1, "web.service.consul", A);
+    let mut packet = query_packet(1, "web.service.consul", A);
     packet.resize(40_000, 0);
     let bytes = framed(&packet);
     for piece in [&bytes[..1], &bytes[1..2], &bytes[2..9], &bytes[9..]] {
@@ -303,7 +301,7 @@ async fn query_can_arrive_in_pieces() {
 /// not expire is long.
 #[tokio::test]
 async fn connections_without_a_query_are_closed() {
-    let packet = query(1, "web.service.consul", A);
+    let packet = query_packet(1, "web.service.consul", A);
     let half = framed(&packet)[..9].to_vec();
     let asked = [framed(&packet), framed(b"short")].concat();
     let first = TcpLimits { first_query_timeout: SHORT, next_query_timeout: SOON, ..TcpLimits::default() };
@@ -325,7 +323,7 @@ async fn connection_is_closed_if_the_client_does_not_read() {
     let limits = TcpLimits { send_timeout: SHORT, responses_max: u32::MAX, ..TcpLimits::default() };
     let running = Running::start(LOOPBACK, TransportSettings { tcp: limits, ..transports() });
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
-    let many = framed(&query(1, "web.service.consul", A)).repeat(1_000);
+    let many = framed(&query_packet(1, "web.service.consul", A)).repeat(1_000);
     let cut = timeout(SOON, async {
         loop {
             if let Err(error) = stream.write_all(&many).await {
@@ -342,7 +340,7 @@ async fn connections_are_limited_in_total_and_per_client() {
     for (connections_max, connections_per_client_max) in [(2, 9), (9, 2)] {
         let limits = TcpLimits { connections_max, connections_per_client_max, ..TcpLimits::default() };
         let running = Running::start(LOOPBACK, TransportSettings { tcp: limits, ..transports() });
-        let packet = framed(&query(1, "web.service.consul", A));
+        let packet = framed(&query_packet(1, "web.service.consul", A));
         let mut open = Vec::new();
         for _ in 0..2 {
             let mut stream = TcpStream::connect(running.addr).await.unwrap();
@@ -441,29 +439,13 @@ impl Running {
     }
 }
 
-fn query(id: u16, name: &str, kind: u16) -> Vec<u8> {
-    let mut packet = [&id.to_be_bytes()[..], &[1, 0, 0, 1, 0, 0, 0, 0, 0, 0]].concat();
-    for label in name.split('.') {
-        packet.push(label.len() as u8);
-        packet.extend_from_slice(label.as_bytes());
-    }
-    packet.push(0);
-    packet.extend_from_slice(&kind.to_be_bytes());
-    packet.extend_from_slice(&[0, 1]);
-    packet
-}
-
-fn framed(message: &[u8]) -> Vec<u8> {
-    [&(message.len() as u16).to_be_bytes(), message].concat()
-}
-
 async fn connected(to: SocketAddr) -> UdpSocket {
     let socket = UdpSocket::bind(if to.is_ipv4() { LOOPBACK } else { "[::1]:0" }).await.unwrap();
     socket.connect(to).await.unwrap();
     socket
 }
 
-async fn received(socket: &UdpSocket) -> Vec<u8> {
+pub async fn received(socket: &UdpSocket) -> Vec<u8> {
     let mut reply = vec![0; 65_535];
     let length = timeout(SOON, socket.recv(&mut reply)).await.expect("a reply").unwrap();
     reply.truncate(length);
@@ -495,7 +477,7 @@ async fn try_tcp(to: SocketAddr, framed: &[u8]) -> Option<Vec<u8>> {
     next_reply(&mut stream).await.ok()
 }
 
-async fn next_reply(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+pub async fn next_reply(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
     let read = async {
         let mut reply = vec![0; stream.read_u16().await?.into()];
         stream.read_exact(&mut reply).await?;

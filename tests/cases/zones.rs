@@ -3,10 +3,10 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::{Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    io::Read,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    path::Path,
+    process::Command,
 };
 
 use hickory_proto::{
@@ -18,7 +18,7 @@ use lictor::{
     dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View, ZoneFiles},
 };
 
-use crate::support::{Agent, DEADLINE, ask, fresh_folder, wait_for};
+use crate::support::{Agent, DEADLINE, Folder, LICTOR, Process, ask, exchange_tcp, piped, require, wait_for};
 
 const ZONE: &str = "corp.example.";
 
@@ -114,7 +114,8 @@ const TYPES: &[u16] =
 
 #[test]
 fn responses_are_equal_to_those_of_bind() {
-    let Some(bind) = Bind::start() else { return };
+    require!("named");
+    let bind = Bind::start();
     let zones = served(Path::new("tests/zones"));
     let mut faults = Vec::new();
     for name in NAMES {
@@ -122,7 +123,7 @@ fn responses_are_equal_to_those_of_bind() {
         for kind in TYPES.iter().filter(|kind| *name != "dnskey" || **kind != 255) {
             let name = if *name == "@" { ZONE.to_string() } else { format!("{name}.{ZONE}") };
             let packet = query(&name, *kind);
-            let (ours, theirs) = (ours(&zones, &packet), ask_tcp(bind.addr, &packet));
+            let (ours, theirs) = (ours(&zones, &packet), exchange_tcp(bind.addr, &packet, DEADLINE).unwrap());
             let (ours, theirs) = (comparable(&ours), comparable(&theirs));
             if ours != theirs {
                 faults.push(format!(
@@ -185,35 +186,19 @@ fn ours(zones: &StaticZones, packet: &[u8]) -> Message {
     Message::from_vec(&reply).unwrap_or_else(|error| panic!("{error}: {reply:02x?}"))
 }
 
-fn ask_tcp(server: SocketAddr, packet: &[u8]) -> Message {
-    let mut stream = TcpStream::connect(server).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    stream.write_all(&[&(packet.len() as u16).to_be_bytes(), packet].concat()).unwrap();
-    let mut length = [0; 2];
-    stream.read_exact(&mut length).unwrap();
-    let mut reply = vec![0; u16::from_be_bytes(length).into()];
-    stream.read_exact(&mut reply).unwrap();
-    Message::from_vec(&reply).unwrap()
-}
-
 /// A running BIND with the zone corp.example.
 struct Bind {
-    process: Child,
+    _process: Process,
     addr: SocketAddr,
-    folder: PathBuf,
+    _folder: Folder,
 }
 
 impl Bind {
-    /// Returns `None` if BIND is not installed.
-    fn start() -> Option<Bind> {
-        if Command::new("named").arg("-v").stdout(Stdio::null()).status().is_err() {
-            println!("skipped: named (bind9) is not installed");
-            return None;
-        }
+    fn start() -> Bind {
         // BIND only listens on addresses of interfaces, so this is 127.0.0.1 with a free port.
         let addr = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).unwrap();
         let (ip, port) = (addr.ip(), addr.port());
-        let folder = fresh_folder();
+        let folder = Folder::new();
         let zones = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/zones");
         for file in ["corp.example.zone", "people.inc"] {
             fs::copy(zones.join(file), folder.join(file)).unwrap();
@@ -226,21 +211,10 @@ impl Bind {
              zone \"corp.example\" {{ type primary; file \"corp.example.zone\"; check-names ignore; }};"
         );
         fs::write(folder.join("named.conf"), conf).unwrap();
-        let log = fs::File::create(folder.join("log")).unwrap();
-        let mut named = Command::new("named");
-        named.args(["-g", "-n", "1", "-c"]).arg(folder.join("named.conf")).stdout(Stdio::null()).stderr(log);
-        let bind = Bind { process: named.spawn().unwrap(), addr, folder };
-        let log = || fs::read_to_string(bind.folder.join("log")).unwrap_or_default();
-        wait_for("named to listen", || TcpStream::connect(bind.addr).ok(), log);
-        Some(bind)
-    }
-}
-
-impl Drop for Bind {
-    fn drop(&mut self) {
-        let _already_gone = self.process.kill();
-        let _reaped = self.process.wait();
-        let _best_effort = fs::remove_dir_all(&self.folder);
+        let named =
+            Process::start(piped("named").args(["-g", "-n", "1", "-c"]).arg(folder.join("named.conf")));
+        named.wait_for_log(" running\n");
+        Bind { _process: named, addr, _folder: folder }
     }
 }
 
@@ -267,25 +241,17 @@ fn all_cases_give_the_expected_messages() {
 }
 
 fn outcome(case: &str) -> String {
-    let folder = Folder(fresh_folder());
+    let folder = Folder::new();
     for part in case.split("\n-- ").skip(1).filter(|part| !part.is_empty()) {
         let (name, text) = part.split_once('\n').unwrap_or((part, ""));
-        let path = folder.0.join("zones").join(name);
+        let path = folder.join("zones").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
-    let root = format!("{}/", folder.0.join("zones").display());
-    let message = ZoneFiles::default().read(&[folder.0.join("zones")], &["consul.", "corp.test."], true);
+    let root = format!("{}/", folder.join("zones").display());
+    let message = ZoneFiles::default().read(&[folder.join("zones")], &["consul.", "corp.test."], true);
     let shown = |message: String| message.replace(&root, "").replace(root.trim_end_matches('/'), "$");
     message.iter().map(|message| format!("{}\n", shown(message.to_string()))).collect()
-}
-
-struct Folder(PathBuf);
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_dir_all(&self.0);
-    }
 }
 
 /// The zone files of this repository are valid, and BIND accepts them. Its only complaint is that the loopback zones
@@ -299,11 +265,9 @@ fn bind_accepts_our_zone_files() {
         ("127.in-addr.arpa", "loopback-v4"),
         (&v6, "loopback-v6"),
     ] {
-        let checked = Command::new("named-checkzone").args([zone, &format!("zones/{file}.zone")]).output();
-        let Ok(checked) = checked else {
-            println!("skipped: named-checkzone (bind9-utils) is not installed");
-            return;
-        };
+        require!("named-checkzone");
+        let checked =
+            Command::new("named-checkzone").args([zone, &format!("zones/{file}.zone")]).output().unwrap();
         let text = String::from_utf8_lossy(&checked.stdout).into_owned();
         let meant = format!("zone {zone}/IN: NS '{zone}' has no address records (A or AAAA)");
         let is_empty = text.lines().all(|line| line == meant || line.ends_with("not loaded due to errors."));
@@ -316,13 +280,13 @@ const SOA: &str = "$TTL 60\n@ SOA ns hostmaster 1 2 3 4 5\n@ NS ns\n";
 /// Changed files are noticed without a reload. A reload reads them at once.
 #[test]
 fn agent_reloads_changed_zone_files() {
-    let folder = Folder(fresh_folder());
-    let file = |name: &str| folder.0.join(name);
+    let folder = Folder::new();
+    let file = |name: &str| folder.join(name);
     let www = |address: &str| format!("{SOA}www A {address}\n$INCLUDE more.inc\n");
     fs::write(file("more.inc"), "more A 192.0.2.100\n").unwrap();
     fs::write(file("a.example.zone"), www("192.0.2.1")).unwrap();
     fs::write(file("b.example.zone"), "@ 60 SOA\n").unwrap();
-    let zones = format!("lictor {{ dns {{ zones = [\"{}\"] }} }}", folder.0.display());
+    let zones = format!("lictor {{ dns {{ zones = [\"{}\"] }} }}", folder.display());
     let agent = Agent::start(&["-dev", "-hcl", &zones]);
     let shown = |name: &str| file(name).display().to_string();
     agent.wait_for_log(&format!("{}:1:9: SOA ends here; expected a name", shown("b.example.zone")));
@@ -360,18 +324,18 @@ fn agent_reloads_changed_zone_files() {
 /// If two files change at the same time, the old content of one does not conflict with the new content of the other.
 #[test]
 fn files_can_exchange_their_zones() {
-    let folder = Folder(fresh_folder());
-    let file = |name: &str| folder.0.join(name);
+    let folder = Folder::new();
+    let file = |name: &str| folder.join(name);
     let write = |name: &str, zone: &str| {
         fs::write(file("new"), format!("$ORIGIN {zone}.example.\n{SOA}www A 192.0.2.1\n")).unwrap();
         fs::rename(file("new"), file(name)).unwrap();
     };
-    let (mut files, paths) = (ZoneFiles::default(), [folder.0.clone()]);
+    let (mut files, paths) = (ZoneFiles::default(), [folder.to_path_buf()]);
     let mut read = || -> Vec<String> {
         let message = files.read(&paths, &["consul."], false);
         message
             .iter()
-            .map(|message| message.to_string().replace(&format!("{}/", folder.0.display()), ""))
+            .map(|message| message.to_string().replace(&format!("{}/", folder.display()), ""))
             .collect()
     };
     let serving =
@@ -394,17 +358,17 @@ fn files_can_exchange_their_zones() {
 
 #[test]
 fn reload_adds_and_removes_zones() {
-    let folder = Folder(fresh_folder());
-    fs::write(folder.0.join("a.example.zone"), format!("{SOA}www A 192.0.2.1\n")).unwrap();
+    let folder = Folder::new();
+    fs::write(folder.join("a.example.zone"), format!("{SOA}www A 192.0.2.1\n")).unwrap();
     let agent = Agent::start(&["-dev"]);
     let config = |zones: &str| {
         let text = format!("lictor {{ dns {{ zones = [{zones}] }} }}");
         fs::write(agent.folder.join("zones.hcl"), text).unwrap();
         agent.signal("HUP");
     };
-    config(&format!("{:?}", folder.0.join("a.example.zone")));
+    config(&format!("{:?}", folder.join("a.example.zone")));
     agent.wait_for_answers("www.a.example.", RecordType::A, &["A 192.0.2.1"]);
-    fs::write(folder.0.join("a.example.zone"), format!("{SOA}www A 192.0.2.2\n")).unwrap();
+    fs::write(folder.join("a.example.zone"), format!("{SOA}www A 192.0.2.2\n")).unwrap();
     agent.wait_for_answers("www.a.example.", RecordType::A, &["A 192.0.2.2"]);
     config("\"/nonexistent/zones\"");
     agent.wait_for_log("no such file or directory; expected a directory of master files");
@@ -420,20 +384,20 @@ fn reload_adds_and_removes_zones() {
 /// An agent with an invalid zone file starts without this zone. `lictor validate` reports it before.
 #[test]
 fn validate_also_checks_zone_files() {
-    let folder = Folder(fresh_folder());
-    fs::write(folder.0.join("a.example.zone"), SOA).unwrap();
-    let file = folder.0.join("agent.hcl");
+    let folder = Folder::new();
+    fs::write(folder.join("a.example.zone"), SOA).unwrap();
+    let file = folder.join("agent.hcl");
     let config = format!(
         "data_dir = \"/tmp\"\nbind_addr = \"127.0.0.1\"\nlictor {{ dns {{ zones = [{:?}] }} }}",
-        folder.0
+        &*folder
     );
     fs::write(&file, config).unwrap();
     let validate = || {
-        let out = Command::new(env!("CARGO_BIN_EXE_lictor")).arg("validate").arg(&file).output().unwrap();
+        let out = Command::new(LICTOR).arg("validate").arg(&file).output().unwrap();
         (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
     };
     assert_eq!(validate(), (Some(0), "Configuration is valid!\n".into()));
-    fs::write(folder.0.join("a.example.zone"), format!("{SOA}x B 1\n")).unwrap();
+    fs::write(folder.join("a.example.zone"), format!("{SOA}x B 1\n")).unwrap();
     let (code, text) = validate();
     assert!(code == Some(1) && text.contains("a.example.zone:4:3: found \"B\"; expected a type"), "{text}");
 }

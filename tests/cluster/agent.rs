@@ -5,12 +5,13 @@ use std::{
     io::{Read, Write},
     net::TcpStream,
     os::unix::{fs::PermissionsExt, net::UnixStream},
-    process::{Command, Stdio},
 };
 
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
-use crate::support::{self, Agent, DEADLINE, ask, examples, fresh_folder, run_cli, wait_for, wait_for_exit};
+use crate::support::{
+    self, Agent, DEADLINE, Folder, LICTOR, ask, examples, has, piped, require, run, run_cli, wait_for,
+};
 
 /// Uses the first example of the README.
 #[test]
@@ -73,21 +74,15 @@ fn error_for_an_unavailable_address_explains_the_reason() {
     agent.wait_for_log("No interface of this machine has the address 192.0.2.1");
 }
 
-/// Also runs as root, because root can drop the capability.
+/// The test runs as root, which can drop the capability.
 #[cfg(target_os = "linux")]
 #[test]
 fn error_for_a_low_port_explains_how_to_allow_it() {
-    let lowest = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start").unwrap();
-    let mut command = Command::new("setpriv");
-    command.args(["--bounding-set=-net_bind_service", "--inh-caps=-net_bind_service"]);
-    let can = command.arg("true").status().is_ok_and(|status| status.success());
-    if lowest.trim().parse().is_ok_and(|lowest: u16| lowest <= 53) || !can {
-        println!("skipped: all users may bind low ports here, or setpriv cannot drop the capability");
-        return;
-    }
-    let mut command = Command::new("setpriv");
-    command.args(["--bounding-set=-net_bind_service", "--inh-caps=-net_bind_service"]);
-    command.arg(env!("CARGO_BIN_EXE_lictor")).stdout(Stdio::piped()).stderr(Stdio::piped());
+    // In a new network namespace, low ports need the capability, whatever the settings of this machine are.
+    let script = "ip link set lo up && exec setpriv --bounding-set=-net_bind_service --inh-caps=-net_bind_service \"$@\"";
+    require!("ip", "setpriv", "unshare --net true");
+    let mut command = piped("unshare");
+    command.args(["--net", "sh", "-c", script, "sh", LICTOR]);
     let mut agent = Agent::launch(command, support::fresh_address(), &["-dev", "-dns-port=53"], &[]);
     assert_eq!(agent.exit_code(), Some(1));
     for text in ["ermission denied", "CAP_NET_BIND_SERVICE", "setcap", "lictor.socket", "lictor dns install"]
@@ -146,11 +141,11 @@ fn sighup_reloads_the_files_and_an_error_changes_nothing() {
     let agent = Agent::start_with(&["-dev"], &[("web.hcl", &service(80))]);
     agent.wait_for_answers("web.service.consul.", RecordType::SRV, &["SRV 1 1 80 test-1.node.dc1.consul."]);
     fs::write(agent.folder.join("web.hcl"), service(81)).unwrap();
-    fs::write(agent.folder.join("db.hcl"), "service { name = \"db\" }").unwrap();
+    agent.folder.write("db.hcl", "service { name = \"db\" }");
     agent.signal("HUP");
     agent.wait_for_answers("web.service.consul.", RecordType::SRV, &["SRV 1 1 81 test-1.node.dc1.consul."]);
     assert_eq!(agent.answers("db.service.consul.", RecordType::A).len(), 1);
-    fs::write(agent.folder.join("web.hcl"), "service { port = 82 }").unwrap();
+    agent.folder.write("web.hcl", "service { port = 82 }");
     fs::remove_file(agent.folder.join("db.hcl")).unwrap();
     agent.signal("HUP");
     agent.wait_for_log("Service name missing");
@@ -236,7 +231,7 @@ fn service_is_visible_as_soon_as_its_registration_returns() {
 
 #[test]
 fn http_can_be_served_only_on_a_unix_socket() {
-    let folder = fresh_folder();
+    let folder = Folder::new();
     let path = folder.join("http.sock");
     let hcl = format!(
         "-hcl=addresses {{ http = \"unix://{}\" }} unix_sockets {{ mode = \"0700\" }}",
@@ -254,7 +249,6 @@ fn http_can_be_served_only_on_a_unix_socket() {
     agent.signal("TERM");
     agent.exit_code();
     assert!(!path.exists(), "the agent deletes its socket");
-    fs::remove_dir_all(&folder).unwrap();
 }
 
 #[test]
@@ -312,14 +306,11 @@ fn reload_command_reports_success_or_the_error() {
     let agent = Agent::start(&["-dev"]);
     let reload = || {
         let address = format!("-http-addr={}", agent.http());
-        let out = std::process::Command::new(env!("CARGO_BIN_EXE_lictor"))
-            .args(["reload", &address])
-            .output()
-            .unwrap();
+        let out = std::process::Command::new(LICTOR).args(["reload", &address]).output().unwrap();
         (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
     };
     assert_eq!(reload(), (Some(0), "Configuration reload triggered\n".into()));
-    fs::write(agent.folder.join("a.hcl"), "nonsense = 1").unwrap();
+    agent.folder.write("a.hcl", "nonsense = 1");
     let (code, text) = reload();
     assert_eq!(code, Some(1));
     assert!(
@@ -387,8 +378,8 @@ fn readme_commands_work() {
     let agent = Agent::start_at(own, &["-dev"], &files.each_ref().map(|(name, text)| (*name, text.as_str())));
     agent.wait_for_answers("web.service.consul.", RecordType::A, &["A 127.0.0.1", "A 127.0.0.2"]);
     let service = readme.split("```hcl\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
-    let folder = fresh_folder();
-    let binary = std::path::Path::new(env!("CARGO_BIN_EXE_lictor"));
+    let folder = Folder::new();
+    let binary = std::path::Path::new(LICTOR);
     let is_local = |command: &&str| {
         let needs_others =
             ["lictor agent ", "join -wan", "lictor import "].iter().any(|part| command.contains(part));
@@ -398,11 +389,7 @@ fn readme_commands_work() {
     let (mut ran, mut secrets) = (0, Vec::new());
     for command in commands.into_iter().filter(is_local) {
         let program = command.split(' ').next().unwrap();
-        if program != "lictor"
-            && !program.contains('/')
-            && Command::new(program).arg("--version").output().is_err()
-        {
-            println!("skipped: {program} is not installed");
+        if program != "lictor" && !program.contains('/') && !has(program) {
             continue;
         }
         let address = agent.address.to_string();
@@ -410,22 +397,16 @@ fn readme_commands_work() {
         let here = here.replace('…', secrets.last().map_or("…", String::as_str));
         let http = if command.starts_with("lictor acl ") { secured.http() } else { agent.http() };
         let path = format!("{}:{}", binary.parent().unwrap().display(), std::env::var("PATH").unwrap());
-        let child = Command::new("sh")
+        let output = run(piped("sh")
             .args(["-c", &here])
             .current_dir(&folder)
             .env("PATH", path)
             .env("CONSUL_HTTP_ADDR", http.to_string())
-            .env("CONSUL_HTTP_TOKEN", secrets.first().map_or("", String::as_str))
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let output = wait_for_exit(child, DEADLINE);
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+            .env("CONSUL_HTTP_TOKEN", secrets.first().map_or("", String::as_str)));
+        let text = &output.stdout;
         secrets
             .extend(text.lines().find_map(|line| Some(line.strip_prefix("SecretID:")?.trim().to_string())));
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{command}: {text}{errors}");
+        assert!(output.is_success(), "{command}: {}", output.text());
         if let Some((_, after)) = readme.split_once(&format!("$ {command}\n")) {
             let mut expected: Vec<&str> = after
                 .lines()
@@ -454,7 +435,6 @@ fn readme_commands_work() {
     };
     let is_expected = || explain().split_whitespace().eq(expected.iter().copied()).then_some(());
     wait_for("the explanation in the README", is_expected, explain);
-    fs::remove_dir_all(folder).unwrap();
 }
 
 const ROOT: &str = "5f6d5a39-6d8c-4b0b-8b47-3c1d9a2a7f10";
@@ -507,8 +487,8 @@ fn tokens_in_the_configuration_are_used() {
 
 #[test]
 fn recovery_token_needs_no_server() {
-    let data = fresh_folder();
-    let data_dir = format!("-data-dir={}", data.display());
+    let data = Folder::new();
+    let data_dir = data.data_flag();
     let hcl = format!(r#"-hcl=acl {{ enabled = true, tokens {{ agent_recovery = "{RECOVERY}" }} }}"#);
     let agent = Agent::start(&[&data_dir, &hcl]);
     let own = agent.get(&format!("/v1/agent/self?token={RECOVERY}"));
@@ -516,13 +496,12 @@ fn recovery_token_needs_no_server() {
     let path = format!("/v1/agent/token/default?token={RECOVERY}");
     assert_eq!(agent.request("PUT", &path, r#"{"Token":""}"#), (200, String::new()));
     drop(agent);
-    fs::remove_dir_all(&data).unwrap();
 }
 
 #[test]
 fn bootstrap_creates_a_token_that_the_agent_can_save_and_use() {
-    let data = fresh_folder();
-    let data_dir = format!("-data-dir={}", data.display());
+    let data = Folder::new();
+    let data_dir = data.data_flag();
     let hcl = r#"-hcl=acl { enabled = true, default_policy = "deny", enable_token_persistence = true }"#;
     let start = || Agent::start(&["-server", "-bootstrap-expect=1", &data_dir, hcl]);
     let agent = start();
@@ -560,5 +539,4 @@ fn bootstrap_creates_a_token_that_the_agent_can_save_and_use() {
     let agent = start();
     assert_eq!(visible_nodes(&agent, ""), 1, "the agent still uses the token after a restart");
     drop(agent);
-    fs::remove_dir_all(&data).unwrap();
 }

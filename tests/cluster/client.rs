@@ -5,8 +5,6 @@ use std::{
     fs,
     io::{ErrorKind, Read, Write},
     net::{Ipv4Addr, TcpStream},
-    path::PathBuf,
-    process::{Command, Stdio},
     thread,
 };
 
@@ -14,32 +12,11 @@ use hickory_proto::{op::ResponseCode, rr::RecordType};
 use serde_json::{Value, json};
 
 use crate::support::{
-    self, Agent, ask, ask_tcp, ask_with_edns, fresh_address, fresh_folder, run_cli, try_request, wait_for,
+    self, Agent, Folder, ask, ask_tcp, ask_with_edns, fresh_address, run_cli, try_request, wait_for,
 };
 
-/// A temporary directory, deleted when it is dropped.
-struct Data(PathBuf);
-
-impl Drop for Data {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_dir_all(&self.0);
-    }
-}
-
-impl Data {
-    fn flag(&self) -> String {
-        format!("-data-dir={}", self.0.display())
-    }
-}
-
 fn start(name: &str, address: Ipv4Addr, arguments: &[&str], files: &[(&str, &str)]) -> Agent {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-    command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let name = format!("-node={name}");
-    let arguments: Vec<&str> = ["-dev", &name].into_iter().chain(arguments.iter().copied()).collect();
-    let agent = Agent::launch(command, address, &arguments, files);
-    agent.wait_for_log("agent running!");
-    agent
+    Agent::start_at(address, &[&["-dev", &format!("-node={name}")], arguments].concat(), files)
 }
 
 fn server() -> Agent {
@@ -266,22 +243,18 @@ fn client_agent_without_a_server_accepts_registrations() {
 
 /// A server with a data directory, which can be restarted.
 struct DurableServer {
-    data: Data,
+    data: Folder,
     address: Ipv4Addr,
 }
 
 impl DurableServer {
     fn new() -> DurableServer {
-        DurableServer { data: Data(fresh_folder()), address: fresh_address() }
+        DurableServer { data: Folder::new(), address: fresh_address() }
     }
 
     fn start(&self) -> Agent {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let arguments = ["-node=oak", "-server", "-bootstrap-expect=1", &self.data.flag()];
-        let agent = Agent::launch(command, self.address, &arguments, &[]);
-        agent.wait_for_log("agent running!");
-        agent
+        let arguments = ["-node=oak", "-server", "-bootstrap-expect=1", &self.data.data_flag()];
+        Agent::start_at(self.address, &arguments, &[])
     }
 }
 
@@ -329,8 +302,8 @@ fn changes_during_a_server_failure_are_registered_later() {
 fn services_that_a_restored_snapshot_lacks_are_registered_again() {
     let oak = server();
     let elm = client_of(&oak, "elm", &[]);
-    let folder = Data(fresh_folder());
-    let file = folder.0.join("empty.snap").display().to_string();
+    let folder = Folder::new();
+    let file = folder.join("empty.snap").display().to_string();
     assert_eq!(run_cli(&oak, &["snapshot", "save", &file]).2, 0);
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&file).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600, "the snapshot contains the secrets of all tokens");
@@ -485,7 +458,7 @@ fn rpc_connection_limit_can_be_reloaded() {
 #[test]
 fn alias_can_follow_a_node_of_another_agent() {
     let oak = start("oak", fresh_address(), &[], &[METRICS]);
-    let waiting = || metric(&oak, "lictor_watch_waiting");
+    let waiting = || oak.metric("lictor_watch_waiting");
     for name in ["elm", "fir"] {
         let no_copy = ("copy.hcl", "lictor { replica { bytes_max = \"0\" } }");
         let mut agent = match name {
@@ -540,20 +513,13 @@ fn get_with_index(agent: &Agent, path: &str) -> (String, u64, String) {
 const METRICS: (&str, &str) =
     ("metrics.hcl", "telemetry { prometheus_retention_time = \"60s\" disable_hostname = true }");
 
-/// Returns the current value of a metric without labels.
-fn metric(agent: &Agent, name: &str) -> f64 {
-    let (_, metrics) = agent.request("GET", "/v1/agent/metrics?format=prometheus", "");
-    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
-    value.unwrap_or_else(|| panic!("{name}: {metrics}"))
-}
-
 /// Starts a client agent, and waits until it answers DNS queries from its replica.
 fn client_with_copy(server: &Agent, files: &[(&str, &str)]) -> Agent {
     let elm = client_of(server, "elm", &[files, &[METRICS]].concat());
     let is_in_replica = || {
-        let before = metric(&elm, "consul_client_rpc");
+        let before = elm.metric("consul_client_rpc");
         let is_found = !elm.answers("consul.service.consul", RecordType::A).is_empty();
-        (is_found && metric(&elm, "consul_client_rpc") == before).then_some(())
+        (is_found && elm.metric("consul_client_rpc") == before).then_some(())
     };
     wait_for("the replica of the catalog", is_in_replica, || elm.log());
     elm
@@ -564,7 +530,7 @@ fn blocking_queries_wait_at_the_client_agent() {
     let oak = start("oak", fresh_address(), &[], &[METRICS]);
     let elm = client_with_copy(&oak, &[WEB]);
     oak.wait_for_answers("web.service.consul", RecordType::SRV, &["SRV 1 1 80 elm.node.dc1.consul."]);
-    let before = metric(&oak, "lictor_watch_waiting");
+    let before = oak.metric("lictor_watch_waiting");
     let (_, index, _) = get_with_index(&elm, "/v1/health/service/web");
     let connect = |_| {
         let mut waiting = TcpStream::connect(elm.http()).unwrap();
@@ -578,7 +544,7 @@ fn blocking_queries_wait_at_the_client_agent() {
     for _ in 0..3 {
         assert_eq!(elm.request("PUT", "/v1/kv/x", "1").0, 200);
     }
-    let now = metric(&oak, "lictor_watch_waiting");
+    let now = oak.metric("lictor_watch_waiting");
     assert!(now < before + 25.0, "{before} readers waited at the server, and now {now}");
     let body = "{\"Node\": \"ash\", \"Address\": \"10.0.0.1\", \"Service\": {\"Service\": \"web\"}}";
     assert_eq!(oak.request("PUT", "/v1/catalog/register", body).0, 200);

@@ -5,7 +5,7 @@ use hickory_proto::{
     rr::RecordType,
 };
 
-use crate::support::{Agent, ask_with_edns, host::Host, is_stale, run_cli, wait_for};
+use crate::support::{Agent, ask_with_edns, host::Host, run_cli, wait_for};
 
 const METRICS: &str = r#"-hcl=telemetry { prometheus_retention_time = "60s" disable_hostname = true }"#;
 const FAILOVER: &str = r#"-hcl=lictor { dns { failover = ["south"] } }"#;
@@ -35,27 +35,16 @@ fn ask(agent: &Agent, name: &str) -> Message {
     ask_with_edns(agent.dns(), name, RecordType::A)
 }
 
-/// Waits until the agent answers with this number of addresses, and its responses are stale or not.
-fn wait_for_addresses(agent: &Agent, name: &str, count: usize, stale: bool) {
-    let found = || {
-        let message = ask(agent, name);
-        (message.answers.len() == count && is_stale(&message) == stale).then_some(())
-    };
-    wait_for(name, found, || format!("{}\n{}", ask(agent, name), agent.log()));
-}
-
 /// Returns the number of requests that a server has received from other agents.
 fn requests(server: &Agent) -> f64 {
-    let (_, metrics) = server.request("GET", "/v1/agent/metrics?format=prometheus", "");
-    let count = metrics.lines().find_map(|line| line.strip_prefix("consul_rpc_request ")?.parse().ok());
-    count.unwrap_or_else(|| panic!("no such metric: {metrics}"))
+    server.metric("consul_rpc_request")
 }
 
 #[test]
 fn later_queries_cause_no_requests_to_the_other_datacenter() {
     let [north, south, client] = two_datacenters();
     let replica = || {
-        wait_for_addresses(&north, "web.service.south.consul", 1, false);
+        north.wait_for_addresses("web.service.south.consul", 1, false);
         has_replica(&north).then_some(())
     };
     wait_for("a replica", replica, || north.log());
@@ -72,7 +61,7 @@ fn later_queries_cause_no_requests_to_the_other_datacenter() {
 fn names_of_a_datacenter_are_answered_while_it_is_down() {
     let [mut north, mut south, client] = two_datacenters();
     for agent in [&north, &client] {
-        wait_for_addresses(agent, "web.service.south.consul", 1, false);
+        agent.wait_for_addresses("web.service.south.consul", 1, false);
         let unknown = ask(agent, "web.service.east.consul");
         assert_eq!(unknown.metadata.response_code, ResponseCode::NXDomain);
     }
@@ -80,20 +69,20 @@ fn names_of_a_datacenter_are_answered_while_it_is_down() {
     wait_for("a stored replica", || file.exists().then_some(()), || north.log());
     let second = r#"{"Node":"web-2","Address":"10.0.0.8","Service":{"Service":"web"}}"#;
     assert_eq!(south.request("PUT", "/v1/catalog/register", second).0, 200);
-    wait_for_addresses(&client, "web.service.south.consul", 2, false);
+    client.wait_for_addresses("web.service.south.consul", 2, false);
     south.kill();
     for agent in [&north, &client] {
-        wait_for_addresses(agent, "web.service.south.consul", 2, true);
+        agent.wait_for_addresses("web.service.south.consul", 2, true);
         // This name was never queried.
-        wait_for_addresses(agent, "web-1.node.south.consul", 1, true);
+        agent.wait_for_addresses("web-1.node.south.consul", 1, true);
     }
     north.kill();
     north.start(&[], NORTH);
     north.wait_for_log("agent running!");
-    wait_for_addresses(&north, "web.service.south.consul", 2, true);
-    wait_for_addresses(&client, "web.service.south.consul", 2, true);
+    north.wait_for_addresses("web.service.south.consul", 2, true);
+    client.wait_for_addresses("web.service.south.consul", 2, true);
     start_south(&mut south, &north);
-    wait_for_addresses(&client, "web.service.south.consul", 2, false);
+    client.wait_for_addresses("web.service.south.consul", 2, false);
 }
 
 #[test]
@@ -102,8 +91,8 @@ fn service_without_instances_here_is_answered_from_another_datacenter() {
     let best = r#"{"Name": "best", "Service": {"Service": "web", "Failover": {"NearestN": 1}}}"#;
     assert_eq!(north.request("POST", "/v1/query", best).0, 200);
     for agent in [&client, &north] {
-        wait_for_addresses(agent, "web.service.consul", 1, false);
-        wait_for_addresses(agent, "best.query.consul", 1, false);
+        agent.wait_for_addresses("web.service.consul", 1, false);
+        agent.wait_for_addresses("best.query.consul", 1, false);
         let failover = "no instance in the datacenter north is healthy, so the response has instances of the datacenter south";
         for (name, text) in [("web.service.consul", failover), ("web.service.south.consul", "web-1")] {
             let explain = || run_cli(agent, &["explain", name]).0;
@@ -141,11 +130,11 @@ fn client_agent_with_many_queries_answers_them_while_no_server_runs() {
     let second = r#"{"Node":"web-2","Address":"10.0.0.8","Service":{"Service":"web"}}"#;
     assert_eq!(south.request("PUT", "/v1/catalog/register", second).0, 200);
     // The short form is a name in `south` only because this agent knows that datacenter.
-    wait_for_addresses(&client, "web.south.consul", 2, false);
+    client.wait_for_addresses("web.south.consul", 2, false);
     north.kill();
     south.kill();
-    wait_for_addresses(&client, "web.south.consul", 2, true);
-    wait_for_addresses(&client, "web-1.node.south.consul", 1, true);
+    client.wait_for_addresses("web.south.consul", 2, true);
+    client.wait_for_addresses("web-1.node.south.consul", 1, true);
 }
 
 /// A resolver would cache an NXDOMAIN response.
@@ -159,7 +148,7 @@ fn names_of_unknown_datacenters_fail_until_the_first_one_is_reached() {
     assert_eq!(rcode("web.service.south.consul"), ResponseCode::ServFail);
     start_south(&mut south, &north);
     south.register_web();
-    wait_for_addresses(&north, "web.service.south.consul", 1, false);
+    north.wait_for_addresses("web.service.south.consul", 1, false);
     assert_eq!(rcode("web.service.east.consul"), ResponseCode::NXDomain);
 }
 
@@ -198,7 +187,7 @@ fn datacenters_share_tokens() {
     let is_copied = || (south.request("PUT", &path, "1").0 == 200).then_some(());
     wait_for("a copied token", is_copied, || south.log());
     for agent in [&north, &client] {
-        wait_for_addresses(agent, "web.service.south.consul", 1, false);
+        agent.wait_for_addresses("web.service.south.consul", 1, false);
     }
     // Policies are written in the primary datacenter.
     put(&south, "/v1/acl/policy", r#"{"Name":"other"}"#);

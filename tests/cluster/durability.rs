@@ -4,7 +4,6 @@
 
 use std::{
     fs,
-    path::PathBuf,
     process::{Command, Stdio},
     sync::{
         Mutex,
@@ -15,21 +14,19 @@ use std::{
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{self, Agent, fresh_address, fresh_folder, request};
+use crate::support::{self, Agent, Folder, LICTOR, fresh_address, request};
 
 /// A temporary data directory, deleted when it is dropped.
-struct Data(PathBuf);
+struct Data(Folder);
 
 impl Data {
     fn new() -> Self {
-        Data(fresh_folder())
+        Data(Folder::new())
     }
 
     /// Starts a server with this data directory and waits until it is running.
     fn start(&self, more: &[&str]) -> Agent {
-        let agent = self.spawn(more);
-        agent.wait_for_log("agent running!");
-        agent
+        self.spawn(more).running()
     }
 
     fn spawn(&self, more: &[&str]) -> Agent {
@@ -42,12 +39,6 @@ impl Data {
 
     fn flag(&self) -> &str {
         Box::leak(format!("-data-dir={}", self.0.display()).into_boxed_str())
-    }
-}
-
-impl Drop for Data {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -161,9 +152,8 @@ fn agent_ends_after_a_failed_write() {
     let data = Data::new();
     let mut command = Command::new("/bin/sh");
     let script = "trap '' XFSZ; ulimit -f 2048; exec \"$0\" \"$@\"";
-    command.args(["-c", script, env!("CARGO_BIN_EXE_lictor")]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut agent = Agent::launch(command, fresh_address(), &data.arguments(), &[]);
-    agent.wait_for_log("agent running!");
+    command.args(["-c", script, LICTOR]).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut agent = Agent::launch(command, fresh_address(), &data.arguments(), &[]).running();
     let note = "x".repeat(4_000);
     let mut acknowledged = 0u16;
     loop {

@@ -1,21 +1,16 @@
 //! Tests of agents with encrypted gossip: replacing keys, and keyring files.
 
-use std::{
-    fs,
-    process::{Command, Stdio},
-};
+use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{self, Agent, fresh_address, fresh_folder, spawn, wait_for};
+use crate::support::{Agent, Folder, cli, fresh_address, run, spawn, wait_for};
 
 const ONE: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
 const OTHER: &str = "AgICAgICAgICAgICAgICAg==";
 
 fn start(name: &str, arguments: &[&str]) -> Agent {
-    let agent = spawn(fresh_address(), name, arguments);
-    agent.wait_for_log("agent running!");
-    agent
+    spawn(fresh_address(), name, arguments).running()
 }
 
 /// Returns the names of the members that are alive.
@@ -32,12 +27,8 @@ fn wait_for_alive(agent: &Agent, expected: &[&str]) {
 
 /// Runs `lictor keyring`. Returns its output and exit code.
 fn keyring(agent: &Agent, words: &[&str]) -> (String, i32) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-    command.arg("keyring").args(words).env("CONSUL_HTTP_ADDR", agent.http().to_string());
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let output = support::wait_for_exit(child, support::DEADLINE);
-    let said = [output.stdout, output.stderr].concat();
-    (String::from_utf8(said).unwrap(), output.status.code().unwrap())
+    let output = run(cli(agent.http(), &["keyring"]).args(words));
+    (output.text(), output.code.unwrap())
 }
 
 fn lan(agent: &Agent) -> Value {
@@ -80,7 +71,7 @@ fn one_command_replaces_the_key_on_all_agents() {
 /// The keyring file is used instead of the key in the configuration.
 #[test]
 fn keyring_file_overrides_the_configured_key() {
-    let folder = fresh_folder();
+    let folder = Folder::new();
     let data = format!("-data-dir={}", folder.join("data").display());
     let words = |key: &'static str| {
         ["-disable-keyring-file=false".into(), "-encrypt".into(), key.into(), data.clone()]
@@ -118,5 +109,4 @@ fn keyring_file_overrides_the_configured_key() {
     assert_eq!(lan(&none)["PrimaryKeys"], json!({ONE: 1}));
     assert!(!file.exists(), "dev mode writes no keyring file");
     drop(none);
-    fs::remove_dir_all(&folder).unwrap();
 }

@@ -4,9 +4,8 @@
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
-    process::{Child, Command, Stdio},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -15,48 +14,17 @@ use std::{
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 use serde_json::{Value, json};
 
-use crate::support::{Agent, ask, collect_lines, fresh_address, run_cli, spawn, wait_for};
+use crate::support::{Agent, Process, ask, cli, fresh_address, run_cli, spawn, wait_for};
 
-/// A running `lictor import -follow`.
-struct Import {
-    child: Child,
-    output: Arc<Mutex<String>>,
+/// Starts `lictor import` with these flags.
+fn start_import(from: SocketAddr, to: &Agent, flags: &[&str]) -> Process {
+    Process::start(cli(to.http(), &["import", &format!("-from=http://{from}")]).args(flags))
 }
 
-impl Import {
-    fn start(from: SocketAddr, to: &Agent) -> Import {
-        Import::start_with(from, to, &["-follow"])
-    }
-
-    fn start_with(from: SocketAddr, to: &Agent, flags: &[&str]) -> Import {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-        command.args(["import", &format!("-from=http://{from}")]).args(flags);
-        command.env("CONSUL_HTTP_ADDR", to.http().to_string()).env_remove("CONSUL_HTTP_TOKEN");
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let output = Arc::new(Mutex::new(String::new()));
-        collect_lines(child.stdout.take().unwrap(), output.clone());
-        collect_lines(child.stderr.take().unwrap(), output.clone());
-        Import { child, output }
-    }
-
-    fn wait_for_output(&self, text: &str) {
-        let output = || self.output.lock().unwrap().clone();
-        wait_for(&format!("{text:?} in the output"), || output().contains(text).then_some(()), output);
-    }
-
-    /// Sends SIGTERM and returns the exit code.
-    fn stop(mut self) -> Option<i32> {
-        let sent = Command::new("kill").arg(self.child.id().to_string()).status();
-        assert!(sent.unwrap().success());
-        self.child.wait().unwrap().code()
-    }
-}
-
-impl Drop for Import {
-    fn drop(&mut self) {
-        let _already_gone = self.child.kill();
-        let _reaped = self.child.wait();
-    }
+/// Sends SIGTERM and returns the exit code.
+fn stop(mut import: Process) -> Option<i32> {
+    import.signal("TERM");
+    import.exit_code()
 }
 
 fn register(agent: &Agent, body: &Value) {
@@ -94,17 +62,15 @@ fn wait_for_nodes(agent: &Agent, service: &str, expected: &[&str]) {
 
 #[test]
 fn host_moves_from_consul_while_dns_answers() {
-    let consul = spawn(fresh_address(), "consul-1", &[]);
-    consul.wait_for_log("agent running!");
+    let consul = spawn(fresh_address(), "consul-1", &[]).running();
     let fallback = format!("-hcl=lictor {{ dns {{ fallback = \"{}\" }} }}", consul.dns());
-    let server = spawn(fresh_address(), "server-1", &[&fallback]);
-    server.wait_for_log("agent running!");
+    let server = spawn(fresh_address(), "server-1", &[&fallback]).running();
     register_host(&consul, "oak", "10.9.0.1", "web", 80);
     register_host(&consul, "oak", "10.9.0.1", "db", 5432);
     register_host(&consul, "elm", "10.9.0.2", "web", 80);
     assert_eq!(server.answers("web.service.consul", RecordType::A), ["A 10.9.0.1", "A 10.9.0.2"], "fallback");
 
-    let import = Import::start(consul.http(), &server);
+    let import = start_import(consul.http(), &server, &["-follow"]);
     wait_for_nodes(&server, "web", &["elm", "oak"]);
     wait_for_nodes(&server, "db", &["oak"]);
     let consul_servers = server.get("/v1/health/service/consul");
@@ -155,9 +121,9 @@ fn host_moves_from_consul_while_dns_answers() {
     let left = json!({"Node": "oak"}).to_string();
     assert_eq!(consul.request("PUT", "/v1/catalog/deregister", &left).0, 200);
     wait_for_nodes(&server, "db", &[]);
-    import.wait_for_output("Removed db on oak-consul");
+    import.wait_for_log("Removed db on oak-consul");
     assert_eq!(nodes_of(&server, "web"), ["elm", "oak"]);
-    assert_eq!(import.stop(), Some(0), "SIGTERM is a normal end");
+    assert_eq!(stop(import), Some(0), "SIGTERM is a normal end");
 
     let (output, errors, code) = run_cli(&server, &["import", "-undo"]);
     // The nodes are elm and Consul's server.
@@ -168,24 +134,20 @@ fn host_moves_from_consul_while_dns_answers() {
 #[test]
 fn copies_stay_if_consul_stops_or_loses_its_state() {
     let address = fresh_address();
-    let start_consul = || {
-        let consul = spawn(address, "consul-1", &[]);
-        consul.wait_for_log("agent running!");
-        consul
-    };
+    let start_consul = || spawn(address, "consul-1", &[]).running();
     let consul = start_consul();
     for number in 0..30 {
         register_host(&consul, "oak", "10.9.0.1", &format!("web-{number}"), 80);
     }
     let server = Agent::start(&["-dev"]);
-    let import = Import::start(consul.http(), &server);
-    import.wait_for_output("Imported 2 nodes and 30 instances of dc1");
+    let import = start_import(consul.http(), &server, &["-follow"]);
+    import.wait_for_log("Imported 2 nodes and 30 instances of dc1");
     drop(consul);
-    import.wait_for_output("cannot read from Consul");
+    import.wait_for_log("cannot read from Consul");
     assert_eq!(server.answers("web-7.service.consul", RecordType::A), ["A 10.9.0.1"]);
 
     let consul = start_consul();
-    import.wait_for_output("Consul has suddenly lost 1 node and 30 instances");
+    import.wait_for_log("Consul has suddenly lost 1 node and 30 instances");
     assert_eq!(server.answers("web-7.service.consul", RecordType::A), ["A 10.9.0.1"]);
     // The agents register their services again. Changes are copied in the meantime.
     register_host(&consul, "oak", "10.9.0.7", "web-7", 80);
@@ -196,7 +158,7 @@ fn copies_stay_if_consul_stops_or_loses_its_state() {
     let (output, errors, code) = run_cli(&server, &["import", &from, "-remove-missing"]);
     assert_eq!((&*errors, code), ("", 0), "{output}");
     assert_eq!(nodes_of(&server, "web-8"), Vec::<String>::new());
-    import.wait_for_output("Nothing is missing in Consul any more");
+    import.wait_for_log("Nothing is missing in Consul any more");
 }
 
 #[test]
@@ -383,8 +345,8 @@ fn interrupted_copy_is_an_error_unless_it_follows_changes() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let agent = Agent::start(&["-dev"]);
     for (flags, code) in [(&[][..], 1), (&["-follow"], 0)] {
-        let import = Import::start_with(silent.local_addr().unwrap(), &agent, flags);
+        let import = start_import(silent.local_addr().unwrap(), &agent, flags);
         let _connection = silent.accept().unwrap();
-        assert_eq!(import.stop(), Some(code), "{flags:?}");
+        assert_eq!(stop(import), Some(code), "{flags:?}");
     }
 }

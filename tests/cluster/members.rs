@@ -1,16 +1,14 @@
 //! Tests of membership with several real agents: joining, failures and leaving, and their effects on the catalog and on
 //! DNS.
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    path::PathBuf,
-    process::{Command, Stdio},
-};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
-use crate::support::{self, Agent, ExampleCluster, fresh_address, run_cli, spawn, wait_for};
+use crate::support::{
+    self, Agent, ExampleCluster, Folder, fresh_address, has_ipv6, run_cli, spawn, wait_for,
+};
 
 const ELM_ID: &str = "00000000-0000-0000-0000-0000000000e1";
 /// Gossip intervals of dev mode.
@@ -23,9 +21,7 @@ fn start(name: &str, arguments: &[&str]) -> Agent {
 }
 
 fn start_at(address: Ipv4Addr, name: &str, arguments: &[&str]) -> Agent {
-    let agent = spawn(address, name, arguments);
-    agent.wait_for_log("agent running!");
-    agent
+    spawn(address, name, arguments).running()
 }
 
 fn join(agent: &Agent, to: &Agent) -> (u16, String) {
@@ -274,15 +270,11 @@ fn agent_ends_after_the_maximum_number_of_join_attempts() {
 #[test]
 fn restarted_agent_rejoins_its_pool() {
     let oak = start("oak", &[]);
-    let folder = support::fresh_folder();
+    let folder = Folder::new();
     let run = |more: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let data = format!("-data-dir={}", folder.display());
+        let data = folder.data_flag();
         let all = ["-server", "-bootstrap", "-node=elm", &data, QUICK, more];
-        let agent = Agent::launch(command, fresh_address(), &all, &[]);
-        agent.wait_for_log("agent running!");
-        agent
+        Agent::start_at(fresh_address(), &all, &[])
     };
     let elm = run(&format!("-retry-join={}", oak.address));
     wait_for_members(&oak, "elm alive, oak alive");
@@ -305,7 +297,6 @@ fn restarted_agent_rejoins_its_pool() {
     wait_for_members(&elm, "elm alive, oak alive");
     wait_for_members(&oak, "elm alive, oak alive");
     drop(elm);
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
@@ -394,8 +385,7 @@ fn mass_failure_changes_no_health_until_it_is_confirmed() {
 /// Both agents use the same address with different ports.
 #[test]
 fn members_can_use_ipv6() {
-    if std::net::UdpSocket::bind("[::1]:0").is_err() {
-        println!("skipped: this machine has no IPv6");
+    if !has_ipv6() {
         return;
     }
     let port = 20_000 + (std::process::id() % 10_000) as u16 * 4;
@@ -451,24 +441,14 @@ fn members_are_counted_in_metrics() {
 }
 
 /// A client agent and its data directory, which is deleted when the agent is dropped.
-struct Client(Agent, PathBuf);
+struct Client(Agent, #[expect(dead_code, reason = "it is only dropped")] Folder);
 
 impl Client {
     fn start(name: &str, arguments: &[&str]) -> Client {
-        let folder = support::fresh_folder();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let (name, data) = (format!("-node={name}"), format!("-data-dir={}", folder.display()));
+        let folder = Folder::new();
+        let (name, data) = (format!("-node={name}"), folder.data_flag());
         let all: Vec<&str> = [&*name, &*data, QUICK].into_iter().chain(arguments.iter().copied()).collect();
-        let client = Client(Agent::launch(command, fresh_address(), &all, &[]), folder);
-        client.wait_for_log("agent running!");
-        client
-    }
-}
-
-impl Drop for Client {
-    fn drop(&mut self) {
-        let _best_effort = std::fs::remove_dir_all(&self.1);
+        Client(Agent::start_at(fresh_address(), &all, &[]), folder)
     }
 }
 

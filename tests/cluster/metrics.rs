@@ -1,16 +1,11 @@
 //! Tests of the metrics in their formats: JSON, Prometheus and statsd.
 
-use std::{
-    collections::BTreeMap,
-    io::Write,
-    net::UdpSocket,
-    process::{Command, Stdio},
-};
+use std::{collections::BTreeMap, io::Write, net::UdpSocket};
 
 use hickory_proto::rr::RecordType;
 use serde_json::Value;
 
-use crate::support::{self, Agent, DEADLINE, ask, ask_tcp, wait_for};
+use crate::support::{self, Agent, DEADLINE, Folder, ask, ask_tcp, piped, require, run_with_input, wait_for};
 
 const PROMETHEUS: &str = r#"telemetry { prometheus_retention_time = "60s" disable_hostname = true }"#;
 const WEB: &str = r#"service { name = "web" port = 80 address = "10.1.2.3" }"#;
@@ -114,8 +109,8 @@ fn each_query_is_counted_once() {
 
 #[test]
 fn writes_checks_and_rows_are_counted() {
-    let data = support::fresh_folder();
-    let folder = format!("-data-dir={}", data.display());
+    let data = Folder::new();
+    let folder = data.data_flag();
     let agent = Agent::start_with(
         // A coordinate would be another write.
         &[
@@ -159,7 +154,6 @@ fn writes_checks_and_rows_are_counted() {
     assert_eq!(after[r#"lictor_raft_refused_total{reason="disk_full"}"#], 0.0);
     assert!(after["lictor_agent_sync_writes_total"] >= 1.0 && after["process_open_fds"] > 3.0);
     drop(agent);
-    std::fs::remove_dir_all(data).unwrap();
 }
 
 /// Returns the metrics with this name in a section of the JSON.
@@ -250,24 +244,14 @@ fn accept_header_can_select_the_prometheus_format() {
 /// `promtool` criticizes some names of Consul's metrics, which dashboards need. It must not criticize any other name.
 #[test]
 fn promtool_accepts_the_prometheus_format() {
+    require!("promtool");
     let agent = start(PROMETHEUS);
     drop(ask(agent.dns(), "example.com.", RecordType::A));
     let (_, text) = agent.request("GET", "/v1/agent/metrics?format=prometheus", "");
-    let child = Command::new("promtool")
-        .args(["check", "metrics"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn();
-    let Ok(mut child) = child else {
-        eprintln!("skipped: promtool (Debian: prometheus) is not installed");
-        return;
-    };
-    child.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
-    let output = support::wait_for_exit(child, support::DEADLINE);
-    let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
+    let output = run_with_input(piped("promtool").args(["check", "metrics"]), &text);
+    let text = output.text();
     // Exit code 3 means that the text is valid and has warnings.
-    assert!(matches!(output.status.code(), Some(0 | 3)), "{text}");
+    assert!(matches!(output.code, Some(0 | 3)), "{text}");
     let others: Vec<&str> = text.lines().filter(|line| !line.starts_with("consul_")).collect();
     assert!(others.is_empty(), "{text}");
 }

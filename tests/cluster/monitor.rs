@@ -170,7 +170,7 @@ fn each_follower_chooses_its_log_level() {
     );
     assert!(!agent.log().contains("[DEBUG]"), "{}", agent.log());
     // A changed key that cannot be reloaded causes a warning.
-    std::fs::write(agent.folder.join("d.hcl"), "log_json = true").unwrap();
+    agent.folder.write("d.hcl", "log_json = true");
     assert_eq!(agent.request("PUT", "/v1/agent/reload", "").0, 200);
     let first = loop {
         let line = warnings.line();

@@ -7,17 +7,16 @@ use std::{
     io::{Read, Write},
     net::TcpListener,
     os::unix::net::UnixDatagram,
-    process::{Command, Stdio},
+    process::Command,
 };
 
-use crate::support::{Agent, DEADLINE, fresh_address, fresh_folder, wait_for};
-
-const BINARY: &str = env!("CARGO_BIN_EXE_lictor");
+use crate::support::{Agent, DEADLINE, Folder, LICTOR, MOUNTS, fresh_address, piped, require, wait_for};
 
 /// The handler appends each value and index to a file. A reload must not run it again.
 #[test]
 fn watch_runs_its_program_once_for_each_change() {
-    let output = fresh_folder().join("output");
+    let folder = Folder::new();
+    let output = folder.join("output");
     let script = format!("read -r value; echo \"$CONSUL_INDEX $value\" >>{}", output.display());
     let watch =
         format!("watches = [{{ type = \"key\", key = \"color\", args = [\"sh\", \"-c\", {script:?}] }}]");
@@ -42,7 +41,6 @@ fn watch_runs_its_program_once_for_each_change() {
     let value: serde_json::Value = serde_json::from_str(value).unwrap();
     assert_eq!(value["Value"], "Ymx1ZQ==", "blue in base64");
     assert_eq!(value["ModifyIndex"].to_string(), index);
-    fs::remove_dir_all(output.parent().unwrap()).unwrap();
 }
 
 #[test]
@@ -89,7 +87,7 @@ fn failed_handler_is_logged_with_its_output() {
 
 #[test]
 fn log_file_is_created_again_after_another_program_has_moved_it() {
-    let folder = fresh_folder();
+    let folder = Folder::new();
     let (log, moved) = (folder.join("consul.log"), folder.join("moved"));
     let agent = Agent::start(&["-dev", &format!("-log-file={}/", folder.display())]);
     let text = |path| fs::read_to_string(path).unwrap_or_default();
@@ -104,32 +102,23 @@ fn log_file_is_created_again_after_another_program_has_moved_it() {
     assert!(!text(&log).contains("agent running!"));
     let path = folder.join("none/a.log");
     let output =
-        Command::new(BINARY).args(["agent", "-dev", &format!("-log-file={}", path.display())]).output();
+        Command::new(LICTOR).args(["agent", "-dev", &format!("-log-file={}", path.display())]).output();
     let error = String::from_utf8(output.unwrap().stderr).unwrap();
     let expected = format!("Failed to setup logging: cannot write to log_file {}: ", path.display());
     assert!(error.starts_with(&expected), "{error}");
-    fs::remove_dir_all(folder).unwrap();
 }
 
 /// The agent runs in a mount namespace in which `/dev` is a directory of the test.
 #[test]
 fn log_is_sent_to_syslog_as_soon_as_it_runs() {
-    let devices = fresh_folder();
+    let devices = Folder::new();
     fs::write(devices.join("null"), "").unwrap();
     let script = "mount --bind /dev/null \"$1/null\" && mount --rbind \"$1\" /dev && shift && exec \"$@\"";
-    let command = || {
-        let mut command = Command::new("unshare");
-        command.args(["-m", "sh", "-c", script, "sh"]).arg(&devices);
-        command
-    };
-    if !command().args(["test", "-c", "/dev/null"]).status().is_ok_and(|status| status.success()) {
-        println!("skipped: unshare -m is not allowed here");
-        return;
-    }
-    let mut command = command();
-    command.arg(BINARY).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let agent = Agent::launch(command, fresh_address(), &["-dev", "-syslog"], &[]);
-    agent.wait_for_log("agent running!");
+    require!(MOUNTS);
+    let mut command = piped("unshare");
+    command.args(["-m", "sh", "-c", script, "sh"]).arg(&devices);
+    command.arg(LICTOR);
+    let agent = Agent::launch(command, fresh_address(), &["-dev", "-syslog"], &[]).running();
     let missing = "cannot write the log to syslog at /dev/log: No such file or directory";
     assert_eq!(agent.log().matches(missing).count(), 1, "{}", agent.log());
     let service = UnixDatagram::bind(devices.join("log")).unwrap();
@@ -141,5 +130,4 @@ fn log_is_sent_to_syslog_as_soon_as_it_runs() {
     // 132 is a warning of the facility LOCAL0.
     assert!(message.starts_with(&format!("<132>lictor[{}]: agent: ", agent.id())), "{message}");
     assert!(message.ends_with(" log lines are missing here, because they could not be written"), "{message}");
-    fs::remove_dir_all(devices).unwrap();
 }

@@ -10,22 +10,18 @@ use std::{
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
-use crate::support::{self, Agent, fresh_folder, wait_for};
+use crate::support::{self, Agent, Folder, LICTOR, require, wait_for};
 
 /// A temporary data directory, deleted when it is dropped.
-struct Data(PathBuf);
+struct Data(Folder);
 
 impl Data {
     fn new() -> Data {
-        Data(fresh_folder())
+        Data(Folder::new())
     }
 
     fn start(&self, files: &[(&str, &str)]) -> Agent {
-        Agent::start_with(&["-dev", &self.flag()], files)
-    }
-
-    fn flag(&self) -> String {
-        format!("-data-dir={}", self.0.display())
+        Agent::start_with(&["-dev", &self.0.data_flag()], files)
     }
 
     /// Returns the sorted names of the files in a subdirectory.
@@ -50,19 +46,8 @@ impl Data {
     }
 }
 
-impl Drop for Data {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
-fn put(agent: &Agent, path: &str, body: &str) {
-    let (status, text) = agent.request("PUT", path, body);
-    assert_eq!(status, 200, "{path} {body}: {text}");
-}
-
 fn register(agent: &Agent, body: &str) {
-    put(agent, "/v1/agent/service/register", body);
+    agent.put_ok("/v1/agent/service/register", body);
 }
 
 /// Returns the ID, status and output of each check.
@@ -73,11 +58,6 @@ fn check_status(agent: &Agent) -> Vec<String> {
         format!("{id} {} {}", text(check, "Status"), text(check, "Output")).trim_end().to_string()
     };
     checks.as_object().unwrap().iter().map(line).collect()
-}
-
-fn kill(agent: Agent) {
-    agent.signal("KILL");
-    drop(agent);
 }
 
 /// Checks that a service is in the catalog but not in DNS.
@@ -101,15 +81,15 @@ fn restarted_agent_has_its_services_and_all_checks_are_critical() {
     let data = Data::new();
     let agent = data.start(&[]);
     register(&agent, WEB);
-    put(&agent, "/v1/agent/check/register", r#"{"ID":"Disk","Name":"disk","TTL":"1h","Status":"passing"}"#);
-    put(&agent, "/v1/agent/check/register", r#"{"ID":"more","Name":"m","TTL":"1h","ServiceID":"web-1"}"#);
+    agent.put_ok("/v1/agent/check/register", r#"{"ID":"Disk","Name":"disk","TTL":"1h","Status":"passing"}"#);
+    agent.put_ok("/v1/agent/check/register", r#"{"ID":"more","Name":"m","TTL":"1h","ServiceID":"web-1"}"#);
     let services = agent.get("/v1/agent/services");
     let mut checks = agent.get("/v1/agent/checks");
     let file = data.only("services");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     // printf web-1 | sha256sum
     assert!(file.ends_with("c4719afa76fa448b5eca99e6736885846501d17956f2fcb2de5c916d723f3a87"), "{file:?}");
-    kill(agent);
+    drop(agent);
 
     let agent = data.start(&[]);
     assert_eq!(agent.get("/v1/agent/services"), services);
@@ -125,7 +105,7 @@ fn restarted_agent_has_its_services_and_all_checks_are_critical() {
 fn registrations_are_lost_without_a_data_directory() {
     let agent = Agent::start(&["-dev"]);
     register(&agent, r#"{"Name":"web"}"#);
-    kill(agent);
+    drop(agent);
     assert_eq!(Agent::start(&["-dev"]).get("/v1/agent/services"), json!({}));
 }
 
@@ -144,13 +124,13 @@ fn ttl_checks_keep_their_status_unless_a_file_defines_their_service() {
         &agent,
         r#"{"Name":"api","Checks":[{"CheckID":"own","TTL":"1h"},{"CheckID":"mute","TTL":"1h"}]}"#,
     );
-    put(&agent, "/v1/agent/check/register", r#"{"Name":"disk","TTL":"1h"}"#);
+    agent.put_ok("/v1/agent/check/register", r#"{"Name":"disk","TTL":"1h"}"#);
     for id in ["inside", "node", "beside", "own", "disk"] {
-        put(&agent, &format!("/v1/agent/check/pass/{id}?note=first"), "");
-        put(&agent, &format!("/v1/agent/check/warn/{id}?note=low+%22oil%22%0A{id}"), "");
+        agent.put_ok(&format!("/v1/agent/check/pass/{id}?note=first"), "");
+        agent.put_ok(&format!("/v1/agent/check/warn/{id}?note=low+%22oil%22%0A{id}"), "");
     }
-    put(&agent, "/v1/agent/check/fail/lucky?note=out", "");
-    kill(agent);
+    agent.put_ok("/v1/agent/check/fail/lucky?note=out", "");
+    drop(agent);
     let agent = data.start(&[("a.hcl", CHECKS)]);
     let expected = [
         "beside warning low \"oil\"\nbeside",
@@ -162,7 +142,7 @@ fn ttl_checks_keep_their_status_unless_a_file_defines_their_service() {
         "own warning low \"oil\"\nown",
     ];
     assert_eq!(check_status(&agent), expected);
-    put(&agent, "/v1/agent/check/pass/own?note=new", "");
+    agent.put_ok("/v1/agent/check/pass/own?note=new", "");
     drop(agent);
     assert!(check_status(&data.start(&[("a.hcl", CHECKS)])).contains(&"own passing new".to_string()));
 }
@@ -171,12 +151,12 @@ fn ttl_checks_keep_their_status_unless_a_file_defines_their_service() {
 fn recovery_of_a_restored_ttl_check_is_logged() {
     let data = Data::new();
     let agent = data.start(&[]);
-    put(&agent, "/v1/agent/check/register", r#"{"Name":"c","TTL":"1h"}"#);
-    put(&agent, "/v1/agent/check/fail/c", "");
-    kill(agent);
+    agent.put_ok("/v1/agent/check/register", r#"{"Name":"c","TTL":"1h"}"#);
+    agent.put_ok("/v1/agent/check/fail/c", "");
+    drop(agent);
     let agent = data.start(&[]);
-    put(&agent, "/v1/agent/check/fail/c", "");
-    put(&agent, "/v1/agent/check/pass/c", "");
+    agent.put_ok("/v1/agent/check/fail/c", "");
+    agent.put_ok("/v1/agent/check/pass/c", "");
     agent.wait_for_log("[INFO]  agent: Check is now passing: check=c");
     assert!(!agent.log().contains("Check is now critical"), "it was critical before the restart");
 }
@@ -185,8 +165,8 @@ fn recovery_of_a_restored_ttl_check_is_logged() {
 fn ttl_of_a_restored_check_expires() {
     let data = Data::new();
     let agent = data.start(&[]);
-    put(&agent, "/v1/agent/check/register", r#"{"Name":"c","TTL":"1s","Status":"passing"}"#);
-    kill(agent);
+    agent.put_ok("/v1/agent/check/register", r#"{"Name":"c","TTL":"1s","Status":"passing"}"#);
+    drop(agent);
     let agent = data.start(&[]);
     let expired = || check_status(&agent).contains(&"c critical TTL expired".to_string()).then_some(());
     wait_for("the TTL to expire", expired, || format!("{:?}", check_status(&agent)));
@@ -197,8 +177,8 @@ fn service_in_a_file_replaces_the_stored_one_and_keeps_its_checks() {
     let data = Data::new();
     let agent = data.start(&[]);
     register(&agent, r#"{"Name":"web","Port":80,"Check":{"CheckID":"c1","TTL":"1h"}}"#);
-    put(&agent, "/v1/agent/check/register", r#"{"Name":"node","TTL":"1h"}"#);
-    kill(agent);
+    agent.put_ok("/v1/agent/check/register", r#"{"Name":"node","TTL":"1h"}"#);
+    drop(agent);
 
     let file = "service { name = \"web\" port = 81 }\nchecks { id = \"node\" name = \"files\" ttl = \"1h\" }";
     let agent = data.start(&[("a.hcl", file)]);
@@ -208,7 +188,7 @@ fn service_in_a_file_replaces_the_stored_one_and_keeps_its_checks() {
     assert_eq!(data.files("checks"), [""; 0], "a check that is also in a file is no longer stored");
     let stored = fs::read_to_string(data.only("services")).unwrap();
     assert!(stored.contains("\"c1\"") && !stored.contains("\"port\""), "only the check is stored: {stored}");
-    kill(agent);
+    drop(agent);
 
     // Without the file, the service and its check are removed.
     let agent = data.start(&[]);
@@ -226,12 +206,12 @@ fn reload_replaces_a_registration_by_the_service_in_a_file() {
     register(&agent, r#"{"Name":"web","Port":80}"#);
     assert_eq!(port(&agent), 80);
     assert!(fs::read_to_string(data.only("services")).unwrap().contains("80"));
-    put(&agent, "/v1/agent/reload", "");
+    agent.put_ok("/v1/agent/reload", "");
     assert_eq!(port(&agent), 81);
     assert_eq!(data.files("services"), [""; 0]);
 
     register(&agent, r#"{"Name":"web","Port":80}"#);
-    kill(agent);
+    drop(agent);
     let agent = data.start(&file);
     assert_eq!(port(&agent), 81);
     assert_eq!(data.files("services"), [""; 0]);
@@ -244,9 +224,9 @@ fn invalid_files_are_moved_to_quarantine() {
     for name in ["torn", "newer", "good"] {
         register(&agent, &format!(r#"{{"Name":"{name}"}}"#));
     }
-    put(&agent, "/v1/agent/check/register", r#"{"Name":"c","TTL":"1h"}"#);
-    put(&agent, "/v1/agent/check/pass/c?note=fine", "");
-    kill(agent);
+    agent.put_ok("/v1/agent/check/register", r#"{"Name":"c","TTL":"1h"}"#);
+    agent.put_ok("/v1/agent/check/pass/c?note=fine", "");
+    drop(agent);
     let mut paths = std::collections::BTreeMap::new();
     for file in data.files("services") {
         let path = data.0.join("services").join(file);
@@ -287,7 +267,7 @@ fn invalid_files_are_moved_to_quarantine() {
     let aside = data.files("quarantine");
     assert_eq!(aside.len(), 5, "{aside:?}");
     assert!(aside.contains(&"services-foreign".into()) && aside.contains(&"checks-state-journal".into()));
-    kill(agent);
+    drop(agent);
 
     // A second file with this name does not replace the first one in `quarantine`.
     fs::write(data.0.join("services/foreign"), "other").unwrap();
@@ -301,16 +281,16 @@ fn deregistration_deletes_files_and_check_status() {
     let agent = data.start(&[]);
     let web = r#"{"Name":"web","Check":{"CheckID":"c","TTL":"1h"}}"#;
     register(&agent, web);
-    put(&agent, "/v1/agent/check/register", r#"{"Name":"disk","TTL":"1h"}"#);
+    agent.put_ok("/v1/agent/check/register", r#"{"Name":"disk","TTL":"1h"}"#);
     for id in ["c", "disk"] {
-        put(&agent, &format!("/v1/agent/check/pass/{id}"), "");
+        agent.put_ok(&format!("/v1/agent/check/pass/{id}"), "");
     }
     assert_eq!((data.files("services").len(), data.files("checks").len()), (1, 1));
-    put(&agent, "/v1/agent/service/deregister/web", "");
-    put(&agent, "/v1/agent/check/deregister/disk", "");
+    agent.put_ok("/v1/agent/service/deregister/web", "");
+    agent.put_ok("/v1/agent/check/deregister/disk", "");
     assert_eq!((data.files("services").len(), data.files("checks").len()), (0, 0));
     register(&agent, web);
-    kill(agent);
+    drop(agent);
     assert_eq!(
         check_status(&data.start(&[])),
         ["c critical"],
@@ -323,11 +303,11 @@ fn maintenance_mode_survives_a_restart() {
     let data = Data::new();
     let agent = data.start(&[("a.hcl", "service { name = \"db\" }")]);
     register(&agent, r#"{"Name":"web"}"#);
-    put(&agent, "/v1/agent/service/maintenance/web?enable=true&reason=disk", "");
-    put(&agent, "/v1/agent/service/maintenance/db?enable=true&reason=files", "");
-    put(&agent, "/v1/agent/maintenance?enable=true&reason=move", "");
+    agent.put_ok("/v1/agent/service/maintenance/web?enable=true&reason=disk", "");
+    agent.put_ok("/v1/agent/service/maintenance/db?enable=true&reason=files", "");
+    agent.put_ok("/v1/agent/maintenance?enable=true&reason=move", "");
     let checks = agent.get("/v1/agent/checks");
-    kill(agent);
+    drop(agent);
     let agent = data.start(&[("a.hcl", "service { name = \"db\" }")]);
     assert_eq!(agent.get("/v1/agent/checks"), checks);
     for (path, left) in [
@@ -335,7 +315,7 @@ fn maintenance_mode_survives_a_restart() {
         ("/v1/agent/service/maintenance/web", 1),
         ("/v1/agent/service/maintenance/db", 0),
     ] {
-        put(&agent, &format!("{path}?enable=false"), "");
+        agent.put_ok(&format!("{path}?enable=false"), "");
         assert_eq!(agent.get("/v1/agent/checks").as_object().unwrap().len(), left);
     }
     drop(agent);
@@ -349,7 +329,7 @@ fn registration_that_cannot_be_saved_changes_nothing() {
     let data = Data::new();
     let agent = data.start(&[]);
     register(&agent, r#"{"Name":"web","Port":80}"#);
-    put(&agent, "/v1/agent/check/register", r#"{"Name":"c","TTL":"1h","Status":"passing"}"#);
+    agent.put_ok("/v1/agent/check/register", r#"{"Name":"c","TTL":"1h","Status":"passing"}"#);
     let (file, before) = (data.only("services"), fs::read(data.only("services")).unwrap());
     // The file cannot be written because its temporary path is a directory.
     let in_the_way = file.with_extension("tmp");
@@ -373,29 +353,26 @@ fn registration_that_cannot_be_saved_changes_nothing() {
     let state = data.0.join("checks/state");
     fs::remove_dir_all(&state).unwrap();
     fs::write(&state, "").unwrap();
-    put(&agent, "/v1/agent/check/pass/c?note=fine", "");
+    agent.put_ok("/v1/agent/check/pass/c?note=fine", "");
     assert_eq!(check_status(&agent), ["c passing fine"]);
 }
 
 /// The data directory is a file system of 256 KiB.
 #[test]
 fn registrations_fail_only_while_the_disk_is_full() {
-    if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
-        println!("skipped: unshare -rm is not available or not allowed");
-        return;
-    }
+    require!("unshare -rm true");
     let data = Data::new();
     let mut command = Command::new("unshare");
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).args(["-rm", "sh", "-c"]);
     command.arg(r#"mount -t tmpfs -o size=256k none "$0" && exec "$@""#);
-    command.arg(&data.0).arg(env!("CARGO_BIN_EXE_lictor"));
-    let agent = Agent::launch(command, support::fresh_address(), &["-dev", &data.flag()], &[]);
-    agent.wait_for_log("agent running!");
+    command.arg(&data.0).arg(LICTOR);
+    let agent =
+        Agent::launch(command, support::fresh_address(), &["-dev", &data.0.data_flag()], &[]).running();
     let try_register = |name: &str, port: u16| {
         let body = format!(r#"{{"Name":"{name}","Port":{port}}}"#);
         agent.request("PUT", "/v1/agent/service/register", &body)
     };
-    put(&agent, "/v1/agent/check/register", r#"{"Name":"c","TTL":"1h"}"#);
+    agent.put_ok("/v1/agent/check/register", r#"{"Name":"c","TTL":"1h"}"#);
     let mut count = 0;
     let text = loop {
         match try_register(&format!("s{count}"), 80) {
@@ -410,7 +387,7 @@ fn registrations_fail_only_while_the_disk_is_full() {
     let services = agent.get("/v1/agent/services");
     assert_eq!((services.as_object().unwrap().len(), &services["s0"]["Port"]), (count, &json!(80)));
     for report in 0..3 {
-        put(&agent, &format!("/v1/agent/check/pass/c?note={report}{}", "x".repeat(3000)), "");
+        agent.put_ok(&format!("/v1/agent/check/pass/c?note={report}{}", "x".repeat(3000)), "");
     }
     assert_eq!(
         check_status(&agent),
@@ -418,10 +395,10 @@ fn registrations_fail_only_while_the_disk_is_full() {
         "a report takes effect although the disk is full"
     );
     agent.wait_for_log("failed to save the status of TTL checks");
-    put(&agent, "/v1/agent/service/deregister/s1", "");
-    put(&agent, "/v1/agent/service/deregister/s2", "");
+    agent.put_ok("/v1/agent/service/deregister/s1", "");
+    agent.put_ok("/v1/agent/service/deregister/s2", "");
     assert_eq!(try_register("s0", 81), (200, String::new()));
-    put(&agent, "/v1/agent/check/pass/c?note=fine", "");
+    agent.put_ok("/v1/agent/check/pass/c?note=fine", "");
     agent.wait_for_log("the status of TTL checks is saved again");
 }
 
@@ -434,18 +411,18 @@ fn node_id_is_generated_once() {
     let drawn = id(&agent);
     assert_eq!(fs::read_to_string(&path).unwrap(), drawn);
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-    kill(agent);
+    drop(agent);
     assert_eq!(id(&data.start(&[])), drawn);
 
     let given = "7b1f0d3e-52c4-4a0c-9a53-6f1f4b0f9a11";
-    let agent = Agent::start(&["-dev", &data.flag(), &format!("-node-id={given}")]);
+    let agent = Agent::start(&["-dev", &data.0.data_flag(), &format!("-node-id={given}")]);
     assert_eq!(id(&agent), given);
     assert_eq!(fs::read_to_string(&path).unwrap(), drawn, "an ID from the configuration is not saved");
     drop(agent);
 
     for (text, what) in [("half", "wrong length"), (&given.replace('7', "z"), "improperly formatted")] {
         fs::write(&path, text).unwrap();
-        let mut agent = Agent::spawn(&["-dev", &data.flag()], &[]);
+        let mut agent = Agent::spawn(&["-dev", &data.0.data_flag()], &[]);
         assert_eq!(agent.exit_code(), Some(1));
         agent.wait_for_log(&format!("NodeID in {} is invalid: uuid", path.display()));
         agent.wait_for_log(what);
@@ -467,25 +444,25 @@ fn stored_script_check_runs_only_while_scripts_are_enabled() {
         "c critical Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true",
     ];
     passes(&agent);
-    kill(agent);
+    drop(agent);
     let agent = data.start(&[("a.hcl", &may(false))]);
     assert_eq!(check_status(&agent), refused);
     assert_not_in_dns(&agent, "web");
     fs::write(agent.folder.join("a.hcl"), may(true)).unwrap();
-    put(&agent, "/v1/agent/reload", "");
+    agent.put_ok("/v1/agent/reload", "");
     passes(&agent);
     fs::write(agent.folder.join("a.hcl"), may(false)).unwrap();
-    put(&agent, "/v1/agent/reload", "");
+    agent.put_ok("/v1/agent/reload", "");
     assert_eq!(check_status(&agent), refused);
 }
 
 #[test]
 fn coordinates_queries_and_autopilot_settings_survive_a_restart() {
     let data = Data::new();
-    let start = || Agent::start(&["-server", "-bootstrap-expect=1", &data.flag()]);
+    let start = || Agent::start(&["-server", "-bootstrap-expect=1", &data.0.data_flag()]);
     let agent = start();
-    put(&agent, "/v1/operator/autopilot/configuration", r#"{"MinQuorum":3}"#);
-    put(&agent, "/v1/coordinate/update", r#"{"Node":"test-1","Coord":{"Vec":[0.5,0,0,0,0,0,0,0]}}"#);
+    agent.put_ok("/v1/operator/autopilot/configuration", r#"{"MinQuorum":3}"#);
+    agent.put_ok("/v1/coordinate/update", r#"{"Node":"test-1","Coord":{"Vec":[0.5,0,0,0,0,0,0,0]}}"#);
     let (status, text) = agent.request("POST", "/v1/query", r#"{"Name":"geo","Service":{"Service":"web"}}"#);
     assert_eq!(status, 200, "{text}");
     let is_there = || (agent.get("/v1/coordinate/nodes") != json!([])).then_some(());
@@ -495,19 +472,19 @@ fn coordinates_queries_and_autopilot_settings_survive_a_restart() {
         paths.map(|path| agent.get(path))
     };
     let before = read(&agent);
-    kill(agent);
+    drop(agent);
     assert_eq!(read(&start()), before);
 }
 
 #[test]
 fn snapshot_can_be_restored_on_another_server() {
     let (one, other) = (Data::new(), Data::new());
-    let start = |data: &Data| Agent::start(&["-server", "-bootstrap-expect=1", &data.flag()]);
+    let start = |data: &Data| Agent::start(&["-server", "-bootstrap-expect=1", &data.0.data_flag()]);
     let agent = start(&one);
     register(&agent, r#"{"Name":"left-behind"}"#);
     let body = r#"{"Node":"oak","Address":"10.0.0.1","Service":{"Service":"web","Port":80}}"#;
-    put(&agent, "/v1/catalog/register", body);
-    put(&agent, "/v1/operator/autopilot/configuration", r#"{"MinQuorum":3}"#);
+    agent.put_ok("/v1/catalog/register", body);
+    agent.put_ok("/v1/operator/autopilot/configuration", r#"{"MinQuorum":3}"#);
     let (web, settings) =
         (agent.get("/v1/catalog/service/web"), agent.get("/v1/operator/autopilot/configuration"));
     let (status, archive) = agent.request_bytes("GET", "/v1/snapshot", b"");
@@ -532,6 +509,6 @@ fn snapshot_can_be_restored_on_another_server() {
     // Anti-entropy registers the services of this agent again.
     let is_there = || (agent.get("/v1/catalog/service/own") != json!([])).then_some(());
     wait_for("the service of this agent", is_there, || agent.log());
-    kill(agent);
+    drop(agent);
     is_restored(&start(&other));
 }

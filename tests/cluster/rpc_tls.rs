@@ -5,7 +5,6 @@ mod busy_server;
 use std::{
     fs,
     path::PathBuf,
-    process::Command,
     sync::atomic::{AtomicBool, Ordering},
     thread,
 };
@@ -14,29 +13,18 @@ use hickory_proto::rr::RecordType;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
 
 use crate::support::{
-    Agent, fresh_address, fresh_folder,
+    Agent, Folder, SetOnDrop, certificate, fresh_address,
     host::{Host, NAMES, ONE_OF_THREE, addresses, leader, vote_after_one_second},
     spawn, try_ask, wait_for,
 };
 
 /// A directory with an authority and the certificates that it has signed. It is deleted when the test ends.
-struct Certificates(PathBuf);
+struct Certificates(Folder);
 
 impl Certificates {
     /// Creates an authority, and a certificate for each of these arguments of `lictor tls cert create`.
     fn create(kinds: &[&str]) -> Certificates {
-        let certificates = Certificates(fresh_folder());
-        certificates.run("ca create");
-        for kind in kinds {
-            certificates.run(&format!("cert create {kind}"));
-        }
-        certificates
-    }
-
-    fn run(&self, arguments: &str) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-        let output = command.arg("tls").args(arguments.split(' ')).current_dir(&self.0).output().unwrap();
-        assert!(output.status.success(), "{arguments}: {output:?}");
+        Certificates(certificate::create(kinds))
     }
 
     /// Returns the configuration of port 8300, with the authority and with the certificate of this kind unless it is
@@ -53,20 +41,12 @@ impl Certificates {
     }
 }
 
-impl Drop for Certificates {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_dir_all(&self.0);
-    }
-}
-
 const VERIFY_ALL: &str = "verify_incoming = true verify_server_hostname = true";
 const VERIFY_NAME: &str = "verify_server_hostname = true";
 
 /// Starts a server and waits until it leads.
 fn start_server(hcl: &str) -> Agent {
-    let server = spawn(fresh_address(), "oak", &["-hcl", hcl]);
-    server.wait_for_log("agent running!");
-    server
+    spawn(fresh_address(), "oak", &["-hcl", hcl]).running()
 }
 
 /// Starts a client agent, and waits until it knows the server.
@@ -148,7 +128,7 @@ fn invalid_certificates_are_named_on_both_sides() {
 
 #[test]
 fn expired_certificates_are_named_on_both_sides() {
-    let certificates = Certificates(fresh_folder());
+    let certificates = Certificates(Folder::new());
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -263,7 +243,7 @@ fn running_cluster_can_be_switched_to_tls_without_an_outage() {
             (written, failed)
         });
         // Ends the threads also if a step fails.
-        let end = EndOnDrop(&done);
+        let end = SetOnDrop(&done);
         for (server, client_hcl) in [
             (certificates.hcl("dc1-server", ""), certificates.hcl("dc1-client", "")),
             (certificates.hcl("dc1-server", VERIFY_NAME), certificates.hcl("dc1-client", VERIFY_NAME)),
@@ -293,12 +273,4 @@ fn running_cluster_can_be_switched_to_tls_without_an_outage() {
     let leader = leader(&hosts, &hosts[0]);
     hosts[leader].kill();
     client.wait_for_write("after-the-failure");
-}
-
-struct EndOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for EndOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }

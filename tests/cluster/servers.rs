@@ -2,10 +2,9 @@
 
 use std::{
     fs,
-    io::Write,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
     time::{Duration, Instant},
@@ -15,12 +14,12 @@ use hickory_proto::{op::ResponseCode, rr::RecordType};
 use serde_json::{Value, json};
 
 use crate::support::{
-    self, Agent, DEADLINE, ExampleCluster, fresh_address, fresh_folder,
+    self, Agent, ExampleCluster, Folder, LICTOR, SetOnDrop, fresh_address,
     host::{
         Host, NAMES, ONE_OF_THREE, addresses, check_failover, create_datacenter, lead_where_requests_arrive,
         leader, three_servers, time_until, vote_after_one_second,
     },
-    run_cli, try_ask, try_request, wait_for, wait_for_exit,
+    released_program, run_cli, run_with_input, skip, try_ask, try_request, wait_for,
 };
 
 #[test]
@@ -44,15 +43,6 @@ fn every_agent_of_a_new_datacenter_answers_and_accepts_writes() {
 /// Parts of the errors of writes whose result is unknown. Any other error says that nothing was written.
 const UNKNOWN_RESULT: [&str; 3] =
     ["leadership lost while committing log", "stream closed", "the server does not respond"];
-
-/// Sets a flag when it is dropped, so that the other threads of a test end even if the test fails.
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
 
 /// Writes keys through `host` until `end` is set. Returns the keys whose write was confirmed. The result of all other
 /// writes must be unknown, because requests wait for a new leader.
@@ -338,17 +328,14 @@ fn query_web(agents: &[SocketAddr], end: &AtomicBool) -> usize {
 
 #[test]
 fn rolling_restart_loses_no_write_and_no_name() {
-    let program = Path::new(env!("CARGO_BIN_EXE_lictor"));
+    let program = Path::new(LICTOR);
     check_rolling_restart(program);
 }
 
-/// Runs servers of both versions together. `.ci/run` builds the released program.
+/// Runs servers of both versions together.
 #[test]
 fn rolling_upgrade_from_the_release_loses_no_write_and_no_name() {
-    let Some(previous) = std::env::var_os("LICTOR_PREVIOUS").map(PathBuf::from) else {
-        println!("skipped: LICTOR_PREVIOUS does not name the released program");
-        return;
-    };
+    let Some(previous) = released_program() else { return };
     check_rolling_restart(&previous);
 }
 
@@ -372,7 +359,7 @@ fn check_rolling_restart(program: &Path) {
             let mut agent = host.agent.take().unwrap();
             agent.signal("TERM");
             agent.exit_code();
-            host.program = env!("CARGO_BIN_EXE_lictor").into();
+            host.program = LICTOR.into();
             host.start(&join, ONE_OF_THREE);
             host.wait_for_voters(&NAMES);
             wait_for_writes(&confirmed, &fir);
@@ -394,10 +381,9 @@ fn faketime_library() -> Option<PathBuf> {
 #[test]
 fn clock_of_the_leader_can_jump_by_an_hour() {
     let Some(library) = faketime_library() else {
-        println!("skipped: faketime is not installed");
-        return;
+        return skip("faketime is not installed; see .ci/install");
     };
-    let folder = fresh_folder();
+    let folder = Folder::new();
     let mut hosts = NAMES.map(Host::new);
     for host in &mut hosts {
         let offset = folder.join(host.name);
@@ -422,7 +408,6 @@ fn clock_of_the_leader_can_jump_by_an_hour() {
         hosts.iter().for_each(|host| assert!(host.put(offset), "{}", host.log()));
     }
     assert_eq!(term(), before, "there was no election");
-    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
@@ -565,15 +550,10 @@ fn servers_that_rebuild_the_catalog_give_no_old_answers() {
 
 /// Runs `lictor operator raft recover` and types the name of a datacenter. Returns the output and the exit code.
 fn recover(data: &Path, datacenter: &str) -> (String, i32) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
+    let mut command = Command::new(LICTOR);
     command.args(["operator", "raft", "recover"]).arg(format!("-data-dir={}", data.display()));
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    // The command may end before it reads its input.
-    let _written = writeln!(child.stdin.take().unwrap(), "{datacenter}");
-    let output = wait_for_exit(child, DEADLINE);
-    let text = [output.stdout, output.stderr].concat();
-    (String::from_utf8_lossy(&text).into_owned(), output.status.code().unwrap())
+    let output = run_with_input(&mut command, &format!("{datacenter}\n"));
+    (output.text(), output.code.unwrap())
 }
 
 #[test]
@@ -620,7 +600,7 @@ fn commands_of_the_three_servers_example_work() {
         let (output, succeeded) = match words[0] {
             "./cluster" => cluster.run(&words[1..]),
             "lictor" => {
-                let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
+                let mut command = Command::new(LICTOR);
                 let output = command.args(&words[1..]).env("CONSUL_HTTP_ADDR", &client).output().unwrap();
                 let text = [output.stdout, output.stderr].concat();
                 (String::from_utf8_lossy(&text).into_owned(), output.status.success())

@@ -1,22 +1,18 @@
 //! Tests of sessions and locks with a real agent: TTLs, lock delays, and restarts.
 
-use std::fs;
-
 use serde_json::Value;
 
-use crate::support::{Agent, fresh_folder, wait_for};
+use crate::support::{Agent, Folder, wait_for};
 
 const SHORT: &[(&str, &str)] = &[("session.hcl", "session_ttl_min = \"10ms\"")];
 
 fn create(agent: &Agent, body: &str) -> String {
-    let (status, answer) = agent.request("PUT", "/v1/session/create", body);
-    assert_eq!(status, 200, "{answer}");
+    let answer = agent.put_ok("/v1/session/create", body);
     serde_json::from_str::<Value>(&answer).unwrap()["ID"].as_str().unwrap().to_string()
 }
 
 fn acquires(agent: &Agent, session: &str) -> bool {
-    let (status, answer) = agent.request("PUT", &format!("/v1/kv/lock?acquire={session}"), "mine");
-    assert_eq!(status, 200, "{answer}");
+    let answer = agent.put_ok(&format!("/v1/kv/lock?acquire={session}"), "mine");
     answer.trim_end() == "true"
 }
 
@@ -52,8 +48,8 @@ fn session_that_is_not_renewed_releases_its_lock() {
 
 #[test]
 fn locks_survive_a_restart() {
-    let data = fresh_folder();
-    let flag = format!("-data-dir={}", data.display());
+    let data = Folder::new();
+    let flag = data.data_flag();
     let start = || Agent::start_with(&["-server", "-bootstrap-expect=1", &flag], SHORT);
     let agent = start();
     let (holding, other) = (create(&agent, r#"{"LockDelay":"1h"}"#), create(&agent, ""));
@@ -75,7 +71,6 @@ fn locks_survive_a_restart() {
     assert_eq!(holder(&agent), None);
     assert!(!acquires(&agent, &other), "the lock delay survives a restart");
     drop(agent);
-    fs::remove_dir_all(data).unwrap();
 }
 
 #[test]

@@ -1,42 +1,33 @@
 //! Tests with unmodified clients for Consul: py-consul, node-consul, Consul's Go client, and Prometheus' service
 //! discovery. They register services, wait for changes and use locks. The programs in `examples/clients` run here, too.
-//! `.ci/run` installs the clients; tests of missing ones are skipped.
+//! `.ci/install` installs the clients.
 
 use std::{
-    io::{BufRead, BufReader},
+    io::BufRead,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    sync::{Arc, Mutex},
-    thread,
+    process::{Command, Stdio},
     time::Duration,
 };
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{Agent, examples, wait_for, wait_for_exit};
+use crate::support::{Agent, Process, examples, has, repository, wait_for};
 
 /// Maximum run time of a client. Clients also have their own timeouts.
 const CLIENT_LIMIT: Duration = Duration::from_secs(180);
 
 /// Returns the path of an installed client, or `None`.
 fn installed(language: &str, file: &str) -> Option<PathBuf> {
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    Some(root.join("target/clients").join(language).join(file)).filter(|path| path.exists())
-}
-
-/// Whether a program is installed.
-fn starts(program: &str) -> bool {
-    Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success())
+    let path = format!("target/clients/{language}/{file}");
+    has(&path).then(|| repository().join(path))
 }
 
 /// Starts an agent with the given flags, and runs a client until it ends.
 fn run(mut client: Command, flags: &[&str]) {
     let agent = Agent::start(flags);
     client.arg(agent.address.to_string()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let output = wait_for_exit(client.spawn().expect("the client starts"), CLIENT_LIMIT);
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
-    assert!(output.status.success() && out.ends_with("done\n"), "{out}{err}\n{}", agent.log());
+    let output = Process::start(&mut client).finish(CLIENT_LIMIT);
+    assert!(output.is_success() && output.stdout.ends_with("done\n"), "{}\n{}", output.text(), agent.log());
 }
 
 /// Configuration of an agent with access control.
@@ -44,7 +35,7 @@ const ACLS: &str = r#"acl { enabled = true, default_policy = "deny" }"#;
 
 /// Returns the command for a program that uses py-consul, or `None` if it is not installed.
 fn py_consul(program: &str) -> Option<Command> {
-    let package = installed("python", "consul").filter(|_| starts("python3"))?;
+    let package = installed("python", "consul").filter(|_| has("python3"))?;
     let mut client = Command::new("python3");
     client.env("PYTHONPATH", package.parent()?).arg(format!("tests/clients/python/{program}"));
     Some(client)
@@ -53,7 +44,7 @@ fn py_consul(program: &str) -> Option<Command> {
 #[test]
 fn py_consul_works() {
     let (Some(client), Some(acl)) = (py_consul("client.py"), py_consul("acl.py")) else {
-        return eprintln!("skipped: py-consul is not installed");
+        return;
     };
     run(client, &["-dev"]);
     run(acl, &["-dev", "-hcl", ACLS]);
@@ -61,8 +52,8 @@ fn py_consul_works() {
 
 #[test]
 fn node_consul_works() {
-    let Some(modules) = installed("node", "node_modules").filter(|_| starts("node")) else {
-        return eprintln!("skipped: node-consul is not installed");
+    let Some(modules) = installed("node", "node_modules").filter(|_| has("node")) else {
+        return;
     };
     let mut client = Command::new("node");
     client.env("NODE_PATH", modules).arg("tests/clients/node/client.js");
@@ -72,7 +63,7 @@ fn node_consul_works() {
 #[test]
 fn consuls_go_client_works() {
     let Some(client) = installed("go", "client") else {
-        return eprintln!("skipped: the Go client is not built");
+        return;
     };
     let proxy = r#"service {
         name = "web-proxy"
@@ -92,39 +83,20 @@ fn consuls_go_client_works() {
 }
 
 /// A running client that prints one line for each change.
-struct Watcher {
-    child: Child,
-    lines: Arc<Mutex<Vec<String>>>,
-}
+struct Watcher(Process);
 
 impl Watcher {
     fn start(mut program: Command) -> Watcher {
-        program.stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut child = program.spawn().expect("the client starts");
-        let lines = Arc::<Mutex<Vec<String>>>::default();
-        let (out, printed) = (child.stdout.take().expect("stdout is a pipe"), lines.clone());
-        thread::spawn(move || {
-            let output = BufReader::new(out).lines().map_while(Result::ok);
-            output.for_each(|line| printed.lock().unwrap().push(line));
-        });
-        Watcher { child, lines }
+        Watcher(Process::start(program.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped())))
     }
 
     fn lines(&self) -> Vec<String> {
-        self.lines.lock().unwrap().clone()
+        self.0.stdout().lines().map(String::from).collect()
     }
 
     /// Waits until the last line is the expected one.
     fn wait_for(&self, line: &str) {
-        let is_last = || (self.lines().last()? == line).then_some(());
-        wait_for(line, is_last, || format!("{:?}", self.lines()));
-    }
-}
-
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        let _already_gone = self.child.kill();
-        let _reaped = self.child.wait();
+        wait_for(line, || (self.lines().last()? == line).then_some(()), || self.0.log());
     }
 }
 
@@ -135,7 +107,6 @@ fn example_clients_find_each_other() {
     let (mut instances, mut finders) = (Vec::new(), Vec::new());
     for language in ["python", "node", "go"] {
         let Some(register) = example_client(language, "register", &agent) else {
-            eprintln!("skipped: the packages for the examples in {language} are not installed");
             continue;
         };
         let instance = Watcher::start(register);
@@ -161,9 +132,8 @@ fn example_clients_find_each_other() {
         assert_eq!(by_dns, sorted(&instances));
     }
     while let Some((_, mut instance)) = instances.pop() {
-        let sent = Command::new("kill").arg(instance.child.id().to_string()).status();
-        assert!(sent.unwrap().success());
-        wait_for("the program to end", || instance.child.try_wait().unwrap(), || agent.log());
+        instance.0.signal("TERM");
+        instance.0.exit_code();
         let left = format!("healthy: {}", sorted(&instances).join(" "));
         finders.iter().for_each(|finder| finder.wait_for(left.trim_end()));
     }
@@ -176,12 +146,12 @@ fn example_client(language: &str, program: &str, agent: &Agent) -> Option<Comman
         "go" => Command::new(installed("examples", program)?),
         "node" => {
             let mut node = Command::new("node");
-            node.env("NODE_PATH", installed("node", "node_modules").filter(|_| starts("node"))?)
+            node.env("NODE_PATH", installed("node", "node_modules").filter(|_| has("node"))?)
                 .arg(source("js"));
             node
         }
         _ => {
-            let package = installed("python", "dns").filter(|_| starts("python3"))?;
+            let package = installed("python", "dns").filter(|_| has("python3"))?;
             let mut python = Command::new("python3");
             python.env("PYTHONPATH", package.parent()?).arg(source("py"));
             python
@@ -195,14 +165,14 @@ fn example_client(language: &str, program: &str, agent: &Agent) -> Option<Comman
 /// default for `web`.
 fn discover(program: &Path, agent: &Agent, config: Option<&Path>) -> Watcher {
     let mut command = Command::new(program);
-    command.arg(agent.address.to_string()).args(config).stderr(Stdio::null());
+    command.arg(agent.address.to_string()).args(config);
     Watcher::start(command)
 }
 
 #[test]
 fn prometheus_discovers_agents_with_the_example() {
     let Some(program) = installed("prometheus", "client") else {
-        return eprintln!("skipped: Prometheus' discovery is not built");
+        return;
     };
     let example = examples().join("monitoring");
     let service = std::fs::read_to_string(example.join("agent.hcl")).unwrap();
@@ -215,18 +185,15 @@ fn prometheus_discovers_agents_with_the_example() {
 #[test]
 fn prometheus_discovers_services() {
     let Some(program) = installed("prometheus", "client") else {
-        return eprintln!("skipped: Prometheus' discovery is not built");
+        return;
     };
     let agent = Agent::start(&["-dev"]);
-    let put = |path: &str, body: &str| {
-        let (status, text) = agent.request("PUT", path, body);
-        assert_eq!(status, 200, "{text}");
-    };
+
     let register = |number: u8, tag: &str, env: &str| {
         let body = format!(
             r#"{{"Name":"web","ID":"web-{number}","Address":"127.0.0.{number}","Port":80,"Tags":["{tag}"],"Meta":{{"env":"{env}"}}}}"#
         );
-        put("/v1/agent/service/register", &body);
+        agent.put_ok("/v1/agent/service/register", &body);
     };
     register(1, "v1", "live");
     register(3, "v2", "live");
@@ -235,11 +202,11 @@ fn prometheus_discovers_services() {
     discovery.wait_for("targets 127.0.0.1:80");
     register(2, "v1", "live");
     discovery.wait_for("targets 127.0.0.1:80 127.0.0.2:80");
-    put("/v1/agent/service/deregister/web-1", "");
+    agent.put_ok("/v1/agent/service/deregister/web-1", "");
     discovery.wait_for("targets 127.0.0.2:80");
     // The last instance with this tag is removed, and so the target group is empty.
     for number in [2, 4] {
-        put(&format!("/v1/agent/service/deregister/web-{number}"), "");
+        agent.put_ok(&format!("/v1/agent/service/deregister/web-{number}"), "");
     }
     discovery.wait_for("targets ");
 }

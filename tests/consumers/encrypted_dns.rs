@@ -3,7 +3,6 @@
 use std::{
     io::{Read, Write},
     net::TcpStream,
-    process::Command,
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -12,7 +11,10 @@ use hickory_proto::{
     rr::RecordType,
 };
 
-use crate::support::{self, Agent, DEADLINE, authority::Authority, fresh_address, fresh_folder};
+use crate::support::{
+    self, Agent, DEADLINE, Folder, Process, authority::Authority, fresh_address, piped, require, resolved,
+    run,
+};
 
 /// A service whose name the tests query.
 const WEB: &str = r#"service { name = "web", address = "10.1.2.3", port = 80 }"#;
@@ -20,12 +22,12 @@ const WEB: &str = r#"service { name = "web", address = "10.1.2.3", port = 80 }"#
 /// An agent with DNS over TLS and HTTPS, and the files of its certificates.
 struct SecureAgent {
     agent: Agent,
-    folder: std::path::PathBuf,
+    folder: Folder,
 }
 
 impl SecureAgent {
     fn start(more: &str) -> SecureAgent {
-        let (address, folder) = (fresh_address(), fresh_folder());
+        let (address, folder) = (fresh_address(), Folder::new());
         let tls = Authority::new().write_agent_files(&folder, address);
         let listen = format!(
             r#"lictor {{ dns {{ tls {{ listen = ["{address}:8853"] }} }} }} ports {{ https = 8501 }} {WEB}"#
@@ -40,20 +42,13 @@ impl SecureAgent {
     fn run(&self, line: &str) -> String {
         let line = line.replace("ADDRESS", &self.agent.address.to_string());
         let (program, arguments) = line.split_once(' ').unwrap();
-        let output =
-            Command::new(program).args(arguments.split(' ')).current_dir(&self.folder).output().unwrap();
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
-    }
-}
-
-impl Drop for SecureAgent {
-    fn drop(&mut self) {
-        let _best_effort = std::fs::remove_dir_all(&self.folder);
+        run(piped(program).args(arguments.split(' ')).current_dir(&self.folder)).text()
     }
 }
 
 #[test]
 fn kdig_gets_responses_over_tls() {
+    require!("kdig");
     let agent = SecureAgent::start(
         "tls { https { verify_incoming = true, ca_file = \"/etc/ssl/certs/ca-certificates.crt\" } }",
     );
@@ -72,6 +67,7 @@ fn kdig_gets_responses_over_tls() {
 
 #[test]
 fn bad_and_unfinished_handshakes_do_not_delay_other_clients() {
+    require!("kdig");
     let agent = SecureAgent::start("");
     let connect = || TcpStream::connect((agent.agent.address, 8853)).unwrap();
     let mut silent: Vec<TcpStream> = (0..100).map(|_| connect()).collect();
@@ -90,6 +86,7 @@ fn bad_and_unfinished_handshakes_do_not_delay_other_clients() {
 
 #[test]
 fn kdig_gets_responses_over_https() {
+    require!("kdig");
     let agent = SecureAgent::start("");
     let kdig = "kdig @ADDRESS -p 8501 +short +tls-ca=ca.pem web.service.consul";
     for method in ["+https", "+https-get"] {
@@ -101,6 +98,7 @@ fn kdig_gets_responses_over_https() {
 
 #[test]
 fn https_listener_follows_rfc_8484() {
+    require!("curl");
     let agent = SecureAgent::start(
         r#"dns_config { service_ttl { web = "7s" } }
         http_config { response_headers { Access-Control-Allow-Origin = "*" } }"#,
@@ -134,6 +132,7 @@ fn https_listener_follows_rfc_8484() {
 /// A header that any client can set must not make it a local client.
 #[test]
 fn recursion_over_https_depends_on_the_address_of_the_connection() {
+    require!("curl");
     let agent = SecureAgent::start(r#"recursors = ["127.0.0.1:9"]"#);
     let query = URL_SAFE_NO_PAD.encode(support::query("example.com.", RecordType::A).to_vec().unwrap());
     let curl =
@@ -143,15 +142,9 @@ fn recursion_over_https_depends_on_the_address_of_the_connection() {
     assert_eq!(response.metadata.response_code, ResponseCode::ServFail, "not refused");
 }
 
-/// systemd-resolved only reads `/etc`, so the test mounts an overlay over `/etc`.
 #[test]
 fn systemd_resolved_asks_over_tls() {
-    let path = std::env::var("LICTOR_SYSTEMD_RESOLVED").unwrap_or("/lib/systemd/systemd-resolved".into());
-    let succeeds = |command: &mut Command| command.output().is_ok_and(|output| output.status.success());
-    if !succeeds(Command::new("unshare").args(["-m", "true"]))
-        || !succeeds(Command::new(&path).arg("--version"))
-    {
-        println!("skipped: systemd-resolved is not installed, or unshare -m is not allowed here");
+    if !resolved::is_available() {
         return;
     }
     let agent = SecureAgent::start("");
@@ -160,30 +153,13 @@ fn systemd_resolved_asks_over_tls() {
         "[Resolve]\nDNS={address}:8853#localhost\nDomains=~.\nDNSOverTLS=yes\nDNSSEC=no\nLLMNR=no\nMulticastDNS=no\n\
          DNSStubListener=no\nDNSStubListenerExtra={address}:{port}\n"
     );
-    std::fs::write(agent.folder.join("resolved.conf"), config).unwrap();
-    let script = "set -e\nmount -t tmpfs none /run\nmkdir -p /run/systemd/resolve /run/upper /run/work\n\
-         mount -t overlay none -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc\n\
-         mkdir -p /etc/systemd\ncp \"$1/resolved.conf\" /etc/systemd/\n\
-         grep -q ^systemd-resolve: /etc/group || echo systemd-resolve:x:991: >>/etc/group\n\
-         grep -q ^systemd-resolve: /etc/passwd || echo systemd-resolve:x:991:991::/:/bin/false >>/etc/passwd\n\
-         chown systemd-resolve:systemd-resolve /run/systemd/resolve\nexec \"$2\"\n";
-    let mut command = Command::new("unshare");
-    command.args(["-m", "sh", "-c", script, "sh"]).arg(&agent.folder).arg(path);
-    let _resolver = Daemon(command.env("SSL_CERT_FILE", agent.folder.join("ca.pem")).spawn().unwrap());
+    agent.folder.write("etc/systemd/resolved.conf", &config);
+    let resolver =
+        Process::start(resolved::command(&agent.folder).env("SSL_CERT_FILE", agent.folder.join("ca.pem")));
     let answers = || {
         let response = support::try_ask((address, port).into(), "web.service.consul.", RecordType::A).ok()?;
         let answers: Vec<_> = response.answers.iter().map(|record| record.data.to_string()).collect();
         (answers == ["10.1.2.3"]).then_some(())
     };
-    support::wait_for("a response of systemd-resolved", answers, || agent.agent.log());
-}
-
-/// A process that is killed when this is dropped.
-struct Daemon(std::process::Child);
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        let _already_gone = self.0.kill();
-        let _reaped = self.0.wait();
-    }
+    support::wait_for("a response of systemd-resolved", answers, || resolver.log() + &agent.agent.log());
 }

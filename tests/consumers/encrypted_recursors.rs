@@ -4,8 +4,7 @@
 use std::{
     fs,
     net::{Ipv4Addr, TcpStream},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    path::Path,
 };
 
 use hickory_proto::rr::RecordType;
@@ -13,9 +12,9 @@ use hickory_proto::rr::RecordType;
 use crate::{
     support::upstream::{Script, Upstream},
     support::{
-        self, Agent,
+        self, Agent, Folder, Process,
         authority::{Authority, Issued},
-        fresh_address, fresh_folder, wait_for,
+        fresh_address, piped, require, wait_for,
     },
 };
 
@@ -24,7 +23,7 @@ const NAME: &str = "dns.test";
 
 /// Starts an agent with these recursors, which trusts the authority.
 fn start_agent(authority: &Authority, recursors: &[String]) -> Agent {
-    let (address, folder) = (fresh_address(), fresh_folder());
+    let (address, folder) = (fresh_address(), Folder::new());
     let ca = folder.join("ca.pem");
     fs::write(&ca, &authority.pem).unwrap();
     let config = format!(
@@ -33,7 +32,6 @@ fn start_agent(authority: &Authority, recursors: &[String]) -> Agent {
         lictor {{ dns {{ tls {{ recursor_ca_file = {ca:?} }} }} }}"#
     );
     let agent = Agent::start_at(address, &["-dev"], &[("a.hcl", &config)]);
-    fs::remove_dir_all(folder).unwrap();
     agent
 }
 
@@ -99,19 +97,14 @@ async fn recursors_with_bad_certificates_are_not_used() {
 
 /// An Unbound that serves `one.test` and `two.test` over TLS and HTTPS. It is killed when this is dropped.
 struct Unbound {
-    process: Child,
+    process: Process,
     address: Ipv4Addr,
-    folder: PathBuf,
+    folder: Folder,
 }
 
 impl Unbound {
-    /// Returns `None` if Unbound is not installed.
-    fn start(authority: &Authority) -> Option<Unbound> {
-        if Command::new("unbound").arg("-V").stdout(Stdio::null()).status().is_err() {
-            println!("skipped: unbound is not installed");
-            return None;
-        }
-        let (address, folder) = (fresh_address(), fresh_folder());
+    fn start(authority: &Authority) -> Unbound {
+        let (address, folder) = (fresh_address(), Folder::new());
         let issued = authority.issue(&[NAME]);
         fs::write(folder.join("a.pem"), issued.certificate).unwrap();
         fs::write(folder.join("a-key.pem"), issued.key).unwrap();
@@ -139,40 +132,31 @@ impl Unbound {
         fs::write(folder.join("unbound.conf"), config).unwrap();
         let unbound = Unbound { process: Unbound::spawn(&folder), address, folder };
         unbound.wait_until_ready();
-        Some(unbound)
+        unbound
     }
 
-    fn spawn(folder: &Path) -> Child {
-        let mut command = Command::new("unbound");
-        command.arg("-c").arg(folder.join("unbound.conf")).stderr(Stdio::null()).spawn().unwrap()
+    fn spawn(folder: &Path) -> Process {
+        Process::start(piped("unbound").arg("-c").arg(folder.join("unbound.conf")))
     }
 
     fn wait_until_ready(&self) {
         for port in [8853, 8443] {
-            wait_for("unbound", || TcpStream::connect((self.address, port)).ok(), String::new);
+            wait_for("unbound", || TcpStream::connect((self.address, port)).ok(), || self.process.log());
         }
     }
 
     fn restart(&mut self) {
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
+        self.process.kill();
         self.process = Unbound::spawn(&self.folder);
         self.wait_until_ready();
     }
 }
 
-impl Drop for Unbound {
-    fn drop(&mut self) {
-        let _already_gone = self.process.kill();
-        let _reaped = self.process.wait();
-        let _best_effort = fs::remove_dir_all(&self.folder);
-    }
-}
-
 #[test]
 fn unbound_can_be_an_encrypted_recursor() {
+    require!("unbound");
     let authority = Authority::new();
-    let Some(mut unbound) = Unbound::start(&authority) else { return };
+    let mut unbound = Unbound::start(&authority);
     let address = unbound.address;
     for url in [format!("tls://{address}:8853#{NAME}"), format!("https://{address}:8443/dns-query#{NAME}")] {
         let agent = start_agent(&authority, &[url]);
@@ -184,8 +168,9 @@ fn unbound_can_be_an_encrypted_recursor() {
 
 #[test]
 fn next_recursor_is_asked_if_the_path_is_wrong() {
+    require!("unbound");
     let authority = Authority::new();
-    let Some(unbound) = Unbound::start(&authority) else { return };
+    let unbound = Unbound::start(&authority);
     let address = unbound.address;
     let urls = ["/wrong", ""].map(|path| format!("https://{address}:8443{path}#{NAME}"));
     assert_eq!(start_agent(&authority, &urls).answers("one.test.", RecordType::A), ["A 203.0.113.1"]);

@@ -1,6 +1,5 @@
 //! Runs the examples for HAProxy, nginx and `lictor watch` with a real agent and real instances. The files are used as
-//! they are, except that the agent and the proxies have another loopback address. Tests of programs that are not installed
-//! are skipped.
+//! they are, except that the agent and the proxies have another loopback address.
 
 use std::{
     collections::BTreeSet,
@@ -8,13 +7,19 @@ use std::{
     io::{BufRead, BufReader, Write},
     net::{SocketAddr, TcpListener},
     os::unix::{fs::PermissionsExt, process::CommandExt},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    path::PathBuf,
+    process::{Command, Stdio},
     thread,
 };
 
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
+
 use crate::support::{
-    Agent, DEADLINE, examples, fresh_address, fresh_folder, try_request, wait_for, wait_for_exit,
+    Agent, Folder, LICTOR, Process, examples, fresh_address, repository, require, run_with_input,
+    try_request, wait_for,
 };
 
 /// Port of the proxies in the examples.
@@ -24,9 +29,7 @@ const INSTANCE_PORT: u16 = 8081;
 
 #[test]
 fn haproxy_sends_requests_to_healthy_instances() {
-    if !is_installed("haproxy") {
-        return eprintln!("skipped: haproxy is not installed");
-    }
+    require!("haproxy");
     let test = ProxyTest::start();
     let config = test.copy_example("haproxy/haproxy.cfg", "haproxy.cfg");
     let _haproxy = test.run(Command::new("haproxy").arg("-db").arg("-f").arg(config));
@@ -35,9 +38,7 @@ fn haproxy_sends_requests_to_healthy_instances() {
 
 #[test]
 fn nginx_sends_requests_to_healthy_instances() {
-    if !is_installed("nginx") {
-        return eprintln!("skipped: nginx is not installed");
-    }
+    require!("nginx");
     let test = ProxyTest::start();
     test.copy_example("nginx/web.conf", "web.conf");
     let _nginx = test.run(&mut test.nginx());
@@ -47,17 +48,16 @@ fn nginx_sends_requests_to_healthy_instances() {
 /// The README has another configuration for newer versions, which also finds the ports.
 #[test]
 fn new_nginx_sends_requests_while_the_agent_does_not_respond() {
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/clients/nginx/bin/nginx");
-    if !program.exists() {
-        return eprintln!("skipped: .ci/run has not installed a new version of nginx");
-    }
+    let program = "target/clients/nginx/bin/nginx";
+    require!(program);
+
     let mut test = ProxyTest::start();
     let readme = test.copy_example("nginx/README.md", "README.md");
     let readme = fs::read_to_string(readme).unwrap();
     let config = readme.split("```nginx\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     fs::write(test.folder.join("web.conf"), config).unwrap();
     test.nginx();
-    let mut nginx = Command::new(program);
+    let mut nginx = Command::new(repository().join(program));
     let globals = format!("user root; pid {}/pid;", test.folder.display());
     let _nginx = test.run(nginx.args(["-e", "stderr", "-g", &globals, "-c"]).arg(test.folder.join("main")));
     test.check_requests();
@@ -69,18 +69,13 @@ fn new_nginx_sends_requests_while_the_agent_does_not_respond() {
 /// `lictor watch` runs before nginx, because nginx does not start without the file for the upstream.
 #[test]
 fn nginx_is_reloaded_if_instances_change() {
-    if !is_installed("nginx") || !is_installed("jq") {
-        return eprintln!("skipped: nginx or jq is not installed");
-    }
+    require!("nginx", "jq");
     let test = ProxyTest::start();
     let readme = fs::read_to_string(examples().join("reload/README.md")).unwrap();
     let command = readme.lines().find(|line| line.starts_with("lictor watch ")).expect("a command");
     let file = test.folder.join("web-upstream.conf");
-    let command = command.replace("/etc/nginx/conf.d", test.folder.to_str().unwrap()).replacen(
-        "lictor",
-        env!("CARGO_BIN_EXE_lictor"),
-        1,
-    );
+    let command =
+        command.replace("/etc/nginx/conf.d", test.folder.to_str().unwrap()).replacen("lictor", LICTOR, 1);
     let mut watch = Command::new("sh");
     watch.args(["-c", &command]).current_dir(examples().join("reload"));
     watch
@@ -111,9 +106,7 @@ fn nginx_is_reloaded_if_instances_change() {
 
 #[test]
 fn script_keeps_the_last_file_if_the_new_one_is_invalid() {
-    if !is_installed("nginx") || !is_installed("jq") {
-        return eprintln!("skipped: nginx or jq is not installed");
-    }
+    require!("nginx", "jq");
     let test = ProxyTest::start();
     let file = test.folder.join("upstream.conf");
     let write = |instances: &[(&str, u32)]| {
@@ -124,18 +117,10 @@ fn script_keeps_the_last_file_if_the_new_one_is_invalid() {
         };
         let json = format!("[{}]", instances.iter().map(service).collect::<Vec<_>>().join(","));
         let mut script = Command::new(examples().join("reload/upstream"));
-        script
-            .arg("web")
-            .arg(&file)
-            .env("PATH", test.programs())
-            .stdin(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut child = script.spawn().unwrap();
-        child.stdin.take().unwrap().write_all(json.as_bytes()).unwrap();
-        let output = wait_for_exit(child, DEADLINE);
+        let output = run_with_input(script.arg("web").arg(&file).env("PATH", test.programs()), &json);
         // Otherwise `lictor watch` would end, too.
-        assert!(output.status.success());
-        (fs::read_to_string(&file).unwrap_or_default(), String::from_utf8_lossy(&output.stderr).into_owned())
+        assert!(output.is_success());
+        (fs::read_to_string(&file).unwrap_or_default(), output.stderr)
     };
     let (first, _) = write(&[("", 80), ("fd00::1", 81), ("1.1.1.1; } evil {", 82)]);
     assert_eq!(first, "upstream web {\n  server 10.0.0.9:80;\n  server [fd00::1]:81;\n}\n");
@@ -150,12 +135,12 @@ fn script_keeps_the_last_file_if_the_new_one_is_invalid() {
 /// An agent with two instances of the service `web`, and files for a proxy.
 struct ProxyTest {
     agent: Agent,
-    folder: PathBuf,
+    folder: Folder,
 }
 
 impl ProxyTest {
     fn start() -> ProxyTest {
-        let test = ProxyTest { agent: Agent::start(&["-dev"]), folder: fresh_folder() };
+        let test = ProxyTest { agent: Agent::start(&["-dev"]), folder: Folder::new() };
         for id in ["web-1", "web-2"] {
             let address = (fresh_address(), INSTANCE_PORT).into();
             serve(address, id);
@@ -163,8 +148,7 @@ impl ProxyTest {
                 r#"{{"Name": "web", "ID": "{id}", "Address": "{}", "Port": {INSTANCE_PORT}, "Check": {{"TTL": "1h", "Status": "passing"}}}}"#,
                 address.ip()
             );
-            let (status, text) = test.agent.request("PUT", "/v1/agent/service/register", &body);
-            assert_eq!(status, 200, "{text}");
+            test.agent.put_ok("/v1/agent/service/register", &body);
         }
         test
     }
@@ -213,10 +197,10 @@ impl ProxyTest {
     }
 
     /// Starts a program that writes to the log of this test.
-    fn run(&self, command: &mut Command) -> Process {
+    fn run(&self, command: &mut Command) -> Group {
         let log = fs::File::options().create(true).append(true).open(self.folder.join("log")).unwrap();
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).process_group(0);
-        Process(command.spawn().unwrap())
+        Group(Process::start(command))
     }
 
     fn log(&self) -> String {
@@ -254,19 +238,12 @@ impl ProxyTest {
     }
 }
 
-impl Drop for ProxyTest {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_dir_all(&self.folder);
-    }
-}
-
 /// A program, which is killed together with its child processes when this is dropped.
-struct Process(Child);
+struct Group(Process);
 
-impl Drop for Process {
+impl Drop for Group {
     fn drop(&mut self) {
-        let _already_gone = Command::new("kill").args(["-KILL", "--", &format!("-{}", self.0.id())]).status();
-        let _reaped = self.0.wait();
+        let _already_gone = killpg(Pid::from_raw(self.0.id() as i32), Signal::SIGKILL);
     }
 }
 
@@ -283,9 +260,4 @@ fn serve(address: SocketAddr, text: &'static str) {
             let _client_may_be_gone = (&stream).write_all(response.as_bytes());
         }
     });
-}
-
-fn is_installed(program: &str) -> bool {
-    let folders = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&folders).any(|folder| Path::new(&folder).join(program).exists())
 }

@@ -5,31 +5,23 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     sync::OnceLock,
 };
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{self, Agent, fresh_address, fresh_folder, wait_for};
+use crate::support::{
+    self, Agent, DEADLINE, Folder, LICTOR, MOUNTS, Process, fresh_address, piped, repository, require,
+    wait_for,
+};
 
 /// Directory for the results of this test.
 const FOLDER: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/install");
 
+#[track_caller]
 fn run(command: &mut Command) -> String {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{command:?}: {text}");
-    text
-}
-
-/// Returns whether a command succeeds. Otherwise prints that a test is skipped.
-fn is_possible(command: &mut Command) -> bool {
-    let succeeds = command.output().is_ok_and(|output| output.status.success());
-    if !succeeds {
-        println!("skipped: this does not work here: {command:?}");
-    }
-    succeeds
+    support::run(command).success()
 }
 
 /// Returns the static program, built as in `docs/install.md`, but without optimizations.
@@ -38,17 +30,17 @@ fn program() -> &'static Path {
     PROGRAM.get_or_init(|| {
         let path = Path::new(FOLDER).join("lictor");
         fs::create_dir_all(FOLDER).unwrap();
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["rustc", "--quiet", "--bin=lictor", "--", "-Ctarget-feature=+crt-static"]);
-        // Variables about this crate would cause a new build of some dependencies.
-        let names = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
-        let about_crate =
-            names.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"));
-        about_crate.for_each(|name| {
-            cargo.env_remove(name);
-        });
-        // Without this, the program would replace the one that the other tests start.
-        run(cargo.arg(format!("--emit=link={}", path.display())).current_dir(env!("CARGO_MANIFEST_DIR")));
+        // Cargo would compile the library again, because a program does not get the features of the dev-dependencies.
+        let crates = Path::new(LICTOR).with_file_name("deps");
+        let files = fs::read_dir(&crates).unwrap().map(|entry| entry.unwrap());
+        let is_library = |name: &str| name.starts_with("liblictor-") && name.ends_with(".rlib");
+        let libraries = files.filter(|file| is_library(&file.file_name().to_string_lossy()));
+        let newest = libraries.max_by_key(|file| file.metadata().unwrap().modified().unwrap()).unwrap();
+        let mut rustc = piped("rustc");
+        rustc.args(["src/main.rs", "--edition=2024", "-Ctarget-feature=+crt-static", "-o"]).arg(&path);
+        rustc.arg(format!("--extern=lictor={}", newest.path().display()));
+        rustc.arg(format!("-Ldependency={}", crates.display())).current_dir(repository());
+        Process::start(&mut rustc).finish(20 * DEADLINE).success();
         path
     })
 }
@@ -65,33 +57,17 @@ fn package() -> &'static Path {
     })
 }
 
-/// A process that is killed when this is dropped.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _already_gone = self.0.kill();
-        let _reaped = self.0.wait();
-    }
-}
-
 /// The agent runs in a root directory with only the program and the devices. It finds the first agent by a name in DNS, and
 /// checks it by a name in `/etc/hosts`.
 #[test]
 fn static_program_needs_no_other_files() {
-    let root = fresh_folder();
+    require!(MOUNTS);
+    let root = Folder::new();
     fs::create_dir(root.join("etc")).unwrap();
     fs::create_dir(root.join("dev")).unwrap();
     fs::copy(program(), root.join("lictor")).unwrap();
     let script = "mount --rbind /dev \"$1/dev\" && exec chroot \"$@\"";
-    let lictor = || {
-        let mut command = Command::new("unshare");
-        command.args(["-m", "sh", "-c", script, "sh"]).arg(&root).arg("/lictor");
-        command
-    };
-    if !is_possible(lictor().arg("version")) {
-        return;
-    }
+
     let first = Agent::start(&["-dev", "-dns-port=53"]);
     let (address, name) = (fresh_address(), "seed.example");
     fs::write(root.join("etc/resolv.conf"), format!("nameserver {}\n", first.address)).unwrap();
@@ -100,30 +76,23 @@ fn static_program_needs_no_other_files() {
         "check {{ id = \"seed\", name = \"seed\", interval = \"1s\", http = \"http://{name}:8500/v1/status/leader\" }}"
     );
     fs::write(root.join("etc/check.hcl"), check).unwrap();
-    let log = fs::File::create(root.join("log")).unwrap();
-    let mut command = lictor();
+    let mut command = piped("unshare");
+    command.args(["-m", "sh", "-c", script, "sh"]).arg(&root).arg("/lictor");
     command.args(["agent", "-data-dir=/data", "-node=second", "-config-file=/etc/check.hcl"]);
     command.args([format!("-bind={address}"), format!("-client={address}")]);
-    command.arg("-retry-join=test-1.node.consul").stdout(log.try_clone().unwrap()).stderr(log);
-    let second = Process(command.spawn().unwrap());
+    let second = Process::start(command.arg("-retry-join=test-1.node.consul"));
     let is_passing = || {
         let checks = first.get("/v1/health/node/second");
         let mut checks = checks.as_array()?.iter();
         checks.any(|check| check["CheckID"] == "seed" && check["Status"] == "passing").then_some(())
     };
-    wait_for("the check of the second agent", is_passing, || {
-        fs::read_to_string(root.join("log")).unwrap_or_default()
-    });
-    drop(second);
-    fs::remove_dir_all(root).unwrap();
+    wait_for("the check of the second agent", is_passing, || second.log());
 }
 
 /// These functions of the C library load other libraries at run time, which may not match the program.
 #[test]
 fn static_program_contains_no_lookups_of_the_c_library() {
-    if !is_possible(Command::new("nm").arg("--version")) {
-        return;
-    }
+    require!("nm");
     let symbols = run(Command::new("nm").arg(program()));
     assert!(symbols.contains(" T main\n"));
     for function in ["getaddrinfo", "gethostbyname", "getpwnam_r", "getpwuid_r", "getgrnam_r"] {
@@ -147,17 +116,13 @@ fn installed_package_answers_queries() {
          exec setpriv --reuid=lictor --regid=lictor --clear-groups --inh-caps=+net_bind_service \
          --ambient-caps=+net_bind_service lictor \"$@\" -config-dir=/etc/lictor.d\n"
     );
-    let test = format!("{overlays}command -v dpkg-deb systemd-sysusers setpriv");
-    if !is_possible(Command::new("unshare").args(["-m", "sh", "-c", &test])) {
-        return;
-    }
+    require!(MOUNTS, "dpkg-deb", "systemd-sysusers", "setpriv");
     let address = fresh_address();
     let mut command = Command::new("unshare");
     command.args(["-m", "sh", "-c", &script, "sh"]).arg(package()).arg(address.to_string());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let web = "service {\n  name = \"web\"\n  port = 80\n}\n";
-    let agent = Agent::launch(command, address, &[], &[("web.hcl", web)]);
-    agent.wait_for_log("agent running!");
+    let agent = Agent::launch(command, address, &[], &[("web.hcl", web)]).running();
     let answers = || {
         let response = support::try_ask((address, 53).into(), "web.service.consul.", RecordType::SRV).ok()?;
         (response.answers.len() == 1).then_some(())
@@ -168,28 +133,25 @@ fn installed_package_answers_queries() {
 
 #[test]
 fn package_is_reproducible() {
-    if !is_possible(Command::new("dpkg-deb").arg("--version")) {
-        return;
-    }
+    require!("dpkg-deb");
     let again = Path::new(FOLDER).join("again.deb");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/deb");
     run(Command::new(script).args([program(), &again]).arg("-Znone"));
     assert!(fs::read(package()).unwrap() == fs::read(again).unwrap());
 }
 
-/// The image is built without network. `buildah` can run it without special rights.
+/// The image is built without network. `buildah` can run it without a container engine.
 #[test]
 fn container_image_contains_a_working_agent() {
-    let storage = fresh_folder();
+    require!("buildah", MOUNTS);
+    let storage = Folder::new();
     let buildah = |arguments: &[&str]| {
         let mut command = Command::new("buildah");
         command.arg("--root").arg(storage.join("root")).arg("--runroot").arg(storage.join("run"));
         command.args(["--storage-driver=vfs"]).args(arguments);
         command
     };
-    if !is_possible(&mut buildah(&["images"])) {
-        return;
-    }
+
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Containerfile");
     program();
     run(&mut buildah(&["build", "--isolation=chroot", "--tag=lictor", "--file", file, FOLDER]));
@@ -197,5 +159,4 @@ fn container_image_contains_a_working_agent() {
     let text =
         run(&mut buildah(&["run", "--isolation=chroot", container.trim(), "--", "/lictor", "version"]));
     assert!(text.starts_with("lictor v"), "{text}");
-    fs::remove_dir_all(storage).unwrap();
 }

@@ -1,17 +1,12 @@
 //! Tests of `examples/monitoring` with promtool and Prometheus, and of the metrics that it uses.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    path::Path,
-    process::{Child, Command, Stdio},
-};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use hickory_proto::rr::RecordType;
 use serde_json::Value;
 
 use crate::support::{
-    self, Agent, DEADLINE, ask, examples, fresh_address, fresh_folder, wait_for, wait_for_exit,
+    self, Agent, Folder, Process, ask, certificate, examples, fresh_address, piped, require, run, wait_for,
 };
 
 fn example(name: &str) -> String {
@@ -110,12 +105,7 @@ fn names_in(text: &str) -> BTreeSet<&str> {
 /// The datacenter has a server and a client agent, because some metrics exist on one of them only.
 #[test]
 fn metrics_in_the_example_and_its_documentation_exist() {
-    let folder = fresh_folder();
-    for kind in [&["ca", "create"][..], &["cert", "create", "-server"]] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
-        let output = command.arg("tls").args(kind).current_dir(&folder).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
+    let folder = certificate::create(&["-server"]);
     let tls = format!(
         r#"ports {{ https = 8501 }}
         tls {{ https {{ cert_file = "{0}/dc1-server-consul-0.pem" key_file = "{0}/dc1-server-consul-0-key.pem" }} }}
@@ -124,8 +114,8 @@ fn metrics_in_the_example_and_its_documentation_exist() {
     );
     let server = Agent::start_with(&["-dev"], &[("tls.hcl", &tls)]);
     let join = format!("-retry-join={}", server.address);
-    let client = support::spawn(fresh_address(), "ash", &["-server=false", "-bootstrap=false", &join]);
-    client.wait_for_log("agent running!");
+    let client =
+        support::spawn(fresh_address(), "ash", &["-server=false", "-bootstrap=false", &join]).running();
     ask(server.dns(), "web.service.consul.", RecordType::A);
 
     let (alerts, dashboard) = (example("alerts.yml"), example("dashboard.json"));
@@ -145,39 +135,23 @@ fn metrics_in_the_example_and_its_documentation_exist() {
     // The check may not have run yet.
     wait_for("all metrics", || missing().is_empty().then_some(()), || format!("missing: {:?}", missing()));
     assert!(lines_of(&metrics(&client, ""), "lictor_service_instances").is_empty());
-    fs::remove_dir_all(folder).unwrap();
 }
 
-/// Runs promtool in a directory, and returns whether it succeeded, with its output.
-fn promtool(folder: &Path, arguments: &[&str]) -> (bool, String) {
-    let mut command = Command::new("promtool");
-    command.args(arguments).current_dir(folder).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let output = wait_for_exit(command.spawn().unwrap(), DEADLINE);
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8_lossy(&text).into_owned())
-}
-
-fn is_installed(program: &str) -> bool {
-    let is_installed = Command::new(program).arg("--version").output().is_ok();
-    if !is_installed {
-        eprintln!("skipped: {program} (Debian: prometheus) is not installed");
-    }
-    is_installed
+/// Runs promtool in a directory. It must succeed.
+fn promtool(folder: &Path, arguments: &[&str]) {
+    run(piped("promtool").args(arguments).current_dir(folder)).success();
 }
 
 #[test]
 fn promtool_accepts_the_example() {
-    if !is_installed("promtool") {
-        return;
-    }
+    require!("promtool");
     let folder = examples().join("monitoring");
     for arguments in [
         ["check", "config", "prometheus.yml"],
         ["check", "rules", "alerts.yml"],
         ["test", "rules", "alerts.test.yml"],
     ] {
-        let (succeeded, text) = promtool(&folder, &arguments);
-        assert!(succeeded, "{arguments:?}: {text}");
+        promtool(&folder, &arguments);
     }
     // Debian's Prometheus has no discovery of services in Consul. `tests/consumers/clients.rs` tests this part.
     let discovery = example("prometheus-discovery.yml");
@@ -185,22 +159,10 @@ fn promtool_accepts_the_example() {
     let lines: Vec<&str> = discovery.lines().filter(|line| !is_discovery(line)).collect();
     let fixed = lines.join("\n").replace("consul_sd_configs", "static_configs");
     let fixed = fixed.replace("server: 127.0.0.1:8500", "targets: [127.0.0.1:8500]");
-    let copy = fresh_folder();
+    let copy = Folder::new();
     fs::write(copy.join("alerts.yml"), example("alerts.yml")).unwrap();
     fs::write(copy.join("prometheus.yml"), &fixed).unwrap();
-    let (succeeded, text) = promtool(&copy, &["check", "config", "prometheus.yml"]);
-    assert!(succeeded, "{text}\n{fixed}");
-    fs::remove_dir_all(copy).unwrap();
-}
-
-/// A running Prometheus. It is stopped when this is dropped.
-struct Prometheus(Child);
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _already_gone = self.0.kill();
-        let _reaped = self.0.wait();
-    }
+    promtool(&copy, &["check", "config", "prometheus.yml"]);
 }
 
 /// Replaces the text after each occurrence of `key` up to the end of its line.
@@ -215,26 +177,19 @@ fn with_value(text: &str, key: &str, value: &str) -> String {
 
 #[test]
 fn prometheus_fires_an_alert_for_a_failing_service_and_no_other() {
-    if !is_installed("prometheus") {
-        return;
-    }
+    require!("prometheus");
     let web = r#"service { name = "web" port = 80 check { tcp = "127.0.0.1:1" interval = "1s" } }"#;
     let agent = Agent::start_with(&["-dev"], &[("web.hcl", web)]);
-    let folder = fresh_folder();
+    let folder = Folder::new();
     let config = example("prometheus.yml").replace("127.0.0.1:8500", &agent.http().to_string());
     let config = with_value(&config, "_interval: ", "1s");
     fs::write(folder.join("prometheus.yml"), config).unwrap();
     fs::write(folder.join("alerts.yml"), with_value(&example("alerts.yml"), " for: ", "1s")).unwrap();
-    let log = fs::File::create(folder.join("log")).unwrap();
+
     let address = format!("{}:9090", agent.address);
-    let prometheus = Command::new("prometheus")
-        .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
-        .arg(format!("--web.listen-address={address}"))
-        .current_dir(&folder)
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn();
-    let prometheus = Prometheus(prometheus.unwrap());
+    let mut command = piped("prometheus");
+    command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]).current_dir(&folder);
+    let prometheus = Process::start(command.arg(format!("--web.listen-address={address}")));
     let address = address.parse().unwrap();
     let alerts = || {
         let (_, body) = support::try_request(address, "GET", "/api/v1/alerts", "").unwrap_or_default();
@@ -250,7 +205,7 @@ fn prometheus_fires_an_alert_for_a_failing_service_and_no_other() {
             .collect()
     };
     let expected = [r#""ServiceDown" "web""#, r#""ServiceInstancesFail" "web""#].map(String::from);
-    let state = || format!("{}\n{}", alerts(), fs::read_to_string(folder.join("log")).unwrap_or_default());
+    let state = || format!("{}\n{}", alerts(), prometheus.log());
     wait_for("the alerts", || (firing().len() >= expected.len()).then_some(()), state);
     assert_eq!(firing(), BTreeSet::from(expected));
 
@@ -265,6 +220,4 @@ fn prometheus_fires_an_alert_for_a_failing_service_and_no_other() {
         let (status, text) = support::request(address, "GET", &format!("/api/v1/query?query={encoded}"), "");
         assert_eq!(status, 200, "{query}: {text}");
     }
-    drop(prometheus);
-    fs::remove_dir_all(folder).unwrap();
 }

@@ -1,10 +1,8 @@
-//! Tests the web page `/ui/` in headless Chromium, against real agents. They are skipped if there is no browser.
-
-use std::fs;
+//! Tests the web page `/ui/` in headless Chromium, against real agents.
 
 use serde_json::json;
 
-use crate::support::{self, Agent, browser::Page, exchange, fresh_folder, wait_for};
+use crate::support::{self, Agent, Folder, browser::Page, exchange, wait_for};
 
 /// Three instances of `web`. The third has a check.
 const WEB: (&str, &str) = (
@@ -87,8 +85,8 @@ fn page_says_that_old_data_may_be_outdated() {
 
 #[test]
 fn page_shows_problems_and_says_if_they_are_not_known() {
-    let folder = fresh_folder();
-    let data = format!("-data-dir={}", folder.display());
+    let folder = Folder::new();
+    let data = folder.data_flag();
     let agent = Agent::start(&[
         "-server",
         "-bootstrap",
@@ -104,7 +102,6 @@ fn page_shows_problems_and_says_if_they_are_not_known() {
         "await page.route(/operator.problems/, (route) => route.fulfill({ status: 500, body: 'No leader' }))",
     );
     page.wait_for_text("The state of the servers is not known: No leader");
-    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
@@ -280,18 +277,17 @@ fn page_is_served_from_the_program_or_a_directory() {
         let (head, _) = exchange(agent.http(), "GET", path, "").unwrap();
         assert!(head.contains("location: /ui/\r\n"), "{path}: {head}");
     }
-    let folder = fresh_folder();
-    fs::write(folder.join("index.html"), "another page").unwrap();
+    let folder = Folder::new();
+    folder.write("index.html", "another page");
     let agent = start(&[&format!("-ui-dir={}", folder.display())]);
     assert_eq!(agent.request("GET", "/ui/", ""), (200, "another page".into()));
     assert_eq!(agent.request("GET", "/ui/page.js", "").0, 404);
     // A reload applies a changed setting.
-    fs::write(agent.folder.join("ui.hcl"), "ui_config { enabled = false }").unwrap();
+    agent.folder.write("ui.hcl", "ui_config { enabled = false }");
     assert_eq!(agent.request("PUT", "/v1/agent/reload", "").0, 200);
     assert_eq!(agent.request("GET", "/ui/", "").0, 404);
     let (status, text) = agent.request("GET", "/", "");
     assert!(status == 200 && text.contains("ui_config.enabled"), "{status} {text}");
-    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Tests of `lictor dns install` for each supported resolver. The resolver is started with the generated files, and
-//! must resolve names of an agent. Tests of resolvers that are not installed are skipped.
+//! must resolve names of an agent.
 //!
 //! All resolvers validate DNSSEC. The agent has a second domain that is not excluded from validation, so queries for it
 //! must get SERVFAIL. This shows that the exclusion of the first domain is necessary.
@@ -9,13 +9,13 @@ use std::{
     collections::BTreeMap,
     fs,
     io::{Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
+    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     os::unix::{
         fs::{PermissionsExt, symlink},
         net::UnixStream,
     },
-    path::{Path, PathBuf},
-    process::{Child, Command, Output, Stdio},
+    path::PathBuf,
+    process::{Command, Output, Stdio},
 };
 
 use hickory_proto::{
@@ -23,9 +23,11 @@ use hickory_proto::{
     rr::RecordType,
 };
 
-use crate::support::{Agent, ask, ask_tcp, ask_with_edns, examples, fresh_folder, wait_for};
+use crate::support::{
+    Agent, Folder, LICTOR, MOUNTS, Process, ask, ask_tcp, ask_with_edns, examples, piped, require, resolved,
+    wait_for,
+};
 
-const BINARY: &str = env!("CARGO_BIN_EXE_lictor");
 const RESOLVERS: [&str; 5] = ["systemd-resolved", "dnsmasq", "unbound", "bind", "resolv.conf"];
 /// Instances of one service: more than a UDP message can contain, and more than the 100 records that BIND accepts.
 const MANY: usize = 1000;
@@ -156,7 +158,7 @@ fn dns_command_without_a_subcommand_prints_help() {
         (&["dns", "-help"], 0),
         (&["dns", "install", "-apply", "-undo"], 1),
     ] {
-        let output = Command::new(BINARY).args(arguments).output().unwrap();
+        let output = Command::new(LICTOR).args(arguments).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{arguments:?}");
         let output = if code == 0 { output.stdout } else { output.stderr };
         assert!(String::from_utf8_lossy(&output).contains("dns install"), "{arguments:?}");
@@ -165,7 +167,8 @@ fn dns_command_without_a_subcommand_prints_help() {
 
 #[test]
 fn unbound_resolves_names_of_the_agent() {
-    let Some(test) = ResolverTest::of("unbound", "unbound", "-V") else { return };
+    require!("unbound");
+    let test = ResolverTest::of("unbound");
     test.write(
         "unbound.conf",
         &format!(
@@ -184,7 +187,8 @@ fn unbound_resolves_names_of_the_agent() {
 
 #[test]
 fn bind_resolves_names_of_the_agent() {
-    let Some(test) = ResolverTest::of("bind", "named", "-v") else { return };
+    require!("named");
+    let test = ResolverTest::of("bind");
     let options = fs::read_to_string(test.root.at("etc/bind/named.conf.options")).unwrap();
     let folder = test.root.0.display();
     let own = format!(
@@ -201,7 +205,8 @@ fn bind_resolves_names_of_the_agent() {
 
 #[test]
 fn dnsmasq_resolves_names_of_the_agent() {
-    let Some(test) = ResolverTest::of("dnsmasq", "dnsmasq", "--version") else { return };
+    require!("dnsmasq");
+    let test = ResolverTest::of("dnsmasq");
     test.write(
         "dnsmasq.conf",
         &format!(
@@ -217,15 +222,12 @@ fn dnsmasq_resolves_names_of_the_agent() {
     test.run(Command::new("dnsmasq").args(["-k", "--log-facility=-", &conf]));
 }
 
-/// systemd-resolved only reads `/etc`, so the test mounts an overlay over `/etc`.
 #[test]
 fn systemd_resolved_resolves_names_of_the_agent() {
-    let path = std::env::var("LICTOR_SYSTEMD_RESOLVED").unwrap_or("/lib/systemd/systemd-resolved".into());
-    if !has_namespaces("-m") {
-        println!("skipped: unshare -m is not allowed here, and systemd-resolved reads /etc only");
+    if !resolved::is_available() {
         return;
     }
-    let Some(test) = ResolverTest::of("systemd-resolved", &path, "--version") else { return };
+    let test = ResolverTest::of("systemd-resolved");
     test.write(
         "etc/systemd/resolved.conf.d/test.conf",
         &format!(
@@ -233,39 +235,22 @@ fn systemd_resolved_resolves_names_of_the_agent() {
             test.at
         ),
     );
-    test.write(
-        "start",
-        "set -e\nmount -t tmpfs none /run\nmkdir -p /run/systemd/resolve /run/upper /run/work\n\
-         mount -t overlay none -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc\n\
-         cp -r \"$1/etc/systemd\" \"$1/etc/dnssec-trust-anchors.d\" /etc/\n\
-         grep -q ^systemd-resolve: /etc/group || echo systemd-resolve:x:991: >>/etc/group\n\
-         grep -q ^systemd-resolve: /etc/passwd || echo systemd-resolve:x:991:991::/:/bin/false >>/etc/passwd\n\
-         chown systemd-resolve:systemd-resolve /run/systemd/resolve\nexec \"$2\"\n",
-    );
-    let mut command = Command::new("unshare");
-    command.args(["-m", "sh"]).arg(test.root.at("start")).arg(&test.root.0).arg(path);
-    test.run(&mut command);
+    test.run(&mut resolved::command(&test.root.0));
 }
 
 /// `getent` uses the C library, with the generated file mounted over `/etc/resolv.conf`.
 #[test]
 fn c_library_resolves_names_of_the_agent() {
-    if !has_namespaces("-m") || Command::new("getent").arg("--version").output().is_err() {
-        println!("skipped: unshare -m is not allowed here, or there is no getent");
-        return;
-    }
-    let mut agent = Agent::spawn(&["-dev", "-dns-port=53"], &[("web.hcl", &services())]);
-    if !wait_for("the agent", || agent.started(), String::new) {
-        println!("skipped: port 53 is not available: {}", agent.log());
-        return;
-    }
+    require!("getent", MOUNTS);
+    let agent = Agent::start_with(&["-dev", "-dns-port=53"], &[("web.hcl", &services())]);
     let (root, server) = (Root::new(), SocketAddr::from((agent.address, 53)));
     wait_for_services(&agent, server);
     root.install(
         "resolv.conf",
         &["-apply", "-domain=consul", &format!("-server={server}"), &format!("-ask={server}")],
     );
-    let script = "mount --bind \"$1\" /etc/resolv.conf && exec getent ahostsv4 web.service.consul";
+    // `getent ahostsv4` would send no query on a host that has only a loopback address.
+    let script = "mount --bind \"$1\" /etc/resolv.conf && exec getent hosts web.service.consul";
     let mut command = Command::new("unshare");
     let output =
         command.args(["-m", "sh", "-c", script, "sh"]).arg(root.at("etc/resolv.conf")).output().unwrap();
@@ -276,10 +261,7 @@ fn c_library_resolves_names_of_the_agent() {
 /// In a container, `/etc/resolv.conf` is usually a bind mount. It cannot be replaced by another file.
 #[test]
 fn resolv_conf_that_is_a_mount_is_written_in_place() {
-    if !has_namespaces("-m") {
-        println!("skipped: unshare -m is not allowed here");
-        return;
-    }
+    require!(MOUNTS);
     let root = Root::new();
     let (path, mounted) = (root.at("etc/resolv.conf"), root.at("run/mounted"));
     fs::remove_file(&path).unwrap();
@@ -292,7 +274,7 @@ fn resolv_conf_that_is_a_mount_is_written_in_place() {
         let script = r#"mount --bind "$1" "$2" && shift 2 && exec "$@""#;
         let mut command = Command::new("unshare");
         command.args(["-m", "sh", "-c", script, "sh"]).args([&mounted, &path]);
-        command.args([BINARY, "dns", "install", &format!("-root={}", root.0.display())]).args(arguments);
+        command.args([LICTOR, "dns", "install", &format!("-root={}", root.0.display())]).args(arguments);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
@@ -331,41 +313,24 @@ fn install_names_the_missing_reverse_setting() {
 /// The C library sends a query to the next server of `resolv.conf` if the first one refuses it.
 #[test]
 fn c_library_asks_the_next_server_for_unknown_reverse_names() {
-    if !has_namespaces("-m") || Command::new("getent").arg("--version").output().is_err() {
-        println!("skipped: unshare -m is not allowed here, or getent is not installed");
-        return;
-    }
-    let mut first = Agent::spawn(&["-dev", "-dns-port=53"], &[]);
-    let mut second = Agent::spawn(&["-dev", "-dns-port=53"], &[("web.hcl", &services())]);
-    for agent in [&mut first, &mut second] {
-        if !wait_for("the agent", || agent.started(), String::new) {
-            println!("skipped: port 53 is not available: {}", agent.log());
-            return;
-        }
-    }
+    require!("getent", MOUNTS);
+    let first = Agent::start(&["-dev", "-dns-port=53"]);
+    let second = Agent::start_with(&["-dev", "-dns-port=53"], &[("web.hcl", &services())]);
     wait_for_services(&second, (second.address, 53).into());
-    let folder = fresh_folder();
+    let folder = Folder::new();
     let file = folder.join("resolv.conf");
     fs::write(&file, format!("nameserver {}\nnameserver {}\n", first.address, second.address)).unwrap();
     let script = "mount --bind \"$1\" /etc/resolv.conf && exec getent hosts 10.1.2.3";
     let output = Command::new("unshare").args(["-m", "sh", "-c", script, "sh"]).arg(&file).output().unwrap();
     let found = String::from_utf8_lossy(&output.stdout);
     assert!(found.contains("web.service.dc1.consul"), "{found}{}", String::from_utf8_lossy(&output.stderr));
-    fs::remove_dir_all(folder).unwrap();
 }
 
 /// A validating resolver needs the keys and signatures of the reverse tree. An agent with recursors forwards these
 /// queries, also for names above the addresses that it knows. BIND signs the tree, and Unbound validates it.
 #[test]
 fn validating_resolver_behind_an_agent_resolves_reverse_names() {
-    let is_installed = |program: &str, version: &str| {
-        Command::new(program).arg(version).output().is_ok_and(|output| output.status.success())
-    };
-    if !is_installed("unbound", "-V") || !is_installed("named", "-v") || !is_installed("dnssec-keygen", "-V")
-    {
-        println!("skipped: unbound, named or dnssec-keygen is not installed");
-        return;
-    }
+    require!("unbound", "named", "dnssec-keygen");
     let (root, upstream, at) = (Root::new(), free_address(), free_address());
     let folder = root.0.display();
     root.write(
@@ -389,12 +354,7 @@ fn validating_resolver_behind_an_agent_resolves_reverse_names() {
             upstream.port()
         ),
     );
-    let _named = Daemon::start(
-        &root,
-        "named.log",
-        upstream,
-        Command::new("named").args(["-g", "-c"]).arg(root.at("named.conf")),
-    );
+    let _named = start_server(upstream, Command::new("named").args(["-g", "-c"]).arg(root.at("named.conf")));
     let recursor = format!("-recursor={upstream}");
     let agent = Agent::start_with(&["-dev", &recursor], &[("web.hcl", &services())]);
     wait_for_services(&agent, agent.dns());
@@ -410,12 +370,7 @@ fn validating_resolver_behind_an_agent_resolves_reverse_names() {
             agent.dns().to_string().replace(':', "@"),
         ),
     );
-    let unbound = Daemon::start(
-        &root,
-        "unbound.log",
-        at,
-        Command::new("unbound").args(["-d", "-c"]).arg(root.at("unbound.conf")),
-    );
+    let unbound = start_server(at, Command::new("unbound").args(["-d", "-c"]).arg(root.at("unbound.conf")));
     for (name, target) in
         [("9.9.9.9.in-addr.arpa.", "host.example."), ("3.2.1.10.in-addr.arpa.", "web.service.dc1.consul.")]
     {
@@ -430,13 +385,8 @@ fn validating_resolver_behind_an_agent_resolves_reverse_names() {
 /// the files.
 #[test]
 fn installation_without_options_works_on_a_complete_host() {
-    let debian =
-        Path::new("/etc/bind/named.conf.options").exists() && Path::new("/etc/bind/rndc.key").exists();
-    if !has_namespaces("-mn") || !debian || Command::new("named").arg("-v").output().is_err() {
-        println!("skipped: unshare -mn is not allowed here, or Debian's BIND is not installed");
-        return;
-    }
-    let folder = fresh_folder();
+    require!("named", "/etc/bind/named.conf.options", "/etc/bind/rndc.key", "unshare --mount --net true");
+    let folder = Folder::new();
     let script = r#"
 set -e
 ip link set lo up
@@ -461,7 +411,7 @@ diff -r /run/before /etc/bind
 echo restored
 "#;
     let mut command = Command::new("unshare");
-    command.args(["-mn", "sh", "-c", script]).env("LICTOR", BINARY).env("FOLDER", &folder);
+    command.args(["-mn", "sh", "-c", script]).env("LICTOR", LICTOR).env("FOLDER", &folder);
     let output = command.output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -476,15 +426,14 @@ echo restored
     ] {
         assert!(stdout.contains(text), "{text}\n{stdout}{errors}{named}");
     }
-    fs::remove_dir_all(folder).unwrap();
 }
 
 /// A temporary directory with the configuration files of a host.
-struct Root(PathBuf);
+struct Root(Folder);
 
 impl Root {
     fn new() -> Root {
-        let root = Root(fresh_folder());
+        let root = Root(Folder::new());
         BEFORE.iter().for_each(|(path, text)| root.write(path, text));
         symlink("../run/resolv.conf", root.at("etc/resolv.conf")).unwrap();
         root
@@ -495,12 +444,11 @@ impl Root {
     }
 
     fn write(&self, path: &str, text: &str) {
-        fs::create_dir_all(self.at(path).parent().unwrap()).unwrap();
-        fs::write(self.at(path), text).unwrap();
+        self.0.write(path, text);
     }
 
     fn try_install(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(LICTOR);
         command.args(["dns", "install", &format!("-root={}", self.0.display())]).args(arguments);
         command.output().unwrap()
     }
@@ -519,7 +467,7 @@ impl Root {
 
     /// Returns the content and mode of each path.
     fn tree(&self) -> BTreeMap<String, (String, u32)> {
-        let (mut found, mut folders) = (BTreeMap::new(), vec![self.0.clone()]);
+        let (mut found, mut folders) = (BTreeMap::new(), vec![self.0.to_path_buf()]);
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(folder).unwrap() {
                 let path = entry.unwrap().path();
@@ -540,12 +488,6 @@ impl Root {
     }
 }
 
-impl Drop for Root {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_dir_all(&self.0);
-    }
-}
-
 /// A resolver, and the agent that it uses.
 struct ResolverTest {
     resolver: &'static str,
@@ -556,18 +498,14 @@ struct ResolverTest {
 }
 
 impl ResolverTest {
-    /// Starts an agent and writes the files for the resolver. Returns `None` if the resolver is not installed.
-    fn of(resolver: &'static str, program: &str, version: &str) -> Option<ResolverTest> {
-        if !Command::new(program).arg(version).output().is_ok_and(|output| output.status.success()) {
-            println!("skipped: {program} is not installed, or does not run");
-            return None;
-        }
+    /// Starts an agent and writes the files for the resolver.
+    fn of(resolver: &'static str) -> ResolverTest {
         let reverse = "-hcl=lictor { dns { reverse = [\"10.0.0.0/8\"] } }";
         let agent = Agent::start_with(&["-dev", "-alt-domain=other", reverse], &[("web.hcl", &services())]);
         wait_for_services(&agent, agent.dns());
         let test = ResolverTest { resolver, root: Root::new(), at: free_address(), agent };
         test.install(&[]);
-        Some(test)
+        test
     }
 
     fn install(&self, more: &[&str]) -> String {
@@ -581,14 +519,14 @@ impl ResolverTest {
     }
 
     fn run(&self, command: &mut Command) {
-        let daemon = Daemon::start(&self.root, "log", self.at, command);
+        let daemon = start_server(self.at, command);
         let output = self.install(&[&format!("-ask={}", self.at)]);
         assert!(output.contains("already configured"), "{output}");
         assert!(output.contains("Test query for consul SOA at"), "{output}");
         self.check_responses(&daemon);
     }
 
-    fn check_responses(&self, daemon: &Daemon) {
+    fn check_responses(&self, daemon: &Process) {
         let answers = |message: &Message| -> Vec<String> {
             message.answers.iter().map(|record| record.data.to_string()).collect()
         };
@@ -637,44 +575,20 @@ impl ResolverTest {
     }
 }
 
-/// A running DNS server, killed when it is dropped.
-struct Daemon {
-    child: Child,
-    log: PathBuf,
-}
-
-impl Daemon {
-    /// Starts a DNS server and waits until it listens on its address.
-    fn start(root: &Root, log: &str, at: SocketAddr, command: &mut Command) -> Daemon {
-        let log = root.at(log);
-        let out = fs::File::create(&log).unwrap();
-        let child =
-            command.stdin(Stdio::null()).stdout(out.try_clone().unwrap()).stderr(out).spawn().unwrap();
-        let mut daemon = Daemon { child, log };
-        let is_listening = || {
-            daemon.assert_running();
-            TcpListener::bind(at).is_err().then_some(())
-        };
-        wait_for("the DNS server to listen", is_listening, String::new);
-        daemon
+/// Starts a DNS server and waits until it listens on its address.
+fn start_server(at: SocketAddr, command: &mut Command) -> Process {
+    let mut server =
+        Process::start(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let is_listening = || {
+        assert!(!server.has_ended(), "the DNS server has ended: {}", server.log());
+        TcpStream::connect(at).ok()
+    };
+    wait_for("the DNS server to listen", is_listening, String::new);
+    if command.get_program() == "named" {
+        // BIND listens before it has loaded its zones.
+        server.wait_for_log(" running\n");
     }
-
-    fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
-    }
-
-    fn assert_running(&mut self) {
-        if let Some(status) = self.child.try_wait().unwrap() {
-            panic!("the resolver ended with {status}: {}", self.log());
-        }
-    }
-}
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        let _already_gone = self.child.kill();
-        let _reaped = self.child.wait();
-    }
+    server
 }
 
 fn wait_for_services(agent: &Agent, at: SocketAddr) {
@@ -706,19 +620,12 @@ fn free_address() -> SocketAddr {
     found.expect("a port is free by UDP and TCP")
 }
 
-fn has_namespaces(kinds: &str) -> bool {
-    Command::new("unshare").args([kinds, "true"]).output().is_ok_and(|output| output.status.success())
-}
-
 /// HAProxy fills its server slots from the SRV records and follows each response. If a response lacked instances, their
 /// servers would go down.
 #[test]
 fn haproxy_keeps_all_servers_up() {
     const INSTANCES: usize = 110;
-    if !Command::new("haproxy").arg("-v").output().is_ok_and(|output| output.status.success()) {
-        println!("skipped: haproxy is not installed");
-        return;
-    }
+    require!("haproxy");
     let instances = (0..INSTANCES).map(|at| {
         format!("service {{\n  id = \"app-{at}\"\n  name = \"app\"\n  port = {}\n  address = \"10.9.0.{at}\"\n}}\n", 1000 + at)
     });
@@ -739,12 +646,7 @@ fn haproxy_keeps_all_servers_up() {
             agent.dns()
         ),
     );
-    let log = root.at("log");
-    let out = fs::File::create(&log).unwrap();
-    let mut command = Command::new("haproxy");
-    command.arg("-db").arg("-f").arg(root.at("haproxy.cfg")).stdin(Stdio::null());
-    let child = command.stdout(out.try_clone().unwrap()).stderr(out).spawn().unwrap();
-    let daemon = Daemon { child, log };
+    let daemon = Process::start(piped("haproxy").arg("-db").arg("-f").arg(root.at("haproxy.cfg")));
     let show = |what: &str| -> Option<String> {
         let mut stream = UnixStream::connect(&socket).ok()?;
         stream.write_all(format!("{what}\n").as_bytes()).ok()?;

@@ -10,16 +10,17 @@ use std::{
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{Agent, DEADLINE, ask, examples, fresh_address, fresh_folder, request, wait_for};
+use crate::support::{
+    Agent, DEADLINE, Folder, LICTOR, ask, examples, fresh_address, request, require, wait_for,
+};
 
-const BINARY: &str = env!("CARGO_BIN_EXE_lictor");
 const WEB: &[(&str, &str)] = &[("web.hcl", "service {\n  name = \"web\"\n  port = 80\n}\n")];
 
 /// The agent inherits three usable and two unusable sockets. Like systemd, the shell passes them as descriptors from 3
 /// on, and sets `LISTEN_PID`.
 #[test]
 fn inherited_sockets_are_used() {
-    let (address, folder) = (fresh_address(), fresh_folder());
+    let (address, folder) = (fresh_address(), Folder::new());
     let dns: SocketAddr = (address, 5300).into();
     let (udp, tcp) = (UdpSocket::bind(dns).unwrap(), TcpListener::bind(dns).unwrap());
     let http = TcpListener::bind((address, 8500)).unwrap();
@@ -28,13 +29,13 @@ fn inherited_sockets_are_used() {
     // The sockets stay open in the test, so that a second agent can use them.
     for _ in 0..2 {
         let mut command = Command::new("sh");
-        command.args(["-c", script, "sh", BINARY]).env("LOG", &log);
+        command.args(["-c", script, "sh", LICTOR]).env("LOG", &log);
         command.env("LISTEN_FDS", "5").env("LISTEN_FDNAMES", "dns:dns:http:x:lictor.socket");
         command.stdin(Stdio::from(OwnedFd::from(tcp.try_clone().unwrap())));
         command.stdout(Stdio::from(OwnedFd::from(udp.try_clone().unwrap())));
         command.stderr(Stdio::from(OwnedFd::from(http.try_clone().unwrap())));
         let mut agent = Agent::launch(command, address, &["-dev", "-dns-port=-1"], WEB);
-        agent.read_log_from(log.clone());
+        agent.log_file = Some(log.clone());
         agent.wait_for_log("agent running!");
         wait_for(
             "a response on the inherited socket",
@@ -53,20 +54,16 @@ fn inherited_sockets_are_used() {
         agent.signal("TERM");
         agent.exit_code();
     }
-    fs::remove_dir_all(folder).unwrap();
 }
 
 /// `systemd-socket-activate` waits for the first query and then starts the agent with the UDP socket. The agent opens
 /// its TCP socket itself.
 #[test]
 fn first_query_starts_the_agent() {
-    if Command::new("systemd-socket-activate").arg("--version").stdout(Stdio::null()).status().is_err() {
-        println!("skipped: systemd-socket-activate is not installed");
-        return;
-    }
+    require!("systemd-socket-activate");
     let address = fresh_address();
     let mut command = Command::new("systemd-socket-activate");
-    command.arg(format!("--listen={address}:8600")).args(["--datagram", "--fdname=lictor.socket", BINARY]);
+    command.arg(format!("--listen={address}:8600")).args(["--datagram", "--fdname=lictor.socket", LICTOR]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let agent = Agent::launch(command, address, &["-dev"], WEB);
     agent.wait_for_log("Listening on");
@@ -82,11 +79,11 @@ fn first_query_starts_the_agent() {
 
 #[test]
 fn agent_notifies_the_service_manager() {
-    let folder = fresh_folder();
+    let folder = Folder::new();
     let path = folder.join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(DEADLINE)).unwrap();
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(LICTOR);
     command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "20000");
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut agent = Agent::launch(command, fresh_address(), &["-dev"], WEB);
@@ -113,33 +110,28 @@ fn agent_notifies_the_service_manager() {
     agent.signal("TERM");
     until("STOPPING=1");
     agent.exit_code();
-    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
 fn systemd_accepts_the_example_units() {
-    if Command::new("systemd-analyze").arg("--version").stdout(Stdio::null()).status().is_err() {
-        println!("skipped: systemd-analyze is not installed");
-        return;
-    }
-    let folder = fresh_folder();
+    require!("systemd-analyze");
+    let folder = Folder::new();
     let mut verify = Command::new("systemd-analyze");
     verify.arg("verify");
     for unit in ["lictor.service", "lictor.socket"] {
         let text = fs::read_to_string(examples().join("systemd").join(unit)).unwrap();
         let own = folder.join(unit);
-        fs::write(&own, text.replace("/usr/local/bin/lictor", BINARY)).unwrap();
+        fs::write(&own, text.replace("/usr/local/bin/lictor", LICTOR)).unwrap();
         verify.arg(own);
     }
     let output = verify.output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && !errors.contains("lictor."), "{errors}");
-    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
 fn example_configuration_is_valid() {
     let file = examples().join("systemd/lictor.hcl");
-    let output = Command::new(BINARY).arg("validate").arg(file).output().unwrap();
+    let output = Command::new(LICTOR).arg("validate").arg(file).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

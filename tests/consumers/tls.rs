@@ -6,7 +6,7 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream},
     os::fd::OwnedFd,
     os::unix::fs::{PermissionsExt, symlink},
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
     sync::Arc,
 };
@@ -19,7 +19,8 @@ use rustls::{DEFAULT_VERSIONS, pki_types::ServerName};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::support::{
-    self, Agent, DEADLINE, ExampleCluster, certificate, examples, fresh_address, fresh_folder, wait_for,
+    self, Agent, DEADLINE, ExampleCluster, Folder, LICTOR, Process, certificate, examples, fresh_address,
+    piped, require, wait_for,
 };
 
 /// Runs a program in a directory and returns its output. The program must succeed.
@@ -32,24 +33,17 @@ fn run(folder: &Path, line: &str) -> String {
 /// Runs a program in a directory. Returns whether it succeeded, and its output.
 fn try_run(folder: &Path, line: &str) -> (bool, String) {
     let (program, arguments) = line.split_once(' ').unwrap();
-    let program = if program == "lictor" { env!("CARGO_BIN_EXE_lictor") } else { program };
-    let mut command = Command::new(program);
-    command.args(arguments.split(' ')).current_dir(folder).stdin(std::process::Stdio::null());
-    let output = command.output().unwrap();
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    let program = if program == "lictor" { LICTOR } else { program };
+    let output = support::run(piped(program).args(arguments.split(' ')).current_dir(folder));
+    (output.is_success(), output.text())
 }
 
 /// A directory with an authority and the certificates that it has signed. It is deleted when the test ends.
-struct Certificates(PathBuf);
+struct Certificates(Folder);
 
 impl Certificates {
     fn create(kinds: &[&str]) -> Certificates {
-        let certificates = Certificates(fresh_folder());
-        certificates.run("lictor tls ca create");
-        for kind in kinds {
-            certificates.run(&format!("lictor tls cert create {kind}"));
-        }
-        certificates
+        Certificates(certificate::create(kinds))
     }
 
     fn run(&self, line: &str) -> String {
@@ -118,23 +112,17 @@ impl Certificates {
     }
 }
 
-impl Drop for Certificates {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
 const CLIENT: &str = " --cert dc1-client-consul-0.pem --key dc1-client-consul-0-key.pem";
 const CLI: &str = " --cert dc1-cli-consul-0.pem --key dc1-cli-consul-0-key.pem";
 const VERIFY: &str = "https { verify_incoming = true }";
 
 #[test]
 fn commands_of_the_example_work() {
+    require!("curl", "kdig");
     let cluster = ExampleCluster::new("secured");
     let (readme, folder) = (cluster.readme(), examples().join("secured"));
     // The test uses another directory than `data`, and prints the exit code of each command.
-    let mut script =
-        format!("PATH={}:$PATH\n", Path::new(env!("CARGO_BIN_EXE_lictor")).parent().unwrap().display());
+    let mut script = format!("PATH={}:$PATH\n", Path::new(LICTOR).parent().unwrap().display());
     let mut commands = Vec::new();
     for block in readme.split("```\n").skip(1).step_by(2) {
         for line in block.lines() {
@@ -157,9 +145,9 @@ fn commands_of_the_example_work() {
         .current_dir(&folder)
         .env("EXAMPLE", &folder)
         .env("LICTOR_NET", &cluster.net);
-    command.env("LICTOR_DATA", &cluster.data).env("LICTOR", env!("CARGO_BIN_EXE_lictor"));
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let output = String::from_utf8(support::wait_for_exit(child, 4 * DEADLINE).stdout).unwrap();
+    command.env("LICTOR_DATA", &cluster.data).env("LICTOR", LICTOR);
+    let output =
+        Process::start(command.stdout(Stdio::piped()).stderr(Stdio::null())).finish(4 * DEADLINE).stdout;
     let outputs: Vec<&str> = output.split("|\n").collect();
     assert_eq!(outputs.len(), commands.len() + 1, "{output}\n{}", cluster.logs());
     for (line, output) in commands.iter().zip(outputs) {
@@ -177,7 +165,8 @@ fn commands_of_the_example_work() {
 
 #[test]
 fn openssl_accepts_certificates_and_keys() {
-    let folder = fresh_folder();
+    require!("openssl");
+    let folder = Folder::new();
     for line in
         ["ca create -name-constraint", "cert create -server", "cert create -client", "cert create -cli"]
     {
@@ -196,13 +185,13 @@ fn openssl_accepts_certificates_and_keys() {
         let of_certificate = run(&folder, &format!("openssl x509 -in {file}.pem -noout -pubkey"));
         assert!(of_key.contains(&of_certificate), "{of_key}\n{of_certificate}");
     }
-    fs::remove_dir_all(folder).unwrap();
 }
 
 /// Operators may have an authority that another program created.
 #[test]
 fn authority_of_openssl_can_sign_certificates() {
-    let folder = fresh_folder();
+    require!("openssl");
+    let folder = Folder::new();
     for key in ["rsa:2048", "ec -pkeyopt ec_paramgen_curve:P-384", "ed25519"] {
         run(
             &folder,
@@ -216,7 +205,6 @@ fn authority_of_openssl_can_sign_certificates() {
         run(&folder, &format!("lictor tls cert renew -days 5 -ca ca.pem -key ca-key.pem {file}"));
         assert_eq!(run(&folder, &format!("openssl verify -CAfile ca.pem {file}")), format!("{file}: OK\n"));
     }
-    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
@@ -238,16 +226,16 @@ fn renewal_replaces_only_the_first_certificate_of_a_file() {
 
 #[test]
 fn key_is_deleted_if_its_certificate_cannot_be_written() {
-    let folder = fresh_folder();
+    let folder = Folder::new();
     symlink("nope/ca.pem", folder.join("consul-agent-ca.pem")).unwrap();
     let (succeeded, text) = try_run(&folder, "lictor tls ca create");
     assert!(!succeeded && text.contains("Error writing consul-agent-ca.pem"), "{text}");
     assert!(!folder.join("consul-agent-ca-key.pem").exists());
-    fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
 fn https_requires_client_certificates_if_configured() {
+    require!("curl");
     let certificates = Certificates::create(&["-server", "-client", "-cli"]);
     let agent = Agent::start(&["-dev", "-hcl", &certificates.hcl(VERIFY)]);
     certificates.curl(&agent, "").unwrap_err();
@@ -273,21 +261,22 @@ fn https_requires_client_certificates_if_configured() {
 /// systemd can bind port 443 for an agent without privileges.
 #[test]
 fn inherited_socket_is_used_for_https() {
+    require!("curl");
     let certificates = Certificates::create(&["-server"]);
     let address = fresh_address();
     let socket = TcpListener::bind((address, 8501)).unwrap();
     let script = "export LISTEN_PID=$$ LISTEN_FDS=1 LISTEN_FDNAMES=https; exec 3<&0; exec \"$@\"";
     let mut command = Command::new("sh");
-    command.args(["-c", script, "sh", env!("CARGO_BIN_EXE_lictor")]).stdin(OwnedFd::from(socket));
+    command.args(["-c", script, "sh", LICTOR]).stdin(OwnedFd::from(socket));
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let hcl = certificates.hcl("").replace("https = 8501", "https = -1");
-    let agent = Agent::launch(command, address, &["-dev", "-hcl", &hcl], &[]);
-    agent.wait_for_log("agent running!");
+    let agent = Agent::launch(command, address, &["-dev", "-hcl", &hcl], &[]).running();
     assert!(certificates.curl(&agent, "").unwrap().ends_with("|200|2"));
 }
 
 #[test]
 fn only_safe_versions_and_cipher_suites_are_accepted() {
+    require!("openssl");
     let certificates = Certificates::create(&["-server"]);
     let suites = r#"https { tls_cipher_suites = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384" }"#;
     let agent = Agent::start(&["-dev", "-hcl", &certificates.hcl(suites)]);
@@ -331,7 +320,7 @@ fn commands_connect_over_https() {
         assert!(!succeeded && text.contains(expected), "{line}: {text}");
     }
     let with_variables = |variables: &[(&str, &str)]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lictor"));
+        let mut command = Command::new(LICTOR);
         command.arg("members").current_dir(&certificates.0);
         command.env("CONSUL_HTTP_ADDR", format!("{}:8501", agent.address)).env("CONSUL_HTTP_SSL", "true");
         command.env("CONSUL_CLIENT_CERT", "dc1-cli-consul-0.pem");
@@ -352,6 +341,7 @@ fn commands_connect_over_https() {
 
 #[tokio::test]
 async fn reload_replaces_certificates_only_if_all_are_valid() {
+    require!("curl");
     let certificates = Certificates::create(&["-server", "-server -days 30", "-client"]);
     let file = |more: &str| certificates.hcl(more);
     let agent = Agent::start_with(&["-dev"], &[("tls.hcl", &file(VERIFY))]);
@@ -383,6 +373,7 @@ async fn reload_replaces_certificates_only_if_all_are_valid() {
 /// The port stays open until the next start.
 #[test]
 fn https_stays_secure_if_its_settings_are_removed() {
+    require!("curl");
     let certificates = Certificates::create(&["-server", "-client"]);
     let agent = Agent::start_with(&["-dev"], &[("tls.hcl", &certificates.hcl(VERIFY))]);
     fs::write(agent.folder.join("tls.hcl"), "").unwrap();
@@ -393,6 +384,7 @@ fn https_stays_secure_if_its_settings_are_removed() {
 
 #[tokio::test]
 async fn port_for_grpc_rejects_all_calls() {
+    require!("curl");
     let certificates = Certificates::create(&["-server", "-server -days 30", "-client"]);
     let agent = Agent::start(&[
         "-dev",
@@ -483,6 +475,7 @@ async fn requests_of_one_http2_connection_count_as_connections() {
 
 #[tokio::test]
 async fn unfinished_handshakes_do_not_delay_other_clients() {
+    require!("curl");
     let certificates = Certificates::create(&["-server", "-client"]);
     let limits = r#"limits { https_handshake_timeout = "500ms" http_max_conns_per_client = 60 }"#;
     let agent = Agent::start(&["-dev", "-hcl", &certificates.hcl(""), "-hcl", limits]);
@@ -500,6 +493,7 @@ async fn unfinished_handshakes_do_not_delay_other_clients() {
 
 #[test]
 fn connections_beyond_the_limit_get_a_response_over_tls() {
+    require!("curl");
     let certificates = Certificates::create(&["-server"]);
     let limits = "limits { http_max_conns_per_client = 2 }";
     let agent = Agent::start(&["-dev", "-hcl", &certificates.hcl(""), "-hcl", limits]);

@@ -2,8 +2,8 @@
 
 use std::{
     collections::BTreeSet,
-    io::{self, Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpStream},
+    io::{self},
+    net::{Ipv4Addr, SocketAddr},
     time::Duration,
 };
 
@@ -13,7 +13,7 @@ use hickory_proto::{
 };
 use serde_json::Value;
 
-use crate::support::{is_stale, query, security::ROOT};
+use crate::support::{exchange_bytes, exchange_tcp, is_stale, query, security::ROOT};
 
 /// Time limit of a request. It is longer than the time for which an agent holds requests without a leader.
 const TIMEOUT: Duration = Duration::from_secs(12);
@@ -37,19 +37,7 @@ impl Api {
 
     /// Sends a request with this token. Returns the status and the body of the response.
     pub fn exchange(self, token: &str, method: &str, path: &str, body: &[u8]) -> io::Result<(u16, Vec<u8>)> {
-        let mut stream = connect(self.http())?;
-        // With HTTP/1.0, the response is not chunked.
-        let length = body.len();
-        let head = format!(
-            "{method} {path} HTTP/1.0\r\nX-Consul-Token: {token}\r\nContent-Length: {length}\r\n\r\n"
-        );
-        stream.write_all(&[head.as_bytes(), body].concat())?;
-        let mut head = Vec::new();
-        stream.read_to_end(&mut head)?;
-        let end = head.windows(4).position(|window| window == b"\r\n\r\n");
-        let body = head.split_off(end.ok_or(io::ErrorKind::UnexpectedEof)? + 4);
-        let status = String::from_utf8_lossy(&head).split(' ').nth(1).and_then(|status| status.parse().ok());
-        Ok((status.ok_or(io::ErrorKind::InvalidData)?, body))
+        exchange_bytes(self.http(), method, path, &format!("X-Consul-Token: {token}\r\n"), body, TIMEOUT)
     }
 
     /// Sends a request with this token. Returns the body if the status is 200, and otherwise what went wrong.
@@ -80,17 +68,8 @@ impl Api {
     pub fn ask(self, name: &str, kind: RecordType) -> Result<Message, String> {
         let mut query = query(name, kind);
         query.set_edns(Edns::new());
-        let packet = query.to_vec().unwrap();
-        let exchange = || {
-            let mut stream = connect((self.0, 8600).into())?;
-            stream.write_all(&[&(packet.len() as u16).to_be_bytes()[..], &packet].concat())?;
-            let mut length = [0; 2];
-            stream.read_exact(&mut length)?;
-            let mut response = vec![0; u16::from_be_bytes(length).into()];
-            stream.read_exact(&mut response)?;
-            io::Result::Ok(Message::from_vec(&response).unwrap())
-        };
-        exchange().map_err(|error| format!("query for {name}: {error}"))
+        exchange_tcp((self.0, 8600).into(), &query.to_vec().unwrap(), TIMEOUT)
+            .map_err(|error| format!("query for {name}: {error}"))
     }
 
     /// Asks for the IPv4 addresses of a name.
@@ -103,11 +82,4 @@ impl Api {
         let code = response.metadata.response_code;
         Ok(Answer { code, addresses: addresses.collect(), is_stale: is_stale(&response) })
     }
-}
-
-fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
-    Ok(stream)
 }

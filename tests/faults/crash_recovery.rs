@@ -14,7 +14,7 @@ use std::{
 use fastrand::Rng;
 use serde_json::Value;
 
-use crate::support::{Agent, fresh_folder, try_request, wait_for};
+use crate::support::{Agent, Folder, try_request, wait_for};
 
 /// A service or a node check with its checks, or `None` if it is not registered.
 type Entry = Option<Registered>;
@@ -182,8 +182,8 @@ fn confirmed_changes_survive_a_kill() {
     println!("LICTOR_FUZZ_SEED={seed}");
     let mut random = Rng::with_seed(seed);
     let mut clients: Vec<Client> = (0..CLIENTS).map(|number| Client::new(seed, number)).collect();
-    let data = fresh_folder();
-    let flag = format!("-data-dir={}", data.display());
+    let data = Folder::new();
+    let flag = data.data_flag();
     let start = || Agent::start(&["-server", "-bootstrap-expect=1", &flag]);
     let mut agent = start();
     let mut total = 0;
@@ -213,5 +213,4 @@ fn confirmed_changes_survive_a_kill() {
     }
     println!("{total} changes were confirmed");
     drop(agent);
-    fs::remove_dir_all(data).unwrap();
 }

@@ -1,11 +1,9 @@
 //! The faults of the random test: how a seed selects them, and how they begin and end.
 
-use std::{env, path::PathBuf};
-
 use fastrand::Rng;
 
 use crate::{
-    support::security::ROOT,
+    support::{LICTOR, released_program, security::ROOT},
     world::{NAME_SUFFIXES, World},
 };
 
@@ -141,11 +139,6 @@ impl Choice<'_> {
     }
 }
 
-/// Returns the program of the released version, which `.ci/run` builds.
-pub fn released_program() -> Option<PathBuf> {
-    env::var_os("LICTOR_PREVIOUS").map(PathBuf::from)
-}
-
 impl Fault {
     /// Returns the datacenter that may lose the writes after [`Fault::prepare`].
     pub fn loses_writes(&self, world: &World) -> Option<String> {
@@ -226,7 +219,7 @@ impl Fault {
             Fault::Freeze(at) if world.hosts[*at].is_frozen => world.set_frozen(*at, false),
             Fault::FillDisk { hosts, .. } => hosts.iter().for_each(|at| world.free_disk(*at)),
             Fault::Released(at) => {
-                world.hosts[*at].program = env!("CARGO_BIN_EXE_lictor").into();
+                world.hosts[*at].program = LICTOR.into();
                 world.start(*at);
             }
             _ => {}

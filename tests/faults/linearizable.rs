@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::{
     history::{Event, Operation, is_linearizable},
-    support::{Agent, fresh_folder, try_request},
+    support::{Agent, Folder, try_request},
 };
 
 const CLIENTS: u64 = 8;
@@ -157,8 +157,8 @@ fn keys_are_linearizable_although_the_agent_is_killed() {
     let seed = number("LICTOR_FUZZ_SEED").unwrap_or_else(|| fastrand::u64(..));
     println!("LICTOR_FUZZ_SEED={seed}");
     let mut random = Rng::with_seed(seed);
-    let data = fresh_folder();
-    let flag = format!("-data-dir={}", data.display());
+    let data = Folder::new();
+    let flag = data.data_flag();
     let start = || Agent::start(&["-server", "-bootstrap-expect=1", &flag]);
     let shared = Shared::default();
     let mut agent = start();
@@ -207,5 +207,4 @@ fn keys_are_linearizable_although_the_agent_is_killed() {
         assert!(!is_linearizable(&seen), "seed {seed}: {key}: a read of an outdated value must be detected");
     }
     println!("{} requests", shared.responses.load(Ordering::SeqCst));
-    fs::remove_dir_all(data).unwrap();
 }

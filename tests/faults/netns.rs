@@ -1,26 +1,24 @@
 //! Tests of agents in separate network namespaces, which are connected by a bridge. A packet filter drops packets in
-//! one or both directions. The tests are skipped if the system does not allow namespaces or has no `nft`.
+//! one or both directions.
 
 use std::{
-    fs,
     net::Ipv4Addr,
     process::{Command, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
-    thread,
     time::{Duration, Instant},
 };
 
-use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
+use crate::network::Network;
 use crate::support::{
-    Agent, DEADLINE,
+    Agent, LICTOR,
     host::{
         Host, NAMES, addresses, check_failover, create_datacenter, lead_where_requests_arrive, leader,
         time_until,
     },
+    require, run,
     security::GOSSIP_KEY,
-    wait_for, wait_for_exit,
+    wait_for,
 };
 
 const HOSTS: usize = 5;
@@ -29,13 +27,7 @@ const HOSTS: usize = 5;
 /// SERVFAIL and not REFUSED. One of the addresses is added while the agent runs.
 #[test]
 fn recursion_follows_the_networks_of_interfaces() {
-    let is_possible = |program: &str, words: &[&str]| {
-        Command::new(program).args(words).output().is_ok_and(|output| output.status.success())
-    };
-    if !is_possible("unshare", &["-n", "ip", "link", "set", "lo", "up"]) || !is_possible("dig", &["-v"]) {
-        println!("skipped: unshare -n is not allowed here, or dig is not installed");
-        return;
-    }
+    require!("ip", "dig", "unshare --net true");
     let script = r#"
 ip link set lo up
 ip addr add 198.51.100.1/24 dev lo
@@ -60,75 +52,45 @@ expect 198.51.100.1 REFUSED
 echo followed
 "#;
     let mut command = Command::new("unshare");
-    command.args(["-n", "sh", "-c", script]).env("LICTOR", env!("CARGO_BIN_EXE_lictor"));
+    command.args(["-n", "sh", "-c", script]).env("LICTOR", LICTOR);
     let output = command.stderr(Stdio::piped()).output().unwrap();
     let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(out.contains("followed"), "{out}{errors}");
 }
 
-/// Network namespaces that are connected by a bridge in another namespace. The network of the host is not changed.
-struct Network {
-    name: String,
-}
+/// Hosts with the numbers 1 to `HOSTS`, each with its own packet filter.
+struct Hosts(Network);
 
-impl Network {
-    /// Returns `None` if the system does not allow namespaces.
-    fn new() -> Option<Network> {
-        static NEXT: AtomicU16 = AtomicU16::new(1);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let network = Network { name: format!("lictor-{}-{number}", std::process::id()) };
-        let built = network.build();
-        match built {
-            Ok(()) => Some(network),
-            Err(why) => {
-                println!("skipped: network namespaces or nft are not available: {why}");
-                None
+impl Hosts {
+    /// Runs a test in a network of its own.
+    fn run(test: impl FnOnce(&Hosts) + Send) {
+        Network::isolate(|network| {
+            let hosts = Hosts(network);
+            for at in 1..=HOSTS {
+                assert_eq!(hosts.0.add(at), address(at));
+                hosts.nft(
+                    at,
+                    "add table inet lost; add chain inet lost in { type filter hook input priority 0; }",
+                );
             }
-        }
+            test(&hosts);
+        });
     }
 
-    fn build(&self) -> Result<(), String> {
-        let hub = self.host(0);
-        run("ip", &["netns", "add", &hub])?;
-        run("ip", &["-n", &hub, "link", "add", "bridge", "type", "bridge"])?;
-        run("ip", &["-n", &hub, "link", "set", "bridge", "up"])?;
-        run("ip", &["-n", &hub, "addr", "add", &format!("{}/24", address(HOSTS + 1)), "dev", "bridge"])?;
-        for at in 1..=HOSTS {
-            let (host, port) = (self.host(at), format!("port{at}"));
-            run("ip", &["netns", "add", &host])?;
-            let pair = ["link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &host];
-            run("ip", &[&["-n", &hub][..], &pair].concat())?;
-            run("ip", &["-n", &hub, "link", "set", &port, "master", "bridge", "up"])?;
-            run("ip", &["-n", &host, "addr", "add", &format!("{}/24", address(at)), "dev", "eth0"])?;
-            run("ip", &["-n", &host, "link", "set", "eth0", "up"])?;
-            run("ip", &["-n", &host, "link", "set", "lo", "up"])?;
-            self.exec(at, "nft", &["add", "table", "inet", "lost"])?;
-            let chain = ["add", "chain", "inet", "lost", "in", "{ type filter hook input priority 0; }"];
-            self.exec(at, "nft", &chain)?;
-        }
-        Ok(())
-    }
-
-    fn host(&self, at: usize) -> String {
-        format!("{}-{at}", self.name)
-    }
-
-    fn exec(&self, at: usize, program: &str, words: &[&str]) -> Result<String, String> {
-        run("ip", &[&["netns", "exec", &self.host(at), program], words].concat())
+    fn nft(&self, at: usize, command: &str) -> String {
+        run(self.0.command(at).args(["nft", command])).success()
     }
 
     /// Drops the incoming packets of a host that match this rule.
     fn lose(&self, at: usize, rule: &str) {
-        let words: Vec<&str> =
-            ["add", "rule", "inet", "lost", "in"].into_iter().chain(rule.split(' ')).collect();
-        self.exec(at, "nft", &[&words[..], &["counter", "drop"]].concat()).unwrap();
+        self.nft(at, &format!("add rule inet lost in {rule} counter drop"));
     }
 
     fn lose_from(&self, at: usize, other: usize) {
         self.lose(at, &format!("ip saddr {}", address(other)));
     }
 
-    /// Disconnects a host from all others. The namespace of the bridge can still reach it.
+    /// Disconnects a host from all others. The test can still reach it.
     fn disconnect(&self, at: usize) {
         for other in (1..=HOSTS).filter(|other| *other != at) {
             self.lose_from(at, other);
@@ -136,29 +98,22 @@ impl Network {
         }
     }
 
-    /// Moves the current thread to the namespace of the bridge, where it can connect to all hosts.
-    fn enter(&self) {
-        let namespace = fs::File::open(format!("/run/netns/{}", self.host(0))).unwrap();
-        setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
-    }
-
     fn heal(&self) {
         for at in 1..=HOSTS {
-            self.exec(at, "nft", &["flush", "chain", "inet", "lost", "in"]).unwrap();
+            self.nft(at, "flush chain inet lost in");
         }
     }
 
     /// Returns how many packets a host has lost since the last call of `heal`.
     fn lost(&self, at: usize) -> u64 {
-        let table = self.exec(at, "nft", &["list", "table", "inet", "lost"]).unwrap();
+        let table = self.nft(at, "list table inet lost");
         let counts = table.split("counter packets ").skip(1);
         counts.map(|rest| rest.split(' ').next().unwrap().parse::<u64>().unwrap()).sum()
     }
 
     fn start(&self, at: usize) -> Agent {
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.host(at), env!("CARGO_BIN_EXE_lictor")]);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut command = self.0.command(at);
+        command.arg(LICTOR).stdout(Stdio::piped()).stderr(Stdio::piped());
         // Dev mode, with longer gossip timeouts, so that a busy machine causes no failures.
         let times = r#"-hcl=gossip_lan { probe_interval = "1s", probe_timeout = "500ms", gossip_interval = "200ms", suspicion_mult = 4 }"#;
         let (name, seed) = (format!("-node=host-{at}"), format!("-retry-join={}", address(1)));
@@ -169,17 +124,15 @@ impl Network {
         }
         let key = format!("-encrypt={GOSSIP_KEY}");
         words.push(&key);
-        let agent = Agent::launch(command, address(at), &words, &[]);
-        agent.wait_for_log("agent running!");
-        agent
+        Agent::launch(command, address(at), &words, &[]).running()
     }
 
     /// Returns the members that an agent lists, by host number: `1 alive, 2 failed`.
     fn members(&self, at: usize) -> String {
         let asked = format!("-http-addr={}:8500", address(at));
         let words = ["members", &asked, "-format=json"];
-        let Ok(output) = self.exec(at, env!("CARGO_BIN_EXE_lictor"), &words) else { return "?".into() };
-        let Ok(Value::Array(members)) = serde_json::from_str(&output) else { return output };
+        let output = run(self.0.command(at).arg(LICTOR).args(words));
+        let Ok(Value::Array(members)) = serde_json::from_str(&output.stdout) else { return output.text() };
         let mut words: Vec<String> = members.iter().map(word).collect();
         words.sort();
         words.join(", ")
@@ -187,19 +140,11 @@ impl Network {
 
     fn wait_for_members(&self, at: usize, expected: &str, agents: &[Agent]) {
         let state = || {
-            let logs: Vec<String> = agents.iter().map(Agent::log).collect();
+            let logs: Vec<String> = agents.iter().map(|agent| agent.log()).collect();
             format!("{}\n{}", self.members(at), logs.join("\n"))
         };
         let met = || (self.members(at) == expected).then_some(());
         wait_for(&format!("host {at} to list {expected}"), met, state);
-    }
-}
-
-impl Drop for Network {
-    fn drop(&mut self) {
-        for at in 0..=HOSTS {
-            let _never_was = run("ip", &["netns", "del", &self.host(at)]);
-        }
     }
 }
 
@@ -214,24 +159,17 @@ fn word(member: &Value) -> String {
 }
 
 fn address(at: usize) -> Ipv4Addr {
-    Ipv4Addr::new(10, 99, 0, at as u8)
-}
-
-fn run(program: &str, words: &[&str]) -> Result<String, String> {
-    let child = Command::new(program).args(words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let output = wait_for_exit(child.map_err(|error| format!("{program}: {error}"))?, DEADLINE);
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(format!("{program} {}: {}", words.join(" "), text(&output.stderr).trim())),
-    }
+    Ipv4Addr::new(10, 98, 0, at as u8 + 1)
 }
 
 const ALL: &str = "1 alive, 2 alive, 3 alive, 4 alive, 5 alive";
 
 #[test]
 fn only_disconnected_hosts_fail_and_not_those_with_packet_loss() {
-    let Some(network) = Network::new() else { return };
+    Hosts::run(check_packet_loss);
+}
+
+fn check_packet_loss(network: &Hosts) {
     let mut agents: Vec<Agent> = (1..=HOSTS).map(|at| network.start(at)).collect();
     for at in 1..=HOSTS {
         network.wait_for_members(at, ALL, &agents);
@@ -285,17 +223,12 @@ fn only_disconnected_hosts_fail_and_not_those_with_packet_loss() {
 
 #[test]
 fn disconnected_leader_is_replaced_and_reports_the_age_of_its_catalog() {
-    let Some(network) = Network::new() else { return };
-    let test = || {
-        network.enter();
-        check_disconnected_leader(&network);
-    };
-    thread::scope(|scope| scope.spawn(test).join().unwrap());
+    Hosts::run(check_disconnected_leader);
 }
 
 #[expect(clippy::disallowed_methods, reason = "the age of the catalog is compared with the times of writes")]
-fn check_disconnected_leader(network: &Network) {
-    let host = |name, at| Host::in_namespace(name, address(at), network.host(at));
+fn check_disconnected_leader(network: &Hosts) {
+    let host = |name, at| Host::in_namespace(name, address(at), format!("host{at}"));
     let mut hosts = [host(NAMES[0], 1), host(NAMES[1], 2), host(NAMES[2], 3)];
     create_datacenter(&mut hosts);
     let mut fir = host("fir", 4);

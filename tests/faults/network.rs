@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeSet,
-    env,
     net::Ipv4Addr,
     panic,
     process::{Command, Stdio},
@@ -11,6 +10,8 @@ use std::{
 };
 
 use nix::sched::{CloneFlags, unshare};
+
+use crate::support::skip;
 
 /// Hosts have the numbers 0 to 252.
 #[derive(Default)]
@@ -98,12 +99,6 @@ impl Network {
         let rules: String = self.cuts.iter().map(rule).collect();
         shell(&format!("nft -f - <<END\nflush chain bridge faults forward\n{rules}END"));
     }
-}
-
-/// Reports that a test cannot run here. In CI, the test fails.
-pub fn skip(why: &str) {
-    assert!(env::var_os("CI").is_none(), "{why}");
-    println!("skipped: {why}");
 }
 
 /// Runs shell commands, which must all succeed. Returns their output.

@@ -1,10 +1,10 @@
 //! Tests of outages between datacenters, with real agents in a network namespace of their own. A packet filter cuts the
-//! connections between datacenters. The tests are skipped if the system does not allow namespaces or has no `nft`.
+//! connections between datacenters.
 
 use std::{
     fs,
     net::Ipv4Addr,
-    process::{Command, Stdio},
+    process::Command,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
@@ -12,11 +12,11 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hickory_proto::{op::ResponseCode, rr::RecordType};
-use nix::sched::{CloneFlags, unshare};
 
+use crate::network::{Network, shell};
 use crate::support::{
-    Agent, DEADLINE, ask_with_edns, examples, exchange, fresh_folder, host::Host, is_stale, request, run_cli,
-    try_ask, wait_for, wait_for_exit,
+    self, Folder, LICTOR, SetOnDrop, ask_with_edns, examples, exchange, host::Host, is_stale, request,
+    run_cli, try_ask, wait_for,
 };
 
 /// A datacenter with servers and one client agent, which runs an instance of the service `web`.
@@ -93,7 +93,7 @@ impl Datacenter {
         let state = || {
             let message = ask_with_edns(self.client.dns(), name, RecordType::A);
             let agents = self.servers.iter().chain([&self.client]).filter_map(|host| host.agent.as_ref());
-            format!("{message}\n{}", agents.map(Agent::log).collect::<String>())
+            format!("{message}\n{}", agents.map(|agent| agent.log()).collect::<String>())
         };
         let what = format!("{name} in {}, stale: {stale}", self.name);
         wait_for(&what, found, state);
@@ -112,52 +112,30 @@ fn catalog_index(datacenter: &Datacenter) -> u64 {
     indexes.into_iter().max().unwrap()
 }
 
-/// Runs a test in a new network namespace, which has only a loopback interface.
+/// Runs a test in a new network namespace, with a filter for the packets on its loopback interface.
 fn in_own_network(test: impl FnOnce() + Send) {
-    let isolated = || {
-        if unshare(CloneFlags::CLONE_NEWNET).is_err() || !filter(&["add", "table", "ip", "cut"]) {
-            println!("skipped: network namespaces or nft are not available");
-            return;
-        }
-        assert!(
-            Command::new("ip").args(["link", "set", "lo", "up"]).status().is_ok_and(|done| done.success())
-        );
-        assert!(filter(&["add", "chain", "ip", "cut", "out", "{ type filter hook output priority 0; }"]));
+    Network::isolate(|_| {
+        shell("nft add table ip cut; nft add chain ip cut out '{ type filter hook output priority 0; }'");
         test();
-    };
-    thread::scope(|scope| scope.spawn(isolated).join()).unwrap();
-}
-
-fn filter(words: &[&str]) -> bool {
-    Command::new("nft").args(words).status().is_ok_and(|status| status.success())
+    });
 }
 
 /// Drops all packets from one datacenter to another.
 fn cut(from: &Datacenter, to: &Datacenter) {
     let [from, to] = [from, to].map(|datacenter| format!("127.0.{}.0/24", datacenter.network));
-    assert!(filter(&["add", "rule", "ip", "cut", "out", "ip", "saddr", &from, "ip", "daddr", &to, "drop"]));
+    shell(&format!("nft add rule ip cut out ip saddr {from} ip daddr {to} drop"));
 }
 
 /// Drops all packets from and to an agent.
 fn cut_off(host: &Host) {
     let address = host.address.to_string();
     for (direction, other) in [("saddr", "daddr"), ("daddr", "saddr")] {
-        let rule = format!("add rule ip cut out ip {direction} {address} ip {other} != {address} drop");
-        assert!(filter(&rule.split(' ').collect::<Vec<_>>()));
+        shell(&format!("nft add rule ip cut out ip {direction} {address} ip {other} != {address} drop"));
     }
 }
 
 fn heal() {
-    assert!(filter(&["flush", "chain", "ip", "cut", "out"]));
-}
-
-/// Ends the threads that send queries, also if the test fails.
-struct Done<'a>(&'a AtomicBool);
-
-impl Drop for Done<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+    shell("nft flush chain ip cut out");
 }
 
 /// Sends queries until `is_done`, and panics if one of them has no answer.
@@ -194,7 +172,7 @@ fn names_of_other_datacenters_are_answered_through_outages() {
         // A third datacenter joins, and the leader of the second one is killed, while both receive queries.
         let is_done = AtomicBool::new(false);
         let west = thread::scope(|scope| {
-            let done = Done(&is_done);
+            let done = SetOnDrop(&is_done);
             let names = [name, "web.service.consul", "web.service.north.consul"];
             let north = &north;
             let threads = names.map(|name| scope.spawn(|| query_until(&is_done, &north.client, name)));
@@ -299,16 +277,12 @@ fn second_datacenter_with_the_same_name_is_refused() {
 #[test]
 fn commands_of_the_example_work() {
     in_own_network(|| {
-        let (folder, data) = (examples().join("two-datacenters"), fresh_folder());
+        let (folder, data) = (examples().join("two-datacenters"), Folder::new());
         let run = |words: &str| {
             let mut command = Command::new("sh");
             command.args(["-c", words]).current_dir(&folder).env("LICTOR_DATA", &data);
-            command.env("LICTOR", env!("CARGO_BIN_EXE_lictor")).env("CONSUL_HTTP_ADDR", "127.0.3.4:8500");
-            let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-            let output = wait_for_exit(child, DEADLINE);
-            let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-            assert!(output.status.success(), "{words}: {text}");
-            text
+            command.env("LICTOR", LICTOR).env("CONSUL_HTTP_ADDR", "127.0.3.4:8500");
+            support::run(&mut command).success()
         };
         let readme = fs::read_to_string(folder.join("README.md")).unwrap();
         let mut steps = 0;
@@ -316,7 +290,7 @@ fn commands_of_the_example_work() {
             if line.starts_with("./cluster ") {
                 run(line);
             } else if line.starts_with("lictor ") {
-                let output = run(&line.replacen("lictor", env!("CARGO_BIN_EXE_lictor"), 1));
+                let output = run(&line.replacen("lictor", LICTOR, 1));
                 match line.contains("members") {
                     true => assert_eq!(output.lines().count(), 7, "{output}"),
                     false => assert_eq!(output, "north\nsouth\n"),

@@ -15,7 +15,7 @@ use std::{
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{self, Agent, wait_for};
+use crate::support::{self, Agent, LICTOR, query_packet, resident_bytes, wait_for};
 
 const WEB: &str = "services { name = \"web\" port = 80 address = \"10.9.9.9\" }";
 
@@ -34,19 +34,7 @@ fn descriptors(agent: &Agent) -> usize {
 }
 
 fn rss_kib(agent: &Agent) -> usize {
-    let status = fs::read_to_string(format!("/proc/{}/status", agent.id())).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse().unwrap()
-}
-
-fn query(name: &str) -> Vec<u8> {
-    let mut packet = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in name.split('.') {
-        packet.push(label.len() as u8);
-        packet.extend_from_slice(label.as_bytes());
-    }
-    packet.extend_from_slice(&[0, 0, 1, 0, 1]);
-    packet
+    resident_bytes(agent.id()).unwrap() / 1024
 }
 
 /// Creates a client with the address 127.0.7.`last`.
@@ -78,7 +66,7 @@ fn flood_of_recursive_queries_uses_limited_resources() {
         for client in &clients {
             for _ in 0..16 {
                 number += 1;
-                drop(client.send(&query(&format!("n{number}.example.com")))); // fails if the buffer of the socket is full
+                drop(client.send(&query_packet(7, &format!("n{number}.example.com"), 1))); // fails if the buffer of the socket is full
             }
         }
         rejected += clients.iter().flat_map(drain).filter(|code| *code == 2).count();
@@ -141,9 +129,9 @@ fn unknown_names_and_malformed_packets_use_no_memory() {
         let some = || {
             for _ in 0..16 {
                 number += 1;
-                drop(client.send(&query(&format!("n{number}.service.consul")))); // fails if the buffer of the socket is full
-                drop(client.send(&query(&format!("n{number}.example.com")))); // fails if the buffer of the socket is full
-                drop(client.send(&query("web.service.consul")[..20])); // fails if the buffer of the socket is full
+                drop(client.send(&query_packet(7, &format!("n{number}.service.consul"), 1))); // fails if the buffer of the socket is full
+                drop(client.send(&query_packet(7, &format!("n{number}.example.com"), 1))); // fails if the buffer of the socket is full
+                drop(client.send(&query_packet(7, "web.service.consul", 1)[..20])); // fails if the buffer of the socket is full
             }
             drain(&client).into_iter().for_each(|code| codes[usize::from(code)] += 1);
             (codes.iter().sum::<usize>() > replies).then_some(())
@@ -164,10 +152,9 @@ fn unknown_names_and_malformed_packets_use_no_memory() {
 fn agent_raises_its_limit_of_file_descriptors() {
     let mut shell = Command::new("sh");
     let script = "ulimit -Sn 300; exec \"$0\" \"$@\"";
-    shell.args(["-c", script, env!("CARGO_BIN_EXE_lictor")]);
+    shell.args(["-c", script, LICTOR]);
     shell.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let agent = Agent::launch(shell, support::fresh_address(), &["-dev"], &[]);
-    agent.wait_for_log("agent running!");
+    let agent = Agent::launch(shell, support::fresh_address(), &["-dev"], &[]).running();
     let limits = fs::read_to_string(format!("/proc/{}/limits", agent.id())).unwrap();
     let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
     let words: Vec<&str> = line.split_whitespace().collect();

@@ -15,11 +15,11 @@ use std::{
 use fastrand::Rng;
 use serde_json::Value;
 
+use crate::support::{LICTOR, released_program};
 use crate::{
     clients::{Client, FIXED, Kept, Round},
     expected::{can_write, check_answer},
     fault::{self, Fault},
-    network::skip,
     world::{PRIMARY, World},
     writes,
 };
@@ -32,9 +32,8 @@ const CONFIG: &str = r#"gossip_wan { probe_interval = "1s", probe_timeout = "500
 
 #[test]
 fn answers_stay_right_while_things_fail() {
-    if fault::released_program().is_none() {
-        skip("LICTOR_PREVIOUS is not set, so the current program stands in for the released one");
-    }
+    // Without the released program, the current one takes its place, and the test reports that.
+    released_program();
     let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("{text:?} is no number"));
     let seeds = env::var("LICTOR_FAULT_SEEDS").map_or(SEEDS, |text| match text.split_once("..") {
         Some((start, end)) => number(start)..number(end),
@@ -126,7 +125,7 @@ fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut rand
 /// Checks that every kind of write works through each agent that reaches a majority with disk space. Without `is_thorough`,
 /// it leaves out the kinds that wait for anti-entropy or for the copying of ACLs.
 fn check_writes(world: &mut World, is_thorough: bool) {
-    let is_current = |host: &crate::world::Host| host.program.as_os_str() == env!("CARGO_BIN_EXE_lictor");
+    let is_current = |host: &crate::world::Host| host.program.as_os_str() == LICTOR;
     let has_older_version = !world.hosts.iter().all(is_current);
     let scopes = |at: usize| {
         let (host, mut scopes) = (&world.hosts[at], vec!["datacenter"]);

@@ -20,7 +20,7 @@ use crate::{
     api::Api,
     network::{Network, shell},
     support::{
-        fresh_folder,
+        Folder, LICTOR,
         security::{self, ROOT},
     },
 };
@@ -31,7 +31,7 @@ pub struct World {
     /// Longest time that [`World::wait`] waits.
     pub deadline: Duration,
     /// Contains a folder for each host. It is kept if the test fails.
-    folder: PathBuf,
+    folder: Folder,
     addresses_used: u16,
 }
 
@@ -71,7 +71,7 @@ impl World {
     /// test. `config` is added to the configuration of each agent.
     pub fn run(sizes: &[Size], config: &str, test: impl FnOnce(&mut World) + Send) {
         Network::isolate(|network| {
-            let (hosts, folder, deadline) = (Vec::new(), fresh_folder(), Duration::from_secs(120));
+            let (hosts, folder, deadline) = (Vec::new(), Folder::new(), Duration::from_secs(120));
             let mut world = World { network, hosts, deadline, folder, addresses_used: 0 };
             for (number, (servers, clients)) in (1..).zip(sizes) {
                 let datacenter = format!("dc{number}");
@@ -98,7 +98,7 @@ impl World {
             name,
             datacenter: datacenter.into(),
             is_server,
-            program: env!("CARGO_BIN_EXE_lictor").into(),
+            program: LICTOR.into(),
             config: config.into(),
             address: Ipv4Addr::UNSPECIFIED,
             api: Api(self.network.add(at)),
@@ -301,7 +301,7 @@ impl World {
     /// Returns a `lictor` command that runs on a host and uses its agent with all rights.
     pub fn cli(&self, at: usize, words: &[&str]) -> Command {
         let mut command = self.network.command(at);
-        command.arg(env!("CARGO_BIN_EXE_lictor")).args(words).env("CONSUL_HTTP_TOKEN", ROOT);
+        command.arg(LICTOR).args(words).env("CONSUL_HTTP_TOKEN", ROOT);
         command.env("CONSUL_HTTP_ADDR", self.api(at).http().to_string()).stdin(Stdio::null());
         command
     }
@@ -385,7 +385,7 @@ impl Drop for World {
     fn drop(&mut self) {
         self.all().into_iter().for_each(|at| self.kill(at));
         if !thread::panicking() {
-            shell(&format!("umount -l {0:?}/*/disk; rm -rf {0:?}", self.folder));
+            shell(&format!("umount -l {:?}/*/disk", &*self.folder));
             return;
         }
         for host in &self.hosts {

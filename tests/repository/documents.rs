@@ -9,7 +9,7 @@ use std::{
 
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
-use crate::support::{Agent, ask, fresh_address, wait_for};
+use crate::support::{Agent, Folder, LICTOR, ask, fresh_address, wait_for};
 
 /// Returns the path and the text of each page.
 fn pages() -> Vec<(PathBuf, String)> {
@@ -131,8 +131,7 @@ fn check_command(line: &str) -> Result<(), String> {
 
 #[test]
 fn configuration_examples_are_valid() {
-    let folder = std::env::temp_dir().join(format!("lictor-documents-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
+    let folder = Folder::new();
     let (mut examples, mut invalid) = (0, Vec::new());
     for (page, text) in pages() {
         for example in text.split("```hcl\n").skip(1).filter_map(|rest| rest.split("```").next()) {
@@ -150,7 +149,6 @@ fn configuration_examples_are_valid() {
             invalid.extend(text.lines().filter(is_fault).map(|line| format!("{}: {line}", page.display())));
         }
     }
-    fs::remove_dir_all(folder).unwrap();
     assert!(examples > 5, "{examples} examples were found");
     assert!(invalid.is_empty(), "{}", invalid.join("\n"));
 }
@@ -229,5 +227,5 @@ fn check_name(agent: &Agent, row: &[&str]) -> Result<(), String> {
 }
 
 fn lictor(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_lictor")).args(arguments).output().unwrap()
+    Command::new(LICTOR).args(arguments).output().unwrap()
 }

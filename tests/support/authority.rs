@@ -1,6 +1,6 @@
 //! A certificate authority for tests of encrypted DNS.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
+#![allow(dead_code, reason = "each program uses its own part")]
 
 use std::{fs, path::Path};
 

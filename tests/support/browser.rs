@@ -2,9 +2,8 @@
 //! controls.
 
 use std::{
-    io::{BufRead, BufReader},
     net::{Ipv4Addr, SocketAddr},
-    process::{Child, Command, Stdio},
+    process::Stdio,
     sync::{
         LazyLock,
         atomic::{AtomicU16, Ordering},
@@ -13,30 +12,21 @@ use std::{
 
 use serde_json::Value;
 
-use super::{request, wait_for};
+use super::{DEADLINE, Process, has, piped, poll, request, wait_for};
 
-/// Directory into which `.ci/run` installs playwright-core.
+/// Directory into which `.ci/install` installs playwright-core.
 const MODULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/clients/browser/node_modules");
 const DRIVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/browser/driver.js");
 
 /// The running browser. It ends with the process of the tests, because its standard input is then closed.
-static BROWSER: LazyLock<Option<(Child, SocketAddr)>> = LazyLock::new(|| {
-    let browser = start();
-    if browser.is_none() {
-        eprintln!("skipped: Chromium, Node.js or playwright-core is missing; `.ci/run` installs them");
-    }
-    browser
+static BROWSER: LazyLock<(Process, SocketAddr)> = LazyLock::new(|| {
+    let mut driver =
+        Process::start(piped("node").env("NODE_PATH", MODULES).arg(DRIVER).stdin(Stdio::piped()));
+    poll(4 * DEADLINE, &mut || !driver.stdout().is_empty() || driver.has_ended());
+    let port = driver.stdout().trim().parse::<u16>();
+    let port = port.unwrap_or_else(|_| panic!("the browser did not start: {}", driver.log()));
+    (driver, (Ipv4Addr::LOCALHOST, port).into())
 });
-
-fn start() -> Option<(Child, SocketAddr)> {
-    let mut command = Command::new("node");
-    command.env("NODE_PATH", MODULES).arg(DRIVER).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut driver = command.spawn().ok()?;
-    let mut port = String::new();
-    BufReader::new(driver.stdout.take()?).read_line(&mut port).ok()?;
-    let port: u16 = port.trim().parse().ok()?;
-    Some((driver, (Ipv4Addr::LOCALHOST, port).into()))
-}
 
 /// Opens a page and waits until its visible text contains `wait_for`. Returns the visible text, or `None` if there is
 /// no browser.
@@ -54,7 +44,7 @@ impl Page {
     /// Returns `None` if there is no browser.
     pub fn open(url: &str) -> Option<Page> {
         static NEXT: AtomicU16 = AtomicU16::new(1);
-        let (_, browser) = BROWSER.as_ref()?;
+        let (_, browser) = ["chromium", "node", MODULES].into_iter().all(has).then(|| &*BROWSER)?;
         let page = Page { browser: *browser, path: format!("/{}", NEXT.fetch_add(1, Ordering::Relaxed)) };
         page.run(&format!("await page.goto({})", Value::from(url)));
         Some(page)

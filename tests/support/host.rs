@@ -1,11 +1,9 @@
 //! Hosts whose agents are killed and started again with the same data.
 
 use std::{
-    fs,
     net::Ipv4Addr,
     ops::Deref,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
@@ -14,15 +12,15 @@ use hickory_proto::rr::RecordType;
 use serde_json::Value;
 
 use super::{
-    Agent, exchange, fresh_address, fresh_folder, run_cli, security, try_ask, try_request, wait_for,
+    Agent, Folder, LICTOR, exchange, fresh_address, piped, run_cli, security, try_ask, try_request, wait_for,
 };
 
 /// A host with an address and a data directory, which stay when its agent is killed.
 pub struct Host {
     pub name: &'static str,
     pub address: Ipv4Addr,
-    pub data: PathBuf,
     pub agent: Option<Agent>,
+    pub data: Folder,
     /// The lictor program that is started. It is the current one at first.
     pub program: PathBuf,
     /// Environment variables of the agent.
@@ -33,25 +31,22 @@ pub struct Host {
     pub is_secured: bool,
     /// The primary datacenter, if it is not that of the agent.
     pub primary: Option<&'static str>,
-    certificates: PathBuf,
+    certificates: Folder,
 }
 
 impl Host {
     pub fn new(name: &'static str) -> Host {
-        let program = env!("CARGO_BIN_EXE_lictor").into();
-        let (address, data, environment) = (fresh_address(), fresh_folder(), Vec::new());
-        let (agent, namespace, primary, certificates) = (None, None, None, fresh_folder());
         Host {
             name,
-            address,
-            data,
-            agent,
-            program,
-            environment,
-            namespace,
+            address: fresh_address(),
+            agent: None,
+            data: Folder::new(),
+            program: LICTOR.into(),
+            environment: Vec::new(),
+            namespace: None,
             is_secured: true,
-            primary,
-            certificates,
+            primary: None,
+            certificates: Folder::new(),
         }
     }
 
@@ -78,15 +73,15 @@ impl Host {
     /// Starts an agent with these arguments. It joins the agents at the addresses in `join`.
     pub fn start(&mut self, join: &[Ipv4Addr], arguments: &[&str]) {
         let mut command = match &self.namespace {
-            None => Command::new(&self.program),
+            None => piped(&self.program),
             Some(namespace) => {
-                let mut command = Command::new("ip");
+                let mut command = piped("ip");
                 command.args(["netns", "exec", namespace]).arg(&self.program);
                 command
             }
         };
-        command.envs(self.environment.iter().cloned()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut own = vec![format!("-node={}", self.name), format!("-data-dir={}", self.data.display())];
+        command.envs(self.environment.iter().cloned());
+        let mut own = vec![format!("-node={}", self.name), self.data.data_flag()];
         own.extend(join.iter().map(|address| format!("-retry-join={address}")));
         let arguments: Vec<&str> = own.iter().map(String::as_str).chain(arguments.iter().copied()).collect();
         let security = if self.is_secured { self.security(&arguments) } else { String::new() };
@@ -207,13 +202,6 @@ impl Deref for Host {
 
     fn deref(&self) -> &Agent {
         self.agent.as_ref().expect("the agent is running")
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        self.kill();
-        let _best_effort = [&self.data, &self.certificates].map(fs::remove_dir_all);
     }
 }
 

@@ -2,16 +2,11 @@
 
 use std::{
     fs,
-    io::Write,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::Stdio,
 };
 
-use super::{
-    lictor_at,
-    support::{self, Agent},
-};
+use super::support::{self, Agent, cli};
 
 const NODE_ID: &str = "78307162-8c69-0600-c53d-b924d468106e";
 /// Node ID that the cases use for other nodes.
@@ -27,7 +22,7 @@ pub struct Target {
 
 impl From<&Agent> for Target {
     fn from(agent: &Agent) -> Target {
-        Target { http: agent.http(), folder: agent.folder.clone(), token: "" }
+        Target { http: agent.http(), folder: agent.folder.to_path_buf(), token: "" }
     }
 }
 
@@ -177,20 +172,16 @@ fn run_command(agent: &Target, words: &[String], input: &str) -> String {
     let variables = words.iter().take_while(is_variable).count();
     let (variables, words) = words.split_at(variables);
     assert_eq!(words.first().map(String::as_str), Some("lictor"));
-    let mut command = lictor_at(agent.http, &words[1..]);
+    let mut command = cli(agent.http, &[]);
+    command.args(&words[1..]);
     if !agent.token.is_empty() {
         command.env("CONSUL_HTTP_TOKEN", agent.token);
     }
     command.current_dir(&agent.folder).envs(variables.iter().filter_map(|word| word.split_once('=')));
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // This fails if the command has ended without reading its input.
-    let _unread = child.stdin.take().unwrap().write_all(input.as_bytes());
-    let output = support::wait_for_exit(child, support::DEADLINE);
-    let text = |mark: &str, bytes: &[u8]| -> String {
-        String::from_utf8_lossy(bytes).lines().map(|line| format!("{mark}{line}\n")).collect()
-    };
-    let code = output.status.code().unwrap();
+    let output = support::run_with_input(&mut command, &input);
+    let text =
+        |mark: &str, text: &str| -> String { text.lines().map(|line| format!("{mark}{line}\n")).collect() };
+    let code = output.code.unwrap();
     let exit = if code == 0 { String::new() } else { format!("exit {code}\n") };
     [text("  ", &output.stdout), text("! ", &output.stderr), exit].concat()
 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use lictor::http::{Mode, Rates, Refused, UnixSocket};
 
 use super::*;
+use crate::support::Folder;
 
 #[tokio::test]
 async fn clients_without_write_access_can_read() {
@@ -89,9 +90,8 @@ async fn header_limit_applies_to_new_connections() {
 
 #[tokio::test]
 async fn unix_socket_has_its_mode_and_replaces_a_stale_one() {
-    static NEXT: std::sync::atomic::AtomicU16 = std::sync::atomic::AtomicU16::new(0);
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let path = std::env::temp_dir().join(format!("lictor-http-{}-{number}.sock", std::process::id()));
+    let folder = Folder::new();
+    let path = folder.join("http.sock");
     let socket = UnixSocket { path: path.clone(), mode: Some(0o600), ..UnixSocket::default() };
     // A stale socket, as after a crash.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::*;
+use crate::support::Folder;
 
 /// The RPC port of a server.
 pub struct RpcServer {
@@ -201,7 +202,7 @@ impl Servers {
 
 /// Returns the settings of a server that verifies all certificates.
 fn server_tls() -> AgentTls {
-    let folder = support::fresh_folder();
+    let folder = Folder::new();
     let [ca, certificate, key] = support::security::write_certificates(&folder, "server.north.consul");
     let internal_rpc = ConnectionSettings {
         authorities: Some(AuthorityFiles::File(ca)),
@@ -212,7 +213,6 @@ fn server_tls() -> AgentTls {
         ..ConnectionSettings::default()
     };
     let loaded = Loaded::load(&tls::Settings { internal_rpc, ..Default::default() }).unwrap();
-    std::fs::remove_dir_all(folder).unwrap();
     AgentTls::new(Arc::new(loaded.into()), "consul.", &"north".into())
 }
 

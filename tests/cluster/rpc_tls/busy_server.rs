@@ -119,7 +119,7 @@ async fn start_here(host: &Host, join: Ipv4Addr, arguments: &[&str]) -> Agent {
     let Host { name, address, data, .. } = host;
     let mut flags: Vec<String> = arguments.iter().map(ToString::to_string).collect();
     flags.extend([format!("-node={name}"), format!("-bind={address}"), format!("-client={address}")]);
-    flags.extend([format!("-data-dir={}", data.display()), format!("-retry-join={join}")]);
+    flags.extend([data.data_flag(), format!("-retry-join={join}")]);
     let config = load(&parse_flags(&flags).unwrap()).unwrap_or_else(|errors| panic!("{errors}"));
     let identity = Identity {
         node_name: (*name).into(),

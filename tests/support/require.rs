@@ -1,0 +1,75 @@
+//! Skips tests for which this machine lacks a program or a privilege. With `CI=true`, these tests fail.
+
+use std::{
+    collections::BTreeSet,
+    env,
+    io::{self, Write},
+    net::UdpSocket,
+    path::{Path, PathBuf},
+    sync::Mutex,
+    thread,
+};
+
+use super::{piped, run};
+
+/// The requirement of a test that mounts file systems in a namespace of its own.
+pub const MOUNTS: &str = "unshare --mount true";
+
+/// Returns from the test unless all requirements are met. See [`has`].
+macro_rules! require {
+    ($($requirement:expr),+) => {
+        if !($($crate::support::has($requirement))&&+) {
+            return;
+        }
+    };
+}
+pub(crate) use require;
+
+/// Returns whether a requirement is met, and otherwise calls [`skip`]. A requirement is one of these:
+/// - a program in `PATH`: `dig`
+/// - a file, relative to the repository: `target/clients/go/client`
+/// - a shell command that must succeed: `unshare --mount true`
+pub fn has(requirement: &str) -> bool {
+    let (is_met, problem) = if requirement.contains(' ') {
+        (run(piped("sh").args(["-c", requirement])).is_success(), "fails here")
+    } else if requirement.contains('/') {
+        (repository().join(requirement).exists(), "does not exist; see .ci/run")
+    } else {
+        let folders = env::var_os("PATH").unwrap_or_default();
+        let is_found = env::split_paths(&folders).any(|folder| folder.join(requirement).exists());
+        (is_found, "is not installed; see .ci/install")
+    };
+    if !is_met {
+        skip(&format!("`{requirement}` {problem}"));
+    }
+    is_met
+}
+
+/// Returns whether the loopback interface has an IPv6 address, and otherwise calls [`skip`].
+pub fn has_ipv6() -> bool {
+    UdpSocket::bind("[::1]:0").inspect_err(|_| skip("this machine has no IPv6")).is_ok()
+}
+
+/// Reports that the calling test, or a part of it, cannot run here. With `CI=true`, the test fails.
+pub fn skip(why: &str) {
+    static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    assert!(
+        !env::var("CI").is_ok_and(|value| value == "true"),
+        "with CI=true, no test is skipped, but {why}"
+    );
+    let line = format!("SKIPPED {}: {why}\n", thread::current().name().unwrap_or("a test"));
+    if REPORTED.lock().unwrap().insert(line.clone()) {
+        // The output of `eprintln!` would be shown only if the test failed.
+        let _closed = io::stderr().write_all(line.as_bytes());
+    }
+}
+
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Returns the program of the released commit, which `.ci/build-release` builds. Calls [`skip`] if it is missing.
+pub fn released_program() -> Option<PathBuf> {
+    let path = env::var("LICTOR_PREVIOUS").unwrap_or("target/previous/lictor".into());
+    has(&path).then(|| repository().join(path))
+}
