@@ -174,7 +174,7 @@ impl Zone {
         Found::NoSuchName
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, fuzzing))]
     pub fn nodes(&self) -> impl Iterator<Item = (&[u8], &Node)> {
         self.nodes.iter().map(|(key, node)| (&**key, node))
     }

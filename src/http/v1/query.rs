@@ -204,7 +204,7 @@ struct DecodedQuery {
 }
 
 /// Decodes and validates a prepared query with this ID.
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
 pub fn definition(body: Object, id: Uuid) -> Result<Query, HttpError> {
     let query = validate(decode(body)?.0, id)?;
     check_template(&query).map(|()| query)
