@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::record::{Service, Text};
+use crate::syntax::decode::{Ignored, Malformed, Settings, from_body, keys};
 
 /// The `Proxy` object of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,20 +22,104 @@ pub struct Proxy {
 #[error("{} occurred:\n{}\n", count(.0.len()), .0.iter().map(|text| format!("\t* {text}\n")).collect::<String>())]
 pub struct InvalidMesh(Vec<String>);
 
-/// The keys of an upstream that must differ from those of other upstreams.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Upstream {
-    destination_type: String,
-    destination_name: String,
-    destination_peer: String,
-    datacenter: String,
-    local_bind_address: String,
-    local_bind_port: u16,
-    local_bind_socket_path: String,
+keys! {
+    /// The contents of a `Proxy` object. Empty texts and the port 0 mean that a key is not set.
+    #[derive(Clone, Debug, Serialize)]
+    pub(crate) struct ProxySettings {
+        envoy_extensions: Vec<EnvoyExtension> = "EnvoyExtensions|envoy_extensions*",
+        destination_service_name: String = "DestinationServiceName|destination_service_name",
+        destination_service_id: String = "DestinationServiceID|destination_service_id",
+        local_service_address: String = "LocalServiceAddress|local_service_address",
+        local_service_port: u16 = "LocalServicePort|local_service_port",
+        local_service_socket_path: String = "LocalServiceSocketPath|local_service_socket_path",
+        mode: String,
+        config: Settings,
+        upstreams: Vec<Upstream> = "Upstreams*",
+        mesh_gateway: MeshGateway = "MeshGateway|mesh_gateway",
+        expose: Expose,
+        transparent_proxy: TransparentProxy = "TransparentProxy|transparent_proxy",
+        access_logs: AccessLogs = "AccessLogs|access_logs",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    #[derive(Clone, Debug, Serialize)]
+    pub(crate) struct EnvoyExtension {
+        name: String,
+        required: bool,
+        arguments: Settings,
+        consul_version: String = "ConsulVersion|consul_version",
+        envoy_version: String = "EnvoyVersion|envoy_version",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    /// A service or a prepared query that the proxy offers at a local address.
+    #[derive(Clone, Debug, Serialize)]
+    pub(crate) struct Upstream {
+        destination_type: String = "DestinationType|destination_type",
+        destination_name: String = "DestinationName|destination_name",
+        /// Only set in files, whose reader accepts nothing but the default namespace. It is not stored.
+        destination_namespace: String = ";destination_namespace",
+        /// Only set in files, whose reader accepts nothing but the default partition. It is not stored.
+        destination_partition: String = ";destination_partition",
+        destination_peer: String = "DestinationPeer|destination_peer",
+        datacenter: String,
+        local_bind_address: String = "LocalBindAddress|local_bind_address",
+        local_bind_port: u16 = "LocalBindPort|local_bind_port",
+        local_bind_socket_path: String = "LocalBindSocketPath|local_bind_socket_path",
+        local_bind_socket_mode: String = "LocalBindSocketMode|local_bind_socket_mode",
+        config: Settings,
+        mesh_gateway: MeshGateway = "MeshGateway|mesh_gateway",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    #[derive(Clone, Debug, Serialize)]
+    pub(crate) struct MeshGateway { mode: String, _enterprise: Ignored = "$enterprise" }
+
+    /// The paths that can be reached without mutual TLS.
+    #[derive(Clone, Debug, Serialize)]
+    pub(crate) struct Expose {
+        checks: bool,
+        paths: Vec<ExposedPath> = "Paths*",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    #[derive(Clone, Debug, Serialize)]
+    pub(crate) struct ExposedPath {
+        listener_port: u16 = "ListenerPort|listener_port",
+        path: String,
+        local_path_port: u16 = "LocalPathPort|local_path_port",
+        protocol: String,
+        parsed_from_check: bool = "ParsedFromCheck|parsed_from_check",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    #[derive(Clone, Debug, Serialize)]
+    pub(crate) struct TransparentProxy {
+        outbound_listener_port: u16 = "OutboundListenerPort|outbound_listener_port",
+        dialed_directly: bool = "DialedDirectly|dialed_directly",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    #[derive(Clone, Debug, Serialize)]
+    pub(crate) struct AccessLogs {
+        enabled: bool,
+        disable_listener_logs: bool = "DisableListenerLogs|disable_listener_logs",
+        r#type: String,
+        path: String,
+        json_format: String = "JSONFormat|json_format",
+        text_format: String = "TextFormat|text_format",
+        _enterprise: Ignored = "$enterprise",
+    }
 }
 
 const PROXY: &str = "connect-proxy";
+
+impl Proxy {
+    /// Decodes the stored JSON.
+    pub(crate) fn settings(&self) -> Result<ProxySettings, Malformed> {
+        from_body(self.json.as_bytes())
+    }
+}
 
 impl Service {
     /// Returns the name of the service for which this instance accepts mesh connections: its own if it is
@@ -71,7 +156,7 @@ pub fn check_mesh(service: &Service) -> Result<(), InvalidMesh> {
         faults.push("A Proxy cannot also be Connect Native, only typical services".into());
     }
     if is_proxy && let Some(proxy) = &service.proxy {
-        faults.extend(check_upstreams(&proxy.json));
+        faults.extend(check_upstreams(proxy.settings().unwrap_or_default().upstreams));
     }
     if !is_proxy && service.connect_native && !has_port {
         faults.push("Port or SocketPath must be set for a Connect native service.".into());
@@ -80,14 +165,8 @@ pub fn check_mesh(service: &Service) -> Result<(), InvalidMesh> {
 }
 
 /// Returns a fault for each upstream that has no destination, or the destination or local address of an earlier one.
-fn check_upstreams(proxy: &str) -> Vec<String> {
-    #[derive(Default, Deserialize)]
-    #[serde(default, rename_all = "PascalCase")]
-    struct Upstreams {
-        upstreams: Vec<Upstream>,
-    }
+fn check_upstreams(upstreams: Vec<Upstream>) -> Vec<String> {
     let (mut destinations, mut addresses, mut faults) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-    let upstreams = serde_json::from_str::<Upstreams>(proxy).unwrap_or_default().upstreams;
     for (at, upstream) in upstreams.into_iter().enumerate() {
         let Upstream { destination_type, destination_name, destination_peer, datacenter, .. } = &upstream;
         if destination_name.is_empty() {

@@ -3,7 +3,7 @@
 mod alias;
 mod counters;
 mod definition;
-mod duration;
+mod keys;
 mod output;
 mod probe;
 mod runner;
@@ -12,15 +12,16 @@ mod verdict;
 
 use crate::catalog::{Check, Text};
 
+pub use crate::syntax::{DurationText, format_duration, parse_duration};
 pub use counters::Counters;
 pub use definition::{Alias, Definition, Kind, ServiceDefinition, Thresholds, Tls};
-pub use duration::{format_duration, parse_duration};
+pub(crate) use keys::{CheckKeys, ServiceKeys};
 pub use output::cut_output;
 #[cfg(any(test, fuzzing))]
 pub use probe::fuzz;
 pub use probe::{HttpProbe, Trust, run_command};
 pub use runner::{CheckUpdate, Runner, Settings};
-pub use spec::{CheckSpec, DurationText, Invalid, ServiceSpec};
+pub use spec::{CheckSpec, Invalid, ServiceSpec};
 pub use verdict::Verdict;
 
 /// ID of the check that puts a node into maintenance mode. DNS responses then leave out all its instances.

@@ -8,7 +8,10 @@ use std::{sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{Alias, Definition, Kind, ServiceDefinition, Thresholds, Tls};
-use crate::catalog::{InvalidMeta, Secret, Service, ServiceAddress, Status, Text, Weights, check_meta};
+use crate::{
+    catalog::{InvalidMeta, Secret, Service, ServiceAddress, Status, Text, Weights, check_meta},
+    syntax::DurationText,
+};
 
 /// A check definition as written in a file or an HTTP request. Durations are already parsed.
 ///
@@ -51,14 +54,6 @@ pub struct CheckSpec {
     pub failures_before_critical: Option<i64>,
     pub deregister_critical_service_after: Option<DurationText>,
     pub output_max_size: Option<i64>,
-}
-
-/// A duration in nanoseconds, which may be negative, and the text it was parsed from. The catalog shows the
-/// text.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DurationText {
-    pub nanos: i64,
-    pub text: String,
 }
 
 /// A service definition as written in a file or an HTTP request.

@@ -1,14 +1,12 @@
 //! Reads the definitions of services and checks from configuration files.
 
-use std::{collections::BTreeMap, sync::Arc};
-
-use ahash::AHashSet;
+use ahash::{AHashMap, AHashSet};
 
 use crate::{
-    catalog::{Proxy, Secret, check_mesh},
-    check::{CheckSpec, Definition, Invalid, ServiceDefinition, ServiceSpec},
-    http::{self, Json, Shape, decode_proxy},
-    syntax::{Kind, Member, SourceLocation, Value},
+    catalog::{ProxySettings, Secret, check_mesh},
+    check::{CheckKeys, CheckSpec, Definition, Invalid, ServiceDefinition, ServiceKeys, ServiceSpec},
+    http::stored_proxy,
+    syntax::{Kind, Member, SourceLocation},
 };
 
 use super::reader::{Diagnostics, Fields};
@@ -106,32 +104,18 @@ fn read_service(mut fields: Fields) -> Option<(ServiceDefinition, Vec<SourceLoca
     let checks = both(&mut fields, "checks", "check");
     let (check_paths, check_locations): (Vec<String>, Vec<SourceLocation>) =
         checks.iter().map(|check| (check.path.clone(), check.location.clone())).unzip();
-    let spec = ServiceSpec {
-        id: fields.text("id"),
-        name: fields.text("name"),
-        tags: fields.texts("tags"),
-        address: fields.text("address"),
-        port: fields.int("port"),
-        socket_path: fields.text("socket_path"),
-        tagged_addresses: read_tagged_addresses(&mut fields),
-        meta: fields.text_map("meta"),
-        weights: fields.block("weights").map(|mut weights| {
-            let pair = (weights.int("passing"), weights.int("warning"));
-            weights.finish();
-            pair
-        }),
-        enable_tag_override: fields.bool("enable_tag_override"),
-        token: fields.text("token").map(|token| Secret(token.into())),
-        kind: fields.text("kind"),
-        checks: checks.into_iter().filter_map(read_check).collect(),
-    };
+    let checks = checks.into_iter().filter_map(read_check).collect();
+    let (name, token) = (fields.text("name"), read_token(&mut fields));
     let path = fields.path.clone();
     if fields.take("locality").is_some() {
         fields.warn("locality", format!("{path}.locality is accepted and has no effect"));
     }
-    let proxy = read_proxy(&mut fields);
     let connect_native = read_connect(&mut fields);
-    fields.finish();
+    let (spec, proxy) = fields.decode_rest::<ServiceKeys>().split();
+    let spec = ServiceSpec { name, token, checks, meta: spec.meta.map(merge), ..spec };
+    if let Some(key) = proxy.as_ref().and_then(enterprise_key) {
+        fields.error("proxy", format!("{path}.proxy: unknown field {key:?}"));
+    }
     if diagnostics.error_count() > errors_before {
         return None;
     }
@@ -157,7 +141,8 @@ fn read_service(mut fields: Fields) -> Option<(ServiceDefinition, Vec<SourceLoca
             return None;
         }
     };
-    (definition.service.proxy, definition.service.connect_native) = (proxy, connect_native);
+    (definition.service.proxy, definition.service.connect_native) =
+        (proxy.and_then(stored_proxy), connect_native);
     if let Err(error) = check_mesh(&definition.service) {
         let text = format!("{path}: service {name:?}: {}", error.to_string().trim_end());
         diagnostics.error(location, text);
@@ -166,38 +151,26 @@ fn read_service(mut fields: Fields) -> Option<(ServiceDefinition, Vec<SourceLoca
     Some((definition, check_locations))
 }
 
-fn read_proxy(fields: &mut Fields) -> Option<Arc<Proxy>> {
-    let proxy = read_keys(fields.block("proxy")?, http::PROXY);
-    decode_proxy(proxy.into()).unwrap_or_else(|error| {
-        let reason = error.0.trim_start_matches("json: ");
-        fields.invalid("proxy", format!("{}: {reason}", fields.path("proxy")))
-    })
+fn read_token(fields: &mut Fields) -> Option<Secret> {
+    fields.text("token").map(|token| Secret(token.into()))
 }
 
-/// Converts the `proxy` block, or a block in it, to the JSON members that the HTTP API expects.
-fn read_keys(mut fields: Fields, keys: &[http::Key]) -> Vec<(String, Json)> {
-    let mut members = Vec::new();
-    for (key, shape) in keys {
-        let key = key.rsplit('|').next().unwrap_or(key).to_lowercase();
-        let value = match shape {
-            Shape::Text | Shape::TextAlways | Shape::TextOr(_) | Shape::TextDefault => {
-                fields.text(&key).map(Json::Text)
-            }
-            Shape::Flag => fields.bool(&key).map(Json::Bool),
-            Shape::Port => fields.count(&key, u16::MAX).map(Json::Int),
-            Shape::Object(keys) | Shape::ObjectAlways(keys) => {
-                fields.block(&key).map(|block| Json::Object(read_keys(block, keys)))
-            }
-            Shape::Objects(keys) => {
-                let blocks = fields.blocks(&key).into_iter();
-                Some(Json::List(blocks.map(|block| Json::Object(read_keys(block, keys))).collect()))
-            }
-            Shape::Settings => fields.block(&key).and(fields.peek(&key)).map(to_json),
-        };
-        members.extend(value.map(|value| (key, value)));
-    }
-    fields.finish();
-    members
+/// Leaves one pair for each key: its last value, at its first position.
+fn merge(mut pairs: Vec<(String, String)>) -> Vec<(String, String)> {
+    let mut last: AHashMap<String, String> = pairs.iter().cloned().collect();
+    pairs.retain_mut(|(key, value)| last.remove(key).map(|last| *value = last).is_some());
+    pairs
+}
+
+/// Returns the first key of an upstream that names another namespace or partition than the default one.
+fn enterprise_key(proxy: &ProxySettings) -> Option<&'static str> {
+    let mut names = proxy.upstreams.iter().flat_map(|it| {
+        [
+            ("destination_namespace", &it.destination_namespace),
+            ("destination_partition", &it.destination_partition),
+        ]
+    });
+    names.find(|(_, name)| !name.is_empty() && !name.eq_ignore_ascii_case("default")).map(|(key, _)| key)
 }
 
 /// Returns whether the service accepts mesh connections itself.
@@ -215,46 +188,6 @@ fn read_connect(fields: &mut Fields) -> bool {
     is_native
 }
 
-/// Converts a value to JSON. Blocks that are repeated under the same key become a list.
-fn to_json(value: &Value) -> Json {
-    match &value.kind {
-        Kind::Object(members) => {
-            let mut values: BTreeMap<&String, Vec<Json>> = BTreeMap::new();
-            for Member { key, value } in members {
-                values.entry(key).or_default().push(to_json(value));
-            }
-            let pairs = values.into_iter().map(|(key, mut values)| {
-                let value = if values.len() == 1 { values.remove(0) } else { Json::List(values) };
-                (key.clone(), value)
-            });
-            Json::Object(pairs.collect())
-        }
-        Kind::List(values) => Json::List(values.iter().map(to_json).collect()),
-        Kind::Text(text) => Json::Text(text.clone()),
-        Kind::Int(number) => Json::Int(*number),
-        Kind::Float(number) => Json::Float(*number),
-        Kind::Bool(flag) => Json::Bool(*flag),
-        Kind::Null => Json::Null,
-    }
-}
-
-/// Reads the addresses for special purposes, such as `lan` and `wan`, with their ports.
-fn read_tagged_addresses(fields: &mut Fields) -> Option<Vec<(String, String, i64)>> {
-    let path = fields.path("tagged_addresses");
-    let value = fields.take("tagged_addresses")?;
-    let Kind::Object(members) = &value.kind else {
-        return fields.diagnostics.wrong_type(&path, "map", value);
-    };
-    let addresses = members.iter().filter_map(|Member { key, value }| {
-        let mut block = fields.nested(format!("{path}.{key}"), value)?;
-        let address = block.text("address").unwrap_or_default();
-        let port = block.int("port").unwrap_or(0);
-        block.finish();
-        Some((key.clone(), address, port))
-    });
-    Some(addresses.collect())
-}
-
 /// Reads a check that belongs to the node, or to a service by `service_id`.
 fn read_node_check(fields: Fields) -> Option<Definition> {
     let (diagnostics, path, location) = (fields.diagnostics, fields.path.clone(), fields.location.clone());
@@ -269,57 +202,9 @@ fn read_check(mut fields: Fields) -> Option<CheckSpec> {
     let diagnostics = fields.diagnostics;
     let errors_before = diagnostics.error_count();
     CHECK_ALIASES.iter().for_each(|(alias, key)| fields.alias(alias, key));
-    let spec = CheckSpec {
-        id: fields.text("id"),
-        name: fields.text("name"),
-        notes: fields.text("notes"),
-        status: fields.text("status"),
-        service_id: fields.text("service_id"),
-        token: fields.text("token").map(|token| Secret(token.into())),
-        args: fields.texts("args"),
-        shell: fields.text("shell"),
-        docker_container_id: fields.text("docker_container_id"),
-        http: fields.text("http"),
-        method: fields.text("method"),
-        header: read_header(&mut fields),
-        body: fields.text("body"),
-        disable_redirects: fields.bool("disable_redirects"),
-        tcp: fields.text("tcp"),
-        tcp_use_tls: fields.bool("tcp_use_tls"),
-        udp: fields.text("udp"),
-        grpc: fields.text("grpc"),
-        grpc_use_tls: fields.bool("grpc_use_tls"),
-        h2ping: fields.text("h2ping"),
-        h2ping_use_tls: fields.bool("h2ping_use_tls"),
-        alias_node: fields.text("alias_node"),
-        alias_service: fields.text("alias_service"),
-        os_service: fields.text("os_service"),
-        ttl: fields.duration_text("ttl"),
-        interval: fields.duration_text("interval"),
-        timeout: fields.duration_text("timeout"),
-        tls_server_name: fields.text("tls_server_name"),
-        tls_skip_verify: fields.bool("tls_skip_verify"),
-        success_before_passing: fields.int("success_before_passing"),
-        failures_before_warning: fields.int("failures_before_warning"),
-        failures_before_critical: fields.int("failures_before_critical"),
-        deregister_critical_service_after: fields.duration_text("deregister_critical_service_after"),
-        output_max_size: fields.int("output_max_size"),
-    };
-    fields.finish();
+    let (id, token) = (fields.text("id"), read_token(&mut fields));
+    let spec = CheckSpec { id, token, ..fields.decode_rest::<CheckKeys>().spec };
     (diagnostics.error_count() == errors_before).then_some(spec)
-}
-
-/// Reads HTTP headers. Each has a list of values.
-pub fn read_header(fields: &mut Fields) -> Option<Vec<(String, Vec<String>)>> {
-    let path = fields.path("header");
-    let value = fields.take("header")?;
-    let diagnostics = fields.diagnostics;
-    let Kind::Object(members) = &value.kind else { return diagnostics.wrong_type(&path, "map", value) };
-    let headers = members.iter().map(|Member { key, value }| {
-        let texts = diagnostics.texts(&format!("{path}[{key}]"), value)?;
-        Some((key.clone(), texts.into_iter().map(|(text, _)| text).collect()))
-    });
-    headers.collect::<Vec<_>>().into_iter().collect()
 }
 
 /// Warns if a service cannot be found over DNS by this name. It is registered nevertheless.

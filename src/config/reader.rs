@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::{cell::RefCell, ops::RangeInclusive, time::Duration};
 
 use ahash::AHashMap;
+use serde::de::DeserializeOwned;
 
-use crate::{
-    check::{DurationText, parse_duration},
-    suggest::nearest,
-    syntax::{Diagnostic, Kind, Member, SourceLocation, Value},
+use crate::syntax::{
+    Diagnostic, DurationText, Kind, Member, SourceLocation, Value,
+    decode::{Decoder, Source, unknown_key},
 };
 
 /// Errors and warnings that were found so far. All readers share it.
@@ -119,9 +119,14 @@ impl<'a> Fields<'a> {
         values
     }
 
-    pub fn text(&mut self, key: &str) -> Option<String> {
+    /// Decodes the last value of a key. Returns `None` if it is missing or invalid.
+    pub fn decode<T: DeserializeOwned>(&mut self, key: &str) -> Option<T> {
         let value = self.take(key)?;
-        self.diagnostics.text(&self.path(key), value)
+        self.diagnostics.decode(&self.path(key), value)
+    }
+
+    pub fn text(&mut self, key: &str) -> Option<String> {
+        self.decode(key)
     }
 
     /// Returns a string. An empty one counts as unset.
@@ -140,30 +145,16 @@ impl<'a> Fields<'a> {
     }
 
     pub fn bool(&mut self, key: &str) -> Option<bool> {
-        let value = self.take(key)?;
-        match value.kind {
-            Kind::Bool(word) => Some(word),
-            _ => self.diagnostics.wrong_type(&self.path(key), "bool", value),
-        }
+        self.decode(key)
     }
 
     /// Returns an integer. Fractions are cut off.
     pub fn int(&mut self, key: &str) -> Option<i64> {
-        let value = self.take(key)?;
-        match value.kind {
-            Kind::Int(number) => Some(number),
-            Kind::Float(number) => Some(number as i64),
-            _ => self.diagnostics.wrong_type(&self.path(key), "int", value),
-        }
+        self.decode(key)
     }
 
     pub fn float(&mut self, key: &str) -> Option<f64> {
-        let value = self.take(key)?;
-        match value.kind {
-            Kind::Int(number) => Some(number as f64),
-            Kind::Float(number) => Some(number),
-            _ => self.diagnostics.wrong_type(&self.path(key), "float64", value),
-        }
+        self.decode(key)
     }
 
     /// Returns an integer from 0 to `max`.
@@ -219,8 +210,9 @@ impl<'a> Fields<'a> {
 
     /// Returns a map of durations, without the invalid ones.
     pub fn durations(&mut self, key: &str) -> Option<Vec<(String, Duration)>> {
-        let durations = self.map(key)?.into_iter().filter_map(|(name, text)| {
-            let duration = self.diagnostics.duration(&format!("{}[{name:?}]", self.path(key)), text)?;
+        let durations = self.map(key)?.into_iter().filter_map(|(name, (text, location))| {
+            let value = Value { kind: Kind::Text(text), location };
+            let duration = self.diagnostics.decode(&format!("{}[{name:?}]", self.path(key)), &value)?;
             Some((name, to_duration(duration)))
         });
         Some(durations.collect())
@@ -228,10 +220,7 @@ impl<'a> Fields<'a> {
 
     /// Returns a duration with its text.
     pub fn duration_text(&mut self, key: &str) -> Option<DurationText> {
-        let value = self.take(key)?;
-        let path = self.path(key);
-        let text = self.diagnostics.text(&path, value)?;
-        self.diagnostics.duration(&path, (text, value.location.clone()))
+        self.decode(key)
     }
 
     pub fn texts(&mut self, key: &str) -> Option<Vec<String>> {
@@ -241,7 +230,14 @@ impl<'a> Fields<'a> {
     /// Returns a list of strings, each with its position. Other values are reported and left out.
     pub fn located_texts(&mut self, key: &str) -> Option<Vec<LocatedText>> {
         let value = self.take(key)?;
-        self.diagnostics.texts(&self.path(key), value)
+        let path = self.path(key);
+        let Kind::List(values) = &value.kind else {
+            return self.diagnostics.wrong_type(&path, "list", value);
+        };
+        let texts = values.iter().enumerate().filter_map(|(at, value)| {
+            Some((self.diagnostics.decode(&format!("{path}[{at}]"), value)?, value.location.clone()))
+        });
+        Some(texts.collect())
     }
 
     /// Returns a map of strings. If the key is repeated, the maps are merged.
@@ -255,7 +251,7 @@ impl<'a> Fields<'a> {
                 continue;
             };
             for Member { key, value } in members {
-                let Some(text) = self.diagnostics.text(&format!("{path}[{key}]"), value) else { continue };
+                let Some(text) = self.diagnostics.decode(&format!("{path}[{key}]"), value) else { continue };
                 let pair = (key.clone(), (text, value.location.clone()));
                 match at.get(key).and_then(|at: &usize| pairs.get_mut(*at)) {
                     Some(earlier) => *earlier = pair,
@@ -325,15 +321,25 @@ impl<'a> Fields<'a> {
 
     /// Reports every key that no reader requested, with the most similar known key of this block.
     pub fn finish(self) {
-        for (at, (_, member)) in self.members.iter().enumerate() {
-            if !self.taken[at] {
-                let mut text = format!("invalid config key {}", self.path(&member.key));
-                if let Some(known) = nearest(&member.key, self.known.iter().map(String::as_str)) {
-                    text.push_str(&format!("; did you mean {known}?"));
-                }
-                self.diagnostics.error(member.value.location.clone(), text);
-            }
+        for (key, value) in self.rest() {
+            self.diagnostics.error(value.location.clone(), unknown_key(&self.path, key, &self.known));
         }
+    }
+
+    /// Decodes the keys that no reader requested, instead of [`Fields::finish`]. Invalid values are reported, and
+    /// replaced by default values.
+    pub fn decode_rest<T: DeserializeOwned + Default>(&self) -> T {
+        let (decoder, place) = (self.diagnostics.decoder(), (&*self.path, &self.location));
+        decoder.decode_rest(place, self.rest(), self.known.clone()).unwrap_or_default()
+    }
+
+    /// Returns the members that no reader requested. Their keys are spelled as in the file, unless they are aliases.
+    fn rest(&self) -> Vec<(&str, &'a Value)> {
+        let rest = self.members.iter().zip(&self.taken).filter(|(_, taken)| !**taken);
+        let members = rest.map(|((name, member), _)| {
+            (if member.key.to_lowercase() == *name { &*member.key } else { &**name }, &member.value)
+        });
+        members.collect()
     }
 }
 
@@ -360,37 +366,18 @@ impl Diagnostics {
     }
 
     pub fn wrong_type<T>(&self, path: &str, expected: &str, found: &Value) -> Option<T> {
-        let (type_name, shown) = (found.type_name(), found.display_short());
-        let text = format!(
-            "'{path}' expected type '{expected}', got unconvertible type '{type_name}', value: '{shown}'"
-        );
-        self.error(found.location.clone(), text);
+        self.error(found.location.clone(), found.wrong_type(path, expected));
         None
     }
 
-    pub fn text(&self, path: &str, value: &Value) -> Option<String> {
-        match &value.kind {
-            Kind::Text(text) => Some(text.clone()),
-            _ => self.wrong_type(path, "string", value),
-        }
+    /// Decodes a value. Returns `None` if that reports an error.
+    fn decode<T: DeserializeOwned>(&self, path: &str, value: &Value) -> Option<T> {
+        let errors_before = self.error_count();
+        self.decoder().decode(path, value).ok().filter(|_| self.error_count() == errors_before)
     }
 
-    pub fn texts(&self, path: &str, value: &Value) -> Option<Vec<LocatedText>> {
-        let Kind::List(values) = &value.kind else {
-            let type_name = value.type_name();
-            let text = format!("'{path}': source data must be an array or slice, got {type_name}");
-            self.error(value.location.clone(), text);
-            return None;
-        };
-        let texts = values.iter().enumerate().filter_map(|(at, value)| {
-            Some((self.text(&format!("{path}[{at}]"), value)?, value.location.clone()))
-        });
-        Some(texts.collect())
-    }
-
-    fn duration(&self, path: &str, (text, location): LocatedText) -> Option<DurationText> {
-        let report = |error| self.error(location, format!("{path}: invalid duration: {text:?}: {error}"));
-        parse_duration(&text).map_err(report).ok()
+    fn decoder(&self) -> Decoder<'_> {
+        Decoder { source: Source::File(&self.errors), is_weak: false }
     }
 }
 

@@ -267,7 +267,7 @@ fn is_security_setting(path: &str, value: &Kind) -> bool {
         Kind::Bool(word) => *word,
         Kind::List(values) => !values.is_empty(),
         Kind::Null => false,
-        Kind::Int(_) | Kind::Float(_) | Kind::Object(_) => true,
+        Kind::Int(_) | Kind::Large(_) | Kind::Float(_) | Kind::Object(_) => true,
     };
     is_set && matches!(path, "auto_encrypt.tls" | "auto_encrypt.allow_tls" | "auto_config.enabled")
 }

@@ -4,8 +4,11 @@ use std::{fmt, time::Duration};
 
 use url::Url;
 
-use super::{Config, definitions::read_header, reader::Fields};
-use crate::{catalog::Secret, syntax::Kind};
+use super::{Config, reader::Fields};
+use crate::{
+    catalog::Secret,
+    syntax::{Kind, decode::Pairs},
+};
 
 /// One of the `watches`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -234,7 +237,7 @@ fn read_http(mut block: Fields) -> Option<Handler> {
     let handler = Handler::Http {
         url,
         method: block.non_empty_text("method").unwrap_or_else(|| "POST".into()),
-        header: read_header(&mut block).unwrap_or_default(),
+        header: block.decode::<Pairs<_>>("header").unwrap_or_default().0,
         timeout: block.duration("timeout").filter(|timeout| !timeout.is_zero()).unwrap_or(HTTP_TIMEOUT),
         skip_verify: block.bool("tls_skip_verify").unwrap_or(false),
     };

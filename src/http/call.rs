@@ -13,13 +13,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    agent::Agent,
-    encode::Json,
-    json::{Malformed, Object},
-    query::Query,
-    reply::HttpError,
-    request_body::RequestBody,
-    settings::Settings,
+    agent::Agent, encode::Json, query::Query, reply::HttpError, request_body::RequestBody, settings::Settings,
 };
 use crate::{
     auth::LoginKeys,
@@ -30,7 +24,10 @@ use crate::{
     filter::{Filter, Shape},
     local::Registrations,
     rpc::FailoverQuery,
-    syntax::parse_flag,
+    syntax::{
+        decode::{Malformed, Object},
+        parse_flag,
+    },
 };
 
 /// The state that all handlers share.

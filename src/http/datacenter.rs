@@ -30,7 +30,7 @@ pub fn other_datacenter(route: &Route, call: &Call, sender: Sender) -> Option<Te
     let cluster = &call.api.cluster;
     let is_server = cluster.datacenters().is_some();
     // The handler reports a malformed body.
-    let in_body = || is_server.then(|| call.body().ok()).flatten()?.text("Datacenter").ok()?.map(Text::from);
+    let in_body = || is_server.then(|| call.body().ok()).flatten()?.get::<Text>("Datacenter").ok()?;
     let primary_if = |is_wanted: bool| {
         (is_server && is_wanted).then(|| cluster.token_resolver().primary_datacenter().clone())
     };
@@ -56,7 +56,7 @@ pub fn has_tokens(call: &Call) -> bool {
 /// Returns whether a request creates, changes, clones or deletes a token that is valid in all datacenters.
 fn writes_global_token(call: &Call, sender: Sender) -> bool {
     if call.rest.is_empty() {
-        let is_local = call.body().ok().map(|mut body| body.flag("Local").ok().flatten().unwrap_or(false));
+        let is_local = call.body().ok().map(|body| body.get("Local").ok().flatten().unwrap_or(false));
         // The handler reports a malformed body.
         return is_local == Some(false);
     }

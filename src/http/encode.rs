@@ -32,6 +32,10 @@ impl Json {
         self.bytes
     }
 
+    pub fn into_text(self) -> Text {
+        String::from_utf8_lossy(&self.bytes).as_ref().into()
+    }
+
     pub fn object(&mut self, fill: impl FnOnce(&mut Self)) {
         self.within(b'{', b'}', fill);
     }
@@ -132,7 +136,7 @@ impl Json {
         }
     }
 
-    fn text_unless_empty(&mut self, key: &str, text: &str) {
+    pub fn text_unless_empty(&mut self, key: &str, text: &str) {
         if !text.is_empty() {
             self.key(key).text(text);
         }

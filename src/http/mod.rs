@@ -7,7 +7,7 @@
 //! - `router`, `route_table`, `route`, `access`: routes with their rights; access rules and rate limits
 //! - `rights`: tokens, and the rights that requests need
 //! - `v1`: handlers, one file per API group
-//! - `json`, `query`, `filter`: request bodies, query parameters and filter expressions
+//! - `query`, `filter`: query parameters and filter expressions
 //! - `blocking_query`: waits for changes of the catalog
 //! - `encode`, `instance_list`, `reply`: JSON, cached JSON and status codes
 //! - `dns_query`: DNS over HTTPS
@@ -29,7 +29,7 @@ mod filter;
 mod forward;
 mod grpc;
 mod instance_list;
-pub(crate) mod json;
+mod json;
 mod page;
 mod proxy;
 mod query;
@@ -58,6 +58,7 @@ pub use forward::ForwardHandler;
 pub use grpc::GrpcServer;
 pub use json::Json;
 pub use page::{PATH as PAGE_PATH, PageFiles};
+pub(crate) use proxy::stored_proxy;
 pub use proxy::{Key, PROXY, Shape, decode_proxy};
 pub use serve::{BindError, Server, UnixError};
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};

@@ -1,12 +1,14 @@
-//! The `Proxy` and `Connect` objects of a registration: which keys they have, and how they are returned.
+//! Writes the `Proxy` object of a registration in the form in which it is stored and returned.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use super::{
-    encode,
-    json::{Json, Malformed, Object},
+use serde_json::Value;
+
+use super::encode::{Json, NO_PROXY};
+use crate::{
+    catalog::{Proxy, ProxySettings, Text},
+    syntax::decode::{Malformed, Object, Settings},
 };
-use crate::catalog::{Proxy, Text};
 
 /// A key of the `Proxy` object and its value. The key is written `Name|alias`, where the alias is its name in files.
 /// Keys without an alias have the same name in files.
@@ -32,6 +34,7 @@ pub enum Shape {
     Settings,
 }
 
+/// The keys in the order of responses. The fields of `ProxySettings` have the names that the keys have in files.
 pub const PROXY: &[Key] = &[
     ("EnvoyExtensions|envoy_extensions", Shape::Objects(ENVOY_EXTENSION)),
     ("DestinationServiceName|destination_service_name", Shape::Text),
@@ -97,118 +100,78 @@ const ACCESS_LOGS: &[Key] = &[
     ("TextFormat|text_format", Shape::Text),
 ];
 
-/// Error for a registration that requests a sidecar proxy.
-const SIDECAR: &str = "Connect.SidecarService is not supported: this agent does not create sidecar proxies. Remove it, and register the proxy as a service of its own, with Kind \"connect-proxy\" and Proxy.DestinationServiceName";
-
-/// Reads `Proxy` and `Connect.Native` from the definition of a service.
-///
-/// # Errors
-/// Names a key that is unknown or has a value of another type, and `SidecarService` if it is present.
-pub fn decode_mesh(body: &mut Object) -> Result<(Option<Arc<Proxy>>, bool), Malformed> {
-    let mut is_native = false;
-    if let Some(mut connect) = body.object("Connect")? {
-        is_native = connect.flag("Native")?.unwrap_or(false);
-        if connect.object("SidecarService|sidecar_service")?.is_some() {
-            return Err(Malformed(SIDECAR.into()));
-        }
-        connect.finish()?;
-    }
-    let proxy = body.object("Proxy")?.map(decode_proxy).transpose()?;
-    Ok((proxy.flatten(), is_native))
-}
-
 /// Reads a `Proxy` object. If it has default values only, the result is `None`.
 ///
 /// # Errors
 /// Names a key that is unknown or has a value of another type.
 pub fn decode_proxy(proxy: Object) -> Result<Option<Arc<Proxy>>, Malformed> {
-    let proxy = canonical(proxy, PROXY)?;
-    let destination = proxy.iter().find_map(|(key, value)| match value {
-        Json::Text(name) if key == "DestinationServiceName" => Some(name.as_str().into()),
-        _ => None,
-    });
-    let mut json = encode::Json::default();
-    write(&mut json, &Json::Object(proxy));
-    let json = String::from_utf8_lossy(&json.into_bytes()).as_ref().into();
-    let proxy = Proxy { destination: destination.unwrap_or_default(), json };
-    Ok((*proxy.json != *encode::NO_PROXY).then(|| Arc::new(proxy)))
+    proxy.decode().map(stored_proxy)
+}
+
+/// Returns the stored form of a proxy, or `None` if it has default values only.
+pub(crate) fn stored_proxy(settings: ProxySettings) -> Option<Arc<Proxy>> {
+    let fields = serde_json::to_value(&settings).expect("all keys of maps are texts");
+    let mut json = Json::default();
+    write_object(&mut json, &fields, PROXY);
+    let proxy = Proxy { destination: settings.destination_service_name.into(), json: json.into_text() };
+    (*proxy.json != *NO_PROXY).then(|| Arc::new(proxy))
 }
 
 /// Returns settings as JSON with sorted keys, so that equal settings have equal text.
-pub fn settings_text(settings: Vec<(String, Json)>) -> Text {
-    let mut json = encode::Json::default();
-    write(&mut json, &sorted(Json::Object(settings)));
-    String::from_utf8_lossy(&json.into_bytes()).as_ref().into()
-}
-
-/// Returns the members of an object in the order and spelling of `keys`, without those that are empty.
-fn canonical(mut body: Object, keys: &[Key]) -> Result<Vec<(String, Json)>, Malformed> {
-    let object = |body, keys| canonical(body, keys).map(Json::Object);
-    let mut members = Vec::new();
-    for (key, shape) in keys {
-        let value = match shape {
-            Shape::Text => body.text(key)?.map(Json::Text),
-            Shape::TextAlways => Some(Json::Text(body.text(key)?.unwrap_or_default())),
-            Shape::TextOr(default) => {
-                let given = body.text(key)?.filter(|text| !text.is_empty());
-                Some(Json::Text(given.unwrap_or_else(|| default.to_string())))
-            }
-            // `ignore_enterprise` below accepts the default, and `finish` rejects other names.
-            Shape::TextDefault => None,
-            Shape::Flag => body.flag(key)?.map(Json::Bool),
-            Shape::Port => body.port(key)?.map(|port| Json::Int(port.into())),
-            Shape::Object(keys) | Shape::ObjectAlways(keys) => {
-                Some(object(body.object(key)?.unwrap_or_default(), keys)?)
-            }
-            Shape::Objects(keys) => {
-                let objects = body.objects(key)?.unwrap_or_default().into_iter();
-                Some(Json::List(objects.map(|body| object(body, keys)).collect::<Result<_, _>>()?))
-            }
-            Shape::Settings => body.settings(key)?.map(|settings| sorted(Json::Object(settings))),
-        };
-        let is_always = matches!(shape, Shape::TextAlways | Shape::TextOr(_) | Shape::ObjectAlways(_));
-        let name = key.split('|').next().unwrap_or(key);
-        members.extend(value.filter(|value| is_always || !is_empty(value)).map(|value| (name.into(), value)));
+pub(crate) fn settings_text(Settings(settings): &Settings) -> Text {
+    let mut json = Json::default();
+    if settings.is_null() {
+        json.raw("{}")
+    } else {
+        write(&mut json, settings)
     }
-    body.ignore_enterprise();
-    body.finish()?;
-    Ok(members)
+    json.into_text()
 }
 
-fn is_empty(value: &Json) -> bool {
-    match value {
-        Json::Null | Json::Bool(false) | Json::Int(0) => true,
-        Json::Text(text) => text.is_empty(),
-        Json::List(items) => items.is_empty(),
-        Json::Object(members) => members.is_empty(),
-        _ => false,
-    }
-}
-
-/// Sorts the keys of all objects within a value, so that equal settings have equal text. The last of two equal keys
-/// counts.
-fn sorted(value: Json) -> Json {
-    match value {
-        Json::List(items) => Json::List(items.into_iter().map(sorted).collect()),
-        Json::Object(members) => {
-            let members = members.into_iter().map(|(key, value)| (key, sorted(value)));
-            Json::Object(members.collect::<BTreeMap<_, _>>().into_iter().collect())
+/// Writes the fields of a struct in the order and spelling of `keys`, without those that are empty.
+fn write_object(json: &mut Json, fields: &Value, keys: &[Key]) {
+    json.object(|json| {
+        for (key, shape) in keys {
+            let (name, in_files) = key.split_once('|').unwrap_or((key, key));
+            let value = &fields[in_files.to_lowercase()];
+            match (shape, value) {
+                (Shape::TextDefault, _) => {}
+                (Shape::TextAlways, _) => write(json.key(name), value),
+                (Shape::TextOr(default), _) if is_empty(value) => json.key(name).text(default),
+                (Shape::Object(_), Value::Object(fields)) if fields.values().all(is_empty) => {}
+                (Shape::Object(keys) | Shape::ObjectAlways(keys), _) => {
+                    write_object(json.key(name), value, keys)
+                }
+                _ if is_empty(value) => {}
+                (Shape::Objects(keys), Value::Array(items)) => {
+                    json.key(name).list(|json| items.iter().for_each(|item| write_object(json, item, keys)));
+                }
+                _ => write(json.key(name), value),
+            }
         }
-        other => other,
+    });
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.is_empty(),
+        Value::Object(members) => members.is_empty(),
+        other => other.is_null() || other == false || other == 0 || other == "",
     }
 }
 
-/// Writes a value in the form of API responses.
-fn write(json: &mut encode::Json, value: &Json) {
+/// Writes a value in the form of API responses. The keys of objects are sorted.
+fn write(json: &mut Json, value: &Value) {
     match value {
-        Json::Null => json.null(),
-        Json::Bool(flag) => json.flag(*flag),
-        Json::Int(number) => json.number(*number),
-        Json::Large(number) => json.number(*number),
-        Json::Float(number) => json.float(*number),
-        Json::Text(text) => json.text(text),
-        Json::List(items) => json.list(|json| items.iter().for_each(|item| write(json, item))),
-        Json::Object(members) => {
+        Value::Null => json.null(),
+        Value::Bool(flag) => json.flag(*flag),
+        Value::Number(number) => match number.as_i128() {
+            Some(number) => json.number(number),
+            None => json.float(number.as_f64().unwrap_or_default()),
+        },
+        Value::String(text) => json.text(text),
+        Value::Array(items) => json.list(|json| items.iter().for_each(|item| write(json, item))),
+        Value::Object(members) => {
             json.object(|json| members.iter().for_each(|(key, value)| write(json.key(key), value)));
         }
     }

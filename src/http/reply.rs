@@ -19,7 +19,6 @@ use super::{
     agent::ByteStream,
     encode::Json,
     instance_list::{INLINE_GZIP_BYTES_MAX, List},
-    json::Malformed,
     response_body::ResponseBody,
 };
 use crate::{
@@ -27,6 +26,7 @@ use crate::{
     cluster::{Contact, WriteError},
     local::{ChangeError, Unknown},
     rpc::{Failure, HttpResponse, Pieces},
+    syntax::decode::Malformed,
     task::spawn_blocking,
 };
 

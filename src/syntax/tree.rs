@@ -17,6 +17,8 @@ pub enum Kind {
     List(Vec<Value>),
     Text(String),
     Int(i64),
+    /// An integer above `i64::MAX`. Only the body of a request can contain one.
+    Large(u64),
     Float(f64),
     Bool(bool),
     Null,
@@ -57,10 +59,31 @@ impl Value {
             Kind::Object(_) => "map",
             Kind::List(_) => "list",
             Kind::Text(_) => "string",
-            Kind::Int(_) => "int",
+            Kind::Int(_) | Kind::Large(_) => "int",
             Kind::Float(_) => "float64",
             Kind::Bool(_) => "bool",
             Kind::Null => "null",
+        }
+    }
+
+    /// Returns the name of the type in errors about the body of a request.
+    pub(crate) fn json_type_name(&self) -> &'static str {
+        match self.kind {
+            Kind::Object(_) => "object",
+            Kind::List(_) => "array",
+            Kind::Int(_) | Kind::Large(_) | Kind::Float(_) => "number",
+            _ => self.type_name(),
+        }
+    }
+
+    /// Returns the error for a value in a file that does not have the expected type.
+    pub(crate) fn wrong_type(&self, path: &str, expected: &str) -> String {
+        let (type_name, shown) = (self.type_name(), self.display_short());
+        match expected {
+            "list" => format!("'{path}': source data must be an array or slice, got {type_name}"),
+            _ => format!(
+                "'{path}' expected type '{expected}', got unconvertible type '{type_name}', value: '{shown}'"
+            ),
         }
     }
 
@@ -69,10 +92,18 @@ impl Value {
         match &self.kind {
             Kind::Text(text) => text.escape_debug().take(ERROR_CHARS_MAX).collect(),
             Kind::Int(number) => number.to_string(),
+            Kind::Large(number) => number.to_string(),
             Kind::Float(number) => number.to_string(),
             Kind::Bool(value) => value.to_string(),
             _ => self.type_name().to_string(),
         }
+    }
+}
+
+/// Makes a value without a position.
+impl From<Kind> for Value {
+    fn from(kind: Kind) -> Value {
+        Value { kind, location: SourceLocation::default() }
     }
 }
 

@@ -12,7 +12,10 @@ mod keys;
 use serde_json::Value;
 
 use super::claims::LoginClaims;
-use crate::http::json::{Malformed, Object};
+use crate::syntax::{
+    DurationText,
+    decode::{self, Malformed, Pairs, from_body},
+};
 
 pub use cache::LoginKeys;
 pub use fetch::keys;
@@ -55,6 +58,24 @@ struct Leeway {
     clock_skew: i64,
 }
 
+decode::keys! {
+    struct ConfigBody {
+        keys: Vec<String> = "JWTValidationPubKeys",
+        key_set_authorities: String = "JWKSCACert",
+        key_set_url: String = "JWKSURL",
+        discovery_authorities: String = "OIDCDiscoveryCACert",
+        discovery_url: String = "OIDCDiscoveryURL",
+        algorithms: Vec<String> = "JWTSupportedAlgs",
+        bound_audiences: Vec<String>,
+        expiration_leeway: DurationText,
+        not_before_leeway: DurationText,
+        clock_skew_leeway: DurationText,
+        bound_issuer: String,
+        claim_mappings: Pairs<String>,
+        list_claim_mappings: Pairs<String>,
+    }
+}
+
 const NANOS: i64 = 1_000_000_000;
 
 impl JwtConfig {
@@ -63,16 +84,13 @@ impl JwtConfig {
     /// # Errors
     /// Returns Consul's text, without its beginning `Invalid Auth Method: `.
     pub fn parse(json: &str) -> Result<JwtConfig, String> {
-        let invalid = |error: Malformed| format!("error decoding config: {error}");
-        let mut body = Object::parse(json.as_bytes()).map_err(invalid)?;
-        let config = JwtConfig::read(&mut body).map_err(invalid)?;
-        if let Err(Malformed(fault)) = body.finish() {
-            let key = fault.strip_prefix("json: unknown field ").unwrap_or(&fault).trim_matches('"');
-            return Err(format!(
-                "error decoding config: 1 error(s) decoding:\n\n* '' has invalid keys: {key}"
-            ));
-        }
-        let config = config.ok_or(
+        let invalid = |Malformed(fault)| match fault.strip_prefix("json: unknown field ") {
+            Some(key) => format!("1 error(s) decoding:\n\n* '' has invalid keys: {}", key.trim_matches('"')),
+            None => fault,
+        };
+        let body = from_body(json.as_bytes())
+            .map_err(|error| format!("error decoding config: {}", invalid(error)))?;
+        let config = JwtConfig::build(body).ok_or(
             "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set for type \"jwt\"",
         )?;
         if let KeySource::Static(keys) = &config.keys {
@@ -85,41 +103,30 @@ impl JwtConfig {
     }
 
     /// Returns `None` unless there is exactly one source of keys.
-    fn read(body: &mut Object) -> Result<Option<JwtConfig>, Malformed> {
-        let keys = body.texts("JWTValidationPubKeys")?.filter(|keys| !keys.is_empty());
-        let mut source = |url, authorities| -> Result<_, Malformed> {
-            let authorities = body.text(authorities)?.unwrap_or_default();
-            Ok(body.text(url)?.filter(|url| !url.is_empty()).map(|url| (url, authorities)))
-        };
-        let key_set = source("JWKSURL", "JWKSCACert")?;
-        let discovery = source("OIDCDiscoveryURL", "OIDCDiscoveryCACert")?;
-        let mut texts = |key| Ok(body.texts(key)?.unwrap_or_default());
-        let (algorithms, audiences) = (texts("JWTSupportedAlgs")?, texts("BoundAudiences")?);
-        let mut leeway = |key, default| {
-            Ok(match body.duration(key)?.map_or(0, |duration| duration.nanos) {
-                0 => default,
-                nanos => (nanos / NANOS).max(0),
-            })
+    fn build(body: ConfigBody) -> Option<JwtConfig> {
+        let secs = |given: DurationText, default| {
+            if given.nanos == 0 { default } else { (given.nanos / NANOS).max(0) }
         };
         let leeway = Leeway {
-            expiration: leeway("ExpirationLeeway", 150)?,
-            not_before: leeway("NotBeforeLeeway", 150)?,
-            clock_skew: leeway("ClockSkewLeeway", 60)?,
+            expiration: secs(body.expiration_leeway, 150),
+            not_before: secs(body.not_before_leeway, 150),
+            clock_skew: secs(body.clock_skew_leeway, 60),
         };
-        let mut issuer = body.text("BoundIssuer")?.unwrap_or_default();
-        let mut pairs = |key| Ok(body.pairs(key)?.unwrap_or_default());
-        let (values, lists) = (pairs("ClaimMappings")?, pairs("ListClaimMappings")?);
-        let keys = match (keys, key_set, discovery) {
-            (Some(keys), None, None) => KeySource::Static(keys),
-            (None, Some((url, authorities)), None) => KeySource::KeySet { url, authorities },
-            (None, None, Some((url, authorities))) => {
-                // The issuer of an OpenID provider is its URL.
-                issuer = if issuer.is_empty() { url.clone() } else { issuer };
-                KeySource::Discovery { url, authorities }
+        let ConfigBody { algorithms, bound_audiences: audiences, bound_issuer: mut issuer, .. } = body;
+        let keys = match (body.keys.is_empty(), body.key_set_url.is_empty(), body.discovery_url.is_empty()) {
+            (false, true, true) => KeySource::Static(body.keys),
+            (true, false, true) => {
+                KeySource::KeySet { url: body.key_set_url, authorities: body.key_set_authorities }
             }
-            _ => return Ok(None),
+            (true, true, false) => {
+                // The issuer of an OpenID provider is its URL.
+                issuer = if issuer.is_empty() { body.discovery_url.clone() } else { issuer };
+                KeySource::Discovery { url: body.discovery_url, authorities: body.discovery_authorities }
+            }
+            _ => return None,
         };
-        Ok(Some(JwtConfig { keys, algorithms, issuer, audiences, leeway, values, lists }))
+        let (values, lists) = (body.claim_mappings.0, body.list_claim_mappings.0);
+        Some(JwtConfig { keys, algorithms, issuer, audiences, leeway, values, lists })
     }
 
     /// Returns whether binding rules can use a variable, such as `value.user`.

@@ -13,7 +13,6 @@ use crate::{
         blocking_query::jitter,
         call::Call,
         encode::{self, Json},
-        json::Object,
         reply::{Body, HttpError, Outcome, Reply},
         route::{
             Enterprise,
@@ -22,7 +21,7 @@ use crate::{
         },
     },
     local::Change,
-    syntax::parse_flag,
+    syntax::{decode::keys, parse_flag},
 };
 
 pub const ROUTES: &[Route] = &[
@@ -203,11 +202,12 @@ async fn set_status(call: Call, status: Status) -> Outcome {
     Ok(Reply::empty())
 }
 
+keys! {
+    struct CheckUpdate { status: String, output: String }
+}
+
 async fn update(call: Call) -> Outcome {
-    let mut body: Object = call.body()?;
-    let status = body.text("Status")?.unwrap_or_default();
-    let output = body.text("Output")?.unwrap_or_default();
-    body.finish()?;
+    let CheckUpdate { status, output } = call.body()?.decode()?;
     let known = match Status::from(&*status) {
         Status::Other(_) => return Err(HttpError::bad(format!("Invalid check status: '{status}'"))),
         known => known,

@@ -12,7 +12,6 @@ use crate::{
         blocking_query::Scope,
         call::Call,
         encode::{self, Json},
-        json::{Malformed, Object},
         reply::{Body, HttpError, Outcome, Reply},
         route::{
             AnsweredBy, DatacenterIn, Enterprise,
@@ -20,6 +19,7 @@ use crate::{
             Route,
         },
     },
+    syntax::decode::{Ignored, Malformed, Object, keys},
 };
 
 pub const ROUTES: &[Route] = &[
@@ -112,22 +112,29 @@ async fn update(call: Call) -> Outcome {
     Ok(Reply::empty())
 }
 
-pub fn decode(mut body: Object) -> Result<NodeCoordinate, Malformed> {
-    body.text("Datacenter")?;
-    let node = body.text("Node")?.unwrap_or_default().into();
-    let segment: Text = body.text("Segment")?.unwrap_or_default().into();
-    let mut coord = body.object("Coord")?.ok_or_else(|| Malformed("Coord is missing".into()))?;
-    let coordinate = Coordinate {
-        vec: coord.floats("Vec")?.unwrap_or_default().into(),
-        error: coord.float("Error")?.unwrap_or_default(),
-        adjustment: coord.float("Adjustment")?.unwrap_or_default(),
-        height: coord.float("Height")?.unwrap_or_default(),
-    };
-    coord.finish()?;
-    body.ignore("Token|WriteRequest");
-    body.ignore_enterprise();
-    body.finish()?;
-    Ok(NodeCoordinate { node, segment, coordinate })
+keys! {
+    struct UpdateBody {
+        _datacenter: String,
+        node: Text,
+        segment: Text,
+        coord: CoordinateBody,
+        _ignored: Ignored = "Token|WriteRequest",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    struct CoordinateBody { vec: Vec<f64>, error: f64, adjustment: f64, height: f64 }
+}
+
+pub fn decode(body: Object) -> Result<NodeCoordinate, Malformed> {
+    // This error comes before the one for an unknown key, which may be a misspelled `Coord`.
+    body.get::<Ignored>("Coord")?.ok_or_else(|| Malformed("Coord is missing".into()))?;
+    let UpdateBody { node, segment, coord, .. } = body.decode()?;
+    let CoordinateBody { vec, error, adjustment, height } = coord;
+    Ok(NodeCoordinate {
+        node,
+        segment,
+        coordinate: Coordinate { vec: vec.into(), error, adjustment, height },
+    })
 }
 
 fn write(json: &mut Json, NodeCoordinate { node, segment, coordinate }: &NodeCoordinate) {

@@ -7,11 +7,11 @@ use crate::{
     catalog::{Catalog, Command, Coordinate, QueryWrite, Secret, SessionWrite, Source, Text},
     check::{Definition, ServiceDefinition},
     http::{
-        json::Object,
-        proxy::decode_mesh,
+        proxy::decode_proxy,
         query::{Query, decode_bytes, encode, without_token},
         reply::{Body, HttpError, Reply},
     },
+    syntax::decode::Object,
 };
 
 /// Decodes a body as a registration, a session, a query, a transaction and more. Each decoder must return an error with
@@ -94,9 +94,8 @@ fn assert_valid(definition: &ServiceDefinition) {
     let ServiceDefinition { service, checks, .. } = definition;
     assert!(!service.id.is_empty() && !service.name.is_empty() && service.weights.passing > 0);
     if let Some(proxy) = &service.proxy {
-        let body = format!(r#"{{"Proxy":{}}}"#, proxy.json);
-        let again = Object::parse(body.as_bytes()).and_then(|mut body| decode_mesh(&mut body));
-        assert_eq!(again, Ok((Some(proxy.clone()), false)), "a returned `Proxy` can be registered again");
+        let again = Object::parse(proxy.json.as_bytes()).and_then(decode_proxy);
+        assert_eq!(again, Ok(Some(proxy.clone())), "a returned `Proxy` can be registered again");
     }
     for check in checks {
         assert!(!check.name.is_empty() && check.service_id == service.id);

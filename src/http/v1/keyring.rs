@@ -75,7 +75,7 @@ async fn keyring(call: Call) -> Outcome {
 }
 
 fn key(call: &Call) -> Result<String, HttpError> {
-    Ok(call.body()?.text("Key")?.unwrap_or_default())
+    Ok(call.body()?.get("Key")?.unwrap_or_default())
 }
 
 /// Sends the request to all other datacenters, which run the operation on their own agents.

@@ -4,20 +4,23 @@ use hyper::StatusCode;
 
 use crate::{
     acl::Resource,
-    catalog::{Answer, Autopilot, Catalog, Command, SetAutopilot},
+    catalog::{Answer, Autopilot, Catalog, Command, SetAutopilot, Text},
     check::format_duration,
     cluster::{HealthSummary, PeerName, Repeat, ServerStatus},
     http::{
         blocking_query::Scope,
         call::Call,
         encode::{self, Json},
-        json::{Malformed, Object},
         reply::{HttpError, Outcome, Reply},
         route::{
             AnsweredBy, DatacenterIn, Enterprise,
             Requirement::{Read, Write},
             Route,
         },
+    },
+    syntax::{
+        DurationText,
+        decode::{Ignored, Malformed, Object, keys},
     },
 };
 
@@ -142,36 +145,42 @@ fn write_autopilot(json: &mut Json, autopilot: &Autopilot) {
     });
 }
 
+keys! {
+    struct AutopilotBody {
+        cleanup_dead_servers: Option<bool>,
+        last_contact_threshold: Option<DurationText>,
+        max_trailing_logs: Option<i64>,
+        min_quorum: Option<i64>,
+        server_stabilization_time: Option<DurationText>,
+        redundancy_zone_tag: Text,
+        disable_upgrade_migration: bool,
+        upgrade_version_tag: Text,
+        _ignored: Ignored = "CreateIndex|ModifyIndex",
+    }
+}
+
 /// Decodes the configuration of Autopilot. Missing keys have their default values, not their current ones.
-pub fn decode_autopilot(mut body: Object) -> Result<Autopilot, Malformed> {
-    let default = Autopilot::default();
+pub fn decode_autopilot(body: Object) -> Result<Autopilot, Malformed> {
+    let (body, default) = (body.decode::<AutopilotBody>()?, Autopilot::default());
     let count = |given: Option<i64>, key: &str, default: u64| {
         let negative = |_| Malformed(format!("json: cannot unmarshal a negative number into field {key}"));
         given.map_or(Ok(default), |given| given.try_into().map_err(negative))
     };
-    let nanos = |duration: Option<crate::check::DurationText>, default| {
-        duration.map_or(default, |duration| duration.nanos)
-    };
-    let autopilot = Autopilot {
-        cleanup_dead_servers: body.flag("CleanupDeadServers")?.unwrap_or(default.cleanup_dead_servers),
+    let nanos = |given: Option<DurationText>, default| given.map_or(default, |duration| duration.nanos);
+    Ok(Autopilot {
+        cleanup_dead_servers: body.cleanup_dead_servers.unwrap_or(default.cleanup_dead_servers),
         last_contact_threshold_nanos: nanos(
-            body.duration("LastContactThreshold")?,
+            body.last_contact_threshold,
             default.last_contact_threshold_nanos,
         ),
-        max_trailing_logs: count(body.int("MaxTrailingLogs")?, "MaxTrailingLogs", default.max_trailing_logs)?,
-        min_quorum: count(body.int("MinQuorum")?, "MinQuorum", default.min_quorum)?,
-        server_stabilization_nanos: nanos(
-            body.duration("ServerStabilizationTime")?,
-            default.server_stabilization_nanos,
-        ),
-        redundancy_zone_tag: body.text("RedundancyZoneTag")?.unwrap_or_default().into(),
-        disable_upgrade_migration: body.flag("DisableUpgradeMigration")?.unwrap_or_default(),
-        upgrade_version_tag: body.text("UpgradeVersionTag")?.unwrap_or_default().into(),
+        max_trailing_logs: count(body.max_trailing_logs, "MaxTrailingLogs", default.max_trailing_logs)?,
+        min_quorum: count(body.min_quorum, "MinQuorum", default.min_quorum)?,
+        server_stabilization_nanos: nanos(body.server_stabilization_time, default.server_stabilization_nanos),
+        redundancy_zone_tag: body.redundancy_zone_tag,
+        disable_upgrade_migration: body.disable_upgrade_migration,
+        upgrade_version_tag: body.upgrade_version_tag,
         ..default
-    };
-    body.ignore("CreateIndex|ModifyIndex");
-    body.finish()?;
-    Ok(autopilot)
+    })
 }
 
 async fn health(call: Call) -> Outcome {

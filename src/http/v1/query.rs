@@ -9,8 +9,8 @@ use super::failover::{self, NotFound};
 use crate::{
     acl::{Operation, Resource},
     catalog::{
-        Authorization, Caller, Command, Failover, FailoverTarget, Query, QueryNotFound, QueryWrite, Refusal,
-        Secret, ServiceQuery, Source, Template, Text, View,
+        Authorization, Caller, Command, Failover, FailoverTarget, Map, Query, QueryNotFound, QueryWrite,
+        Refusal, Secret, ServiceQuery, Source, Template, Text, View,
     },
     check::parse_duration,
     cluster::Repeat,
@@ -18,11 +18,13 @@ use crate::{
         blocking_query::Scope,
         call::Call,
         encode::{self, Json},
-        json::{Malformed, Object},
         reply::{Body, HttpError, Outcome, Reply},
         route::{Enterprise, Requirement::Objects, Route},
     },
-    syntax::parse_flag,
+    syntax::{
+        decode::{Ignored, Unsupported, keys},
+        parse_flag,
+    },
 };
 
 pub const ROUTES: &[Route] = &[
@@ -117,8 +119,8 @@ fn with_index(call: &Call, reply: Reply) -> Reply {
 }
 
 async fn create(call: Call) -> Outcome {
-    let (decoded, id) = decode(call.body()?)?;
-    if !id.is_empty() {
+    let decoded: QueryBody = call.body()?.decode()?;
+    if !decoded.id.is_empty() {
         return Err(HttpError::failed("ID must be empty when creating a new prepared query"));
     }
     let id = Uuid::new_v4();
@@ -128,8 +130,7 @@ async fn create(call: Call) -> Outcome {
 }
 
 async fn update(call: Call) -> Outcome {
-    let (decoded, _) = decode(call.body()?)?;
-    let query = validate(decoded, existing_id(&call)?)?;
+    let query = validate(call.body()?.decode()?, existing_id(&call)?)?;
     store(&call, query, QueryWrite::Update).await?;
     Ok(Reply::empty())
 }
@@ -196,97 +197,81 @@ fn parse_id(text: &str) -> Result<Uuid, String> {
         .map_err(|_| format!("failed prepared query lookup: index error: invalid UUID {text:?}"))
 }
 
-/// A decoded prepared query. `session` and `nearest` are not validated yet.
-struct DecodedQuery {
-    query: Query,
-    session: String,
-    nearest: i64,
+keys! {
+    struct QueryBody {
+        template: TemplateBody,
+        service: ServiceBody,
+        dns: DnsBody = "DNS",
+        id: String = "ID",
+        session: String,
+        name: Text,
+        token: Text,
+        _ignored: Ignored = "CreateIndex|ModifyIndex|WriteRequest",
+    }
+
+    struct TemplateBody { kind: Text = "Type", regexp: Text, remove_empty_tags: bool }
+
+    struct DnsBody { ttl: Text = "TTL" }
+
+    struct ServiceBody {
+        failover: FailoverBody,
+        service: Text,
+        only_passing: bool,
+        ignore_checks: Option<Vec<Text>> = "IgnoreCheckIDs",
+        near: Text,
+        tags: Option<Vec<Text>>,
+        node_meta: Option<Map<Text>>,
+        service_meta: Option<Map<Text>>,
+        connect: bool,
+        peer: Text,
+        _sameness_group: Unsupported,
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    struct FailoverBody { nearest_n: i64, datacenters: Option<Vec<Text>>, targets: Option<Vec<TargetBody>> }
+
+    struct TargetBody { peer: Text, datacenter: Text, _enterprise: Ignored = "$enterprise" }
 }
 
 /// Decodes and validates a prepared query with this ID.
 #[cfg(any(test, fuzzing))]
-pub fn definition(body: Object, id: Uuid) -> Result<Query, HttpError> {
-    let query = validate(decode(body)?.0, id)?;
+pub fn definition(body: crate::syntax::decode::Object, id: Uuid) -> Result<Query, HttpError> {
+    let query = validate(body.decode()?, id)?;
     check_template(&query).map(|()| query)
 }
 
-/// Decodes a prepared query. Also returns the ID from the body.
-fn decode(mut body: Object) -> Result<(DecodedQuery, String), Malformed> {
-    let template = body.object("Template")?.map(decode_template).transpose()?.unwrap_or_default();
-    let (service, nearest) = body.object("Service")?.map(decode_service).transpose()?.unwrap_or_default();
-    let ttl = body.object("DNS")?.map(|mut dns| {
-        let ttl = text(&mut dns, "TTL")?;
-        dns.finish().map(|()| ttl)
-    });
-    let id = body.text("ID")?.unwrap_or_default();
-    let session = body.text("Session")?.unwrap_or_default();
-    let query = Query {
-        name: text(&mut body, "Name")?,
-        token: text(&mut body, "Token")?,
-        template,
-        service,
-        ttl: ttl.transpose()?.unwrap_or_default(),
-        ..Query::default()
-    };
-    body.ignore("CreateIndex|ModifyIndex|WriteRequest");
-    body.finish()?;
-    Ok((DecodedQuery { query, session, nearest }, id))
-}
-
-fn decode_template(mut body: Object) -> Result<Template, Malformed> {
-    let template = Template {
-        kind: text(&mut body, "Type")?,
-        regexp: text(&mut body, "Regexp")?,
-        remove_empty_tags: body.flag("RemoveEmptyTags")?.unwrap_or(false),
-    };
-    body.finish().map(|()| template)
-}
-
-fn decode_service(mut body: Object) -> Result<(ServiceQuery, i64), Malformed> {
-    let (failover, nearest) = body.object("Failover")?.map(decode_failover).transpose()?.unwrap_or_default();
-    let service = ServiceQuery {
-        service: text(&mut body, "Service")?,
-        failover,
-        only_passing: body.flag("OnlyPassing")?.unwrap_or(false),
-        ignore_checks: texts(&mut body, "IgnoreCheckIDs")?,
-        near: text(&mut body, "Near")?,
-        tags: texts(&mut body, "Tags")?,
-        node_meta: body.map("NodeMeta")?,
-        service_meta: body.map("ServiceMeta")?,
-        connect: body.flag("Connect")?.unwrap_or(false),
-        peer: text(&mut body, "Peer")?,
-    };
-    body.reject("SamenessGroup")?;
-    body.ignore_enterprise();
-    body.finish()?;
-    Ok((service, nearest))
-}
-
-fn decode_failover(mut body: Object) -> Result<(Failover, i64), Malformed> {
-    let target = |mut body: Object| {
-        let (peer, datacenter) = (text(&mut body, "Peer")?, text(&mut body, "Datacenter")?);
-        body.ignore_enterprise();
-        body.finish().map(|()| FailoverTarget { peer, datacenter })
-    };
-    let nearest = body.int("NearestN")?.unwrap_or(0);
-    let datacenters = texts(&mut body, "Datacenters")?;
-    let targets = body.objects("Targets")?;
-    let targets = targets.map(|targets| targets.into_iter().map(target).collect()).transpose()?;
-    body.finish()?;
-    Ok((Failover { nearest: 0, datacenters, targets }, nearest))
-}
-
-fn text(body: &mut Object, key: &str) -> Result<Text, Malformed> {
-    Ok(body.text(key)?.unwrap_or_default().into())
-}
-
-fn texts(body: &mut Object, key: &str) -> Result<Option<Arc<[Text]>>, Malformed> {
-    Ok(body.texts(key)?.map(|texts| texts.into_iter().map(Text::from).collect()))
+impl ServiceBody {
+    /// Returns the query without `Failover.NearestN`, which may be invalid.
+    fn build(self) -> ServiceQuery {
+        let ServiceBody { service, only_passing, near, node_meta, service_meta, connect, peer, .. } = self;
+        let target = |TargetBody { peer, datacenter, .. }| FailoverTarget { peer, datacenter };
+        let targets = self.failover.targets.map(|targets| targets.into_iter().map(target).collect());
+        let failover =
+            Failover { nearest: 0, datacenters: self.failover.datacenters.map(Arc::from), targets };
+        let (ignore_checks, tags) = (self.ignore_checks.map(Arc::from), self.tags.map(Arc::from));
+        ServiceQuery {
+            service,
+            failover,
+            only_passing,
+            ignore_checks,
+            near,
+            tags,
+            node_meta,
+            service_meta,
+            connect,
+            peer,
+        }
+    }
 }
 
 /// Validates a prepared query, except for its template.
-fn validate(decoded: DecodedQuery, id: Uuid) -> Result<Query, HttpError> {
-    let DecodedQuery { mut query, session, nearest } = decoded;
+fn validate(body: QueryBody, id: Uuid) -> Result<Query, HttpError> {
+    let QueryBody {
+        template: TemplateBody { kind, regexp, remove_empty_tags }, session, name, token, ..
+    } = body;
+    let (template, nearest) = (Template { kind, regexp, remove_empty_tags }, body.service.failover.nearest_n);
+    let (service, ttl) = (body.service.build(), body.dns.ttl);
+    let mut query = Query { id, name, token, template, service, ttl, ..Query::default() };
     let invalid = |text: String| HttpError::failed(format!("Invalid prepared query: {text}"));
     if query.name.is_empty() && !query.is_template() && session.is_empty() {
         return Err(invalid("Must be bound to a session".into()));
@@ -301,7 +286,6 @@ fn validate(decoded: DecodedQuery, id: Uuid) -> Result<Query, HttpError> {
         let unknown = |_| raft_error(Refusal::NoSession(session.as_str().into()));
         query.session = Some(Uuid::try_parse(&session).map_err(unknown)?);
     }
-    query.id = id;
     Ok(query)
 }
 

@@ -1,47 +1,148 @@
 //! Decodes and validates the bodies of `/v1/catalog/register` and `/deregister`. As in Consul, an undecodable body is
 //! answered with status 400, and any other error with 500.
 
+use std::sync::Arc;
+
 use uuid::Uuid;
 
 use crate::{
     catalog::{
         Check, Command, Locality, Map, Node, Register, Service, ServiceAddress, Status, Target, Text, Weights,
     },
-    http::{
-        encode,
-        json::{Malformed, Object},
-        proxy::decode_mesh,
-        reply::HttpError,
-    },
+    check::{DurationText, ServiceKeys, ServiceSpec},
+    http::{encode::Json, proxy::stored_proxy, reply::HttpError},
+    syntax::decode::{Ignored, Malformed, Object, Pairs, Unknown, Unsupported, keys},
 };
+
+keys! {
+    struct Registration {
+        service: Option<CatalogService>,
+        check: Option<CatalogCheck>,
+        checks: Vec<CatalogCheck>,
+        _datacenter: String,
+        node_meta: Option<Map<Text>>,
+        skip_node_update: bool,
+        /// A Python client adds `WriteRequest` to each body if it has a token.
+        _ignored: Ignored = "Token|ModifyIndex|WriteRequest",
+        node: NodeBody = "..",
+    }
+
+    struct Deregistration {
+        node: Text,
+        service: Text = "ServiceID",
+        check: Text = "CheckID",
+        _datacenter: String,
+        _peer_name: Unsupported,
+        _ignored: Ignored = "Address|Token|WriteRequest",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    /// A node in a transaction.
+    pub(super) struct CatalogNode {
+        meta: Option<Map<Text>>,
+        modify_index: u64,
+        _datacenter: Ignored,
+        node: NodeBody = "..",
+    }
+
+    /// The keys that a node has both in a registration and in a transaction.
+    pub(super) struct NodeBody {
+        id: String = "ID",
+        node: Text,
+        address: Text,
+        tagged_addresses: Option<Map<Text>>,
+        locality: Option<LocalityBody>,
+        _peer_name: Unsupported,
+        _create_index: Ignored,
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    pub(super) struct CatalogService {
+        service: Text,
+        modify_index: u64,
+        _peer_name: Unsupported,
+        _create_index: Ignored,
+        _only_at_agent: Unknown = "enable_tag_override",
+        rest: ServiceBody = "..",
+    }
+
+    /// The keys that a service has both at an agent and in the catalog.
+    pub(super) struct ServiceBody {
+        locality: Option<LocalityBody>,
+        connect: ConnectBody,
+        _enterprise: Ignored = "$enterprise",
+        rest: ServiceKeys = "..",
+    }
+
+    pub(super) struct ConnectBody { native: bool, sidecar: Option<Object> = "SidecarService|sidecar_service" }
+
+    pub(super) struct LocalityBody { region: Text, zone: Text }
+
+    pub(super) struct CatalogCheck {
+        name: Text,
+        id: Text = "CheckID",
+        status: String,
+        definition: CheckDefinition,
+        kind: Text = "Type",
+        exposed_port: i64,
+        node: Text,
+        notes: Text,
+        output: Text,
+        service_id: Text = "ServiceID",
+        service_name: Text,
+        service_tags: Vec<Text>,
+        interval: Text,
+        timeout: Text,
+        modify_index: u64,
+        _peer_name: Unsupported,
+        _create_index: Ignored,
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    /// The definition of a check, which is stored but not executed. Unlike at an agent, keys have no aliases, and
+    /// unknown keys are dropped.
+    pub(super) struct CheckDefinition {
+        interval: DurationText,
+        timeout: DurationText,
+        deregister_critical_service_after: DurationText,
+        http: String = "HTTP",
+        header: Pairs<Vec<Text>>,
+        method: String,
+        body: String,
+        disable_redirects: bool,
+        tls_server_name: String = "TLSServerName",
+        tls_skip_verify: bool = "TLSSkipVerify",
+        tcp: String = "TCP",
+        tcp_use_tls: bool = "TCPUseTLS",
+        udp: String = "UDP",
+        grpc: String = "GRPC",
+        grpc_use_tls: bool = "GRPCUseTLS",
+        os_service: String = "OSService",
+        h2ping: String = "H2PING",
+        h2ping_use_tls: bool = "H2PingUseTLS",
+        output_max_size: i64,
+        script_args: Vec<Text>,
+        docker_container_id: String = "DockerContainerID",
+        shell: String,
+        alias_node: String,
+        alias_service: String,
+        ttl: DurationText = "TTL",
+        _unknown: Ignored = "..",
+    }
+}
+
+/// Error for a registration that requests a sidecar proxy.
+const SIDECAR: &str = "Connect.SidecarService is not supported: this agent does not create sidecar proxies. Remove it, and register the proxy as a service of its own, with Kind \"connect-proxy\" and Proxy.DestinationServiceName";
 
 /// Decodes a body as a command for this datacenter.
 pub type Decode = fn(Object, &Text) -> Result<Command, HttpError>;
 
-pub fn registration(mut body: Object, own: &Text) -> Result<Command, HttpError> {
-    let service = body.object("Service")?.map(decode_service).transpose().map_err(decode_error)?;
-    let mut checks: Vec<Object> = body.object("Check")?.into_iter().collect();
-    checks.extend(body.objects("Checks")?.unwrap_or_default());
-    let checks = checks.into_iter().map(decode_check).collect::<Result<_, _>>().map_err(decode_error)?;
-    body.text("Datacenter")?;
-    let id = body.text("ID")?.unwrap_or_default();
-    let mut node = Node {
-        id: None,
-        name: text(&mut body, "Node")?,
-        address: text(&mut body, "Address")?,
-        datacenter: own.clone(),
-        tagged_addresses: body.map("TaggedAddresses")?,
-        meta: body.map("NodeMeta")?,
-        locality: decode_locality(&mut body)?,
-        ..Node::default()
-    };
-    let skip_node_update = body.flag("SkipNodeUpdate")?.unwrap_or(false);
-    body.reject("PeerName")?;
-    // A Python client adds `WriteRequest` to each body if it has a token.
-    body.ignore("Token|CreateIndex|ModifyIndex|WriteRequest");
-    body.ignore_enterprise();
-    body.finish().map_err(decode_error)?;
-
+pub fn registration(body: Object, own: &Text) -> Result<Command, HttpError> {
+    let body: Registration = body.decode().map_err(decode_error)?;
+    let service = body.service.map(CatalogService::split).transpose()?;
+    let checks = body.check.into_iter().chain(body.checks).map(Check::from).collect();
+    let (mut node, id) = body.node.split(own, body.node_meta);
+    let skip_node_update = body.skip_node_update;
     if node.name.is_empty() {
         return Err(HttpError::failed("Must provide node"));
     }
@@ -53,14 +154,8 @@ pub fn registration(mut body: Object, own: &Text) -> Result<Command, HttpError> 
     Ok(Command::Register(Box::new(Register { node, skip_node_update, service, checks })))
 }
 
-pub fn deregistration(mut body: Object, _own: &Text) -> Result<Command, HttpError> {
-    let node = text(&mut body, "Node")?;
-    let (service, check) = (text(&mut body, "ServiceID")?, text(&mut body, "CheckID")?);
-    body.text("Datacenter")?;
-    body.reject("PeerName")?;
-    body.ignore("Address|Token|WriteRequest");
-    body.ignore_enterprise();
-    body.finish().map_err(decode_error)?;
+pub fn deregistration(body: Object, _own: &Text) -> Result<Command, HttpError> {
+    let Deregistration { node, service, check, .. } = body.decode().map_err(decode_error)?;
     if node.is_empty() {
         return Err(HttpError::failed("Must provide node"));
     }
@@ -72,41 +167,7 @@ pub fn deregistration(mut body: Object, _own: &Text) -> Result<Command, HttpErro
     Ok(Command::Deregister { node, target })
 }
 
-/// A decoded service. `port` may be out of range.
-struct DecodedService {
-    service: Service,
-    port: i64,
-}
-
-fn decode_service(mut body: Object) -> Result<DecodedService, Malformed> {
-    let port = body.int("Port")?.unwrap_or(0);
-    let (proxy, connect_native) = decode_mesh(&mut body)?;
-    let service = Service {
-        id: text(&mut body, "ID")?,
-        name: text(&mut body, "Service")?,
-        kind: text(&mut body, "Kind")?,
-        tags: texts(&mut body, "Tags")?,
-        address: text(&mut body, "Address")?,
-        tagged_addresses: decode_addresses(&mut body)?,
-        socket_path: text(&mut body, "SocketPath")?,
-        meta: body.map("Meta")?,
-        weights: body.object("Weights")?.map(decode_weights).transpose()?.unwrap_or_default(),
-        enable_tag_override: body.flag("EnableTagOverride")?.unwrap_or(false),
-        proxy,
-        connect_native,
-        locality: decode_locality(&mut body)?,
-        modified: body.index("ModifyIndex")?.unwrap_or(0),
-        ..Service::default()
-    };
-    body.reject("PeerName")?;
-    body.ignore("CreateIndex");
-    body.ignore_enterprise();
-    body.finish()?;
-    Ok(DecodedService { service, port })
-}
-
-fn validate_service(decoded: DecodedService) -> Result<Service, HttpError> {
-    let DecodedService { service, port } = decoded;
+fn validate_service((service, port): (Service, i64)) -> Result<Service, HttpError> {
     if service.name.is_empty() {
         return Err(HttpError::failed(
             "Must provide service name (Service.Service) when service ID is provided",
@@ -120,219 +181,169 @@ fn validate_service(decoded: DecodedService) -> Result<Service, HttpError> {
     Ok(Service { id, port: port.try_into().map_err(out_of_range)?, ..service })
 }
 
-/// Decodes a node in a transaction.
-pub fn decode_node(mut body: Object, own: &Text) -> Result<Node, Malformed> {
-    let id = body.text("ID")?.unwrap_or_default();
-    let node = Node {
-        id: parse_id(&id).map_err(|result| Malformed(result.text))?,
-        name: text(&mut body, "Node")?,
-        address: text(&mut body, "Address")?,
-        datacenter: own.clone(),
-        tagged_addresses: body.map("TaggedAddresses")?,
-        meta: body.map("Meta")?,
-        locality: decode_locality(&mut body)?,
-        modified: body.index("ModifyIndex")?.unwrap_or(0),
-        ..Node::default()
-    };
-    body.reject("PeerName")?;
-    body.ignore("Datacenter|CreateIndex");
-    body.ignore_enterprise();
-    body.finish()?;
-    Ok(node)
-}
-
-/// Decodes a service in a transaction.
-pub fn decode_row_service(body: Object) -> Result<Service, Malformed> {
-    let DecodedService { service, port } = decode_service(body)?;
-    let out_of_range =
-        |_| Malformed(format!("json: cannot unmarshal number {port} into field Port of type uint16"));
-    Ok(Service { port: port.try_into().map_err(out_of_range)?, ..service })
-}
-
-/// Decodes weights. Without a passing weight, both are 1. With one, a missing warning weight is 0.
-fn decode_weights(mut body: Object) -> Result<Weights, Malformed> {
-    let mut weight = |key| Ok(body.int(key)?.unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into()) as i32);
-    let (passing, warning) = (weight("Passing")?, weight("Warning")?);
-    body.finish()?;
-    Ok(if passing > 0 { Weights { passing, warning } } else { Weights::default() })
-}
-
-pub fn decode_addresses(body: &mut Object) -> Result<Option<Map<ServiceAddress>>, Malformed> {
-    let Some(addresses) = body.object_map("TaggedAddresses|tagged_addresses")? else { return Ok(None) };
-    let address = |mut body: Object| {
-        let (address, port) = (text(&mut body, "Address")?, body.int("Port")?.unwrap_or(0));
-        body.finish()?;
-        let out_of_range =
-            |_| Malformed(format!("json: cannot unmarshal number {port} into field Port of type uint16"));
-        Ok(ServiceAddress { address, port: port.try_into().map_err(out_of_range)? })
-    };
-    let addresses = addresses.into_iter().map(|(name, body)| Ok((name, address(body)?)));
-    let addresses = addresses.collect::<Result<Map<_>, _>>()?;
-    Ok((!addresses.is_empty()).then_some(addresses))
-}
-
-pub fn decode_locality(body: &mut Object) -> Result<Option<std::sync::Arc<Locality>>, Malformed> {
-    let Some(mut body) = body.object("Locality")? else { return Ok(None) };
-    let locality = Locality { region: text(&mut body, "Region")?, zone: text(&mut body, "Zone")? };
-    body.finish()?;
-    Ok(Some(locality.into()))
-}
-
-/// Decodes a check, including the name of its node.
-pub fn decode_check(mut body: Object) -> Result<Check, Malformed> {
-    let name = text(&mut body, "Name")?;
-    let id = text(&mut body, "CheckID")?;
-    let status = body.text("Status")?.filter(|status| !status.is_empty());
-    let (kind, definition) = body.object("Definition")?.map_or(Ok(("", None)), decode_definition)?;
-    let given_kind = text(&mut body, "Type")?;
-    let exposed_port = body.int("ExposedPort")?.and_then(|port| port.try_into().ok()).unwrap_or(0);
-    let check = Check {
-        node: text(&mut body, "Node")?,
-        id: if id.is_empty() { name.clone() } else { id },
-        name,
-        status: status.map(|status| Status::from(&*status)).unwrap_or_default(),
-        notes: text(&mut body, "Notes")?,
-        output: text(&mut body, "Output")?,
-        service_id: text(&mut body, "ServiceID")?,
-        service_name: text(&mut body, "ServiceName")?,
-        service_tags: texts(&mut body, "ServiceTags")?,
-        kind: if given_kind.is_empty() { kind.into() } else { given_kind },
-        interval: text(&mut body, "Interval")?,
-        timeout: text(&mut body, "Timeout")?,
-        exposed_port,
-        definition,
-        modified: body.index("ModifyIndex")?.unwrap_or(0),
-        ..Check::default()
-    };
-    body.reject("PeerName")?;
-    body.ignore("CreateIndex");
-    body.ignore_enterprise();
-    body.finish()?;
-    Ok(check)
-}
-
-/// Decodes the definition of a check, which is stored but not executed. Returns its kind and its JSON. Unknown keys are
-/// dropped.
-fn decode_definition(mut body: Object) -> Result<(&'static str, Option<Text>), Malformed> {
-    let mut json = encode::Json::default();
-    let mut decoded = Vec::new();
-    let mut result = Ok(());
-    json.object(|json| {
-        for (key, shape) in DEFINITION {
-            match shape.write(&mut body, key, json) {
-                Ok(true) => decoded.push(*key),
-                Ok(false) => {}
-                Err(malformed) => result = Err(malformed),
-            }
-        }
-    });
-    result?;
-    let kind = KINDS.iter().find(|(key, _)| decoded.contains(key)).map_or("", |(_, kind)| kind);
-    let kind = if kind == "script" && decoded.contains(&"DockerContainerID") { "" } else { kind };
-    let definition =
-        (!decoded.is_empty()).then(|| String::from_utf8_lossy(&json.into_bytes()).as_ref().into());
-    Ok((kind, definition))
-}
-
-enum Shape {
-    Text,
-    Flag,
-    Int,
-    Texts,
-    Header,
-    Duration,
-    /// A duration that is written in nanoseconds.
-    Nanos,
-}
-
-/// The keys of a check's definition, in the order in which they are written.
-const DEFINITION: &[(&str, Shape)] = &[
-    ("Interval", Shape::Duration),
-    ("Timeout", Shape::Duration),
-    ("DeregisterCriticalServiceAfter", Shape::Duration),
-    ("HTTP", Shape::Text),
-    ("Header", Shape::Header),
-    ("Method", Shape::Text),
-    ("Body", Shape::Text),
-    ("DisableRedirects", Shape::Flag),
-    ("TLSServerName", Shape::Text),
-    ("TLSSkipVerify", Shape::Flag),
-    ("TCP", Shape::Text),
-    ("TCPUseTLS", Shape::Flag),
-    ("UDP", Shape::Text),
-    ("GRPC", Shape::Text),
-    ("GRPCUseTLS", Shape::Flag),
-    ("OSService", Shape::Text),
-    ("H2PING", Shape::Text),
-    ("H2PingUseTLS", Shape::Flag),
-    ("OutputMaxSize", Shape::Int),
-    ("ScriptArgs", Shape::Texts),
-    ("DockerContainerID", Shape::Text),
-    ("Shell", Shape::Text),
-    ("AliasNode", Shape::Text),
-    ("AliasService", Shape::Text),
-    ("TTL", Shape::Nanos),
-];
-
-/// The kind of a check, by the first of these keys that its definition contains.
-const KINDS: &[(&str, &str)] = &[
-    ("HTTP", "http"),
-    ("TTL", "ttl"),
-    ("TCP", "tcp"),
-    ("AliasNode", "alias"),
-    ("AliasService", "alias"),
-    ("ScriptArgs", "script"),
-    ("H2PING", "h2ping"),
-];
-
-impl Shape {
-    /// Writes a key with its value, unless the value is empty. Returns whether it was written.
-    fn write(&self, body: &mut Object, key: &str, json: &mut encode::Json) -> Result<bool, Malformed> {
-        let text = |json: &mut encode::Json, text: Option<String>| {
-            let decoded = text.filter(|text| !text.is_empty());
-            decoded.map(|text| json.key(key).text(&text)).is_some()
-        };
-        let number = |json: &mut encode::Json, number: i64| {
-            if number != 0 {
-                json.key(key).number(number);
-            }
-            number != 0
-        };
-        Ok(match self {
-            Shape::Text => text(json, body.text(key)?),
-            Shape::Duration => text(
-                json,
-                body.duration(key)?.filter(|duration| duration.nanos != 0).map(|duration| duration.text),
-            ),
-            Shape::Int => number(json, body.int(key)?.unwrap_or(0)),
-            Shape::Nanos => number(json, body.duration(key)?.map_or(0, |duration| duration.nanos)),
-            Shape::Flag => {
-                let flag = body.flag(key)?.unwrap_or(false);
-                if flag {
-                    json.key(key).flag(true);
-                }
-                flag
-            }
-            Shape::Texts => {
-                let texts = self::texts(body, key)?;
-                if !texts.is_empty() {
-                    json.key(key).texts(&texts);
-                }
-                !texts.is_empty()
-            }
-            Shape::Header => {
-                let lists = body.lists(key)?.unwrap_or_default();
-                if !lists.is_empty() {
-                    json.key(key).object(|json| {
-                        for (name, values) in &lists {
-                            json.key(name).list(|json| values.iter().for_each(|value| json.text(value)));
-                        }
-                    });
-                }
-                !lists.is_empty()
-            }
-        })
+impl CatalogNode {
+    pub fn build(self, own: &Text) -> Result<Node, Malformed> {
+        let (node, id) = self.node.split(own, self.meta);
+        let id = parse_id(&id).map_err(|error| Malformed(error.text))?;
+        Ok(Node { id, modified: self.modify_index, ..node })
     }
+}
+
+impl NodeBody {
+    /// Returns the node, and its ID, which may be invalid.
+    fn split(self, own: &Text, meta: Option<Map<Text>>) -> (Node, String) {
+        let NodeBody { id, node: name, address, tagged_addresses, .. } = self;
+        let (datacenter, locality) = (own.clone(), self.locality.map(LocalityBody::build));
+        (Node { name, address, datacenter, tagged_addresses, meta, locality, ..Node::default() }, id)
+    }
+}
+
+impl LocalityBody {
+    fn build(self) -> Arc<Locality> {
+        Arc::new(Locality { region: self.region, zone: self.zone })
+    }
+}
+
+impl ServiceBody {
+    /// Returns the definition, and a service with the values to which the rules of definitions do not apply. For example,
+    /// a service may have both a socket and an address over HTTP, but not in a configuration file.
+    pub fn split(self) -> Result<(ServiceSpec, Service), Malformed> {
+        if self.connect.sidecar.is_some() {
+            return Err(Malformed(SIDECAR.into()));
+        }
+        let (mut spec, proxy) = self.rest.split();
+        let addresses = spec.tagged_addresses.take().into_iter().flatten().map(|(name, address, number)| {
+            Ok((name, ServiceAddress { address: address.into(), port: port(number)? }))
+        });
+        let addresses = addresses.collect::<Result<Map<_>, Malformed>>()?;
+        let service = Service {
+            socket_path: spec.socket_path.take().unwrap_or_default().into(),
+            tagged_addresses: (!addresses.is_empty()).then_some(addresses),
+            locality: self.locality.map(LocalityBody::build),
+            proxy: proxy.and_then(stored_proxy),
+            connect_native: self.connect.native,
+            ..Service::default()
+        };
+        Ok((spec, service))
+    }
+}
+
+impl CatalogService {
+    /// Returns the service of a transaction.
+    pub fn build(self) -> Result<Service, Malformed> {
+        let (service, number) = self.split()?;
+        Ok(Service { port: port(number)?, ..service })
+    }
+
+    /// Returns the service, and its port, which may be out of range.
+    fn split(self) -> Result<(Service, i64), Malformed> {
+        let (spec, service) = self.rest.split()?;
+        let text = |text: Option<String>| Text::from(text.unwrap_or_default());
+        let weight = |weight: Option<i64>| weight.unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into()) as i32;
+        let (passing, warning) =
+            spec.weights.map_or((0, 0), |(passing, warning)| (weight(passing), weight(warning)));
+        let service = Service {
+            id: text(spec.id),
+            name: self.service,
+            kind: text(spec.kind),
+            tags: spec.tags.unwrap_or_default().into_iter().map(Text::from).collect(),
+            address: text(spec.address),
+            meta: spec.meta.map(|meta| meta.into_iter().map(|(key, value)| (key, value.into())).collect()),
+            // Without a passing weight, both are 1. With one, a missing warning weight is 0.
+            weights: if passing > 0 { Weights { passing, warning } } else { Weights::default() },
+            enable_tag_override: spec.enable_tag_override.unwrap_or(false),
+            modified: self.modify_index,
+            ..service
+        };
+        Ok((service, spec.port.unwrap_or(0)))
+    }
+}
+
+impl From<CatalogCheck> for Check {
+    fn from(body: CatalogCheck) -> Check {
+        Check {
+            node: body.node,
+            id: if body.id.is_empty() { body.name.clone() } else { body.id },
+            name: body.name,
+            status: if body.status.is_empty() { Status::default() } else { Status::from(&*body.status) },
+            notes: body.notes,
+            output: body.output,
+            service_id: body.service_id,
+            service_name: body.service_name,
+            service_tags: body.service_tags.into(),
+            kind: if body.kind.is_empty() { body.definition.kind().into() } else { body.kind },
+            interval: body.interval,
+            timeout: body.timeout,
+            exposed_port: body.exposed_port.try_into().unwrap_or(0),
+            definition: Some(body.definition.text()).filter(|text| **text != *"{}"),
+            created: 0,
+            modified: body.modify_index,
+        }
+    }
+}
+
+impl CheckDefinition {
+    /// Returns the kind of the check. The first key that is set decides.
+    fn kind(&self) -> &'static str {
+        let kinds = [
+            (!self.http.is_empty(), "http"),
+            (self.ttl.nanos != 0, "ttl"),
+            (!self.tcp.is_empty(), "tcp"),
+            (!self.alias_node.is_empty() || !self.alias_service.is_empty(), "alias"),
+            (!self.script_args.is_empty(), if self.docker_container_id.is_empty() { "script" } else { "" }),
+            (!self.h2ping.is_empty(), "h2ping"),
+        ];
+        kinds.into_iter().find(|(is_set, _)| *is_set).map_or("", |(_, kind)| kind)
+    }
+
+    /// Returns the stored JSON, which has no empty values.
+    fn text(&self) -> Text {
+        let text = Json::text_unless_empty;
+        let duration = |json: &mut Json, key, it: &DurationText| {
+            text(json, key, if it.nanos == 0 { "" } else { &it.text })
+        };
+        let flag = |json: &mut Json, key, flag: bool| _ = flag.then(|| json.key(key).flag(true));
+        let number =
+            |json: &mut Json, key, number: i64| _ = (number != 0).then(|| json.key(key).number(number));
+        let mut json = Json::default();
+        json.object(|json| {
+            duration(json, "Interval", &self.interval);
+            duration(json, "Timeout", &self.timeout);
+            duration(json, "DeregisterCriticalServiceAfter", &self.deregister_critical_service_after);
+            text(json, "HTTP", &self.http);
+            if let header @ [_, ..] = &self.header.0[..] {
+                json.key("Header")
+                    .object(|json| header.iter().for_each(|(key, all)| json.key(key).texts(all)));
+            }
+            text(json, "Method", &self.method);
+            text(json, "Body", &self.body);
+            flag(json, "DisableRedirects", self.disable_redirects);
+            text(json, "TLSServerName", &self.tls_server_name);
+            flag(json, "TLSSkipVerify", self.tls_skip_verify);
+            text(json, "TCP", &self.tcp);
+            flag(json, "TCPUseTLS", self.tcp_use_tls);
+            text(json, "UDP", &self.udp);
+            text(json, "GRPC", &self.grpc);
+            flag(json, "GRPCUseTLS", self.grpc_use_tls);
+            text(json, "OSService", &self.os_service);
+            text(json, "H2PING", &self.h2ping);
+            flag(json, "H2PingUseTLS", self.h2ping_use_tls);
+            number(json, "OutputMaxSize", self.output_max_size);
+            if !self.script_args.is_empty() {
+                json.key("ScriptArgs").texts(&self.script_args);
+            }
+            text(json, "DockerContainerID", &self.docker_container_id);
+            text(json, "Shell", &self.shell);
+            text(json, "AliasNode", &self.alias_node);
+            text(json, "AliasService", &self.alias_service);
+            number(json, "TTL", self.ttl.nanos);
+        });
+        json.into_text()
+    }
+}
+
+fn port(number: i64) -> Result<u16, Malformed> {
+    number.try_into().map_err(|_| Malformed::out_of_range(number, "Port", "uint16"))
 }
 
 fn parse_id(id: &str) -> Result<Option<Uuid>, HttpError> {
@@ -351,12 +362,4 @@ fn decode_error(malformed: Malformed) -> HttpError {
     let namespaced = malformed.0.ends_with("unknown field \"Namespace\"");
     let hint = if namespaced { " - Namespaces are a Consul Enterprise feature" } else { "" };
     Malformed(malformed.0 + hint).into()
-}
-
-fn text(body: &mut Object, key: &str) -> Result<Text, Malformed> {
-    Ok(body.text(key)?.unwrap_or_default().into())
-}
-
-fn texts(body: &mut Object, key: &str) -> Result<std::sync::Arc<[Text]>, Malformed> {
-    Ok(body.texts(key)?.unwrap_or_default().into_iter().map(Text::from).collect())
 }

@@ -13,9 +13,12 @@ use crate::{
         blocking_query::Scope,
         call::Call,
         encode,
-        json::{Json, Malformed, Object},
         reply::{HttpError, Outcome, Reply},
         route::{DatacenterIn, Requirement::Objects, Route},
+    },
+    syntax::{
+        Kind, Value,
+        decode::{Ignored, Malformed, Object, keys},
     },
 };
 
@@ -34,6 +37,23 @@ const SECONDS_BELOW: i64 = 1000;
 const LOCK_DELAY: i64 = 15_000_000_000;
 const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
+keys! {
+    /// Unlike in other bodies, unknown keys are ignored.
+    struct SessionBody {
+        checks: Option<Vec<Text>>,
+        node_checks: Option<Vec<Text>>,
+        behavior: String,
+        service_checks: Option<Vec<CheckBody>>,
+        name: Text,
+        node: Option<Text>,
+        lock_delay: Option<Value>,
+        ttl: Text = "TTL",
+        _unknown: Ignored = "..",
+    }
+
+    struct CheckBody { id: Text = "ID", namespace: Text, _unknown: Ignored = ".." }
+}
+
 async fn create(call: Call) -> Outcome {
     let mut session = decode(call.optional_body()?, &call.caller.node)?;
     if session.node.is_empty() {
@@ -48,62 +68,46 @@ async fn create(call: Call) -> Outcome {
     Ok(Reply::json(|json| json.object(|json| json.key("ID").text(&id.to_string()))))
 }
 
-/// Decodes a session. Unlike in other bodies, unknown keys are ignored.
-pub fn decode(mut body: Object, own_node: &Text) -> Result<Session, HttpError> {
-    let checks = list_of(&mut body, "Checks")?;
+pub fn decode(object: Object, own_node: &Text) -> Result<Session, HttpError> {
+    let body: SessionBody = object.decode()?;
     // The old key `Checks` is used in addition to the node's health check, unless it is an empty list.
-    let by_default = match &checks {
+    let by_default = match &body.checks {
         Some(checks) if checks.is_empty() => Vec::new(),
         _ => vec![Text::from(SERF_HEALTH)],
     };
-    let node_checks = match body.is_null("NodeChecks") {
-        true => None,
-        false => Some(list_of(&mut body, "NodeChecks")?.unwrap_or(by_default)),
-    };
-    let behavior = match &*body.text("Behavior")?.unwrap_or_default() {
+    let behavior = match &*body.behavior {
         "" | "release" => Behavior::Release,
         "delete" => Behavior::Delete,
         other => return Err(HttpError::failed(format!("Invalid Behavior setting '{other}'"))),
     };
-    let service_checks = body.objects("ServiceChecks")?.map(|checks| {
-        let check = |mut check: Object| {
-            let mut text = |key| Ok::<_, Malformed>(Text::from(check.text(key)?.unwrap_or_default()));
-            Ok(SessionCheck { id: text("ID")?, namespace: text("Namespace")? })
-        };
-        checks.into_iter().map(check).collect::<Result<_, Malformed>>()
-    });
+    let check = |CheckBody { id, namespace, .. }| SessionCheck { id, namespace };
     Ok(Session {
-        name: body.text("Name")?.unwrap_or_default().into(),
-        node: body.text("Node")?.map_or_else(|| own_node.clone(), Text::from),
-        lock_delay: body.any("LockDelay")?.map(lock_delay).transpose()?.unwrap_or(LOCK_DELAY),
+        name: body.name,
+        node: body.node.unwrap_or_else(|| own_node.clone()),
+        lock_delay: body.lock_delay.map_or(Ok(LOCK_DELAY), lock_delay)?,
         behavior,
-        ttl: body.text("TTL")?.unwrap_or_default().into(),
-        node_checks: node_checks.map(Into::into),
-        service_checks: service_checks.transpose()?,
-        checks: checks.filter(|checks| !checks.is_empty()).map(Into::into),
+        ttl: body.ttl,
+        node_checks: (!object.is_null("NodeChecks")).then(|| body.node_checks.unwrap_or(by_default).into()),
+        service_checks: body.service_checks.map(|checks| checks.into_iter().map(check).collect()),
+        checks: body.checks.filter(|checks| !checks.is_empty()).map(Into::into),
         ..Session::default()
     })
 }
 
-fn list_of(body: &mut Object, key: &str) -> Result<Option<Vec<Text>>, Malformed> {
-    Ok(body.texts(key)?.map(|texts| texts.into_iter().map(Text::from).collect()))
-}
-
 /// Returns the lock delay in nanoseconds.
-fn lock_delay(given: Json) -> Result<i64, Malformed> {
-    match given {
-        Json::Text(text) => match text.is_empty() {
-            true => Err(Malformed("time: invalid duration \"\"".into())),
-            false => parse_duration(&text).map(|span| span.nanos).map_err(Malformed),
-        },
-        Json::Int(number) if number < SECONDS_BELOW => Ok(number.saturating_mul(1_000_000_000)),
-        Json::Int(number) => Ok(number),
-        Json::Float(number) if number < SECONDS_BELOW as f64 => {
-            Ok((number as i64).saturating_mul(1_000_000_000))
+fn lock_delay(given: Value) -> Result<i64, Malformed> {
+    let number = match &given.kind {
+        Kind::Text(text) => return parse_duration(text).map(|span| span.nanos).map_err(Malformed),
+        Kind::Int(number) => *number,
+        Kind::Float(number) => *number as i64,
+        _ => {
+            return Err(Malformed(format!(
+                "json: cannot unmarshal {} into field LockDelay",
+                given.json_type_name()
+            )));
         }
-        Json::Float(number) => Ok(number as i64),
-        other => Err(Malformed(format!("json: cannot unmarshal {} into field LockDelay", other.kind()))),
-    }
+    };
+    Ok(if number < SECONDS_BELOW { number.saturating_mul(1_000_000_000) } else { number })
 }
 
 fn ttl_nanos(ttl: &str, min: Duration) -> Result<u64, HttpError> {

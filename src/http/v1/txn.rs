@@ -1,8 +1,12 @@
 //! `/v1/txn`: transactions of several operations. Those that only read are answered from the catalog without Raft.
 
+use base64::{DecodeError, Engine, prelude::BASE64_STANDARD};
 use hyper::StatusCode;
 
-use super::{register, txn_results};
+use super::{
+    register::{CatalogCheck, CatalogNode, CatalogService},
+    txn_results,
+};
 use crate::{
     acl::{Operation, Resource},
     catalog::{
@@ -12,10 +16,10 @@ use crate::{
     http::{
         call::Call,
         encode::{self, Json},
-        json::{Malformed, Object},
         reply::{Body, HttpError, Outcome, Reply},
         route::{BodyRule, Requirement::Objects, Route},
     },
+    syntax::decode::{Ignored, Malformed, Object, from_body, keys},
 };
 
 const BATCH: BodyRule = BodyRule {
@@ -32,6 +36,27 @@ pub const ROUTES: &[Route] =
 /// Maximum number of keys that a transaction reads. A request can name the same prefix many times.
 const RESULTS_MAX: usize = 1_000_000;
 const OPS_MAX: usize = 128;
+
+keys! {
+    /// An operation. If it has several keys, only the first of these fields is decoded.
+    struct OpBody { kv: Option<Object> = "KV", node: Option<Object>, service: Option<Object>, check: Option<Object> }
+
+    struct KvBody {
+        verb: Text,
+        key: String,
+        value: String,
+        flags: u64,
+        index: u64,
+        session: Text,
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    struct NodeOp { verb: String, node: Option<CatalogNode> }
+
+    struct ServiceOp { verb: String, node: Text, service: CatalogService }
+
+    struct CheckOp { verb: String, check: CatalogCheck }
+}
 
 async fn txn(call: Call) -> Outcome {
     call.consistency()?;
@@ -85,7 +110,7 @@ async fn txn(call: Call) -> Outcome {
 
 /// Decodes the operations of a transaction for this datacenter.
 pub fn operations(body: &[u8], own: &Text) -> Result<Vec<Op>, Malformed> {
-    Object::parse_list(body)?.into_iter().filter_map(|body| decode(body, own).transpose()).collect()
+    from_body::<Vec<OpBody>>(body)?.into_iter().filter_map(|body| decode(body, own).transpose()).collect()
 }
 
 /// Returns whether the result of an operation can be larger than the operation.
@@ -190,51 +215,40 @@ fn check_limits(ops: &[Op], value_bytes_max: usize) -> Result<(), HttpError> {
     }
 }
 
-/// Decodes one operation. If an object contains several, the first in this order counts: KV, node, service, check.
-fn decode(mut body: Object, own: &Text) -> Result<Option<Op>, Malformed> {
-    let (kv, node) = (body.object("KV")?, body.object("Node")?);
-    let (service, check) = (body.object("Service")?, body.object("Check")?);
-    body.finish()?;
-    if let Some(body) = kv {
-        return decode_kv(body).map(Some);
-    }
-    if let Some(mut body) = node {
-        let verb = verb(&mut body)?;
-        let node = body.object("Node")?.map(|node| register::decode_node(node, own)).transpose()?;
-        body.finish()?;
-        return Ok(Some(Op::Node { verb, node: Box::new(node.unwrap_or_default()) }));
-    }
-    if let Some(mut body) = service {
-        let (verb, node) = (verb(&mut body)?, body.text("Node")?.unwrap_or_default().into());
-        let service = body.object("Service")?.map(register::decode_row_service).transpose()?;
-        body.finish()?;
-        return Ok(Some(Op::Service { verb, node, service: Box::new(service.unwrap_or_default()) }));
-    }
-    if let Some(mut body) = check {
-        let verb = verb(&mut body)?;
-        let check = body.object("Check")?.map(register::decode_check).transpose()?;
-        body.finish()?;
-        return Ok(Some(Op::Check { verb, check: Box::new(check.unwrap_or_default()) }));
-    }
-    Ok(None)
+fn decode(body: OpBody, own: &Text) -> Result<Option<Op>, Malformed> {
+    Ok(if let Some(body) = body.kv {
+        let KvBody { verb, key, value, flags, index, session, .. } = body.decode()?;
+        Some(Op::Kv(KvOp {
+            verb,
+            key: key.as_str().into(),
+            value: decode_base64(&value)?,
+            flags,
+            index,
+            session,
+        }))
+    } else if let Some(body) = body.node {
+        let NodeOp { verb, node } = body.decode()?;
+        let node = node.map(|node| node.build(own)).transpose()?.unwrap_or_default();
+        Some(Op::Node { verb: RowVerb::from(&*verb), node: node.into() })
+    } else if let Some(body) = body.service {
+        let ServiceOp { verb, node, service } = body.decode()?;
+        Some(Op::Service { verb: RowVerb::from(&*verb), node, service: service.build()?.into() })
+    } else if let Some(body) = body.check {
+        let CheckOp { verb, check } = body.decode()?;
+        Some(Op::Check { verb: RowVerb::from(&*verb), check: Box::new(check.into()) })
+    } else {
+        None
+    })
 }
 
-fn verb(body: &mut Object) -> Result<RowVerb, Malformed> {
-    Ok(RowVerb::from(&*body.text("Verb")?.unwrap_or_default()))
-}
-
-fn decode_kv(mut body: Object) -> Result<Op, Malformed> {
-    let op = KvOp {
-        verb: body.text("Verb")?.unwrap_or_default().into(),
-        key: body.text("Key")?.unwrap_or_default().as_str().into(),
-        value: body.bytes("Value")?.unwrap_or_default().into(),
-        flags: body.index("Flags")?.unwrap_or(0),
-        index: body.index("Index")?.unwrap_or(0),
-        session: body.text("Session")?.unwrap_or_default().into(),
-    };
-    body.ignore_enterprise();
-    body.finish()?;
-    Ok(Op::Kv(op))
+fn decode_base64(text: &str) -> Result<Blob, Malformed> {
+    BASE64_STANDARD.decode(text).map(Blob::from).map_err(|error| {
+        let at = match error {
+            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
+            DecodeError::InvalidLength(_) | DecodeError::InvalidPadding => text.len() / 4 * 4,
+        };
+        Malformed(format!("illegal base64 data at input byte {at}"))
+    })
 }
 
 fn results(found: &[OpResult]) -> Reply {

@@ -138,7 +138,7 @@ async fn peering(call: Call) -> Outcome {
 }
 
 async fn peer(call: Call, what: &str) -> Outcome {
-    let named = call.body()?.text("PeerName")?.is_some_and(|name| !name.is_empty());
+    let named = call.body()?.get::<String>("PeerName")?.is_some_and(|name| !name.is_empty());
     match named {
         true => Err(HttpError::failed("Peering is not supported by this agent")),
         false => Err(HttpError::bad(format!("PeerName is required in the payload when {what}."))),

@@ -6,17 +6,18 @@ use crate::{
     cluster::TokenPurpose,
     http::{
         call::Call,
-        json::Malformed,
         reply::{HttpError, Outcome, Reply},
     },
+    syntax::decode::keys,
 };
+
+keys! {
+    struct TokenBody { token: String }
+}
 
 pub async fn set(call: Call) -> Outcome {
     authorization(&call)?;
-    let malformed = |error: Malformed| HttpError::bad(format!("Request decode failed: {error}"));
-    let mut body = call.body().map_err(malformed)?;
-    let secret = body.text("Token").map_err(malformed)?.unwrap_or_default();
-    body.finish().map_err(malformed)?;
+    let TokenBody { token: secret } = call.body()?.decode()?;
     let unknown = || HttpError::missing(format!("Token {:?} is unknown", call.rest));
     let purpose = TokenPurpose::from_name(&call.rest).ok_or_else(unknown)?;
     let saved = call.api.cluster.tokens().save(purpose, Secret(secret.into())).await;

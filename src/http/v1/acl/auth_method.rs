@@ -5,15 +5,18 @@ use hyper::Method;
 use super::{check_logins, deleted, other_primary, read, refused, write};
 use crate::{
     auth::{self, JwtConfig},
-    catalog::{AclWrite, AuthMethod, Refusal, Table},
+    catalog::{AclWrite, AuthMethod, Refusal, Table, Text},
     check::format_duration,
     http::{
         blocking_query::Scope,
         call::Call,
         encode::{Json, indexes},
-        json::{Malformed, Object},
         proxy::settings_text,
         reply::{HttpError, Outcome, Reply},
+    },
+    syntax::{
+        DurationText,
+        decode::{Ignored, Malformed, Settings, from_body, keys},
     },
 };
 
@@ -79,29 +82,28 @@ fn missing() -> HttpError {
     HttpError::missing("Requested auth method does not exist: ACL not found")
 }
 
+keys! {
+    struct MethodBody {
+        name: Text,
+        kind: Text = "Type",
+        display_name: Text,
+        description: Text,
+        token_locality: Text,
+        config: Settings,
+        ttl: DurationText = "MaxTokenTTL",
+        _ignored: Ignored = "CreateIndex|ModifyIndex",
+        _enterprise: Ignored = "$enterprise",
+    }
+}
+
 /// Reads the auth method in the body of a request.
 fn decode(call: &Call) -> Result<AuthMethod, HttpError> {
     let malformed = |error: Malformed| HttpError::bad(format!("AuthMethod decoding failed: {error}"));
-    let mut body = Object::parse(&call.body).map_err(malformed)?;
-    let mut ttl = 0;
-    let mut decode = || {
-        let mut text = |key| Ok(body.text(key)?.unwrap_or_default().into());
-        let method = AuthMethod {
-            name: text("Name")?,
-            kind: text("Type")?,
-            display_name: text("DisplayName")?,
-            description: text("Description")?,
-            token_locality: text("TokenLocality")?,
-            config: settings_text(body.settings("Config")?.unwrap_or_default()),
-            ..AuthMethod::default()
-        };
-        ttl = body.duration("MaxTokenTTL")?.map_or(0, |duration| duration.nanos);
-        body.ignore("CreateIndex|ModifyIndex");
-        body.ignore_enterprise();
-        Ok(method)
-    };
-    let mut method: AuthMethod = decode().map_err(malformed)?;
-    body.finish().map_err(malformed)?;
+    let body: MethodBody = from_body(&call.body).map_err(malformed)?;
+    let MethodBody { name, kind, display_name, description, token_locality, .. } = body;
+    let (config, ttl) = (settings_text(&body.config), body.ttl.nanos);
+    let mut method =
+        AuthMethod { name, kind, display_name, description, token_locality, config, ..Default::default() };
     if !call.rest.is_empty() {
         if method.name.is_empty() {
             method.name = call.rest.as_str().into();

@@ -5,36 +5,23 @@ use crate::{
     acl::Right,
     http::{
         call::Call,
-        json::{Malformed, Object},
         reply::{HttpError, Outcome, Reply},
     },
+    syntax::decode::{Ignored, from_body, keys},
 };
 
 /// Maximum number of rights in one request.
 const RIGHTS_MAX: usize = 64;
 
-struct RightRequest {
-    resource: String,
-    segment: String,
-    access: String,
-}
-
-impl RightRequest {
-    fn read(mut object: Object) -> Result<RightRequest, Malformed> {
-        let mut text = |key| Ok(object.text(key)?.unwrap_or_default());
-        let (resource, segment, access) = (text("Resource")?, text("Segment")?, text("Access")?);
-        object.ignore_enterprise();
-        object.finish().map(|()| RightRequest { resource, segment, access })
-    }
+keys! {
+    struct RightRequest { resource: String, segment: String, access: String, _enterprise: Ignored = "$enterprise" }
 }
 
 /// With the parameter `explain`, the response also contains the rules that decided, and the names of their policies.
 pub async fn authorize(call: Call) -> Outcome {
     let authorization = authorization(&call)?;
-    let requested = Object::parse_list(&call.body);
-    let requested = requested.and_then(|list| list.into_iter().map(RightRequest::read).collect());
-    let requested: Vec<RightRequest> = requested
-        .map_err(|error: Malformed| HttpError::bad(format!("Failed to decode request body: {error}")))?;
+    let requested: Vec<RightRequest> = from_body(&call.body)
+        .map_err(|error| HttpError::bad(format!("Failed to decode request body: {error}")))?;
     if requested.len() > RIGHTS_MAX {
         let text = format!("Refusing to process more than {RIGHTS_MAX} authorizations at once");
         return Err(HttpError::bad(text));

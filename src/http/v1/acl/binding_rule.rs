@@ -6,15 +6,15 @@ use uuid::Uuid;
 use super::{check_logins, deleted, read, write};
 use crate::{
     auth::{JwtConfig, LoginClaims, fill_bind_name},
-    catalog::{AclWrite, BindingRule, Catalog, Table},
+    catalog::{AclWrite, BindingRule, Catalog, Table, Text},
     filter::Filter,
     http::{
         blocking_query::Scope,
         call::Call,
         encode::{Json, indexes},
-        json::{Malformed, Object},
         reply::{HttpError, Outcome, Reply},
     },
+    syntax::decode::{Ignored, Malformed, keys},
 };
 
 pub async fn list(call: Call) -> Outcome {
@@ -65,34 +65,32 @@ fn parse_id(text: &str) -> Result<Uuid, HttpError> {
     })
 }
 
+keys! {
+    struct RuleBody {
+        description: Text,
+        auth_method: Text,
+        selector: Text,
+        bind_type: Text,
+        bind_name: Text,
+        _ignored: Ignored = "ID|CreateIndex|ModifyIndex",
+        _enterprise: Ignored = "$enterprise",
+    }
+}
+
 /// Reads the rule in the body of a request. `existing` is the ID in the path.
 fn decode(call: &Call, existing: Option<Uuid>) -> Result<BindingRule, HttpError> {
     let malformed = |error: Malformed| HttpError::bad(format!("BindingRule decoding failed: {error}"));
-    let mut body = Object::parse(&call.body).map_err(malformed)?;
-    let given = body.text("ID").map_err(malformed)?.unwrap_or_default();
+    let body = call.body().map_err(malformed)?;
+    let given: String = body.get("ID").map_err(malformed)?.unwrap_or_default();
     let id = match existing {
         Some(id) if given.is_empty() || given.parse() == Ok(id) => id,
         Some(_) => return Err(HttpError::bad("BindingRule ID in URL and payload do not match")),
         None if given.is_empty() => Uuid::new_v4(),
         None => return Err(HttpError::bad("Cannot specify the ID when creating a new binding rule")),
     };
-    let mut decode = || {
-        let mut text = |key| Ok(body.text(key)?.unwrap_or_default().into());
-        Ok(BindingRule {
-            id,
-            description: text("Description")?,
-            auth_method: text("AuthMethod")?,
-            selector: text("Selector")?,
-            bind_type: text("BindType")?,
-            bind_name: text("BindName")?,
-            ..BindingRule::default()
-        })
-    };
-    let rule = decode().map_err(malformed)?;
-    body.ignore("CreateIndex|ModifyIndex");
-    body.ignore_enterprise();
-    body.finish().map_err(malformed)?;
-    Ok(rule)
+    let RuleBody { description, auth_method, selector, bind_type, bind_name, .. } =
+        body.decode().map_err(malformed)?;
+    Ok(BindingRule { id, description, auth_method, selector, bind_type, bind_name, created: 0, modified: 0 })
 }
 
 /// Checks the selector, and the variables in the name. The catalog checks the other fields.

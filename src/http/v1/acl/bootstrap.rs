@@ -17,13 +17,17 @@ use crate::{
     catalog::{AclRefusal, AclWrite, Bootstrap, Command, Refusal, Secret, Table, Topic},
     http::{
         call::Call,
-        json::Malformed,
         reply::{HttpError, Outcome, Reply},
     },
+    syntax::decode::{Malformed, keys},
 };
 
 /// File in the data directory of the leader. It contains the reset index.
 const RESET_FILE: &str = "acl-bootstrap-reset";
+
+keys! {
+    struct BootstrapBody { bootstrap_secret: String }
+}
 
 pub async fn bootstrap(call: Call) -> Outcome {
     authorization(&call)?;
@@ -38,10 +42,8 @@ pub async fn bootstrap(call: Call) -> Outcome {
         return Err(HttpError::failed(text));
     }
     let malformed = |error: Malformed| HttpError::bad(format!("Request decoding failed: {error}"));
-    let mut body = call.optional_body().map_err(malformed)?;
-    let secret = body.text("BootstrapSecret").map_err(malformed)?.unwrap_or_default();
-    body.finish().map_err(malformed)?;
-    let secret = match &*secret {
+    let body: BootstrapBody = call.optional_body().and_then(|body| body.decode()).map_err(malformed)?;
+    let secret = match &*body.bootstrap_secret {
         "" => Uuid::new_v4(),
         text if text.len() != uuid::fmt::Hyphenated::LENGTH => {
             return Err(HttpError::failed("uuid string is wrong length"));

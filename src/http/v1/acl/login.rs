@@ -12,26 +12,25 @@ use crate::{
     catalog::{AclWrite, Command},
     http::{
         call::Call,
-        json::{Malformed, Object},
         reply::{HttpError, Outcome, Reply},
     },
+    syntax::decode::{Ignored, Pairs, from_body, keys},
 };
 
-fn decode(body: &[u8]) -> Result<Login, Malformed> {
-    let mut body = Object::parse(body)?;
-    let login = Login {
-        auth_method: body.text("AuthMethod")?.unwrap_or_default(),
-        credentials: body.text("BearerToken")?.unwrap_or_default(),
-        meta: body.pairs("Meta")?.unwrap_or_default(),
-    };
-    body.ignore_enterprise();
-    body.finish().map(|()| login)
+keys! {
+    struct LoginBody {
+        auth_method: String,
+        bearer_token: String,
+        meta: Pairs<String>,
+        _enterprise: Ignored = "$enterprise",
+    }
 }
 
 pub async fn login(call: Call) -> Outcome {
     check_logins(&call)?;
-    let login = decode(&call.body)
+    let body: LoginBody = from_body(&call.body)
         .map_err(|error| HttpError::bad(format!("Failed to decode request body: {error}")))?;
+    let login = Login { auth_method: body.auth_method, credentials: body.bearer_token, meta: body.meta.0 };
     let token = login.run(&call.api.cluster, &call.api.login_keys).await?;
     Ok(Reply::json(|json| encode::token(json, call.catalog().unfiltered(), &token, Secrets::Shown)))
 }

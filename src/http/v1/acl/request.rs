@@ -17,9 +17,12 @@ use crate::{
     check::format_duration,
     cluster::DownPolicy,
     http::{
-        json::{Malformed, Object},
         query::{Query, decode},
         reply::{HttpError, Reply},
+    },
+    syntax::{
+        DurationText,
+        decode::{Ignored, Malformed, Object, from_body, keys},
     },
 };
 
@@ -106,21 +109,52 @@ impl Target {
     }
 }
 
-/// Keys of a token that a request to clone it may contain. They have no effect.
-const TOKEN_KEYS: [&str; 12] = [
-    "AccessorID",
-    "SecretID",
-    "Policies",
-    "Roles",
-    "ServiceIdentities",
-    "NodeIdentities",
-    "Local",
-    "AuthMethod",
-    "ExpirationTime",
-    "ExpirationTTL",
-    "CreateTime",
-    "Hash",
-];
+keys! {
+    struct PolicyBody {
+        name: Text,
+        description: Text,
+        rules: Text,
+        datacenters: Vec<Text>,
+        _ignored: Ignored = "ID|CreateTime|Hash|CreateIndex|ModifyIndex",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    struct RoleBody { _id: Ignored, name: Text, rest: LinksBody = ".." }
+
+    struct TokenBody {
+        _accessor_id: Ignored,
+        lifetime: DurationText = "ExpirationTTL",
+        expiration_time: String,
+        secret: Text = "SecretID",
+        roles: Vec<LinkBody>,
+        local: bool,
+        auth_method: Text,
+        rest: LinksBody = "..",
+    }
+
+    /// The keys that both roles and tokens have.
+    struct LinksBody {
+        description: Text,
+        policies: Vec<LinkBody>,
+        service_identities: Vec<ServiceIdentityBody>,
+        node_identities: Vec<NodeIdentityBody>,
+        _ignored: Ignored = "CreateTime|Hash|CreateIndex|ModifyIndex",
+        _enterprise: Ignored = "$enterprise",
+    }
+
+    struct LinkBody { id: String = "ID", name: Text }
+
+    struct ServiceIdentityBody { service_name: Text, datacenters: Vec<Text> }
+
+    struct NodeIdentityBody { node_name: Text, datacenter: Text }
+
+    /// A request to clone a token. The other keys of a token have no effect.
+    struct CloneBody {
+        description: Text,
+        _links: Ignored = "Policies|Roles|ServiceIdentities|NodeIdentities",
+        _others: Ignored = "AccessorID|SecretID|Local|AuthMethod|ExpirationTime|ExpirationTTL|CreateTime|Hash",
+    }
+}
 
 impl Request<'_> {
     /// Returns the response to a GET request.
@@ -212,16 +246,13 @@ impl Request<'_> {
         let malformed = |error| HttpError::bad(format!("{} decoding failed: {error}", kind.type_name()));
         if let Some(original) = self.rest.strip_suffix("/clone").filter(|_| kind == Kind::Token) {
             let original = self.id(original)?;
-            let mut body = Object::parse(self.body).map_err(malformed)?;
-            let description = text(&mut body, "Description").map_err(malformed)?;
-            TOKEN_KEYS.into_iter().for_each(|key| body.ignore(key));
-            body.finish().map_err(malformed)?;
+            let CloneBody { description, .. } = from_body(self.body).map_err(malformed)?;
             let secret = Secret(chosen.secret.to_string().into());
             let clone = CloneToken { original, accessor: chosen.id, secret, description, now: chosen.now };
             return Ok(Change { write: AclWrite::CloneToken(clone.into()), kind, id: chosen.id });
         }
-        let mut body = Object::parse(self.body).map_err(malformed)?;
-        let given = body.text(kind.id_field()).map_err(malformed)?.unwrap_or_default();
+        let body = Object::parse(self.body).map_err(malformed)?;
+        let given: String = body.get(kind.id_field()).map_err(malformed)?.unwrap_or_default();
         let existing = if self.rest.is_empty() { None } else { Some(self.id(self.rest)?) };
         let id = match existing {
             Some(id) if given.is_empty() || given.parse() == Ok(id) => id,
@@ -346,41 +377,20 @@ fn object(catalog: &Catalog, kind: Kind, id: Uuid, secrets: Secrets) -> Option<R
     })
 }
 
-/// Fields of responses that have no effect in a request.
-const IGNORED: &str = "CreateTime|Hash|CreateIndex|ModifyIndex";
-
-fn policy(mut body: Object, id: Uuid) -> Result<Policy, Malformed> {
-    let policy = Policy {
-        id,
-        name: text(&mut body, "Name")?,
-        description: text(&mut body, "Description")?,
-        rules: text(&mut body, "Rules")?,
-        datacenters: texts(&mut body, "Datacenters")?,
-        ..Policy::default()
-    };
-    body.ignore(IGNORED);
-    body.ignore_enterprise();
-    body.finish().map(|()| policy)
+fn policy(body: Object, id: Uuid) -> Result<Policy, Malformed> {
+    let PolicyBody { name, description, rules, datacenters, .. } = body.decode()?;
+    Ok(Policy { id, name, description, rules, datacenters, ..Policy::default() })
 }
 
-fn role(mut body: Object, id: Uuid) -> Result<RoleWrite, Malformed> {
-    let role = RoleWrite {
-        id,
-        name: text(&mut body, "Name")?,
-        description: text(&mut body, "Description")?,
-        policies: links(&mut body, "Policies")?,
-        services: services(&mut body)?,
-        nodes: nodes(&mut body)?,
-    };
-    body.ignore(IGNORED);
-    body.ignore_enterprise();
-    body.finish().map(|()| role)
+fn role(body: Object, id: Uuid) -> Result<RoleWrite, Malformed> {
+    let RoleBody { name, rest, .. } = body.decode()?;
+    Ok(RoleWrite { id, name, ..rest.build()? })
 }
 
 /// Decodes a token. Also returns its requested lifetime in nanoseconds.
-fn token(mut body: Object, accessor: Uuid, now: u64) -> Result<(TokenWrite, i64), Malformed> {
-    let lifetime = body.duration("ExpirationTTL")?.map_or(0, |duration| duration.nanos);
-    let expires_at = match body.text("ExpirationTime")?.filter(|text| !text.is_empty()) {
+fn token(body: Object, accessor: Uuid, now: u64) -> Result<(TokenWrite, i64), Malformed> {
+    let body: TokenBody = body.decode()?;
+    let expires_at = match Some(body.expiration_time).filter(|text| !text.is_empty()) {
         None => None,
         Some(text) => {
             let invalid =
@@ -390,22 +400,21 @@ fn token(mut body: Object, accessor: Uuid, now: u64) -> Result<(TokenWrite, i64)
             Some(time.timestamp_nanos_opt().and_then(|nanos| u64::try_from(nanos).ok()).unwrap_or(0))
         }
     };
+    let RoleWrite { description, policies, services, nodes, .. } = body.rest.build()?;
     let token = TokenWrite {
         accessor,
-        secret: Secret(text(&mut body, "SecretID")?),
-        description: text(&mut body, "Description")?,
-        policies: links(&mut body, "Policies")?,
-        roles: links(&mut body, "Roles")?,
-        services: services(&mut body)?,
-        nodes: nodes(&mut body)?,
-        is_local: body.flag("Local")?.unwrap_or(false),
-        auth_method: text(&mut body, "AuthMethod")?,
+        secret: Secret(body.secret),
+        description,
+        policies,
+        roles: links(body.roles, "Roles")?,
+        services,
+        nodes,
+        is_local: body.local,
+        auth_method: body.auth_method,
         expires_at,
         now,
     };
-    body.ignore(IGNORED);
-    body.ignore_enterprise();
-    body.finish().map(|()| (token, lifetime))
+    Ok((token, body.lifetime.nanos))
 }
 
 /// Returns when a token expires. `lifetime` is the requested one in nanoseconds, or 0.
@@ -434,40 +443,29 @@ fn expires_at(token: &TokenWrite, lifetime: i64) -> Result<Option<u64>, HttpErro
     Ok(Some(at))
 }
 
-/// Decodes links to policies or roles. An ID counts more than a name.
-fn links(body: &mut Object, key: &str) -> Result<Vec<Link>, Malformed> {
-    let link = |mut link: Object| {
-        let (id, name) = (link.text("ID")?.unwrap_or_default(), text(&mut link, "Name")?);
-        link.finish()?;
-        match id.is_empty() {
-            true => Ok(Link::Name(name)),
-            false => id.parse().map(Link::Id).map_err(|_| Malformed(format!("{key}: invalid UUID {id:?}"))),
-        }
+impl LinksBody {
+    /// Returns a role without ID and name.
+    fn build(self) -> Result<RoleWrite, Malformed> {
+        let service = |it: ServiceIdentityBody| ServiceIdentity {
+            service: it.service_name,
+            datacenters: it.datacenters,
+        };
+        let node = |it: NodeIdentityBody| NodeIdentity { node: it.node_name, datacenter: it.datacenter };
+        Ok(RoleWrite {
+            description: self.description,
+            policies: links(self.policies, "Policies")?,
+            services: self.service_identities.into_iter().map(service).collect(),
+            nodes: self.node_identities.into_iter().map(node).collect(),
+            ..RoleWrite::default()
+        })
+    }
+}
+
+/// Returns the links to policies or roles that are under this key. An ID counts more than a name.
+fn links(links: Vec<LinkBody>, key: &str) -> Result<Vec<Link>, Malformed> {
+    let link = |LinkBody { id, name }| match id.is_empty() {
+        true => Ok(Link::Name(name)),
+        false => id.parse().map(Link::Id).map_err(|_| Malformed(format!("{key}: invalid UUID {id:?}"))),
     };
-    body.objects(key)?.unwrap_or_default().into_iter().map(link).collect()
-}
-
-fn services(body: &mut Object) -> Result<Vec<ServiceIdentity>, Malformed> {
-    let identity = |mut identity: Object| {
-        let service = text(&mut identity, "ServiceName")?;
-        let datacenters = texts(&mut identity, "Datacenters")?;
-        identity.finish().map(|()| ServiceIdentity { service, datacenters })
-    };
-    body.objects("ServiceIdentities")?.unwrap_or_default().into_iter().map(identity).collect()
-}
-
-fn nodes(body: &mut Object) -> Result<Vec<NodeIdentity>, Malformed> {
-    let identity = |mut identity: Object| {
-        let (node, datacenter) = (text(&mut identity, "NodeName")?, text(&mut identity, "Datacenter")?);
-        identity.finish().map(|()| NodeIdentity { node, datacenter })
-    };
-    body.objects("NodeIdentities")?.unwrap_or_default().into_iter().map(identity).collect()
-}
-
-fn text(body: &mut Object, key: &str) -> Result<Text, Malformed> {
-    Ok(body.text(key)?.unwrap_or_default().into())
-}
-
-fn texts(body: &mut Object, key: &str) -> Result<Vec<Text>, Malformed> {
-    Ok(body.texts(key)?.unwrap_or_default().into_iter().map(Text::from).collect())
+    links.into_iter().map(link).collect()
 }

@@ -1,7 +1,15 @@
 //! Parses and prints durations in Go's format (`1m30s`, `1.5h`, `300ms`), which Consul's files and HTTP API
 //! use.
 
-use super::DurationText;
+use serde::{Deserialize, Serialize};
+
+/// A duration in nanoseconds, which may be negative, and the text it was parsed from. The catalog shows the
+/// text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DurationText {
+    pub nanos: i64,
+    pub text: String,
+}
 
 /// Units and their lengths in nanoseconds.
 const UNITS: [(&str, f64); 8] =

@@ -1,0 +1,164 @@
+//! Decodes a syntax tree into any type that derives `Deserialize`, by Consul's rules.
+//!
+//! The case of keys is ignored, `null` means that a key is missing, and unknown keys are errors. The other rules depend
+//! on the [`Source`]:
+//!
+//! | | Body of a request | Configuration file |
+//! |---|---|---|
+//! | Keys | `ServiceID`, and its aliases | `service_id` |
+//! | Repeated key | the last value counts | the same, but a block may occur only once |
+//! | `null` in a list or map | the default value | an error |
+//! | Fraction for an integer | an error | cut off |
+//! | `DurationText` | a text, or nanoseconds | a text |
+//! | Errors | the first one, with the name of its field | all, each with its position and path |
+//!
+//! The name of a field, which [`keys!`] sets, says which keys it gets:
+//!
+//! | Name | Keys |
+//! |---|---|
+//! | `ServiceID` | `ServiceID` in a body, and `service_id` in a file |
+//! | `Args\|ScriptArgs` | also `ScriptArgs` in a body |
+//! | `ScriptArgs;args` | `args` in a file. If one side of the `;` is empty, that source has no such key. |
+//! | `Upstreams*` | In a file, repeated blocks become one list, and repeated maps are merged. |
+//! | `$enterprise` | In a body, the keys for namespaces and partitions, if they select the default one. |
+//! | `..` | All remaining keys, as one object. It must be the last field. It is `flatten` without its cost. |
+
+mod deserializer;
+mod key;
+mod object;
+#[cfg(test)]
+mod tests;
+
+use std::{cell::RefCell, fmt, marker::PhantomData};
+
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{DeserializeOwned, MapAccess, Visitor},
+};
+
+use super::{Diagnostic, Kind, SourceLocation, Value};
+use deserializer::{Node, Step};
+
+pub(crate) use deserializer::unknown_key;
+pub use object::Object;
+
+/// Declares structs that derive `Deserialize` and `Default`. All keys are optional. The name of a field is its
+/// identifier in Pascal case, unless `= "Name"` follows its type. Fields have the visibility of their struct.
+macro_rules! keys {
+    ($($(#[$attribute:meta])* $visibility:vis struct $name:ident {
+        $($(#[$field_attribute:meta])* $field:ident: $type:ty $(= $key:tt)?),* $(,)?
+    })*) => {$(
+        #[derive(Default, serde::Deserialize)]
+        #[serde(default, rename_all(deserialize = "PascalCase"))]
+        $(#[$attribute])*
+        $visibility struct $name {
+            $($(#[$field_attribute])* $(#[serde(rename(deserialize = $key))])? $visibility $field: $type,)*
+        }
+    )*};
+}
+pub(crate) use keys;
+
+/// The options with which a tree is decoded.
+#[derive(Clone, Copy)]
+pub(crate) struct Decoder<'a> {
+    pub source: Source<'a>,
+    /// Whether keys may be in Pascal case or in snake case, and numbers and booleans may be texts and the reverse. In a
+    /// file, all lists and maps may then be repeated.
+    pub is_weak: bool,
+}
+
+/// The origin of a tree.
+#[derive(Clone, Copy)]
+pub(crate) enum Source<'a> {
+    Body,
+    /// A configuration file, and the list to which errors are added. A wrong value is replaced by the default one, so
+    /// the caller must look at this list even if decoding succeeds.
+    File(&'a RefCell<Vec<Diagnostic>>),
+}
+
+/// Error for an invalid body. The texts that clients compare are the same as in Consul.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("{0}")]
+pub struct Malformed(pub String);
+
+/// The members of an object in their order, including repeated keys.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Pairs<T>(pub Vec<(String, T)>);
+
+/// An object with any keys and values, such as settings for Envoy. It is `null` if its key is missing. In a file, the
+/// values of a repeated key become a list.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "$Settings")]
+pub(crate) struct Settings(pub serde_json::Value);
+
+/// The type of a field whose keys are accepted with any value, and have no effect.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Ignored;
+
+/// The type of a field for a feature that is not supported. Only empty values are accepted, because others would be lost.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename = "$Unsupported")]
+pub(crate) struct Unsupported;
+
+/// The type of a field whose keys are rejected as unknown, although the field `..` would accept them.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename = "$Unknown")]
+pub(crate) struct Unknown;
+
+impl Decoder<'_> {
+    pub(crate) const BODY: Decoder<'static> = Decoder { source: Source::Body, is_weak: false };
+
+    /// Decodes a value. `path` is its name in errors.
+    pub(crate) fn decode<T: DeserializeOwned>(&self, path: &str, value: &Value) -> Result<T, Malformed> {
+        Node::new(self, None, Step::Root(path), (path, value)).decode()
+    }
+
+    /// Decodes the members of an object that the caller has not read itself. `known` has the keys that the caller
+    /// accepts, for suggestions.
+    pub(crate) fn decode_rest<T: DeserializeOwned>(
+        &self,
+        (path, location): (&str, &SourceLocation),
+        members: Vec<(&str, &Value)>,
+        known: Vec<String>,
+    ) -> Result<T, Malformed> {
+        let object = Value { kind: Kind::Null, location: location.clone() };
+        let root = Node::new(self, None, Step::Root(path), (path, &object));
+        Node::new(self, Some(&root), Step::Rest { members, known }, (path, &object)).decode()
+    }
+
+    fn is_file(&self) -> bool {
+        matches!(self.source, Source::File(_))
+    }
+}
+
+impl Malformed {
+    /// Returns the error for a number that does not fit into its type, such as `uint16`.
+    pub(crate) fn out_of_range(number: i64, field: &str, type_name: &str) -> Malformed {
+        Malformed(format!("json: cannot unmarshal number {number} into field {field} of type {type_name}"))
+    }
+}
+
+/// Decodes a JSON body. Text after the first value is ignored.
+pub(crate) fn from_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Malformed> {
+    Decoder::BODY.decode(object::BODY, &object::parse(body)?)
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Pairs<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct PairsVisitor<T>(PhantomData<T>);
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for PairsVisitor<T> {
+            type Value = Pairs<T>;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a map")
+            }
+            fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Pairs<T>, A::Error> {
+                let mut pairs = Vec::new();
+                while let Some(pair) = entries.next_entry()? {
+                    pairs.push(pair);
+                }
+                Ok(Pairs(pairs))
+            }
+        }
+        deserializer.deserialize_map(PairsVisitor(PhantomData))
+    }
+}
