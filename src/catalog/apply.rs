@@ -15,6 +15,7 @@ use super::{
     replica::RowKey,
     restore::Restore,
     rows::Row,
+    table::{AnyRecord, RecordKey, Table, newest_version},
     write::Write,
 };
 
@@ -22,7 +23,7 @@ use super::{
 pub const SERF_HEALTH: &str = "serfHealth";
 
 /// Version of the newest commands that this program can apply, see [`Command::version`].
-pub const COMMAND_VERSION: u32 = 4;
+pub const COMMAND_VERSION: u32 = newest_version();
 /// Command version that all servers understand, because earlier ones could not share a datacenter.
 pub const COMMAND_VERSION_MIN: u32 = 3;
 
@@ -57,6 +58,11 @@ pub enum Command {
     Permitted {
         command: Box<Command>,
         rights: Vec<OwnedRight>,
+    },
+    /// Deletes and then writes records of tables that were added after version 4. If one is invalid, nothing changes.
+    Records {
+        deleted: Vec<RecordKey>,
+        records: Vec<AnyRecord>,
     },
 }
 
@@ -161,29 +167,14 @@ pub enum Refusal {
     /// The command needs other rights than those that were checked. The proposer must check it again.
     #[error("the objects of the request have changed, try again")]
     OtherRights,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Table {
-    Nodes,
-    Services,
-    Checks,
-    Kv,
-    Tombstones,
-    Sessions,
-    Coordinates,
-    Queries,
-    Autopilot,
-    AclTokens,
-    AclPolicies,
-    AclRoles,
-    AclAuthMethods,
-    AclBindingRules,
+    /// A record is invalid.
+    #[error("{0}")]
+    Record(String),
 }
 
 /// A set of tables, stored as one bit for each table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tables(u16);
+pub struct Tables(u64);
 
 /// A part of the catalog for whose changes a reader can wait.
 ///
@@ -243,6 +234,10 @@ pub enum Topic {
     Restoring,
     /// The datacenter received its ID.
     DatacenterId,
+    /// Any record of a table that has no topic of its own.
+    Table(Table),
+    /// One record of such a table.
+    Record(RecordKey),
 }
 
 /// What one applied command changed. `topics` is empty if the command changed nothing.
@@ -278,7 +273,12 @@ impl Command {
             }
             Command::Restore(Restore::Begin { .. } | Restore::End { .. } | Restore::GiveUp) => 2,
             Command::SetDatacenterId(_) => 3,
-            Command::Acl(_) | Command::Permitted { .. } => 4,
+            Command::Acl(_) => 4,
+            Command::Permitted { command, .. } => command.version().max(4),
+            Command::Records { deleted, records } => {
+                let keys = deleted.iter().cloned().chain(records.iter().map(AnyRecord::key));
+                keys.map(|key| key.table().version).fold(5, u32::max)
+            }
         }
     }
 
@@ -294,28 +294,14 @@ impl Command {
     }
 }
 
-impl Table {
-    pub(super) const ALL: [Table; 14] = [
-        Table::Nodes,
-        Table::Services,
-        Table::Checks,
-        Table::Kv,
-        Table::Tombstones,
-        Table::Sessions,
-        Table::Coordinates,
-        Table::Queries,
-        Table::Autopilot,
-        Table::AclTokens,
-        Table::AclPolicies,
-        Table::AclRoles,
-        Table::AclAuthMethods,
-        Table::AclBindingRules,
-    ];
-}
-
 impl Tables {
     pub fn contains(self, table: Table) -> bool {
         self.0 & (1 << table as u8) != 0
+    }
+
+    /// Returns the numbers of the tables.
+    pub(super) fn positions(self) -> impl Iterator<Item = usize> {
+        (0..Table::COUNT).filter(move |at| self.0 & (1 << at) != 0)
     }
 
     pub(super) fn insert(&mut self, table: Table) {
@@ -491,6 +477,7 @@ impl Write<'_> {
                 return Ok(if self.set_autopilot(set) { Answer::Done } else { Answer::NotDone });
             }
             Command::Acl(write) => return Ok(self.acl(write)?),
+            Command::Records { deleted, records } => self.records(deleted, records)?,
             Command::Txn(_) => unreachable!("a transaction is applied to a copy"),
             Command::Permitted { .. } => unreachable!("the inner command is applied"),
             Command::Restore(_) => unreachable!("a restore replaces the whole catalog"),

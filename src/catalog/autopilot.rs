@@ -4,7 +4,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Table, Topic, record::Text, write::Write};
+use super::{
+    Catalog, Mismatch,
+    record::Text,
+    table::{Distribution, Reader, Record, indexes_in_fields},
+    write::Write,
+};
+use crate::acl::{Operation, Resource, Right};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -46,30 +52,44 @@ impl Default for Autopilot {
     }
 }
 
+impl Record for Autopilot {
+    type Key = ();
+    type Lookups = ();
+
+    const NAME: &'static str = "Autopilot";
+    const VERSION: u32 = 2;
+    const READERS: &'static [Reader] = &[Reader::All(Resource::Operator, Operation::Read)];
+    const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+
+    fn key(&self) {}
+
+    fn right(&self, operation: Operation) -> Option<Right<'_>> {
+        Some(Right::new(Resource::Operator, operation, ""))
+    }
+
+    fn check(&self, _: &Catalog) -> Result<(), Mismatch> {
+        Ok(())
+    }
+
+    indexes_in_fields!();
+}
+
 impl Catalog {
     /// Returns the autopilot configuration, or the defaults if none was written.
     pub fn autopilot(&self) -> Arc<Autopilot> {
-        self.autopilot.clone().unwrap_or_default()
+        self.autopilot.get(&()).cloned().unwrap_or_default()
     }
 }
 
 impl Write<'_> {
     /// Writes the autopilot configuration. Returns `false` if `cas` does not match the stored index.
     pub fn set_autopilot(&mut self, set: SetAutopilot) -> bool {
-        let SetAutopilot { mut autopilot, cas } = set;
-        let former = self.catalog.autopilot();
-        if cas.is_some_and(|index| index != former.modified) {
-            return false;
+        let former = self.catalog.autopilot.get(&()).cloned();
+        let is_met = set.cas.is_none_or(|index| index == former.as_ref().map_or(0, |former| former.modified));
+        if is_met {
+            self.put(set.autopilot, former.as_deref());
         }
-        (autopilot.created, autopilot.modified) = (former.created, former.modified);
-        if self.catalog.autopilot.is_some() && autopilot == *former {
-            return true;
-        }
-        autopilot.created = if former.created == 0 { self.index } else { former.created };
-        autopilot.modified = self.index;
-        self.catalog.autopilot = Some(Arc::new(autopilot));
-        self.touch(Table::Autopilot, [Topic::Autopilot]);
-        true
+        is_met
     }
 }
 

@@ -5,7 +5,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Key, Table, Topic, fold, fold_key, record::Text, write::Write};
+use super::{
+    Catalog, Key, Mismatch, fold, fold_key,
+    record::Text,
+    table::{Distribution, Reader, Record, RecordKey},
+    write::Write,
+};
+use crate::acl::{Operation, Resource, Right};
 
 /// A position in a space in which distances are round-trip times, in seconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,8 +37,35 @@ pub struct NodeCoordinate {
     pub coordinate: Coordinate,
 }
 
-/// Coordinates by lower-cased node name and segment.
-pub(super) type Coordinates = imbl::OrdMap<(Key, Text), Arc<NodeCoordinate>>;
+impl Record for NodeCoordinate {
+    /// Lower-cased node name, and segment.
+    type Key = (Key, Text);
+    type Lookups = ();
+
+    const NAME: &'static str = "Coordinates";
+    const VERSION: u32 = 2;
+    const READERS: &'static [Reader] = &[Reader::Each(Resource::Node)];
+    const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+
+    fn key(&self) -> (Key, Text) {
+        (fold_key(&self.node), self.segment.clone())
+    }
+
+    fn right(&self, operation: Operation) -> Option<Right<'_>> {
+        Some(Right::new(Resource::Node, operation, &*self.node))
+    }
+
+    fn check(&self, catalog: &Catalog) -> Result<(), Mismatch> {
+        catalog.node(&fold(&self.node)).map(drop).ok_or_else(|| Mismatch::NoNodeOf(self.node.clone()))
+    }
+
+    /// Returns zeros, because coordinates have no indexes.
+    fn indexes(&self) -> [u64; 2] {
+        [0; 2]
+    }
+
+    fn set_indexes(&mut self, _: [u64; 2]) {}
+}
 
 impl Coordinate {
     /// Number of dimensions of every valid coordinate.
@@ -112,23 +145,15 @@ impl Catalog {
 
 impl Write<'_> {
     pub fn put_coordinate(&mut self, mut coordinate: NodeCoordinate) {
-        let node = fold_key(&coordinate.node);
-        let Some(node_entry) = self.catalog.node(&node) else { return };
+        let Some(node_entry) = self.catalog.node(&fold(&coordinate.node)) else { return };
         coordinate.node = node_entry.node().name.clone();
-        let key = (node.clone(), coordinate.segment.clone());
-        if self.catalog.coordinates.get(&key).is_some_and(|former| **former == coordinate) {
-            return;
-        }
-        self.catalog.coordinates.insert(key, Arc::new(coordinate));
-        self.touch(Table::Coordinates, [Topic::Coordinates, Topic::Coordinate(node)]);
+        let former = self.catalog.coordinates.get(&coordinate.key()).cloned();
+        self.put(coordinate, former.as_deref());
     }
 
     pub fn remove_coordinates(&mut self, node: &Key) {
-        let segments: Vec<Text> =
-            self.catalog.coordinates_of(node).map(|coordinate| coordinate.segment.clone()).collect();
-        for segment in segments {
-            self.catalog.coordinates.remove(&(node.clone(), segment));
-            self.touch(Table::Coordinates, [Topic::Coordinates, Topic::Coordinate(node.clone())]);
+        for key in self.catalog.coordinates_of(node).map(|coordinate| coordinate.key()).collect::<Vec<_>>() {
+            self.delete(RecordKey::Coordinates(key));
         }
     }
 }
@@ -136,7 +161,7 @@ impl Write<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Command, Node, Register, Target};
+    use crate::catalog::{Command, Node, Register, Table, Target, Topic};
 
     fn at(x: f64) -> Coordinate {
         Coordinate { vec: Arc::new([x, 0., 0., 0., 0., 0., 0., 0.]), ..Coordinate::default() }

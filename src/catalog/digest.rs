@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 
-use super::{Catalog, Check, HashMap, Key, Map, NodeEntry, Query, Service, Status, Text};
+use uuid::Uuid;
+
+use super::{Catalog, Check, HashMap, Key, Map, NodeEntry, Service, Status, Text, table::replicated};
 
 /// Computes the digests of successive versions of a catalog. It reads only the nodes that differ from the last version.
 #[derive(Default)]
@@ -20,6 +22,11 @@ pub(crate) struct Digester {
 impl Digester {
     /// Returns the digest of a catalog. A replica has the same digest as its original.
     pub(crate) fn digest(&mut self, catalog: &Catalog) -> u64 {
+        self.digest_for(catalog, u32::MAX)
+    }
+
+    /// Returns the digest that the replica of a follower with this version has. It lacks the newer tables.
+    pub(crate) fn digest_for(&mut self, catalog: &Catalog, version: u32) -> u64 {
         let mut fields = Fields::default();
         if !self.nodes.ptr_eq(&catalog.nodes) {
             for entry in missing_in(&self.nodes, &catalog.nodes) {
@@ -30,7 +37,11 @@ impl Digester {
             }
             self.nodes = catalog.nodes.clone();
         }
-        catalog.queries().fold(self.sum, |sum, query| sum.wrapping_add(fields.of_query(query)))
+        let tables = replicated().filter(|table| table.version <= version);
+        tables.flat_map(|table| (table.records)(catalog)).fold(self.sum, |sum, record| {
+            record.add_to_digest(&mut fields);
+            sum.wrapping_add(fields.finish())
+        })
     }
 }
 
@@ -43,14 +54,14 @@ fn missing_in<'a>(
     nodes.iter().filter(move |(name, entry)| !is_shared(*name, *entry)).map(|(_, entry)| &**entry)
 }
 
-/// The encoded fields of one node or prepared query.
+/// The encoded fields of one node or record.
 #[derive(Default)]
-struct Fields(Vec<u8>);
+pub struct Fields(Vec<u8>);
 
 impl Fields {
     fn of_node(&mut self, entry: &NodeEntry) -> u64 {
         let node = &entry.node;
-        self.0.extend_from_slice(node.id.unwrap_or_default().as_bytes());
+        self.id(node.id.unwrap_or_default());
         self.texts([&node.name, &node.address]);
         self.map(node.tagged_addresses.as_ref());
         self.map(node.meta.as_ref());
@@ -60,15 +71,6 @@ impl Fields {
             self.service(&instance.service);
             self.checks(&instance.checks);
         }
-        self.finish()
-    }
-
-    /// The token and the session are left out, because replicas do not have them.
-    fn of_query(&mut self, query: &Query) -> u64 {
-        self.0.extend_from_slice(query.id.as_bytes());
-        self.texts([&query.name, &query.template.regexp, &query.service.service, &query.ttl]);
-        self.texts(query.service.tags.iter().flat_map(|tags| tags.iter()));
-        self.number(query.modified);
         self.finish()
     }
 
@@ -100,17 +102,21 @@ impl Fields {
         self.texts(map.into_iter().flat_map(Map::iter).flat_map(|(key, value)| [key, value]));
     }
 
-    fn texts<'a>(&mut self, texts: impl IntoIterator<Item = &'a Text>) {
+    pub(super) fn id(&mut self, id: Uuid) {
+        self.0.extend_from_slice(id.as_bytes());
+    }
+
+    pub(super) fn texts<'a>(&mut self, texts: impl IntoIterator<Item = &'a Text>) {
         texts.into_iter().for_each(|text| self.text(text));
         self.0.push(LIST_END);
     }
 
-    fn text(&mut self, text: &str) {
+    pub(super) fn text(&mut self, text: &str) {
         self.0.extend_from_slice(text.as_bytes());
         self.0.push(TEXT_END);
     }
 
-    fn number(&mut self, number: u64) {
+    pub(super) fn number(&mut self, number: u64) {
         self.0.extend_from_slice(&number.to_le_bytes());
     }
 

@@ -30,7 +30,7 @@ impl FormerCatalog {
             RowKey::Service(name) => self.catalog.services.contains_key(name),
             RowKey::MeshService(name) => self.catalog.mesh_services.contains_key(name),
             RowKey::Query(id) => self.catalog.query(*id).is_some(),
-            RowKey::Instance(..) | RowKey::NodeChecks(_) | RowKey::State(_) => false,
+            RowKey::Instance(..) | RowKey::NodeChecks(_) | RowKey::State(_) | RowKey::Record(_) => false,
         };
         exists && !self.replaced.contains(key)
     }

@@ -38,6 +38,8 @@ mod map;
 mod meta;
 mod named_nodes;
 mod network;
+#[cfg(test)]
+pub(crate) mod note;
 mod overview;
 mod permitted;
 mod proxy;
@@ -48,6 +50,7 @@ mod restore;
 mod rows;
 mod session;
 mod subscribe;
+mod table;
 mod txn;
 mod view;
 mod write;
@@ -65,7 +68,7 @@ pub use acl::{
 };
 pub use apply::{
     Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, Refusal, Register, Reply,
-    SERF_HEALTH, Table, Tables, Target, Topic,
+    SERF_HEALTH, Tables, Target, Topic,
 };
 pub use autopilot::{Autopilot, SetAutopilot};
 pub use blob::Blob;
@@ -93,10 +96,13 @@ pub use restore::Restore;
 pub use rows::{Indexes, Mismatch, NodeRow, Row, ServiceRow};
 pub use session::{Behavior, Session, SessionCheck, SessionWrite};
 pub use subscribe::{Subscribe, Subscription, WakeReason};
+pub use table::Table;
+pub(crate) use table::{ACLS, AnyRecord, Export, RELEASED_VERSION, RecordKey, TABLES};
 pub use txn::{KvOp, Op, OpError, OpResult, RowVerb};
 pub use view::{Caller, View};
 
 use address_index::AddressEntry;
+use table::Stored;
 
 /// A lower-cased name, used as key in lookups.
 pub type Key = Arc<str>;
@@ -123,17 +129,19 @@ pub struct Catalog {
     failing: failing::FailingIndex,
     kv: kv::Kv,
     sessions: session::Sessions,
-    coordinates: coordinate::Coordinates,
-    queries: query::Queries,
+    coordinates: Stored<NodeCoordinate>,
+    queries: Stored<Query>,
     acls: acl::Acls,
-    /// The autopilot configuration. `None` means that all settings have their defaults.
-    autopilot: Option<Arc<Autopilot>>,
+    /// The autopilot configuration. Without a record, all settings have their defaults.
+    autopilot: Stored<Autopilot>,
+    #[cfg(test)]
+    notes: Stored<note::Note>,
     /// Rows received so far in a restore that will replace this catalog.
     staging: Option<Arc<restore::Staging>>,
     /// Version of the catalog. Each command that changes something adds 1.
     index: u64,
     /// Index of the last change to each table.
-    tables: [u64; Table::ALL.len()],
+    tables: [u64; Table::COUNT],
     /// Index at which any service last lost its last instance.
     service_gone: u64,
     /// Index at which any node was last removed.
@@ -516,12 +524,7 @@ impl Catalog {
             },
             |node| self.node(node).is_some(),
         );
-        self.queries.assert_consistent(|session| self.session(session).is_some());
-        self.acls.assert_consistent();
-        assert!(
-            self.coordinates().all(|coordinate| self.node(&fold(&coordinate.node)).is_some()),
-            "a coordinate belongs to a missing node"
-        );
+        self.assert_tables_consistent();
     }
 }
 

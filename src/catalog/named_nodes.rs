@@ -3,15 +3,18 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Authorization, Catalog, Key, NodeEntry, ReadScope, RowKey, Table, Topic, fold_key};
-use crate::acl::{Operation, Resource};
+use super::{
+    Authorization, Catalog, Key, NodeEntry, ReadScope, RowKey, Topic, fold_key,
+    table::{Declaration, replicated},
+};
+use crate::acl::Resource;
 
 /// The nodes that a token may read.
 pub(super) struct NamedNodes {
     /// Lower-case names of the nodes, and their state at the last comparison.
     nodes: Vec<(Key, Option<Arc<NodeEntry>>)>,
-    /// Whether the token may read any prepared query.
-    reads_queries: bool,
+    /// The declared tables of which the token may read any record.
+    tables: Vec<&'static Declaration>,
 }
 
 /// Maximum number of nodes. A token with more follows all changes of the catalog.
@@ -21,11 +24,10 @@ impl NamedNodes {
     /// Returns `None` if the token may read many nodes.
     pub(super) fn new(authorization: &Authorization, scope: ReadScope) -> Option<NamedNodes> {
         let names = authorization.readable_names(Resource::Node).filter(|names| names.len() <= NODES_MAX)?;
-        let reads_queries = scope.queries.is_nil()
-            || authorization.may_all(Resource::Acl, Operation::Write)
-            || authorization.readable_names(Resource::Query).is_none_or(|names| !names.is_empty());
+        let tables =
+            replicated().filter(|it| it.is_whole_in(scope) || it.is_partly_readable_by(authorization));
         let nodes = names.into_iter().map(|name| (fold_key(&name.into()), None)).collect();
-        Some(NamedNodes { nodes, reads_queries })
+        Some(NamedNodes { nodes, tables: tables.collect() })
     }
 
     /// Returns the topics of all changes that the token may read, except those of indexes and coordinates.
@@ -34,7 +36,10 @@ impl NamedNodes {
             .nodes
             .iter()
             .flat_map(|(name, _)| [Topic::Node(name.clone()), Topic::NodeChecks(name.clone())]);
-        of_nodes.chain([Topic::DatacenterId]).chain(self.reads_queries.then_some(Topic::Queries)).collect()
+        of_nodes
+            .chain([Topic::DatacenterId])
+            .chain(self.tables.iter().map(|table| table.table.topic()))
+            .collect()
     }
 
     /// Returns the rows that may differ between the original and `former`, which has what the token could read at the
@@ -69,12 +74,14 @@ impl NamedNodes {
             let services = services.chain(former.mesh_services.keys().cloned().map(RowKey::MeshService));
             rows.extend(services.filter(|key| former.replica_row(key) != original.replica_row(key)));
         }
-        let queries_index = |catalog: &Catalog| catalog.table_index(Table::Queries);
-        if self.reads_queries && former.map(queries_index) != Some(queries_index(original)) {
-            let ids =
-                original.queries().chain(former.into_iter().flat_map(Catalog::queries)).map(|query| query.id);
-            let changed = ids.filter(|id| former.and_then(|former| former.query(*id)) != original.query(*id));
-            rows.extend(changed.map(RowKey::Query));
+        for table in &self.tables {
+            if former.map(|former| former.table_index(table.table)) != Some(original.table_index(table.table))
+            {
+                let keys =
+                    [original].into_iter().chain(former).flat_map(table.records).map(|record| record.key());
+                let changed = keys.filter(|key| former.and_then(|it| it.record(key)) != original.record(key));
+                rows.extend(changed.map(RowKey::from));
+            }
         }
         rows
     }

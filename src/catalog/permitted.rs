@@ -4,8 +4,8 @@
 use std::{collections::BTreeSet, mem::take};
 
 use super::{
-    Authorization, Catalog, Mismatch, Query, ReadScope, ReplicaRow, ReplicaUpdate, RowKey, Topic,
-    named_nodes::NamedNodes,
+    Authorization, Catalog, Mismatch, ReadScope, RecordKey, ReplicaRow, ReplicaUpdate, RowKey, Topic,
+    named_nodes::NamedNodes, table::replicated,
 };
 use crate::acl::{
     Operation::Read,
@@ -13,7 +13,7 @@ use crate::acl::{
     Right,
 };
 
-/// Follows a catalog, and leaves out the nodes, services and prepared queries that a token may not read.
+/// Follows a catalog, and leaves out the nodes, services and records that a token may not read.
 pub struct PermittedCatalog {
     authorization: Authorization,
     scope: ReadScope,
@@ -48,7 +48,7 @@ impl PermittedCatalog {
         changed: Option<BTreeSet<RowKey>>,
     ) -> Result<(Catalog, Vec<RowKey>), Mismatch> {
         if self.scope.services.is_nil() {
-            return self.hide_queries(original, changed);
+            return self.hide_records(original, changed);
         }
         let former = changed.is_some().then(|| take(&mut self.catalog));
         let changed = match &mut self.named_nodes {
@@ -81,29 +81,29 @@ impl PermittedCatalog {
         Ok((self.catalog.clone(), rows))
     }
 
-    /// Updates the catalog of a token that may read all nodes and services. Only prepared queries are left out, so the
-    /// other rows need no copy.
-    fn hide_queries(
+    /// Updates the catalog of a token that may read all nodes and services. Only records of declared tables are left
+    /// out, so the other rows need no copy.
+    fn hide_records(
         &mut self,
         original: &Catalog,
         changed: Option<BTreeSet<RowKey>>,
     ) -> Result<(Catalog, Vec<RowKey>), Mismatch> {
-        let former = take(&mut self.catalog);
-        let hidden = original.queries().filter(|query| !self.may_read_query(query));
-        let mut update = ReplicaUpdate::new(original.clone());
-        update.add(hidden.map(|query| ReplicaRow::NoQuery(query.id)))?;
+        let (former, changed): (Catalog, Vec<RowKey>) = match changed {
+            Some(changed) => (take(&mut self.catalog), changed.into_iter().collect()),
+            None => (Catalog::default(), original.row_keys().collect()),
+        };
+        let (records, mut rows): (Vec<_>, Vec<_>) =
+            changed.into_iter().partition(|key| key.record().is_some());
+        let records: Vec<ReplicaRow> =
+            records.iter().filter_map(|key| self.row(original, &former, key)).collect();
+        rows.extend(records.iter().map(ReplicaRow::key));
+        let mut catalog = original.clone();
+        replicated().for_each(|table| (table.share)(&mut catalog, &former));
+        let mut update = ReplicaUpdate::new(catalog);
+        update.add(records)?;
         let datacenter_id = original.datacenter_id().unwrap_or_default();
-        let (catalog, _) = update.finish(datacenter_id, &original.indexes())?;
-        let is_visible = |key: &RowKey| match key {
-            RowKey::Query(id) => [&former, &catalog].iter().any(|catalog| catalog.query(*id).is_some()),
-            _ => true,
-        };
-        let rows = match changed {
-            Some(changed) => changed.into_iter().filter(is_visible).collect(),
-            None => catalog.row_keys().collect(),
-        };
-        self.catalog = catalog.clone();
-        Ok((catalog, rows))
+        (self.catalog, _) = update.finish(datacenter_id, &original.indexes())?;
+        Ok((self.catalog.clone(), rows))
     }
 
     /// Returns a row with what the token may read. If the token may not read an object any more, the row says that the
@@ -127,18 +127,18 @@ impl PermittedCatalog {
                     false => original.replica_row(&RowKey::Node(node)),
                 }
             }
-            _ if !is_of_object(key) => None,
-            RowKey::Query(id) => match original.query(*id).filter(|query| self.may_read_query(query)) {
-                // Servers need the tokens of prepared queries.
-                Some(query) => Some(ReplicaRow::Query(query.clone())),
-                None => former.query(*id).map(|_| ReplicaRow::NoQuery(*id)),
-            },
-            _ => original.replica_row(key),
+            RowKey::Node(_) | RowKey::Service(_) | RowKey::MeshService(_) => original.replica_row(key),
+            RowKey::NodeChecks(_) | RowKey::State(_) => None,
+            RowKey::Query(_) | RowKey::Record(_) => self.record_row(original, former, &key.record()?),
         }
     }
 
-    fn may_read_query(&self, query: &Query) -> bool {
-        self.scope.queries.is_nil() || self.authorization.may_list_query(query)
+    /// Returns the row of a record. It keeps its secrets, because servers need the tokens of prepared queries.
+    fn record_row(&self, original: &Catalog, former: &Catalog, key: &RecordKey) -> Option<ReplicaRow> {
+        let is_whole = key.table().is_whole_in(self.scope);
+        let record =
+            original.replicated_record(key)?.filter(|it| is_whole || self.authorization.may_list_record(it));
+        (record.is_some() || former.record(key).is_some()).then(|| ReplicaRow::of_record(key, record))
     }
 
     fn may_read(&self, resource: Resource, name: &str) -> bool {

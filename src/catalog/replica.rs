@@ -1,5 +1,5 @@
-//! Replicas of a catalog on other agents. A replica has nodes, services, prepared queries, and of all checks only
-//! those that do not pass, without their output. So each instance has the same health as in the original.
+//! Replicas of a catalog on other agents. A replica has nodes, services, the tables that are declared for it, and of all
+//! checks only those that do not pass, without their output. So each instance has the same health as in the original.
 //!
 //! A [`Journal`] says which rows have changed since a given index. A follower receives these rows in their current
 //! state, so it does no harm if it receives a row twice, and many changes of one row become a single row.
@@ -16,6 +16,7 @@ use super::{
     Access, Catalog, Changes, Indexes, Key, Mismatch, NodeEntry, Query, ServiceEntry, Table, Topic, fold_key,
     record::{Check, Node, Service, Status, Text},
     rows::INDEX_MAX,
+    table::{AnyRecord, RELEASED_VERSION, RecordKey, replicated},
     write::Write,
 };
 
@@ -32,6 +33,8 @@ pub enum RowKey {
     NodeChecks(Key),
     /// The checks with this status.
     State(Status),
+    /// A record of a table that was added after version 4.
+    Record(RecordKey),
 }
 
 /// The current state of a row.
@@ -74,6 +77,8 @@ pub enum ReplicaRow {
     NodeChecks(Key),
     /// A check that has this status, or had it before, has changed.
     State(Status),
+    NoRecord(RecordKey),
+    Record(AnyRecord),
 }
 
 /// The rows that were changed last.
@@ -147,7 +152,47 @@ impl RowKey {
     pub fn is_only_index(&self) -> bool {
         match self {
             RowKey::Service(_) | RowKey::MeshService(_) | RowKey::NodeChecks(_) | RowKey::State(_) => true,
-            RowKey::Node(_) | RowKey::Instance(..) | RowKey::Query(_) => false,
+            RowKey::Node(_) | RowKey::Instance(..) | RowKey::Query(_) | RowKey::Record(_) => false,
+        }
+    }
+
+    /// Returns the key of the record, if the row belongs to a declared table.
+    pub(super) fn record(&self) -> Option<RecordKey> {
+        use RowKey::*;
+        match self {
+            Query(id) => Some(RecordKey::Queries(*id)),
+            Record(key) => Some(key.clone()),
+            Node(_) | Instance(..) | Service(_) | MeshService(_) | NodeChecks(_) | State(_) => None,
+        }
+    }
+
+    /// Returns the version that a follower needs to read this row.
+    pub(crate) fn version(&self) -> u32 {
+        self.record().map_or(0, |key| key.table().version).max(RELEASED_VERSION)
+    }
+}
+
+impl Topic {
+    /// Returns the topics of all changes that replicas receive.
+    pub(crate) fn of_replicas() -> Vec<Topic> {
+        let own = [Topic::Nodes, Topic::Services, Topic::Checks, Topic::DatacenterId];
+        own.into_iter().chain(replicated().map(|table| table.table.topic())).collect()
+    }
+
+    /// Returns the row that only passes this topic and its index on to replicas. Rows of nodes, instances and records
+    /// are noted where they are written.
+    #[rustfmt::skip]
+    pub(super) fn row(&self) -> Option<RowKey> {
+        use Topic::*;
+        match self {
+            Service(name) => Some(RowKey::Service(name.clone())),
+            MeshService(name) => Some(RowKey::MeshService(name.clone())),
+            NodeChecks(node) => Some(RowKey::NodeChecks(node.clone())),
+            State(status) => Some(RowKey::State(status.clone())),
+            Nodes | Services | Checks | Node(_) | ServiceGone | NodeGone | Kv(_) | KvTree(_) | Tombstones
+            | LockDelays | Sessions | Session(_) | NodeSessions(_) | Coordinates | Coordinate(_) | Queries
+            | Query(_) | Autopilot | Acl(_) | AclObject(_) | Everything | Restoring | DatacenterId | Table(_)
+            | Record(_) => None,
         }
     }
 }
@@ -168,6 +213,8 @@ impl ReplicaRow {
             ReplicaRow::Query(query) => RowKey::Query(query.id),
             ReplicaRow::NodeChecks(node) => RowKey::NodeChecks(node.clone()),
             ReplicaRow::State(status) => RowKey::State(status.clone()),
+            ReplicaRow::NoRecord(key) => key.clone().into(),
+            ReplicaRow::Record(record) => record.key().into(),
         }
     }
 }
@@ -188,12 +235,12 @@ impl Catalog {
             .flatten();
         let services = self.service_names.iter().cloned().map(RowKey::Service);
         let mesh_services = self.mesh_services.keys().cloned().map(RowKey::MeshService);
-        let queries = self.queries().map(|query| RowKey::Query(query.id));
-        nodes.chain(instances).chain(services).chain(mesh_services).chain(queries)
+        let records = replicated().flat_map(|table| (table.records)(self)).map(|record| record.key().into());
+        nodes.chain(instances).chain(services).chain(mesh_services).chain(records)
     }
 
     /// Returns the current state of a row. Returns `None` for a service without instances, because it disappears
-    /// together with its last instance.
+    /// together with its last instance, and for a table that replicas do not have.
     pub fn replica_row(&self, key: &RowKey) -> Option<ReplicaRow> {
         Some(match key {
             RowKey::Node(name) => match self.nodes.get(name) {
@@ -225,15 +272,10 @@ impl Catalog {
                 let entry = self.mesh_services.get(name)?;
                 ReplicaRow::MeshService { name: entry.name.clone(), index: entry.index }
             }
-            RowKey::Query(id) => match self.query(*id) {
-                None => ReplicaRow::NoQuery(*id),
-                // Replicas have no sessions and no secrets.
-                Some(query) => {
-                    let token =
-                        if query.token.is_empty() { Text::default() } else { Query::HIDDEN_TOKEN.into() };
-                    ReplicaRow::Query(Arc::new(Query { session: None, token, ..Query::clone(query) }))
-                }
-            },
+            RowKey::Query(_) | RowKey::Record(_) => {
+                let key = key.record()?;
+                ReplicaRow::of_record(&key, self.replicated_record(&key)?.and_then(|it| it.stripped()))
+            }
             RowKey::NodeChecks(node) => ReplicaRow::NodeChecks(node.clone()),
             RowKey::State(status) => ReplicaRow::State(status.clone()),
         })
@@ -244,7 +286,8 @@ impl Catalog {
         let instances = |service: &Arc<ServiceEntry>| -> usize {
             service.chunks().iter().map(|chunk| chunk.instances().len()).sum()
         };
-        let rows = self.nodes.len() + self.services.len() + self.mesh_services.len() + self.queries().count();
+        let records: usize = replicated().map(|table| (table.len)(self)).sum();
+        let rows = self.nodes.len() + self.services.len() + self.mesh_services.len() + records;
         rows + self.services.values().map(instances).sum::<usize>()
     }
 
@@ -306,8 +349,8 @@ impl Catalog {
 /// A replica that is taking over rows of the original. It is valid again after [`ReplicaUpdate::finish`].
 pub struct ReplicaUpdate {
     catalog: Catalog,
-    /// Queries that are added at the end, because two of them may have exchanged their names.
-    queries: BTreeMap<Uuid, Arc<Query>>,
+    /// Records that are added at the end, because two of them may have exchanged their names.
+    records: BTreeMap<RecordKey, AnyRecord>,
     changes: ReplicaChanges,
 }
 
@@ -328,7 +371,7 @@ impl ReplicaChanges {
 
 impl ReplicaUpdate {
     pub fn new(catalog: Catalog) -> Self {
-        ReplicaUpdate { catalog, queries: BTreeMap::new(), changes: ReplicaChanges::default() }
+        ReplicaUpdate { catalog, records: BTreeMap::new(), changes: ReplicaChanges::default() }
     }
 
     /// Takes over some rows. They must be sorted as their keys are, and all calls together must include the rows that
@@ -339,17 +382,12 @@ impl ReplicaUpdate {
     pub fn add(&mut self, rows: impl IntoIterator<Item = ReplicaRow>) -> Result<(), Mismatch> {
         let mut write = Write::new(&mut self.catalog);
         for row in rows {
-            match row {
-                ReplicaRow::NoQuery(id) => {
-                    self.queries.remove(&id);
-                    write.remove_query(id);
-                }
-                ReplicaRow::Query(query) => {
-                    write.remove_query(query.id);
-                    self.queries.insert(query.id, query);
-                }
-                other => write.copy_row(other)?,
-            }
+            let Some((key, record)) = write.copy_row(row)? else { continue };
+            write.delete(key.clone());
+            match record {
+                Some(record) => self.records.insert(key, record),
+                None => self.records.remove(&key),
+            };
         }
         self.changes.add(write.finish());
         Ok(())
@@ -377,7 +415,7 @@ impl ReplicaUpdate {
             return Err(Mismatch::FarIndex(indexes.index));
         }
         let mut write = Write::new(&mut self.catalog);
-        self.queries.into_values().for_each(|query| write.copy_query(query));
+        self.records.into_values().for_each(|record| write.store(record));
         self.changes.add(write.finish());
         self.catalog.datacenter_id = Some(datacenter_id);
         self.catalog.set_indexes(indexes);
@@ -407,7 +445,8 @@ pub(super) fn differ_in_replicas(former: &Arc<[Arc<Check>]>, checks: &Arc<[Arc<C
 }
 
 impl Write<'_> {
-    fn copy_row(&mut self, row: ReplicaRow) -> Result<(), Mismatch> {
+    /// Stores a row. If it belongs to a declared table, it only returns its key and its record.
+    fn copy_row(&mut self, row: ReplicaRow) -> Result<Option<(RecordKey, Option<AnyRecord>)>, Mismatch> {
         match row {
             ReplicaRow::NoNode(name) => self.remove_node(&name),
             ReplicaRow::Node { node, index, checks } => {
@@ -423,8 +462,13 @@ impl Write<'_> {
                 self.touch(Table::Checks, [Topic::Checks, Topic::NodeChecks(node)]);
             }
             ReplicaRow::State(status) => self.notify(Topic::State(status)),
-            ReplicaRow::NoQuery(_) | ReplicaRow::Query(_) => unreachable!("the caller handles queries"),
+            ReplicaRow::NoQuery(id) => return Ok(Some((RecordKey::Queries(id), None))),
+            ReplicaRow::Query(query) => {
+                return Ok(Some((RecordKey::Queries(query.id), Some(AnyRecord::Queries(query)))));
+            }
+            ReplicaRow::NoRecord(key) => return Ok(Some((key, None))),
+            ReplicaRow::Record(record) => return Ok(Some((record.key(), Some(record)))),
         }
-        Ok(())
+        Ok(None)
     }
 }

@@ -39,6 +39,11 @@ impl Catalog {
         self.staging.as_ref().map(|staging| staging.id)
     }
 
+    /// Returns the rows that an unfinished restore has received.
+    pub(super) fn staged_rows(&self) -> impl Iterator<Item = &Row> {
+        self.staging.iter().flat_map(|staging| &staging.pieces).flat_map(|piece| piece.iter())
+    }
+
     /// Returns the catalog without the rows of an unfinished restore, as needed for an archive.
     pub fn without_restore(&self) -> Catalog {
         Catalog { staging: None, ..self.clone() }

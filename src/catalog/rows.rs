@@ -1,6 +1,6 @@
 //! Converts a catalog into rows and back. Snapshots consist of these rows.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -13,6 +13,7 @@ use super::{
     intern::alike,
     record::{Check, Node, Service, Text},
     restore::Staging,
+    table::{AnyRecord, TABLES, replicated},
 };
 
 /// A part of a catalog. The rows have this order: indexes, service names, nodes with their services and
@@ -48,6 +49,8 @@ pub enum Row {
     },
     DatacenterId(Uuid),
     Acl(AclRow),
+    /// A record of a table that was added after version 4.
+    Record(AnyRecord),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +82,9 @@ pub struct Indexes {
     /// Index of the last restore, if the server remembers it. It is 0 in snapshots.
     #[serde(skip_serializing_if = "is_zero")]
     pub restore: u64,
+    /// Indexes of the tables that were added after version 4, unless they are 0.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tables: BTreeMap<Text, u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -127,6 +133,9 @@ pub enum Mismatch {
     NoSessionOf(Uuid),
     #[error("a token, role or binding rule refers to {0}, which does not exist")]
     NoAclObject(String),
+    /// A record is invalid.
+    #[error("{0}")]
+    Record(String),
 }
 
 /// Whether an index is left out, because nothing was ever written to its table.
@@ -141,52 +150,54 @@ const SERVICES_MAX: usize = 64;
 
 impl Catalog {
     pub fn indexes(&self) -> Indexes {
-        Indexes {
+        let mut indexes = Indexes {
             index: self.index,
-            nodes: self.table_index(Table::Nodes),
-            services: self.table_index(Table::Services),
-            checks: self.table_index(Table::Checks),
             service_gone: self.service_gone,
             node_gone: self.node_gone,
             mesh_service_gone: self.mesh_service_gone,
-            kv: self.table_index(Table::Kv),
-            tombstones: self.table_index(Table::Tombstones),
-            sessions: self.table_index(Table::Sessions),
-            coordinates: self.table_index(Table::Coordinates),
-            queries: self.table_index(Table::Queries),
-            autopilot: self.table_index(Table::Autopilot),
-            acl_tokens: self.table_index(Table::AclTokens),
-            acl_policies: self.table_index(Table::AclPolicies),
-            acl_roles: self.table_index(Table::AclRoles),
-            acl_auth_methods: self.table_index(Table::AclAuthMethods),
-            acl_binding_rules: self.table_index(Table::AclBindingRules),
             restore: self.restore_index,
+            ..Indexes::default()
+        };
+        for (table, id) in all_tables() {
+            match (indexes.field(table), self.table_index(table)) {
+                (Some(field), index) => *field = index,
+                (None, 0) => {}
+                (None, index) => drop(indexes.tables.insert(id.into(), index)),
+            }
         }
+        indexes
     }
 
     pub(super) fn set_indexes(&mut self, indexes: &Indexes) {
-        let tables = [
-            (Table::Nodes, indexes.nodes),
-            (Table::Services, indexes.services),
-            (Table::Checks, indexes.checks),
-            (Table::Kv, indexes.kv),
-            (Table::Tombstones, indexes.tombstones),
-            (Table::Sessions, indexes.sessions),
-            (Table::Coordinates, indexes.coordinates),
-            (Table::Queries, indexes.queries),
-            (Table::Autopilot, indexes.autopilot),
-            (Table::AclTokens, indexes.acl_tokens),
-            (Table::AclPolicies, indexes.acl_policies),
-            (Table::AclRoles, indexes.acl_roles),
-            (Table::AclAuthMethods, indexes.acl_auth_methods),
-            (Table::AclBindingRules, indexes.acl_binding_rules),
-        ];
-        for (table, index) in tables {
-            self.tables[table as usize] = index;
+        let mut fields = indexes.clone();
+        for (table, id) in all_tables() {
+            let index = fields.field(table).copied().or_else(|| indexes.tables.get(id).copied());
+            self.tables[table as usize] = index.unwrap_or(0);
         }
         (self.index, self.service_gone, self.node_gone) =
             (indexes.index, indexes.service_gone, indexes.node_gone);
         (self.mesh_service_gone, self.restore_index) = (indexes.mesh_service_gone, indexes.restore);
+    }
+
+    /// Returns whether a table of this replica has a lower index than in an earlier version of it. Only a catalog with
+    /// other writes can cause that.
+    pub(crate) fn is_behind(&self, earlier: &Catalog) -> bool {
+        let mut tables =
+            [Table::Nodes, Table::Services, Table::Checks].into_iter().chain(replicated().map(|it| it.table));
+        tables.any(|table| self.table_index(table) < earlier.table_index(table))
+    }
+
+    /// Returns the lowest version of snapshots and commands that has all rows of the catalog.
+    pub(crate) fn version(&self) -> u32 {
+        let tables = TABLES.iter().filter(|table| (table.len)(self) > 0).map(|table| table.version);
+        let others = self.single_rows().map(|row| row.command_version());
+        tables.chain(others).chain(self.staged_rows().map(Row::command_version)).fold(2, u32::max)
+    }
+
+    /// Returns the rows that belong to no table.
+    fn single_rows(&self) -> impl Iterator<Item = Row> {
+        let bootstrapped = self.acls.bootstrapped.map(|index| Row::Acl(AclRow::Bootstrapped(index)));
+        bootstrapped.into_iter().chain(self.datacenter_id.map(Row::DatacenterId))
     }
 
     /// Returns the rows of the catalog. They share memory with it.
@@ -198,19 +209,10 @@ impl Catalog {
         let entries = self.entries().cloned().map(Row::Entry);
         let tombstones = self.tombstones().map(|(key, index)| Row::Tombstone { key: key.clone(), index });
         let delays = self.lock_delays().map(|(key, delay)| Row::LockDelay { key: key.clone(), delay });
-        let coordinates = self.coordinates().cloned().map(Row::Coordinate);
-        let queries = self.queries().cloned().map(Row::Query);
-        let autopilot = self.autopilot.iter().cloned().map(Row::Autopilot);
+        let records = TABLES.iter().flat_map(|table| (table.records)(self)).map(Row::from);
         let staged = self.staging.iter().flat_map(|staging| staging.rows());
-        let beside = sessions
-            .chain(entries)
-            .chain(tombstones)
-            .chain(delays)
-            .chain(coordinates)
-            .chain(queries)
-            .chain(autopilot)
-            .chain(self.acls.rows().map(Row::Acl))
-            .chain(self.datacenter_id.map(Row::DatacenterId));
+        let beside =
+            sessions.chain(entries).chain(tombstones).chain(delays).chain(records).chain(self.single_rows());
         [indexes].into_iter().chain(groups).chain(nodes).chain(beside).chain(staged)
     }
 
@@ -227,6 +229,12 @@ impl Catalog {
         }
         Ok(building.finish()?)
     }
+}
+
+/// Returns all tables, each with its key in [`Indexes::tables`].
+fn all_tables() -> impl Iterator<Item = (Table, &'static str)> {
+    let undeclared = Table::UNDECLARED.map(|table| (table, ""));
+    undeclared.into_iter().chain(TABLES.iter().map(|table| (table.table, table.id)))
 }
 
 impl Row {
@@ -249,13 +257,13 @@ impl Row {
             | Row::Entry(_)
             | Row::Tombstone { .. }
             | Row::LockDelay { .. }
-            | Row::MoreServices(_)
-            | Row::Coordinate(_)
-            | Row::Query(_)
-            | Row::Autopilot(_) => 2,
+            | Row::MoreServices(_) => 2,
             Row::Staged { rows, .. } => rows.iter().map(Row::command_version).max().unwrap_or(2),
             Row::DatacenterId(_) => 3,
-            Row::Acl(_) => 4,
+            Row::Acl(AclRow::Bootstrapped(_)) => 4,
+            Row::Coordinate(_) | Row::Query(_) | Row::Autopilot(_) | Row::Acl(_) | Row::Record(_) => {
+                self.record().expect("these rows have records").key().table().version
+            }
         }
     }
 }
@@ -333,12 +341,12 @@ impl Building {
             Row::Tombstone { key, index } => self.catalog.kv.restore_tombstone(key, index),
             Row::LockDelay { key, delay } => self.catalog.kv.restore_delay(key, delay),
             Row::MoreServices(services) => self.add_services(services)?,
-            Row::Coordinate(coordinate) => self.add_coordinate(coordinate)?,
-            Row::Query(query) => self.add_query(query)?,
-            Row::Autopilot(autopilot) => self.catalog.autopilot = Some(autopilot),
             Row::Staged { id, rows } => self.add_staged(id, rows),
             Row::DatacenterId(id) => self.catalog.datacenter_id = Some(id),
-            Row::Acl(row) => self.catalog.acls.add_row(row).map_err(Mismatch::NoAclObject)?,
+            Row::Acl(AclRow::Bootstrapped(index)) => self.catalog.acls.bootstrapped = Some(index),
+            Row::Coordinate(_) | Row::Query(_) | Row::Autopilot(_) | Row::Acl(_) | Row::Record(_) => {
+                self.catalog.load_record(row.record().expect("these rows have records"))?;
+            }
         }
         Ok(())
     }
@@ -356,23 +364,6 @@ impl Building {
             return Err(Mismatch::NoHolder(entry.key.clone()));
         }
         self.catalog.kv.restore(entry);
-        Ok(())
-    }
-
-    fn add_coordinate(&mut self, coordinate: Arc<NodeCoordinate>) -> Result<(), Mismatch> {
-        let node = fold_key(&coordinate.node);
-        if self.catalog.node(&node).is_none() {
-            return Err(Mismatch::NoNodeOf(coordinate.node.clone()));
-        }
-        self.catalog.coordinates.insert((node, coordinate.segment.clone()), coordinate);
-        Ok(())
-    }
-
-    fn add_query(&mut self, query: Arc<Query>) -> Result<(), Mismatch> {
-        if query.session.is_some_and(|session| self.catalog.session(session).is_none()) {
-            return Err(Mismatch::NoSessionOf(query.id));
-        }
-        self.catalog.queries.insert(query);
         Ok(())
     }
 

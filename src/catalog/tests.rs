@@ -2,7 +2,7 @@
 
 mod model;
 mod overview;
-mod permitted;
+pub(super) mod permitted;
 mod replica;
 mod restore;
 mod scaling;

@@ -18,7 +18,7 @@ pub(super) struct Write<'a> {
     pub(super) catalog: &'a mut Catalog,
     /// Index of the catalog after this command; also the `modified` index of all records that it changes.
     pub(super) index: u64,
-    changes: Changes,
+    pub(super) changes: Changes,
 }
 
 impl<'a> Write<'a> {
@@ -31,18 +31,10 @@ impl<'a> Write<'a> {
         if !self.changes.topics.is_empty() {
             self.catalog.index = self.index;
         }
-        for table in Table::ALL.into_iter().filter(|table| self.changes.tables.contains(*table)) {
-            self.catalog.tables[table as usize] = self.index;
+        for table in self.changes.tables.positions() {
+            self.catalog.tables[table] = self.index;
         }
-        let rows = self.changes.topics.iter().filter_map(|topic| match topic {
-            Topic::Service(name) => Some(RowKey::Service(name.clone())),
-            Topic::MeshService(name) => Some(RowKey::MeshService(name.clone())),
-            Topic::Query(id) => Some(RowKey::Query(*id)),
-            Topic::NodeChecks(node) => Some(RowKey::NodeChecks(node.clone())),
-            Topic::State(status) => Some(RowKey::State(status.clone())),
-            _ => None,
-        });
-        self.changes.rows.extend(rows);
+        self.changes.rows.extend(self.changes.topics.iter().filter_map(Topic::row));
         self.changes.index = self.catalog.index;
         self.changes
     }

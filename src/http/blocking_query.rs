@@ -17,8 +17,8 @@ use super::{
 use crate::{
     acl::{Operation, Resource, Right},
     catalog::{
-        Access, Authorization, Blob, Caller, Catalog, Health, Instance, Key, NodeEntry, OwnedRight, Status,
-        Table, Topic, View, WakeReason, fold,
+        Access, Authorization, Blob, Caller, Catalog, Export, Health, Instance, Key, NodeEntry, OwnedRight,
+        Status, Table, Topic, View, WakeReason, fold,
     },
     cluster::Consistency,
 };
@@ -62,8 +62,8 @@ pub enum Scope {
     NodeSessions(Key),
     /// Objects in one of the tables for access control.
     Acl(Table),
-    /// All policies, roles and tokens.
-    AllAcls,
+    /// The tables with this name that other datacenters copy.
+    Copied(&'static str),
 }
 
 impl Call {
@@ -292,7 +292,7 @@ impl Scope {
             })),
             Scope::Sessions | Scope::Session(_) | Scope::NodeSessions(_) => newest(&[Table::Sessions]),
             Scope::Acl(table) => newest(&[*table]),
-            Scope::AllAcls => newest(&[Table::AclPolicies, Table::AclRoles, Table::AclTokens]),
+            Scope::Copied(name) => Export::tables(name).map(|it| catalog.table_index(it.table)).max(),
         };
         index.unwrap_or(0).max(1)
     }
@@ -326,7 +326,7 @@ impl Scope {
             Scope::Session(id) => vec![Topic::Session(*id)],
             Scope::NodeSessions(node) => vec![Topic::NodeSessions(node.clone())],
             Scope::Acl(table) => vec![Topic::Acl(*table)],
-            Scope::AllAcls => [Table::AclPolicies, Table::AclRoles, Table::AclTokens].map(Topic::Acl).into(),
+            Scope::Copied(name) => Export::tables(name).map(|it| it.table.topic()).collect(),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{
     snapshot::{self, Fault},
 };
 use crate::{
-    catalog::{Blob, Catalog, NodeRow, Row, ServiceRow},
+    catalog::{ACLS, Blob, Catalog, NodeRow, RELEASED_VERSION, Row, ServiceRow, TABLES},
     msgpack::bytes_of,
 };
 
@@ -33,7 +33,7 @@ pub struct ArchiveSummary {
     pub version: u32,
     /// Index of the catalog, as shown in HTTP responses. It differs from the Raft log index.
     pub catalog_index: u64,
-    /// All tables, including empty ones.
+    /// All tables of this version, including empty ones.
     pub tables: Vec<ArchiveTable>,
     /// All keys of the key-value store in order, with the size of their rows in bytes.
     pub keys: Vec<(Blob, u64)>,
@@ -95,7 +95,7 @@ pub fn read_archive(from: impl Read, bytes_max: u64) -> Result<(ArchiveHead, Cat
 pub fn inspect_archive(from: impl Read) -> Result<ArchiveSummary, ArchiveError> {
     let mut from = LimitedReader::new(from, u64::MAX);
     let (head, mut rows) = snapshot::open(&mut from).map_err(ArchiveError::from)?;
-    let mut tables = TABLE_NAMES.map(|name| ArchiveTable { name, rows: 0, bytes: 0 });
+    let mut tables = empty_tables(head.version);
     let (mut catalog_index, mut keys) = (0, Vec::new());
     // Build a catalog as well, because only this checks that the rows are consistent.
     let counted = (&mut rows).inspect(|row| {
@@ -120,27 +120,19 @@ pub fn inspect_archive(from: impl Read) -> Result<ArchiveSummary, ArchiveError> 
         head: ArchiveHead::from_meta(&head.meta),
         version: head.version,
         catalog_index,
-        tables: tables.into(),
+        tables,
         keys,
         bytes: from.bytes_read,
     })
 }
 
-/// Names of the tables, in the order of the summary.
-const TABLE_NAMES: [&str; 12] = [
-    "Nodes",
-    "Services",
-    "Checks",
-    "KVS",
-    "Tombstones",
-    "Sessions",
-    "LockDelays",
-    "Coordinates",
-    "PreparedQueries",
-    "Autopilot",
-    "ACLs",
-    "Indexes",
-];
+/// Returns the tables in the summary of an archive with this version.
+fn empty_tables(version: u32) -> Vec<ArchiveTable> {
+    let mut names = vec!["Nodes", "Services", "Checks", "KVS", "Tombstones", "Sessions", "LockDelays"];
+    names.extend(TABLES.iter().filter(|it| it.version <= version.max(RELEASED_VERSION)).map(|it| it.name));
+    names.dedup();
+    names.into_iter().chain(["Indexes"]).map(|name| ArchiveTable { name, rows: 0, bytes: 0 }).collect()
+}
 
 /// Returns to which tables a row belongs, each with its number of records and their size in bytes.
 fn table_sizes(row: &Row) -> Vec<(&'static str, usize, usize)> {
@@ -159,10 +151,10 @@ fn table_sizes(row: &Row) -> Vec<(&'static str, usize, usize)> {
         Row::Tombstone { .. } => vec![("Tombstones", 1, bytes_of(row))],
         Row::Session(_) => vec![("Sessions", 1, bytes_of(row))],
         Row::LockDelay { .. } => vec![("LockDelays", 1, bytes_of(row))],
-        Row::Coordinate(_) => vec![("Coordinates", 1, bytes_of(row))],
-        Row::Query(_) => vec![("PreparedQueries", 1, bytes_of(row))],
-        Row::Autopilot(_) => vec![("Autopilot", 1, bytes_of(row))],
-        Row::Acl(_) => vec![("ACLs", 1, bytes_of(row))],
+        Row::Coordinate(_) | Row::Query(_) | Row::Autopilot(_) | Row::Record(_) => {
+            Vec::from_iter(row.record().map(|record| (record.key().table().name, 1, bytes_of(row))))
+        }
+        Row::Acl(_) => vec![(ACLS, 1, bytes_of(row))],
         Row::Indexes(_) | Row::Group { .. } => vec![("Indexes", 1, bytes_of(row))],
         Row::DatacenterId(_) => vec![],
         // An archive never contains an unfinished restore.

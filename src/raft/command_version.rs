@@ -8,9 +8,6 @@ use std::{collections::BTreeMap, sync::atomic::Ordering};
 use super::{Raft, ServerId};
 use crate::catalog::{COMMAND_VERSION, COMMAND_VERSION_MIN, Subscribe};
 
-/// Command version of the objects for access control.
-const ACL_VERSION: u32 = 4;
-
 impl Raft {
     /// Returns the newest command version that a leader may write.
     pub(crate) fn command_version(&self) -> u32 {
@@ -26,7 +23,7 @@ impl Raft {
     /// Returns the command version that a server needs for the data that the catalog already has. An older server
     /// cannot follow the leader in any case, so it is no reason to reject such commands.
     pub(crate) fn required_command_version(&self) -> u32 {
-        if self.catalog().has_acls() { ACL_VERSION } else { COMMAND_VERSION_MIN }
+        self.catalog().version().max(COMMAND_VERSION_MIN)
     }
 
     /// Returns the command version of each server in the Raft configuration, if it is stored there.

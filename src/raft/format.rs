@@ -16,7 +16,7 @@ use super::{
     peer::{Peer, ServerId, VersionedPeer},
 };
 use crate::{
-    catalog::{Command, Text},
+    catalog::{COMMAND_VERSION, Command, Text},
     msgpack,
 };
 
@@ -24,16 +24,6 @@ use crate::{
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Stored<T> {
     V1(T),
-}
-
-/// Version of a log entry: the highest [`Command::version`] of its commands. An earlier lictor rejects entries with
-/// commands that it does not know. Raft configurations with names have version 3.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum StoredLog<C> {
-    V1(StoredEntry<C>),
-    V2(StoredEntry<C>),
-    V3(StoredEntry<C>),
-    V4(StoredEntry<C>),
 }
 
 /// Reason why stored bytes cannot be decoded.
@@ -102,8 +92,13 @@ struct StoredHead {
 }
 
 const CHECKSUM_BYTES: usize = 4;
+/// The byte with which MessagePack starts a map with one key, such as `{"V4": …}`.
+const ONE_KEY: u8 = 0x81;
 
 /// Encodes an entry. Its checksum includes the index, so that an entry at the wrong position is detected.
+///
+/// Its version is the highest [`Command::version`] of its commands, so that an earlier lictor rejects entries with
+/// commands that it does not know. Raft configurations with names have version 3.
 pub fn entry_bytes(entry: &Entry<Types>) -> Result<Vec<u8>, FormatError> {
     let payload = match &entry.payload {
         EntryPayload::Blank => Payload::Blank,
@@ -118,13 +113,9 @@ pub fn entry_bytes(entry: &Entry<Types>) -> Result<Vec<u8>, FormatError> {
         Payload::Membership(_) => 3,
     };
     let stored = StoredEntry { at: StoredLogId::from_log_id(entry.log_id), payload };
-    let stored = match entry_version {
-        1 => StoredLog::V1(stored),
-        2 => StoredLog::V2(stored),
-        3 => StoredLog::V3(stored),
-        _ => StoredLog::V4(stored),
-    };
-    let mut bytes = msgpack::encode(&stored).map_err(FormatError::Decode)?;
+    let mut bytes = vec![ONE_KEY];
+    msgpack::append(&mut bytes, &format!("V{entry_version}")).map_err(FormatError::Decode)?;
+    msgpack::append(&mut bytes, &stored).map_err(FormatError::Decode)?;
     let sum = checksum(entry.log_id.index, &bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
     Ok(bytes)
@@ -132,10 +123,17 @@ pub fn entry_bytes(entry: &Entry<Types>) -> Result<Vec<u8>, FormatError> {
 
 /// Decodes the entry with this index.
 pub fn entry(index: u64, bytes: &[u8]) -> Result<Entry<Types>, FormatError> {
-    let stored: StoredLog<Vec<Command>> =
-        msgpack::decode(verify_checksum(index, bytes)?).map_err(FormatError::Decode)?;
-    let (StoredLog::V1(stored) | StoredLog::V2(stored) | StoredLog::V3(stored) | StoredLog::V4(stored)) =
-        stored;
+    let [ONE_KEY, bytes @ ..] = verify_checksum(index, bytes)? else {
+        return Err(FormatError::Decode("it has no version".into()));
+    };
+    let version: &str = msgpack::decode(bytes).map_err(FormatError::Decode)?;
+    if !matches!(version.strip_prefix('V').map(str::parse), Some(Ok(1..=COMMAND_VERSION))) {
+        return Err(FormatError::Decode(format!(
+            "its format version is {version}, but this lictor reads only versions up to V{COMMAND_VERSION}"
+        )));
+    }
+    let bytes = bytes.get(msgpack::bytes_of(&version)..).unwrap_or_default();
+    let stored: StoredEntry<Vec<Command>> = msgpack::decode(bytes).map_err(FormatError::Decode)?;
     if stored.at.index != index {
         return Err(FormatError::Decode(format!("it contains entry {}", stored.at.index)));
     }
@@ -245,7 +243,7 @@ impl StoredVoters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Catalog, Node, Register};
+    use crate::catalog::{Catalog, Node, Register, note::Note};
 
     fn entries() -> Vec<Entry<Types>> {
         let at = |index| LogId::new(CommittedLeaderId::new(3, 1), index);
@@ -316,6 +314,18 @@ mod tests {
         let peers: BTreeMap<ServerId, VersionedPeer> = [(1, peer.into())].into();
         assert_eq!(voters("10.0.0.1:8300"), Ok(Membership::new(vec![[1].into()], peers)));
         assert!(matches!(voters("oak"), Err(FormatError::Decode(text)) if text.contains("\"oak\"")));
+    }
+
+    #[test]
+    fn entry_has_the_version_of_its_newest_table() {
+        let command = Command::Permitted { command: Note::write("web", "a").into(), rights: vec![] };
+        let original = Entry { log_id: LogId::default(), payload: EntryPayload::Normal(vec![command]) };
+        let mut bytes = entry_bytes(&original).unwrap();
+        assert_eq!((&bytes[..4], entry(0, &bytes)), (&b"\x81\xa2V5"[..], Ok(original)));
+        bytes[3] = b'9';
+        bytes.truncate(bytes.len() - CHECKSUM_BYTES);
+        bytes.extend(checksum(0, &bytes).to_le_bytes());
+        assert!(matches!(entry(0, &bytes), Err(FormatError::Decode(text)) if text.contains("version is V9")));
     }
 
     #[test]

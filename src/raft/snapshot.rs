@@ -10,7 +10,7 @@ use super::{
     peer::{ServerId, VersionedPeer},
 };
 use crate::{
-    catalog::{Catalog, Mismatch, Row},
+    catalog::{COMMAND_VERSION, Catalog, Mismatch, Row},
     msgpack,
 };
 
@@ -21,8 +21,8 @@ pub type Meta = SnapshotMeta<ServerId, VersionedPeer>;
 /// contents, contents. The last frame is empty.
 const MAGIC: &[u8; 8] = b"lictsnap";
 /// Version 1 had only the rows `Indexes`, `Group` and `Node`, version 2 had no `DatacenterId`, and
-/// version 3 had no `Acl`.
-const VERSION_MAX: u32 = 4;
+/// version 3 had no `Acl`. Snapshots have the same versions as commands.
+const VERSION_MAX: u32 = COMMAND_VERSION;
 /// A frame ends after the row with which it reaches this size.
 pub const FRAME_BYTES: usize = 64 << 10;
 
@@ -55,12 +55,7 @@ impl From<Mismatch> for Fault {
 pub fn write(out: &mut impl Write, meta: &Meta, catalog: &Catalog) -> Result<(), Fault> {
     out.write_all(MAGIC)?;
     // An older server can read the snapshot if the catalog has only rows that it knows.
-    let version = match catalog.has_acls() {
-        true => VERSION_MAX,
-        false if catalog.datacenter_id().is_some() => 3,
-        false => 2,
-    };
-    out.write_all(&version.to_le_bytes())?;
+    out.write_all(&catalog.version().to_le_bytes())?;
     let mut frames = 0;
     let mut write_frame = |bytes: &[u8], out: &mut dyn Write| {
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;

@@ -33,6 +33,9 @@ pub struct ReplicaRequest {
     pub token: Secret,
     /// Whether the client checks [`ReplicaEnd::digest`]. Older versions do not.
     pub compares_digests: bool,
+    /// The newest version of tables that the client can read. It receives no rows of newer ones. Clients up to version 4
+    /// may not send it, so a lower number means 4.
+    pub version: u32,
 }
 
 /// A part of the changes of a catalog. A batch has one or several parts, of which only the last one has an `end`.

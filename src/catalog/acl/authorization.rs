@@ -15,7 +15,10 @@ use crate::{
         Authorizer, Decision, DefaultPolicy, Level, Match, NamedRules, Operation, Resource, Right, Rule,
         Rules, RulesError,
     },
-    catalog::{Catalog, OpError, Query, Text},
+    catalog::{
+        Catalog, OpError, Query, Text,
+        table::{Reader, Record},
+    },
 };
 
 /// What the caller of a request may do. Clones belong to the same request and share `is_filtered`.
@@ -35,7 +38,8 @@ pub struct Authorization {
 pub struct ReadScope {
     /// Digest of the rules for nodes and services. Nil if the token may read all of them.
     pub services: Uuid,
-    /// Digest of the rules for prepared queries. Nil if the token may read all of them.
+    /// Digest of the rules for prepared queries, and for other tables in replicas that depend on more than the rules for
+    /// nodes and services. Nil if the token may read all their records.
     pub queries: Uuid,
 }
 
@@ -155,21 +159,13 @@ impl Authorization {
     /// Returns which nodes, services and prepared queries the caller may read.
     pub fn read_scope(&self) -> ReadScope {
         let [services, queries] = *self.authorizer.read_digests.get_or_init(|| {
-            let services = match self.may_read_services() {
-                true => Uuid::nil(),
-                false => self.read_digest(&[Resource::Node, Resource::Service], false),
-            };
-            let writes_acls = self.may_all(Resource::Acl, Operation::Write);
-            let queries = match writes_acls && self.may_all(Resource::Query, Operation::Read) {
-                true => Uuid::nil(),
-                false => self.read_digest(&[Resource::Query], writes_acls),
-            };
-            [services, queries]
+            let services = vec![Reader::Each(Resource::Node), Reader::Each(Resource::Service)];
+            [services, Reader::beyond_services()].map(|readers| self.read_digest(&readers))
         });
         ReadScope { services, queries }
     }
 
-    /// Returns which nodes and services the caller may read, together with all prepared queries.
+    /// Returns which nodes and services the caller may read, together with all records that depend on other rights.
     pub fn service_scope(&self) -> ReadScope {
         ReadScope { queries: Uuid::nil(), ..self.read_scope() }
     }
@@ -184,11 +180,23 @@ impl Authorization {
         allowed.map(|(name, matches, _)| (matches == Match::Exact).then_some(name)).collect()
     }
 
-    /// Returns a digest of the rules for reading these resources, and of another right.
-    fn read_digest(&self, resources: &[Resource], other_right: bool) -> Uuid {
+    /// Returns a digest of the rules that decide about these kinds of rights. Nil if the caller has all of them.
+    fn read_digest(&self, readers: &[Reader]) -> Uuid {
+        if readers.iter().all(|reader| reader.is_met_by(self)) {
+            return Uuid::nil();
+        }
+        let (mut flags, mut resources) = (Vec::new(), Vec::new());
+        for reader in readers {
+            match *reader {
+                Reader::Everyone => {}
+                Reader::Each(resource) => resources.push(resource),
+                Reader::All(..) => flags.push(u8::from(reader.is_met_by(self))),
+            }
+        }
         let mut digest = Context::new(&SHA256);
-        digest.update(&[u8::from(other_right)]);
-        for resource in resources.iter().copied() {
+        // Agents store the digests, and those of version 4 always start with one flag.
+        digest.update(if flags.is_empty() { &[0] } else { &flags });
+        for resource in resources {
             for (name, matches, is_allowed) in self.authorizer.read_rules(resource) {
                 digest.update(&(name.len() as u64).to_le_bytes());
                 digest.update(name.as_bytes());
@@ -212,10 +220,7 @@ impl Authorization {
 
     /// Returns whether a list may contain a prepared query. Those without a name need the right `acl:write`.
     pub fn may_list_query(&self, query: &Query) -> bool {
-        match query.name.is_empty() && !query.is_template() {
-            true => self.may_all(Resource::Acl, Operation::Write),
-            false => self.may_list(Resource::Query, &*query.name),
-        }
+        self.may_list_with(query.right(Operation::Read))
     }
 
     /// # Errors

@@ -1,20 +1,12 @@
 //! What a datacenter copies from its primary datacenter: policies, roles and global tokens.
-//!
-//! ```text
-//! primary datacenter                         other datacenter
-//! Catalog::export_acls ──> AclExport ──> AclExport::difference ──> AclWrite::Copy
-//! ```
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{ANONYMOUS, AclRow, Policy, Role, Token, checks::is_reserved};
-use crate::catalog::{Answer, Catalog, Table, Text, fold, write::Write};
+use super::{ANONYMOUS, AclRow, Policy, Role};
+use crate::catalog::{ACLS, Answer, Catalog, Export, RecordKey, Table, Text, fold, write::Write};
 
 /// The policies, roles and global tokens of a datacenter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -52,26 +44,7 @@ impl Catalog {
     /// secret, so it is always included. Only objects that have changed after the index `since` are complete. Returns
     /// `None` if nothing has changed.
     pub fn export_acls(&self, since: u64, with_tokens: bool) -> Option<AclExport> {
-        let indexes =
-            [Table::AclPolicies, Table::AclRoles, Table::AclTokens].map(|table| self.table_index(table));
-        let mut export = AclExport { indexes, ..AclExport::default() };
-        if since > 0 && export.index() == since {
-            return None;
-        }
-        // After a restore, the index can be lower than before.
-        let since = if since > export.index() { 0 } else { since };
-        let is_included = |token: &&Arc<Token>| is_copied(token, with_tokens);
-        let policies = self.policies().cloned().map(AclRow::Policy);
-        let roles = self.roles().cloned().map(AclRow::Role);
-        let tokens = self.tokens().filter(is_included).cloned().map(AclRow::Token);
-        for row in policies.chain(roles).chain(tokens) {
-            let Some((id, modified)) = row.copied_id() else { continue };
-            export.objects.push((id, modified));
-            if modified > since {
-                export.rows.push(row);
-            }
-        }
-        Some(export)
+        self.export(ACLS, since, (!with_tokens).then_some(Table::AclTokens)).map(AclExport::from)
     }
 }
 
@@ -84,72 +57,15 @@ impl AclExport {
     /// Returns whether `rows` contains all objects that have changed since `known`, which has the index of the last
     /// change of each object.
     pub fn is_complete(&self, known: &HashMap<AclId, u64>) -> bool {
-        let unchanged = self.objects.iter().filter(|(id, modified)| known.get(id) == Some(modified)).count();
-        unchanged + self.rows.len() >= self.objects.len()
+        Export::from(self.clone()).is_complete(&known.iter().map(|(id, at)| ((*id).into(), *at)).collect())
     }
 
     /// Returns how a catalog differs from the primary datacenter. Its local tokens stay as they are, even if a global
     /// token has the same ID or secret.
     pub fn difference(&self, catalog: &Catalog) -> AclDifference {
-        let exported: HashSet<AclId> = self.objects.iter().map(|(id, _)| *id).collect();
-        let policies = catalog.policies().map(|policy| policy.id).filter(|id| !is_reserved(*id));
-        let roles = catalog.roles().map(|role| role.id);
-        // Tokens that could not be read have not necessarily been deleted.
-        let are_tokens_known = self.tokens_denied.is_empty();
-        let tokens = catalog.tokens().filter(|token| are_tokens_known && is_copied(token, true));
-        let tokens = tokens.map(|token| token.accessor).filter(|accessor| *accessor != ANONYMOUS);
-        let copies =
-            tokens.map(AclId::Token).chain(roles.map(AclId::Role)).chain(policies.map(AclId::Policy));
-        AclDifference {
-            deleted: copies.filter(|id| !exported.contains(id)).collect(),
-            rows: self.rows.iter().filter(|row| catalog.differs_from(row)).cloned().collect(),
-        }
-    }
-}
-
-impl AclRow {
-    /// Returns the ID of an object that is copied to other datacenters, and the index of its last change.
-    fn copied_id(&self) -> Option<(AclId, u64)> {
-        match self {
-            AclRow::Policy(policy) => Some((AclId::Policy(policy.id), policy.modified)),
-            AclRow::Role(role) => Some((AclId::Role(role.id), role.modified)),
-            AclRow::Token(token) => Some((AclId::Token(token.accessor), token.modified)),
-            AclRow::AuthMethod(_) | AclRow::BindingRule(_) | AclRow::Bootstrapped(_) => None,
-        }
-    }
-}
-
-/// Returns whether other datacenters copy a token.
-fn is_copied(token: &Token, with_tokens: bool) -> bool {
-    !token.is_local && (with_tokens || token.accessor == ANONYMOUS)
-}
-
-impl Catalog {
-    /// Returns whether an object of the primary datacenter is missing here or has other contents. The indexes of the
-    /// two datacenters are independent.
-    fn differs_from(&self, row: &AclRow) -> bool {
-        match row {
-            AclRow::Policy(policy) => self.policy(policy.id).is_none_or(|own| {
-                let (created, modified) = (own.created, own.modified);
-                **own != Policy { created, modified, ..Policy::clone(policy) }
-            }),
-            AclRow::Role(role) => self.role(role.id).is_none_or(|own| {
-                let (created, modified) = (own.created, own.modified);
-                **own != Role { created, modified, ..Role::clone(role) }
-            }),
-            AclRow::Token(token) if self.has_local_token_like(token) => false,
-            AclRow::Token(token) => self.token(token.accessor).is_none_or(|own| {
-                let (created, modified) = (own.created, own.modified);
-                **own != Token { created, modified, ..Token::clone(token) }
-            }),
-            AclRow::AuthMethod(_) | AclRow::BindingRule(_) | AclRow::Bootstrapped(_) => false,
-        }
-    }
-
-    /// Returns whether a local token has the ID or the secret of this token.
-    fn has_local_token_like(&self, token: &Token) -> bool {
-        let own = [self.token(token.accessor), self.token_by_secret(&token.secret.0)];
-        own.into_iter().flatten().any(|own| own.is_local)
+        let (deleted, records) = Export::from(self.clone()).difference(ACLS, catalog);
+        let rows = records.into_iter().filter_map(AclRow::of).collect();
+        AclDifference { deleted: deleted.iter().filter_map(RecordKey::acl_id).collect(), rows }
     }
 }
 
@@ -164,7 +80,7 @@ impl Write<'_> {
                 AclId::Role(id) => drop(self.delete_role(id)),
                 AclId::Token(id) if id == ANONYMOUS => {}
                 AclId::Token(id) if self.catalog.token(id).is_some_and(|token| token.is_local) => {}
-                AclId::Token(id) => drop(self.remove_token(id)),
+                AclId::Token(id) => drop(self.delete(RecordKey::AclTokens(id))),
             }
         }
         let mut answer = Answer::Done;
@@ -182,30 +98,30 @@ impl Write<'_> {
                 let holder = self.catalog.policy_by_name(&fold(&policy.name)).cloned();
                 if let Some(holder) = holder.filter(|holder| holder.id != policy.id) {
                     let name = temporary_name(holder.id);
-                    self.store_policy(Policy { name, ..Policy::clone(&holder) }, Some(&holder));
+                    self.put(Policy { name, ..Policy::clone(&holder) }, Some(&holder));
                 }
                 let former = self.catalog.policy(policy.id).cloned();
-                self.store_policy(Arc::unwrap_or_clone(policy), former.as_deref());
+                self.put(Arc::unwrap_or_clone(policy), former.as_deref());
             }
-            AclRow::Role(role) if self.catalog.acls.check_links(&role.links, &[]).is_ok() => {
+            AclRow::Role(role) if self.catalog.check_links(&role.links, &[]).is_ok() => {
                 let holder = self.catalog.role_by_name(&fold(&role.name)).cloned();
                 if let Some(holder) = holder.filter(|holder| holder.id != role.id) {
                     let name = temporary_name(holder.id);
-                    self.store_role(Role { name, ..Role::clone(&holder) }, Some(&holder));
+                    self.put(Role { name, ..Role::clone(&holder) }, Some(&holder));
                 }
                 let former = self.catalog.role(role.id).cloned();
-                self.store_role(Arc::unwrap_or_clone(role), former.as_deref());
+                self.put(Arc::unwrap_or_clone(role), former.as_deref());
             }
             AclRow::Token(token)
                 if !self.catalog.has_local_token_like(&token)
-                    && self.catalog.acls.check_links(&token.links, &token.roles).is_ok() =>
+                    && self.catalog.check_links(&token.links, &token.roles).is_ok() =>
             {
                 let holder = self.catalog.token_by_secret(&token.secret.0).map(|holder| holder.accessor);
                 if let Some(holder) = holder.filter(|holder| *holder != token.accessor) {
-                    self.remove_token(holder);
+                    self.delete(RecordKey::AclTokens(holder));
                 }
                 let former = self.catalog.token(token.accessor).cloned();
-                self.store_token(Arc::unwrap_or_clone(token), former.as_deref());
+                self.put(Arc::unwrap_or_clone(token), former.as_deref());
             }
             _ => return false,
         }

@@ -7,9 +7,9 @@
 //! ```
 //!
 //! Links are stored as IDs. When a policy or role is deleted, its links are removed from all tokens and roles. The
-//! module `write` applies commands, `checks` validates names, and `authorize` compiles the rules of tokens. `needs`
-//! finds out which rights a command needs. `export` copies objects to other datacenters, and `token_rows` describes a
-//! token to other agents.
+//! module `tables` declares the tables, `write` applies commands, `checks` validates names, and `authorize` compiles the
+//! rules of tokens. `needs` finds out which rights a command needs. `export` copies objects to other datacenters, and
+//! `token_rows` describes a token to other agents.
 
 mod authorization;
 mod authorize;
@@ -17,6 +17,7 @@ mod checks;
 mod export;
 mod needs;
 mod refusal;
+mod tables;
 mod token_rows;
 mod write;
 
@@ -25,7 +26,10 @@ use std::{fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Catalog, Key, Row, Text, fold_key};
+use super::{
+    Catalog, Row, Text,
+    table::{ACLS, Stored, TABLES},
+};
 
 use checks::check_auth_method;
 
@@ -171,17 +175,13 @@ pub enum AclRow {
 /// The tables for access control.
 #[derive(Clone, Default)]
 pub(super) struct Acls {
-    tokens: imbl::OrdMap<Uuid, Arc<Token>>,
-    by_secret: super::HashMap<Text, Uuid>,
-    /// Tokens that expire, by time.
-    by_expiry: imbl::OrdSet<(u64, Uuid)>,
-    policies: imbl::OrdMap<Uuid, Arc<Policy>>,
-    policies_by_name: imbl::OrdMap<Key, Uuid>,
-    roles: imbl::OrdMap<Uuid, Arc<Role>>,
-    roles_by_name: imbl::OrdMap<Key, Uuid>,
-    auth_methods: imbl::OrdMap<Text, Arc<AuthMethod>>,
-    binding_rules: imbl::OrdMap<Uuid, Arc<BindingRule>>,
-    bootstrapped: Option<u64>,
+    pub tokens: Stored<Token>,
+    pub policies: Stored<Policy>,
+    pub roles: Stored<Role>,
+    pub auth_methods: Stored<AuthMethod>,
+    pub binding_rules: Stored<BindingRule>,
+    /// Index at which the ACLs were bootstrapped.
+    pub bootstrapped: Option<u64>,
 }
 
 impl fmt::Debug for Secret {
@@ -204,7 +204,7 @@ impl Catalog {
 
     /// Returns the token with this secret, which may have expired.
     pub fn token_by_secret(&self, secret: &str) -> Option<&Arc<Token>> {
-        self.token(*self.acls.by_secret.get(secret)?)
+        self.token(*self.acls.tokens.lookups.by_secret.get(secret)?)
     }
 
     /// Returns all tokens, sorted by accessor ID.
@@ -216,7 +216,7 @@ impl Catalog {
     /// only local tokens.
     pub fn next_token_expiry(&self, only_local: bool) -> Option<u64> {
         let is_wanted = |id: Uuid| !only_local || self.token(id).is_some_and(|token| token.is_local);
-        self.acls.by_expiry.iter().find(|(_, id)| is_wanted(*id)).map(|(at, _)| *at)
+        self.acls.tokens.lookups.by_expiry.iter().find(|(_, id)| is_wanted(*id)).map(|(at, _)| *at)
     }
 
     pub fn policy(&self, id: Uuid) -> Option<&Arc<Policy>> {
@@ -225,7 +225,7 @@ impl Catalog {
 
     /// Returns a policy by name. `name` must be lower-cased (see [`fold`](super::fold)).
     pub fn policy_by_name(&self, name: &str) -> Option<&Arc<Policy>> {
-        self.policy(*self.acls.policies_by_name.get(name)?)
+        self.policy(*self.acls.policies.lookups.get(name)?)
     }
 
     /// Returns all policies, sorted by ID.
@@ -239,7 +239,7 @@ impl Catalog {
 
     /// Returns a role by name. `name` must be lower-cased (see [`fold`](super::fold)).
     pub fn role_by_name(&self, name: &str) -> Option<&Arc<Role>> {
-        self.role(*self.acls.roles_by_name.get(name)?)
+        self.role(*self.acls.roles.lookups.get(name)?)
     }
 
     /// Returns all roles, sorted by ID.
@@ -288,9 +288,8 @@ impl Catalog {
 
     /// Returns whether the catalog has any objects for access control, so that snapshots need rows for them.
     pub fn has_acls(&self) -> bool {
-        let mut staged =
-            self.staging.iter().flat_map(|staging| &staging.pieces).flat_map(|piece| piece.iter());
-        self.acls.rows().next().is_some() || staged.any(Row::has_acls)
+        let has_records = TABLES.iter().any(|table| table.name == ACLS && (table.len)(self) > 0);
+        has_records || self.acls.bootstrapped.is_some() || self.staged_rows().any(Row::has_acls)
     }
 
     /// Returns the token of a request. `now` is the time in nanoseconds since 1970.
@@ -309,126 +308,6 @@ impl Catalog {
             None if self.acl_reset_index().is_none() => Err(AclRefusal::NotBootstrapped),
             None => Err(AclRefusal::NotFound),
         }
-    }
-}
-
-impl Acls {
-    pub fn rows(&self) -> impl Iterator<Item = AclRow> {
-        let policies = self.policies.values().cloned().map(AclRow::Policy);
-        let roles = self.roles.values().cloned().map(AclRow::Role);
-        let auth_methods = self.auth_methods.values().cloned().map(AclRow::AuthMethod);
-        let binding_rules = self.binding_rules.values().cloned().map(AclRow::BindingRule);
-        let tokens = self.tokens.values().cloned().map(AclRow::Token);
-        let bootstrapped = self.bootstrapped.map(AclRow::Bootstrapped);
-        policies.chain(roles).chain(auth_methods).chain(binding_rules).chain(tokens).chain(bootstrapped)
-    }
-
-    /// Adds a row of a snapshot.
-    ///
-    /// # Errors
-    /// If the row refers to an object that does not exist. The text says which one.
-    pub fn add_row(&mut self, row: AclRow) -> Result<(), String> {
-        match row {
-            AclRow::Policy(policy) => self.insert_policy(policy),
-            AclRow::Role(role) => {
-                self.check_links(&role.links, &[])?;
-                self.insert_role(role);
-            }
-            AclRow::AuthMethod(method) => drop(self.auth_methods.insert(method.name.clone(), method)),
-            AclRow::BindingRule(rule) => {
-                self.check_auth_method(&rule.auth_method)?;
-                self.binding_rules.insert(rule.id, rule);
-            }
-            AclRow::Token(token) => {
-                self.check_links(&token.links, &token.roles)?;
-                // A global token may belong to an auth method of the primary datacenter.
-                if token.is_local && !token.auth_method.is_empty() {
-                    self.check_auth_method(&token.auth_method)?;
-                }
-                self.insert_token(token);
-            }
-            AclRow::Bootstrapped(index) => self.bootstrapped = Some(index),
-        }
-        Ok(())
-    }
-
-    fn check_links(&self, links: &Links, roles: &[Uuid]) -> Result<(), String> {
-        if let Some(id) = links.policies.iter().find(|id| !self.policies.contains_key(*id)) {
-            return Err(format!("the policy {id}"));
-        }
-        match roles.iter().find(|id| !self.roles.contains_key(*id)) {
-            Some(id) => Err(format!("the role {id}")),
-            None => Ok(()),
-        }
-    }
-
-    fn check_auth_method(&self, name: &str) -> Result<(), String> {
-        match self.auth_methods.contains_key(name) {
-            true => Ok(()),
-            false => Err(format!("the auth method {name:?}")),
-        }
-    }
-
-    fn insert_token(&mut self, token: Arc<Token>) {
-        self.remove_token(token.accessor);
-        self.by_secret.insert(token.secret.0.clone(), token.accessor);
-        self.by_expiry.extend(token.expires_at.map(|at| (at, token.accessor)));
-        self.tokens.insert(token.accessor, token);
-    }
-
-    fn remove_token(&mut self, accessor: Uuid) -> Option<Arc<Token>> {
-        let token = self.tokens.remove(&accessor)?;
-        self.by_secret.remove(&token.secret.0);
-        if let Some(at) = token.expires_at {
-            self.by_expiry.remove(&(at, accessor));
-        }
-        Some(token)
-    }
-
-    fn insert_policy(&mut self, policy: Arc<Policy>) {
-        self.remove_policy(policy.id);
-        self.policies_by_name.insert(fold_key(&policy.name), policy.id);
-        self.policies.insert(policy.id, policy);
-    }
-
-    fn remove_policy(&mut self, id: Uuid) -> Option<Arc<Policy>> {
-        let policy = self.policies.remove(&id)?;
-        self.policies_by_name.remove(&fold_key(&policy.name));
-        Some(policy)
-    }
-
-    fn insert_role(&mut self, role: Arc<Role>) {
-        self.remove_role(role.id);
-        self.roles_by_name.insert(fold_key(&role.name), role.id);
-        self.roles.insert(role.id, role);
-    }
-
-    fn remove_role(&mut self, id: Uuid) -> Option<Arc<Role>> {
-        let role = self.roles.remove(&id)?;
-        self.roles_by_name.remove(&fold_key(&role.name));
-        Some(role)
-    }
-
-    /// Checks the invariants of the tables.
-    ///
-    /// # Panics
-    /// If an invariant is violated.
-    pub fn assert_consistent(&self) {
-        let mut copy = Acls::default();
-        for row in self.rows() {
-            copy.add_row(row)
-                .unwrap_or_else(|missing| panic!("a row refers to {missing}, which does not exist"));
-        }
-        assert!(copy.by_secret == self.by_secret, "`by_secret` does not match the tokens");
-        assert_eq!(copy.by_secret.len(), self.tokens.len(), "two tokens have the same secret");
-        assert_eq!(copy.by_expiry, self.by_expiry, "`by_expiry` does not match the tokens");
-        assert_eq!(
-            copy.policies_by_name, self.policies_by_name,
-            "`policies_by_name` does not match the policies"
-        );
-        assert_eq!(copy.policies_by_name.len(), self.policies.len(), "two policies have the same name");
-        assert_eq!(copy.roles_by_name, self.roles_by_name, "`roles_by_name` does not match the roles");
-        assert_eq!(copy.roles_by_name.len(), self.roles.len(), "two roles have the same name");
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
     acl::{Operation, Resource, Right},
     catalog::{
         Authorization, Blob, Catalog, Check, Command, KvOp, KvVerb, Node, NodeEntry, Op, OpError, Query,
-        QueryWrite, Register, RowVerb, Service, SessionWrite, Target, fold,
+        QueryWrite, Register, RowVerb, Service, SessionWrite, Target, fold, table::Record,
     },
 };
 
@@ -74,7 +74,9 @@ impl Catalog {
                 self.session(*id).map(|session| write_session(&session.node)).into_iter().collect()
             }
             Command::Txn(ops) => return self.needs_of_txn(ops),
-            Command::Coordinates(batch) => batch.iter().map(|one| write_node(&one.node)).collect(),
+            Command::Coordinates(batch) => {
+                batch.iter().filter_map(|one| owned(one.right(Operation::Write))).collect()
+            }
             Command::Query(write) => {
                 let (id, new) = match write {
                     QueryWrite::Create(query) | QueryWrite::Update(query) => (query.id, Some(&**query)),
@@ -87,7 +89,12 @@ impl Catalog {
                     .filter_map(|query| self.right_for_query(query, Operation::Write))
                     .collect()
             }
-            Command::Autopilot(_) => vec![OwnedRight::new(Resource::Operator, Operation::Write, "")],
+            Command::Autopilot(set) => Vec::from_iter(owned(set.autopilot.right(Operation::Write))),
+            Command::Records { deleted, records } => {
+                let keys = deleted.iter().cloned().chain(records.iter().map(|record| record.key()));
+                let all = keys.filter_map(|key| self.record(&key)).chain(records.iter().cloned());
+                all.filter_map(|record| owned(record.right(Operation::Write))).collect()
+            }
             Command::Permitted { command, .. } => return self.needs(command),
             Command::EndLockDelays(_)
             | Command::ForgetTombstones { .. }
@@ -311,6 +318,10 @@ fn find_check<'a>(entry: &'a Arc<NodeEntry>, id: &str) -> Option<&'a Arc<Check>>
 fn is_same(node: &Node, stored: &Node) -> bool {
     let Node { name, created, modified, .. } = stored;
     *stored == Node { name: name.clone(), created: *created, modified: *modified, ..node.clone() }
+}
+
+fn owned(right: Option<Right<'_>>) -> Option<OwnedRight> {
+    right.map(|right| OwnedRight::new(right.resource, right.operation, right.name))
 }
 
 fn write_node(name: &str) -> OwnedRight {

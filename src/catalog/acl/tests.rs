@@ -5,7 +5,7 @@ mod export;
 use super::*;
 use crate::{
     acl::{Authorizer, Builtin, DefaultPolicy, Operation, Resource, Right},
-    catalog::{Answer, COMMAND_VERSION, Command, Mismatch, Refusal, Restore, Table, Topic},
+    catalog::{Answer, Command, Mismatch, Refusal, Restore, Table, Topic},
 };
 
 const MINUTE: u64 = 60_000_000_000;
@@ -471,7 +471,7 @@ fn deleted_auth_method_takes_its_rules_and_tokens_along() {
 
 #[test]
 fn old_servers_receive_no_acl_commands() {
-    assert_eq!(Command::Acl(AclWrite::prepare(NOW)).version(), COMMAND_VERSION);
+    assert_eq!(Command::Acl(AclWrite::prepare(NOW)).version(), 4);
     let acls = Acls::new();
     assert!(acls.0.has_acls() && !Catalog::default().has_acls());
     assert!(acls.0.row_keys().next().is_none(), "replicas on client agents contain no tokens");

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{AclRow, Authorization, Authorizers, Secret, Token, TokenError};
 use crate::{
     acl::DefaultPolicy,
-    catalog::{Catalog, Text},
+    catalog::{Catalog, Mismatch, Text},
 };
 
 impl Catalog {
@@ -48,7 +48,11 @@ impl Authorizers {
             if let AclRow::Policy(policy) = row {
                 *policy = self.share(policy);
             }
-            catalog.acls.add_row(row.clone()).map_err(TokenError::MissingRow)?;
+            let Some(record) = row.clone().into_record() else { continue };
+            catalog.load_record(record).map_err(|mismatch| match mismatch {
+                Mismatch::NoAclObject(missing) => TokenError::MissingRow(missing),
+                other => TokenError::Lookup(other.to_string()),
+            })?;
         }
         let token = catalog.tokens().next().cloned();
         let token = token.ok_or_else(|| TokenError::MissingRow("its own row".into()))?;

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     acl::Builtin,
-    catalog::{Answer, Catalog, Table, Text, Topic, fold, write::Write},
+    catalog::{Answer, Catalog, RecordKey, Text, fold, write::Write},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,7 +173,7 @@ impl Write<'_> {
             AclWrite::DeleteToken { accessor, caller } if caller == Some(accessor) => {
                 Err(AclRefusal::OwnToken)
             }
-            AclWrite::DeleteToken { accessor, .. } => Ok(self.remove_token(accessor)),
+            AclWrite::DeleteToken { accessor, .. } => Ok(self.delete(RecordKey::AclTokens(accessor))),
             AclWrite::ExpireTokens { now, only_local } => self.expire_tokens(now, only_local),
             AclWrite::CreatePolicy(policy) => self.create_policy(*policy),
             AclWrite::UpdatePolicy(policy) => self.update_policy(*policy),
@@ -189,7 +189,7 @@ impl Write<'_> {
                 let former = former.ok_or(AclRefusal::NoBindingRule(rule.id))?;
                 self.put_binding_rule(*rule, Some(&former))
             }
-            AclWrite::DeleteBindingRule(id) => Ok(self.remove_binding_rule(id)),
+            AclWrite::DeleteBindingRule(id) => Ok(self.delete(RecordKey::AclBindingRules(id))),
             AclWrite::Copy { deleted, rows } => Ok(self.copy_acls(deleted, rows)),
         }
     }
@@ -201,7 +201,7 @@ impl Write<'_> {
                 .as_ref()
                 .map_or((&policy.name, &policy.description), |former| (&former.name, &former.description));
             let (name, description) = (kept.0.clone(), kept.1.clone());
-            self.store_policy(Policy { name, description, ..policy }, former.as_deref());
+            self.put(Policy { name, description, ..policy }, former.as_deref());
         }
         if self.catalog.token(ANONYMOUS).is_none() {
             let token = Token {
@@ -211,7 +211,7 @@ impl Write<'_> {
                 created_at: now,
                 ..Token::default()
             };
-            self.store_token(token, None);
+            self.put(token, None);
         }
         Ok(Answer::Done)
     }
@@ -237,10 +237,7 @@ impl Write<'_> {
             return Err(AclRefusal::NoLinkById { kind: LinkKind::Policy, id: management });
         }
         let links = Links { policies: vec![management], ..Links::default() };
-        self.store_token(
-            Token { accessor, secret, description, links, created_at: now, ..Token::default() },
-            None,
-        );
+        self.put(Token { accessor, secret, description, links, created_at: now, ..Token::default() }, None);
         self.catalog.acls.bootstrapped = Some(self.index);
         Ok(Answer::Done)
     }
@@ -272,7 +269,7 @@ impl Write<'_> {
             created_at: write.now,
             ..Token::default()
         };
-        self.store_token(token, None);
+        self.put(token, None);
         Ok(Answer::Done)
     }
 
@@ -293,7 +290,7 @@ impl Write<'_> {
         }
         let (links, roles) = self.catalog.token_links(&write)?;
         let token = Token { description: write.description, links, roles, ..Token::clone(&former) };
-        self.store_token(token, Some(&former));
+        self.put(token, Some(&former));
         Ok(Answer::Done)
     }
 
@@ -319,32 +316,22 @@ impl Write<'_> {
     }
 
     fn expire_tokens(&mut self, now: u64, only_local: bool) -> Done {
-        let expired = self.catalog.acls.by_expiry.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| *id);
+        let expired = self
+            .catalog
+            .acls
+            .tokens
+            .lookups
+            .by_expiry
+            .iter()
+            .take_while(|(at, _)| *at <= now)
+            .map(|(_, id)| *id);
         let is_affected =
             |id: &Uuid| !only_local || self.catalog.token(*id).is_some_and(|token| token.is_local);
         let ids: Vec<Uuid> = expired.filter(is_affected).collect();
         for id in ids {
-            self.remove_token(id);
+            self.delete(RecordKey::AclTokens(id));
         }
         Ok(Answer::Done)
-    }
-
-    pub(super) fn store_token(&mut self, mut token: Token, former: Option<&Token>) {
-        (token.created, token.modified) =
-            former.map_or((self.index, 0), |former| (former.created, former.modified));
-        if former != Some(&token) {
-            token.modified = self.index;
-            self.touch_acl(Table::AclTokens, token.accessor);
-            self.catalog.acls.insert_token(Arc::new(token));
-        }
-    }
-
-    pub(super) fn remove_token(&mut self, accessor: Uuid) -> Answer {
-        if self.catalog.acls.remove_token(accessor).is_none() {
-            return Answer::NotDone;
-        }
-        self.touch_acl(Table::AclTokens, accessor);
-        Answer::Done
     }
 
     fn create_policy(&mut self, policy: Policy) -> Done {
@@ -352,7 +339,7 @@ impl Write<'_> {
         if self.catalog.policy_by_name(&fold(&policy.name)).is_some() {
             return Err(AclRefusal::NameInUse { kind: Named::Policy, name: policy.name });
         }
-        self.store_policy(policy, None);
+        self.put(policy, None);
         Ok(Answer::Done)
     }
 
@@ -368,18 +355,8 @@ impl Write<'_> {
         if is_reserved(policy.id) && policy.datacenters != former.datacenters {
             return Err(AclRefusal::BuiltinDatacenters(former.name.clone()));
         }
-        self.store_policy(policy, Some(&former));
+        self.put(policy, Some(&former));
         Ok(Answer::Done)
-    }
-
-    pub(super) fn store_policy(&mut self, mut policy: Policy, former: Option<&Policy>) {
-        (policy.created, policy.modified) =
-            former.map_or((self.index, 0), |former| (former.created, former.modified));
-        if former != Some(&policy) {
-            policy.modified = self.index;
-            self.touch_acl(Table::AclPolicies, policy.id);
-            self.catalog.acls.insert_policy(Arc::new(policy));
-        }
     }
 
     pub(super) fn delete_policy(&mut self, id: Uuid) -> Done {
@@ -391,40 +368,28 @@ impl Write<'_> {
         for former in tokens.cloned().collect::<Vec<_>>() {
             let mut token = Token::clone(&former);
             token.links.policies.retain(|policy| *policy != id);
-            self.store_token(token, Some(&former));
+            self.put(token, Some(&former));
         }
         let roles = self.catalog.roles().filter(|role| role.links.policies.contains(&id));
         for former in roles.cloned().collect::<Vec<_>>() {
             let mut role = Role::clone(&former);
             role.links.policies.retain(|policy| *policy != id);
-            self.store_role(role, Some(&former));
+            self.put(role, Some(&former));
         }
-        self.catalog.acls.remove_policy(id);
-        self.touch_acl(Table::AclPolicies, id);
-        Ok(Answer::Done)
+        Ok(self.delete(RecordKey::AclPolicies(id)))
     }
 
     fn create_role(&mut self, write: RoleWrite) -> Done {
         let role = self.catalog.new_role(write)?;
-        self.store_role(role, None);
+        self.put(role, None);
         Ok(Answer::Done)
     }
 
     fn update_role(&mut self, write: RoleWrite) -> Done {
         let former = self.catalog.role(write.id).cloned().ok_or(AclRefusal::NoRole(write.id))?;
         let role = self.catalog.new_role(write)?;
-        self.store_role(role, Some(&former));
+        self.put(role, Some(&former));
         Ok(Answer::Done)
-    }
-
-    pub(super) fn store_role(&mut self, mut role: Role, former: Option<&Role>) {
-        (role.created, role.modified) =
-            former.map_or((self.index, 0), |former| (former.created, former.modified));
-        if former != Some(&role) {
-            role.modified = self.index;
-            self.touch_acl(Table::AclRoles, role.id);
-            self.catalog.acls.insert_role(Arc::new(role));
-        }
     }
 
     pub(super) fn delete_role(&mut self, id: Uuid) -> Answer {
@@ -432,46 +397,35 @@ impl Write<'_> {
         for former in tokens.cloned().collect::<Vec<_>>() {
             let mut token = Token::clone(&former);
             token.roles.retain(|role| *role != id);
-            self.store_token(token, Some(&former));
+            self.put(token, Some(&former));
         }
-        if self.catalog.acls.remove_role(id).is_none() {
-            return Answer::NotDone;
-        }
-        self.touch_acl(Table::AclRoles, id);
-        Answer::Done
+        self.delete(RecordKey::AclRoles(id))
     }
 
-    fn set_auth_method(&mut self, mut method: AuthMethod) -> Done {
+    fn set_auth_method(&mut self, method: AuthMethod) -> Done {
         self.catalog.check_new_auth_method(&method)?;
-        let former = self.catalog.auth_method(&method.name);
-        (method.created, method.modified) =
-            former.map_or((self.index, 0), |former| (former.created, former.modified));
-        if former.is_none_or(|former| **former != method) {
-            method.modified = self.index;
-            self.catalog.acls.auth_methods.insert(method.name.clone(), Arc::new(method));
-            self.touch(Table::AclAuthMethods, [Topic::Acl(Table::AclAuthMethods)]);
-        }
+        let former = self.catalog.auth_method(&method.name).cloned();
+        self.put(method, former.as_deref());
         Ok(Answer::Done)
     }
 
     fn delete_auth_method(&mut self, name: &Text, only_local: bool) -> Answer {
-        if self.catalog.acls.auth_methods.remove(name).is_none() {
+        if self.delete(RecordKey::AclAuthMethods(name.clone())) == Answer::NotDone {
             return Answer::NotDone;
         }
-        self.touch(Table::AclAuthMethods, [Topic::Acl(Table::AclAuthMethods)]);
         let rules = self.catalog.binding_rules().filter(|rule| rule.auth_method == *name).map(|rule| rule.id);
         for id in rules.collect::<Vec<Uuid>>() {
-            self.remove_binding_rule(id);
+            self.delete(RecordKey::AclBindingRules(id));
         }
         let is_affected = |token: &&Arc<Token>| token.auth_method == *name && (token.is_local || !only_local);
         let tokens = self.catalog.tokens().filter(is_affected).map(|token| token.accessor);
         for accessor in tokens.collect::<Vec<Uuid>>() {
-            self.remove_token(accessor);
+            self.delete(RecordKey::AclTokens(accessor));
         }
         Answer::Done
     }
 
-    fn put_binding_rule(&mut self, mut rule: BindingRule, former: Option<&BindingRule>) -> Done {
+    fn put_binding_rule(&mut self, rule: BindingRule, former: Option<&BindingRule>) -> Done {
         check_binding_rule(&rule)?;
         if former.is_some_and(|former| former.auth_method != rule.auth_method) {
             return Err(AclRefusal::BindingAuthMethodChanged);
@@ -479,26 +433,8 @@ impl Write<'_> {
         if self.catalog.auth_method(&rule.auth_method).is_none() {
             return Err(AclRefusal::NoAuthMethod(rule.auth_method));
         }
-        (rule.created, rule.modified) =
-            former.map_or((self.index, 0), |former| (former.created, former.modified));
-        if former != Some(&rule) {
-            rule.modified = self.index;
-            self.touch_acl(Table::AclBindingRules, rule.id);
-            self.catalog.acls.binding_rules.insert(rule.id, Arc::new(rule));
-        }
+        self.put(rule, former);
         Ok(Answer::Done)
-    }
-
-    fn remove_binding_rule(&mut self, id: Uuid) -> Answer {
-        if self.catalog.acls.binding_rules.remove(&id).is_none() {
-            return Answer::NotDone;
-        }
-        self.touch_acl(Table::AclBindingRules, id);
-        Answer::Done
-    }
-
-    fn touch_acl(&mut self, table: Table, id: Uuid) {
-        self.touch(table, [Topic::Acl(table), Topic::AclObject(id)]);
     }
 }
 

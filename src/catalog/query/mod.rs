@@ -13,7 +13,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Catalog, Key, Map, Refusal, Table, Topic, fold_key, record::Text, write::Write};
+use super::{
+    Answer, Catalog, Key, Map, Mismatch, Refusal, fold_key,
+    record::Text,
+    table::{AnyRecord, Distribution, Lookups, Reader, Record, RecordKey, ToReplicas, indexes_in_fields},
+    write::Write,
+};
+use crate::acl::{Operation, Resource, Right};
 
 pub use execute::{Exclusion, QueryResult, Source};
 pub use template::{InvalidTemplate, QueryNotFound};
@@ -99,9 +105,8 @@ pub enum QueryWrite {
     Delete(Uuid),
 }
 
-#[derive(Clone, Default)]
-pub(super) struct Queries {
-    rows: imbl::OrdMap<Uuid, Arc<Query>>,
+#[derive(Clone, Default, PartialEq)]
+pub struct QueryLookups {
     /// Queries and templates by lower-cased name. The only entry without a name is the template that matches
     /// all names.
     by_name: imbl::OrdMap<Key, Uuid>,
@@ -117,69 +122,83 @@ impl Query {
     }
 
     /// Returns the key in `by_name`, or `None` if the query has neither a name nor a template.
-    fn key(&self) -> Option<Key> {
+    fn name_key(&self) -> Option<Key> {
         (!self.name.is_empty() || self.is_template()).then(|| fold_key(&self.name))
     }
 }
 
 impl Catalog {
     pub fn query(&self, id: Uuid) -> Option<&Arc<Query>> {
-        self.queries.rows.get(&id)
+        self.queries.get(&id)
     }
 
     /// Returns all prepared queries, sorted by ID.
     pub fn queries(&self) -> impl Iterator<Item = &Arc<Query>> {
-        self.queries.rows.values()
+        self.queries.values()
     }
 
     pub(super) fn query_by_name(&self, name: &str) -> Option<&Arc<Query>> {
-        self.query(*self.queries.by_name.get(name)?)
+        self.query(*self.queries.lookups.by_name.get(name)?)
     }
 }
 
-impl Queries {
-    pub fn insert(&mut self, query: Arc<Query>) {
-        if let Some(key) = query.key() {
-            self.by_name.insert(key, query.id);
-        }
-        if let Some(session) = query.session {
-            self.by_session.insert((session, query.id));
-        }
-        self.rows.insert(query.id, query);
+impl Record for Query {
+    type Key = Uuid;
+    type Lookups = QueryLookups;
+
+    const NAME: &'static str = "PreparedQueries";
+    const VERSION: u32 = 2;
+    const READERS: &'static [Reader] =
+        &[Reader::Each(Resource::Query), Reader::All(Resource::Acl, Operation::Write)];
+    const DISTRIBUTION: Distribution<Self> = Distribution {
+        to_replicas: Some(ToReplicas {
+            strip: |query| {
+                let token = if query.token.is_empty() { Text::default() } else { Query::HIDDEN_TOKEN.into() };
+                Query { session: None, token, ..query.clone() }
+            },
+            digest: |query, fields| {
+                fields.id(query.id);
+                fields.texts([&query.name, &query.template.regexp, &query.service.service, &query.ttl]);
+                fields.texts(query.service.tags.iter().flat_map(|tags| tags.iter()));
+                fields.number(query.modified);
+            },
+        }),
+        from_primary: None,
+    };
+
+    fn key(&self) -> Uuid {
+        self.id
     }
 
-    fn remove(&mut self, id: Uuid) -> Option<Arc<Query>> {
-        let query = self.rows.remove(&id)?;
-        if let Some(key) = query.key() {
+    /// A client that knows the ID of a query without a name needs less, see [`Catalog::right_for_query`].
+    fn right(&self, operation: Operation) -> Option<Right<'_>> {
+        Some(match self.name.is_empty() && !self.is_template() {
+            true => Right::new(Resource::Acl, Operation::Write, ""),
+            false => Right::new(Resource::Query, operation, &*self.name),
+        })
+    }
+
+    fn check(&self, catalog: &Catalog) -> Result<(), Mismatch> {
+        let is_missing = self.session.is_some_and(|session| catalog.session(session).is_none());
+        if is_missing { Err(Mismatch::NoSessionOf(self.id)) } else { Ok(()) }
+    }
+
+    indexes_in_fields!();
+}
+
+impl Lookups<Query> for QueryLookups {
+    fn add(&mut self, query: &Query) -> bool {
+        self.by_session.extend(query.session.map(|session| (session, query.id)));
+        query.name_key().is_none_or(|key| self.by_name.insert(key, query.id).is_none())
+    }
+
+    fn remove(&mut self, query: &Query) {
+        if let Some(key) = query.name_key() {
             self.by_name.remove(&key);
         }
         if let Some(session) = query.session {
-            self.by_session.remove(&(session, id));
+            self.by_session.remove(&(session, query.id));
         }
-        Some(query)
-    }
-
-    /// Checks the invariants of the prepared queries.
-    ///
-    /// # Panics
-    /// If an invariant is violated.
-    pub fn assert_consistent(&self, has_session: impl Fn(Uuid) -> bool) {
-        let named = self.rows.values().filter(|query| query.key().is_some()).count();
-        assert_eq!(self.by_name.len(), named, "`by_name` does not match the queries");
-        for query in self.rows.values() {
-            let found = query.key().and_then(|key| self.by_name.get(&key));
-            assert!(
-                query.key().is_none() || found == Some(&query.id),
-                "query {} cannot be found by name",
-                query.id
-            );
-            if let Some(session) = query.session {
-                assert!(has_session(session), "query {} belongs to a missing session", query.id);
-                assert!(self.by_session.contains(&(session, query.id)));
-            }
-        }
-        let bound = self.rows.values().filter(|query| query.session.is_some()).count();
-        assert_eq!(self.by_session.len(), bound);
     }
 }
 
@@ -191,18 +210,17 @@ impl Write<'_> {
                 Err(Refusal::NoQuery(query.id))
             }
             QueryWrite::Update(query) => self.put_query(*query),
-            QueryWrite::Delete(id) => {
-                self.catalog.queries.remove(id).ok_or(Refusal::NoQuery(id))?;
-                self.touch(Table::Queries, [Topic::Queries, Topic::Query(id)]);
-                Ok(())
-            }
+            QueryWrite::Delete(id) => match self.delete(RecordKey::Queries(id)) {
+                Answer::NotDone => Err(Refusal::NoQuery(id)),
+                _ => Ok(()),
+            },
         }
     }
 
     /// Writes a query. The index rises even if the query is the same as before.
     fn put_query(&mut self, mut query: Query) -> Result<(), Refusal> {
         let catalog = &self.catalog;
-        let holder = query.key().and_then(|key| catalog.query_by_name(&key));
+        let holder = query.name_key().and_then(|key| catalog.query_by_name(&key));
         if holder.is_some_and(|holder| holder.id != query.id) {
             return Err(match query.name.is_empty() {
                 true => Refusal::SecondCatchAll,
@@ -217,34 +235,17 @@ impl Write<'_> {
         }
         query.created = catalog.query(query.id).map_or(self.index, |former| former.created);
         query.modified = self.index;
-        let id = query.id;
-        self.catalog.queries.remove(id);
-        self.catalog.queries.insert(Arc::new(query));
-        self.touch(Table::Queries, [Topic::Queries, Topic::Query(id)]);
+        self.store(AnyRecord::Queries(Arc::new(query)));
         Ok(())
-    }
-
-    /// Stores a query as another catalog has it.
-    pub fn copy_query(&mut self, query: Arc<Query>) {
-        self.touch(Table::Queries, [Topic::Queries, Topic::Query(query.id)]);
-        self.catalog.queries.insert(query);
-    }
-
-    /// Removes a query, if it exists.
-    pub fn remove_query(&mut self, id: Uuid) {
-        if self.catalog.queries.remove(id).is_some() {
-            self.touch(Table::Queries, [Topic::Queries, Topic::Query(id)]);
-        }
     }
 
     /// Deletes all queries that are bound to a session.
     pub fn delete_queries_of_session(&mut self, session: Uuid) {
-        let bound = &self.catalog.queries.by_session;
+        let bound = &self.catalog.queries.lookups.by_session;
         let bound = bound.range((session, Uuid::nil())..).take_while(|(of, _)| *of == session);
         let ids: Vec<Uuid> = bound.map(|(_, id)| *id).collect();
         for id in ids {
-            self.catalog.queries.remove(id);
-            self.touch(Table::Queries, [Topic::Queries, Topic::Query(id)]);
+            self.delete(RecordKey::Queries(id));
         }
     }
 }

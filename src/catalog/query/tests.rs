@@ -3,7 +3,7 @@
 use super::*;
 use crate::catalog::{
     Caller, Check, Command, Coordinate, Node, NodeCoordinate, Refusal, Register, Service, Session,
-    SessionWrite,
+    SessionWrite, Table, Topic,
 };
 
 fn id(number: u128) -> Uuid {

@@ -10,8 +10,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    acl_replication::AclReplication,
     expiry_task::ExpiryTask,
+    from_primary::FromPrimary,
     mass_failure::MassFailure,
     member::Member,
     member_reconciler::Suspicion,
@@ -37,8 +37,8 @@ pub struct Duties {
     pub voters: VotersTask,
     /// Settings of access control. `None` if it is disabled.
     acls: Option<AclSettings>,
-    /// Copies the ACLs of the primary datacenter. `None` in that datacenter, and if access control is disabled.
-    pub acl_replication: Option<AclReplication>,
+    /// Copies the tables of the primary datacenter. `None` in that datacenter, and if access control is disabled.
+    pub from_primary: Option<FromPrimary>,
 }
 
 /// Role of this server.
@@ -73,7 +73,7 @@ impl Duties {
         acls: Option<AclSettings>,
     ) -> Duties {
         let member_sync = MemberSync::new(own, mass_failure, suspicion, voters.pool.clone());
-        Duties { member_sync, expiry: ExpiryTask::default(), voters, acls, acl_replication: None }
+        Duties { member_sync, expiry: ExpiryTask::default(), voters, acls, from_primary: None }
     }
 
     /// Runs the duties during each leadership of this server, until `stop`. Sets `ready` while there is a leader: on
@@ -127,13 +127,13 @@ impl Duties {
     ) {
         let (registered, is_registered) = oneshot::channel();
         let (prepared, is_prepared) = oneshot::channel::<()>();
-        let owns_acls = self.acls.is_some() && self.acl_replication.is_none();
+        let owns_acls = self.acls.is_some() && self.from_primary.is_none();
         let is_new = owns_acls && term.catalog().token(ANONYMOUS).is_none();
         let mut tasks = JoinSet::new();
         let member_sync = self.member_sync.clone();
         tasks.spawn_boxed(member_sync.run(term.clone(), members.clone(), registered, ended.clone()));
         tasks.spawn_boxed(self.expiry.clone().run(term.clone(), ended.clone()));
-        if let Some(replication) = self.acl_replication.clone() {
+        if let Some(replication) = self.from_primary.clone() {
             tasks.spawn_boxed(replication.run(term.clone(), ended.clone()));
         } else if let Some(acls) = &self.acls {
             let prepare = prepare_acls(term.clone(), acls.initial_management.clone(), ended.clone());
@@ -143,7 +143,7 @@ impl Duties {
                 let _sent = prepared.send(());
             });
         }
-        tasks.spawn_boxed(delete_expired_tokens(term.clone(), self.acl_replication.is_some(), ended.clone()));
+        tasks.spawn_boxed(delete_expired_tokens(term.clone(), self.from_primary.is_some(), ended.clone()));
         let voters = self.voters.clone();
         let member_sync = self.member_sync.clone();
         tasks.spawn_boxed(voters.run(

@@ -4,10 +4,10 @@
 //! [`Duties`] starts these tasks with each leadership of this server, and stops them when it ends. They write through a
 //! [`Term`].
 
-mod acl_replication;
 mod duties;
 mod expiry;
 mod expiry_task;
+mod from_primary;
 mod mass_failure;
 mod member;
 mod member_reconciler;
@@ -19,8 +19,8 @@ mod tokens;
 mod voters;
 mod voters_task;
 
-pub use acl_replication::{AclReplication, AclReplicationStatus};
 pub use duties::Duties;
+pub use from_primary::{AclReplicationStatus, FromPrimary};
 pub use mass_failure::MassFailure;
 pub use member::Member;
 pub use member_reconciler::Suspicion;

@@ -24,7 +24,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// yet, creates one with the secret `initial_management`, unless that is empty. Returns early if `ended` is cancelled.
 pub async fn prepare_acls(term: Term, initial_management: Secret, ended: CancellationToken) {
     let work = async {
-        if let Err(refusal) = propose(&term, AclWrite::prepare(now())).await {
+        if let Err(refusal) = propose(&term, Command::Acl(AclWrite::prepare(now()))).await {
             tracing::error!(%refusal, "cannot create the built-in policies");
         }
         if !initial_management.0.is_empty() && term.catalog().acl_reset_index().is_none() {
@@ -38,7 +38,7 @@ async fn create_initial_token(term: &Term, secret: Secret) {
     let description = "Initial Management Token".into();
     let bootstrap =
         Bootstrap { accessor: Uuid::new_v4(), secret, description, now: now(), reset_index: None };
-    match propose(term, AclWrite::Bootstrap(Box::new(bootstrap))).await {
+    match propose(term, Command::Acl(AclWrite::Bootstrap(Box::new(bootstrap)))).await {
         // The token may exist already, because the result of an earlier attempt is not known.
         Ok(_) | Err(Refusal::Acl(AclRefusal::AlreadyBootstrapped(_))) => {}
         Err(refusal) => {
@@ -57,7 +57,7 @@ pub async fn delete_expired_tokens(term: Term, only_local: bool, ended: Cancella
                 None => drop(changed.await),
                 Some(Duration::ZERO) => {
                     let expire = AclWrite::ExpireTokens { now: now(), only_local };
-                    if let Err(refusal) = propose(&term, expire).await {
+                    if let Err(refusal) = propose(&term, Command::Acl(expire)).await {
                         tracing::error!(%refusal, "cannot delete the expired tokens");
                     }
                 }
@@ -76,9 +76,9 @@ pub async fn delete_expired_tokens(term: Term, only_local: bool, ended: Cancella
 
 /// Writes a command, and repeats it until its result is known. Never returns if this server is no longer the leader,
 /// because its callers are cancelled when the leadership ends.
-pub async fn propose(term: &Term, write: AclWrite) -> Reply {
+pub async fn propose(term: &Term, command: Command) -> Reply {
     loop {
-        match term.propose(Command::Acl(write.clone())).await {
+        match term.propose(command.clone()).await {
             Ok(reply) => return reply,
             Err(ProposeError::NoLeader) => std::future::pending().await,
             // The leader of a new datacenter does not know yet which commands the other servers understand.

@@ -1,8 +1,11 @@
 //! Sends the changes of a catalog to the agents that have a replica. A server knows only the last index that
 //! each of them has received. So it needs no queue, and an agent that receives slowly gets fewer and larger batches.
+//!
+//! Followers of all versions share the batches. The rows of each version are in parts of their own, and a follower
+//! skips the parts that it cannot read.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc, MutexGuard, PoisonError,
         atomic::{AtomicU32, Ordering},
@@ -22,7 +25,9 @@ use uuid::Uuid;
 
 use super::source::Source;
 use crate::{
-    catalog::{Catalog, Digester, Indexes, ReadScope, RowKey, Text, Topic},
+    catalog::{
+        COMMAND_VERSION, Catalog, Digester, Indexes, RELEASED_VERSION, ReadScope, RowKey, Text, Topic,
+    },
     rpc::{
         Failure, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL, ReplicaEnd, ReplicaPart,
         ReplicaParts, ReplicaRequest, pack_rows,
@@ -81,6 +86,8 @@ struct Follower {
     digest_due: Instant,
     /// See [`ReplicaRequest::compares_digests`].
     compares_digests: bool,
+    /// The newest version of rows that both it and this server know.
+    version: u32,
     /// Whether the last batch said that this server does not lag.
     was_current: bool,
     /// Number of the last report that it has received.
@@ -106,14 +113,15 @@ struct Batch {
     is_complete: bool,
     datacenter_id: Uuid,
     indexes: Indexes,
-    parts: Vec<Bytes>,
+    /// Encoded rows, and the version that a follower needs to read them.
+    parts: Vec<(u32, Bytes)>,
     rows: usize,
     /// The rows include all writes that were confirmed before this time. `None` if this is not known.
     confirmed: Option<Instant>,
     /// Number of this report, if the batch was sent only because nothing had changed for a while. Otherwise 0.
     report: u64,
-    /// Digest of the catalog at the indexes, if followers must compare it.
-    digest: Option<u64>,
+    /// Digest of the catalog at the indexes for each version of followers, if they must compare it.
+    digests: Option<BTreeMap<u32, u64>>,
 }
 
 /// Minimum interval between two batches, multiplied by the number of followers. So batches use a small part of a core.
@@ -213,6 +221,7 @@ impl Feed {
             is_report_due: true,
             digest_due: Instant::now(),
             compares_digests: request.compares_digests,
+            version: request.version.clamp(RELEASED_VERSION, COMMAND_VERSION),
             was_current: false,
             reported: self.0.newest.borrow().as_ref().map_or(0, |newest| newest.report),
             sent_datacenters: None,
@@ -240,13 +249,7 @@ impl Feed {
         // The changes until this index were examined, and responses show one of them.
         let (mut examined, mut is_visible, mut reports) = (from, false, 0);
         loop {
-            let changed = self.0.source.subscribe(vec![
-                Topic::Nodes,
-                Topic::Services,
-                Topic::Checks,
-                Topic::Queries,
-                Topic::DatacenterId,
-            ]);
+            let changed = self.0.source.subscribe(Topic::of_replicas());
             let catalog = self.0.source.catalog();
             if datacenter_id.is_some() && catalog.datacenter_id() != datacenter_id {
                 // Another datacenter was created again with the same name. Its changes do not fit to earlier replicas.
@@ -320,7 +323,7 @@ impl Feed {
     }
 
     /// Returns the end of a batch. The batch may have been encoded long ago, for another follower.
-    fn end_of(&self, batch: &Batch) -> ReplicaEnd {
+    fn end_of(&self, batch: &Batch, version: u32) -> ReplicaEnd {
         let (mut confirmed, mut is_lagging) = (batch.confirmed, false);
         if confirmed.is_none_or(|confirmed| confirmed.elapsed() > CONFIRMATION_AGE_MAX) {
             let current = self.confirmed();
@@ -338,7 +341,7 @@ impl Feed {
             scope: self.0.scope,
             report_millis: millis(self.0.source.usual_age() + REPORT_INTERVAL),
             is_lagging,
-            digest: batch.digest,
+            digest: batch.digests.as_ref().map(|digests| digests[&version]),
         }
     }
 
@@ -369,8 +372,9 @@ impl Feed {
             encode(catalog.clone(), self.confirmed(), from, Some(rows.into_iter().collect())).await?;
         if needs_digest {
             let mut digester = self.0.digester.clone().lock_owned().await;
-            let digest = spawn_blocking(move || digester.digest(&catalog)).await;
-            batch.digest = Some(digest.map_err(|error| error.to_string())?);
+            let of_version = move |version| (version, digester.digest_for(&catalog, version));
+            let digests = move || (RELEASED_VERSION..=COMMAND_VERSION).map(of_version).collect();
+            batch.digests = Some(spawn_blocking(digests).await.map_err(|error| error.to_string())?);
         }
         Ok(Arc::new(batch))
     }
@@ -434,12 +438,13 @@ impl Follower {
             }
         }
         let (batch, sent) = self.sending.as_mut()?;
-        let rows = batch.parts.get(*sent).cloned().unwrap_or_default();
+        let mut readable = batch.parts.iter().filter(|(version, _)| *version <= self.version).skip(*sent);
+        let rows = readable.next().map(|(_, rows)| rows.clone()).unwrap_or_default();
         *sent += 1;
-        if *sent < batch.parts.len() {
+        if readable.next().is_some() {
             return Some(ReplicaPart { is_complete: batch.is_complete, rows, ..ReplicaPart::default() });
         }
-        let (mut end, is_complete) = (self.feed.end_of(batch), batch.is_complete);
+        let (mut end, is_complete) = (self.feed.end_of(batch, self.version), batch.is_complete);
         if std::mem::replace(&mut self.was_current, !end.is_lagging)
             && end.is_lagging
             && !self.compares_digests
@@ -492,7 +497,7 @@ impl Follower {
                     let is_ahead = newest.as_ref().is_some_and(|newest| newest.indexes.index > known);
                     let is_next = |newest: &Arc<Batch>| {
                         let is_report = newest.report > self.reported && newest.indexes.index == known;
-                        let fits = !newest.is_complete && (newest.digest.is_some() || !needs_digest);
+                        let fits = !newest.is_complete && (newest.digests.is_some() || !needs_digest);
                         fits && (newest.continues(known) || is_report)
                     };
                     if let Some(newest) = newest.filter(is_next) {
@@ -546,13 +551,13 @@ impl Batch {
             rows: self.rows.saturating_sub(4 * changes.rows),
             confirmed: changes.confirmed,
             report: 0,
-            digest: None,
+            digests: None,
         }
     }
 
     /// Returns whether a follower that accepts this batch has the same rows as the catalog, whatever it had before.
     fn ensures_equality(&self) -> bool {
-        self.is_complete || self.digest.is_some()
+        self.is_complete || self.digests.is_some()
     }
 
     /// Whether this has all changes for a follower that has received those up to `index`.
@@ -570,20 +575,21 @@ async fn encode(
 ) -> Result<Batch, String> {
     let is_small = rows.as_ref().is_some_and(|rows| rows.len() <= INLINE_ROWS_MAX);
     let encode = move || {
-        let count = rows.as_ref().map_or_else(|| catalog.row_count(), Vec::len);
-        let parts = match &rows {
-            Some(rows) => pack_rows(rows.iter().filter_map(|key| catalog.replica_row(key))),
-            None => pack_rows(catalog.row_keys().filter_map(|key| catalog.replica_row(&key))),
+        let (is_complete, count) =
+            (rows.is_none(), rows.as_ref().map_or_else(|| catalog.row_count(), Vec::len));
+        let parts = match rows {
+            Some(rows) => pack_by_version(&catalog, &mut rows.into_iter()),
+            None => pack_by_version(&catalog, &mut catalog.row_keys()),
         };
         Ok(Batch {
             from,
-            is_complete: rows.is_none(),
+            is_complete,
             datacenter_id: catalog.datacenter_id().unwrap_or_default(),
             indexes: catalog.indexes(),
             parts: parts?,
             rows: count,
             report: 0,
-            digest: None,
+            digests: None,
             confirmed,
         })
     };
@@ -591,4 +597,28 @@ async fn encode(
         true => encode(),
         false => spawn_blocking(encode).await.unwrap_or_else(|error| Err(error.to_string())),
     }
+}
+
+/// Encodes rows in parts that each have only rows of one version.
+fn pack_by_version(
+    catalog: &Catalog,
+    keys: &mut dyn Iterator<Item = RowKey>,
+) -> Result<Vec<(u32, Bytes)>, String> {
+    let pack = |version, keys: &mut dyn Iterator<Item = RowKey>| {
+        let parts = pack_rows(keys.filter_map(|key| catalog.replica_row(&key)))?;
+        Ok::<_, String>(parts.into_iter().map(move |part| (version, part)))
+    };
+    let mut newer: BTreeMap<u32, Vec<RowKey>> = BTreeMap::new();
+    let mut oldest = keys.filter_map(|key| match key.version() {
+        RELEASED_VERSION => Some(key),
+        version => {
+            newer.entry(version).or_default().push(key);
+            None
+        }
+    });
+    let mut parts: Vec<_> = pack(RELEASED_VERSION, &mut oldest)?.collect();
+    for (version, keys) in newer {
+        parts.extend(pack(version, &mut keys.into_iter())?);
+    }
+    Ok(parts)
 }

@@ -27,8 +27,8 @@ use super::{
 use crate::{
     atomic_file,
     catalog::{
-        Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe, Subscription, Target,
-        Text, Topic, fold,
+        COMMAND_VERSION, Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe,
+        Subscription, Target, Text, Topic, fold,
     },
     cluster::{
         client::node_cache::NodeCache,
@@ -329,6 +329,7 @@ impl Replica {
                 scope,
                 token: token.clone(),
                 compares_digests: true,
+                version: COMMAND_VERSION,
                 ..ReplicaRequest::default()
             };
             let avoided = retry.choice.avoided(Instant::now());

@@ -175,14 +175,7 @@ impl Source for PermittedSource {
 
 /// Returns the changes after which a part of the catalog may differ.
 pub fn catalog_topics() -> Vec<Topic> {
-    vec![
-        Topic::Nodes,
-        Topic::Services,
-        Topic::Checks,
-        Topic::Queries,
-        Topic::Coordinates,
-        Topic::DatacenterId,
-    ]
+    [Topic::of_replicas(), vec![Topic::Coordinates]].concat()
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

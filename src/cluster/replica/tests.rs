@@ -2,6 +2,7 @@
 //! same commands at different speeds.
 
 mod faults;
+mod versions;
 
 use std::{sync::Arc, time::Duration};
 

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use crate::{
-    catalog::{Catalog, Command, ListRange, Status, View},
+    catalog::{Catalog, Command, ListRange, RELEASED_VERSION, Status, TABLES, View},
     raft::{ProposeError, Raft},
     telemetry::{Metric, ReadSummary, Summary},
 };
@@ -29,6 +29,8 @@ pub struct RowCounts {
     keys: usize,
     /// Numbers of passing, warning and critical checks.
     checks: [usize; 3],
+    /// Number of records in each declared table.
+    records: [usize; TABLES.len()],
 }
 
 /// Maximum number of services with metrics of their own. Beyond it, services with failing instances come first, and
@@ -87,6 +89,7 @@ impl RowCounts {
             nodes: catalog.node_count(),
             services: catalog.service_count(),
             keys: catalog.entry_count(),
+            records: std::array::from_fn(|at| (TABLES[at].len)(catalog)),
             ..RowCounts::default()
         };
         for entry in catalog.nodes() {
@@ -115,6 +118,13 @@ impl RowCounts {
         for (status, count) in ["passing", "warning", "critical"].into_iter().zip(self.checks) {
             let help = "Checks in the catalog, by status.";
             metrics.push(Metric::gauge("lictor.catalog.checks", help, count as f64).with("status", status));
+        }
+        for (table, count) in
+            TABLES.iter().zip(self.records).filter(|(table, _)| table.version > RELEASED_VERSION)
+        {
+            let metric =
+                Metric::gauge("lictor.catalog.records", "Records in the catalog, by table.", count as f64);
+            metrics.push(metric.with("table", table.id));
         }
         metrics.push(Metric::gauge("lictor.catalog.index", "Index of the catalog.", self.index as f64));
         metrics
@@ -195,9 +205,18 @@ mod tests {
 
     use super::*;
     use crate::{
-        catalog::{Check, Node, Register, Service, Text},
+        catalog::{Check, Node, Register, Service, Text, note::Note},
         telemetry::Value,
     };
+
+    #[test]
+    fn records_of_a_new_table_are_counted() {
+        let mut catalog = Catalog::default();
+        catalog.apply(Note::write("web", "a")).0.unwrap();
+        let metrics = RowCounts::of(&catalog).metrics("dc1");
+        let notes = metrics.iter().find(|metric| metric.labels == [("table", "Notes".to_string())]);
+        assert_eq!(notes.unwrap().value, Value::Gauge(1.0));
+    }
 
     #[test]
     fn failing_services_have_metrics_even_if_there_are_too_many_services() {

@@ -34,7 +34,7 @@ use uuid::Uuid;
 use super::{
     datacenters::known::Datacenters,
     identity::Identity,
-    leader::{AclReplication, AclReplicationStatus, Duties, MassFailure, Member, Suspicion, VotersTask},
+    leader::{AclReplicationStatus, Duties, FromPrimary, MassFailure, Member, Suspicion, VotersTask},
     replica::{Feed, permitted_catalogs::PermittedCatalogs},
     router::Router,
     server_member::ServerAddresses,
@@ -117,9 +117,9 @@ impl Server {
         let own = Member::from(&**identity);
         let mut duties = Duties::new(own, settings.mass_failure, settings.suspicion, voters, acls.clone());
         let secondary = acls.as_ref().filter(|acls| acls.primary_datacenter != identity.datacenter);
-        duties.acl_replication = secondary.map(|acls| {
+        duties.from_primary = secondary.map(|acls| {
             let (source, with_tokens) = (acls.primary_datacenter.clone(), acls.replicates_tokens);
-            AclReplication::new(source, with_tokens, datacenters.clone(), setup.tokens.clone())
+            FromPrimary::new(source, with_tokens, datacenters.clone(), setup.tokens.clone())
         });
         let feed = Feed::new(Arc::new(raft.clone()), datacenters.names().clone());
         let router = Arc::new(Router::new(raft.clone(), addresses, rpc.leader_wait()));
@@ -219,7 +219,7 @@ impl Server {
 
     /// Returns how this server copies the ACLs of the primary datacenter. `None` if it never does that.
     pub fn acl_replication(&self) -> Option<AclReplicationStatus> {
-        self.duties.acl_replication.as_ref().map(AclReplication::status)
+        self.duties.from_primary.as_ref().map(FromPrimary::status)
     }
 
     pub(super) fn update_coordinate(&self, coordinate: NodeCoordinate) {

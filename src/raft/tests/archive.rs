@@ -6,8 +6,8 @@ use flate2::{Compression, write::GzEncoder};
 
 use super::*;
 use crate::catalog::{
-    AclWrite, Autopilot, Coordinate, Indexes, KvVerb, KvWrite, NodeCoordinate, Query, QueryWrite, Row,
-    ServiceQuery, Session, SessionWrite, SetAutopilot, Template,
+    AclWrite, Autopilot, COMMAND_VERSION, Coordinate, Indexes, KvVerb, KvWrite, NodeCoordinate, Query,
+    QueryWrite, Row, ServiceQuery, Session, SessionWrite, SetAutopilot, Template, note::Note,
 };
 
 const BYTES_MAX: u64 = 1 << 20;
@@ -81,7 +81,10 @@ fn unknown_or_oversized_archives_are_rejected() {
     let newer = fault(&compress(b"lictsnap\x09\0\0\0"));
     assert_eq!(
         newer,
-        "failed to read snapshot: its format version is 9, but this lictor reads only versions up to 4"
+        format!(
+            "failed to read snapshot: its format version is 9, but this lictor reads only versions up to {}",
+            COMMAND_VERSION
+        )
     );
     let longer = fault(&[&archive()[..], b"x"].concat());
     assert_eq!(longer, "failed to read snapshot: it has extra data at the end");
@@ -169,6 +172,18 @@ fn archive_of_a_released_version_is_readable() {
         counts.join(", "),
         "Nodes 3, Services 72, Checks 1, KVS 1, Tombstones 1, Sessions 1, LockDelays 0, Coordinates 1, PreparedQueries 1, Autopilot 1, ACLs 0, Indexes 3"
     );
+}
+
+#[test]
+fn archive_with_a_new_table_has_its_version() {
+    let mut catalog = Catalog::default();
+    catalog.apply(Note::write("web", "a")).0.unwrap();
+    let mut bytes = Vec::new();
+    write_archive(&mut bytes, &head(), &catalog).unwrap();
+    let summary = inspect_archive(&bytes[..]).unwrap();
+    let notes = summary.tables.iter().find(|table| table.name == "Notes").unwrap();
+    assert_eq!((summary.version, notes.rows), (5, 1));
+    assert_eq!(rows(&read_archive(&bytes[..], BYTES_MAX).unwrap().1), rows(&catalog));
 }
 
 /// Older servers reject the files because of their version, and not because a record is unknown to them.

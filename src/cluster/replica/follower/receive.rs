@@ -9,7 +9,7 @@ use super::{
     Fault, MEMORY_FACTOR, OLD_REPORT_INTERVAL, Replica, ReplicaData, ReplicaState, Retry, SERVER_TIMEOUT,
 };
 use crate::{
-    catalog::{Catalog, Digester, Indexes, ReplicaRow, ReplicaUpdate, Secret, Topic},
+    catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic},
     cluster::replica::choice::Followed,
     rpc::{CallError, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaStream, unpack_rows},
     task::spawn_blocking,
@@ -133,9 +133,8 @@ impl Replica {
         token: Secret,
     ) -> Result<(), Fault> {
         // Only the task that receives changes replaces the received rows.
-        let catalog = if is_complete { Catalog::default() } else { self.data().received.clone() };
-        let before = catalog.indexes();
-        let (mut merging, mut rows, mut bytes) = (ReplicaUpdate::new(catalog), 0, 0);
+        let before = if is_complete { Catalog::default() } else { self.data().received.clone() };
+        let (mut merging, mut rows, mut bytes) = (ReplicaUpdate::new(before.clone()), 0, 0);
         let mut changed = Vec::new();
         for part in parts {
             let (more, length) = unpack_rows(part).map_err(Fault::Invalid)?;
@@ -153,10 +152,10 @@ impl Replica {
             *self.digester() = Digester::default();
         }
         let digest = || self.digester().digest(&catalog);
-        if goes_back(&before, &end.indexes) || end.digest.is_some_and(|expected| expected != digest()) {
+        if catalog.is_behind(&before) || end.digest.is_some_and(|expected| expected != digest()) {
             return Err(Fault::Invalid(DIFFERS.into()));
         }
-        let is_replaced = is_complete || end.indexes.index < before.index;
+        let is_replaced = is_complete || end.indexes.index < before.index();
         let mut copy = self.data();
         if is_complete {
             (copy.rows, copy.bytes) = (0, 0);
@@ -186,10 +185,4 @@ impl Replica {
         self.publish(&mut copy, if is_replaced { vec![Topic::Everything] } else { changes.topics });
         Ok(())
     }
-}
-
-/// Returns whether a table had a later change before. Only a catalog with other writes can cause that.
-fn goes_back(before: &Indexes, after: &Indexes) -> bool {
-    let tables = |it: &Indexes| [it.nodes, it.services, it.checks, it.queries];
-    tables(before).into_iter().zip(tables(after)).any(|(before, after)| after < before)
 }

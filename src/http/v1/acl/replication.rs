@@ -4,6 +4,7 @@
 use super::{authorization, encode, read};
 use crate::{
     acl::{Operation, Resource, Right},
+    catalog::{ACLS, Export},
     http::{
         blocking_query::Scope,
         call::Call,
@@ -46,19 +47,32 @@ pub async fn status(call: Call) -> Outcome {
 }
 
 /// Sends policies, roles and, with the parameter `tokens`, global tokens to the leader of another datacenter. The
-/// parameter `index` is the index up to which it has them.
+/// parameter `index` is the index up to which it has them. The parameter `table` requests other copied tables instead.
 pub async fn export(call: Call) -> Outcome {
     let since = call.index()?;
+    if let Some(name) = call.query.get("table") {
+        let name = Export::names().into_iter().find(|known| *known == name && *known != ACLS);
+        let name = name.ok_or_else(|| HttpError::missing("this datacenter has no such table"))?;
+        return read(&call, Scope::Copied(name), |catalog, authorization| {
+            // The other datacenter would delete the records that are left out.
+            Export::tables(name).try_for_each(|table| authorization.check_table(table))?;
+            encoded(&catalog.export(name, since, None))
+        })
+        .await;
+    }
     let wants_tokens = call.query.has("tokens");
-    read(&call, Scope::AllAcls, |catalog, authorization| {
+    read(&call, Scope::Copied(ACLS), |catalog, authorization| {
         // The tokens contain their secrets.
         let checked = authorization.check(&Right::new(Resource::Acl, Operation::Write, ""));
         let mut export = catalog.export_acls(since, wants_tokens && checked.is_ok());
         if let (Some(export), true, Err(denied)) = (&mut export, wants_tokens, checked) {
             export.tokens_denied = denied.to_string().as_str().into();
         }
-        let body = msgpack::encode(&export).map_err(HttpError::failed)?;
-        Ok(Reply::new(hyper::StatusCode::OK, Body::Raw(body)))
+        encoded(&export)
     })
     .await
+}
+
+fn encoded(export: &impl serde::Serialize) -> Outcome {
+    Ok(Reply::new(hyper::StatusCode::OK, Body::Raw(msgpack::encode(export).map_err(HttpError::failed)?)))
 }

@@ -1,4 +1,5 @@
-//! Copies policies, roles and global tokens from the primary datacenter while this server leads another one.
+//! Copies tables from the primary datacenter while this server leads another one. Their declarations say which tables
+//! and records these are. Tables with different names are copied independently, so that an error stops only one of them.
 //!
 //! A request waits in the primary datacenter until something changes there, so that nothing is sent without a change.
 //! The response contains the changed objects, and the IDs of all others.
@@ -10,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
@@ -19,19 +21,20 @@ use super::{
     tokens::{now, propose},
 };
 use crate::{
-    catalog::{AclDifference, AclExport, AclId, AclRow, AclWrite, Answer, Subscribe, Text, Topic},
+    catalog::{ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Text, Topic},
     cluster::{
         datacenters::known::{Datacenter, Datacenters},
         tokens::{agent::AgentTokens, purpose::TokenPurpose},
     },
-    msgpack,
-    raft::bytes_of,
+    msgpack::bytes_of,
     rpc::{Body, HttpRequest, Pieces},
 };
 
-/// Copies the ACLs of the primary datacenter. Clones share the status.
+/// Copies tables of the primary datacenter. Clones share the status, which is that of the ACLs.
 #[derive(Clone)]
-pub struct AclReplication {
+pub struct FromPrimary {
+    /// Name of the tables. [`FromPrimary::run`] creates a copy of this value for each other name.
+    name: &'static str,
     source: Text,
     /// Whether to copy the global tokens, too. Otherwise, only the anonymous one is copied.
     with_tokens: bool,
@@ -60,7 +63,7 @@ struct Progress {
     /// Index in the primary datacenter. 0 if everything must be requested.
     index: u64,
     /// All objects in the primary datacenter, with the index there of their last change.
-    objects: HashMap<AclId, u64>,
+    objects: HashMap<RecordKey, u64>,
 }
 
 /// How long a request waits for a change.
@@ -80,15 +83,22 @@ const ROWS_BYTES_MAX: usize = 256 << 10;
 const DELETED_MAX: usize = 1024;
 const TOKEN_HEADER: &str = "x-consul-token";
 
-impl AclReplication {
+impl FromPrimary {
     pub fn new(
         source: Text,
         with_tokens: bool,
         datacenters: Arc<Datacenters>,
         tokens: AgentTokens,
-    ) -> AclReplication {
+    ) -> FromPrimary {
         let status = AclReplicationStatus { source: source.clone(), with_tokens, ..Default::default() };
-        AclReplication { source, with_tokens, datacenters, tokens, status: Arc::new(Mutex::new(status)) }
+        FromPrimary {
+            name: ACLS,
+            source,
+            with_tokens,
+            datacenters,
+            tokens,
+            status: Arc::new(Mutex::new(status)),
+        }
     }
 
     pub fn status(&self) -> AclReplicationStatus {
@@ -99,7 +109,12 @@ impl AclReplication {
     pub async fn run(self, term: Term, ended: CancellationToken) {
         let (source, with_tokens) = (self.source.clone(), self.with_tokens);
         *self.lock() = AclReplicationStatus { is_running: true, source, with_tokens, ..Default::default() };
-        ended.run_until_cancelled(self.copy_changes(&term)).await;
+        let of_name = |name| match name {
+            ACLS => self.clone(),
+            _ => FromPrimary { name, status: Arc::default(), ..self.clone() },
+        };
+        let all: Vec<FromPrimary> = Export::names().into_iter().map(of_name).collect();
+        ended.run_until_cancelled(join_all(all.iter().map(|tables| tables.copy_changes(&term)))).await;
         self.lock().is_running = false;
     }
 
@@ -151,10 +166,12 @@ impl AclReplication {
             *copied = Progress::default();
             return Ok(());
         }
-        write(term, export.difference(&term.catalog())).await?;
-        *copied = Progress { index: export.index(), objects: export.objects.into_iter().collect() };
+        write(term, self.name, &export).await?;
+        // A request with index 0 does not wait, but most tables may stay empty forever.
+        let index = export.index().max((self.name != ACLS).into());
+        *copied = Progress { index, objects: export.keys.into_iter().collect() };
         let has_tokens = self.with_tokens && export.tokens_denied.is_empty();
-        let [policies, roles, tokens] = export.indexes;
+        let [policies, roles, tokens] = export.indexes.try_into().unwrap_or([0; 3]);
         let mut status = self.lock();
         status.indexes = [policies, roles, if has_tokens { tokens } else { 0 }];
         status.last_success = Some(now());
@@ -166,13 +183,17 @@ impl AclReplication {
     }
 
     /// Requests all changes since an index. Waits if there are none, and returns `None` if that takes too long.
-    async fn request(&self, since: u64) -> Result<Option<AclExport>, String> {
+    async fn request(&self, since: u64) -> Result<Option<Export>, String> {
         let datacenter = self.datacenter().await;
         let secret = self.tokens.get(TokenPurpose::Replication).0;
-        let tokens = if self.with_tokens { "&tokens" } else { "" };
+        let tables = match self.name {
+            ACLS if self.with_tokens => "&tokens".into(),
+            ACLS => String::new(),
+            name => format!("&table={name}"),
+        };
         let request = HttpRequest {
             method: "GET".into(),
-            uri: format!("/v1/internal/acl/export?index={since}&wait={}s{tokens}", WAIT.as_secs()),
+            uri: format!("/v1/internal/acl/export?index={since}&wait={}s{tables}", WAIT.as_secs()),
             headers: vec![(TOKEN_HEADER.into(), secret.to_string())],
             datacenter: self.source.clone(),
             ..HttpRequest::default()
@@ -186,7 +207,8 @@ impl AclReplication {
             .await
             .unwrap_or_else(|_| Err("the response takes too long".into()))?;
         match head.status {
-            200 => msgpack::decode(&body).map_err(|error| format!("the response is malformed: {error}")),
+            200 => Export::decode(self.name, &body)
+                .map_err(|error| format!("the response is malformed: {error}")),
             _ if secret.is_empty() => {
                 Err(format!("acl.tokens.replication is not set: {}", String::from_utf8_lossy(&body)))
             }
@@ -209,7 +231,8 @@ impl AclReplication {
 
     /// Logs an error if it is a new one, and adds it to the status.
     fn report(&self, error: &str) {
-        let text = format!("failed to copy the ACLs of the primary datacenter {}: {error}", self.source);
+        let text =
+            format!("failed to copy the {} of the primary datacenter {}: {error}", self.name, self.source);
         let mut status = self.lock();
         if status.last_error.as_ref().is_none_or(|(_, last)| *last != text) {
             tracing::warn!("{text}");
@@ -233,15 +256,17 @@ async fn read(mut pieces: Pieces) -> Result<Vec<u8>, String> {
     Ok(body)
 }
 
-/// Writes the difference in several commands, so that each log entry stays small.
-async fn write(term: &Term, difference: AclDifference) -> Result<(), String> {
-    // A token must never lose a rule that denies something before it has the new one. So policies and roles are deleted
-    // last.
-    let (tokens, others): (Vec<AclId>, Vec<AclId>) =
-        difference.deleted.into_iter().partition(|id| matches!(id, AclId::Token(_)));
-    let delete = |deleted: &[AclId]| AclWrite::Copy { deleted: deleted.into(), rows: Vec::new() };
-    let mut commands: Vec<AclWrite> = tokens.chunks(DELETED_MAX).map(delete).collect();
-    commands.extend(batches(difference.rows).map(|rows| AclWrite::Copy { deleted: Vec::new(), rows }));
+/// Writes what differs from the tables with this name in several commands, so that each log entry stays small.
+async fn write(term: &Term, name: &str, export: &Export) -> Result<(), String> {
+    let (deleted, records) = export.difference(name, &term.catalog());
+    // A token must never lose a rule that denies something before it has the new one. So records to which the last table
+    // may refer are deleted last.
+    let last = Export::tables(name).next_back().map(|table| table.table);
+    let (first, others): (Vec<_>, Vec<_>) =
+        deleted.into_iter().partition(|key| Some(key.table().table) == last);
+    let delete = |deleted: &[RecordKey]| Command::copy(name, deleted.into(), Vec::new());
+    let mut commands: Vec<Command> = first.chunks(DELETED_MAX).map(delete).collect();
+    commands.extend(batches(records).map(|records| Command::copy(name, Vec::new(), records)));
     commands.extend(others.chunks(DELETED_MAX).map(delete));
     for command in commands {
         match propose(term, command).await {
@@ -256,7 +281,7 @@ async fn write(term: &Term, difference: AclDifference) -> Result<(), String> {
 }
 
 /// Divides objects into batches of about [`ROWS_BYTES_MAX`].
-fn batches(rows: Vec<AclRow>) -> impl Iterator<Item = Vec<AclRow>> {
+fn batches(rows: Vec<AnyRecord>) -> impl Iterator<Item = Vec<AnyRecord>> {
     let mut rows = rows.into_iter().peekable();
     std::iter::from_fn(move || {
         rows.peek()?;
@@ -264,7 +289,7 @@ fn batches(rows: Vec<AclRow>) -> impl Iterator<Item = Vec<AclRow>> {
         while bytes < ROWS_BYTES_MAX
             && let Some(row) = rows.next()
         {
-            bytes += bytes_of(&row);
+            bytes += bytes_of(&Row::from(row.clone()));
             batch.push(row);
         }
         Some(batch)
@@ -279,7 +304,7 @@ mod tests {
     #[test]
     fn large_objects_are_written_in_several_commands() {
         let rules = " ".repeat(ROWS_BYTES_MAX * 3 / 4).as_str().into();
-        let policy = AclRow::Policy(Arc::new(Policy { rules, ..Policy::default() }));
+        let policy = AnyRecord::AclPolicies(Arc::new(Policy { rules, ..Policy::default() }));
         let sizes = |count| batches(vec![policy.clone(); count]).map(|rows| rows.len()).collect::<Vec<_>>();
         assert_eq!(sizes(0), [0; 0]);
         assert_eq!(sizes(5), [2, 2, 1]);

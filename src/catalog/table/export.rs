@@ -1,0 +1,120 @@
+//! Finds what a datacenter must copy from its primary datacenter.
+//!
+//! ```text
+//! primary datacenter                other datacenter
+//! Catalog::export ──> Export ──> Export::difference ──> Command::copy
+//! ```
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{ACLS, AnyRecord, Declaration, Listed, Origin, Record, RecordKey, TABLES, Table, with_type};
+use crate::{
+    catalog::{AclExport, Catalog, Text},
+    msgpack,
+};
+
+/// The records of the tables with one name that other datacenters copy.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Export {
+    /// Index of the last change of each table.
+    pub indexes: Vec<u64>,
+    /// The keys of all records, each with the index of its last change.
+    pub keys: Vec<(RecordKey, u64)>,
+    /// The records that have changed since the requested index, in the order of their tables.
+    pub records: Vec<AnyRecord>,
+    /// See [`AclExport::tokens_denied`].
+    #[serde(skip)]
+    pub tokens_denied: Text,
+}
+
+impl Catalog {
+    /// Exports the tables with this name. Of the table `hidden`, it includes only the built-in records. Returns `None`
+    /// if nothing has changed since the index `since`.
+    pub(crate) fn export(&self, name: &str, since: u64, hidden: Option<Table>) -> Option<Export> {
+        let indexes = Export::tables(name).map(|table| self.table_index(table.table)).collect();
+        let mut export = Export { indexes, keys: vec![], records: vec![], tokens_denied: Text::default() };
+        if since > 0 && export.index() == since {
+            return None;
+        }
+        // After a restore, the index can be lower than before.
+        let since = if since > export.index() { 0 } else { since };
+        for table in Export::tables(name) {
+            let is_included = |record: &AnyRecord| match record.origin(self) {
+                Origin::Primary => hidden != Some(table.table),
+                Origin::Builtin => true,
+                Origin::Local => false,
+            };
+            for record in (table.records)(self).filter(is_included) {
+                let [_, modified] = with_type!(AnyRecord, &record, record => record.indexes());
+                export.keys.push((record.key(), modified));
+                export.records.extend((modified > since).then_some(record));
+            }
+        }
+        Some(export)
+    }
+
+    /// Returns whether a record of another datacenter is missing here or has other contents. The indexes of the two
+    /// datacenters are independent.
+    fn differs_from(&self, record: &AnyRecord) -> bool {
+        with_type!(AnyRecord, record, record => R::stored(self).get(&record.key()).is_none_or(|own| {
+            let mut record = R::clone(record);
+            record.set_indexes(own.indexes());
+            record != **own
+        }))
+    }
+}
+
+impl Export {
+    /// Returns the names of all tables that are copied.
+    pub fn names() -> BTreeSet<&'static str> {
+        TABLES.iter().filter(|table| table.is_from_primary).map(|table| table.name).collect()
+    }
+
+    /// Returns the copied tables with this name.
+    pub fn tables(name: &str) -> impl DoubleEndedIterator<Item = &'static Declaration> {
+        TABLES.iter().filter(move |table| table.is_from_primary && table.name == name)
+    }
+
+    /// Decodes the response to a request for the tables with this name. `None` means that nothing has changed.
+    pub fn decode(name: &str, bytes: &[u8]) -> Result<Option<Export>, String> {
+        match name {
+            ACLS => Ok(msgpack::decode::<Option<AclExport>>(bytes)?.map(Export::from)),
+            _ => msgpack::decode(bytes),
+        }
+    }
+
+    /// Returns the index of the last change.
+    pub fn index(&self) -> u64 {
+        self.indexes.iter().copied().max().unwrap_or(0)
+    }
+
+    /// Returns whether `records` contains all that have changed since `known`, which has the index of the last change of
+    /// each record.
+    pub fn is_complete(&self, known: &HashMap<RecordKey, u64>) -> bool {
+        let unchanged = self.keys.iter().filter(|(key, modified)| known.get(key) == Some(modified)).count();
+        unchanged + self.records.len() >= self.keys.len()
+    }
+
+    /// Returns what a catalog must delete in the tables with this name, starting with the last table, and what it must
+    /// write. Its local records stay as they are.
+    pub fn difference(&self, name: &str, catalog: &Catalog) -> (Vec<RecordKey>, Vec<AnyRecord>) {
+        let exported: HashSet<&RecordKey> = self.keys.iter().map(|(key, _)| key).collect();
+        // Tokens that could not be read have not necessarily been deleted.
+        let is_known =
+            |table: &&Declaration| table.table != Table::AclTokens || self.tokens_denied.is_empty();
+        let own = Export::tables(name).rev().filter(is_known).flat_map(|table| (table.records)(catalog));
+        let copies =
+            own.filter(|record| record.origin(catalog) == Origin::Primary).map(|record| record.key());
+        let is_new = |it: &&AnyRecord| it.origin(catalog) != Origin::Local && catalog.differs_from(it);
+        let deleted = copies.filter(|key| !exported.contains(key)).collect();
+        (deleted, self.records.iter().filter(is_new).cloned().collect())
+    }
+}
+
+impl AnyRecord {
+    fn origin(&self, catalog: &Catalog) -> Origin {
+        with_type!(AnyRecord, self, it => R::DISTRIBUTION.from_primary.map_or(Origin::Local, |of| of(it, catalog)))
+    }
+}

@@ -1,0 +1,75 @@
+//! Tests of followers with different versions and tokens, while the server has the new table `Notes`.
+
+use super::*;
+use crate::{catalog::note::Note, rpc::ReplicaParts};
+
+/// Receives batches until the follower has the server's index.
+async fn catch_up(follower: &mut Follower, parts: &mut ReplicaParts, server: &Server, version: u32) {
+    while follower.copy.index() < server.raft.catalog().index() {
+        let part = timeout(DEADLINE, parts.next()).await.unwrap().unwrap();
+        let (rows, _) = unpack_rows(&part.rows).unwrap();
+        let is_new = |row: &&ReplicaRow| matches!(row, ReplicaRow::Record(_) | ReplicaRow::NoRecord(_));
+        assert_eq!(
+            rows.iter().find(is_new).filter(|_| version < 5),
+            None,
+            "version {version} cannot read this"
+        );
+        follower.receive(part);
+    }
+}
+
+/// Released agents send no version, which is decoded as 0.
+#[tokio::test(start_paused = true)]
+async fn follower_receives_only_rows_that_its_version_can_read() {
+    for (version, expected) in [(0, ""), (4, ""), (5, "db:b:"), (u32::MAX, "db:b:")] {
+        let (server, mut follower) = (Server::start().await, Follower::default());
+        // The follower receives a complete copy, and then twice what it has missed. Further changes follow each time.
+        for (missed, later) in [
+            (Note::write("web", "a"), Note::write("db", "a")),
+            (Note::write("db", "b"), register(1, "critical")),
+            (register(2, "passing"), Note::delete("web")),
+        ] {
+            server.raft.propose(missed).await.unwrap().unwrap();
+            let mut parts = server.feed.serve(&ReplicaRequest { version, ..follower.request() }).unwrap();
+            catch_up(&mut follower, &mut parts, &server, version).await;
+            server.raft.propose(later).await.unwrap().unwrap();
+            catch_up(&mut follower, &mut parts, &server, version).await;
+        }
+        assert_eq!((Note::list(&follower.copy).join(" "), follower.copy.node_count()), (expected.into(), 2));
+        assert_eq!((follower.complete_copies, follower.digests), (1, (2, 0)), "version {version}");
+        server.stop().await;
+    }
+}
+
+/// The agent then requests a complete copy.
+#[tokio::test(start_paused = true)]
+async fn digest_shows_an_upgraded_follower_that_it_lacks_a_table() {
+    let (server, mut follower) = (Server::start().await, Follower::default());
+    for (version, command) in [(0, Note::write("web", "a")), (5, register(1, "passing"))] {
+        server.raft.propose(command).await.unwrap().unwrap();
+        let mut parts = server.feed.serve(&ReplicaRequest { version, ..follower.request() }).unwrap();
+        catch_up(&mut follower, &mut parts, &server, version).await;
+    }
+    assert_eq!(follower.digests, (0, 1));
+    server.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_receives_only_records_that_its_token_may_read() {
+    let (server, mut follower) = (Server::start().await, Follower::default());
+    let catalogs = PermittedCatalogs::new(server.raft.clone(), server.feed.clone(), server.stop.clone());
+    let rules = r#"node "oak" { policy = "write" } service "web" { policy = "read" }"#;
+    let secret = create_token(&server.raft, 1, rules).await;
+    let mut authorizers = Authorizers::new("dc1".into(), DefaultPolicy::Deny);
+    let part = catalogs.for_replica(&authorize(&mut authorizers, &server.raft.catalog(), &secret)).unwrap();
+    part.catalog().await;
+    let mut parts = part.feed.serve(&ReplicaRequest { version: 5, ..follower.request() }).unwrap();
+    for text in ["a", "b"] {
+        for service in ["db", "web"] {
+            server.raft.propose(Note::write(service, text)).await.unwrap().unwrap();
+        }
+        catch_up(&mut follower, &mut parts, &server, 5).await;
+        assert_eq!(Note::list(&follower.copy), [format!("web:{text}:")], "replicas have no authors");
+    }
+    server.stop().await;
+}
