@@ -13,6 +13,7 @@ use std::{
     process::{Command, Stdio},
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use lictor::http::{Server, Settings};
@@ -20,7 +21,10 @@ use nix::{sys::signal::kill, unistd::Pid};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{self, Agent, DEADLINE, Finished, Folder, LICTOR, Process, cli, run};
+use crate::support::{self, Agent, Finished, Folder, LICTOR, Process, cli, run};
+
+/// Longest time that a test waits for the end of a command.
+const COMMAND_LIMIT: Duration = Duration::from_secs(120);
 
 macro_rules! scripts {
     ($($name:ident)*) => {$(
@@ -152,7 +156,7 @@ fn watch_runs_the_program_on_each_change_until_it_is_interrupted() {
     register(&agent, "api");
     watch.wait_for_log("\"web\":[]}\nchanged\n{\"api\":[],\"consul\":[],\"web\":[]}\nchanged");
     watch.signal("INT");
-    assert_eq!((watch.finish(DEADLINE).code, watch.stderr()), (Some(0), String::new()));
+    assert_eq!((watch.finish(COMMAND_LIMIT).code, watch.stderr()), (Some(0), String::new()));
     assert_eq!(watch.stdout().matches("changed").count(), 3, "{}", watch.stdout());
 }
 
@@ -163,7 +167,7 @@ fn interrupt_also_stops_the_program_of_a_watch() {
     watch.wait_for_log("started");
     let program = watch.stdout().trim().trim_start_matches("started ").parse().unwrap();
     watch.signal("INT");
-    assert_eq!(watch.finish(DEADLINE).code, Some(0));
+    assert_eq!(watch.finish(COMMAND_LIMIT).code, Some(0));
     assert!(kill(Pid::from_raw(program), None).is_err(), "the program still runs");
 }
 
@@ -204,9 +208,13 @@ fn watch_continues_after_errors_and_lower_indexes() {
     command.env("CONSUL_HTTP_ADDR", address.to_string());
     command.env("CONSUL_HTTP_TOKEN", "secret").env("CONSUL_HTTP_AUTH", "a:b");
     let mut watch = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-    watch.wait_for_log("[\"d\"]\n3");
+    support::wait_for(
+        "the last result",
+        || watch.stdout().contains("[\"d\"]\n3").then_some(()),
+        || watch.log(),
+    );
     watch.signal("INT");
-    assert_eq!(watch.finish(DEADLINE).code, Some(0));
+    assert_eq!(watch.finish(COMMAND_LIMIT).code, Some(0));
     assert_eq!(watch.stdout(), "[\"a\"]\n7\n[\"b\"]\n5\n[\"c\"]\n1\n[\"d\"]\n3\n");
     assert_eq!(
         watch.stderr(),
@@ -265,11 +273,11 @@ fn monitor_prints_the_log_until_an_interrupt_or_the_end_of_the_agent() {
     let mut monitor = start(&agent, &["monitor"]);
     hears(&monitor, "[INFO]  agent: configuration reloaded\n");
     monitor.signal("INT");
-    assert_eq!((monitor.finish(DEADLINE).code, monitor.stderr()), (Some(0), String::new()));
+    assert_eq!((monitor.finish(COMMAND_LIMIT).code, monitor.stderr()), (Some(0), String::new()));
     let mut monitor = start(&agent, &["monitor", "-log-level=debug", "-log-json"]);
     hears(&monitor, "\"@message\":\"configuration reloaded\"");
     drop(agent);
-    assert_eq!(monitor.finish(DEADLINE).code, Some(1));
+    assert_eq!(monitor.finish(COMMAND_LIMIT).code, Some(1));
     assert_ne!(monitor.stderr(), "");
 }
 
@@ -291,9 +299,9 @@ fn events_are_printed_until_an_interrupt() {
     put("/v1/agent/reload", "");
     events.wait_for_log("passing   the configuration was reloaded");
     events.signal("INT");
-    assert_eq!((events.finish(DEADLINE).code, events.stderr()), (Some(0), String::new()));
+    assert_eq!((events.finish(COMMAND_LIMIT).code, events.stderr()), (Some(0), String::new()));
 
-    let printed = start(&agent, &["events", "-format=json"]).finish(DEADLINE).stdout;
+    let printed = start(&agent, &["events", "-format=json"]).finish(COMMAND_LIMIT).stdout;
     let events: Vec<serde_json::Value> =
         printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let failed = events.iter().find(|event| event["Status"] == "critical").unwrap();
@@ -311,7 +319,7 @@ fn events_continue_after_a_restart_of_the_agent() {
     events.wait_for_log("second is the leader now");
     assert_eq!(events.stdout().matches("test-1 is the leader now").count(), 1);
     events.signal("INT");
-    assert_eq!(events.finish(DEADLINE).code, Some(0));
+    assert_eq!(events.finish(COMMAND_LIMIT).code, Some(0));
 }
 
 #[test]
@@ -332,7 +340,7 @@ fn second_lock_waits_until_the_first_is_released() {
     let mut second = start(&agent, &["lock", "-verbose", "p", "echo second"]);
     second.wait_for_log("Attempting lock acquisition");
     let Finished { code, stdout, stderr } =
-        start(&agent, &["lock", "-timeout=100ms", "p", "echo never"]).finish(DEADLINE);
+        start(&agent, &["lock", "-timeout=100ms", "p", "echo never"]).finish(COMMAND_LIMIT);
     let waited = (code, stdout, stderr);
     assert_eq!(
         waited,
@@ -340,9 +348,9 @@ fn second_lock_waits_until_the_first_is_released() {
     );
     assert!(!second.stdout().contains("second"));
     first.signal("INT");
-    assert_eq!(first.finish(DEADLINE).code, Some(0));
+    assert_eq!(first.finish(COMMAND_LIMIT).code, Some(0));
     second.wait_for_log("second");
-    assert_eq!(second.finish(DEADLINE).code, Some(0));
+    assert_eq!(second.finish(COMMAND_LIMIT).code, Some(0));
     assert!(
         second.stdout().ends_with("Child terminated, releasing lock\nCleanup succeeded\n"),
         "{}",
@@ -366,7 +374,7 @@ fn losing_the_lock_stops_the_program() {
         assert_eq!(agent.request("PUT", &format!("/v1/session/destroy/{session}"), "").0, 200);
         lock.wait_for_log("Lock lost, killing child");
         lock.wait_for_log("asked");
-        assert_eq!(lock.finish(DEADLINE).code, Some(0));
+        assert_eq!(lock.finish(COMMAND_LIMIT).code, Some(0));
         assert!(kill(Pid::from_raw(program), None).is_err(), "the program still runs");
         assert_eq!(agent.get("/v1/kv/?keys"), serde_json::json!([]), "{n}");
     }
@@ -379,7 +387,7 @@ fn program_stops_if_the_agent_is_lost() {
     let mut lock = start(&agent, &["lock", "-monitor-retry=0", "p", "echo started; sleep 1000"]);
     lock.wait_for_log("started");
     drop(agent);
-    assert_eq!(lock.finish(DEADLINE).code, Some(0));
+    assert_eq!(lock.finish(COMMAND_LIMIT).code, Some(0));
     assert!(lock.stderr().starts_with("Lock lost, killing child\n"), "{}", lock.stderr());
 }
 
@@ -393,7 +401,7 @@ fn lock_can_be_interrupted_while_the_agent_hangs() {
     lock.signal("INT");
     lock.wait_for_log("Error running handler: the program was stopped");
     lock.signal("INT");
-    assert_eq!(lock.finish(DEADLINE).code, Some(0));
+    assert_eq!(lock.finish(COMMAND_LIMIT).code, Some(0));
     let stderr = lock.stderr();
     assert!(stderr.contains("the agent does not respond; the lock ends with its session"), "{stderr}");
 }
@@ -410,11 +418,11 @@ fn lock_has_at_most_the_allowed_number_of_holders() {
     support::wait_for("the third to contend", contends, String::new);
     assert_eq!(third.stdout(), "");
     first.signal("INT");
-    assert_eq!(first.finish(DEADLINE).code, Some(0));
+    assert_eq!(first.finish(COMMAND_LIMIT).code, Some(0));
     third.wait_for_log("held");
     second.signal("INT");
     third.signal("INT");
-    assert_eq!((second.finish(DEADLINE).code, third.finish(DEADLINE).code), (Some(0), Some(0)));
+    assert_eq!((second.finish(COMMAND_LIMIT).code, third.finish(COMMAND_LIMIT).code), (Some(0), Some(0)));
     assert_eq!(agent.get("/v1/kv/?keys"), serde_json::json!([]));
 }
 

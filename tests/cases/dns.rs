@@ -56,9 +56,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use crate::support::DEADLINE;
 use crate::support::upstream::{Script, Upstream};
-
-const DEADLINE: Duration = Duration::from_secs(10);
 
 /// A case: catalog, settings, and queries with their expected responses.
 struct Case {

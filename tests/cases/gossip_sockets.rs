@@ -18,7 +18,7 @@ use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::support::{Folder, fresh_address, has_ipv6, is_own_process, own_cpu_time};
+use crate::support::{Folder, fresh_address, has_ipv6, is_own_process, own_cpu_time, wait_async};
 
 struct Member {
     name: String,
@@ -104,15 +104,7 @@ fn key(byte: u8) -> Key {
 
 /// Waits until the condition returns a value, or fails the test.
 async fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let met = async {
-        loop {
-            match condition() {
-                Some(met) => return met,
-                None => tokio::time::sleep(Duration::from_millis(10)).await,
-            }
-        }
-    };
-    timeout(DEADLINE, met).await.unwrap_or_else(|_| panic!("timed out while waiting for {what}"))
+    wait_async(what, async || condition()).await
 }
 
 #[derive(Clone, Copy, Default)]

@@ -34,14 +34,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{has, query_with_edns};
+use crate::support::{DEADLINE, has, query_with_edns, until};
 use crate::{
     support,
     support::upstream::{Script, Upstream},
 };
 
-/// Longest time that a test waits for anything.
-const SOON: Duration = Duration::from_secs(20);
 /// A timeout that must not expire during the test.
 const FAR: Duration = Duration::from_secs(600);
 /// A timeout that expires during the test.
@@ -86,7 +84,7 @@ impl Running {
 
     async fn stop(self) {
         self.shutdown.cancel();
-        timeout(SOON, self.task).await.expect("the server stops in time").unwrap().unwrap();
+        timeout(DEADLINE, self.task).await.expect("the server stops in time").unwrap().unwrap();
     }
 }
 
@@ -135,16 +133,6 @@ fn ede(message: &Message) -> Option<u16> {
     let (_, option) = options.as_ref().iter().find(|(code, _)| u16::from(*code) == 15)?;
     let bytes = Vec::<u8>::try_from(option).ok()?;
     Some(u16::from_be_bytes([bytes[0], bytes[1]]))
-}
-
-/// Waits until a condition is true.
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(SOON, waiting).await.unwrap_or_else(|_| panic!("timeout while waiting for {what}"));
 }
 
 #[tokio::test]

@@ -24,10 +24,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{framed, has_ipv6, query_packet, require};
-
-/// Longest time that a test waits for anything.
-const SOON: Duration = Duration::from_secs(20);
+use crate::support::{DEADLINE, framed, has_ipv6, query_packet, require};
 
 /// A timeout that expires during the test.
 const SHORT: Duration = Duration::from_millis(50);
@@ -190,7 +187,7 @@ async fn dig_gets_responses_over_all_transports() {
             let port = running.addr.port().to_string();
             let mut dig = tokio::process::Command::new("dig");
             dig.args(["@127.0.0.1", "-p", &port, transport, "+tries=1", "+time=15", "example.com", "A"]);
-            let output = timeout(SOON, dig.output()).await.unwrap().unwrap();
+            let output = timeout(DEADLINE, dig.output()).await.unwrap().unwrap();
             let text = String::from_utf8_lossy(&output.stdout).into_owned();
             assert!(text.contains("status: REFUSED"), "{transport}: {text}");
         }
@@ -304,8 +301,9 @@ async fn connections_without_a_query_are_closed() {
     let packet = query_packet(1, "web.service.consul", A);
     let half = framed(&packet)[..9].to_vec();
     let asked = [framed(&packet), framed(b"short")].concat();
-    let first = TcpLimits { first_query_timeout: SHORT, next_query_timeout: SOON, ..TcpLimits::default() };
-    let next = TcpLimits { first_query_timeout: SOON, next_query_timeout: SHORT, ..TcpLimits::default() };
+    let first =
+        TcpLimits { first_query_timeout: SHORT, next_query_timeout: DEADLINE, ..TcpLimits::default() };
+    let next = TcpLimits { first_query_timeout: DEADLINE, next_query_timeout: SHORT, ..TcpLimits::default() };
     for (limits, sent, replies) in [(first.clone(), vec![], 0), (first, half, 0), (next, asked, 1)] {
         let running = Running::start(LOOPBACK, TransportSettings { tcp: limits, ..transports() });
         let mut stream = TcpStream::connect(running.addr).await.unwrap();
@@ -324,7 +322,7 @@ async fn connection_is_closed_if_the_client_does_not_read() {
     let running = Running::start(LOOPBACK, TransportSettings { tcp: limits, ..transports() });
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
     let many = framed(&query_packet(1, "web.service.consul", A)).repeat(1_000);
-    let cut = timeout(SOON, async {
+    let cut = timeout(DEADLINE, async {
         loop {
             if let Err(error) = stream.write_all(&many).await {
                 return error.kind();
@@ -351,7 +349,7 @@ async fn connections_are_limited_in_total_and_per_client() {
         assert!(try_tcp(running.addr, &packet).await.is_none(), "the third connection is rejected");
         open.pop();
         let again = async { while try_tcp(running.addr, &packet).await.is_none() {} };
-        timeout(SOON, again).await.expect("a new connection is possible after another one was closed");
+        timeout(DEADLINE, again).await.expect("a new connection is possible after another one was closed");
         running.stop().await;
     }
 }
@@ -435,7 +433,7 @@ impl Running {
 
     async fn stop(self) {
         self.shutdown.cancel();
-        timeout(SOON, self.task).await.expect("the server stops in time").unwrap().unwrap();
+        timeout(DEADLINE, self.task).await.expect("the server stops in time").unwrap().unwrap();
     }
 }
 
@@ -447,7 +445,7 @@ async fn connected(to: SocketAddr) -> UdpSocket {
 
 pub async fn received(socket: &UdpSocket) -> Vec<u8> {
     let mut reply = vec![0; 65_535];
-    let length = timeout(SOON, socket.recv(&mut reply)).await.expect("a reply").unwrap();
+    let length = timeout(DEADLINE, socket.recv(&mut reply)).await.expect("a reply").unwrap();
     reply.truncate(length);
     reply
 }
@@ -483,5 +481,5 @@ pub async fn next_reply(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
         stream.read_exact(&mut reply).await?;
         Ok(reply)
     };
-    timeout(SOON, read).await.expect("a reply or the end of the connection")
+    timeout(DEADLINE, read).await.expect("a reply or the end of the connection")
 }

@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::support::{Agent, DEADLINE};
+use crate::support::{Agent, DEADLINE, index_in};
 
 /// Sends a request and returns the response with its headers.
 fn raw(agent: &Agent, method: &str, path: &str) -> String {
@@ -18,13 +18,6 @@ fn raw(agent: &Agent, method: &str, path: &str) -> String {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     answer
-}
-
-fn index(answer: &str) -> u64 {
-    let line = answer
-        .lines()
-        .find_map(|line| line.to_ascii_lowercase().strip_prefix("x-consul-index: ").map(str::to_string));
-    line.expect("an index").parse().unwrap()
 }
 
 /// `lictor info` prints these sections and keys.
@@ -199,17 +192,17 @@ fn events_are_listed_if_their_filters_match_this_agent() {
     assert_eq!(agent.request("PUT", "/v1/event/fire/abcd", &"x".repeat(500)), (500, larger.into()));
 
     // The index is derived from the ID of the newest event. A query with this index waits for the next event.
-    let newest = index(&raw(&agent, "GET", "/v1/event/list?name=deploy"));
+    let newest = index_in(&raw(&agent, "GET", "/v1/event/list?name=deploy"));
     let uuid = u128::from_str_radix(&id.replace('-', ""), 16).unwrap();
     assert_eq!(newest, ((uuid >> 64) ^ uuid) as u64);
     let same = raw(&agent, "GET", &format!("/v1/event/list?name=deploy&index={newest}&wait=10ms"));
-    assert_eq!(index(&same), newest, "the query returns after its wait time");
+    assert_eq!(index_in(&same), newest, "the query returns after its wait time");
     let path = format!("/v1/event/list?name=deploy&index={newest}");
     thread::scope(|scope| {
         let waiting = scope.spawn(|| raw(&agent, "GET", &path));
         fire("rollback", "");
         fire("deploy", "");
-        assert_ne!(index(&waiting.join().unwrap()), newest);
+        assert_ne!(index_in(&waiting.join().unwrap()), newest);
     });
 }
 

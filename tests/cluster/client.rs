@@ -503,9 +503,7 @@ fn alias_can_follow_a_node_of_another_agent() {
 /// Sends a GET request. Returns the headers in lower case, the index, and the body.
 fn get_with_index(agent: &Agent, path: &str) -> (String, u64, String) {
     let (head, body) = support::exchange(agent.http(), "GET", path, "").unwrap();
-    let index = head.lines().find_map(|line| line.strip_prefix("x-consul-index: "));
-    let index =
-        index.and_then(|index| index.parse().ok()).unwrap_or_else(|| panic!("{path}: {head}\n{body}"));
+    let index = support::index_in(&head);
     (head, index, body)
 }
 

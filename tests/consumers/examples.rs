@@ -7,7 +7,7 @@ use std::{
     io::{BufRead, BufReader, Write},
     net::{SocketAddr, TcpListener},
     os::unix::{fs::PermissionsExt, process::CommandExt},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     thread,
 };
@@ -140,7 +140,9 @@ struct ProxyTest {
 
 impl ProxyTest {
     fn start() -> ProxyTest {
-        let test = ProxyTest { agent: Agent::start(&["-dev"]), folder: Folder::new() };
+        let folder = Folder::new();
+        write_programs(&folder);
+        let test = ProxyTest { agent: Agent::start(&["-dev"]), folder };
         for id in ["web-1", "web-2"] {
             let address = (fresh_address(), INSTANCE_PORT).into();
             serve(address, id);
@@ -165,21 +167,9 @@ impl ProxyTest {
         path
     }
 
-    /// Returns a `PATH` in which `nginx` uses the files of this test, and `jq` counts its runs.
+    /// Returns a `PATH` with the scripts of [`write_programs`].
     fn programs(&self) -> String {
-        let (folder, path) = (self.folder.display(), env::var("PATH").unwrap());
-        let scripts = [
-            ("nginx", format!("exec nginx -e stderr -g 'pid {folder}/pid;' -c '{folder}/main' \"$@\"")),
-            ("jq", format!("echo run >>'{folder}/runs'\nexec jq \"$@\"")),
-        ];
-        let own = self.folder.join("bin");
-        fs::create_dir_all(&own).unwrap();
-        for (name, script) in scripts {
-            let file = own.join(name);
-            fs::write(&file, format!("#!/bin/sh\nPATH='{path}'\n{script}\n")).unwrap();
-            fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
-        }
-        format!("{}:{path}", own.display())
+        format!("{}/bin:{}", self.folder.display(), env::var("PATH").unwrap())
     }
 
     /// Returns the command for nginx with all `*.conf` files of this test.
@@ -192,7 +182,6 @@ impl ProxyTest {
             "daemon off;\nevents {{}}\nhttp {{ access_log off; {temporary} include {folder}/*.conf; }}\n"
         );
         fs::write(self.folder.join("main"), config).unwrap();
-        self.programs();
         Command::new(self.folder.join("bin/nginx"))
     }
 
@@ -235,6 +224,23 @@ impl ProxyTest {
         wait_for_responses(&["web-2"]);
         self.set_check("web-1", "pass", "");
         wait_for_responses(&["web-1", "web-2"]);
+    }
+}
+
+/// Writes scripts to `bin`: `nginx` uses the files of this test, and `jq` counts its runs. This happens once, because a
+/// script cannot run while it is written.
+fn write_programs(root: &Path) {
+    let (folder, path) = (root.display(), env::var("PATH").unwrap());
+    let scripts = [
+        ("nginx", format!("exec nginx -e stderr -g 'pid {folder}/pid;' -c '{folder}/main' \"$@\"")),
+        ("jq", format!("echo run >>'{folder}/runs'\nexec jq \"$@\"")),
+    ];
+    let own = root.join("bin");
+    fs::create_dir_all(&own).unwrap();
+    for (name, script) in scripts {
+        let file = own.join(name);
+        fs::write(&file, format!("#!/bin/sh\nPATH='{path}'\n{script}\n")).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
     }
 }
 

@@ -104,11 +104,8 @@ impl Datacenter {
 /// Returns the index of the last change of a node or a service.
 fn catalog_index(datacenter: &Datacenter) -> u64 {
     let server = datacenter.servers[0].http();
-    let indexes = ["/v1/catalog/nodes", "/v1/catalog/services"].map(|path| {
-        let (head, _) = exchange(server, "GET", path, "").unwrap();
-        let index = head.lines().find_map(|line| line.strip_prefix("x-consul-index: "));
-        index.unwrap().parse::<u64>().unwrap()
-    });
+    let indexes = ["/v1/catalog/nodes", "/v1/catalog/services"]
+        .map(|path| support::index_in(&exchange(server, "GET", path, "").unwrap().0));
     indexes.into_iter().max().unwrap()
 }
 

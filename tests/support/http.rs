@@ -63,6 +63,14 @@ pub fn exchange_bytes(
     Ok((status.ok_or(io::ErrorKind::InvalidData)?, body))
 }
 
+/// Returns the header `X-Consul-Index` in the head of a response.
+#[track_caller]
+pub fn index_in(head: &str) -> u64 {
+    let head = head.to_ascii_lowercase();
+    let index = head.lines().find_map(|line| line.strip_prefix("x-consul-index: ")?.parse().ok());
+    index.unwrap_or_else(|| panic!("the response has no index: {head}"))
+}
+
 /// Decodes a chunked body.
 fn unchunk(body: &str) -> String {
     let mut whole = String::new();

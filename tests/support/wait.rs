@@ -39,6 +39,25 @@ pub fn poll(limit: Duration, condition: &mut dyn FnMut() -> bool) -> bool {
     true
 }
 
+/// Like [`wait_for`], but lets other tasks of the runtime run meanwhile.
+pub async fn wait_async<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
+    let waiting = async {
+        loop {
+            match condition().await {
+                Some(value) => return value,
+                None => tokio::time::sleep(PAUSE).await,
+            }
+        }
+    };
+    let found = tokio::time::timeout(4 * DEADLINE, waiting).await;
+    found.unwrap_or_else(|_| panic!("timeout while waiting for {what}"))
+}
+
+/// Waits until a condition is true. See [`wait_async`].
+pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    wait_async(what, async || condition().await.then_some(())).await;
+}
+
 /// Sets a flag when it is dropped, so that other threads end also if the test fails.
 pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 

@@ -1,6 +1,6 @@
 //! A minimal HTTP client. It sends exactly the given bytes and returns the response without interpreting it.
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -8,8 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-/// Time limit for everything that a test waits for.
-pub const DEADLINE: Duration = Duration::from_secs(30);
+pub use crate::support::DEADLINE;
 
 #[derive(Debug)]
 pub struct Answer {

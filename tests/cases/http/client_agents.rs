@@ -20,6 +20,7 @@ use super::{
     index, response_of,
     servers::RpcServer,
 };
+use crate::support::until;
 
 const UNKNOWN: &str = "99999999-0000-4000-8000-000000000000";
 const NOT_FOUND: &str = "ACL not found";
@@ -200,15 +201,6 @@ async fn register(secured: &Secured, service: &str) -> u64 {
     secured.api.backend.cluster.catalog().index()
 }
 
-async fn wait_until(what: &str, is_reached: impl Fn() -> bool) {
-    let wait = async {
-        while !is_reached() {
-            tokio::task::yield_now().await;
-        }
-    };
-    timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("{what}"));
-}
-
 #[tokio::test]
 async fn stale_reads_without_a_server_contain_what_the_caller_may_read() {
     let (mut secured, server) = start_client_with_replica().await;
@@ -218,12 +210,12 @@ async fn stale_reads_without_a_server_contain_what_the_caller_may_read() {
     let index = register(&secured, "web").await;
     let (client, reader) = (secured.agent(), secured.secret("reader"));
     let cluster = &client.backend.cluster;
-    wait_until("the replica is current", || cluster.read_source().catalog().index() >= index).await;
+    until("the replica is current", async || cluster.read_source().catalog().index() >= index).await;
     let services = async |secret: &str| get(client, "/v1/catalog/services?stale", secret).await;
     assert_eq!(services(&reader).await.text(), r#"{"web":[]}"#);
     server.kill();
     set_server(client, None);
-    wait_until("the server is lost", || !cluster.follows_server()).await;
+    until("the server is lost", async || !cluster.follows_server()).await;
     let answer = services(&reader).await;
     assert_eq!((answer.status, answer.text()), (200, r#"{"web":[]}"#), "{answer:?}");
     let answer = services(UNKNOWN).await;
@@ -238,14 +230,15 @@ async fn blocking_queries_with_access_control_wait_at_a_server() {
     let (client, root) = (secured.agent(), secured.secret("root"));
     let cluster = &client.backend.cluster;
     cluster.tokens().set(TokenPurpose::Default, Secret::default());
-    wait_until("the replica lacks objects", || cluster.replica().unwrap().state().borrow().is_filtered).await;
+    until("the replica lacks objects", async || cluster.replica().unwrap().state().borrow().is_filtered)
+        .await;
     let first = get(client, "/v1/catalog/services", &root).await;
     let (addr, path) = (client.addr, format!("/v1/catalog/services?index={}", index(&first)));
     let headers = format!("X-Consul-Token: {root}\r\n");
     let received = *server.handler.received.borrow();
     let pending: JoinHandle<Answer> =
         tokio::spawn(async move { ask(addr, "GET", &path, &headers, "").await });
-    wait_until("the query is sent to the server", || *server.handler.received.borrow() > received).await;
+    until("the query is sent to the server", async || *server.handler.received.borrow() > received).await;
     register(&secured, "db").await;
     assert_eq!(response_of(pending).await.text(), r#"{"consul":[],"db":[],"web":[]}"#);
 }

@@ -7,6 +7,7 @@ use lictor::{
 use tokio_stream::StreamExt;
 
 use super::{servers::RpcServer, *};
+use crate::support::until;
 
 /// A server that receives requests from other agents.
 struct ForwardingServer {
@@ -127,12 +128,7 @@ async fn forwarded_blocking_queries_return_when_the_agent_stops() {
     let path = format!("/v1/kv/a?raw&wait=10m&index={}", index(&get(client.addr, "/v1/kv/a").await));
     let addr = client.addr;
     let pending = tokio::spawn(async move { get(addr, &path).await });
-    let waits = async {
-        while server.backend.waiting() == 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(DEADLINE, waits).await.expect("the query waits on the server");
+    until("the query to wait on the server", async || server.backend.waiting() > 0).await;
     client.shutdown.cancel();
     let answer = timeout(DEADLINE, pending).await.unwrap().unwrap();
     assert_eq!((answer.status, answer.text()), (200, "x"), "{answer:?}");
