@@ -75,6 +75,8 @@ pub struct Call {
     /// Whether the handler only waits for a change, and responds with an empty body. A client agent does this before it
     /// forwards a blocking query.
     pub only_waits: bool,
+    /// Replaces the parameter `wait` if the request is handled again. With zero, the parameter `index` is ignored.
+    pub wait_left: Option<Duration>,
     /// The sender of the request. Its address is the first one in `X-Forwarded-For`, or that of the
     /// connection.
     pub caller: Caller,
@@ -171,7 +173,7 @@ impl Call {
 
     /// Returns the parameter `index`. 0 means that the request does not wait.
     pub fn index(&self) -> Result<u64, HttpError> {
-        self.query.get("index").map_or(Ok(0), |index| {
+        self.query.get("index").filter(|_| self.wait_left != Some(Duration::ZERO)).map_or(Ok(0), |index| {
             let digits = index.bytes().all(|byte| byte.is_ascii_digit());
             index.parse().ok().filter(|_| digits).ok_or_else(|| HttpError::bad("Invalid index"))
         })
@@ -188,7 +190,7 @@ impl Call {
             Some(wait) => parse_duration(wait).map_err(|_| HttpError::bad("Invalid wait time"))?.nanos,
         };
         let requested = u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos);
-        Ok(requested.unwrap_or(default).min(max))
+        Ok(self.wait_left.or(requested).unwrap_or(default).min(max))
     }
 
     pub fn consistency(&self) -> Result<Consistency, HttpError> {

@@ -1,30 +1,12 @@
 //! Requests that one agent forwards to another. The agent that received the request applies its own access rules and
 //! adds the headers that are on every response. The server does the rest.
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use hyper::{
-    Request, Uri, Version,
-    body::Body as _,
-    header::{HeaderName, HeaderValue},
-};
-use tokio_stream::StreamExt;
+use hyper::{Request, Uri, Version, header::HeaderName};
 
-use super::{
-    access::RateLimiter,
-    call::Api,
-    counters::Counters,
-    request_body::RequestBody,
-    router::{Origin, Router},
-};
-use crate::{
-    catalog::Caller,
-    rpc::{Failure, HttpRequest, HttpResponse, Pieces},
-};
-
-/// Answers requests that other agents forward. Clones share their state.
-#[derive(Clone)]
-pub struct ForwardHandler(Arc<Router>);
+use super::{query, rights::TOKEN_HEADER};
+use crate::{catalog::Caller, rpc::HttpRequest};
 
 /// Headers that influence the response. `X-Forwarded-For` is not among them, because `HttpRequest::source` contains its
 /// address.
@@ -82,43 +64,57 @@ pub fn head(forwarded: &HttpRequest) -> Result<Request<()>, String> {
     Ok(request)
 }
 
-impl ForwardHandler {
-    pub fn new(api: Arc<Api>, counters: Arc<Counters>, rate_limiter: Arc<RateLimiter>) -> ForwardHandler {
-        ForwardHandler(Arc::new(Router::new(api, counters, rate_limiter)))
-    }
+/// Returns a blocking query with another wait, or unchanged if `wait` is `None`. With zero, it does not wait at all.
+/// The parameters are rewritten, because released servers read the wait only from there.
+pub fn with_wait(request: &HttpRequest, wait: Option<Duration>) -> HttpRequest {
+    let uri = match wait {
+        None => return request.clone(),
+        Some(Duration::ZERO) => without(&request.uri, &["index", "wait"]),
+        Some(wait) => format!("{}&wait={}ms", without(&request.uri, &["wait"]), wait.as_millis().max(1)),
+    };
+    HttpRequest { uri, ..request.clone() }
+}
 
-    /// Answers a request that another agent forwarded. Dropping the future cancels the request.
-    ///
-    /// # Errors
-    /// If the request is malformed.
-    pub async fn answer(
-        &self,
-        forwarded: HttpRequest,
-        body: Pieces,
-    ) -> Result<(HttpResponse, Pieces), Failure> {
-        let request = head(&forwarded).map_err(Failure::Other)?.map(|()| RequestBody::Forwarded(body));
-        let (head, frames) = self.0.answer(request, Origin::Agent(forwarded)).await.into_parts();
-        let length = frames.size_hint().exact();
-        let mut pieces = http_body_util::BodyDataStream::new(frames);
-        let no_leader = Failure::NoLeader.to_string();
-        let may_lack_leader = head.status == 500 && length == Some(no_leader.len() as u64);
-        let first = if may_lack_leader { pieces.next().await } else { None };
-        let text = |(name, value): (&HeaderName, &HeaderValue)| {
-            Some((name.to_string(), value.to_str().ok()?.to_string()))
-        };
-        let response = HttpResponse {
-            status: head.status.as_u16(),
-            headers: head.headers.iter().filter_map(text).collect(),
-            length,
-            no_leader: matches!(&first, Some(Ok(text)) if *text == no_leader),
-        };
-        Ok((response, Box::pin(tokio_stream::iter(first).chain(pieces))))
-    }
+/// Removes the token from the parameters and the headers.
+pub fn remove_token(request: &mut HttpRequest) {
+    request.uri = without(&request.uri, &["token"]);
+    request.headers.retain(|(name, _)| ![TOKEN_HEADER, "authorization"].contains(&&**name));
+}
+
+/// Removes these parameters from path and query.
+fn without(uri: &str, parameters: &[&str]) -> String {
+    let Some((path, query)) = uri.split_once('?') else { return uri.into() };
+    let name = |pair: &str| query::decode(pair.split('=').next().unwrap_or_default()).unwrap_or_default();
+    let is_kept = |pair: &&str| !parameters.contains(&name(pair).as_str());
+    let rest: Vec<&str> = query.split('&').filter(is_kept).collect();
+    if rest.is_empty() { path.into() } else { format!("{path}?{}", rest.join("&")) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parameters_can_be_removed() {
+        let table = [
+            ("/v1/kv/a", "/v1/kv/a"),
+            ("/v1/kv/a?index=3", "/v1/kv/a"),
+            ("/v1/kv/a?raw&index=3&dc=x&%77ait=5m", "/v1/kv/a?raw&dc=x"),
+            ("/v1/kv/index=1?wait=0&indexes", "/v1/kv/index=1?indexes"),
+        ];
+        for (original, expected) in table {
+            assert_eq!(without(original, &["index", "wait"]), expected);
+        }
+    }
+
+    #[test]
+    fn wait_of_a_blocking_query_can_be_replaced() {
+        let request = HttpRequest { uri: "/v1/kv/a?wait=5m&index=3".into(), ..HttpRequest::default() };
+        let uri = |millis: Option<u64>| with_wait(&request, millis.map(Duration::from_millis)).uri;
+        assert_eq!(uri(None), request.uri);
+        assert_eq!(uri(Some(1500)), "/v1/kv/a?index=3&wait=1500ms");
+        assert_eq!(uri(Some(0)), "/v1/kv/a");
+    }
 
     #[test]
     fn path_and_query_are_forwarded_unchanged() {

@@ -13,8 +13,8 @@
 //! - `dns_query`: DNS over HTTPS
 //! - `page`: the web page
 //! - `datacenter`: finds out which datacenter must answer a request
-//! - `relay`: sends requests to the server that must answer them
-//! - `forward`: requests that one agent forwards to another
+//! - `plan`, `relay`: decide which server must answer a request, and send it there
+//! - `forward`, `forward_handler`: requests that one agent forwards to another
 
 mod access;
 mod agent;
@@ -27,10 +27,13 @@ mod dns_query;
 mod encode;
 mod filter;
 mod forward;
+mod forward_handler;
 mod grpc;
 mod instance_list;
 mod json;
+mod new_call;
 mod page;
+mod plan;
 mod proxy;
 mod query;
 mod relay;
@@ -54,7 +57,7 @@ pub use agent::{
 };
 pub use call::Api;
 pub use counters::{Counters, Refused};
-pub use forward::ForwardHandler;
+pub use forward_handler::ForwardHandler;
 pub use grpc::GrpcServer;
 pub use json::Json;
 pub use page::{PATH as PAGE_PATH, PageFiles};

@@ -61,6 +61,15 @@ pub enum Body {
 pub struct HttpError {
     pub status: StatusCode,
     pub text: String,
+    pub cause: Cause,
+}
+
+/// Why a request has failed, as far as agents act on it. A response has it as an extension.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The leader is not known. The request was not executed, so another server may get it.
+    NoLeader,
+    Other,
 }
 
 pub type Outcome = Result<Reply, HttpError>;
@@ -220,7 +229,7 @@ impl Body {
 
 impl HttpError {
     pub fn new(status: StatusCode, text: impl Into<String>) -> HttpError {
-        HttpError { status, text: text.into() }
+        HttpError { status, text: text.into(), cause: Cause::Other }
     }
 
     pub fn bad(text: impl Into<String>) -> HttpError {
@@ -237,7 +246,7 @@ impl HttpError {
     }
 
     pub fn is_no_leader(&self) -> bool {
-        *self == HttpError::no_leader()
+        self.cause == Cause::NoLeader
     }
 
     /// Returns an error with status 500. Consul uses it for rejected writes and for temporary errors, and clients retry
@@ -262,11 +271,12 @@ impl From<Malformed> for HttpError {
 
 impl From<Failure> for HttpError {
     fn from(failure: Failure) -> HttpError {
-        let status = match failure {
-            Failure::Forbidden(_) => StatusCode::FORBIDDEN,
-            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        let (status, cause) = match failure {
+            Failure::NoLeader => (StatusCode::INTERNAL_SERVER_ERROR, Cause::NoLeader),
+            Failure::Forbidden(_) => (StatusCode::FORBIDDEN, Cause::Other),
+            Failure::Other(_) => (StatusCode::INTERNAL_SERVER_ERROR, Cause::Other),
         };
-        HttpError::new(status, failure.to_string())
+        HttpError { status, text: failure.to_string(), cause }
     }
 }
 
@@ -305,4 +315,17 @@ async fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
     }
     let bytes = bytes.to_vec();
     spawn_blocking(move || gzip(&bytes)).await.ok()?.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_leader_is_known_by_its_cause_and_not_by_its_text() {
+        let error = HttpError::from(Failure::NoLeader);
+        assert!(error.is_no_leader());
+        assert_eq!((error.status.as_u16(), &*error.text), (500, "No cluster leader"));
+        assert!(!HttpError::failed(error.text).is_no_leader());
+    }
 }

@@ -3,15 +3,15 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use bytes::Bytes;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, Version,
-    header::{ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, HOST, HeaderName, HeaderValue, VARY},
+    header::{ACCEPT_ENCODING, HOST, HeaderValue, VARY},
 };
 use tokio::{
     sync::Semaphore,
     time::{Instant, timeout_at},
 };
+use tracing::Instrument;
 
 use super::{
     access::{self, RateLimiter},
@@ -19,10 +19,12 @@ use super::{
     call::{Api, Call, Stream},
     counters::{Counters, Refused},
     datacenter::check_datacenter,
-    encode, forward, page,
+    encode, forward,
+    new_call::{caller_of, header_list, new_call},
+    page,
     query::{self, Query},
     relay,
-    reply::{Body, HttpError, Outcome, Reply},
+    reply::{Body, Cause, HttpError, Outcome, Reply},
     request_body::{self, RequestBody},
     response_body::ResponseBody,
     rights,
@@ -32,7 +34,7 @@ use super::{
 };
 use crate::{
     acl::DefaultPolicy,
-    catalog::{Caller, Secret, Text},
+    catalog::Caller,
     cluster::{Acls, Sender},
     rpc::HttpRequest,
 };
@@ -96,10 +98,12 @@ impl Router {
         };
         let (started, router) = (self.start(request, origin), self.clone());
         async move {
+            let mut cause = Cause::Other;
             let (mut reply, has_route) = match started {
                 Started::Done { reply, has_route } => (reply, has_route),
                 Started::Running { path, work, pretty, is_blocking } => {
-                    let reply = work.await.unwrap_or_else(Reply::from);
+                    let reply =
+                        work.await.inspect_err(|error| cause = error.cause).unwrap_or_else(Reply::from);
                     router.counters.took(path, &method, is_blocking, start.elapsed());
                     (format_json(reply, pretty), true)
                 }
@@ -114,7 +118,10 @@ impl Router {
             router.counters.answered(&method, reply.status);
             // The forwarding agent adds a prefix to the text of an error, so it must not be compressed.
             let gets_prefix = !is_from_client && Reply::gets_prefix(reply.status);
-            let response = reply.into_response(gzip && !gets_prefix).await;
+            let mut response = reply.into_response(gzip && !gets_prefix).await;
+            if cause != Cause::Other {
+                response.extensions_mut().insert(cause);
+            }
             if let Some(url) = url {
                 let (status, latency) = (response.status().as_u16(), start.elapsed());
                 let from = client.map(tracing::field::display);
@@ -151,7 +158,13 @@ impl Router {
         };
         let pretty = settings.pretty || query.has("pretty");
         let is_blocking = query.has("hash") || query.get("index").is_some_and(|index| index != "0");
-        match self.call(route, rest, query, request, origin) {
+        let span = tracing::debug_span!("request", method = %request.method(), route = route.path);
+        let work = span.in_scope(|| self.call(route, rest, query, request, origin));
+        // Without debug logs, a waiting request has no span in its memory.
+        let in_span = |work: Pending<'static, Outcome>| -> Pending<'static, Outcome> {
+            if span.is_disabled() { work } else { Box::pin(work.instrument(span)) }
+        };
+        match work.map(in_span) {
             Ok(work) => Started::Running { path: route.path, work, pretty, is_blocking },
             Err(reply) => done(reply),
         }
@@ -199,7 +212,7 @@ impl Router {
         if let Some(received) = &received {
             check_datacenter(received, self.api.datacenter())?;
         }
-        let call = self.new_call(route, rest, query, &request, received.as_ref(), caller.clone());
+        let call = new_call(&self.api, route, rest, query, &request, received.as_ref(), caller.clone());
         let wan_addresses_for = call.wan_addresses_for.clone();
         let forwardable = || {
             received.unwrap_or_else(|| HttpRequest {
@@ -208,74 +221,12 @@ impl Router {
             })
         };
         Ok(match is_get {
-            true => relay::handle(self, route, call, sender, forwardable),
+            true => relay::handle(route, call, sender, forwardable),
             false => {
                 let forwardable = forwardable();
                 Box::pin(self.clone().read_body_and_handle(route, call, sender, forwardable, request))
             }
         })
-    }
-
-    fn new_call<B>(
-        &self,
-        route: &Route,
-        rest: String,
-        query: Query,
-        request: &Request<B>,
-        received: Option<&HttpRequest>,
-        caller: Caller,
-    ) -> Call {
-        let (headers, settings) = (request.headers(), self.api.settings.load());
-        let token = if self.api.cluster.acls().is_some() {
-            rights::token(&query, headers)
-        } else {
-            Secret::default()
-        };
-        Call {
-            api: self.api.clone(),
-            method: request.method().clone(),
-            rest_bytes: rest_bytes(&rest, route, request),
-            rest,
-            may_be_cached: route.is_cached && query.has("cached") && settings.use_cache,
-            only_waits: false,
-            query,
-            caller: Caller { token, ..caller },
-            authorization: None,
-            required: None,
-            is_remote: received.is_some_and(|received| !received.datacenter.is_empty()),
-            wan_addresses_for: match received {
-                Some(received) => received.wan_addresses_for.clone(),
-                None if settings.wan_addresses => self.api.datacenter().clone(),
-                None => Text::default(),
-            },
-            failover: received.and_then(|received| received.failover.clone()),
-            cache_control: header_text(headers, CACHE_CONTROL),
-            wants_openmetrics: wants_openmetrics(headers),
-            wants_text: header_text(headers, ACCEPT).starts_with("text/plain"),
-            body: Bytes::new(),
-            stream: None,
-        }
-    }
-
-    /// Calls the handler of a request that was accepted before, but not executed. See [`Call::only_waits`].
-    pub fn handle_again(
-        &self,
-        request: &HttpRequest,
-        body: Bytes,
-        only_waits: bool,
-    ) -> Pending<'static, Outcome> {
-        let error = |text: &str| Box::pin(std::future::ready(Err(HttpError::failed(text))));
-        let head = match forward::head(request) {
-            Ok(head) => head,
-            Err(text) => return error(&text),
-        };
-        let found = route_of(&head, true, &self.api).ok();
-        let query = Query::parse(head.uri().query().unwrap_or_default());
-        let (Some((route, rest)), Some(query)) = (found, query) else {
-            return error("the request could not be handled again");
-        };
-        let call = self.new_call(route, rest, query, &head, Some(request), caller_of(request));
-        rights::answer(route, Call { body, only_waits, ..call })
     }
 
     pub fn api(&self) -> &Arc<Api> {
@@ -302,10 +253,10 @@ impl Router {
         };
         if route.body.is_streamed {
             let stream = Some(Stream::new(request.into_body()));
-            return relay::handle(&self, route, Call { stream, ..call }, sender, || forwardable).await;
+            return relay::handle(route, Call { stream, ..call }, sender, || forwardable).await;
         }
         match timeout_at(deadline, request_body::read(request, bytes_max, route.body.limit_name)).await {
-            Ok(Ok(body)) => relay::handle(&self, route, Call { body, ..call }, sender, || forwardable).await,
+            Ok(Ok(body)) => relay::handle(route, Call { body, ..call }, sender, || forwardable).await,
             Ok(Err(error)) => {
                 if error.status == StatusCode::PAYLOAD_TOO_LARGE {
                     self.counters.refused(Refused::BodyBytes);
@@ -328,12 +279,6 @@ impl Router {
         }
         self.rate_limiter.take(&settings.rates, route.path, is_get, &self.counters, Instant::now())
     }
-}
-
-/// Returns the client whose request another agent has forwarded, without its token.
-fn caller_of(request: &HttpRequest) -> Caller {
-    let address = request.source;
-    Caller { node: request.node.clone(), address, connection: address, ..Caller::default() }
 }
 
 /// Returns the route of a request and the rest of its path, or the response if no route has this path.
@@ -435,43 +380,12 @@ fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
     addresses.split(',').next()?.trim().parse().ok()
 }
 
-/// Returns the value of a header. Empty if there is none.
-fn header_text(headers: &HeaderMap, name: HeaderName) -> String {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().into()
-}
-
-/// Returns the elements of a list header in lower case, without spaces around them.
-fn header_list(headers: &HeaderMap, name: HeaderName) -> Vec<String> {
-    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(|element| element.trim().to_ascii_lowercase()).collect()
-}
-
 fn accepts_gzip(headers: &HeaderMap) -> bool {
     header_list(headers, ACCEPT_ENCODING).iter().any(|coding| {
         let (name, quality) = coding.split_once(';').unwrap_or((coding, ""));
         let quality = quality.trim().strip_prefix("q=").and_then(|quality| quality.parse::<f32>().ok());
         name.trim() == "gzip" && quality != Some(0.0)
     })
-}
-
-/// Whether the client requests Prometheus' text format by one of its two content types.
-fn wants_openmetrics(headers: &HeaderMap) -> bool {
-    header_list(headers, ACCEPT).iter().any(|content_type| {
-        let mut parts = content_type.split(';').map(str::trim);
-        match parts.next() {
-            Some("application/openmetrics-text") => true,
-            Some("text/plain") => {
-                parts.next().is_some_and(|version| ["version=0.4.0", "version=0.0.4"].contains(&version))
-            }
-            _ => false,
-        }
-    })
-}
-
-/// Returns the rest of the path as bytes if it is not UTF-8.
-fn rest_bytes<B>(rest: &str, route: &Route, request: &Request<B>) -> Option<Vec<u8>> {
-    let bytes = rest.contains(char::REPLACEMENT_CHARACTER).then(|| query::decode_bytes(request.uri().path()));
-    Some(bytes??.split_off(route.path.len()))
 }
 
 fn is_printable(c: char) -> bool {
@@ -487,22 +401,10 @@ fn escape_html(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn header(name: HeaderName, value: &'static str) -> HeaderMap {
-        HeaderMap::from_iter([(name, HeaderValue::from_static(value))])
-    }
-
-    #[test]
-    fn prometheus_format_is_detected_by_the_accept_header() {
-        let wants = |value| wants_openmetrics(&header(ACCEPT, value));
-        assert!(wants("application/openmetrics-text;version=1.0.0,*/*;q=0.1"));
-        assert!(wants("text/plain; version=0.0.4"));
-        assert!(wants("text/html, TEXT/PLAIN;version=0.4.0"));
-        assert!(!wants("text/plain") && !wants("*/*") && !wants("text/plain;version=1"));
-    }
-
     #[test]
     fn gzip_is_used_only_if_the_client_names_it() {
-        let accepts = |value| accepts_gzip(&header(ACCEPT_ENCODING, value));
+        let accepts =
+            |value| accepts_gzip(&HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(value))]));
         assert!(accepts("gzip") && accepts("deflate, GZIP;q=0.5"));
         assert!(!accepts("*") && !accepts("gzip;q=0") && !accepts("deflate"));
     }

@@ -26,7 +26,7 @@ use super::{
     call::Api,
     connection::{Connection, rejection},
     counters::Counters,
-    forward::ForwardHandler,
+    forward_handler::ForwardHandler,
     router::Router,
     settings::{Settings, UnixSocket},
     stream::{Bound, Listener, Stream, TimedStream},

@@ -247,19 +247,31 @@ impl Client {
     /// Forwards a request of the HTTP API. If its body is a stream, the request is sent only once.
     pub async fn http(
         &self,
-        mut request: HttpRequest,
+        request: HttpRequest,
         body: Body,
         is_read: bool,
         time_limit: Duration,
     ) -> Result<(HttpResponse, Pieces), CallError> {
-        request.forwarded = self.target.is_some();
+        self.http_with(&|| request.clone(), body, is_read, time_limit).await
+    }
+
+    /// Forwards a request as [`Client::http`] does, but calls `request` for each attempt. So a blocking query can
+    /// subtract the time that it has waited at a failed server.
+    pub(crate) async fn http_with(
+        &self,
+        request: &(dyn Fn() -> HttpRequest + Sync),
+        body: Body,
+        is_read: bool,
+        time_limit: Duration,
+    ) -> Result<(HttpResponse, Pieces), CallError> {
         let (bytes, mut stream) = match body {
             Body::Whole(bytes) => (bytes, None),
             Body::Stream(pieces) => (Bytes::new(), Some(pieces)),
         };
         let is_streamed = stream.is_some();
         let attempt = |sender| -> Pending<Result<(HttpResponse, Pieces), Status>> {
-            let (request, stream, bytes) = (request.clone(), stream.take(), bytes.clone());
+            let request = HttpRequest { forwarded: self.target.is_some(), ..request() };
+            let (stream, bytes) = (stream.take(), bytes.clone());
             let body: Pieces = match (is_streamed, stream) {
                 (false, _) => Box::pin(tokio_stream::once(Ok(bytes))),
                 (true, Some(stream)) => stream,

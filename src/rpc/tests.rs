@@ -7,7 +7,10 @@ mod secure;
 use std::{
     collections::VecDeque,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
@@ -421,6 +424,26 @@ async fn requests_are_cancelled_when_the_client_stops_waiting() {
 }
 
 /// A refused connection means that nothing was sent, so the next server is tried. If all refuse, the error is returned.
+#[tokio::test]
+async fn request_is_created_again_if_its_server_fails_during_a_wait() {
+    let memories = [Memory::new(), Memory::new()];
+    let mut running = Vec::from(memories.each_ref().map(|memory| Running::start(memory, Limits::default())));
+    let client = client(&[running[0].address, running[1].address]);
+    let has_failed = AtomicBool::new(false);
+    let request = || http_request("GET", if has_failed.load(SeqCst) { "/rest" } else { "/waits" });
+    let fail = async {
+        let is_asked = |memory: &Arc<Memory>| !memory.log.lock().unwrap().is_empty();
+        wait_until("a server has the request", || memories.iter().any(is_asked)).await;
+        has_failed.store(true, SeqCst);
+        running.remove(usize::from(is_asked(&memories[1]))).stop().await;
+    };
+    let call = client.http_with(&request, Body::Whole(Bytes::new()), true, DEADLINE);
+    assert_eq!(tokio::join!(call, fail).0.unwrap().0.status, 202);
+    let log = memories.each_ref().map(|memory| memory.take_log()).concat();
+    assert!(log.iter().any(|line| line.starts_with("GET /rest")), "{log:?}");
+    running.remove(0).stop().await;
+}
+
 #[tokio::test]
 async fn calls_skip_servers_that_refuse_connections() {
     let memory = Memory::new();
