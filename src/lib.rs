@@ -15,7 +15,8 @@
 //! - [`config`]: reads files and flags into one validated configuration
 //! - [`agent`]: starts, reloads and stops the other modules; membership in the gossip pool
 //! - [`http`]: HTTP API under `/v1/`
-//! - `auth`: logins with JWTs
+//! - `watch`: waits for changes of the catalog on behalf of a client
+//! - `auth`: rights of requests; logins with JWTs
 //! - [`local`]: services and checks that are registered on this agent, and their anti-entropy
 //! - [`cluster`]: reads and writes the catalog through the servers of the datacenter; tasks of the leader
 //! - [`dns`]: DNS server: queries for the catalog and for zone files, and forwarding to recursors
@@ -69,6 +70,7 @@ pub mod syntax;
 mod task;
 pub mod telemetry;
 mod threads;
+mod watch;
 
 #[cfg(any(test, fuzzing))]
 pub use auth::fuzz as auth_fuzz;

@@ -1,5 +1,4 @@
-//! Reads of the catalog, including blocking queries. A query subscribes first and then reads the catalog, so that it
-//! misses no change.
+//! Reads of the catalog, including blocking queries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,11 +15,13 @@ use super::{
 };
 use crate::{
     acl::{Operation, Resource, Right},
+    auth::Rights,
     catalog::{
-        Access, Authorization, Blob, Caller, Catalog, Export, Health, Instance, Key, NodeEntry, OwnedRight,
-        Status, Table, Topic, View, WakeReason, fold,
+        Access, Authorization, Blob, Catalog, Export, Health, Instance, Key, NodeEntry, Status, Table, Topic,
+        View, fold,
     },
     cluster::Consistency,
+    watch::{Topics, Until, watch},
 };
 
 /// What a read returns. This determines its index and the changes that wake it.
@@ -71,13 +72,13 @@ impl Call {
     ///
     /// # Errors
     /// Fails if a parameter is invalid, or if there is no leader and the response must not be stale.
-    pub async fn read(&self, scope: Scope, mut write: impl FnMut(&View, &mut Json)) -> Outcome {
-        let answer = |view: &View| {
+    pub async fn read(&self, scope: Scope, mut write: impl FnMut(&View, &mut Json) + Send) -> Outcome {
+        let mut answer = |view: &View| {
             let mut json = self.json();
             write(view, &mut json);
-            Body::Json(json.into_bytes())
+            Reply::new(StatusCode::OK, Body::Json(json.into_bytes()))
         };
-        self.read_as(scope, answer).await
+        self.blocking_query(scope)?.respond(&mut answer).await
     }
 
     /// Responds with all instances of a service, or with all passing ones, from the cached lists. Waits as `read` does.
@@ -90,7 +91,7 @@ impl Call {
     ) -> Pending<'static, Outcome> {
         let key: Key = key.into();
         let scope = Scope::Service { key: key.clone(), access, checks: form == Form::Health };
-        let list = move |view: &View| {
+        let mut list = move |view: &View| {
             let service = view.unfiltered().service_by(access, &key);
             match service.filter(|service| !view.has_whole_service(service)) {
                 None => Reply::new(StatusCode::OK, Body::List(List::of(service, form, passing))),
@@ -105,18 +106,16 @@ impl Call {
             }
         };
         match self.blocking_query(scope) {
-            Ok(blocking_query) => Box::pin(blocking_query.respond(list)),
+            Ok(mut blocking_query) => Box::pin(async move { blocking_query.respond(&mut list).await }),
             Err(fault) => Box::pin(std::future::ready(Err(fault))),
         }
     }
 
     /// Works like `read`, but returns any reply and no header with the consistency mode. Used for keys and sessions.
-    pub async fn read_plain(&self, scope: Scope, answer: impl FnMut(&View) -> Reply) -> Outcome {
-        BlockingQuery { has_consistency_header: false, ..self.blocking_query(scope)? }.respond(answer).await
-    }
-
-    async fn read_as(&self, scope: Scope, mut answer: impl FnMut(&View) -> Body) -> Outcome {
-        self.blocking_query(scope)?.respond(|view| Reply::new(StatusCode::OK, answer(view))).await
+    pub async fn read_plain(&self, scope: Scope, mut answer: impl FnMut(&View) -> Reply + Send) -> Outcome {
+        let mut blocking_query = self.blocking_query(scope)?;
+        blocking_query.has_consistency_header = false;
+        blocking_query.respond(&mut answer).await
     }
 
     fn blocking_query(&self, scope: Scope) -> Result<BlockingQuery, HttpError> {
@@ -124,10 +123,7 @@ impl Call {
         let has_consistency_header = !matches!(scope, Scope::Coordinates | Scope::Coordinate(_));
         Ok(BlockingQuery {
             api: self.api.clone(),
-            caller: self.caller.clone(),
-            authorization: self.authorization.clone(),
-            required: self.required.clone(),
-            deadline: None,
+            rights: self.rights(),
             scope,
             options,
             only_waits: self.only_waits,
@@ -140,12 +136,7 @@ impl Call {
 /// A read with parsed parameters. It is small, because thousands of requests may wait at the same time.
 struct BlockingQuery {
     api: Arc<Api>,
-    caller: Caller,
-    authorization: Option<Authorization>,
-    /// A right without which the request fails.
-    required: Option<OwnedRight>,
-    /// When the wait ends. `None` before it begins.
-    deadline: Option<Instant>,
+    rights: Rights,
     scope: Scope,
     options: Options,
     only_waits: bool,
@@ -154,14 +145,31 @@ struct BlockingQuery {
     has_consistency_header: bool,
 }
 
+/// Builds the response from one version of the catalog. All routes share the code that waits, so this is not generic.
+type Answer<'a> = &'a mut (dyn FnMut(&View) -> Reply + Send);
+
 impl BlockingQuery {
-    async fn respond(mut self, mut answer: impl FnMut(&View) -> Reply) -> Outcome {
-        let known = self.known_digest(&mut answer);
+    async fn respond(&mut self, answer: Answer<'_>) -> Outcome {
+        let known = self.known_digest(answer);
+        let mut deadline = None;
         let (view, reply) = loop {
-            let view = self.wait_for_change().await?;
+            let view = match self.view_without_wait() {
+                Some(view) => view,
+                None => {
+                    let Options { consistency, index, wait } = self.options;
+                    let deadline = *deadline.get_or_insert_with(|| Instant::now() + wait + jitter(wait));
+                    let until = Until { index, deadline, stop: &self.api.stop };
+                    let consistency = if self.cached { Consistency::STALE } else { consistency };
+                    watch(&self.api.cluster, &mut self.rights, &self.scope, until, consistency).await?
+                }
+            };
             let reply = if self.only_waits { Reply::empty() } else { answer(&view) };
             let index = self.scope.index(view.unfiltered());
-            if known.is_none() || reply.digest() != known || index <= self.options.index || self.is_over() {
+            if known.is_none()
+                || reply.digest() != known
+                || index <= self.options.index
+                || self.is_over(deadline)
+            {
                 break (view, reply);
             }
             // Something has changed that the caller may not read, so the wait continues.
@@ -185,8 +193,9 @@ impl BlockingQuery {
 
     /// Returns the digest of the response that the client has already, if it lacks something that the caller may not
     /// read. Otherwise, each change must end the wait.
-    fn known_digest(&self, answer: &mut impl FnMut(&View) -> Reply) -> Option<u64> {
-        let authorization = self.authorization.as_ref().filter(|_| self.options.index > 0)?.with_new_flag();
+    fn known_digest(&self, answer: Answer<'_>) -> Option<u64> {
+        let authorization =
+            self.rights.authorization.as_ref().filter(|_| self.options.index > 0)?.with_new_flag();
         let catalog = self.catalog();
         if self.scope.index(&catalog) > self.options.index {
             return None;
@@ -196,63 +205,19 @@ impl BlockingQuery {
     }
 
     /// Returns whether the query must respond now, even if nothing has changed.
-    fn is_over(&self) -> bool {
-        self.api.stop.is_cancelled() || self.deadline.is_some_and(|deadline| deadline <= Instant::now())
+    fn is_over(&self, deadline: Option<Instant>) -> bool {
+        self.api.stop.is_cancelled() || deadline.is_some_and(|deadline| deadline <= Instant::now())
     }
 
     fn catalog(&self) -> Arc<Catalog> {
         self.api.cluster.read_source().catalog()
     }
 
-    /// Returns the catalog after a wait. The caller may have lost some rights in the meantime.
-    ///
-    /// # Errors
-    /// Fails if only the leader may answer, and this server does not lead anymore. Also fails if the caller may not
-    /// read the requested object anymore.
-    async fn catalog_after_wait(&self) -> Result<View, HttpError> {
-        let consistency = if self.cached { Consistency::STALE } else { self.options.consistency };
-        self.api.cluster.check_read(consistency).await?;
-        let catalog = self.catalog();
-        let Some(former) = &self.authorization else { return Ok(View::new(catalog, None)) };
-        let authorization = self.api.authorize_again(&self.caller, Some(former)).await?;
-        if let (Some(authorization), Some(right)) = (&authorization, &self.required) {
-            authorization.check(&right.borrowed())?;
-        }
-        Ok(View::new(catalog, authorization))
-    }
-
-    /// Returns the first catalog in which the index of the scope is greater than requested, or the newest one after the
-    /// timeout.
-    async fn wait_for_change(&mut self) -> Result<View, HttpError> {
-        let wait = self.options.wait;
-        let (source, scope, options) = (self.api.cluster.read_source(), &self.scope, &self.options);
-        let mut catalog = self.catalog();
-        let is_above = |catalog: &Catalog| options.index == 0 || scope.index(catalog) > options.index;
-        if is_above(&catalog) {
-            return Ok(View::new(catalog, self.authorization.clone()));
-        }
-        let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + wait + jitter(wait));
-        let timeout = tokio::time::sleep_until(deadline);
-        tokio::pin!(timeout);
-        loop {
-            let changed = source.subscribe(scope.topics(&catalog));
-            catalog = self.catalog();
-            if !is_above(&catalog) {
-                // An old catalog would keep all records in memory that have changed since.
-                drop(catalog);
-                let continues = tokio::select! {
-                    biased; // check for a change first, because it is the usual reason
-                    woken = changed => woken == WakeReason::Change,
-                    () = &mut timeout => false,
-                    () = self.api.stop.cancelled() => false,
-                };
-                catalog = self.catalog();
-                if continues && !is_above(&catalog) {
-                    continue;
-                }
-            }
-            return self.catalog_after_wait().await;
-        }
+    /// Returns the current catalog, unless the query must wait for a change.
+    fn view_without_wait(&self) -> Option<View> {
+        let (catalog, index) = (self.catalog(), self.options.index);
+        (index == 0 || self.scope.index(&catalog) > index)
+            .then(|| View::new(catalog, self.rights.authorization.clone()))
     }
 }
 
@@ -262,9 +227,9 @@ pub fn jitter(wait: Duration) -> Duration {
     wait.mul_f64(fastrand::f64() / 16.0)
 }
 
-impl Scope {
+impl Topics for Scope {
     /// Returns the index for the response header. It is never 0, because clients take that as a missing index.
-    pub fn index(&self, catalog: &Catalog) -> u64 {
+    fn index(&self, catalog: &Catalog) -> u64 {
         let newest = |tables: &[Table]| tables.iter().map(|table| catalog.table_index(*table)).max();
         let index = match self {
             Scope::Nodes => newest(&[Table::Nodes]),

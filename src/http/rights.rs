@@ -11,16 +11,15 @@ use hyper::{
 
 use super::{
     agent::Pending,
-    call::{Api, Call},
+    call::Call,
     query::Query,
     reply::{HttpError, Outcome},
     route::{Requirement, Route},
 };
 use crate::{
     acl::{Operation, Resource, Right},
-    catalog::{
-        Authorization, Caller, Command, Denied, OwnedRight, Reply, Secret, Status, Token, TokenError, fold,
-    },
+    auth::Rights,
+    catalog::{Authorization, Command, Denied, OwnedRight, Reply, Secret, Status, Token, TokenError, fold},
     check::Alias,
     cluster::{Acls, AgentTokens, Resolution, TokenPurpose, TokenScope},
     local::{Change, ChangeError, Owner, Unknown},
@@ -34,38 +33,13 @@ pub const TOKEN_HEADER: &str = "x-consul-token";
 /// Header of responses that lack objects because the caller may not read them.
 pub const FILTERED: &str = "x-consul-results-filtered-by-acls";
 
-impl Api {
-    /// Returns what a caller may do, or how to find it out. `None` if access control is disabled.
-    fn resolve(&self, caller: &Caller) -> Option<Resolution> {
-        self.cluster.token_resolver().resolve(&caller.token, TokenScope::Agent)
-    }
-
-    /// Returns what a caller may do. `None` if access control is disabled.
-    ///
-    /// # Errors
-    /// If the caller has sent an unknown or expired token.
-    pub async fn authorize(&self, caller: &Caller) -> Result<Option<Authorization>, HttpError> {
-        Ok(self.cluster.token_resolver().authorize(&caller.token, TokenScope::Agent).await?)
-    }
-
-    /// Returns what a caller may do after its request has waited. `former` is what it could do before.
-    ///
-    /// # Errors
-    /// If the token was deleted or has expired.
-    pub async fn authorize_again(
-        &self,
-        caller: &Caller,
-        former: Option<&Authorization>,
-    ) -> Result<Option<Authorization>, HttpError> {
-        let current = self.authorize(caller).await?;
-        Ok(former.zip(current).map(|(former, current)| former.renewed(current)))
-    }
-}
-
 /// Calls the handler of a route if the caller has the rights for that.
 pub fn answer(route: &'static Route, call: Call) -> Pending<'static, Outcome> {
-    // A request that only waits returns no data.
-    let resolution = if call.only_waits { None } else { call.api.resolve(&call.caller) };
+    let resolution = match call.only_waits {
+        // A request that only waits returns no data.
+        true => None,
+        false => call.api.cluster.token_resolver().resolve(&call.caller.token, TokenScope::Agent),
+    };
     let Some(resolution) = resolution else { return route.call_handler(call) };
     let Some((requirement, _)) = route.rule(&call.method) else {
         let text = format!("the rights for {} are not defined", route.path);
@@ -164,25 +138,21 @@ impl Call {
         self.authorization.as_ref().is_none_or(|authorization| authorization.may_list(resource, name))
     }
 
+    /// Returns the rights of the caller, for a request that waits.
+    pub fn rights(&self) -> Rights {
+        let (authorization, required) = (self.authorization.clone(), self.required.clone());
+        Rights { token: self.caller.token.clone(), authorization, required }
+    }
+
     /// Finds out again what the caller may do, because the request has waited.
     ///
     /// # Errors
-    /// If the token was deleted or has expired.
+    /// If the token has lost the right that the request needs, was deleted or has expired.
     pub async fn renew_authorization(&mut self) -> Result<(), HttpError> {
-        self.authorization = self.api.authorize_again(&self.caller, self.authorization.as_ref()).await?;
+        let mut rights = self.rights();
+        rights.renew(&self.api.cluster).await?;
+        self.authorization = rights.authorization;
         Ok(())
-    }
-
-    /// Checks again that the caller has the right that its request needs, because the request is still running.
-    ///
-    /// # Errors
-    /// If the token has lost the right, was deleted or has expired.
-    pub async fn confirm_rights(&mut self) -> Result<(), HttpError> {
-        self.renew_authorization().await?;
-        match self.authorization.as_ref().zip(self.required.as_ref()) {
-            Some((authorization, right)) => Ok(authorization.check(&right.borrowed())?),
-            None => Ok(()),
-        }
     }
 
     /// Changes the registrations of this agent if the caller may write all that are affected.

@@ -33,7 +33,7 @@ async fn list(mut call: Call) -> Outcome {
             break (events, index);
         }
         tokio::select! {
-            () = changed => call.confirm_rights().await?,
+            () = changed => call.renew_authorization().await?,
             () = &mut timeout => break (events, index),
             () = call.api.stop.cancelled() => break (events, index),
         }

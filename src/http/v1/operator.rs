@@ -22,6 +22,7 @@ use crate::{
         DurationText,
         decode::{Ignored, Malformed, Object, keys},
     },
+    watch::Topics,
 };
 
 pub const ROUTES: &[Route] = &[

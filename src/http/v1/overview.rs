@@ -13,6 +13,7 @@ use crate::{
         reply::{HttpError, Outcome},
         route::{Requirement::Objects, Route},
     },
+    watch::Topics,
 };
 
 pub const ROUTES: &[Route] =

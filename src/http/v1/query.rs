@@ -13,7 +13,7 @@ use crate::{
         Refusal, Secret, ServiceQuery, Source, Template, Text, View,
     },
     check::parse_duration,
-    cluster::Repeat,
+    cluster::{Repeat, TokenScope},
     http::{
         blocking_query::Scope,
         call::Call,
@@ -403,7 +403,8 @@ async fn execute(call: &Call, name: &str) -> Outcome {
         // A query with a token gives the rights of this token to everyone.
         Some(_) if !query.token.is_empty() => {
             let caller = Caller { token: Secret(query.token.clone()), ..call.caller.clone() };
-            let authorization = call.api.authorize(&caller).await?;
+            let authorization =
+                call.api.cluster.token_resolver().authorize(&caller.token, TokenScope::Agent).await?;
             View::new(call.api.cluster.read_source().catalog(), authorization)
         }
         _ => catalog,

@@ -81,7 +81,7 @@ fn end_without_right(live: ByteStream, mut call: Call, mut check_at: Instant) ->
             tokio::select! {
                 biased;
                 () = sleep_until(check_at) => {
-                    call.confirm_rights().await.ok()?;
+                    call.renew_authorization().await.ok()?;
                     check_at = Instant::now() + RIGHTS_INTERVAL;
                 }
                 next = &mut next => break next?,

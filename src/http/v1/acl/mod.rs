@@ -217,7 +217,11 @@ async fn handle(call: Call, target: Target) -> Outcome {
 }
 
 /// Responds to a GET request. If the request waits, `respond` receives the rights that the caller has after it.
-async fn read(call: &Call, scope: Scope, respond: impl Fn(&Catalog, &Authorization) -> Outcome) -> Outcome {
+async fn read(
+    call: &Call,
+    scope: Scope,
+    respond: impl Fn(&Catalog, &Authorization) -> Outcome + Send + Sync,
+) -> Outcome {
     authorization(call)?;
     let respond = |view: &View| {
         let authorization = view.authorization().ok_or_else(disabled)?;
