@@ -3,7 +3,6 @@
 
 use std::{
     collections::HashMap,
-    error::Error,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -11,29 +10,32 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use hyper::http::uri::PathAndQuery;
 use hyper::{Uri, rt::Executor};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::{Code, Request, Status, Streaming, client::Grpc};
+use tonic::{Request, Status, Streaming, client::Grpc};
 
 use super::{
     agent_tls::AgentTls,
-    codec::MessagePack,
+    body_parts,
+    call_error::CallError,
+    codec::{Encoded, MESSAGE_BYTES_MAX, decode, encode},
     connect::Connector,
-    connection::{DialError, Sender, ServerConnection, Tasks},
+    connection::{Sender, ServerConnection, Tasks},
     counters::Counters,
     dispatch,
     message::{
-        Body, BodyChunks, BodyPart, CoordinateRequest, Description, DnsRequest, DnsResponse, Empty,
-        FollowRequest, FollowResponse, HttpRequest, HttpResponse, NodeRequest, NodeResponse, Pending, Pieces,
-        ProposeRequest, ProposeResponse, ServerIdentity, TokenRequest, TokenResponse,
+        Body, CoordinateRequest, Description, DnsRequest, DnsResponse, Empty, Failure, FollowRequest,
+        FollowResponse, HttpRequest, HttpResponse, NodeRequest, Pending, Pieces, ProposeRequest,
+        ProposeResponse, ServerIdentity, TokenRequest, TokenResponse,
     },
     replica::ReplicaRequest,
     replica_connection::ReplicaStream,
-    rows::Rows,
+    rows::{NodeResponse, Rows},
     servers::{Address, Servers},
 };
 use crate::catalog::{Command, NodeCoordinate, Reply, Secret, Text};
@@ -87,38 +89,6 @@ struct Shared {
     counters: Arc<Counters>,
 }
 
-/// Why a call failed. `Display` returns Consul's text, including the prefix that each forwarding agent adds.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// The client knows no server. Nothing was sent.
-    #[error("No known Consul servers")]
-    NoServers,
-    /// No connection could be made. Nothing was sent.
-    #[error(transparent)]
-    Dial(#[from] DialError),
-    /// There was no leader until the end of `Settings::leader_wait`. Nothing was written.
-    #[error("rpc error making call: No cluster leader")]
-    NoLeader,
-    /// The connection was closed before the request was sent. Nothing was written.
-    #[error("rpc error making call: stream closed before anything was sent")]
-    NotSent,
-    /// The connection broke. The server may have handled the request.
-    #[error("rpc error making call: {0}")]
-    Broken(String),
-    /// The server accepts no requests of this agent, because of its certificate. Nothing was done.
-    #[error("rpc error making call: {0}")]
-    Denied(String),
-    /// The call timed out. The server may have handled the request.
-    #[error("rpc error making call: i/o deadline reached")]
-    TimedOut,
-    /// The token of the request is unknown or lacks a right. Nothing was done.
-    #[error("rpc error making call: {0}")]
-    Forbidden(String),
-    /// The server rejected the request, for this reason.
-    #[error("rpc error making call: {0}")]
-    Refused(String),
-}
-
 /// What a call does. This decides what happens if the server does not respond.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -141,8 +111,6 @@ const PEER_WAIT: Duration = Duration::from_secs(5);
 const PREPARE_ATTEMPTS: usize = 60;
 /// Pause between the attempts of [`Client::prepare_replicas`].
 const PREPARE_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum size of a message. `Rows::parts` splits larger responses.
-pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of checks and services of one node.
 const ROWS_MAX: usize = 1_000_000;
 
@@ -227,14 +195,14 @@ impl Client {
 
     /// Proposes a command to Raft and returns the result of applying it.
     pub async fn propose(&self, command: &Command, token: &Secret) -> Result<Reply, CallError> {
-        let response: ProposeResponse = self
-            .unary(dispatch::PROPOSE, false, self.shared.settings.time_limit, || ProposeRequest {
-                command: Some(command.clone()),
-                forwarded: self.target.is_some(),
-                token: token.clone(),
-                is_from_server: false,
-            })
-            .await?;
+        let request = ProposeRequest {
+            command: Some(command.clone()),
+            forwarded: self.target.is_some(),
+            token: token.clone(),
+            is_from_server: false,
+        };
+        let response: ProposeResponse =
+            self.unary(dispatch::PROPOSE, Kind::Write, self.time_limit(), &request).await?;
         response.reply.ok_or_else(|| CallError::Refused("the server sent an empty response".into()))
     }
 
@@ -289,7 +257,7 @@ impl Client {
 
     /// Forwards a DNS query.
     pub async fn dns(&self, request: &DnsRequest, time_limit: Duration) -> Result<DnsResponse, CallError> {
-        self.unary(dispatch::DNS, true, time_limit, || request.clone()).await
+        self.unary(dispatch::DNS, Kind::Read, time_limit, request).await
     }
 
     /// Asks a server for a replica of its catalog, or for the changes since an index. Each server is tried once.
@@ -372,9 +340,8 @@ impl Client {
 
     /// Sends the network coordinate of a node to a server.
     pub async fn coordinate(&self, coordinate: &NodeCoordinate, token: &Secret) -> Result<(), CallError> {
-        let request = || CoordinateRequest { coordinate: Some(coordinate.clone()), token: token.clone() };
-        let Empty {} =
-            self.unary(dispatch::COORDINATE, true, self.shared.settings.time_limit, request).await?;
+        let request = CoordinateRequest { coordinate: Some(coordinate.clone()), token: token.clone() };
+        let Empty {} = self.unary(dispatch::COORDINATE, Kind::Read, self.time_limit(), &request).await?;
         Ok(())
     }
 
@@ -384,9 +351,8 @@ impl Client {
         request: &TokenRequest,
         time_limit: Duration,
     ) -> Result<TokenResponse, CallError> {
-        let forwarded = self.target.is_some();
-        let request = || TokenRequest { forwarded, ..request.clone() };
-        self.unary(dispatch::TOKEN, true, time_limit, request).await
+        let request = TokenRequest { forwarded: self.target.is_some(), ..request.clone() };
+        self.unary(dispatch::TOKEN, Kind::Read, time_limit, &request).await
     }
 
     /// Runs a task until this agent stops. [`Client::stopped`] waits for it.
@@ -396,7 +362,7 @@ impl Client {
 
     /// Asks the server at this address for its identity and state.
     pub async fn describe(&self, address: SocketAddr) -> Result<Description, CallError> {
-        self.at(address).unary(dispatch::DESCRIBE, true, PEER_WAIT, || Empty {}).await
+        self.at(address).unary(dispatch::DESCRIBE, Kind::Read, PEER_WAIT, &Empty {}).await
     }
 
     /// Asks the server at this address to take part in a new datacenter that this server creates.
@@ -405,27 +371,29 @@ impl Client {
         address: SocketAddr,
         request: &FollowRequest,
     ) -> Result<FollowResponse, CallError> {
-        self.at(address).unary(dispatch::FOLLOW, true, PEER_WAIT, || request.clone()).await
+        self.at(address).unary(dispatch::FOLLOW, Kind::Read, PEER_WAIT, request).await
     }
 
-    async fn unary<Q, A>(
+    async fn unary<A: DeserializeOwned>(
         &self,
         path: &'static str,
-        is_read: bool,
+        kind: Kind,
         time_limit: Duration,
-        request: impl Fn() -> Q,
-    ) -> Result<A, CallError>
-    where
-        Q: Serialize + Send + Sync + 'static,
-        A: DeserializeOwned + Send + Sync + 'static,
-    {
-        let attempt = |sender| -> Pending<Result<A, Status>> {
-            let (mut grpc, path, request) = (grpc(sender), PathAndQuery::from_static(path), request());
-            Box::pin(async move {
-                Ok(grpc.unary(Request::new(request), path, MessagePack::default()).await?.into_inner())
-            })
-        };
-        self.call(if is_read { Kind::Read } else { Kind::Write }, time_limit, attempt).await
+        request: &(impl Serialize + Sync),
+    ) -> Result<A, CallError> {
+        let request = encode(request)?;
+        Ok(decode(&self.unary_encoded(path, kind, time_limit, request).await?)?)
+    }
+
+    /// Makes a call with one message in each direction. All such methods share this code.
+    fn unary_encoded(
+        &self,
+        path: &'static str,
+        kind: Kind,
+        time_limit: Duration,
+        request: Bytes,
+    ) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        Box::pin(self.call(kind, time_limit, move |sender| Box::pin(unary(sender, path, request.clone()))))
     }
 
     async fn call<T>(
@@ -590,48 +558,15 @@ fn pause_after(round: u32, last: Duration, leader_wait: Duration) -> Duration {
     last + (most - last).mul_f64(fastrand::f64())
 }
 
-impl CallError {
-    /// Returns whether a server may have executed the request. If not, the request can be sent to another server.
-    pub fn may_be_executed(&self) -> bool {
-        match self {
-            CallError::NoServers
-            | CallError::Dial(_)
-            | CallError::NoLeader
-            | CallError::NotSent
-            | CallError::Denied(_)
-            | CallError::Forbidden(_) => false,
-            CallError::Broken(_) | CallError::TimedOut | CallError::Refused(_) => true,
-        }
-    }
-}
-
-impl From<Status> for CallError {
-    fn from(status: Status) -> Self {
-        match status.code() {
-            Code::FailedPrecondition => CallError::NoLeader,
-            Code::Unauthenticated => CallError::Forbidden(status.message().into()),
-            Code::PermissionDenied => CallError::Denied(status.message().into()),
-            Code::Aborted | Code::OutOfRange | Code::DataLoss | Code::Unimplemented => {
-                CallError::Refused(status.message().into())
-            }
-            _ => {
-                let source = status.source().and_then(|source| source.downcast_ref::<hyper::Error>());
-                let was_sent = source.is_none_or(|error| !error.is_canceled());
-                if was_sent { CallError::Broken("stream closed".into()) } else { CallError::NotSent }
-            }
-        }
-    }
-}
-
 fn no_response() -> CallError {
     CallError::Broken("the server does not respond".into())
 }
 
 /// Completes when the server has responded, even if it does not know this method.
 async fn ping(sender: Sender) {
-    let path = PathAndQuery::from_static(dispatch::PING);
-    let codec = MessagePack::<Empty, Empty>::default();
-    let _response = grpc(sender).unary(Request::new(Empty {}), path, codec).await;
+    if let Ok(request) = encode(&Empty {}) {
+        let _response = unary(sender, dispatch::PING, request).await;
+    }
 }
 
 fn grpc(sender: Sender) -> Grpc<Sender> {
@@ -640,24 +575,26 @@ fn grpc(sender: Sender) -> Grpc<Sender> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-async fn streaming<Q, A>(
+async fn unary(sender: Sender, path: &'static str, request: Bytes) -> Result<Bytes, Status> {
+    let (mut grpc, path) = (grpc(sender), PathAndQuery::from_static(path));
+    Ok(grpc.unary(Request::new(request), path, Encoded).await?.into_inner())
+}
+
+async fn streaming(
     sender: Sender,
     path: &'static str,
-    request: impl Stream<Item = Q> + Send + 'static,
-) -> Result<Streaming<A>, Status>
-where
-    Q: Serialize + Send + Sync + 'static,
-    A: DeserializeOwned + Send + Sync + 'static,
-{
+    request: impl Stream<Item = Bytes> + Send + 'static,
+) -> Result<Streaming<Bytes>, Status> {
     let (mut grpc, path) = (grpc(sender), PathAndQuery::from_static(path));
-    Ok(grpc.streaming(Request::new(request), path, MessagePack::default()).await?.into_inner())
+    Ok(grpc.streaming(Request::new(request), path, Encoded).await?.into_inner())
 }
 
 async fn rows(sender: Sender, request: NodeRequest) -> Result<Option<Rows>, Status> {
-    let request = tokio_stream::once(request);
-    let mut parts: Streaming<NodeResponse> = streaming(sender, dispatch::NODE, request).await?;
+    let request = tokio_stream::once(encode(&request)?);
+    let mut parts = streaming(sender, dispatch::NODE, request).await?;
     let (mut rows, mut count) = (Rows::default(), 0);
     while let Some(part) = parts.message().await? {
+        let part: NodeResponse = decode(&part)?;
         if part.same {
             return Ok(None);
         }
@@ -678,17 +615,14 @@ async fn forward_http(
     body: Pieces,
     is_streamed: bool,
 ) -> Result<(HttpResponse, Pieces), Status> {
-    let head = tokio_stream::once(BodyPart { head: Some(request), body: Bytes::new() });
     // If the body breaks off, it is only cut short. The server notices this, because streamed bodies are archives with
     // a checksum.
-    let pieces = BodyChunks::new(body).map_while(Result::ok).map(|body| BodyPart { head: None, body });
-    let mut parts: Streaming<BodyPart<HttpResponse>> =
-        streaming(sender, dispatch::HTTP, head.chain(pieces)).await?;
-    let first = parts.message().await?.unwrap_or_default();
-    let response = first.head.ok_or_else(|| Status::data_loss("the response has no head"))?;
+    let parts = body_parts::join(request, body).map_while(Result::ok);
+    let (response, pieces) =
+        body_parts::split::<HttpResponse>(streaming(sender, dispatch::HTTP, parts).await?).await?;
+    let response = response.ok_or_else(|| Status::data_loss("the response has no head"))?;
     if response.no_leader && !is_streamed {
-        return Err(Status::from(super::Failure::NoLeader));
+        return Err(Status::from(Failure::NoLeader));
     }
-    let rest = parts.map(|part| part.map(|part| part.body).map_err(std::io::Error::other));
-    Ok((response, Box::pin(tokio_stream::once(Ok(first.body)).chain(rest))))
+    Ok((response, pieces))
 }

@@ -1,8 +1,7 @@
-//! Encodes gRPC messages as MessagePack with field names.
+//! Encodes gRPC messages as MessagePack with field names. Tonic gets only bytes, so that its code is compiled once and
+//! not for each type of message.
 
-use std::marker::PhantomData;
-
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, Bytes};
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::{
     Status,
@@ -11,45 +10,45 @@ use tonic::{
 
 use crate::msgpack;
 
-/// A codec that sends messages of type `E` and receives messages of type `D`.
-pub struct MessagePack<E, D>(PhantomData<fn(E) -> D>);
+/// A codec for messages that are encoded already.
+pub struct Encoded;
 
+/// Maximum size of a message. `Rows::parts` splits larger responses.
+pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Initial size of the write buffer.
 const BUFFER_BYTES: usize = 1024;
 /// The write buffer is sent when it has this size.
 const BUFFERED_BYTES: usize = 64 << 10;
 
-impl<E, D> Default for MessagePack<E, D> {
-    fn default() -> Self {
-        MessagePack(PhantomData)
+pub fn encode(message: &impl Serialize) -> Result<Bytes, Status> {
+    msgpack::encode(message).map(Bytes::from).map_err(Status::data_loss)
+}
+
+pub fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, Status> {
+    msgpack::decode(message).map_err(Status::data_loss)
+}
+
+impl Codec for Encoded {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Encoded;
+    type Decoder = Encoded;
+
+    fn encoder(&mut self) -> Encoded {
+        Encoded
+    }
+
+    fn decoder(&mut self) -> Encoded {
+        Encoded
     }
 }
 
-impl<E, D> Codec for MessagePack<E, D>
-where
-    E: Serialize + Send + 'static,
-    D: DeserializeOwned + Send + 'static,
-{
-    type Encode = E;
-    type Decode = D;
-    type Encoder = MessagePack<E, D>;
-    type Decoder = MessagePack<E, D>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        MessagePack::default()
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        MessagePack::default()
-    }
-}
-
-impl<E: Serialize, D> Encoder for MessagePack<E, D> {
-    type Item = E;
+impl Encoder for Encoded {
+    type Item = Bytes;
     type Error = Status;
 
-    fn encode(&mut self, item: E, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        out.put_slice(&msgpack::encode(&item).map_err(Status::data_loss)?);
+    fn encode(&mut self, message: Bytes, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.put_slice(&message);
         Ok(())
     }
 
@@ -58,14 +57,12 @@ impl<E: Serialize, D> Encoder for MessagePack<E, D> {
     }
 }
 
-impl<E, D: DeserializeOwned> Decoder for MessagePack<E, D> {
-    type Item = D;
+impl Decoder for Encoded {
+    type Item = Bytes;
     type Error = Status;
 
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<D>, Status> {
-        let item = msgpack::decode(bytes.chunk());
-        bytes.advance(bytes.remaining());
-        item.map(Some).map_err(Status::data_loss)
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
     }
 
     fn buffer_settings(&self) -> BufferSettings {

@@ -7,9 +7,11 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use hyper::{Request, Response, body::Incoming};
-use tokio::time::{Instant, timeout_at};
-use tokio_stream::{Stream, StreamExt};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::timeout;
+use tokio_stream::Stream;
 use tonic::{
     Code, Status, Streaming,
     body::Body,
@@ -18,14 +20,13 @@ use tonic::{
 
 use super::{
     accept::Permission,
-    call::MESSAGE_BYTES_MAX,
-    codec::MessagePack,
+    body_parts,
+    codec::{Encoded, MESSAGE_BYTES_MAX, decode, encode},
     message::{
-        BodyChunks, BodyPart, CoordinateRequest, DnsRequest, Empty, Failure, FollowRequest, Handler,
-        HttpRequest, HttpResponse, NodeRequest, NodeResponse, Pending, Pieces, ProposeRequest,
-        ProposeResponse, ServerIdentity, TokenRequest,
+        CoordinateRequest, Empty, Failure, Handler, NodeRequest, Pending, ProposeRequest, ProposeResponse,
+        ServerIdentity,
     },
-    rows::Rows,
+    rows::{NodeResponse, Rows},
 };
 
 /// Does nothing. The response shows that the server's process runs.
@@ -40,10 +41,10 @@ pub const DESCRIBE: &str = "/lictor.agents.v1/Describe";
 pub const FOLLOW: &str = "/lictor.agents.v1/FollowBootstrap";
 
 /// A response of several messages. It is a type of its own because tonic needs one without lifetimes.
-struct Parts<T>(Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>);
+struct Parts(Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>);
 
-impl<T> Stream for Parts<T> {
-    type Item = Result<T, Status>;
+impl Stream for Parts {
+    type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.as_mut().poll_next(cx)
@@ -77,10 +78,7 @@ pub fn answer(
                 Box::pin(async move { Ok(ProposeResponse { reply: Some(response.await?) }) })
             })
         }
-        DNS => unary(request, move |request: DnsRequest| {
-            let response = handler.clone().dns(request);
-            Box::pin(async move { Ok(response.await?) })
-        }),
+        DNS => unary(request, move |request| handler.clone().dns(request)),
         COORDINATE => unary(request, move |request: CoordinateRequest| {
             let CoordinateRequest { coordinate, token } = request;
             let handler = handler.clone();
@@ -91,25 +89,16 @@ pub fn answer(
                 Ok(Empty {})
             })
         }),
-        TOKEN => unary(request, move |request: TokenRequest| {
-            let response = handler.clone().token(request);
-            Box::pin(async move { Ok(response.await?) })
-        }),
-        DESCRIBE => unary(request, move |Empty {}| {
-            let description = handler.clone().describe();
-            Box::pin(async move { Ok(description.await?) })
-        }),
-        FOLLOW => unary(request, move |request: FollowRequest| {
-            let response = handler.clone().follow(request);
-            Box::pin(async move { Ok(response.await?) })
-        }),
+        TOKEN => unary(request, move |request| handler.clone().token(request)),
+        DESCRIBE => unary(request, move |Empty {}| handler.clone().describe()),
+        FOLLOW => unary(request, move |request| handler.clone().follow(request)),
         NODE => {
-            let method: Method<NodeRequest, Parts<NodeResponse>> =
+            let method: Method<Bytes, Parts> =
                 Method(Box::new(move |request| Box::pin(node(handler.clone(), request))));
             Box::pin(async move { grpc().server_streaming(method, request).await })
         }
         HTTP => {
-            let method: Method<Streaming<BodyPart<HttpRequest>>, Parts<BodyPart<HttpResponse>>> =
+            let method: Method<Streaming<Bytes>, Parts> =
                 Method(Box::new(move |request| Box::pin(http(handler.clone(), request))));
             Box::pin(async move { grpc().streaming(method, request).await })
         }
@@ -120,55 +109,46 @@ pub fn answer(
     }
 }
 
-fn unary<Q, A>(
+fn unary<Q: DeserializeOwned, A: Serialize + 'static>(
     request: Request<Incoming>,
-    method: impl FnMut(Q) -> Pending<Result<A, Status>> + Send + 'static,
-) -> Pending<Response<Body>>
-where
-    Q: serde::de::DeserializeOwned + Send + Sync + 'static,
-    A: serde::Serialize + Send + Sync + 'static,
-{
-    let method = Method(Box::new(method));
+    mut method: impl FnMut(Q) -> Pending<Result<A, Failure>> + Send + 'static,
+) -> Pending<Response<Body>> {
+    let method = Method(Box::new(move |request: Bytes| {
+        let response = decode(&request).map(&mut method);
+        Box::pin(async move { encode(&response?.await?) })
+    }));
+    unary_encoded(request, method)
+}
+
+/// Answers a call with one message in each direction. All such methods share this code.
+fn unary_encoded(request: Request<Incoming>, method: Method<Bytes, Bytes>) -> Pending<Response<Body>> {
     Box::pin(async move { grpc().unary(method, request).await })
 }
 
-fn grpc<E, D>() -> Grpc<MessagePack<E, D>>
-where
-    E: serde::Serialize + Send + 'static,
-    D: serde::de::DeserializeOwned + Send + 'static,
-{
-    Grpc::new(MessagePack::default())
+fn grpc() -> Grpc<Encoded> {
+    Grpc::new(Encoded)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Sends the rows of a node, or reports that their digest equals the client's.
-async fn node(handler: Arc<dyn Handler>, request: NodeRequest) -> Result<Parts<NodeResponse>, Status> {
-    let NodeRequest { node, known, token } = request;
+async fn node(handler: Arc<dyn Handler>, request: Bytes) -> Result<Parts, Status> {
+    let NodeRequest { node, known, token } = decode(&request)?;
     let entry = handler.node(node, token).await?;
     let parts = match Rows::digest(entry.as_deref()) == known {
         true => vec![NodeResponse { same: true, ..NodeResponse::default() }],
         false => Rows::parts(entry.as_deref()),
     };
-    Ok(Parts(Box::pin(tokio_stream::iter(parts.into_iter().map(Ok)))))
+    Ok(Parts(Box::pin(tokio_stream::iter(parts.into_iter().map(|part| encode(&part))))))
 }
 
-async fn http(
-    handler: Arc<dyn Handler>,
-    mut request: Streaming<BodyPart<HttpRequest>>,
-) -> Result<Parts<BodyPart<HttpResponse>>, Status> {
-    let first = timeout_at(Instant::now() + HEAD_WAIT, request.message()).await;
-    let first =
-        first.map_err(|_| Status::deadline_exceeded("Http: received no head in time"))??.unwrap_or_default();
-    let head = first.head.ok_or_else(|| Status::from(Failure::Other("Http: no head".into())))?;
-    let rest = request.map(|part| part.map(|part| part.body).map_err(std::io::Error::other));
-    let body: Pieces = Box::pin(tokio_stream::once(Ok(first.body)).chain(rest));
+async fn http(handler: Arc<dyn Handler>, request: Streaming<Bytes>) -> Result<Parts, Status> {
+    let received = timeout(HEAD_WAIT, body_parts::split(request)).await;
+    let (head, body) =
+        received.map_err(|_| Status::deadline_exceeded("Http: received no head in time"))??;
+    let head = head.ok_or_else(|| Status::from(Failure::Other("Http: no head".into())))?;
     let (response, pieces) = handler.http(head, body).await?;
-    let head = tokio_stream::once(Ok(BodyPart { head: Some(response), body: Default::default() }));
-    let broken = |error: std::io::Error| Status::unknown(error.to_string());
-    let rest =
-        BodyChunks::new(pieces).map(move |piece| Ok(BodyPart { head: None, body: piece.map_err(broken)? }));
-    Ok(Parts(Box::pin(head.chain(rest))))
+    Ok(Parts(Box::pin(body_parts::join(response, pieces))))
 }
 
 impl From<Failure> for Status {
@@ -194,31 +174,31 @@ impl<Q, A: Send + 'static> Method<Q, A> {
     }
 }
 
-impl<Q, A: Send + 'static> UnaryService<Q> for Method<Q, A> {
-    type Response = A;
-    type Future = MethodFuture<A>;
+impl UnaryService<Bytes> for Method<Bytes, Bytes> {
+    type Response = Bytes;
+    type Future = MethodFuture<Bytes>;
 
-    fn call(&mut self, request: tonic::Request<Q>) -> MethodFuture<A> {
+    fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
         self.start(request)
     }
 }
 
-impl<Q, A: 'static> ServerStreamingService<Q> for Method<Q, Parts<A>> {
-    type Response = A;
-    type ResponseStream = Parts<A>;
-    type Future = MethodFuture<Parts<A>>;
+impl ServerStreamingService<Bytes> for Method<Bytes, Parts> {
+    type Response = Bytes;
+    type ResponseStream = Parts;
+    type Future = MethodFuture<Parts>;
 
-    fn call(&mut self, request: tonic::Request<Q>) -> MethodFuture<Parts<A>> {
+    fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
         self.start(request)
     }
 }
 
-impl<Q, A: 'static> StreamingService<Q> for Method<Streaming<Q>, Parts<A>> {
-    type Response = A;
-    type ResponseStream = Parts<A>;
-    type Future = MethodFuture<Parts<A>>;
+impl StreamingService<Bytes> for Method<Streaming<Bytes>, Parts> {
+    type Response = Bytes;
+    type ResponseStream = Parts;
+    type Future = MethodFuture<Parts>;
 
-    fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> MethodFuture<Parts<A>> {
+    fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
         self.start(request)
     }
 }

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::AsyncReadExt;
 
-use super::{ReplicaPart, ReplicaRequest, frame, message::*};
+use super::{ReplicaPart, ReplicaRequest, frame, message::*, rows::NodeResponse};
 use crate::msgpack;
 
 /// Reads the input as frames, and what follows the first header as each message with nested values.

@@ -1,12 +1,6 @@
 //! The messages between agents, and the [`Handler`] that answers them on a server.
 
-use std::{
-    io,
-    net::IpAddr,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll, ready},
-};
+use std::{io, net::IpAddr, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
@@ -14,17 +8,8 @@ use serde::{Deserialize, Serialize};
 use tokio_stream::Stream;
 use uuid::Uuid;
 
-use super::{
-    raft_connection::RaftConnection,
-    replica::{ReplicaParts, ReplicaRequest},
-    rows::{Rows, ServiceRows},
-};
-use crate::catalog::{
-    AclRefusal, AclRow, Check, Command, Node, NodeCoordinate, NodeEntry, Query, Reply, Secret, Text,
-};
-
-/// Maximum size of the part of a body in one message.
-const PIECE_BYTES: usize = 64 << 10;
+use super::replica::{ReplicaParts, ReplicaRequest};
+use crate::catalog::{AclRefusal, AclRow, Command, NodeCoordinate, NodeEntry, Query, Reply, Secret, Text};
 
 /// The result of a request that is being handled.
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -80,6 +65,19 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns whether this is the address of another server in the datacenter. Its connections have their own limit,
     /// so that clients cannot use up the capacity that servers need.
     fn is_server(&self, address: IpAddr) -> bool;
+}
+
+/// Answers the requests of one connection. It is dropped as soon as the connection ends, even if a request is still
+/// being answered, so that Raft notices when another server dies.
+pub trait RaftConnection: Send {
+    /// Answers a request with a response or an error text.
+    fn answer(&mut self, request: Bytes) -> Pending<Result<Bytes, String>>;
+
+    /// Returns whether a request is about heartbeats or elections. A connection that begins with such a request has
+    /// only those, and is served by a thread that does no work for clients.
+    fn is_urgent(&self, _request: &[u8]) -> bool {
+        false
+    }
 }
 
 /// Why a server did not handle a request. `Display` returns Consul's text.
@@ -272,17 +270,6 @@ pub(super) struct NodeRequest {
     pub token: Secret,
 }
 
-/// Some rows of a node. A response consists of one or several of these messages.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct NodeResponse {
-    /// Whether the client's rows are up to date. This message then contains no rows.
-    pub same: bool,
-    pub node: Option<Node>,
-    pub checks: Vec<Check>,
-    pub services: Vec<ServiceRows>,
-}
-
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct CoordinateRequest {
@@ -314,34 +301,6 @@ pub struct TokenResponse {
 #[serde(default)]
 pub(super) struct Empty {}
 
-/// A body in pieces that fit into one message each.
-pub(super) struct BodyChunks {
-    pieces: Pieces,
-    /// The rest of the last received piece.
-    left: Bytes,
-}
-
-impl BodyChunks {
-    pub fn new(pieces: Pieces) -> BodyChunks {
-        BodyChunks { pieces, left: Bytes::new() }
-    }
-}
-
-impl Stream for BodyChunks {
-    type Item = io::Result<Bytes>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        while self.left.is_empty() {
-            match ready!(self.pieces.as_mut().poll_next(cx)) {
-                Some(Ok(piece)) => self.left = piece,
-                end => return Poll::Ready(end),
-            }
-        }
-        let bytes = self.left.len().min(PIECE_BYTES);
-        Poll::Ready(Some(Ok(self.left.split_to(bytes))))
-    }
-}
-
 impl ServerIdentity {
     /// Name of the header that contains the datacenter ID and the node name.
     pub(super) const HEADER: HeaderName = HeaderName::from_static("lictor-server");
@@ -365,18 +324,5 @@ impl ServerIdentity {
         Err(format!(
             "the servers {node} and {own_node} belong to different datacenters, with the IDs {datacenter_id} and {own_id}"
         ))
-    }
-}
-
-impl NodeResponse {
-    pub fn add_to(self, rows: &mut Rows) {
-        rows.node = self.node.or(rows.node.take());
-        rows.checks.extend(self.checks);
-        for row in self.services {
-            match rows.services.last_mut() {
-                Some(last) if last.service.id == row.service.id => last.checks.extend(row.checks),
-                _ => rows.services.push(row),
-            }
-        }
     }
 }

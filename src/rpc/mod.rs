@@ -14,7 +14,9 @@
 
 mod accept;
 mod agent_tls;
+mod body_parts;
 mod call;
+mod call_error;
 mod codec;
 mod connect;
 mod connection;
@@ -35,17 +37,17 @@ mod servers;
 mod tests;
 
 pub use agent_tls::AgentTls;
-pub use call::{CallError, Client, Settings};
+pub use call::{Client, Settings};
+pub use call_error::CallError;
 pub use connect::Connector;
 pub use counters::Counters;
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{
     Body, Description, DnsRequest, DnsResponse, FailoverQuery, Failure, FollowRequest, FollowResponse,
-    Handler, HttpRequest, HttpResponse, Pending, Pieces, ProposeRequest, ServerIdentity, TokenRequest,
-    TokenResponse,
+    Handler, HttpRequest, HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ServerIdentity,
+    TokenRequest, TokenResponse,
 };
-pub use raft_connection::RaftConnection;
 pub(crate) use replica::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL};
 pub use replica::{ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows, unpack_rows};
 pub use replica_connection::ReplicaStream;

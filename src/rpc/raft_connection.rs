@@ -2,7 +2,7 @@
 
 use std::{io, mem::take, sync::Arc};
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::{
     io::AsyncReadExt,
     time::{Instant, timeout_at},
@@ -11,22 +11,9 @@ use tokio::{
 use super::{
     connect::{Stream, serve_on},
     frame::{self, CONTENT_BYTES_MAX, Frame, Opening},
-    message::{Handler, Pending},
+    message::{Handler, RaftConnection},
 };
 use crate::threads::Executor;
-
-/// Answers the requests of one connection. It is dropped as soon as the connection ends, even if a request is still
-/// being answered, so that Raft notices when another server dies.
-pub trait RaftConnection: Send {
-    /// Answers a request with a response or an error text.
-    fn answer(&mut self, request: Bytes) -> Pending<Result<Bytes, String>>;
-
-    /// Returns whether a request is about heartbeats or elections. A connection that begins with such a request has
-    /// only those, and is served by a thread that does no work for clients.
-    fn is_urgent(&self, _request: &[u8]) -> bool {
-        false
-    }
-}
 
 pub const OPENING: Opening = *b"raft\x01";
 

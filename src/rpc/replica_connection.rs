@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::{
     accept::Permission,
-    call::CallError,
+    call_error::CallError,
     connect::{ConnectError, Connector, Stream},
     frame::{self, Frame, Opening},
     message::{Failure, Handler},

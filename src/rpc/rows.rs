@@ -5,7 +5,6 @@ use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
-use super::message::NodeResponse;
 use crate::{
     catalog::{Check, Node, NodeEntry, Service},
     msgpack::{self, bytes_of},
@@ -26,6 +25,30 @@ pub struct Rows {
 pub struct ServiceRows {
     pub service: Service,
     pub checks: Vec<Check>,
+}
+
+/// Some rows of a node. A response consists of one or several of these messages.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeResponse {
+    /// Whether the client's rows are up to date. This message then contains no rows.
+    pub same: bool,
+    pub node: Option<Node>,
+    pub checks: Vec<Check>,
+    pub services: Vec<ServiceRows>,
+}
+
+impl NodeResponse {
+    pub fn add_to(self, rows: &mut Rows) {
+        rows.node = self.node.or(rows.node.take());
+        rows.checks.extend(self.checks);
+        for row in self.services {
+            match rows.services.last_mut() {
+                Some(last) if last.service.id == row.service.id => last.checks.extend(row.checks),
+                _ => rows.services.push(row),
+            }
+        }
+    }
 }
 
 impl Rows {

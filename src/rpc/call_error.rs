@@ -1,0 +1,72 @@
+//! The errors of calls to a server, and whether the server may have executed the request.
+
+use std::error::Error;
+
+use tonic::{Code, Status};
+
+use super::connection::DialError;
+
+/// Why a call failed. `Display` returns Consul's text, including the prefix that each forwarding agent adds.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// The client knows no server. Nothing was sent.
+    #[error("No known Consul servers")]
+    NoServers,
+    /// No connection could be made. Nothing was sent.
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    /// There was no leader until the end of `Settings::leader_wait`. Nothing was written.
+    #[error("rpc error making call: No cluster leader")]
+    NoLeader,
+    /// The connection was closed before the request was sent. Nothing was written.
+    #[error("rpc error making call: stream closed before anything was sent")]
+    NotSent,
+    /// The connection broke. The server may have handled the request.
+    #[error("rpc error making call: {0}")]
+    Broken(String),
+    /// The server accepts no requests of this agent, because of its certificate. Nothing was done.
+    #[error("rpc error making call: {0}")]
+    Denied(String),
+    /// The call timed out. The server may have handled the request.
+    #[error("rpc error making call: i/o deadline reached")]
+    TimedOut,
+    /// The token of the request is unknown or lacks a right. Nothing was done.
+    #[error("rpc error making call: {0}")]
+    Forbidden(String),
+    /// The server rejected the request, for this reason.
+    #[error("rpc error making call: {0}")]
+    Refused(String),
+}
+
+impl CallError {
+    /// Returns whether a server may have executed the request. If not, the request can be sent to another server.
+    pub fn may_be_executed(&self) -> bool {
+        match self {
+            CallError::NoServers
+            | CallError::Dial(_)
+            | CallError::NoLeader
+            | CallError::NotSent
+            | CallError::Denied(_)
+            | CallError::Forbidden(_) => false,
+            CallError::Broken(_) | CallError::TimedOut | CallError::Refused(_) => true,
+        }
+    }
+}
+
+impl From<Status> for CallError {
+    fn from(status: Status) -> Self {
+        match status.code() {
+            Code::FailedPrecondition => CallError::NoLeader,
+            Code::Unauthenticated => CallError::Forbidden(status.message().into()),
+            Code::PermissionDenied => CallError::Denied(status.message().into()),
+            Code::Aborted | Code::OutOfRange | Code::DataLoss | Code::Unimplemented => {
+                CallError::Refused(status.message().into())
+            }
+            _ => {
+                let source = status.source().and_then(|source| source.downcast_ref::<hyper::Error>());
+                let was_sent = source.is_none_or(|error| !error.is_canceled());
+                if was_sent { CallError::Broken("stream closed".into()) } else { CallError::NotSent }
+            }
+        }
+    }
+}
