@@ -7,36 +7,31 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use futures_util::future::Either;
+use futures_util::future::{BoxFuture, Either};
 use hyper::{
     Request, Response, StatusCode, Uri,
     body::Incoming,
     header::{HOST, HeaderValue},
-    rt::Executor,
-    server::conn::{http1, http2},
+    server::conn::http1,
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    task::JoinSet,
-    time::timeout,
-};
+use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
 
 use super::{
     counters::{Counters, Refused},
     dns_query,
     request_body::RequestBody,
-    requests::{Requests, TrackedBody},
+    requests::Requests,
     response_body::ResponseBody,
     router::{Origin, Router},
     settings::Limits,
 };
 use crate::{
     dns::HttpsQueries,
-    net::{ClientLimiter, ClientLimits, LimitReached},
-    task::SpawnBoxed,
+    net::{AnyStream, ClientLimiter, ClientLimits, LimitReached, http2},
 };
 
 /// What a connection needs to serve its requests.
@@ -61,7 +56,7 @@ const STREAMS_MAX: u32 = 100;
 
 impl Connection {
     /// Serves HTTP/1.1 until the client closes the connection or this server stops.
-    pub async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send) {
+    pub async fn serve_http1(self, stream: AnyStream) {
         let (router, dns, from) = (self.router, self.dns, self.from);
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
@@ -86,21 +81,19 @@ impl Connection {
     }
 
     /// Serves HTTP/2 until the client closes the connection, stops using it, or this server stops.
-    pub async fn serve_http2(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+    pub async fn serve_http2(self, stream: AnyStream) {
         let (tasks, requests) = (Tasks::default(), Arc::<Requests>::default());
         let (shutdown, limits) = (self.shutdown.clone(), self.limits.clone());
-        let mut http = http2::Builder::new(tasks.clone());
-        http.timer(TokioTimer::new())
-            .max_concurrent_streams(STREAMS_MAX)
+        let spawned = tasks.clone();
+        let mut http = http2::builder(move |task| spawned.spawn(task));
+        http.max_concurrent_streams(STREAMS_MAX)
             .max_header_list_size(u32::try_from(limits.header_bytes_max).unwrap_or(u32::MAX))
             .keep_alive_interval(limits.request_wait / 2)
             .keep_alive_timeout(limits.send_wait);
-        let this = Arc::new(self);
-        let respond = service_fn({
-            let requests = requests.clone();
-            move |request| this.clone().answer_http2(request, requests.clone())
-        });
-        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), respond));
+        let (this, open) = (Arc::new(self), requests.clone());
+        let respond =
+            move |request| -> http2::Answer { Box::pin(this.clone().answer_http2(request, open.clone())) };
+        let mut connection = pin!(http2::serve(&http, stream, respond));
         let finished = tokio::select! {
             biased;
             _ = connection.as_mut() => true,
@@ -119,7 +112,7 @@ impl Connection {
         self: Arc<Self>,
         request: Request<Incoming>,
         requests: Arc<Requests>,
-    ) -> Result<Response<TrackedBody>, Infallible> {
+    ) -> Result<Response<Body>, Infallible> {
         let (is_first, tracked) = requests.start();
         let permit =
             if is_first { Ok(None) } else { self.limiter.acquire(self.from, self.client_limits).map(Some) };
@@ -127,7 +120,7 @@ impl Connection {
             Ok(permit) => {
                 let request = with_host(request);
                 let response = respond_to(request, &self.router, self.dns.as_ref(), self.from).await;
-                return Ok(response.map(|body| tracked.body(body, permit)));
+                return Ok(response.map(|body| Body::new(tracked.body(body, permit))));
             }
             Err(reached) => {
                 self.counters.refused(Refused::from(reached));
@@ -137,7 +130,7 @@ impl Connection {
                 response
             }
         };
-        Ok(response.map(|body| tracked.body(body, None)))
+        Ok(response.map(|body| Body::new(tracked.body(body, None))))
     }
 }
 
@@ -186,15 +179,13 @@ fn with_host(mut request: Request<Incoming>) -> Request<Incoming> {
 #[derive(Clone, Default)]
 struct Tasks(Arc<Mutex<JoinSet<()>>>);
 
-impl<T: Future<Output = ()> + Send + 'static> Executor<T> for Tasks {
-    fn execute(&self, task: T) {
+impl Tasks {
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
         let mut tasks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         while tasks.try_join_next().is_some() {}
-        tasks.spawn_boxed(task);
+        tasks.spawn(task);
     }
-}
 
-impl Tasks {
     /// Ends all tasks.
     async fn stop(self) {
         let mut tasks = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));

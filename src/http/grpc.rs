@@ -2,22 +2,18 @@
 //! call fails with the status UNIMPLEMENTED.
 
 use std::{
-    convert::Infallible,
+    future::ready,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
 
-use http_body_util::Empty;
 use hyper::{
     Request, Response,
-    body::{Bytes, Incoming},
+    body::Incoming,
     header::{HeaderName, HeaderValue},
-    server::conn::http2,
-    service::service_fn,
 };
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
@@ -25,11 +21,12 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
 
 use super::serve::{BindError, bind_all};
 use crate::{
     net::{
-        self, ClientLimiter, ClientLimits,
+        self, ClientLimiter, ClientLimits, http2,
         tls::{self, HandshakeLog, Tls},
     },
     task::SpawnBoxed,
@@ -99,15 +96,14 @@ async fn serve(stream: TcpStream, from: IpAddr, tls: Arc<Tls>, log: Arc<Handshak
         Ok(Err(error)) => return failed(&tls::explain(&error)),
         Err(_) => return failed("the client did not complete the handshake in time"),
     };
-    let mut http = http2::Builder::new(TokioExecutor::new());
-    http.timer(TokioTimer::new());
-    let connection = http.serve_connection(TokioIo::new(stream), service_fn(respond));
+    let connection =
+        http2::serve(&http2::builder(|task| drop(tokio::spawn(task))), Box::new(stream), respond);
     // Errors of a connection are ignored, because a client may close it at any time.
     let _ended = timeout(CONNECTION_TIMEOUT, connection).await;
 }
 
-async fn respond(_: Request<Incoming>) -> Result<Response<Empty<Bytes>>, Infallible> {
-    let mut response = Response::new(Empty::new());
+fn respond(_: Request<Incoming>) -> http2::Answer {
+    let mut response = Response::new(Body::empty());
     for (name, value) in [
         ("content-type", "application/grpc"),
         ("grpc-status", UNIMPLEMENTED),
@@ -115,5 +111,5 @@ async fn respond(_: Request<Incoming>) -> Result<Response<Empty<Bytes>>, Infalli
     ] {
         response.headers_mut().insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
-    Ok(response)
+    Box::pin(ready(Ok(response)))
 }

@@ -260,7 +260,7 @@ impl ListenerTask {
                         }),
                         None => Box::pin(async move {
                             let _permit = permit;
-                            connection.serve_http1(stream).await;
+                            connection.serve_http1(Box::new(stream)).await;
                         }),
                     })
                 }
@@ -302,9 +302,9 @@ async fn serve_tls(stream: TimedStream, tls: Arc<ServerConfig>, connection: Conn
     };
     match accepted {
         Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
-            connection.serve_http2(stream).await;
+            connection.serve_http2(Box::new(stream)).await;
         }
-        Ok(Ok(stream)) => connection.serve_http1(stream).await,
+        Ok(Ok(stream)) => connection.serve_http1(Box::new(stream)).await,
         Ok(Err(error)) => log.add("HTTPS", connection.from, &tls::explain(&error)),
         Err(_) => log.add("HTTPS", connection.from, "the client did not complete the handshake in time"),
     }

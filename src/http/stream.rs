@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::settings::UnixSocket;
-use crate::net::Accept;
+use crate::net::{Accept, ReadWrite};
 
 const BACKLOG: i32 = 1024;
 /// TCP keep-alive interval. It detects clients that lost their network, which would otherwise hold a connection
@@ -118,10 +118,6 @@ pub enum Stream {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
-
-trait ReadWrite: AsyncRead + AsyncWrite + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin> ReadWrite for T {}
 
 impl Stream {
     fn io(&mut self) -> Pin<&mut dyn ReadWrite> {

@@ -3,6 +3,7 @@
 
 mod client_limit;
 pub mod http1;
+pub(crate) mod http2;
 mod listen;
 mod lookup;
 pub mod tls;
@@ -14,13 +15,23 @@ use std::{
 };
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpSocket, TcpStream},
+};
 
 pub use client_limit::{ClientLimiter, ClientLimits, LimitReached, Permit};
 pub use listen::{Accept, bind, serve};
 #[cfg(any(test, fuzzing))]
 pub use lookup::fuzz;
 pub use lookup::{connect_to_host, lookup, lookup_blocking};
+
+/// A connection of any kind. Protocols are compiled for each type of stream, so they should get only this one.
+pub(crate) type AnyStream = Box<dyn ReadWrite>;
+
+pub(crate) trait ReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for T {}
 
 /// A connection is closed if sent data is not acknowledged in this time.
 const ACKNOWLEDGE_WAIT: Duration = Duration::from_secs(2);

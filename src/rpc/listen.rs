@@ -5,7 +5,6 @@
 //! handshakes of known servers. All other connections move to the worker threads.
 
 use std::{
-    convert::Infallible,
     io,
     net::{IpAddr, SocketAddr},
     pin::pin,
@@ -17,8 +16,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use hyper::{body::Body as _, server::conn::http2, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::{body::Body as _, rt::Executor as _};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{Instant, sleep_until, timeout},
@@ -36,7 +34,7 @@ use super::{
     raft_connection, replica_connection,
 };
 use crate::{
-    net::{self, ClientLimiter, ClientLimits, Permit},
+    net::{self, ClientLimiter, ClientLimits, Permit, http2},
     threads::{Executor, ReservedThread},
 };
 
@@ -258,9 +256,8 @@ impl Connection {
     /// Serves requests over HTTP/2. If the caller has no permission at all, they are rejected until `deadline`.
     async fn serve_http(self, stream: Stream, permission: Permission, deadline: Instant) {
         let has_request = Arc::new(AtomicBool::new(false));
-        let mut http = http2::Builder::new(self.tasks);
-        http.timer(TokioTimer::new())
-            .keep_alive_interval(KEEP_ALIVE)
+        let mut http = http2::builder(move |task| self.tasks.execute(task));
+        http.keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE_WAIT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -268,19 +265,19 @@ impl Connection {
             .auto_date_header(false);
         let is_rejected = matches!(permission, Permission::Nothing(_));
         let (handler, counters, request_flag) = (self.handler, self.counters, has_request.clone());
-        let answer = service_fn(move |request| {
+        let answer = move |request| -> http2::Answer {
             request_flag.store(true, Ordering::Relaxed);
             counters.requests.add(1);
             let (answer, counters) =
                 (dispatch::answer(handler.clone(), &permission, request), counters.clone());
-            async move {
+            Box::pin(async move {
                 let response = answer.await;
                 // A response without a body carries an error in its headers.
                 counters.not_done.add(response.body().is_end_stream().into());
-                Ok::<_, Infallible>(response)
-            }
-        });
-        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), answer));
+                Ok(response)
+            })
+        };
+        let mut connection = pin!(http2::serve(&http, Box::new(stream), answer));
         let mut handshake = pin!(sleep_until(deadline));
         let mut handshake_pending = true;
         let finished = loop {

@@ -85,7 +85,7 @@ async fn exchange(url: &str, authorities: &str) -> Result<Bytes, String> {
             let config = Arc::new(config.map_err(|error| error.to_string())?);
             let name = ServerName::try_from(host.to_string()).map_err(|error| error.to_string())?;
             let connected = TlsConnector::from(config).connect(name, stream).await;
-            Either::Right(connected.map_err(|error| error.to_string())?)
+            Either::Right(Box::new(connected.map_err(|error| error.to_string())?))
         }
         other => return Err(format!("unsupported protocol scheme {other:?}")),
     };

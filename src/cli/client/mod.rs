@@ -27,7 +27,6 @@ use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
     net::{TcpStream, UnixStream},
     time::timeout,
 };
@@ -41,7 +40,7 @@ use self::{
 use super::{Failure, Outcome, ResultExt, is_set, output::print_error};
 use crate::{
     net::{
-        connect_to_host, reason,
+        AnyStream, connect_to_host, reason,
         tls::{IdentityFiles, explain},
     },
     task::spawn,
@@ -421,18 +420,19 @@ impl Client {
     async fn connect(&self) -> Result<SendRequest<Upload>, ClientError> {
         let failed = |error: io::Error| self.connect_error(&reason(&error));
         let connect = async {
-            match &self.endpoint {
+            let stream: AnyStream = match &self.endpoint {
                 Endpoint::Tcp(host, port) | Endpoint::Tls(host, port) => {
                     let connected = connect_to_host(without_brackets(host), *port).await;
                     let stream = connected.map_err(failed)?;
                     let _ignored = stream.set_nodelay(true);
                     match &self.tls {
-                        Some(tls) => start_http1(self.start_tls(tls, stream).await?).await,
-                        None => start_http1(stream).await,
+                        Some(tls) => Box::new(self.start_tls(tls, stream).await?),
+                        None => Box::new(stream),
                     }
                 }
-                Endpoint::Unix(path) => start_http1(UnixStream::connect(path).await.map_err(failed)?).await,
-            }
+                Endpoint::Unix(path) => Box::new(UnixStream::connect(path).await.map_err(failed)?),
+            };
+            start_http1(stream).await
         };
         timeout(CONNECT_DEADLINE, connect).await.unwrap_or_else(|_| Err(self.connect_error("timed out")))
     }
@@ -504,10 +504,7 @@ fn without_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-async fn start_http1<S>(stream: S) -> Result<SendRequest<Upload>, ClientError>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+async fn start_http1(stream: AnyStream) -> Result<SendRequest<Upload>, ClientError> {
     let (sender, connection) =
         handshake(TokioIo::new(stream)).await.map_err(|error| ClientError::Failed(error_cause(&error)))?;
     // The task ends when the sender is dropped.
