@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::{
     bind_name::fill_bind_name,
     claims::LoginClaims,
-    jwt::{JwtConfig, LoginKeys},
+    jwt::{JwtConfig, cache::LoginKeys},
 };
 use crate::{
     acl::is_identity_name,

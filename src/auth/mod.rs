@@ -11,6 +11,6 @@ pub use bind_name::fill_bind_name;
 pub use claims::LoginClaims;
 #[cfg(any(test, fuzzing))]
 pub use jwt::fuzz;
-pub use jwt::{JwtConfig, LoginKeys, keys as fetch_keys};
+pub use jwt::{JwtConfig, cache::LoginKeys, fetch::keys as fetch_keys};
 pub use login::{Login, LoginError, check_logins};
 pub use rights::Rights;

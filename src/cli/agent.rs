@@ -17,7 +17,12 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::{Failure, Outcome, log, notify, output::report, watches::Watches};
+use super::{
+    failure::{Failure, Outcome},
+    log, notify,
+    output::report,
+    watches::Watches,
+};
 use crate::{
     agent::{Activation, Agent, Configured, DataDir, Reloadable, Resources},
     cluster::{COMPATIBLE_VERSION, Identity},

@@ -6,10 +6,10 @@ use clap::Args;
 use serde::Deserialize;
 
 use super::{
-    Outcome, Pair, ResultExt,
     client::{Client, ClientError, Request, Response},
+    failure::{Outcome, ResultExt},
+    flags::{Pair, parse_pair},
     output::{OutputFormat, print, print_error, print_json, table, wide_table},
-    parse_pair,
 };
 
 #[derive(Args)]

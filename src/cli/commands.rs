@@ -3,18 +3,19 @@
 use clap::Subcommand;
 
 use super::{
-    Outcome,
     acl::{self, login},
     agent, catalog,
     client::{WithAgent, WithServers},
-    dns, event, events, explain, help, import, info, keygen, keyring,
+    dns, event, events, explain,
+    failure::Outcome,
+    help, import, info, keygen, keyring,
     kv::{self, transfer},
     lock, maint, members, monitor,
     operator::{autopilot, confirm_failed, raft, recover, usage},
     output::OutputFormat,
     reload, rtt, services, snapshot, status, tls, validate, version, watch,
 };
-use crate::config::Flags;
+use crate::config::{self, Flags};
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -255,6 +256,15 @@ pub enum TlsCert {
     Renew(tls::RenewCertificate),
 }
 
+/// Returns the declaration of all commands.
+pub fn command_line() -> clap::Command {
+    let mut command_line = Command::augment_subcommands(
+        config::command("lictor").bin_name("lictor").about(env!("CARGO_PKG_DESCRIPTION")),
+    );
+    command_line.build();
+    command_line
+}
+
 impl Command {
     pub fn run(self) -> Outcome {
         match self {
@@ -263,7 +273,7 @@ impl Command {
             Command::Catalog(Catalog::Datacenters(command)) => command.run(catalog::datacenters),
             Command::Catalog(Catalog::Nodes(command)) => command.run(catalog::nodes),
             Command::Catalog(Catalog::Services(command)) => command.run(catalog::services),
-            Command::Completions(arguments) => help::completions(arguments),
+            Command::Completions(arguments) => help::completions(arguments, command_line()),
             Command::Dns(Dns::Install(command)) => command.run(dns::install),
             Command::Event(command) => command.run(event::event),
             Command::Events(command) => command.run(events::events),
@@ -284,7 +294,7 @@ impl Command {
             Command::Login(command) => command.run(login::login),
             Command::Logout(command) => command.run(login::logout),
             Command::Maint(command) => command.run(maint::maint),
-            Command::Man(arguments) => help::man_pages(arguments),
+            Command::Man(arguments) => help::man_pages(arguments, command_line()),
             Command::Members(command) => command.run(members::members),
             Command::Monitor(command) => command.run(monitor::monitor),
             Command::Operator(Operator::Autopilot(Autopilot::GetConfig(command))) => {

@@ -6,9 +6,9 @@ use regex::Regex;
 use serde_json::Value;
 
 use super::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
-    is_set,
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
     output::{print, value_text},
 };
 

@@ -6,9 +6,9 @@ use clap::Args;
 use serde_json::Value;
 
 use super::{
-    Outcome, ResultExt,
     child::Interrupt,
     client::{Client, ClientError, Request},
+    failure::{Outcome, ResultExt},
     output::{print, print_error, without_control_characters},
 };
 

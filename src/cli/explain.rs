@@ -3,8 +3,8 @@
 use clap::Args;
 
 use super::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, table, without_control_characters},
 };
 use crate::dns::{ExplainedInstance, Explanation, ResponseRecord};

@@ -9,7 +9,7 @@ use clap_mangen::Man;
 use regex::Regex;
 
 use super::{
-    Failure, Outcome, ResultExt, command_line,
+    failure::{Failure, Outcome, ResultExt},
     output::{print, table},
 };
 use crate::config::is_switch;
@@ -73,7 +73,7 @@ fn with_single_dashes(text: &str) -> String {
     DASHES.replace_all(text, "-$1").into_owned()
 }
 
-pub fn completions(arguments: Completions) -> Outcome {
+pub fn completions(arguments: Completions, command_line: Command) -> Outcome {
     let shell = match arguments.shell.as_deref() {
         Some("bash") => Shell::Bash,
         Some("zsh") => Shell::Zsh,
@@ -81,7 +81,7 @@ pub fn completions(arguments: Completions) -> Outcome {
         _ => return Err(Failure::usage("Expected a shell: bash, zsh or fish")),
     };
     let mut script = Vec::new();
-    let written = shell.try_generate(&with_plain_switches(command_line()), &mut script);
+    let written = shell.try_generate(&with_plain_switches(command_line), &mut script);
     written.context("Error generating completions")?;
     let script = String::from_utf8_lossy(&script);
     let script = match shell {
@@ -95,11 +95,11 @@ pub fn completions(arguments: Completions) -> Outcome {
 }
 
 /// Writes a man page for each command.
-pub fn man_pages(arguments: ManPages) -> Outcome {
+pub fn man_pages(arguments: ManPages, command_line: Command) -> Outcome {
     let Some(directory) = arguments.directory else {
         return Err(Failure::usage("Missing DIRECTORY argument"));
     };
-    let root = with_plain_switches(command_line());
+    let root = with_plain_switches(command_line);
     for command in [vec![&root], all_commands(&root)].concat() {
         let page = Man::new(command.clone()).source(concat!("lictor ", env!("CARGO_PKG_VERSION"))).manual("");
         let (file, mut text) = (directory.join(page.get_filename()), Vec::new());

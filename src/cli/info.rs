@@ -1,8 +1,8 @@
 //! `lictor info`: prints the statistics of an agent.
 
 use super::{
-    Outcome, ResultExt,
     client::Client,
+    failure::{Outcome, ResultExt},
     output::{OutputFormat, print, print_json, value_text},
 };
 

@@ -3,7 +3,10 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ring::rand::{SecureRandom, SystemRandom};
 
-use super::{Failure, Outcome, output::print};
+use super::{
+    failure::{Failure, Outcome},
+    output::print,
+};
 
 const KEY_BYTES: usize = 32;
 

@@ -7,9 +7,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
-    is_set,
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
     output::{print, print_error},
 };
 

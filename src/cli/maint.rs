@@ -7,8 +7,8 @@ use clap::Args;
 use serde::Deserialize;
 
 use super::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
     output::{print, value_text},
 };
 

@@ -8,9 +8,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
-    is_set,
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
     output::{OutputFormat, print, print_error, print_json, table},
 };
 

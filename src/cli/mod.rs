@@ -14,6 +14,8 @@ mod dns;
 mod event;
 mod events;
 mod explain;
+mod failure;
+mod flags;
 mod help;
 mod import;
 mod info;
@@ -40,29 +42,19 @@ mod version;
 mod watch;
 mod watches;
 
-use std::{fmt::Display, process::ExitCode, time::Duration};
+use std::process::ExitCode;
 
-use clap::{Arg, FromArgMatches, Subcommand};
+use clap::{Arg, FromArgMatches};
 
 use self::{
-    commands::Command,
+    commands::{Command, command_line},
+    failure::{Failure, Outcome, ResultExt},
     output::{print, print_error},
 };
 use crate::{
-    check,
     config::{self, FlagError},
     suggest::nearest,
 };
-
-/// Result of a command: exit code 0, or another exit code and the text for standard error.
-type Outcome = Result<(), Failure>;
-
-struct Failure {
-    code: u8,
-    text: String,
-    /// Whether to print the help of the command after the text.
-    with_help: bool,
-}
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
@@ -76,15 +68,6 @@ pub fn main() -> ExitCode {
             ExitCode::from(code)
         }
     }
-}
-
-/// Returns the declaration of all commands.
-fn command_line() -> clap::Command {
-    let mut command_line = Command::augment_subcommands(
-        config::command("lictor").bin_name("lictor").about(env!("CARGO_PKG_DESCRIPTION")),
-    );
-    command_line.build();
-    command_line
 }
 
 fn run(arguments: &[String]) -> Outcome {
@@ -165,60 +148,16 @@ fn only_command_named(word: &str, root: &clap::Command, group: &clap::Command) -
     found.next().filter(|_| found.next().is_none()).map(help::full_name)
 }
 
-/// Returns whether a flag has a value that is not empty. Empty values count as missing, as in Consul.
-fn is_set(value: &impl AsRef<str>) -> bool {
-    !value.as_ref().is_empty()
-}
-
-/// Key and value of a flag such as `-node-meta`.
-type Pair = (String, String);
-
-fn parse_pair(text: &str) -> Result<Pair, &'static str> {
-    let pair = text.split_once('=').ok_or("parse error: expected key=value")?;
-    Ok((pair.0.into(), pair.1.into()))
-}
-
-fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    let nanos = check::parse_duration(text).ok().and_then(|duration| u64::try_from(duration.nanos).ok());
-    nanos.map(Duration::from_nanos).ok_or("parse error: expected a duration such as 1m30s, not negative")
-}
-
-/// Adds the failed action to an error.
-trait ResultExt<T> {
-    fn context(self, what: &str) -> Result<T, Failure>;
-}
-
-impl<T, E: Display> ResultExt<T> for Result<T, E> {
-    fn context(self, what: &str) -> Result<T, Failure> {
-        self.map_err(|error| Failure::new(format!("{what}: {error}")))
-    }
-}
-
-impl Failure {
-    fn new(text: impl Into<String>) -> Self {
-        Failure { text: text.into(), ..Failure::silent(1) }
-    }
-
-    /// Returns the failure of a command that was called with the wrong arguments.
-    fn usage(text: &str) -> Self {
-        Failure { with_help: true, ..Failure::new(text) }
-    }
-
-    /// Sets the exit code of commands that could not find out what they report.
-    fn unknown(self) -> Self {
-        Failure { code: 2, ..self }
-    }
-
-    fn silent(code: u8) -> Self {
-        Failure { code, text: String::new(), with_help: false }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use clap::Args;
 
-    use super::*;
+    use super::{
+        flags::{Pair, parse_duration, parse_pair},
+        *,
+    };
 
     #[test]
     fn unknown_commands_suggest_only_what_was_probably_meant() {

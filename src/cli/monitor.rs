@@ -3,9 +3,9 @@
 use clap::Args;
 
 use super::{
-    Failure, Outcome, ResultExt,
     child::Interrupt,
     client::{Client, Request, Stream},
+    failure::{Failure, Outcome, ResultExt},
     output::print_bytes,
 };
 

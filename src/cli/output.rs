@@ -8,7 +8,7 @@ use std::{
 use clap::Args;
 use serde_json::Value;
 
-use super::{Failure, Outcome};
+use super::failure::{Failure, Outcome};
 
 /// The flag of commands that can print JSON.
 #[derive(Args)]
@@ -190,6 +190,11 @@ impl Drop for Progress {
             self.write(format_args!("\r\x1b[K"));
         }
     }
+}
+
+/// Formats a number of things: `1 node`, `2 nodes`.
+pub fn count(number: usize, thing: &str) -> String {
+    format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::{
-    Outcome, ResultExt,
     client::{Client, Request},
+    failure::{Outcome, ResultExt},
     output::{print, print_error},
 };
 

@@ -4,8 +4,8 @@ use clap::Args;
 use serde::Deserialize;
 
 use super::{
-    Failure, Outcome, ResultExt,
     client::{Client, ClientError, Request},
+    failure::{Failure, Outcome, ResultExt},
     output::{print, value_text},
 };
 

@@ -5,11 +5,10 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 
 use super::{
-    Failure, Outcome, Pair, ResultExt,
     client::{Client, Request},
-    is_set,
+    failure::{Failure, Outcome, ResultExt},
+    flags::{Pair, is_set, parse_pair},
     output::{print, print_error},
-    parse_pair,
 };
 use crate::{
     check::{CheckSpec, ServiceDefinition},

@@ -13,9 +13,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
-    is_set,
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
     output::{OutputFormat, Progress, print, print_json, wide_table},
 };
 use crate::{

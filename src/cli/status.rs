@@ -6,8 +6,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, table, without_control_characters},
     problems::{self, Problem},
 };

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::{
-    Failure, Outcome,
+    failure::{Failure, Outcome},
     output::{print, print_error},
 };
 use crate::{

@@ -1,7 +1,7 @@
 //! `lictor version`: prints the version of lictor and the compatible version of Consul.
 
 use super::{
-    Outcome,
+    failure::Outcome,
     output::{OutputFormat, print},
 };
 

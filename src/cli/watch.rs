@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
-    Failure, Outcome, ResultExt,
     child::{Child, Input, Interrupt},
     client::{Client, ClientError, Request, next_index},
-    is_set, kv,
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
+    kv,
     output::{print, print_error, reformat},
 };
 use crate::config::{WatchParameters, WatchTarget, parse_bool};

@@ -28,13 +28,13 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("http", &["syntax", "acl", "filter", "auth", "watch", "catalog", "telemetry", "net", "check", "rpc", "dns", "cluster", "local"]),
     ("agent", &["acl", "catalog", "telemetry", "net", "check", "raft", "rpc", "gossip", "dns", "cluster", "local", "http"]),
     ("config", &["syntax", "acl", "catalog", "telemetry", "net", "check", "rpc", "gossip", "dns", "cluster", "local", "http", "agent"]),
-    ("cli", &["catalog", "telemetry", "net", "check", "raft", "dns", "cluster", "local", "http", "agent", "config"]),
+    ("cli", &["pki", "catalog", "telemetry", "net", "check", "raft", "dns", "cluster", "local", "http", "agent", "config"]),
     ("journal.rs", &["atomic_file"]),
     ("atomic_file.rs", &[]),
     ("file_watch.rs", &[]),
     ("msgpack", &[]),
     ("pattern.rs", &[]),
-    ("pki.rs", &["net"]),
+    ("pki", &["net"]),
     ("suggest.rs", &[]),
     ("task.rs", &[]),
     ("threads.rs", &[]),
@@ -238,7 +238,8 @@ fn unsafe_code_is_forbidden() {
 /// Without cycles, a file can be understood without the files that use it.
 #[test]
 fn files_have_no_import_cycles() {
-    for module in ["agent", "cluster", "dns", "local"] {
+    for module in ["agent", "auth", "cli", "cluster", "dns", "filter", "http", "local", "pki", "rpc", "watch"]
+    {
         let files =
             sources(&format!("src/{module}")).into_iter().map(|(file, text)| (module_of(&file), text));
         let files: BTreeMap<String, String> = files.collect();

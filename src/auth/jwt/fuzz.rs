@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use serde_json::Value;
 
 use super::{JwtConfig, KeySource, NANOS, keys};
-use crate::auth::fill_bind_name;
+use crate::auth::bind_name::fill_bind_name;
 
 /// An auth method in the first paragraph, and the only JWT that its key has signed in the second.
 const SEEDS: &str = include_str!("../../../tests/fuzz/seeds/jwt.txt");

@@ -3,8 +3,8 @@
 //! The module `keys` verifies signatures, `fetch` reads the keys of an identity provider, and `cache` keeps them. This
 //! file does no I/O.
 
-mod cache;
-mod fetch;
+pub mod cache;
+pub mod fetch;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod keys;
@@ -16,9 +16,6 @@ use crate::syntax::{
     DurationText,
     decode::{self, Malformed, Pairs, from_body},
 };
-
-pub use cache::LoginKeys;
-pub use fetch::keys;
 
 /// The settings of an auth method, from its `Config` object.
 #[derive(Clone, Debug, PartialEq, Eq)]

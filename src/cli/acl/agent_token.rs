@@ -5,8 +5,8 @@ use serde_json::json;
 
 use super::lookup::read_secret;
 use crate::cli::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
     output::print,
 };
 

@@ -13,9 +13,9 @@ use super::{
 use crate::{
     check::format_duration,
     cli::{
-        Failure, Outcome, ResultExt,
         client::{Client, ClientError, Request, Response},
-        is_set, parse_duration,
+        failure::{Failure, Outcome, ResultExt},
+        flags::{is_set, parse_duration},
     },
 };
 

@@ -8,8 +8,8 @@ use super::{
     lookup::read_secret,
 };
 use crate::cli::{
-    Outcome, ResultExt,
     client::{Client, Request},
+    failure::{Outcome, ResultExt},
 };
 
 #[derive(Args)]

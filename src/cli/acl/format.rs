@@ -5,8 +5,8 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::cli::{
-    Outcome, ResultExt,
     client::Response,
+    failure::{Outcome, ResultExt},
     output::{OutputFormat, print, print_json, reformat, value_text},
 };
 

@@ -9,9 +9,9 @@ use super::lookup::read_secret;
 use crate::{
     atomic_file::create_private,
     cli::{
-        Failure, Outcome, Pair, ResultExt,
         client::{Client, Request},
-        is_set, parse_pair,
+        failure::{Failure, Outcome, ResultExt},
+        flags::{Pair, is_set, parse_pair},
     },
     net::reason,
 };

@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::format::{Format, Kind};
 use crate::{
     cli::{
-        Failure, ResultExt,
         client::{Client, ClientError, Request},
-        is_set,
+        failure::{Failure, ResultExt},
+        flags::is_set,
     },
     net::reason,
 };

@@ -21,7 +21,7 @@ use self::{
     format::{Format, Kind},
     lookup::{Read, Selected},
 };
-use super::{Outcome, client::WithServers};
+use super::{client::WithServers, failure::Outcome};
 
 #[derive(Subcommand)]
 pub enum Acl {

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::format::{Format, Kind};
 use crate::cli::{
-    Outcome, ResultExt,
     client::{Client, Request},
+    failure::{Outcome, ResultExt},
     output::print,
 };
 

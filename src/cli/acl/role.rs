@@ -10,9 +10,9 @@ use super::{
     requests,
 };
 use crate::cli::{
-    Failure, Outcome, ResultExt,
     client::{Client, ClientError, Request},
-    is_set,
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
 };
 
 #[derive(Args)]

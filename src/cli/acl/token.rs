@@ -14,11 +14,10 @@ use super::{
 use crate::{
     check::format_duration,
     cli::{
-        Failure, Outcome, ResultExt,
         client::{Client, Request},
-        is_set,
+        failure::{Failure, Outcome, ResultExt},
+        flags::{is_set, parse_duration},
         output::print_error,
-        parse_duration,
     },
 };
 

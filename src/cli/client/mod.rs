@@ -34,10 +34,14 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use self::{
     endpoint::{Endpoint, boolean, parse_address, token},
-    request::{Upload, escape},
+    request::{DEADLINE, Upload, escape},
     tls::TlsClient,
 };
-use super::{Failure, Outcome, ResultExt, is_set, output::print_error};
+use super::{
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
+    output::print_error,
+};
 use crate::{
     net::{
         AnyStream, connect_to_host, reason,
@@ -102,8 +106,6 @@ struct ServerFlags {
     partition: Option<String>,
 }
 
-/// Timeout of a request that does not set its own.
-const DEADLINE: Duration = Duration::from_secs(60);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 pub struct Client {
     endpoint: Endpoint,

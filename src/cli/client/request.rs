@@ -15,9 +15,10 @@ use hyper::{
 };
 use url::form_urlencoded;
 
-use super::DEADLINE;
 use crate::cli::output::Progress;
 
+/// Timeout of a request that does not set its own.
+pub const DEADLINE: Duration = Duration::from_secs(60);
 /// Time for the response after the maximum wait of a blocking query. Servers add up to 1/16 to that wait.
 const WAIT_MARGIN: Duration = Duration::from_secs(20);
 

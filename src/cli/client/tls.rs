@@ -10,7 +10,7 @@ use rustls::{
 
 use super::endpoint::boolean;
 use crate::{
-    cli::is_set,
+    cli::flags::is_set,
     net::tls::{AuthorityFiles, IdentityFiles, TrustedServers, client_config, provider},
 };
 

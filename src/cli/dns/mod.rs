@@ -16,8 +16,8 @@ use std::{
 use clap::Args;
 
 use super::{
-    Failure, Outcome,
     client::Client,
+    failure::{Failure, Outcome},
     output::{print_error, report},
 };
 use plan::{Change, State};

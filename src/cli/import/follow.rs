@@ -15,10 +15,12 @@ use tokio::time::sleep;
 
 use super::{
     plan::{Catalog, SERVERS},
-    progress::count,
     rows::{Instance, Node},
 };
-use crate::cli::client::{Client, ClientError, Request, Response};
+use crate::cli::{
+    client::{Client, ClientError, Request, Response},
+    output::count,
+};
 
 /// Follows the catalog of one agent.
 pub struct Follower<'a> {

@@ -17,15 +17,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::{
     follow::Follower,
     plan::{KeptCounts, MissingPolicy, compare, remove_copies},
-    progress::{Progress, count},
+    progress::Progress,
     write::write,
 };
 use super::{
-    Failure, Outcome, ResultExt,
     child::Interrupt,
     client::{Client, ClientError, Request, TlsFlags, TokenSource},
-    is_set,
-    output::{print, print_error},
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
+    output::{count, print, print_error},
 };
 
 #[derive(Args)]

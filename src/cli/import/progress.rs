@@ -8,9 +8,9 @@ use super::{
     write::WriteResult,
 };
 use crate::cli::{
-    Failure, Outcome,
     client::ClientError,
-    output::{print_error, report},
+    failure::{Failure, Outcome},
+    output::{count, print_error, report},
 };
 
 pub struct Progress {
@@ -149,9 +149,4 @@ impl Progress {
             self.address
         ));
     }
-}
-
-/// Formats a number of things: `1 node`, `2 nodes`.
-pub fn count(number: usize, thing: &str) -> String {
-    format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
 }

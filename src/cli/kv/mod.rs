@@ -12,9 +12,9 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Failure, Outcome, ResultExt,
     client::{Client, ClientError, Request},
-    is_set,
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
     output::{print, print_bytes},
 };
 use crate::net::reason;

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Entry, QUERY_ERROR, path, read, read_data, without_colon};
 use crate::cli::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
-    is_set,
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
     output::{Progress, print, reformat},
 };
 

@@ -6,6 +6,7 @@
 
 mod lease;
 mod mutex;
+mod protocol;
 mod semaphore;
 mod session;
 
@@ -14,14 +15,19 @@ use std::{future::Future, pin::pin, time::Duration};
 use clap::Args;
 use tokio::time::{Instant, timeout};
 
-use self::{lease::Lease, mutex::Mutex, semaphore::Semaphore, session::Session};
+use self::{
+    lease::Lease,
+    mutex::Mutex,
+    protocol::{Protocol, Refusal},
+    semaphore::Semaphore,
+    session::Session,
+};
 use super::{
-    Failure, Outcome, ResultExt,
     child::{Child, Input, Interrupt},
-    client::{Client, ClientError, Request},
-    kv::{self, Entry},
+    client::Client,
+    failure::{Failure, Outcome, ResultExt},
+    flags::parse_duration,
     output::{print, print_error},
-    parse_duration,
 };
 
 #[derive(Args)]
@@ -57,39 +63,8 @@ pub struct Lock {
     program: Vec<String>,
 }
 
-/// Maximum time of a blocking query.
-const WAIT: Duration = Duration::from_secs(15);
-/// Time until the next attempt. After the session of a holder was lost, servers reject new ones for a while.
-const PAUSE: Duration = Duration::from_secs(5);
 /// Maximum time to release the lock. After that, the lock ends when its session expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Reason why the lock cannot be acquired.
-#[derive(Debug, thiserror::Error)]
-enum Refusal {
-    #[error("{0}")]
-    Client(#[from] ClientError),
-    /// The key exists for another purpose, or the lock cannot be used.
-    #[error("{0}")]
-    Unusable(String),
-}
-
-/// How sessions share the lock.
-trait Protocol {
-    /// Returns the key that clients of the lock agree on.
-    fn key(&self) -> &str;
-
-    /// Waits until the session holds the lock. Returns when the request was sent that confirmed this.
-    async fn acquire(&self, client: &Client, session: &str) -> Result<Instant, Refusal>;
-
-    /// Returns whether the session holds the lock, and the index. Waits a short time for a change after `index`.
-    async fn is_held(&self, client: &Client, session: &str, index: u64) -> Result<(bool, u64), ClientError>;
-
-    async fn release(&self, client: &Client, session: &str) -> Result<(), ClientError>;
-
-    /// Deletes the key unless another client uses it. Returns whether it is gone.
-    async fn clean_up(&self, client: &Client) -> Result<bool, Refusal>;
-}
 
 pub async fn lock(client: Client, arguments: Lock) -> Outcome {
     let Some(prefix) = arguments.prefix.as_deref().filter(|_| !arguments.program.is_empty()) else {
@@ -196,17 +171,6 @@ async fn hold(
             Err(Failure::silent(code))
         }
     }
-}
-
-/// Reads keys, and waits until they are newer than `index`. The read is consistent, because a stale one could
-/// show an old holder.
-async fn read(
-    client: &Client,
-    request: Request,
-    index: u64,
-    wait: Duration,
-) -> Result<(Vec<Entry>, u64), ClientError> {
-    kv::read(client, request.with("consistent", "").newer_than(index, wait)).await
 }
 
 impl Lock {

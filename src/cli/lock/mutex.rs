@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{PAUSE, Protocol, Refusal, WAIT, lease::CONFIRM_WAIT, read};
+use super::{
+    lease::CONFIRM_WAIT,
+    protocol::{PAUSE, Protocol, Refusal, WAIT, read},
+};
 use crate::cli::{
     client::{Client, ClientError, Request},
     kv::{Entry, path},

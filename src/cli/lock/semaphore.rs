@@ -11,7 +11,10 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{PAUSE, Protocol, Refusal, WAIT, lease::CONFIRM_WAIT, read};
+use super::{
+    lease::CONFIRM_WAIT,
+    protocol::{PAUSE, Protocol, Refusal, WAIT, read},
+};
 use crate::cli::{
     client::{Client, ClientError, Request},
     kv::{Entry, path},

@@ -9,10 +9,10 @@ use serde_json::Value;
 use crate::{
     check::format_duration,
     cli::{
-        Failure, Outcome, ResultExt,
         client::{Client, Request},
+        failure::{Failure, Outcome, ResultExt},
+        flags::parse_duration,
         output::{OutputFormat, print, print_json, value_text},
-        parse_duration,
     },
 };
 

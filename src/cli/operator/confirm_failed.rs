@@ -5,8 +5,8 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::cli::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
     output::print,
 };
 

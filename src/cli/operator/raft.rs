@@ -4,9 +4,9 @@ use clap::Args;
 use serde::Deserialize;
 
 use crate::cli::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
-    is_set,
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
     output::{OutputFormat, print, print_json, table},
 };
 

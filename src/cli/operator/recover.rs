@@ -10,7 +10,10 @@ use clap::Args;
 use crate::{
     agent::DataDir,
     catalog::{Catalog, Table},
-    cli::{Failure, Outcome, output::print},
+    cli::{
+        failure::{Failure, Outcome},
+        output::print,
+    },
     local::node_id,
     raft::{Peer, Recovery},
 };

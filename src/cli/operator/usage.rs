@@ -6,8 +6,8 @@ use clap::Args;
 use serde::Deserialize;
 
 use crate::cli::{
-    Failure, Outcome, ResultExt,
     client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, wide_table},
 };
 

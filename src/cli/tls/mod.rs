@@ -12,7 +12,11 @@ use clap::Args;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::pki_types::UnixTime;
 
-use super::{Failure, Outcome, ResultExt, is_set, output::print};
+use super::{
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
+    output::print,
+};
 use crate::{
     net::reason,
     pki::{Authority, AuthorityRequest, CertificateRequest, Issued, create_authority},

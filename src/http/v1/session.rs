@@ -164,7 +164,7 @@ async fn list(call: Call) -> Outcome {
 async fn answer(
     call: &Call,
     scope: Scope,
-    select: impl for<'a> Fn(&'a Catalog) -> Vec<&'a std::sync::Arc<Session>>,
+    select: impl for<'a> Fn(&'a Catalog) -> Vec<&'a std::sync::Arc<Session>> + Sync,
 ) -> Outcome {
     call.read_plain(scope, |view| {
         let mut sessions = select(view.unfiltered());

@@ -3,15 +3,22 @@
 use ring::digest::{SHA256, digest};
 use uuid::Uuid;
 
-use super::{encode, request::Request};
+use super::encode::{self, Secrets};
 use crate::{
-    acl::{node_identity_rules, service_identity_rules},
+    acl::{DefaultPolicy, node_identity_rules, service_identity_rules},
     catalog::{Catalog, Links, Policy, Role, Text, Token},
+    cluster::DownPolicy,
     http::reply::Reply,
 };
 
-/// Returns the response to a request for an expanded token.
-pub fn reply(catalog: &Catalog, token: &Token, request: &Request) -> Reply {
+/// Returns the response to a request for an expanded token. It contains the name and the settings of the agent.
+pub fn reply(
+    catalog: &Catalog,
+    token: &Token,
+    secrets: Secrets,
+    agent: &str,
+    (default_policy, down_policy): (DefaultPolicy, DownPolicy),
+) -> Reply {
     let roles: Vec<&Role> =
         token.roles.iter().filter_map(|id| catalog.role(*id)).map(AsRef::as_ref).collect();
     let links: Vec<&Links> = [&token.links].into_iter().chain(roles.iter().map(|role| &role.links)).collect();
@@ -25,16 +32,16 @@ pub fn reply(catalog: &Catalog, token: &Token, request: &Request) -> Reply {
     }
     Reply::json(|json| {
         json.object(|json| {
-            encode::token_fields(json, catalog, token, request.secrets);
+            encode::token_fields(json, catalog, token, secrets);
             json.key("ExpandedPolicies")
                 .list(|json| policies.iter().for_each(|policy| encode::policy(json, policy)));
             json.key("ExpandedRoles")
                 .list(|json| roles.iter().for_each(|role| encode::role(json, catalog, role)));
             json.key("NamespaceDefaultPolicyIDs").null();
             json.key("NamespaceDefaultRoleIDs").null();
-            json.key("AgentACLDefaultPolicy").text(request.default_policy.as_str());
-            json.key("AgentACLDownPolicy").text(request.down_policy.as_str());
-            json.key("ResolvedByAgent").text(request.agent);
+            json.key("AgentACLDefaultPolicy").text(default_policy.as_str());
+            json.key("AgentACLDownPolicy").text(down_policy.as_str());
+            json.key("ResolvedByAgent").text(agent);
         });
     })
 }

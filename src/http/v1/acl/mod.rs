@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use self::{
     encode::Secrets,
-    request::{Chosen, Kind, Request, Target, refused},
+    request::{Chosen, Kind, Request, Target, deleted, refused},
 };
 use crate::{
     acl::{Operation, Resource, Right},
@@ -234,14 +234,6 @@ async fn read(
 async fn write(call: &Call, write: AclWrite) -> Result<Answer, HttpError> {
     authorization(call)?;
     Ok(call.propose(Command::Acl(write)).await?.map_err(refused)?.answer)
-}
-
-/// Returns the response after a deletion. `kind` is the kind of object.
-fn deleted(answer: Answer, kind: &str) -> Outcome {
-    match answer {
-        Answer::NotDone => Err(HttpError::missing(format!("Cannot find {kind} to delete"))),
-        _ => Ok(Reply::flag(true)),
-    }
 }
 
 /// Returns the token of the request. This needs no right.

@@ -4,7 +4,6 @@ use hyper::{Method, StatusCode};
 use uuid::Uuid;
 
 use super::{
-    deleted,
     encode::{self, Secrets},
     expanded,
 };
@@ -18,7 +17,7 @@ use crate::{
     cluster::DownPolicy,
     http::{
         query::{Query, decode},
-        reply::{HttpError, Reply},
+        reply::{HttpError, Outcome, Reply},
     },
     syntax::{
         DurationText,
@@ -166,7 +165,8 @@ impl Request<'_> {
                 let id = self.id(self.rest)?;
                 if kind == Kind::Token && self.query.has("expanded") {
                     let token = catalog.token(id).ok_or_else(|| missing(kind))?;
-                    return Ok(expanded::reply(catalog, token, self));
+                    let policies = (self.default_policy, self.down_policy);
+                    return Ok(expanded::reply(catalog, token, self.secrets, self.agent, policies));
                 }
                 object(catalog, kind, id, self.secrets).ok_or_else(|| missing(kind))
             }
@@ -351,6 +351,14 @@ pub fn refused(refusal: Refusal) -> HttpError {
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
     HttpError::new(status, refusal.to_string())
+}
+
+/// Returns the response after a deletion. `kind` is the kind of object.
+pub fn deleted(answer: Answer, kind: &str) -> Outcome {
+    match answer {
+        Answer::NotDone => Err(HttpError::missing(format!("Cannot find {kind} to delete"))),
+        _ => Ok(Reply::flag(true)),
+    }
 }
 
 fn missing(kind: Kind) -> HttpError {

@@ -1,0 +1,23 @@
+//! Values of flags that several commands have.
+
+use std::time::Duration;
+
+use crate::check;
+
+/// Returns whether a flag has a value that is not empty. Empty values count as missing, as in Consul.
+pub fn is_set(value: &impl AsRef<str>) -> bool {
+    !value.as_ref().is_empty()
+}
+
+/// Key and value of a flag such as `-node-meta`.
+pub type Pair = (String, String);
+
+pub fn parse_pair(text: &str) -> Result<Pair, &'static str> {
+    let pair = text.split_once('=').ok_or("parse error: expected key=value")?;
+    Ok((pair.0.into(), pair.1.into()))
+}
+
+pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    let nanos = check::parse_duration(text).ok().and_then(|duration| u64::try_from(duration.nanos).ok());
+    nanos.map(Duration::from_nanos).ok_or("parse error: expected a duration such as 1m30s, not negative")
+}
