@@ -42,6 +42,9 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("main.rs", &["cli"]),
 ];
 
+/// Modules without dependencies that every module may use.
+const SHARED: &[&str] = &["msgpack"];
+
 #[test]
 fn modules_use_only_their_allowed_dependencies() {
     let mut errors = Vec::new();
@@ -55,7 +58,7 @@ fn modules_use_only_their_allowed_dependencies() {
         let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
         let code = join_imports(code);
         for used in code.iter().flat_map(|line| used_modules(line)) {
-            if used != module && !allowed.contains(&&*used) {
+            if used != module && !allowed.contains(&&*used) && !SHARED.contains(&&*used) {
                 errors.push(format!("{}: {module} must not use {used}", file.display()));
             }
         }
@@ -264,7 +267,11 @@ fn files_have_no_import_cycles() {
 #[test]
 fn modules_do_not_reexport_items_of_other_modules() {
     /// Items that have moved since the release, and keep their released path.
-    const RELEASED: &[(&str, &str)] = &[("src/http/mod.rs", "pub use crate::filter::pattern;")];
+    const RELEASED: &[(&str, &str)] = &[
+        ("src/check/mod.rs", "pub use crate::syntax::{DurationText, format_duration, parse_duration};"),
+        ("src/http/mod.rs", "pub use crate::filter::pattern;"),
+        ("src/raft/mod.rs", "pub use crate::msgpack::bytes_of;"),
+    ];
     let mut reexports = Vec::new();
     for (file, text) in sources("src") {
         let own = module_of(&file);
@@ -289,15 +296,22 @@ fn module_of(file: &Path) -> String {
 /// Returns the files that the `use` declarations of a file refer to. Declarations in inline modules are ignored.
 fn imported_files(module: &str, text: &str, files: &BTreeMap<String, String>) -> Vec<String> {
     let declarations = text.split(";\n").filter_map(|item| {
-        let start = item.lines().position(|line| line.starts_with("use ") || line.starts_with("pub use "))?;
+        let start = item.lines().position(|line| without_use(line).is_some())?;
         let lines: String = item.lines().skip(start).map(str::trim).collect();
-        Some(lines.trim_start_matches("pub ").trim_start_matches("use ").to_string())
+        without_use(&lines).map(String::from)
     });
     let paths = declarations.flat_map(|tree| paths_of(&tree));
     let mut imports: Vec<String> = paths.filter_map(|path| file_of(module, &path, files)).collect();
     imports.sort();
     imports.dedup();
     imports
+}
+
+/// Returns what follows `use` in a declaration of any visibility. `None` for other lines.
+fn without_use(line: &str) -> Option<&str> {
+    let (visibility, tree) = line.split_once("use ")?;
+    let is_restricted = visibility.starts_with("pub(") && visibility.ends_with(") ");
+    (is_restricted || ["", "pub "].contains(&visibility)).then_some(tree)
 }
 
 /// Returns the single paths of a `use` declaration: `a::b`, `a::c::d` and `a::c::e` for `a::{b, c::{d, e}}`.
@@ -337,6 +351,8 @@ fn imported_files_are_found() {
     let imports = imported_files("crate::dns::d", text, &files);
     assert_eq!(imports, ["crate::dns", "crate::dns::a", "crate::dns::b::c"]);
     assert_eq!(imported_files("crate::dns::b", "mod c;\n\nuse c::f;\n", &files), ["crate::dns::b::c"]);
+    let restricted = "pub(crate) use a::X;\npub(super) use b::Y;\n// Files use d::Z;\n";
+    assert_eq!(imported_files("crate::dns", restricted, &files), ["crate::dns::a", "crate::dns::b"]);
 }
 
 /// Returns the path and content of all Rust files in a directory.
