@@ -13,14 +13,15 @@ use crate::catalog::Catalog;
 /// them run, too.
 pub fn stored(input: &[u8]) -> bool {
     let head = format::head_bytes(&snapshot::Meta::default()).expect("a head can be encoded");
-    let files = [input.to_vec(), join_frames(&[input, &[]]), join_frames(&[&head, input, &[]])];
-    let envelope = is_stable(input, messages::decode::<Envelope>, messages::encode);
-    let response = is_stable(input, messages::decode::<Response>, messages::encode);
-    files.map(|file| check_snapshot(&file)).contains(&true)
-        | check_archive(input)
-        | check_entry(input)
-        | envelope
-        | response
+    let files = [input.to_vec(), join_frames(&[&head, input, &[]])];
+    let others = [
+        check_archive(input),
+        check_entry(input),
+        is_stable(input, format::head, format::head_bytes),
+        is_stable(input, messages::decode::<Envelope>, messages::encode),
+        is_stable(input, messages::decode::<Response>, messages::encode),
+    ];
+    files.map(|file| check_snapshot(&file)).contains(&true) || others.contains(&true)
 }
 
 /// Returns the contents of all frames of a valid snapshot, including the empty last one.

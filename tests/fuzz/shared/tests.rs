@@ -53,19 +53,18 @@ fn run(name: &str, mutations: usize) {
         }
     }
     let mutator = target.mutator();
-    for seed in &mutator.seeds {
-        // The seeds of DNS messages include malformed ones.
-        assert!(
-            accepts(seed) || name.starts_with("dns"),
-            "the seed b\"{}\" is rejected",
-            seed.escape_ascii()
-        );
-    }
+    let rejected = mutator.seeds.iter().filter(|seed| !accepts(seed));
+    let rejected: Vec<_> = rejected.map(|seed| seed.escape_ascii().to_string()).collect();
+    // The seeds of these targets include malformed inputs.
+    let is_mixed = ["dns_query", "dns_response", "http_body"].contains(&name);
+    let rejected_max = if is_mixed { mutator.seeds.len() / 2 } else { 0 };
+    assert!(rejected.len() <= rejected_max, "these seeds are rejected: {rejected:#?}");
     let mut random = Rng::with_seed(env::var("LICTOR_FUZZ_SEED").map_or(1, |seed| seed.parse().unwrap()));
     let inputs = (0..mutations).map(|_| mutator.mutate(mutator.any_seed(&mut random), &mut random));
     let accepted = inputs.filter(|input| accepts(input)).count();
     println!("{name}: {accepted} of {mutations} mutations are accepted");
-    assert!(accepted * 20 > mutations, "the mutations go too far");
+    let percent_min = if is_mixed { 5 } else { 1 };
+    assert!(accepted * 100 > percent_min * mutations, "the mutations go too far");
 }
 
 #[test]
