@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::format::{node_identity, service_identity};
+use super::identities::{node_identity, service_identity};
 use crate::cli::output::value_text;
 
 /// Returns the lines after the simple fields of a token.

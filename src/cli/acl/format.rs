@@ -4,6 +4,10 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
 use serde_json::Value;
 
+use super::{
+    expanded,
+    identities::{names, node_identity, service_identity},
+};
 use crate::cli::{
     client::Response,
     failure::{Outcome, ResultExt},
@@ -49,7 +53,7 @@ impl Format {
             return print_json(&response.body);
         }
         let token = response.read().context("Error reading the response")?;
-        let rows = [token_head(&token, self.meta), super::expanded::rows(&token)].concat();
+        let rows = [token_head(&token, self.meta), expanded::rows(&token)].concat();
         print(rows.join("\n") + "\n")
     }
 
@@ -162,16 +166,6 @@ fn link_rows(object: &Value) -> Vec<String> {
     rows
 }
 
-pub fn service_identity(identity: &Value) -> String {
-    let datacenters = names(&identity["Datacenters"]);
-    let datacenters = if datacenters.is_empty() { "all" } else { &datacenters };
-    format!("{} (Datacenters: {datacenters})", value_text(&identity["ServiceName"]))
-}
-
-pub fn node_identity(identity: &Value) -> String {
-    format!("{} (Datacenter: {})", value_text(&identity["NodeName"]), value_text(&identity["Datacenter"]))
-}
-
 fn texts(object: &Value, width: usize, keys: &[&str]) -> Vec<String> {
     let text = |value: &Value| if value.is_null() { String::new() } else { value_text(value) };
     keys.iter().map(|key| row(key, &text(&object[*key]), width)).collect()
@@ -188,8 +182,4 @@ fn meta_rows(object: &Value, width: usize) -> Vec<String> {
     let index = |label, key: &str| row(label, &object[key].to_string(), width);
     let indexes = [index("Create Index", "CreateIndex"), index("Modify Index", "ModifyIndex")];
     hash.map(|hash| row("Hash", &hash, width)).into_iter().chain(indexes).collect()
-}
-
-fn names(list: &Value) -> String {
-    list.as_array().into_iter().flatten().map(value_text).collect::<Vec<_>>().join(", ")
 }

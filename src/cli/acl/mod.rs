@@ -7,6 +7,7 @@ mod bootstrap;
 mod check;
 mod expanded;
 mod format;
+mod identities;
 mod links;
 pub mod login;
 mod lookup;

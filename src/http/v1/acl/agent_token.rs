@@ -1,6 +1,6 @@
 //! `/v1/agent/token`: sets the tokens that this agent uses.
 
-use super::authorization;
+use super::shared::authorization;
 use crate::{
     catalog::Secret,
     cluster::TokenPurpose,

@@ -2,7 +2,10 @@
 
 use hyper::Method;
 
-use super::{check_logins, deleted, other_primary, read, refused, write};
+use super::{
+    request::{deleted, refused},
+    shared::{check_logins, other_primary, read, write},
+};
 use crate::{
     auth::{self, JwtConfig},
     catalog::{AclWrite, AuthMethod, Refusal, Table, Text},

@@ -1,6 +1,6 @@
 //! `/v1/internal/acl/authorize`: says what the token of a request permits.
 
-use super::authorization;
+use super::shared::authorization;
 use crate::{
     acl::Right,
     http::{

@@ -3,7 +3,10 @@
 use hyper::Method;
 use uuid::Uuid;
 
-use super::{check_logins, deleted, read, write};
+use super::{
+    request::deleted,
+    shared::{check_logins, read, write},
+};
 use crate::{
     auth::{JwtConfig, LoginClaims, fill_bind_name},
     catalog::{AclWrite, BindingRule, Catalog, Table, Text},

@@ -7,10 +7,9 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::{
-    authorization,
     encode::{self, Secrets},
-    now, other_primary,
     request::refused,
+    shared::{authorization, now, other_primary},
 };
 use crate::{
     acl::Builtin,

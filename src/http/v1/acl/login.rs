@@ -3,9 +3,9 @@
 use hyper::StatusCode;
 
 use super::{
-    authorization, check_logins,
     encode::{self, Secrets},
     request::refused,
+    shared::{authorization, check_logins},
 };
 use crate::{
     auth::{Login, LoginError},

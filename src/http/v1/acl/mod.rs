@@ -15,19 +15,19 @@ pub mod fuzz;
 mod login;
 mod replication;
 mod request;
+mod shared;
 
-use hyper::StatusCode;
 use uuid::Uuid;
 
 use self::{
     encode::Secrets,
-    request::{Chosen, Kind, Request, Target, deleted, refused},
+    request::{Chosen, Kind, Request, Target, refused},
+    shared::{authorization, disabled, now, other_primary, read, write},
 };
 use crate::{
     acl::{Operation, Resource, Right},
-    auth,
-    catalog::{AclRefusal, AclWrite, Answer, Authorization, Catalog, Command, Refusal, Table, Text, View},
-    cluster::{Repeat, unix_nanos},
+    catalog::{AclRefusal, Authorization, Refusal, Table},
+    cluster::Repeat,
     http::{
         blocking_query::Scope,
         call::Call,
@@ -160,21 +160,6 @@ const fn of_acls<const N: usize>(mut routes: [Route; N]) -> [Route; N] {
     routes
 }
 
-/// Returns the response to every request while access control is disabled.
-fn disabled() -> HttpError {
-    HttpError::new(StatusCode::UNAUTHORIZED, "ACL support disabled")
-}
-
-/// Returns what the caller may do, or an error if access control is disabled.
-fn authorization(call: &Call) -> Result<&Authorization, HttpError> {
-    call.authorization.as_ref().ok_or_else(disabled)
-}
-
-/// Returns the current time in nanoseconds since 1970.
-fn now() -> u64 {
-    unix_nanos().unwrap_or(0)
-}
-
 async fn handle(call: Call, target: Target) -> Outcome {
     let agent = &call.api.cluster.identity().node_name;
     let acls = call.api.cluster.acls().ok_or_else(disabled)?.settings();
@@ -216,26 +201,6 @@ async fn handle(call: Call, target: Target) -> Outcome {
     change.reply(call.catalog().unfiltered(), answer)
 }
 
-/// Responds to a GET request. If the request waits, `respond` receives the rights that the caller has after it.
-async fn read(
-    call: &Call,
-    scope: Scope,
-    respond: impl Fn(&Catalog, &Authorization) -> Outcome + Send + Sync,
-) -> Outcome {
-    authorization(call)?;
-    let respond = |view: &View| {
-        let authorization = view.authorization().ok_or_else(disabled)?;
-        respond(view.unfiltered(), authorization)
-    };
-    call.read_plain(scope, |view| respond(view).unwrap_or_else(Reply::from)).await
-}
-
-/// Writes a command if the caller has the right `acl:write`.
-async fn write(call: &Call, write: AclWrite) -> Result<Answer, HttpError> {
-    authorization(call)?;
-    Ok(call.propose(Command::Acl(write)).await?.map_err(refused)?.answer)
-}
-
 /// Returns the token of the request. This needs no right.
 async fn own_token(call: Call) -> Outcome {
     read(&call, Scope::Acl(Table::AclTokens), |catalog, authorization| {
@@ -246,18 +211,6 @@ async fn own_token(call: Call) -> Outcome {
         Ok(Reply::json(|json| encode::token(json, catalog, authorization.token(), Secrets::Shown)))
     })
     .await
-}
-
-/// Checks that clients can log in here. A datacenter without tokens cannot create any.
-fn check_logins(call: &Call) -> Result<(), HttpError> {
-    authorization(call)?;
-    Ok(auth::check_logins(&call.api.cluster)?)
-}
-
-/// Returns the name of the primary datacenter, if it is another one.
-fn other_primary(call: &Call) -> Option<&Text> {
-    Some(call.api.cluster.token_resolver().primary_datacenter())
-        .filter(|primary| *primary != call.api.datacenter())
 }
 
 #[cfg(test)]

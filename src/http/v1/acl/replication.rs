@@ -1,7 +1,10 @@
 //! `/v1/acl/replication`: how this datacenter copies its ACLs from the primary datacenter. The leader does this with
 //! requests for `/v1/internal/acl/export`, which waits for a change.
 
-use super::{authorization, encode, read};
+use super::{
+    encode,
+    shared::{authorization, read},
+};
 use crate::{
     acl::{Operation, Resource, Right},
     catalog::{ACLS, Export},

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     acl::DefaultPolicy,
-    catalog::{ANONYMOUS, AclWrite, Catalog},
+    catalog::{ANONYMOUS, AclWrite, Catalog, Command},
     cluster::DownPolicy,
     http::{query::Query, reply::Body},
 };
