@@ -314,6 +314,11 @@ impl Agent {
         &self.shared.addresses.http
     }
 
+    #[cfg(test)]
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.shared.cluster
+    }
+
     /// Leaves the datacenter, see [`Shared::leave_datacenter`].
     pub async fn leave(&self) -> bool {
         self.shared.leave_datacenter().await

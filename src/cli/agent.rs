@@ -396,3 +396,6 @@ impl Drop for PidFile {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

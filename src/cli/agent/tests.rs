@@ -1,0 +1,54 @@
+//! Tests that need whole agents together with the table `Notes`, which exists only in unit tests.
+
+use std::net::TcpListener;
+
+use tokio::time::timeout;
+
+use super::*;
+use crate::{
+    catalog::{Subscribe, Table, note::Note},
+    config::parse_flags,
+};
+
+const DEADLINE: Duration = Duration::from_secs(120);
+const SECRET: &str = "11111111-0000-4000-8000-000000000000";
+
+/// Starts the only server of a datacenter whose primary one is `north`. Also returns its port for other datacenters.
+async fn start(datacenter: &str, more: &str) -> (Agent, u16) {
+    let free = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [server, lan, wan] = free.map(|listener| listener.local_addr().unwrap().port());
+    let hcl = format!(
+        r#"-hcl=datacenter = "{datacenter}" primary_datacenter = "north" {more}
+        ports {{ dns = -1 http = -1 grpc = -1 grpc_tls = -1 server = {server} serf_lan = {lan} serf_wan = {wan} }}
+        acl {{ enabled = true default_policy = "deny"
+               tokens {{ initial_management = "{SECRET}" replication = "{SECRET}" }} }}"#
+    );
+    let config = load(&parse_flags(&["-dev".into(), hcl]).unwrap()).unwrap();
+    let tls = Arc::new(Tls::from(Loaded::load(&config.agent.reloadable.tls).unwrap()));
+    let resources =
+        Resources { data_dir: None, activation: Activation::default(), tls, monitor: Monitor::default() };
+    let identity = identity(&config, Uuid::new_v4()).into();
+    let agent = Agent::start(identity, config.agent, resources, Box::new(|| Err("no reload".into())));
+    (agent.await.unwrap(), wan)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn secondary_datacenter_copies_a_new_table() {
+    let (north, wan) = start("north", "").await;
+    let (south, _) = start("south", &format!(r#"retry_join_wan = ["127.0.0.1:{wan}"]"#)).await;
+    let [primary, secondary] = [&north, &south].map(|agent| agent.cluster().raft().unwrap());
+    timeout(DEADLINE, north.cluster().ready().wait_for(|ready| *ready)).await.unwrap().unwrap();
+    for command in [Note::write("web", "a"), Note::write("db", "b"), Note::delete("web")] {
+        primary.propose(command).await.unwrap().unwrap();
+        loop {
+            let changed = secondary.subscribe(vec![Table::Notes.topic()]);
+            if Note::list(&secondary.catalog()) == Note::list(&primary.catalog()) {
+                break;
+            }
+            timeout(DEADLINE, changed).await.expect("the change is copied");
+        }
+    }
+    assert_eq!(Note::list(&secondary.catalog()), ["db:b:ann"]);
+    south.stop().await;
+    north.stop().await;
+}
