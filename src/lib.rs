@@ -24,6 +24,7 @@
 //! - [`rpc`]: requests between agents
 //! - [`gossip`]: membership, failure detection and user events
 //! - [`check`]: runs health checks
+//! - `publish`: publishes versions of a catalog, and wakes the readers that wait for changes
 //! - `pki`: creates and signs certificates
 //! - [`telemetry`]: counters, metrics and logs
 //! - [`net`]: TCP listeners and connections, with limits per client; host names
@@ -63,6 +64,7 @@ mod msgpack;
 pub mod net;
 mod pattern;
 mod pki;
+mod publish;
 pub mod raft;
 pub mod rpc;
 mod suggest;

@@ -204,7 +204,7 @@ pub enum Topic {
     State(Status),
     /// One key of the key-value store.
     Kv(Blob),
-    /// All keys with this prefix. Commands report only [`Topic::Kv`]; from its key, `raft::Waiters` finds the
+    /// All keys with this prefix. Commands report only [`Topic::Kv`]; from its key, `publish::Waiters` finds the
     /// waiting prefixes.
     KvTree(Blob),
     /// Any tombstone: a key was deleted, or an old tombstone was removed.

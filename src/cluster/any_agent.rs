@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     catalog::{Command, NodeCoordinate, Reply, RowKey, Secret, Subscribe},
-    raft::Published,
+    publish::Published,
     rpc::{CallError, Failure},
     telemetry::{Metric, ReadSummary},
 };

@@ -22,7 +22,8 @@ use super::{
 };
 use crate::{
     catalog::{Authorization, Catalog, Command, Reply, Secret, Text, TokenError, View},
-    raft::{ProposeError, Published, Raft},
+    publish::Published,
+    raft::{ProposeError, Raft},
     rpc::{self, CallError, Failure, ReplicaParts, ReplicaRequest, TokenRequest, TokenResponse},
     telemetry::Metric,
 };

@@ -47,7 +47,6 @@ mod snapshot_transfer;
 mod state_machine;
 mod stop_reason;
 mod storage;
-mod waiters;
 
 use std::{
     net::SocketAddr,
@@ -59,7 +58,6 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::ArcSwapOption;
 use openraft::{Config, LogId, SnapshotPolicy};
 use tokio::{
     sync::{mpsc, watch},
@@ -77,6 +75,7 @@ use crate::{
 };
 
 pub use crate::msgpack::bytes_of;
+pub use crate::publish::{Published, Publisher, Waiter, Waiters};
 pub use answer::Connection;
 pub use archive::{
     ArchiveError, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive, write_archive,
@@ -89,8 +88,7 @@ pub use leadership::Leadership;
 pub use network::{NoPeers, Transport};
 pub use peer::{Peer, ServerId};
 pub use recover::Recovery;
-pub use state_machine::{Publisher, RecentChanges};
-pub use waiters::{Waiter, Waiters};
+pub use state_machine::RecentChanges;
 
 openraft::declare_raft_types!(
     /// Each log entry contains all commands that were waiting when it was created.
@@ -101,9 +99,6 @@ openraft::declare_raft_types!(
         Node = peer::VersionedPeer,
         SnapshotData = snapshot_store::SnapshotData,
 );
-
-/// The catalog after the last applied entry, or `None` if none was applied. Readers never wait.
-pub type Published = Arc<ArcSwapOption<Catalog>>;
 
 /// Settings of Raft on this server.
 #[derive(Clone, Debug, PartialEq)]

@@ -10,7 +10,7 @@ use openraft::{
 };
 
 use super::{
-    Published, Types, Waiters,
+    Types,
     log::Log,
     peer::{ServerId, VersionedPeer},
     snapshot::Meta,
@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     catalog::{Catalog, Command, Journal, Reply, Restore, Topic},
+    publish::{Published, Publisher, Waiters},
     task::spawn_blocking,
     telemetry::Counter,
 };
@@ -243,44 +244,5 @@ impl RaftSnapshotBuilder<Types> for CatalogSnapshot {
             }
         };
         Ok(Snapshot { meta, snapshot: Box::new(SnapshotData::Catalog(self.catalog.clone())) })
-    }
-}
-
-/// Publishes new catalogs, and frees the old ones itself when their last reader is done. So readers never
-/// spend time on freeing memory.
-pub struct Publisher {
-    published: Published,
-    waiters: Arc<Waiters>,
-    retired: Vec<Retired>,
-}
-
-/// An earlier catalog, which readers may still use.
-struct Retired {
-    catalog: Arc<Catalog>,
-    /// Whether it shares little memory with newer catalogs. Then freeing it takes long.
-    is_large: bool,
-}
-
-impl Publisher {
-    pub fn new(published: Published, waiters: Arc<Waiters>) -> Publisher {
-        Publisher { published, waiters, retired: Vec::new() }
-    }
-
-    /// Publishes a catalog, and wakes the readers that wait for these topics.
-    pub fn publish(&mut self, catalog: Catalog, topics: &AHashSet<Topic>) {
-        let is_replaced = topics.contains(&Topic::Everything);
-        let previous = self.published.swap(Some(Arc::new(catalog)));
-        self.retired.extend(previous.map(|catalog| Retired { catalog, is_large: false }));
-        if is_replaced {
-            self.retired.iter_mut().for_each(|old| old.is_large = true);
-            self.waiters.wake_all();
-        } else {
-            self.waiters.wake(topics);
-        }
-        for old in self.retired.extract_if(.., |old| Arc::strong_count(&old.catalog) == 1) {
-            if old.is_large {
-                drop(spawn_blocking(|| drop(old)));
-            }
-        }
     }
 }

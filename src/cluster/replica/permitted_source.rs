@@ -25,7 +25,8 @@ use crate::{
         Catalog, Journal, Mismatch, PermittedCatalog, ReadScope, RowKey, Subscribe, Subscription, Topic,
         WakeReason,
     },
-    raft::{Published, Publisher, Raft, Waiters},
+    publish::{Published, Publisher, Waiters},
+    raft::Raft,
     task::spawn_blocking,
 };
 

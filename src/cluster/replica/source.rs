@@ -8,7 +8,8 @@ use uuid::Uuid;
 use super::follower::{OLD_REPORT_INTERVAL, Replica};
 use crate::{
     catalog::{ReadScope, RowKey, Subscribe},
-    raft::{Published, Raft},
+    publish::Published,
+    raft::Raft,
 };
 
 /// A catalog whose changes are sent to followers.

@@ -26,7 +26,7 @@ use crate::{
             resolver::TokenScope,
         },
     },
-    raft::Published,
+    publish::Published,
     rpc::{Failure, ReplicaPart, ReplicaParts, ReplicaRequest},
 };
 

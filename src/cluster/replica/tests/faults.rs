@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{super::Source, *};
 use crate::{
     catalog::{Subscription, Topic},
-    raft::Published,
+    publish::Published,
     rpc::{Failure, ReplicaEnd, ReplicaParts},
 };
 

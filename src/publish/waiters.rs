@@ -107,7 +107,7 @@ impl Waiters {
 
     /// Returns the number of topics that have waiters.
     #[cfg(test)]
-    pub(super) fn topics(&self) -> usize {
+    pub(crate) fn topics(&self) -> usize {
         self.shards.iter().map(|shard| lock(shard).len()).sum()
     }
 
