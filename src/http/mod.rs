@@ -7,7 +7,7 @@
 //! - `router`, `route_table`, `route`, `access`: routes with their rights; access rules and rate limits
 //! - `rights`: tokens, and the rights that requests need
 //! - `v1`: handlers, one file per API group
-//! - `query`, `filter`: query parameters and filter expressions
+//! - `new_call`, `query`: headers and query parameters
 //! - `blocking_query`: waits for changes of the catalog
 //! - `encode`, `instance_list`, `reply`: JSON, cached JSON and status codes
 //! - `dns_query`: DNS over HTTPS

@@ -24,41 +24,27 @@ use crate::{
     syntax::{decode::keys, parse_flag},
 };
 
+#[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/agent/self", ReadOwn(Resource::Agent), |call| Box::pin(describe(call)))
-        .rejects(Enterprise::None),
-    Route::get("/v1/agent/host", Read(Resource::Operator), |call| Box::pin(host(call)))
-        .rejects(Enterprise::None),
+    Route::get("/v1/agent/self", ReadOwn(Resource::Agent), |call| Box::pin(describe(call))).rejects(Enterprise::None),
+    Route::get("/v1/agent/host", Read(Resource::Operator), |call| Box::pin(host(call))).rejects(Enterprise::None),
     Route::get("/v1/agent/version", Nothing, |call| Box::pin(version(call))).rejects(Enterprise::None),
     Route::put("/v1/agent/reload", WriteOwn(Resource::Agent), Repeat::Never, |call| Box::pin(reload(call)))
         .rejects(Enterprise::None),
-    Route::put("/v1/agent/maintenance", WriteOwn(Resource::Node), Repeat::Never, |call| {
-        Box::pin(maintenance(call, MaintenanceTarget::Node))
-    })
-    .rejects(Enterprise::None),
+    Route::put("/v1/agent/maintenance", WriteOwn(Resource::Node), Repeat::Never,
+        |call| Box::pin(maintenance(call, MaintenanceTarget::Node))).rejects(Enterprise::None),
     Route::get("/v1/agent/services", Objects, |call| Box::pin(services(call))),
     Route::get("/v1/agent/service/", Objects, |call| Box::pin(service(call))),
     Route::put("/v1/agent/service/register", Objects, Repeat::Never, |call| Box::pin(register_service(call))),
-    Route::put("/v1/agent/service/deregister/", Objects, Repeat::Never, |call| {
-        Box::pin(deregister_service(call))
-    }),
-    Route::put("/v1/agent/service/maintenance/", Objects, Repeat::Never, |call| {
-        Box::pin(maintenance(call, MaintenanceTarget::Service))
-    }),
+    Route::put("/v1/agent/service/deregister/", Objects, Repeat::Never, |call| Box::pin(deregister_service(call))),
+    Route::put("/v1/agent/service/maintenance/", Objects, Repeat::Never,
+        |call| Box::pin(maintenance(call, MaintenanceTarget::Service))),
     Route::get("/v1/agent/checks", Objects, |call| Box::pin(checks(call))),
     Route::put("/v1/agent/check/register", Objects, Repeat::Never, |call| Box::pin(register_check(call))),
-    Route::put("/v1/agent/check/deregister/", Objects, Repeat::Never, |call| {
-        Box::pin(deregister_check(call))
-    }),
-    Route::put("/v1/agent/check/pass/", Objects, Repeat::Never, |call| {
-        Box::pin(set_status(call, Status::Passing))
-    }),
-    Route::put("/v1/agent/check/warn/", Objects, Repeat::Never, |call| {
-        Box::pin(set_status(call, Status::Warning))
-    }),
-    Route::put("/v1/agent/check/fail/", Objects, Repeat::Never, |call| {
-        Box::pin(set_status(call, Status::Critical))
-    }),
+    Route::put("/v1/agent/check/deregister/", Objects, Repeat::Never, |call| Box::pin(deregister_check(call))),
+    Route::put("/v1/agent/check/pass/", Objects, Repeat::Never, |call| Box::pin(set_status(call, Status::Passing))),
+    Route::put("/v1/agent/check/warn/", Objects, Repeat::Never, |call| Box::pin(set_status(call, Status::Warning))),
+    Route::put("/v1/agent/check/fail/", Objects, Repeat::Never, |call| Box::pin(set_status(call, Status::Critical))),
     Route::put("/v1/agent/check/update/", Objects, Repeat::Never, |call| Box::pin(update(call))),
 ];
 

@@ -25,29 +25,20 @@ use crate::{
     },
 };
 
+#[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
-    Route::put("/v1/catalog/register", Objects, Repeat::Always, |call| {
-        Box::pin(write(call, register::registration))
-    })
-    .datacenter_in(DatacenterIn::Body),
-    Route::put("/v1/catalog/deregister", Objects, Repeat::Always, |call| {
-        Box::pin(write(call, register::deregistration))
-    })
-    .datacenter_in(DatacenterIn::Body),
+    Route::put("/v1/catalog/register", Objects, Repeat::Always, |call| Box::pin(write(call, register::registration)))
+        .datacenter_in(DatacenterIn::Body),
+    Route::put("/v1/catalog/deregister", Objects, Repeat::Always,
+        |call| Box::pin(write(call, register::deregistration))).datacenter_in(DatacenterIn::Body),
     Route::get("/v1/catalog/datacenters", Nothing, |call| Box::pin(datacenters(call)))
-        .rejects(Enterprise::None)
-        .answered_by(AnsweredBy::EachServer)
-        .datacenter_in(DatacenterIn::Nothing),
-    Route::get("/v1/catalog/nodes", Objects, |call| Box::pin(nodes(call)))
-        .rejects(Enterprise::Partitions)
-        .in_replica(),
+        .rejects(Enterprise::None).answered_by(AnsweredBy::EachServer).datacenter_in(DatacenterIn::Nothing),
+    Route::get("/v1/catalog/nodes", Objects, |call| Box::pin(nodes(call))).rejects(Enterprise::Partitions).in_replica(),
     Route::get("/v1/catalog/services", Objects, |call| Box::pin(services(call))).cached().in_replica(),
     Route::get("/v1/catalog/service/", Objects, |call| instances(call, Access::Direct)).cached().in_replica(),
     Route::get("/v1/catalog/connect/", Objects, |call| instances(call, Access::Mesh)).cached().in_replica(),
-    Route::get("/v1/catalog/gateway-services/", ReadNamed(Resource::Service), |call| {
-        Box::pin(gateway_services(call))
-    })
-    .in_replica(),
+    Route::get("/v1/catalog/gateway-services/", ReadNamed(Resource::Service), |call| Box::pin(gateway_services(call)))
+        .in_replica(),
     Route::get("/v1/catalog/node/", Objects, |call| Box::pin(node(call))).in_replica(),
     Route::get("/v1/catalog/node-services/", Objects, |call| Box::pin(node_services(call))).in_replica(),
 ];

@@ -15,21 +15,12 @@ use crate::{
     },
 };
 
+#[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
-    Route::new(
-        "/v1/operator/confirm-failed",
-        &["GET", "PUT"],
-        Read(Resource::Operator),
-        Write(Resource::Operator),
-        Repeat::IfNotExecuted,
-        |call| Box::pin(all(call)),
-    )
-    .rejects(Enterprise::None)
-    .answered_by(AnsweredBy::Leader),
-    Route::put("/v1/operator/confirm-failed/", Write(Resource::Operator), Repeat::IfNotExecuted, |call| {
-        Box::pin(confirm(call))
-    })
-    .rejects(Enterprise::None),
+    Route::new("/v1/operator/confirm-failed", &["GET", "PUT"], Read(Resource::Operator), Write(Resource::Operator),
+        Repeat::IfNotExecuted, |call| Box::pin(all(call))).rejects(Enterprise::None).answered_by(AnsweredBy::Leader),
+    Route::put("/v1/operator/confirm-failed/", Write(Resource::Operator), Repeat::IfNotExecuted,
+        |call| Box::pin(confirm(call))).rejects(Enterprise::None),
 ];
 
 async fn all(call: Call) -> Outcome {

@@ -22,17 +22,15 @@ use crate::{
     syntax::decode::{Ignored, Malformed, Object, keys},
 };
 
+#[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
     Route::get("/v1/coordinate/datacenters", Nothing, |call| Box::pin(datacenters(call)))
-        .rejects(Enterprise::None)
-        .answered_by(AnsweredBy::EachServer)
-        .datacenter_in(DatacenterIn::Nothing),
+        .rejects(Enterprise::None).answered_by(AnsweredBy::EachServer).datacenter_in(DatacenterIn::Nothing),
     Route::get("/v1/coordinate/nodes", Objects, |call| Box::pin(nodes(call))).rejects(Enterprise::Partitions),
     Route::get("/v1/coordinate/node/", ReadNamed(Resource::Node), |call| Box::pin(node(call)))
         .rejects(Enterprise::Partitions),
     Route::put("/v1/coordinate/update", Objects, Repeat::IfNotExecuted, |call| Box::pin(update(call)))
-        .rejects(Enterprise::Partitions)
-        .datacenter_in(DatacenterIn::ParameterOrBody),
+        .rejects(Enterprise::Partitions).datacenter_in(DatacenterIn::ParameterOrBody),
 ];
 
 fn enabled(call: &Call) -> Result<(), HttpError> {

@@ -22,17 +22,12 @@ use crate::{
     rpc::{self, HttpRequest},
 };
 
-pub const ROUTES: &[Route] = &[Route::new(
-    PATH,
-    &["GET", "POST", "PUT", "DELETE"],
-    Read(Resource::Keyring),
-    Write(Resource::Keyring),
-    Repeat::IfNotExecuted,
-    |call| Box::pin(keyring(call)),
-)
-.rejects(Enterprise::None)
-.answered_by(AnsweredBy::EachServer)
-.datacenter_in(DatacenterIn::Nothing)];
+#[rustfmt::skip]
+pub const ROUTES: &[Route] = &[
+    Route::new(PATH, &["GET", "POST", "PUT", "DELETE"], Read(Resource::Keyring), Write(Resource::Keyring),
+        Repeat::IfNotExecuted, |call| Box::pin(keyring(call)))
+        .rejects(Enterprise::None).answered_by(AnsweredBy::EachServer).datacenter_in(DatacenterIn::Nothing),
+];
 
 const PATH: &str = "/v1/operator/keyring";
 /// Time limit for the response of another datacenter, which waits until all its agents have responded.

@@ -25,45 +25,22 @@ use crate::{
     watch::Topics,
 };
 
+#[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
-    Route::get("/v1/operator/raft/configuration", Read(Resource::Operator), |call| {
-        Box::pin(configuration(call))
-    })
-    .rejects(Enterprise::None),
-    Route::write(
-        "/v1/operator/raft/peer",
-        &["DELETE"],
-        Write(Resource::Operator),
-        Repeat::IfNotExecuted,
-        |call| Box::pin(remove_peer(call)),
-    )
-    .rejects(Enterprise::None),
-    Route::write(
-        "/v1/operator/raft/transfer-leader",
-        &["POST"],
-        Write(Resource::Operator),
-        Repeat::IfNotExecuted,
-        |call| Box::pin(transfer_leader(call)),
-    )
-    .rejects(Enterprise::None),
-    Route::new(
-        "/v1/operator/autopilot/configuration",
-        &["GET", "PUT"],
-        Read(Resource::Operator),
-        Write(Resource::Operator),
-        Repeat::IfNotExecuted,
-        |call| Box::pin(autopilot(call)),
-    )
-    .rejects(Enterprise::None),
+    Route::get("/v1/operator/raft/configuration", Read(Resource::Operator), |call| Box::pin(configuration(call)))
+        .rejects(Enterprise::None),
+    Route::write("/v1/operator/raft/peer", &["DELETE"], Write(Resource::Operator), Repeat::IfNotExecuted,
+        |call| Box::pin(remove_peer(call))).rejects(Enterprise::None),
+    Route::write("/v1/operator/raft/transfer-leader", &["POST"], Write(Resource::Operator), Repeat::IfNotExecuted,
+        |call| Box::pin(transfer_leader(call))).rejects(Enterprise::None),
+    Route::new("/v1/operator/autopilot/configuration", &["GET", "PUT"], Read(Resource::Operator),
+        Write(Resource::Operator), Repeat::IfNotExecuted, |call| Box::pin(autopilot(call))).rejects(Enterprise::None),
     Route::get("/v1/operator/autopilot/health", Read(Resource::Operator), |call| Box::pin(health(call)))
-        .rejects(Enterprise::None)
-        .answered_by(AnsweredBy::Leader),
+        .rejects(Enterprise::None).answered_by(AnsweredBy::Leader),
     Route::get("/v1/operator/autopilot/state", Read(Resource::Operator), |call| Box::pin(state(call)))
-        .rejects(Enterprise::None)
-        .answered_by(AnsweredBy::Leader),
+        .rejects(Enterprise::None).answered_by(AnsweredBy::Leader),
     Route::get("/v1/operator/usage", Read(Resource::Operator), |call| Box::pin(usage(call)))
-        .rejects(Enterprise::None)
-        .datacenter_in(DatacenterIn::Nothing),
+        .rejects(Enterprise::None).datacenter_in(DatacenterIn::Nothing),
 ];
 
 async fn configuration(call: Call) -> Outcome {

@@ -14,16 +14,11 @@ use crate::{
 };
 
 /// Both methods need the highest right, because an archive contains all secrets.
-pub const ROUTES: &[Route] = &[Route::new(
-    "/v1/snapshot",
-    &["GET", "PUT"],
-    Write(Resource::Acl),
-    Write(Resource::Acl),
-    Repeat::Never,
-    |call| Box::pin(snapshot(call)),
-)
-.rejects(Enterprise::None)
-.body(BodyRule::STREAM)];
+#[rustfmt::skip]
+pub const ROUTES: &[Route] = &[
+    Route::new("/v1/snapshot", &["GET", "PUT"], Write(Resource::Acl), Write(Resource::Acl), Repeat::Never,
+        |call| Box::pin(snapshot(call))).rejects(Enterprise::None).body(BodyRule::STREAM),
+];
 
 /// Maximum number of received pieces that are waiting to be read.
 const PIECES_MAX: usize = 8;

@@ -22,76 +22,38 @@ use crate::{
     },
 };
 
+#[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
     Route::write("/v1/agent/connect/authorize", &["POST"], Objects, Repeat::Never, no_mesh),
     Route::get("/v1/agent/connect/ca/leaf/", WriteNamed(Resource::Service), no_mesh),
     Route::get("/v1/agent/connect/ca/roots", Nothing, no_mesh),
-    Route::new(
-        "/v1/connect/ca/configuration",
-        &["GET", "PUT"],
-        Write(Resource::Operator),
-        Write(Resource::Operator),
-        Repeat::Never,
-        no_mesh,
-    ),
+    Route::new("/v1/connect/ca/configuration", &["GET", "PUT"], Write(Resource::Operator), Write(Resource::Operator),
+        Repeat::Never, no_mesh),
     Route::get("/v1/connect/ca/roots", Nothing, no_mesh),
     Route::new("/v1/connect/intentions", &["GET", "POST"], Objects, Objects, Repeat::Never, no_mesh),
-    Route::new(
-        "/v1/connect/intentions/",
-        &["GET", "PUT", "DELETE"],
-        Objects,
-        Objects,
-        Repeat::Never,
-        no_mesh,
-    ),
+    Route::new("/v1/connect/intentions/", &["GET", "PUT", "DELETE"], Objects, Objects, Repeat::Never, no_mesh),
     Route::get("/v1/connect/intentions/check", Objects, no_mesh),
-    Route::new(
-        "/v1/connect/intentions/exact",
-        &["GET", "PUT", "DELETE"],
-        Objects,
-        Objects,
-        Repeat::Never,
-        no_mesh,
-    ),
+    Route::new("/v1/connect/intentions/exact", &["GET", "PUT", "DELETE"], Objects, Objects, Repeat::Never, no_mesh),
     Route::get("/v1/connect/intentions/match", Objects, no_mesh),
-    Route::new(
-        "/v1/discovery-chain/",
-        &["GET", "POST"],
-        ReadNamed(Resource::Service),
-        ReadNamed(Resource::Service),
-        Repeat::Never,
-        no_mesh,
-    ),
-    Route::put("/v1/config", Write(Resource::Mesh), Repeat::Never, |_| {
-        Box::pin(ready(Err(HttpError::failed("Config entries are not supported by this agent"))))
-    }),
+    Route::new("/v1/discovery-chain/", &["GET", "POST"], ReadNamed(Resource::Service), ReadNamed(Resource::Service),
+        Repeat::Never, no_mesh),
+    Route::put("/v1/config", Write(Resource::Mesh), Repeat::Never,
+        |_| Box::pin(ready(Err(HttpError::failed("Config entries are not supported by this agent"))))),
     Route::get("/v1/peerings", Read(Resource::Peering), |call| Box::pin(empty_list(call))),
-    Route::new(
-        "/v1/peering/",
-        &["GET", "DELETE"],
-        Read(Resource::Peering),
-        Write(Resource::Peering),
-        Repeat::Never,
-        |call| Box::pin(peering(call)),
-    ),
-    Route::write("/v1/peering/token", &["POST"], Write(Resource::Peering), Repeat::Never, |call| {
-        Box::pin(peer(call, "generating a new peering token"))
-    }),
-    Route::write("/v1/peering/establish", &["POST"], Write(Resource::Peering), Repeat::Never, |call| {
-        Box::pin(peer(call, "establishing a peering"))
-    }),
+    Route::new("/v1/peering/", &["GET", "DELETE"], Read(Resource::Peering), Write(Resource::Peering), Repeat::Never,
+        |call| Box::pin(peering(call))),
+    Route::write("/v1/peering/token", &["POST"], Write(Resource::Peering), Repeat::Never,
+        |call| Box::pin(peer(call, "generating a new peering token"))),
+    Route::write("/v1/peering/establish", &["POST"], Write(Resource::Peering), Repeat::Never,
+        |call| Box::pin(peer(call, "establishing a peering"))),
 ];
 
 /// Config entries, of which there are none in any datacenter.
-pub const CONFIG_ROUTES: &[Route] = &[Route::new(
-    "/v1/config/",
-    &["GET", "DELETE"],
-    Objects,
-    Write(Resource::Mesh),
-    Repeat::IfNotExecuted,
-    |call| Box::pin(config_entry(call)),
-)
-.answered_by(AnsweredBy::EachAgent)];
+#[rustfmt::skip]
+pub const CONFIG_ROUTES: &[Route] = &[
+    Route::new("/v1/config/", &["GET", "DELETE"], Objects, Write(Resource::Mesh), Repeat::IfNotExecuted,
+        |call| Box::pin(config_entry(call))).answered_by(AnsweredBy::EachAgent),
+];
 
 fn no_mesh(_: Call) -> Pending<'static, Outcome> {
     Box::pin(ready(Err(HttpError::failed("Connect must be enabled in order to use this endpoint"))))

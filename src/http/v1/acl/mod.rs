@@ -41,104 +41,47 @@ use crate::{
     },
 };
 
+#[rustfmt::skip]
 pub const ROUTES: &[Route] = &of_acls([
-    Route::put("/v1/acl/bootstrap", Nothing, Repeat::IfNotExecuted, |call| {
-        Box::pin(bootstrap::bootstrap(call))
-    }),
+    Route::put("/v1/acl/bootstrap", Nothing, Repeat::IfNotExecuted, |call| Box::pin(bootstrap::bootstrap(call))),
     Route::get("/v1/acl/replication", Nothing, |call| Box::pin(replication::status(call)))
         .answered_by(AnsweredBy::Leader),
     Route::get("/v1/internal/acl/export", Read(Resource::Acl), |call| Box::pin(replication::export(call))),
-    Route::write("/v1/internal/acl/authorize", &["POST"], Objects, Repeat::IfNotExecuted, |call| {
-        Box::pin(authorize::authorize(call))
-    }),
+    Route::write("/v1/internal/acl/authorize", &["POST"], Objects, Repeat::IfNotExecuted,
+        |call| Box::pin(authorize::authorize(call))),
     Route::get("/v1/acl/token/self", Nothing, |call| Box::pin(own_token(call)))
-        .datacenter_in(DatacenterIn::Tokens)
-        .about_own_token(),
-    Route::write("/v1/acl/login", &["POST"], Nothing, Repeat::IfNotExecuted, |call| {
-        Box::pin(login::login(call))
-    }),
-    Route::write("/v1/acl/logout", &["POST"], Objects, Repeat::IfNotExecuted, |call| {
-        Box::pin(login::logout(call))
-    })
-    .datacenter_in(DatacenterIn::ParameterOrToken)
-    .about_own_token(),
+        .datacenter_in(DatacenterIn::Tokens).about_own_token(),
+    Route::write("/v1/acl/login", &["POST"], Nothing, Repeat::IfNotExecuted, |call| Box::pin(login::login(call))),
+    Route::write("/v1/acl/logout", &["POST"], Objects, Repeat::IfNotExecuted, |call| Box::pin(login::logout(call)))
+        .datacenter_in(DatacenterIn::ParameterOrToken).about_own_token(),
     Route::get("/v1/acl/auth-methods", Read(Resource::Acl), |call| Box::pin(auth_method::list(call))),
-    Route::put("/v1/acl/auth-method", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
-        Box::pin(auth_method::handle(call))
-    }),
-    Route::new(
-        "/v1/acl/auth-method/",
-        ONE,
-        Read(Resource::Acl),
-        Write(Resource::Acl),
-        Repeat::IfNotExecuted,
-        |call| Box::pin(auth_method::handle(call)),
-    ),
+    Route::put("/v1/acl/auth-method", Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(auth_method::handle(call))),
+    Route::new("/v1/acl/auth-method/", ONE, Read(Resource::Acl), Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(auth_method::handle(call))),
     Route::get("/v1/acl/binding-rules", Read(Resource::Acl), |call| Box::pin(binding_rule::list(call))),
-    Route::put("/v1/acl/binding-rule", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
-        Box::pin(binding_rule::handle(call))
-    }),
-    Route::new(
-        "/v1/acl/binding-rule/",
-        ONE,
-        Read(Resource::Acl),
-        Write(Resource::Acl),
-        Repeat::IfNotExecuted,
-        |call| Box::pin(binding_rule::handle(call)),
-    ),
-    Route::get("/v1/acl/policies", Read(Resource::Acl), |call| {
-        Box::pin(handle(call, Target::All(Kind::Policy)))
-    }),
-    Route::put("/v1/acl/policy", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
-        Box::pin(handle(call, Target::One(Kind::Policy)))
-    })
-    .datacenter_in(DatacenterIn::Primary),
-    Route::new(
-        "/v1/acl/policy/",
-        ONE,
-        Read(Resource::Acl),
-        Write(Resource::Acl),
-        Repeat::IfNotExecuted,
-        |call| Box::pin(handle(call, Target::One(Kind::Policy))),
-    )
-    .datacenter_in(DatacenterIn::Primary),
-    Route::get("/v1/acl/policy/name/", Read(Resource::Acl), |call| {
-        Box::pin(handle(call, Target::Named(Kind::Policy)))
-    }),
+    Route::put("/v1/acl/binding-rule", Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(binding_rule::handle(call))),
+    Route::new("/v1/acl/binding-rule/", ONE, Read(Resource::Acl), Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(binding_rule::handle(call))),
+    Route::get("/v1/acl/policies", Read(Resource::Acl), |call| Box::pin(handle(call, Target::All(Kind::Policy)))),
+    Route::put("/v1/acl/policy", Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(handle(call, Target::One(Kind::Policy)))).datacenter_in(DatacenterIn::Primary),
+    Route::new("/v1/acl/policy/", ONE, Read(Resource::Acl), Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(handle(call, Target::One(Kind::Policy)))).datacenter_in(DatacenterIn::Primary),
+    Route::get("/v1/acl/policy/name/", Read(Resource::Acl), |call| Box::pin(handle(call, Target::Named(Kind::Policy)))),
     Route::get("/v1/acl/roles", Read(Resource::Acl), |call| Box::pin(handle(call, Target::All(Kind::Role)))),
-    Route::put("/v1/acl/role", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
-        Box::pin(handle(call, Target::One(Kind::Role)))
-    })
-    .datacenter_in(DatacenterIn::Primary),
-    Route::new(
-        "/v1/acl/role/",
-        ONE,
-        Read(Resource::Acl),
-        Write(Resource::Acl),
-        Repeat::IfNotExecuted,
-        |call| Box::pin(handle(call, Target::One(Kind::Role))),
-    )
-    .datacenter_in(DatacenterIn::Primary),
-    Route::get("/v1/acl/role/name/", Read(Resource::Acl), |call| {
-        Box::pin(handle(call, Target::Named(Kind::Role)))
-    }),
-    Route::get("/v1/acl/tokens", Read(Resource::Acl), |call| {
-        Box::pin(handle(call, Target::All(Kind::Token)))
-    })
-    .datacenter_in(DatacenterIn::Tokens),
-    Route::put("/v1/acl/token", Write(Resource::Acl), Repeat::IfNotExecuted, |call| {
-        Box::pin(handle(call, Target::One(Kind::Token)))
-    })
-    .datacenter_in(DatacenterIn::Tokens),
-    Route::new(
-        "/v1/acl/token/",
-        ONE,
-        Read(Resource::Acl),
-        Write(Resource::Acl),
-        Repeat::IfNotExecuted,
-        |call| Box::pin(handle(call, Target::One(Kind::Token))),
-    )
-    .datacenter_in(DatacenterIn::Tokens),
+    Route::put("/v1/acl/role", Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(handle(call, Target::One(Kind::Role)))).datacenter_in(DatacenterIn::Primary),
+    Route::new("/v1/acl/role/", ONE, Read(Resource::Acl), Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(handle(call, Target::One(Kind::Role)))).datacenter_in(DatacenterIn::Primary),
+    Route::get("/v1/acl/role/name/", Read(Resource::Acl), |call| Box::pin(handle(call, Target::Named(Kind::Role)))),
+    Route::get("/v1/acl/tokens", Read(Resource::Acl), |call| Box::pin(handle(call, Target::All(Kind::Token))))
+        .datacenter_in(DatacenterIn::Tokens),
+    Route::put("/v1/acl/token", Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(handle(call, Target::One(Kind::Token)))).datacenter_in(DatacenterIn::Tokens),
+    Route::new("/v1/acl/token/", ONE, Read(Resource::Acl), Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(handle(call, Target::One(Kind::Token)))).datacenter_in(DatacenterIn::Tokens),
 ]);
 
 /// Routes that concern only the agent which receives the request.
