@@ -30,6 +30,7 @@
 //! - [`net`]: TCP listeners and connections, with limits per client; host names
 //! - `journal`, `atomic_file`: append-only files with checksums, and files that are replaced atomically
 //! - `threads`, `task`: threads that are reserved for heartbeats and gossip; starts tasks
+//! - `backoff`: pauses between attempts
 //! - `file_watch`: detects changed files
 //! - `suggest`: finds the name that a user probably meant
 //! - [`catalog`]: replicated state and the commands that change it, without I/O
@@ -45,6 +46,7 @@ pub mod acl;
 pub mod agent;
 mod atomic_file;
 mod auth;
+mod backoff;
 pub mod catalog;
 pub mod check;
 pub mod cli;

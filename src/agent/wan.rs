@@ -17,6 +17,7 @@ use super::{
     port_conflict,
 };
 use crate::{
+    backoff::Backoff,
     catalog::{Coordinate, Text, fold},
     cluster::{Cluster, Datacenters, Identity, RemoteServer},
     gossip::{
@@ -44,8 +45,7 @@ const MEMBERS_MAX: usize = 4096;
 /// Interval at which the distances to the other datacenters are computed again.
 const DISTANCE_INTERVAL: Duration = Duration::from_secs(30);
 /// Pauses between attempts to add the other servers of this datacenter.
-const ADD_PAUSE: Duration = Duration::from_secs(1);
-const ADD_PAUSE_MAX: Duration = Duration::from_secs(60);
+const ADD_RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
 
 /// Starts gossip with this server as the only member. Returns `None` on a client agent, and if this gossip is disabled.
 /// `datacenter_id` is the ID of this server's datacenter, if it is known already.
@@ -178,11 +178,11 @@ impl Wan {
         settings: &PoolSettings,
     ) {
         let mut all = self.pool.members();
-        let (mut pause, mut has_warned) = (ADD_PAUSE, false);
+        let (mut retries, mut has_warned) = (0, false);
         loop {
             let missing = missing_servers(&own.borrow_and_update(), &all.borrow_and_update(), &self.identity);
             if missing.is_empty() {
-                pause = ADD_PAUSE;
+                retries = 0;
                 // The other servers know all datacenters, and there are no others to join.
                 if settings.joining.addresses.is_empty() {
                     datacenters.set_joining(false);
@@ -193,9 +193,9 @@ impl Wan {
                 }
                 continue;
             }
-            let outcomes = self.pool.join(missing).await;
+            let (outcomes, pause) = (self.pool.join(missing).await, ADD_RETRY.pause(retries));
             // Servers reject this for a while after their start.
-            if pause == ADD_PAUSE_MAX && !has_warned {
+            if pause == ADD_RETRY.max && !has_warned {
                 for (address, outcome) in outcomes {
                     if let Err(error) = outcome {
                         has_warned = true;
@@ -204,7 +204,7 @@ impl Wan {
                 }
             }
             sleep(pause).await;
-            pause = (pause * 2).min(ADD_PAUSE_MAX);
+            retries += 1;
         }
     }
 

@@ -15,7 +15,10 @@ use super::{
     kv,
     output::{print, print_error, reformat},
 };
-use crate::config::{WatchParameters, WatchTarget, parse_bool};
+use crate::{
+    backoff::Backoff,
+    config::{WatchParameters, WatchTarget, parse_bool},
+};
 
 #[derive(Args, Default)]
 pub struct Watch {
@@ -56,10 +59,8 @@ pub struct Watch {
 
 /// Maximum time of a blocking query.
 const WAIT: Duration = Duration::from_secs(300);
-/// Pause after the first error. It grows with the square of the number of consecutive errors, up to
-/// `PAUSE_MAX`.
-const PAUSE: Duration = Duration::from_secs(5);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Pauses after consecutive errors.
+const RETRY: Backoff = Backoff::quadratic(Duration::from_secs(5), Duration::from_secs(30));
 
 /// The values of a target, read with blocking queries.
 pub struct Changes<'a> {
@@ -107,9 +108,8 @@ impl<'a> Changes<'a> {
             let (value, new_index) = match read_value(self.client, self.target, self.index).await {
                 Ok(value) => value,
                 Err(error) => {
+                    let pause = RETRY.pause(self.failures);
                     self.failures = self.failures.saturating_add(1);
-                    let square = self.failures.saturating_mul(self.failures);
-                    let pause = PAUSE.saturating_mul(square).min(PAUSE_MAX);
                     report(&error, self.failures, pause);
                     tokio::time::sleep(pause).await;
                     continue;

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::server_member::ServerAddresses;
 use crate::{
+    backoff::Backoff,
     catalog::Subscribe,
     raft::{Leadership, Raft},
     rpc::{CallError, Failure},
@@ -117,9 +118,8 @@ enum Decision {
 const AGENT_HOLD: Duration = Duration::from_secs(1);
 /// How long a replaced leader may still answer a request that must not be repeated.
 const REPLACED_WAIT: Duration = Duration::from_millis(200);
-/// Shortest and longest pause between two attempts. A change of the leader ends it early.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Pauses between attempts. A change of the leader ends them early.
+const RETRY: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_millis(500));
 
 /// Error text if the result of a write is unknown, as in Consul.
 const LEADER_REPLACED: &str = "leadership lost while committing log";
@@ -171,7 +171,7 @@ impl Router {
         A: Future<Output = Result<T, CallError>>,
     {
         let hold = self.hold(rules.sender);
-        let (mut deadline, mut pause) = (Instant::now() + hold, PAUSE_MIN);
+        let (mut deadline, mut retries) = (Instant::now() + hold, 0);
         let mut consistency = rules.consistency;
         loop {
             let mut leadership = self.raft.leadership();
@@ -197,8 +197,8 @@ impl Router {
                 tracing::debug!(%error, "the leader did not handle a request in time");
                 return Err(CallError::NoLeader);
             }
-            wait_for_change(&mut leadership, deadline.min(now + pause)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            wait_for_change(&mut leadership, deadline.min(now + RETRY.pause(retries))).await;
+            retries += 1;
         }
     }
 
@@ -289,7 +289,7 @@ impl Router {
         sender: Sender,
         deadline: Instant,
     ) -> Result<Place, CallError> {
-        let mut pause = PAUSE_MIN;
+        let mut retries = 0;
         loop {
             let mut leadership = self.raft.leadership();
             let decision = decide(consistency, sender, &self.situation(consistency));
@@ -302,8 +302,8 @@ impl Router {
                     if let Ok(Ok(())) = timeout_at(deadline, self.raft.confirm_leadership()).await {
                         return Ok(Place::Here);
                     }
-                    pause = (pause * 2).min(PAUSE_MAX);
-                    Instant::now() + pause
+                    retries += 1;
+                    Instant::now() + RETRY.pause(retries)
                 }
                 Decision::Wait if now < self.usable_from() => self.usable_from(),
                 Decision::Wait => deadline,

@@ -7,7 +7,10 @@ use std::{
 };
 
 use super::write_token::TokenOrigin;
-use crate::catalog::{Key, Text};
+use crate::{
+    backoff::Backoff,
+    catalog::{Key, Text},
+};
 
 /// What one command of this agent writes or removes. IDs are in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,15 +46,14 @@ pub struct Refusals {
 #[derive(Clone, Debug)]
 struct Pending {
     refusal: Refusal,
-    /// Time between the latest attempt and the next one.
-    delay: Duration,
+    /// Number of refusals after the first one.
+    retries: u32,
     /// Time of the next attempt.
     due: Instant,
 }
 
-/// Time until the first repetition. It doubles with each one.
-const DELAY_MIN: Duration = Duration::from_secs(2);
-const DELAY_MAX: Duration = Duration::from_secs(60);
+/// Pauses between the attempts of a write.
+const RETRY: Backoff = Backoff::doubling(Duration::from_secs(2), Duration::from_secs(60));
 /// Minimum time between two log messages about a service.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of writes that are repeated together. Clients that register something may wait for them.
@@ -75,14 +77,13 @@ impl Refusal {
 impl Refusals {
     /// Records that a write was refused. Returns whether to log it.
     pub fn add(&mut self, item: Item, refusal: Refusal, now: Instant) -> bool {
-        let former = self.pending.get(&item).map(|pending| pending.delay);
-        let delay = former.map_or(DELAY_MIN, |delay| (delay * 2).min(DELAY_MAX));
+        let retries = self.pending.get(&item).map_or(0, |pending| pending.retries.saturating_add(1));
         self.logged.retain(|_, logged| now.saturating_duration_since(*logged) < LOG_INTERVAL);
         let is_logged = !self.logged.contains_key(&refusal.service);
         if is_logged {
             self.logged.insert(refusal.service.clone(), now);
         }
-        self.pending.insert(item, Pending { refusal, delay, due: now + delay });
+        self.pending.insert(item, Pending { refusal, retries, due: now + RETRY.pause(retries) });
         is_logged
     }
 
@@ -101,7 +102,7 @@ impl Refusals {
     pub fn take_due(&mut self, now: Instant) -> BTreeSet<Item> {
         let due = self.pending.iter_mut().filter(|(_, pending)| pending.due <= now).take(REPEATED_MAX);
         let taken = due.map(|(item, pending)| {
-            pending.due = now + pending.delay;
+            pending.due = now + RETRY.pause(pending.retries);
             item.clone()
         });
         taken.collect()

@@ -25,6 +25,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::ServerId;
+use crate::backoff::Backoff;
 
 /// Times of heartbeats and elections. All of them are multiplied by `raft_multiplier`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -562,10 +563,9 @@ impl Election {
     /// Schedules the next attempt. The pause grows, so that two servers do not repeatedly become candidates at the same
     /// time.
     fn retry_later(&mut self, now: Instant) {
-        const DOUBLINGS_MAX: u32 = 2;
-        let pause = self.timing.lease * (1 << self.failures.min(DOUBLINGS_MAX));
+        let retry = Backoff::doubling(self.timing.lease, self.timing.lease * 4).with_jitter(0.5, 1.5);
+        let until = now + retry.random_pause(self.failures, self.random.f64());
         self.failures += 1;
-        let until = now + pause / 2 + random_part(&mut self.random, pause);
         self.campaign = Campaign::Waiting { until };
     }
 

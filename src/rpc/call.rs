@@ -38,7 +38,10 @@ use super::{
     rows::{NodeResponse, Rows},
     servers::{Address, Servers},
 };
-use crate::catalog::{Command, NodeCoordinate, Reply, Secret, Text};
+use crate::{
+    backoff::Backoff,
+    catalog::{Command, NodeCoordinate, Reply, Secret, Text},
+};
 
 /// Settings of the RPC client. A server listens on the same local address.
 #[derive(Clone, Debug)]
@@ -554,7 +557,7 @@ impl Shared {
 /// Returns the pause before the next round of retries: a random time between the last pause and a limit that doubles
 /// with each round, up to [`PAUSE_MAX`].
 fn pause_after(round: u32, last: Duration, leader_wait: Duration) -> Duration {
-    let most = (leader_wait / 16 * (1 << round.min(10))).min(PAUSE_MAX).max(last);
+    let most = Backoff::doubling(leader_wait / 16, PAUSE_MAX).pause(round).max(last);
     last + (most - last).mul_f64(fastrand::f64())
 }
 

@@ -32,6 +32,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cli", &["pki", "catalog", "telemetry", "net", "check", "raft", "dns", "cluster", "local", "http", "agent", "config"]),
     ("journal.rs", &["atomic_file"]),
     ("atomic_file.rs", &[]),
+    ("backoff.rs", &[]),
     ("file_watch.rs", &[]),
     ("msgpack", &[]),
     ("pattern.rs", &[]),

@@ -17,9 +17,12 @@ use super::{
     plan::{Catalog, SERVERS},
     rows::{Instance, Node},
 };
-use crate::cli::{
-    client::{Client, ClientError, Request, Response},
-    output::count,
+use crate::{
+    backoff::Backoff,
+    cli::{
+        client::{Client, ClientError, Request, Response},
+        output::count,
+    },
 };
 
 /// Follows the catalog of one agent.
@@ -82,7 +85,8 @@ const ROUND: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(500);
 /// Minimum sum of a request's timeout and the pause before it, if there are more services than connections.
 const TURN_MIN: Duration = Duration::from_millis(250);
-const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Pauses after failed requests for a list.
+const RETRY: Backoff = Backoff::doubling(Duration::from_secs(2), Duration::from_secs(30));
 
 impl<'a> Follower<'a> {
     pub fn new(client: &'a Client, skips_services: bool) -> Follower<'a> {
@@ -121,7 +125,7 @@ impl<'a> Follower<'a> {
                 (Err(error), List::Service(name)) if agent_works && self.skips_services => {
                     let problem =
                         format!("cannot read the service {name}, so its copies stay unchanged: {error}");
-                    (Ok(self.set_problem(name, problem)), FAILURE_PAUSE_MAX)
+                    (Ok(self.set_problem(name, problem)), RETRY.max)
                 }
                 (stored, _) => (stored, PAUSE),
             };
@@ -140,7 +144,7 @@ impl<'a> Follower<'a> {
                     }
                     let count = self.failures.entry(list.clone()).or_default();
                     *count += 1;
-                    Duration::from_secs(1 << (*count).min(5)).min(FAILURE_PAUSE_MAX)
+                    RETRY.pause(*count - 1)
                 }
             };
             if event.as_ref().is_some_and(|event| event.is_reset) {

@@ -5,7 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::dns::settings::{Recursor, Strategy};
+use crate::{
+    backoff::Backoff,
+    dns::settings::{Recursor, Strategy},
+};
 
 pub struct Health {
     recursors: Vec<RecursorHealth>,
@@ -36,9 +39,8 @@ pub enum HealthChange {
 
 /// Number of failures in a row after which a recursor counts as failed.
 const FAILURES_MAX: u32 = 3;
-/// Time before the first probe of a failed recursor. It doubles after each failure, up to `RETRY_MAX`.
-const RETRY: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Pauses before the probes of a failed recursor.
+const RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
 
 impl Health {
     pub fn new(recursors: &[Recursor]) -> Self {
@@ -97,8 +99,7 @@ impl RecursorHealth {
     }
 
     fn schedule_probe(&mut self, now: Instant) {
-        let doubled = self.failures.saturating_sub(FAILURES_MAX).min(16);
-        self.next_probe = Some(now + (RETRY * 2u32.pow(doubled)).min(RETRY_MAX));
+        self.next_probe = Some(now + RETRY.pause(self.failures.saturating_sub(FAILURES_MAX)));
     }
 }
 
@@ -126,12 +127,12 @@ mod tests {
         assert_eq!(health.record_failure(&addr(1), start), Some(HealthChange::Failing));
         let turned = |probe| QueryPlan { order: vec![addr(2), addr(1)], probe };
         assert_eq!(turn(&mut health, start), turned(None));
-        let due = start + RETRY;
+        let due = start + RETRY.first;
         assert_eq!(turn(&mut health, due), turned(Some(addr(1))));
         assert_eq!(turn(&mut health, due), turned(None), "one probe at a time");
         assert_eq!(health.record_failure(&addr(1), due), None);
-        assert_eq!(turn(&mut health, due + RETRY), turned(None), "the interval has doubled");
-        assert_eq!(turn(&mut health, due + RETRY * 2), turned(Some(addr(1))));
+        assert_eq!(turn(&mut health, due + RETRY.first), turned(None), "the interval has doubled");
+        assert_eq!(turn(&mut health, due + RETRY.first * 2), turned(Some(addr(1))));
         assert_eq!(health.record_response(&addr(1)), Some(HealthChange::Recovered));
         assert_eq!(turn(&mut health, due), both(None));
     }
@@ -144,7 +145,7 @@ mod tests {
         for last in [1, 1, 1, 2, 2, 2] {
             health.record_failure(&addr(last), start);
         }
-        let turn = health.plan(Strategy::Sequential, &mut random, start + RETRY_MAX);
+        let turn = health.plan(Strategy::Sequential, &mut random, start + RETRY.max);
         assert_eq!(turn, QueryPlan { order: vec![addr(1), addr(2)], probe: None });
     }
 
