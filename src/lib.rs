@@ -31,6 +31,7 @@
 //! - `journal`, `atomic_file`: append-only files with checksums, and files that are replaced atomically
 //! - `threads`, `task`: threads that are reserved for heartbeats and gossip; starts tasks
 //! - `backoff`: pauses between attempts
+//! - `mutex`: locks that ignore poisoning
 //! - `file_watch`: detects changed files
 //! - `suggest`: finds the name that a user probably meant
 //! - [`catalog`]: replicated state and the commands that change it, without I/O
@@ -63,6 +64,7 @@ pub mod http;
 mod journal;
 pub mod local;
 mod msgpack;
+mod mutex;
 pub mod net;
 mod pattern;
 mod pki;

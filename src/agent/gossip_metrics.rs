@@ -100,8 +100,7 @@ impl Membership {
         let members = self.pool.members();
         let (mut servers, mut clients) = (0, 0);
         for member in members.borrow().values().filter(|member| member.status == Status::Alive) {
-            let is_server = member.tag("role").is_some_and(|role| &**role == "consul");
-            *if is_server { &mut servers } else { &mut clients } += 1;
+            *if member.is_server() { &mut servers } else { &mut clients } += 1;
         }
         let datacenter = &*self.identity.datacenter;
         let gauge = |name, help, count: usize| Metric::gauge(name, help, count as f64);

@@ -20,7 +20,7 @@ use super::{events::Events, history::History, join::JoinSettings, members::http_
 use crate::{
     catalog::{Coordinate, Network, NodeCoordinate, Subscribe, Text, Topic, fold},
     check::format_duration,
-    cluster::{COMPATIBLE_VERSION, Cluster, Identity},
+    cluster::{COMPATIBLE_VERSION, Cluster, Identity, now},
     gossip::{self, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, Timing, UserEvent},
     http::{self, AgentEvent},
     local::Registrations,
@@ -115,37 +115,9 @@ pub fn start(
     data_dir: Option<&Path>,
     stop: CancellationToken,
 ) -> Result<(Arc<Membership>, JoinHandle<EndReason>), String> {
-    let mut tags = tags(&identity, settings.advertise_reconnect_timeout);
-    tags.extend(settings.server_tags.clone());
-    let node = gossip::Settings {
-        kind: Kind::Lan,
-        name: identity.node_name.clone(),
-        id: identity.node_id,
-        datacenter: identity.datacenter.clone(),
-        advertise: (identity.advertise, identity.serf_lan_port).into(),
-        tags,
-        timing: settings.timing.clone(),
-        generation: 0,
-        saved_state: gossip::SavedState::default(),
-        members_max: MEMBERS_MAX,
-        coordinates,
-        event_bytes_max: EVENT_BYTES_MAX,
-    };
-    let settings = gossip::PoolSettings {
-        node,
-        bind: (settings.bind, identity.serf_lan_port).into(),
-        encryption,
-        journal: data_dir.map(|folder| folder.join("serf/local.snapshot")),
-        allowed: settings.allowed.clone(),
-        rejoin_after_leave: settings.rejoin_after_leave,
-    };
-    let (pool, task) = Pool::start(settings, stop).map_err(|error| match &error {
-        StartError::Bind(BindError { address, error: source }) => {
-            let options = "choose another address with -bind, -serf-lan-bind or -serf-lan-port";
-            format!("{error}; {options}{}", port_conflict::explain(source, "TCP", *address))
-        }
-        _ => error.to_string(),
-    })?;
+    let mut settings = settings.of_lan(&identity, coordinates, encryption);
+    settings.journal = data_dir.map(|folder| folder.join("serf/local.snapshot"));
+    let (pool, task) = start_pool(settings, "-bind, -serf-lan-bind or -serf-lan-port", stop)?;
     let membership = Membership {
         identity,
         pool,
@@ -158,9 +130,54 @@ pub fn start(
     Ok((Arc::new(membership), task))
 }
 
+impl PoolSettings {
+    /// Returns the settings of this agent in the pool of its datacenter, without a journal.
+    pub(super) fn of_lan(
+        &self,
+        identity: &Identity,
+        coordinates: bool,
+        encryption: gossip::Encryption,
+    ) -> gossip::PoolSettings {
+        let mut tags = tags(identity, self.advertise_reconnect_timeout);
+        tags.extend(self.server_tags.clone());
+        let node = gossip::Settings {
+            kind: Kind::Lan,
+            name: identity.node_name.clone(),
+            id: identity.node_id,
+            datacenter: identity.datacenter.clone(),
+            advertise: (identity.advertise, identity.serf_lan_port).into(),
+            tags,
+            timing: self.timing.clone(),
+            generation: 0,
+            saved_state: gossip::SavedState::default(),
+            members_max: MEMBERS_MAX,
+            coordinates,
+            event_bytes_max: EVENT_BYTES_MAX,
+        };
+        let (bind, allowed) = ((self.bind, identity.serf_lan_port).into(), self.allowed.clone());
+        let rejoin_after_leave = self.rejoin_after_leave;
+        gossip::PoolSettings { node, bind, encryption, journal: None, allowed, rejoin_after_leave }
+    }
+}
+
+/// Starts a pool. If its address is in use, the error names `flags`, which choose another one.
+pub fn start_pool(
+    settings: gossip::PoolSettings,
+    flags: &str,
+    stop: CancellationToken,
+) -> Result<(Pool, JoinHandle<EndReason>), String> {
+    Pool::start(settings, stop).map_err(|error| match &error {
+        StartError::Bind(BindError { address, error: source }) => {
+            let conflict = port_conflict::explain(source, "TCP", *address);
+            format!("{error}; choose another address with {flags}{conflict}")
+        }
+        _ => error.to_string(),
+    })
+}
+
 /// Returns the gossip tags that describe this agent, except its ID and its datacenter. The names are
 /// Consul's.
-pub fn tags(identity: &Identity, reconnect_timeout: Option<Duration>) -> Tags {
+fn tags(identity: &Identity, reconnect_timeout: Option<Duration>) -> Tags {
     let mut tags = vec![
         ("build", format!("{COMPATIBLE_VERSION}:")),
         ("lictor", env!("CARGO_PKG_VERSION").into()),
@@ -236,9 +253,7 @@ impl Membership {
             tracing::error!(error = "agent: max join LAN retry exhausted, exiting", "Retry join failed");
             return self.join_failed.cancel();
         }
-        let is_server = |member: &Arc<gossip::Member>| {
-            member.status == Status::Alive && member.tag("role").is_some_and(|role| &**role == "consul")
-        };
+        let is_server = |member: &Arc<gossip::Member>| member.status == Status::Alive && member.is_server();
         let is_lost = || match self.identity.server {
             true => cluster.leader().is_none(),
             false => !self.pool.members().borrow().values().any(is_server),
@@ -489,11 +504,6 @@ pub async fn log_end(task: JoinHandle<EndReason>, cluster: &str) {
             tracing::error!(cluster, %error, "gossip has stopped after a panic: restart this agent")
         }
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "the loop that sends coordinates reads the clock")]
-fn now() -> Instant {
-    Instant::now()
 }
 
 #[cfg(test)]

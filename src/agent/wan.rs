@@ -12,17 +12,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::{
-    membership::{self, MemberCounters, PoolSettings},
-    port_conflict,
-};
+use super::membership::{self, MemberCounters, PoolSettings};
 use crate::{
     backoff::Backoff,
     catalog::{Coordinate, Text, fold},
     cluster::{Cluster, Datacenters, Identity, RemoteServer},
-    gossip::{
-        self, BindError, DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags,
-    },
+    gossip::{self, DATACENTER_ID, EndReason, Kind, Member, Members, Pool, Status, Tags},
     rpc,
 };
 
@@ -62,26 +57,15 @@ pub fn start(
     stop: CancellationToken,
 ) -> Result<Option<Started>, String> {
     let Some(port) = identity.serf_wan_port.filter(|_| identity.server) else { return Ok(None) };
-    let (name, address) =
-        (self::name(&identity.node_name, &identity.datacenter), (identity.advertise_wan, port));
-    let mut tags = membership::tags(&identity, None);
-    tags.remove("wan_join_port");
-    tags.extend(settings.server_tags.clone());
-    tags.extend(datacenter_id.map(|id| (DATACENTER_ID.into(), id.to_string().into())));
-    let node = gossip::Settings {
-        kind: Kind::Wan,
-        name: name.clone(),
-        id: identity.node_id,
-        datacenter: identity.datacenter.clone(),
-        advertise: address.into(),
-        tags: tags.clone(),
-        timing: settings.timing.clone(),
-        generation: 0,
-        saved_state: gossip::SavedState::default(),
-        members_max: MEMBERS_MAX,
-        coordinates,
-        event_bytes_max: membership::EVENT_BYTES_MAX,
-    };
+    let name = self::name(&identity.node_name, &identity.datacenter);
+    let address = SocketAddr::from((identity.advertise_wan, port));
+    let mut settings = settings.of_lan(&identity, coordinates, encryption.clone());
+    let node = &mut settings.node;
+    (node.kind, node.name, node.advertise, node.members_max) =
+        (Kind::Wan, name.clone(), address, MEMBERS_MAX);
+    node.tags.remove("wan_join_port");
+    node.tags.extend(datacenter_id.map(|id| (DATACENTER_ID.into(), id.to_string().into())));
+    let tags = node.tags.clone();
     let keyring = encryption.keyring.as_ref().map(|path| path.with_file_name("remote.keyring"));
     let journal = data_dir.map(|folder| folder.join("serf/remote.snapshot"));
     if let (Some(own), Some(wan), Some(false)) =
@@ -93,23 +77,12 @@ pub fn start(
             fs::copy(own, wan).map_err(|error| format!("cannot create {}: {error}", wan.display()))?;
         }
     }
-    let settings = gossip::PoolSettings {
-        node,
-        bind: (settings.bind, port).into(),
-        encryption: gossip::Encryption { keyring, ..encryption.clone() },
-        journal,
-        allowed: settings.allowed.clone(),
-        rejoin_after_leave: settings.rejoin_after_leave,
-    };
-    let (pool, task) = Pool::start(settings, stop).map_err(|error| match &error {
-        StartError::Bind(BindError { address, error: source }) => {
-            let options = "choose another address with -serf-wan-bind or -serf-wan-port, or disable the gossip between datacenters with -serf-wan-port=-1";
-            format!("{error}; {options}{}", port_conflict::explain(source, "TCP", *address))
-        }
-        _ => error.to_string(),
-    })?;
-    let counters = MemberCounters::default();
-    let wan = Wan { identity, name, address: address.into(), pool, counters, tags };
+    settings.bind.set_port(port);
+    (settings.encryption.keyring, settings.journal) = (keyring, journal);
+    let flags =
+        "-serf-wan-bind or -serf-wan-port, or disable the gossip between datacenters with -serf-wan-port=-1";
+    let (pool, task) = membership::start_pool(settings, flags, stop)?;
+    let wan = Wan { identity, name, address, pool, counters: MemberCounters::default(), tags };
     Ok(Some((Arc::new(wan), task)))
 }
 
@@ -239,10 +212,6 @@ pub fn name(node: &str, datacenter: &str) -> Text {
     format!("{node}.{datacenter}").into()
 }
 
-fn tag<'a>(member: &'a Member, name: &str) -> &'a str {
-    member.tag(name).map_or("", |value| value)
-}
-
 /// Returns the gossip addresses of the servers that are in the pool of this datacenter (`own`), but not in that of all
 /// datacenters.
 fn missing_servers(own: &Members, all: &Members, identity: &Identity) -> Vec<SocketAddr> {
@@ -251,8 +220,8 @@ fn missing_servers(own: &Members, all: &Members, identity: &Identity) -> Vec<Soc
         all.get(&*fold(&name)).is_none_or(|member| !member.status.is_present())
     };
     let address = |member: &Arc<Member>| {
-        let is_server = member.status == Status::Alive && tag(member, "role") == "consul";
-        let port = tag(member, "wan_join_port").parse().ok()?;
+        let is_server = member.status == Status::Alive && member.is_server();
+        let port = member.tag("wan_join_port")?.parse().ok()?;
         (is_server && is_missing(&member.name)).then_some((member.address.ip(), port).into())
     };
     own.values().filter_map(address).collect()
@@ -266,7 +235,7 @@ fn other_servers(
     own_datacenter: &str,
 ) -> Vec<RemoteServer> {
     let server = |member: &Arc<Member>| {
-        let (datacenter, port) = (member.tag("dc")?, tag(member, "port").parse().ok()?);
+        let (datacenter, address) = (member.tag("dc")?, member.rpc_address()?);
         if **datacenter == *own_datacenter || member.status == Status::Left {
             return None;
         }
@@ -274,7 +243,7 @@ fn other_servers(
         let round_trip = distance().and_then(|secs| Duration::try_from_secs_f64(secs).ok());
         Some(RemoteServer {
             datacenter: datacenter.clone(),
-            address: rpc::Address { name: member.name.clone(), address: (member.address.ip(), port).into() },
+            address: rpc::Address { name: member.name.clone(), address },
             is_alive: member.status.is_present(),
             round_trip,
         })

@@ -1,7 +1,7 @@
 //! Loads the static zone files at start, after a reload, and when they have changed.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     dns::{Settings, StaticZones, ZoneFiles},
+    mutex::lock,
     task::spawn_blocking,
 };
 
@@ -45,7 +46,7 @@ impl Zones {
     }
 
     fn update(&self, settings: &ArcSwap<Settings>, all: bool) {
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = lock(&self.files);
         // Load the settings only after locking, because they may have changed during the wait.
         let settings = settings.load_full();
         if !all && !files.have_changed(&settings.zones) {

@@ -1,4 +1,4 @@
-//! Clock for the tasks of `cluster`. They pass the current time to the logic, which reads no clock itself.
+//! Clock for the tasks of an agent. They pass the current time to the logic, which reads no clock itself.
 
 use std::time::Instant;
 

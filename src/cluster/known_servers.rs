@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{identity::Identity, server_member::server_members, state::Cluster};
 use crate::{
-    gossip::{Member, Members, Status},
+    gossip::{Members, Status},
     rpc::Address,
 };
 
@@ -37,11 +37,7 @@ pub async fn follow_servers(cluster: Arc<Cluster>, stop: CancellationToken) {
 
 /// Returns the RPC addresses of the other servers that are alive and in this datacenter.
 fn other_servers(members: &Members, own: &Identity) -> Vec<Address> {
-    let address = |member: &Arc<Member>| {
-        let is = |tag, value: &str| member.tag(tag).is_some_and(|own| **own == *value);
-        let serves = member.status == Status::Alive && is("role", "consul") && is("dc", &own.datacenter);
-        let port = member.tag("port").filter(|_| serves && member.name != own.node_name)?.parse().ok()?;
-        Some(Address { name: member.name.clone(), address: (member.address.ip(), port).into() })
-    };
-    members.values().filter_map(address).collect()
+    let servers = members.values().filter(|it| it.status == Status::Alive && it.is_server());
+    let others = servers.filter(|it| it.tag("dc") == Some(&own.datacenter) && it.name != own.node_name);
+    others.filter_map(|it| Some(Address { name: it.name.clone(), address: it.rpc_address()? })).collect()
 }

@@ -48,5 +48,6 @@ pub use tokens::{
 pub use write_error::{WriteError, affects_all_calls};
 
 pub(crate) use client::ClientAgent;
+pub(crate) use clock::now;
 pub(crate) use server::{Server, health::HealthSummary};
 pub(crate) use tokens::resolver::TokenScope;

@@ -2,7 +2,7 @@
 
 use std::{
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use tokio::{
@@ -22,7 +22,7 @@ use super::{
     state::{Cluster, Role},
     tokens::{acls::AclSettings, agent::AgentTokens, dns::DnsToken, resolver::TokenResolver},
 };
-use crate::{gossip::Members, raft::Raft, rpc, task::SpawnBoxed};
+use crate::{gossip::Members, mutex::lock, raft::Raft, rpc, task::SpawnBoxed};
 
 /// Settings of the replicas on an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl Cluster {
     pub fn start(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         self.write_coordinates(tasks, stop);
         tasks.spawn_boxed(follow_servers(self.clone(), stop.clone()));
-        let others = self.datacenter_replicas.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let others = lock(&self.datacenter_replicas).take();
         if let Some(others) = others {
             tasks.spawn_boxed(others.run(stop.clone()));
         }

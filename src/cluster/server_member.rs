@@ -1,10 +1,6 @@
 //! The servers of a datacenter, as members of the gossip pool.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Mutex};
 
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -12,6 +8,7 @@ use uuid::Uuid;
 use crate::{
     catalog::Text,
     gossip::{Member, Members, Status},
+    mutex::lock,
 };
 
 /// A server in the gossip pool.
@@ -44,7 +41,7 @@ impl ServerAddresses {
 
     /// Returns the address at which the server with this node ID receives RPCs. `None` if gossip does not know it.
     pub fn get(&self, node_id: Uuid) -> Option<SocketAddr> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.known);
         let (members, servers) = &mut *known;
         if members.has_changed().unwrap_or(false) {
             *servers = server_members(&members.borrow_and_update(), &self.datacenter);
@@ -66,12 +63,12 @@ pub fn server_members(members: &Members, datacenter: &str) -> ServerMembers {
 
 /// Parses the tags of a member. Returns `None` if it is no server of the datacenter.
 fn parse(member: &Member, datacenter: &str) -> Option<(Uuid, ServerMember)> {
-    let tag = |name| member.tag(name).map_or("", |value| &**value);
-    if tag("role") != "consul" || tag("dc") != datacenter {
+    let tag = |name| member.tag_or_empty(name);
+    if !member.is_server() || tag("dc") != datacenter {
         return None;
     }
     let bootstrap_expect = tag("expect").parse().unwrap_or(usize::from(tag("bootstrap") == "1"));
-    let address = SocketAddr::new(member.address.ip(), tag("port").parse().ok()?);
+    let address = member.rpc_address()?;
     let server = ServerMember { name: member.name.clone(), address, status: member.status, bootstrap_expect };
     Some((tag("id").parse().ok()?, server))
 }

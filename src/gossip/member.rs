@@ -56,4 +56,18 @@ impl Member {
     pub fn tag(&self, name: &str) -> Option<&Text> {
         self.tags.get(name)
     }
+
+    /// Returns the value of a tag, or an empty text if the member does not have it.
+    pub(crate) fn tag_or_empty(&self, name: &str) -> &str {
+        self.tag(name).map_or("", |value| value)
+    }
+
+    pub(crate) fn is_server(&self) -> bool {
+        self.tag_or_empty("role") == "consul"
+    }
+
+    /// Returns the address at which a server receives RPCs.
+    pub(crate) fn rpc_address(&self) -> Option<SocketAddr> {
+        Some((self.address.ip(), self.tag("port")?.parse().ok()?).into())
+    }
 }

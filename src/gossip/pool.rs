@@ -4,7 +4,7 @@
 use std::{
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use tokio::{
@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     catalog::{Coordinate, Network, Text},
+    mutex::lock,
     threads::ReservedThread,
 };
 
@@ -182,7 +183,7 @@ impl Pool {
     }
 
     pub fn coordinate(&self) -> Coordinate {
-        self.shared.coordinate.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.shared.coordinate).clone()
     }
 
     /// Returns the coordinates of all members of the pool between datacenters that have been measured. Empty if the

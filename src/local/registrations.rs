@@ -21,12 +21,12 @@ use super::{
         Local,
         change::{Change, Owner},
     },
-    state::{ChangeError, LocalState, Settings, now},
+    state::{ChangeError, LocalState, Settings},
 };
 use crate::{
     catalog::{Check, Map, Node, Service, Status, Text, fold},
     check::{Definition, Runner, ServiceDefinition},
-    cluster::{COMPATIBLE_VERSION, Cluster, Identity},
+    cluster::{COMPATIBLE_VERSION, Cluster, Identity, now},
     telemetry::{Counter, Metric},
 };
 

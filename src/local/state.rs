@@ -2,7 +2,7 @@
 //! that update the catalog.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
@@ -16,6 +16,8 @@ use super::registry::{
 use crate::{
     catalog::{Status, fold},
     check::{CheckUpdate, Definition, Runner, cut_output},
+    cluster::now,
+    mutex::lock,
 };
 
 /// Settings of this agent's registrations, except the definitions in files.
@@ -69,7 +71,7 @@ impl LocalState {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Applies new settings. Checks that run programs are restarted if they are now allowed or forbidden.
@@ -203,9 +205,4 @@ fn log_registrations(local: &Local, previous: &Local) {
         let service = Some(&*service).filter(|id| !id.is_empty());
         tracing::info!(service, check = check.as_deref(), "{verb} {kind}");
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "results of checks are stored with the current time")]
-pub fn now() -> Instant {
-    Instant::now()
 }

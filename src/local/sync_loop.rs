@@ -17,13 +17,12 @@ use super::{
     registrations::Registrations,
     registry::change::Change,
     schedule::{Outcome, Schedule},
-    state::now,
     write_token::WriteToken,
 };
 use crate::{
     catalog::{Command, Key, Reply, Service, Subscribe, Topic, WakeReason, fold},
     check::CheckUpdate,
-    cluster::{ClientAgent, Cluster, WriteError, affects_all_calls},
+    cluster::{ClientAgent, Cluster, WriteError, affects_all_calls, now},
     rpc::CallError,
 };
 

@@ -35,6 +35,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("backoff.rs", &[]),
     ("file_watch.rs", &[]),
     ("msgpack", &[]),
+    ("mutex.rs", &[]),
     ("pattern.rs", &[]),
     ("pki", &["net"]),
     ("suggest.rs", &[]),

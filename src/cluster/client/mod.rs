@@ -5,12 +5,18 @@
 
 mod followed_nodes;
 pub(super) mod node_cache;
-mod own_coordinate;
+
 mod replica_reads;
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::Path,
+    sync::{Arc, Mutex},
+};
 
-use tokio::{sync::watch, task::JoinSet};
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinSet,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -20,12 +26,12 @@ use super::{
 };
 use crate::{
     catalog::{Command, NodeCoordinate, NodeEntry, Service, Subscribe, Text},
+    mutex::lock,
     rpc::{self, CallError},
     task::SpawnBoxed,
 };
 use followed_nodes::FollowedNodes;
 use node_cache::NodeCache;
-use own_coordinate::OwnCoordinate;
 
 /// An agent that reaches the catalog over RPC.
 pub(crate) struct ClientAgent {
@@ -33,7 +39,9 @@ pub(crate) struct ClientAgent {
     rpc: rpc::Client,
     tokens: AgentTokens,
     nodes: NodeCache,
-    own_coordinate: OwnCoordinate,
+    /// Latest network coordinate of this node that has not been sent to a server.
+    coordinate: Mutex<Option<NodeCoordinate>>,
+    has_coordinate: Notify,
     replica: Replica,
     /// Whether a server sends the changes of the catalog, so that requests can wait for them here.
     follows_server: watch::Sender<bool>,
@@ -50,8 +58,17 @@ impl ClientAgent {
         let settings = ReplicaSettings { datacenter, bytes_max, file, has_followers: false };
         let token = DnsToken::new(tokens.clone(), setup.acls.is_some());
         let replica = Replica::open(settings, rpc.clone(), token, Some(nodes.clone())).await;
-        let (own_coordinate, follows_server) = (OwnCoordinate::default(), watch::Sender::new(false));
-        Arc::new(ClientAgent { node_name, rpc, tokens, nodes, own_coordinate, replica, follows_server })
+        let (coordinate, has_coordinate, follows_server) = Default::default();
+        Arc::new(ClientAgent {
+            node_name,
+            rpc,
+            tokens,
+            nodes,
+            coordinate,
+            has_coordinate,
+            replica,
+            follows_server,
+        })
     }
 
     /// Starts to follow a server.
@@ -101,11 +118,21 @@ impl ClientAgent {
     }
 
     pub(super) fn update_coordinate(&self, coordinate: NodeCoordinate) {
-        self.own_coordinate.put(coordinate);
+        *lock(&self.coordinate) = Some(coordinate);
+        self.has_coordinate.notify_one();
     }
 
-    /// Sends the network coordinates of this node to a server, until `stop`.
+    /// Sends the network coordinates of this node to a server, until `stop`. A lost one is not sent again, because a
+    /// newer one follows.
     pub(super) async fn write_coordinates(self: Arc<Self>, stop: CancellationToken) {
-        self.own_coordinate.run(&self.rpc, &self.tokens, stop).await;
+        while stop.run_until_cancelled(self.has_coordinate.notified()).await.is_some() {
+            let (Some(coordinate), token) = (lock(&self.coordinate).take(), self.tokens.own()) else {
+                continue;
+            };
+            if let Some(Err(error)) = stop.run_until_cancelled(self.rpc.coordinate(&coordinate, &token)).await
+            {
+                tracing::debug!(%error, "failed to send the network coordinate of this node to a server");
+            }
+        }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use arc_swap::ArcSwap;
@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use crate::{
     catalog::{Catalog, Command, Key, NodeEntry, Register, RowKey, Service, Target, Text, fold},
     cluster::tokens::agent::AgentTokens,
+    mutex::lock,
     rpc::{self, CallError, Rows},
 };
 
@@ -100,7 +101,7 @@ impl NodeCache {
 
     /// Returns the digest that a server has for this node if all writes of this agent have arrived there.
     fn expected_digest(&self, key: &Key) -> Bytes {
-        let overrides = self.0.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let overrides = lock(&self.0.writing);
         let here = Rows::digest(self.catalog().node(key).map(|entry| &**entry));
         match overrides.get(key) {
             Some((local_digest, server_digest)) if *local_digest == here => server_digest.clone(),
@@ -126,7 +127,7 @@ impl NodeCache {
     }
 
     fn write(&self, change: impl FnOnce(&mut Catalog, &mut DigestOverrides)) -> bool {
-        let mut overrides = self.0.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut overrides = lock(&self.0.writing);
         let mut catalog = Catalog::clone(&self.catalog());
         let before = catalog.index();
         change(&mut catalog, &mut overrides);

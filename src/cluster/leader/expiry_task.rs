@@ -1,7 +1,7 @@
 //! Ends expired sessions, lock delays and tombstones. [`Timers`] decides when; this file does the I/O.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use super::{expiry::Timers, term::Term};
 use crate::{
     catalog::{Subscribe, Subscription, Topic},
     cluster::clock::now,
+    mutex::lock,
     raft::ProposeError,
     task::SpawnBoxed,
 };
@@ -85,6 +86,6 @@ impl ExpiryTask {
     }
 
     pub(super) fn timers(&self) -> MutexGuard<'_, Timers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

@@ -25,19 +25,16 @@ pub struct Member {
     pub status: gossip::Status,
 }
 
-/// Value of the tag `role` on servers.
-pub const SERVER: &str = "consul";
-
 impl From<&gossip::Member> for Member {
     fn from(member: &gossip::Member) -> Self {
-        let tag = |name: &str| member.tags.get(name).map_or("", |value| &**value);
+        let tag = |name| member.tag_or_empty(name);
         let build = tag("build");
         Member {
             name: member.name.clone(),
             id: tag("id").parse().ok(),
             address: member.address.ip(),
             datacenter: tag("dc").into(),
-            port: tag("port").parse().ok().filter(|_| tag("role") == SERVER),
+            port: tag("port").parse().ok().filter(|_| member.is_server()),
             version: build.split_once(':').map_or(build, |(version, _)| version).into(),
             status: member.status,
         }

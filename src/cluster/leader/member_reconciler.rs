@@ -11,7 +11,7 @@ use imbl::ordmap::DiffItem;
 
 use super::{
     mass_failure::{Census, MassFailure, MassFailureDetector, StatusChanges},
-    member::{Member, SERVER},
+    member::Member,
     reconcile::{
         FailureConfidence, is_healthy, is_server, reap, reconcile, reconcile_own, serf_health, unknown,
     },
@@ -220,7 +220,7 @@ impl MemberReconciler {
         let alive = self.members.iter().filter(|(_, member)| member.status == gossip::Status::Alive);
         let has_clients = has_clients(catalog);
         let is_client = |(key, member): &(&Key, &Arc<gossip::Member>)| {
-            **key != self.own_key && (!has_clients || member.tag("role").is_none_or(|role| &**role != SERVER))
+            **key != self.own_key && (!has_clients || !member.is_server())
         };
         let alive: Vec<_> = alive.collect();
         let clients = alive.iter().copied().filter(is_client).map(|(key, _)| key.clone()).collect();

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -23,6 +23,7 @@ use crate::{
     catalog::{Key, Subscribe, Topic, fold},
     cluster::clock::now,
     gossip::{Members, Pool},
+    mutex::lock,
     raft::ProposeError,
     task::SpawnBoxed,
 };
@@ -225,7 +226,7 @@ impl MemberSync {
     }
 
     fn reconciler(&self) -> MutexGuard<'_, MemberReconciler> {
-        self.0.reconciler.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.reconciler)
     }
 }
 

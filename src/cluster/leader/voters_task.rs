@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -20,6 +20,7 @@ use crate::{
     catalog::{Autopilot, Command, SetAutopilot, Subscribe, Text, fold_key},
     cluster::server_member::server_members,
     gossip::{Members, Pool},
+    mutex::lock,
     raft::{Change, Peer, Raft},
     rpc,
     task::SpawnBoxed,
@@ -57,7 +58,7 @@ impl VotersTask {
     }
 
     fn publish(&self, health: BTreeMap<u64, Health>) {
-        *self.health.lock().unwrap_or_else(PoisonError::into_inner) = health;
+        *lock(&self.health) = health;
     }
 
     async fn manage(

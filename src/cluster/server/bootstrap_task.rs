@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use tokio::{
@@ -21,6 +21,7 @@ use crate::{
         setup::Setup,
     },
     gossip::Members,
+    mutex::lock,
     raft::{Peer, Raft},
     rpc::{self, FollowRequest, FollowResponse},
     task::SpawnBoxed,
@@ -64,9 +65,9 @@ impl BootstrapTask {
             let now = Instant::now();
             let known =
                 Event::Members { servers: servers.clone(), is_joining: *is_joining.borrow_and_update() };
-            let mut actions = self.bootstrap().next(known, now.into_std());
+            let mut actions = lock(&self.bootstrap).next(known, now.into_std());
             let answer = event.take().unwrap_or(Event::Timer);
-            actions.extend(self.bootstrap().next(answer, now.into_std()));
+            actions.extend(lock(&self.bootstrap).next(answer, now.into_std()));
             for action in actions {
                 match action {
                     Action::Notice(text) => tracing::warn!("{text}"),
@@ -82,7 +83,7 @@ impl BootstrapTask {
                     request => drop(answers.spawn_boxed(self.clone().send(request, servers.clone(), now))),
                 }
             }
-            let timer = self.bootstrap().next_timer();
+            let timer = lock(&self.bootstrap).next_timer();
             tokio::select! {
                 Some(answer) = answers.join_next() => event = answer.unwrap_or_default(),
                 () = sleep_until(timer.into()) => {}
@@ -116,20 +117,12 @@ impl BootstrapTask {
     /// Answers a server that wants to create a datacenter with this one.
     pub fn follow(&self, request: &FollowRequest) -> FollowResponse {
         let accepted =
-            !self.raft.has_data() && self.bootstrap().promise(&request.group, Instant::now().into_std());
+            !self.raft.has_data() && lock(&self.bootstrap).promise(&request.group, Instant::now().into_std());
         FollowResponse { accepted, raft_id: self.raft.id() }
     }
 
     /// Whether this server has data, or is creating a datacenter and will have some soon.
     pub fn has_data(&self) -> bool {
-        self.raft.has_data() || self.bootstrap().is_creating()
+        self.raft.has_data() || lock(&self.bootstrap).is_creating()
     }
-
-    fn bootstrap(&self) -> MutexGuard<'_, Bootstrap> {
-        lock(&self.bootstrap)
-    }
-}
-
-fn lock(bootstrap: &Mutex<Bootstrap>) -> MutexGuard<'_, Bootstrap> {
-    bootstrap.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,16 +1,14 @@
 //! Collects the network coordinates that a server receives, so that they can be written to the catalog in batches. Only
 //! the latest coordinate of each node is written, and clients do not wait for it.
 
-use std::{
-    collections::BTreeMap,
-    mem::take,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, mem::take, sync::Mutex, time::Duration};
 
 use tokio::sync::Notify;
 
-use crate::catalog::{Catalog, NodeCoordinate, Text, fold};
+use crate::{
+    catalog::{Catalog, NodeCoordinate, Text, fold},
+    mutex::lock,
+};
 
 /// Coordinates that are not written yet. If there are too many, those of further nodes are dropped, because
 /// agents send them again.
@@ -32,7 +30,7 @@ impl CoordinateUpdates {
 
     pub fn put(&self, coordinate: NodeCoordinate) {
         let key = (fold(&coordinate.node).into_owned(), coordinate.segment.clone());
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = lock(&self.latest);
         if latest.len() < BATCHES_MAX * BATCH_MAX || latest.contains_key(&key) {
             latest.insert(key, coordinate);
         }
@@ -47,7 +45,7 @@ impl CoordinateUpdates {
 
     /// Takes the collected coordinates, without those that are already in the catalog.
     pub fn batches(&self, catalog: &Catalog) -> Vec<Vec<NodeCoordinate>> {
-        let collected = take(&mut *self.latest.lock().unwrap_or_else(PoisonError::into_inner));
+        let collected = take(&mut *lock(&self.latest));
         let is_change = |((node, segment), update): &((String, Text), NodeCoordinate)| {
             let mut known = catalog.coordinates_of(node);
             let is_same = known.any(|one| one.segment == *segment && one.coordinate == update.coordinate);

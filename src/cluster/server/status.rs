@@ -1,10 +1,6 @@
 //! The status of all servers, as operators and other servers see it.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +11,7 @@ use super::{
 use crate::{
     catalog::COMMAND_VERSION,
     cluster::{clock::now, identity::COMPATIBLE_VERSION, leader::Health, server_member::server_members},
+    mutex::lock,
     raft::{self, Leadership, ServerId},
     rpc,
 };
@@ -26,7 +23,7 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 impl Server {
     /// Returns the health of each server in the Raft configuration. It is empty unless this server leads.
     pub(in crate::cluster) fn health(&self) -> BTreeMap<ServerId, Health> {
-        let (health, now) = (self.duties.voters.health.lock().unwrap_or_else(PoisonError::into_inner), now());
+        let (health, now) = (lock(&self.duties.voters.health), now());
         health.iter().map(|(id, health)| (*id, health.at(now))).collect()
     }
 
@@ -102,7 +99,7 @@ impl Server {
         if self.raft.is_leader() {
             return HealthSummary::of(&self.servers());
         }
-        let reported = *self.reported_health.lock().unwrap_or_else(PoisonError::into_inner);
+        let reported = *lock(&self.reported_health);
         let is_current = |reported: &ReportedHealth| {
             Some(reported.leader) == self.router.leader() && now() <= reported.asked + REPORT_AGE_MAX
         };
@@ -122,7 +119,7 @@ impl Server {
                         };
                         ReportedHealth { summary, leader, asked }
                     });
-                    *self.reported_health.lock().unwrap_or_else(PoisonError::into_inner) = reported;
+                    *lock(&self.reported_health) = reported;
                 }
                 tokio::time::sleep(REPORT_INTERVAL).await;
             }

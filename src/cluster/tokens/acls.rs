@@ -1,7 +1,7 @@
 //! Access control on an agent: its settings, and what tokens may do.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use crate::{
     acl::DefaultPolicy,
     catalog::{AclRefusal, Authorization, Authorizers, Catalog, Secret, Text, Token, TokenError},
     cluster::{clock::unix_nanos, datacenters::known::Datacenters},
+    mutex::lock,
     rpc::{self, Pending},
 };
 
@@ -158,7 +159,7 @@ impl Acls {
     /// If the catalog has no valid token with this secret.
     pub fn authorize(&self, catalog: &Catalog, secret: &Secret) -> Result<Authorization, TokenError> {
         let token = self.find(catalog, secret)?;
-        let mut authorizers = self.authorizers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut authorizers = lock(&self.authorizers);
         authorizers.authorize_token(catalog, token)
     }
 

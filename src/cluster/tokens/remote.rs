@@ -2,7 +2,7 @@
 //! their servers. Servers of a datacenter that does not copy the tokens send them to the primary datacenter.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use crate::{
     acl::DefaultPolicy,
     catalog::{AclRow, Authorization, Authorizers, Secret, Text, TokenError},
     cluster::{clock::now, datacenters::known::Datacenters, write_error::affects_all_calls},
+    mutex::lock,
     rpc::{self, CallError, Pending, TokenRequest, TokenResponse},
 };
 
@@ -60,7 +61,7 @@ impl RemoteTokens {
 
     /// Returns what is known about a token, unless a server must be asked.
     pub fn current(&self, secret: &Secret) -> Option<Result<RemoteToken, TokenError>> {
-        self.cache().current(secret, now())
+        lock(&self.cache).current(secret, now())
     }
 
     /// Returns a token, and asks a server if that is necessary. Requests for the same token share a lookup.
@@ -82,7 +83,7 @@ impl RemoteTokens {
     pub fn refresh(self: &Arc<Self>, secret: &Secret) -> Option<Step<RemoteToken, Lookup>> {
         let start =
             |has_former| self.start(secret.clone(), if has_former { SHORT_TIME_LIMIT } else { TIME_LIMIT });
-        self.cache().ask(secret, now(), start)
+        lock(&self.cache).ask(secret, now(), start)
     }
 
     /// Starts a lookup. It continues if the request that needs it is cancelled, because others may wait for it, too.
@@ -92,7 +93,7 @@ impl RemoteTokens {
         self.settings.rpc.run_in_background(async move {
             let result = timeout(time_limit, tokens.look_up(&secret)).await;
             let result = result.unwrap_or(Err(LookupError::NoAnswer));
-            tokens.cache().finish(&secret, result.clone(), now());
+            lock(&tokens.cache).finish(&secret, result.clone(), now());
             sender.send_replace(Some(result));
         });
         lookup
@@ -112,12 +113,7 @@ impl RemoteTokens {
         let rejected = |error| Err(LookupError::Rejected(error));
         match refusal {
             Some(refusal) => rejected(refusal.into()),
-            None => match self
-                .authorizers
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .authorize_rows(&mut rows)
-            {
+            None => match lock(&self.authorizers).authorize_rows(&mut rows) {
                 Ok(authorization) => Ok(RemoteToken { authorization, rows: rows.into() }),
                 Err(error) => rejected(error),
             },
@@ -134,9 +130,5 @@ impl RemoteTokens {
             Box::pin(async move { rpc.token(&request, TIME_LIMIT).await })
         };
         primary.read(attempt).await
-    }
-
-    fn cache(&self) -> MutexGuard<'_, TokenCache<RemoteToken, Lookup>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,7 +6,7 @@ use tokio::{net::TcpStream, sync::oneshot, time::timeout};
 
 use super::{
     ACCEPT_RETRY_DELAY, Driver, Incoming, PACKET_BYTES_MAX, REQUESTS_MAX, SERVED_STREAMS_PER_HOST_MAX,
-    TaskResult, lock, now, socket,
+    TaskResult, now, socket,
     stream::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX, Stream, StreamError},
 };
 use crate::{
@@ -14,6 +14,7 @@ use crate::{
         machine::{RequestError, RequestId},
         seal::Direction,
     },
+    mutex::lock,
     net,
     task::SpawnBoxed,
 };

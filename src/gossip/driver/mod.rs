@@ -21,7 +21,7 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -49,7 +49,10 @@ use super::{
     seal::{self, Seal},
     settings::JournalEntry,
 };
-use crate::catalog::{Network, Text};
+use crate::{
+    catalog::{Network, Text},
+    mutex::lock,
+};
 
 /// Maximum size of a packet including encryption. It is small enough to avoid IP fragmentation.
 const PACKET_BYTES_MAX: usize = 1400;
@@ -378,7 +381,7 @@ impl Driver {
     /// Publishes the coordinates of this node.
     fn publish(&self) {
         let now = self.machine.coordinate();
-        let mut shared = self.shared.coordinate.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = lock(&self.shared.coordinate);
         if !Arc::ptr_eq(&shared.vec, &now.vec) {
             *shared = now;
         }
@@ -412,10 +415,6 @@ impl Driver {
     fn keyring(&self) -> Keyring {
         lock(&self.seal).keyring().clone()
     }
-}
-
-fn lock(seal: &Mutex<Seal>) -> MutexGuard<'_, Seal> {
-    seal.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[expect(

@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 use super::{
     Driver, TaskResult,
     keys::{self, Recipient, Step},
-    lock, now,
+    now,
 };
 use crate::{
     atomic_file,
@@ -14,6 +14,7 @@ use crate::{
         member::Status,
         pool::Request,
     },
+    mutex::lock,
 };
 
 impl Driver {

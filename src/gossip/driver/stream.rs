@@ -7,7 +7,7 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use tokio::{
@@ -16,9 +16,12 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
 };
 
-use crate::gossip::{
-    seal::{CHUNK_BYTES, CHUNK_SEALED_BYTES_MAX, Direction, OpenError, Seal},
-    traffic::Traffic,
+use crate::{
+    gossip::{
+        seal::{CHUNK_BYTES, CHUNK_SEALED_BYTES_MAX, Direction, OpenError, Seal},
+        traffic::Traffic,
+    },
+    mutex::lock,
 };
 
 /// Maximum size of a decrypted request.
@@ -57,10 +60,7 @@ impl Stream {
             let last = more.is_empty();
             out.clear();
             out.extend_from_slice(&[0; LENGTH_BYTES]);
-            self.seal
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .seal_chunk(direction, chunk, last, &mut out);
+            lock(&self.seal).seal_chunk(direction, chunk, last, &mut out);
             // A chunk is much smaller than 2^31 bytes.
             let length = (out.len() - LENGTH_BYTES) as u32 | if last { LAST } else { 0 };
             out[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -102,7 +102,7 @@ impl Stream {
             chunk.resize(length, 0);
             self.tcp.read_exact(&mut chunk).await?;
             self.traffic.stream_bytes_in.add((LENGTH_BYTES + length) as u64);
-            let mut seal = self.seal.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seal = lock(&self.seal);
             all.extend_from_slice(seal.open_chunk(direction, last, &mut chunk)?);
             if all.len() > bytes_max {
                 return Err(OpenError::Size.into());

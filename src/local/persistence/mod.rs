@@ -32,9 +32,9 @@ use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::{
     registry::{Ids, Local, change::Change},
-    state::{ChangeError, LocalState, now},
+    state::{ChangeError, LocalState},
 };
-use crate::{catalog::Key, check::Kind, task::spawn_blocking};
+use crate::{catalog::Key, check::Kind, cluster::now, task::spawn_blocking};
 use registrations::{Files, RegistrationFiles};
 use ttl_journal::{TtlJournal, TtlState};
 
