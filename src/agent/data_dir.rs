@@ -126,26 +126,10 @@ fn lock(path: &Path) -> Result<Flock<File>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_folder::Folder;
 
-    /// Temporary directory of a test, removed afterwards.
-    struct Folder(PathBuf);
-
-    impl Folder {
-        fn new() -> Self {
-            let path = std::env::temp_dir().join(format!("lictor-data-{}", uuid::Uuid::new_v4()));
-            fs::create_dir_all(&path).unwrap();
-            Folder(path)
-        }
-
-        fn refused(&self) -> String {
-            DataDir::open(&self.0).unwrap_err().replace(&self.0.display().to_string(), "DIR")
-        }
-    }
-
-    impl Drop for Folder {
-        fn drop(&mut self) {
-            let _best_effort = fs::remove_dir_all(&self.0);
-        }
+    fn open_error(folder: &Folder) -> String {
+        DataDir::open(&folder.0).unwrap_err().replace(&folder.0.display().to_string(), "DIR")
     }
 
     #[test]
@@ -156,7 +140,7 @@ mod tests {
         assert_eq!(fs::read_to_string(folder.0.join("format")).unwrap(), "lictor data 1\n");
         let own = std::process::id();
         assert_eq!(
-            folder.refused(),
+            open_error(&folder),
             format!(
                 "data_dir DIR is in use by another agent (process {own}); each agent needs its own directory"
             )
@@ -177,15 +161,13 @@ mod tests {
         let folder = Folder::new();
         fs::create_dir(folder.0.join("raft")).unwrap();
         assert!(
-            folder
-                .refused()
+            open_error(&folder)
                 .starts_with("data_dir DIR looks like Consul's: it contains \"raft\" and no file")
         );
         fs::remove_dir(folder.0.join("raft")).unwrap();
         fs::write(folder.0.join("photos.zip"), "").unwrap();
         assert!(
-            folder
-                .refused()
+            open_error(&folder)
                 .starts_with("data_dir DIR was not created by lictor: it contains \"photos.zip\"")
         );
         assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1, "no file was created");
@@ -202,7 +184,11 @@ mod tests {
             ("lictor data 0\n", "was not created by lictor"),
         ] {
             fs::write(folder.0.join("format"), text).unwrap();
-            assert!(folder.refused().starts_with(&format!("data_dir DIR {message}")), "{}", folder.refused());
+            assert!(
+                open_error(&folder).starts_with(&format!("data_dir DIR {message}")),
+                "{}",
+                open_error(&folder)
+            );
         }
     }
 }

@@ -118,26 +118,10 @@ mod tests {
     use std::{fs, path::PathBuf};
 
     use super::*;
-    use crate::journal::LENGTH_MAX;
+    use crate::{journal::LENGTH_MAX, test_folder::Folder};
 
-    struct Folder(PathBuf);
-
-    impl Folder {
-        fn new(name: &str) -> Folder {
-            let path = std::env::temp_dir().join(format!("lictor-journal-{name}-{}", std::process::id()));
-            fs::create_dir_all(&path).unwrap();
-            Folder(path)
-        }
-
-        fn file(&self) -> PathBuf {
-            self.0.join("serf/local.snapshot")
-        }
-    }
-
-    impl Drop for Folder {
-        fn drop(&mut self) {
-            fs::remove_dir_all(&self.0).unwrap();
-        }
+    fn file_of(folder: &Folder) -> PathBuf {
+        folder.0.join("serf/local.snapshot")
     }
 
     fn present(name: &str, port: u16) -> JournalEntry {
@@ -146,8 +130,8 @@ mod tests {
 
     #[test]
     fn saved_members_are_restored_at_the_next_start() {
-        let folder = Folder::new("kept");
-        let mut journal = MemberJournal::open(&folder.file(), false);
+        let folder = Folder::new();
+        let mut journal = MemberJournal::open(&file_of(&folder), false);
         assert_eq!(journal.saved_state(), &SavedState::default());
         journal
             .append(&[
@@ -167,42 +151,42 @@ mod tests {
         let saved_state = journal.saved_state().clone();
         assert_eq!((saved_state.generation, saved_state.clock), (7, 9), "the numbers never decrease");
         assert_eq!(saved_state.peers, [("oak".into(), ([10, 0, 0, 1], 3).into())].into());
-        assert_eq!(MemberJournal::open(&folder.file(), false).saved_state(), &saved_state);
+        assert_eq!(MemberJournal::open(&file_of(&folder), false).saved_state(), &saved_state);
 
-        let mut journal = MemberJournal::open(&folder.file(), false);
+        let mut journal = MemberJournal::open(&file_of(&folder), false);
         journal.append(&[JournalEntry::Left]).unwrap();
-        let saved_state = MemberJournal::open(&folder.file(), false).saved_state().clone();
+        let saved_state = MemberJournal::open(&file_of(&folder), false).saved_state().clone();
         assert!(saved_state.peers.is_empty() && saved_state.generation == 7, "a node that left has no peers");
         for _ in 0..2 {
-            let mut again = MemberJournal::open(&folder.file(), true);
+            let mut again = MemberJournal::open(&file_of(&folder), true);
             assert_eq!(again.saved_state().peers.len(), 1, "with rejoin, the former peers are restored");
             again.append(&[JournalEntry::Left]).unwrap();
         }
-        let mut again = MemberJournal::open(&folder.file(), false);
+        let mut again = MemberJournal::open(&file_of(&folder), false);
         again.append(&[present("ash", 4)]).unwrap();
-        let saved_state = MemberJournal::open(&folder.file(), false).saved_state().clone();
+        let saved_state = MemberJournal::open(&file_of(&folder), false).saved_state().clone();
         assert_eq!(saved_state.peers.keys().map(|name| &**name).collect::<Vec<_>>(), ["ash"]);
     }
 
     #[test]
     fn file_size_is_limited() {
-        let folder = Folder::new("bound");
-        let mut journal = MemberJournal::open(&folder.file(), false);
+        let folder = Folder::new();
+        let mut journal = MemberJournal::open(&file_of(&folder), false);
         for port in 0..40_000 {
             journal.append(&[present("oak", port)]).unwrap();
         }
-        assert!(fs::metadata(folder.file()).unwrap().len() <= LENGTH_MAX as u64);
-        assert_eq!(MemberJournal::open(&folder.file(), false).saved_state().peers.len(), 1);
+        assert!(fs::metadata(file_of(&folder)).unwrap().len() <= LENGTH_MAX as u64);
+        assert_eq!(MemberJournal::open(&file_of(&folder), false).saved_state().peers.len(), 1);
     }
 
     /// A file that is cut or changed at any position can still be loaded, without the damaged lines.
     #[test]
     fn only_damaged_lines_are_lost() {
-        let folder = Folder::new("damage");
-        let mut journal = MemberJournal::open(&folder.file(), false);
+        let folder = Folder::new();
+        let mut journal = MemberJournal::open(&file_of(&folder), false);
         journal.append(&[]).unwrap();
         journal.append(&[present("oak", 1), present("elm", 2), JournalEntry::Clock(9)]).unwrap();
-        let whole = fs::read(folder.file()).unwrap();
+        let whole = fs::read(file_of(&folder)).unwrap();
         for at in 0..whole.len() {
             let cut = read(&whole[..at]);
             if at < FIRST_LINE.len() {
@@ -218,23 +202,23 @@ mod tests {
                 assert!(saved_state.peers.len() <= 2 && (1..=2).contains(&damaged), "{at}: {damaged}");
             }
         }
-        fs::write(folder.file(), &whole[..whole.len() - 5]).unwrap();
-        let mut journal = MemberJournal::open(&folder.file(), false);
+        fs::write(file_of(&folder), &whole[..whole.len() - 5]).unwrap();
+        let mut journal = MemberJournal::open(&file_of(&folder), false);
         assert_eq!((journal.saved_state().peers.len(), journal.saved_state().clock), (2, 0));
         journal.append(&[present("ash", 3)]).unwrap();
-        let (saved_state, _, damaged) = read(&fs::read(folder.file()).unwrap()).unwrap();
+        let (saved_state, _, damaged) = read(&fs::read(file_of(&folder)).unwrap()).unwrap();
         assert_eq!((saved_state.peers.len(), damaged), (3, 0), "the damaged line is removed");
     }
 
     #[test]
     fn file_of_an_unknown_format_is_renamed() {
-        let folder = Folder::new("aside");
+        let folder = Folder::new();
         for bytes in [&b"lictor members 2\nwhatever\n"[..], b"alive: oak 10.0.0.1:8301\n", b"\0\xff"] {
             fs::create_dir_all(folder.0.join("serf")).unwrap();
-            fs::write(folder.file(), bytes).unwrap();
-            let mut journal = MemberJournal::open(&folder.file(), false);
+            fs::write(file_of(&folder), bytes).unwrap();
+            let mut journal = MemberJournal::open(&file_of(&folder), false);
             assert_eq!(journal.saved_state(), &SavedState::default());
-            assert!(!folder.file().exists());
+            assert!(!file_of(&folder).exists());
             assert_eq!(fs::read(folder.0.join("serf/local.snapshot.unreadable")).unwrap(), bytes);
             journal.append(&[present("oak", 1)]).unwrap();
         }

@@ -97,16 +97,17 @@ mod tests {
         let now = Instant::now();
         let timing = Timing { refused_floor: Some(Duration::from_secs(5)), ..Timing::lan() };
         let id = Id::new(1, ([10, 0, 0, 1], 8301).into(), 7);
+        let suspicion = |refused, reported_failed| Suspicion {
+            id,
+            incarnation: 3,
+            token: 0,
+            since: now,
+            refused,
+            reported_failed,
+            postponed: Duration::ZERO,
+        };
         let duration = |refused: bool, votes: &[(u64, bool)], members: usize| {
-            let suspicion = Suspicion {
-                id,
-                incarnation: 3,
-                token: 0,
-                since: now,
-                refused,
-                reported_failed: false,
-                postponed: Duration::ZERO,
-            };
+            let suspicion = suspicion(refused, false);
             let mut all = Votes::new(7, 3, now);
             for (from, refused) in votes {
                 all.add(*from, *refused);
@@ -129,26 +130,10 @@ mod tests {
         assert_near(duration(false, &[], 3), 4.0);
 
         // Another member has declared this one failed.
-        let reported_failed = Suspicion {
-            id,
-            incarnation: 3,
-            token: 0,
-            since: now,
-            refused: false,
-            reported_failed: true,
-            postponed: Duration::ZERO,
-        };
+        let reported_failed = suspicion(false, true);
         assert_near((reported_failed.deadline(None, &timing, 1000) - now).as_secs_f64(), 6.0);
         let old = Votes::new(7, 2, now);
-        let suspicion = Suspicion {
-            id,
-            incarnation: 3,
-            token: 0,
-            since: now,
-            refused: false,
-            reported_failed: false,
-            postponed: Duration::ZERO,
-        };
+        let suspicion = suspicion(false, false);
         assert_near((suspicion.deadline(Some(&old), &timing, 1000) - now).as_secs_f64(), 72.0);
     }
 

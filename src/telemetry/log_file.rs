@@ -184,38 +184,23 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+    use crate::test_folder::Folder;
 
-    struct Folder(PathBuf);
-
-    impl Folder {
-        fn new(name: &str) -> Folder {
-            let path = std::env::temp_dir().join(format!("lictor-log-{name}-{}", std::process::id()));
-            fs::create_dir_all(&path).unwrap();
-            Folder(path)
-        }
-
-        /// Returns the messages in all files, sorted by the names of the files.
-        fn messages(&self) -> Vec<String> {
-            let mut paths: Vec<PathBuf> =
-                fs::read_dir(&self.0).unwrap().map(|entry| entry.unwrap().path()).collect();
-            paths.sort();
-            let messages = |path: &PathBuf| {
-                let text = fs::read_to_string(path).unwrap();
-                text.lines().map(|line| line.rsplit(' ').next().unwrap()).collect::<Vec<_>>().join(" ")
-            };
-            paths.iter().map(messages).collect()
-        }
-
-        fn settings(&self) -> LogFileSettings {
-            let path = self.0.join("a.log");
-            LogFileSettings { path, bytes_max: None, age_max: Duration::from_secs(3600), archives_max: None }
-        }
+    /// Returns the messages in all files, sorted by the names of the files.
+    fn messages_of(folder: &Folder) -> Vec<String> {
+        let mut paths: Vec<PathBuf> =
+            fs::read_dir(&folder.0).unwrap().map(|entry| entry.unwrap().path()).collect();
+        paths.sort();
+        let messages = |path: &PathBuf| {
+            let text = fs::read_to_string(path).unwrap();
+            text.lines().map(|line| line.rsplit(' ').next().unwrap()).collect::<Vec<_>>().join(" ")
+        };
+        paths.iter().map(messages).collect()
     }
 
-    impl Drop for Folder {
-        fn drop(&mut self) {
-            let _ignored = fs::remove_dir_all(&self.0);
-        }
+    fn settings_of(folder: &Folder) -> LogFileSettings {
+        let path = folder.0.join("a.log");
+        LogFileSettings { path, bytes_max: None, age_max: Duration::from_secs(3600), archives_max: None }
     }
 
     /// Writes lines, each one minute after the previous one.
@@ -227,47 +212,47 @@ mod tests {
 
     #[test]
     fn full_file_is_replaced_and_the_oldest_archives_are_deleted() {
-        let folder = Folder::new("size");
+        let folder = Folder::new();
         let now = Utc::now();
         fs::write(folder.0.join("a-audit.log"), "other").unwrap();
-        let settings = LogFileSettings { bytes_max: Some(80), archives_max: Some(1), ..folder.settings() };
+        let settings = LogFileSettings { bytes_max: Some(80), archives_max: Some(1), ..settings_of(&folder) };
         let mut file = LogFile::open(settings.clone(), false, now).unwrap();
         let mode = fs::metadata(&settings.path).unwrap().permissions().mode();
         assert_eq!(mode & 0o137, 0, "other users cannot read the log");
         // Each line has 45 bytes.
         write(&mut file, now, &["1", "2", "3", "4", "5"]);
-        assert_eq!(folder.messages(), ["3 4", "other", "5"]);
+        assert_eq!(messages_of(&folder), ["3 4", "other", "5"]);
         drop(file);
         let mut file = LogFile::open(settings, false, now).unwrap();
         write(&mut file, now + TimeDelta::minutes(9), &["6", "7"]);
-        assert_eq!(folder.messages(), ["5 6", "other", "7"], "the size of an existing file counts");
+        assert_eq!(messages_of(&folder), ["5 6", "other", "7"], "the size of an existing file counts");
     }
 
     #[test]
     fn old_file_is_replaced() {
-        let folder = Folder::new("age");
+        let folder = Folder::new();
         let now = Utc::now();
-        let mut file = LogFile::open(folder.settings(), false, now).unwrap();
+        let mut file = LogFile::open(settings_of(&folder), false, now).unwrap();
         write(&mut file, now, &["one", "two"]);
         write(&mut file, now + TimeDelta::minutes(61), &["three"]);
-        assert_eq!(folder.messages(), ["one two", "three"]);
+        assert_eq!(messages_of(&folder), ["one two", "three"]);
     }
 
     #[test]
     fn moved_file_is_created_again() {
-        let folder = Folder::new("moved");
+        let folder = Folder::new();
         let now = Utc::now();
-        let mut file = LogFile::open(folder.settings(), false, now).unwrap();
+        let mut file = LogFile::open(settings_of(&folder), false, now).unwrap();
         write(&mut file, now, &["one"]);
         fs::rename(folder.0.join("a.log"), folder.0.join("b")).unwrap();
         write(&mut file, now + TimeDelta::minutes(1), &["two"]);
-        assert_eq!(folder.messages(), ["two", "one"]);
+        assert_eq!(messages_of(&folder), ["two", "one"]);
     }
 
     #[test]
     fn link_to_a_device_is_not_replaced() {
-        let folder = Folder::new("device");
-        let (now, settings) = (Utc::now(), folder.settings());
+        let folder = Folder::new();
+        let (now, settings) = (Utc::now(), settings_of(&folder));
         std::os::unix::fs::symlink("/dev/null", &settings.path).unwrap();
         let mut file = LogFile::open(settings.clone(), false, now).unwrap();
         write(&mut file, now, &["one"]);
@@ -279,7 +264,7 @@ mod tests {
     #[test]
     fn full_disk_is_an_error() {
         let now = Utc::now();
-        let settings = LogFileSettings { path: "/dev/full".into(), ..Folder::new("full").settings() };
+        let settings = LogFileSettings { path: "/dev/full".into(), ..settings_of(&Folder::new()) };
         let mut file = LogFile::open(settings, false, now).unwrap();
         let error = file.write(&Line::at(now, "one")).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);

@@ -40,6 +40,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("pki", &["net"]),
     ("suggest.rs", &[]),
     ("task.rs", &[]),
+    ("test_folder.rs", &[]),
     ("threads.rs", &[]),
     ("lib.rs", &[]),
     ("main.rs", &["cli"]),

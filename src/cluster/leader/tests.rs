@@ -9,7 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::sync::{oneshot, watch};
+use tokio::{
+    sync::{oneshot, watch},
+    time::{error::Elapsed, timeout_at},
+};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -133,20 +136,25 @@ async fn leader_restores_its_removed_node() {
     let index = raft.catalog().index();
 
     raft.propose(Command::Deregister { node: "oak".into(), target: Target::Node }).await.unwrap().unwrap();
-    let repaired = async {
-        loop {
-            let changed = raft.subscribe(vec![Topic::Service("consul".into())]);
-            if raft.catalog().service("consul").is_some() {
-                break;
-            }
-            changed.await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), repaired).await.expect("the node is restored");
+    let repaired =
+        wait_until(&raft, Topic::Service("consul".into()), |catalog| catalog.service("consul").is_some());
+    repaired.await.expect("the node is restored");
     assert_eq!(raft.catalog().index(), index + 2, "one command removed the node, one restored it");
     shutdown.cancel();
     leader_task.await.unwrap();
     raft_task.await.unwrap();
+}
+
+/// Waits until the catalog fulfils a condition, which is checked after each change of `topic`.
+async fn wait_until(raft: &Raft, topic: Topic, is_done: fn(&Catalog) -> bool) -> Result<(), Elapsed> {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
+    loop {
+        let changed = raft.subscribe(vec![topic.clone()]);
+        if is_done(&raft.catalog()) {
+            return Ok(());
+        }
+        timeout_at(deadline, changed).await?;
+    }
 }
 
 fn member() -> Member {
@@ -196,18 +204,10 @@ async fn restore_replaces_the_whole_catalog() {
     give_up(&term).await;
     assert!(raft.catalog().restoring().is_none());
 
-    let returned = async {
-        loop {
-            let changed = raft.subscribe(vec![Topic::Service("consul".into())]);
-            if raft.catalog().node_count() == 2_001 {
-                break;
-            }
-            changed.await;
-        }
-    };
+    let returned =
+        wait_until(&raft, Topic::Service("consul".into()), |catalog| catalog.node_count() == 2_001);
     let waiting = raft.subscribe(vec![Topic::Node("nobody".into())]);
-    let (restored, returned) =
-        tokio::join!(restore(&term, &archive), tokio::time::timeout(Duration::from_secs(30), returned));
+    let (restored, returned) = tokio::join!(restore(&term, &archive), returned);
     restored.unwrap();
     returned.expect("the server registers itself again");
     assert_eq!(waiting.await, WakeReason::Replacement, "subscribers are woken");
@@ -294,16 +294,8 @@ async fn sessions_of_a_restored_catalog_expire() {
     let leader_task = tokio::spawn(expiry.clone().run(term.clone(), shutdown.clone()));
     tokio::task::yield_now().await;
     restore(&term, &archive).await.unwrap();
-    let ended = async {
-        loop {
-            let changed = raft.subscribe(vec![Topic::Sessions]);
-            if raft.catalog().sessions().count() == 0 {
-                break;
-            }
-            changed.await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), ended).await.expect("the session expires without renewal");
+    let ended = wait_until(&raft, Topic::Sessions, |catalog| catalog.sessions().count() == 0);
+    ended.await.expect("the session expires without renewal");
     shutdown.cancel();
     leader_task.await.unwrap();
     raft_task.await.unwrap();

@@ -273,6 +273,17 @@ impl Sim {
         self.with(at, |machine, now| machine.join(at as u64, address, now));
     }
 
+    /// Joins, runs for `time`, and returns the first outcome of a join among the events of the node.
+    pub fn join_for(&mut self, at: usize, seed: usize, time: Duration) -> Result<usize, String> {
+        self.join(at, seed);
+        self.run(time);
+        let outcome = self.nodes[at].pool_events.iter().find_map(|(_, event)| match event {
+            PoolEvent::JoinFinished { outcome, .. } => Some(outcome.clone()),
+            _ => None,
+        });
+        outcome.expect("the join has an outcome")
+    }
+
     /// Calls a node's state machine, and processes the effects.
     pub fn with<T>(&mut self, at: usize, act: impl FnOnce(&mut Machine, Instant) -> T) -> T {
         let now = self.now;

@@ -15,14 +15,9 @@ fn join_outcome(sim: &mut Sim, seed: usize, change: impl FnOnce(&mut Settings)) 
     sim.kill(at);
     sim.nodes[at].pool_events.clear();
     sim.start_with(at, settings);
-    sim.join(at, seed);
-    sim.run(Duration::from_secs(2));
-    let outcome = sim.nodes[at].pool_events.iter().find_map(|(_, it)| match it {
-        PoolEvent::JoinFinished { outcome, .. } => Some(outcome.clone()),
-        _ => None,
-    });
+    let outcome = sim.join_for(at, seed, Duration::from_secs(2));
     sim.kill(at);
-    outcome.expect("the join has an outcome")
+    outcome
 }
 
 #[test]
@@ -75,13 +70,7 @@ fn add_wan_server(
     sim.kill(at);
     sim.nodes[at].pool_events.clear();
     sim.start_with(at, settings);
-    sim.join(at, seed);
-    sim.run(Duration::from_secs(2));
-    let outcome = sim.nodes[at].pool_events.iter().find_map(|(_, it)| match it {
-        PoolEvent::JoinFinished { outcome, .. } => Some(outcome.clone()),
-        _ => None,
-    });
-    outcome.expect("the join has an outcome")
+    sim.join_for(at, seed, Duration::from_secs(2))
 }
 
 #[test]

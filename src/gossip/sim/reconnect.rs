@@ -45,13 +45,7 @@ fn two_datacenters(north: usize, seed: u64) -> Sim {
 /// Joins, and returns the outcome.
 fn join(sim: &mut Sim, at: usize, seed: usize) -> Result<usize, String> {
     sim.nodes[at].pool_events.clear();
-    sim.join(at, seed);
-    sim.run(Duration::from_secs(1));
-    let outcome = sim.nodes[at].pool_events.iter().find_map(|(_, event)| match event {
-        PoolEvent::JoinFinished { outcome, .. } => Some(outcome.clone()),
-        _ => None,
-    });
-    outcome.expect("the join has an outcome")
+    sim.join_for(at, seed, Duration::from_secs(1))
 }
 
 #[test]

@@ -19,30 +19,14 @@ use crate::{
         change::Change,
         persisted::{PersistedEntry, RegisteredService},
     },
+    test_folder::Folder,
 };
 
-/// Data directory of a test, removed afterwards.
-struct Data(PathBuf);
-
-impl Data {
-    fn new(name: &str) -> Data {
-        let path = std::env::temp_dir().join(format!("lictor-keep-{}-{name}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        Data(path)
-    }
-
-    fn files(&self, part: &str) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.0.join(part)).into_iter().flatten();
-        let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-        files.sort();
-        files
-    }
-}
-
-impl Drop for Data {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+fn files_of(folder: &Folder, part: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder.0.join(part)).into_iter().flatten();
+    let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    files
 }
 
 fn secs(secs: i64) -> Option<DurationText> {
@@ -177,7 +161,7 @@ fn files_of_version_1_are_read() {
     assert_eq!(read_states(bytes.as_bytes()), (example_states(), Ok(())));
     let node_id = formats.join("node-id");
     write_where_asked(&node_id, b"7b1f0d3e-52c4-4a0c-9a53-6f1f4b0f9a11");
-    let data = Data::new("node-id");
+    let data = Folder::new();
     fs::copy(node_id, data.0.join("node-id")).unwrap();
     let id = super::node_id(Some(&data.0), None).unwrap();
     assert_eq!(id.to_string(), "7b1f0d3e-52c4-4a0c-9a53-6f1f4b0f9a11");
@@ -352,7 +336,7 @@ fn example_states() -> TtlStates {
 /// If the process dies between two writes, both files have the check. The later write wins.
 #[test]
 fn moved_check_belongs_to_the_service_that_was_written_last() {
-    let data = Data::new("moved");
+    let data = Folder::new();
     let (mut files, _) = RegistrationFiles::open(&data.0).unwrap();
     let mut local = Local::default();
     local.apply(register("a", 1, &["c"])).unwrap();
@@ -374,12 +358,12 @@ fn moved_check_belongs_to_the_service_that_was_written_last() {
 
 #[test]
 fn unchanged_entries_are_not_written_again() {
-    let data = Data::new("same");
+    let data = Folder::new();
     let (mut files, _) = RegistrationFiles::open(&data.0).unwrap();
     let mut local = registered();
     files.write(changed_files(&mut local)).unwrap();
-    let bytes = |data: &Data| -> Vec<_> {
-        let files = [data.files("services"), data.files("checks")].concat();
+    let bytes = |data: &Folder| -> Vec<_> {
+        let files = [files_of(&data, "services"), files_of(&data, "checks")].concat();
         files.iter().filter(|path| path.is_file()).map(|path| fs::read(path).unwrap()).collect()
     };
     let before = bytes(&data);
@@ -398,7 +382,7 @@ fn unchanged_entries_are_not_written_again() {
 /// If the second of two files cannot be replaced, the first one already has the new content.
 #[test]
 fn partial_write_is_reverted() {
-    let data = Data::new("half");
+    let data = Folder::new();
     let (mut files, _) = RegistrationFiles::open(&data.0).unwrap();
     let mut local = Local::default();
     local.apply(register("a", 1, &["c"])).unwrap();
@@ -422,14 +406,14 @@ fn partial_write_is_reverted() {
     let _fails_at_the_same_file = files.write(super::files_of(&local, &unsaved));
     assert_eq!(content("a"), before);
     assert!(
-        data.files("services").iter().all(|path| path.extension().is_none()),
+        files_of(&data, "services").iter().all(|path| path.extension().is_none()),
         "no temporary file is left"
     );
 }
 
 #[test]
 fn saved_ttl_status_is_restored_until_it_expires() {
-    let data = Data::new("updates");
+    let data = Folder::new();
     let (mut files, _) = RegistrationFiles::open(&data.0).unwrap();
     let mut local = Local::default();
     local.apply(register("web", 80, &["late", "Good", "none"])).unwrap();
@@ -456,7 +440,7 @@ fn saved_ttl_status_is_restored_until_it_expires() {
 
 #[test]
 fn journal_stays_small_and_valid_lines_of_a_damaged_one_are_read() {
-    let data = Data::new("journal");
+    let data = Folder::new();
     let mut states = TtlJournal::open(&data.0);
     let state = |check: &str, number: u64| {
         let output = format!("{number} {}", "x".repeat(1000)).as_str().into();
@@ -484,7 +468,7 @@ fn journal_stays_small_and_valid_lines_of_a_damaged_one_are_read() {
 
 #[test]
 fn failed_journal_write_is_repeated_by_the_next_sync() {
-    let data = Data::new("retry");
+    let data = Folder::new();
     let mut journal = TtlJournal::open(&data.0);
     // A directory with the name of the temporary file makes the write fail.
     let obstacle = data.0.join(ttl_journal::JOURNAL).with_extension("tmp");

@@ -11,24 +11,10 @@ use std::{
 use openraft::EntryPayload;
 
 use super::{simulated::Simulated, *};
-use crate::catalog::{Row, Status};
-
-/// A temporary folder, deleted after the test.
-pub(super) struct Folder(pub PathBuf);
-
-impl Folder {
-    pub fn new() -> Self {
-        let path = std::env::temp_dir().join(format!("lictor-raft-{}", uuid::Uuid::new_v4()));
-        fs::create_dir_all(&path).unwrap();
-        Folder(path)
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_dir_all(&self.0);
-    }
-}
+use crate::{
+    catalog::{Row, Status},
+    test_folder::Folder,
+};
 
 pub(super) fn settings(folder: &Path) -> Settings {
     Settings { folder: Some(folder.into()), ..Settings::in_memory(ADDRESS, 1 << 20) }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    disks::{Folder, lead, register_with_check, settings},
+    disks::{lead, register_with_check, settings},
     *,
 };
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
         KvVerb, KvWrite, Link, NodeCoordinate, Op, OwnedRight, Policy, Query, QueryWrite, Restore, RoleWrite,
         Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, Text, TokenWrite,
     },
+    test_folder::Folder,
 };
 
 /// Files of released versions must stay readable. If the files of the current version are missing, this test

@@ -10,12 +10,15 @@ use openraft::{
 
 use std::collections::BTreeMap;
 
-use super::{disks::Folder, *};
-use crate::raft::{
-    sim_disk::SimDisk,
-    snapshot::Meta,
-    snapshot_store::{SnapshotData, SnapshotError, Snapshots},
-    snapshot_transfer::{Reader, Receiver},
+use super::*;
+use crate::{
+    raft::{
+        sim_disk::SimDisk,
+        snapshot::Meta,
+        snapshot_store::{SnapshotData, SnapshotError, Snapshots},
+        snapshot_transfer::{Reader, Receiver},
+    },
+    test_folder::Folder,
 };
 
 /// Raft IDs of the first leader, which wrote the old entries, and of the next one, which sends the snapshot.
