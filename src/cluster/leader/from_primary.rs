@@ -21,6 +21,7 @@ use super::{
     tokens::{now, propose},
 };
 use crate::{
+    backoff::Backoff,
     catalog::{ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Text, Topic},
     cluster::{
         datacenters::known::{Datacenter, Datacenters},
@@ -71,8 +72,8 @@ const WAIT: Duration = Duration::from_secs(60);
 /// Average time between two requests while objects change. [`BURST`] requests may follow each other at once.
 const INTERVAL: Duration = Duration::from_secs(1);
 const BURST: u32 = 5;
-/// Longest time until an attempt is repeated after an error. The first one is repeated after a second.
-const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
+/// Pauses after errors.
+const RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
 /// Time limit for receiving the response after its start.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a response in bytes.
@@ -146,8 +147,8 @@ impl FromPrimary {
             };
             self.report(&error);
             copied = Progress::default();
-            let wait = Duration::from_secs(1 << failures).min(RETRY_WAIT_MAX);
-            failures = (failures + 1).min(6);
+            let wait = RETRY.pause(failures);
+            failures += 1;
             tokio::select! {
                 () = sleep(wait) => {}
                 _ = token_changes.changed() => {}

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     atomic_file,
+    backoff::Backoff,
     catalog::{
         COMMAND_VERSION, Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe,
         Subscription, Target, Text, Topic, fold,
@@ -155,8 +156,8 @@ pub(super) const OLD_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Longest wait for a message from a server that has an older version, or that has sent no batch yet.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(25);
 /// Pauses between attempts to reach a server.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+const RETRY: Backoff =
+    Backoff::doubling(Duration::from_millis(100), Duration::from_secs(1)).with_jitter(0.5, 1.0);
 /// Number of failed attempts after which a warning is logged. They take about three seconds.
 const FAILURES_UNTIL_WARNING: u32 = 6;
 /// Pause until this agent asks again whether the catalog has become small enough.
@@ -352,7 +353,7 @@ impl Replica {
                 Fault::Rejected(error, datacenter_id) => {
                     retry.rejections += 1;
                     match retry.rejections {
-                        ..REJECTIONS_MAX => sleep(RETRY_PAUSE).await,
+                        ..REJECTIONS_MAX => sleep(RETRY.first).await,
                         rejections => {
                             self.reject(&token, &error, datacenter_id, rejections == REJECTIONS_MAX).await
                         }
@@ -588,12 +589,12 @@ struct Retry {
 
 impl Retry {
     async fn pause(&mut self, datacenter: &str, error: &CallError) {
-        let pause = (RETRY_PAUSE * 2u32.pow(self.failures.min(10))).min(RETRY_PAUSE_MAX);
+        let pause = RETRY.random_pause(self.failures, fastrand::f64());
         self.failures += 1;
         if self.failures == FAILURES_UNTIL_WARNING {
             tracing::warn!(datacenter, %error, "cannot receive catalog changes from any server, will retry: DNS responses may be outdated");
         }
-        sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
+        sleep(pause).await;
     }
 
     fn succeeded(&mut self, datacenter: &str) {
