@@ -4,7 +4,6 @@ use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 
 use rustls::pki_types::UnixTime;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     file_watch::FileWatch,
@@ -22,9 +21,9 @@ const DAY_SECS: i64 = 24 * 60 * 60;
 /// Days before the end of a certificate at which a warning is logged, and 0 for an expired certificate.
 const WARNING_DAYS: [i64; 4] = [0, 1, 7, 30];
 
-/// Loads changed certificates, and logs warnings about their end, until `stop`. A server passes `agent_tls`, so that
+/// Loads changed certificates, and logs warnings about their end. A server passes `agent_tls`, so that
 /// its own certificate is checked.
-pub async fn watch(tls: Arc<Tls>, agent_tls: Option<AgentTls>, stop: CancellationToken) {
+pub async fn watch(tls: Arc<Tls>, agent_tls: Option<AgentTls>) {
     let (mut files, mut warnings) = (FileWatch::default(), ExpiryWarnings::default());
     let mut invalid = None;
     loop {
@@ -39,9 +38,7 @@ pub async fn watch(tls: Arc<Tls>, agent_tls: Option<AgentTls>, stop: Cancellatio
             tracing::warn!("{warning}");
         }
         let interval = if tls.current().has_files() { CHECK_INTERVAL } else { IDLE_INTERVAL };
-        if stop.run_until_cancelled(sleep(interval)).await.is_none() {
-            return;
-        }
+        sleep(interval).await;
         let checked = tls.clone();
         let check = spawn_blocking(move || {
             let loaded = checked.reload_changed(&mut files);

@@ -3,30 +3,29 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arc_swap::ArcSwap;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio::task::JoinSet;
 
 use super::freshness;
 use crate::{
     catalog::Text,
     cluster::{Cluster, Datacenter, Replica},
     dns::{self, CatalogState, Freshness, UnknownDatacenters},
-    task::spawn,
+    task::SpawnBoxed,
 };
 
 /// A datacenter as it was published.
 struct Known {
     published: Arc<dns::Datacenter>,
     replica: Option<Arc<Replica>>,
-    /// Ends the task that updates how up to date the replica is.
-    _freshness_task: Option<DropGuard>,
+    /// The task that updates how up to date the replica is. It ends when this is dropped.
+    _freshness_task: JoinSet<()>,
 }
 
-/// Updates `published` until `stop`.
+/// Updates `published`.
 pub async fn publish(
     cluster: Arc<Cluster>,
     settings: Arc<ArcSwap<dns::Settings>>,
     published: Arc<ArcSwap<dns::Datacenters>>,
-    stop: CancellationToken,
 ) {
     let (datacenters, is_server) = (cluster.known_datacenters(), cluster.datacenters().is_some());
     let (mut changes, mut known) = (datacenters.changes(), BTreeMap::<Text, Known>::new());
@@ -40,7 +39,7 @@ pub async fn publish(
                     && Arc::ptr_eq(&known.published.queries, datacenter.queries())
             };
             let former = known.remove(datacenter.name()).filter(is_current);
-            let entry = former.unwrap_or_else(|| Known::new(&datacenter, replica, &settings, &stop));
+            let entry = former.unwrap_or_else(|| Known::new(&datacenter, replica, &settings));
             current.insert(datacenter.name().clone(), entry);
         }
         known = current;
@@ -51,10 +50,8 @@ pub async fn publish(
         };
         let all = known.values().map(|known| known.published.clone());
         published.store(Arc::new(dns::Datacenters::new(all, unknown)));
-        match stop.run_until_cancelled(changes.changed()).await {
-            Some(Ok(())) => {}
-            _ => return stop.cancelled().await,
-        }
+        // `datacenters` owns the sender, so this cannot fail.
+        drop(changes.changed().await);
     }
 }
 
@@ -63,17 +60,16 @@ impl Known {
         datacenter: &Datacenter,
         replica: Option<Arc<Replica>>,
         settings: &Arc<ArcSwap<dns::Settings>>,
-        stop: &CancellationToken,
     ) -> Known {
         let mut published = dns::Datacenter::new(datacenter.name());
         published.queries = datacenter.queries().clone();
-        let freshness_task = replica.as_ref().map(|replica| {
-            let (freshness, stop) = (Arc::new(Freshness::new(CatalogState::Forwarded)), stop.child_token());
+        let mut task = JoinSet::new();
+        if let Some(replica) = &replica {
+            let freshness = Arc::new(Freshness::new(CatalogState::Forwarded));
             published.catalog = replica.published().clone();
             published.freshness = freshness.clone();
-            spawn(freshness::follow_replica(replica.state(), settings.clone(), freshness, stop.clone()));
-            stop.drop_guard()
-        });
-        Known { published: Arc::new(published), replica, _freshness_task: freshness_task }
+            task.spawn_boxed(freshness::follow_replica(replica.state(), settings.clone(), freshness));
+        }
+        Known { published: Arc::new(published), replica, _freshness_task: task }
     }
 }

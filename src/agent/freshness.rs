@@ -10,7 +10,6 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::ReplicaState,
@@ -24,8 +23,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which a server checks whether it lags, for example because its disk is full.
 const LAG_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Updates `freshness` until `stop`.
-pub async fn follow(raft: Raft, freshness: Arc<Freshness>, stop: CancellationToken) {
+/// Updates `freshness` on a server.
+pub async fn follow(raft: Raft, freshness: Arc<Freshness>) {
     let mut leadership = raft.leadership();
     loop {
         let current = *leadership.borrow_and_update();
@@ -44,26 +43,20 @@ pub async fn follow(raft: Raft, freshness: Arc<Freshness>, stop: CancellationTok
         if freshness.get() != state {
             freshness.set(state);
         }
-        let change = async {
-            if leadership.changed().await.is_err() {
-                // Raft has stopped.
-                stop.cancelled().await;
-            }
-        };
         let catches_up = has_leader && matches!(state, CatalogState::Incomplete | CatalogState::Stale);
         let wait = if catches_up { CHECK_INTERVAL } else { LAG_INTERVAL };
-        if stop.run_until_cancelled(timeout(wait, change)).await.is_none() {
-            return;
+        if let Ok(Err(_)) = timeout(wait, leadership.changed()).await {
+            // Raft has stopped.
+            tokio::time::sleep(wait).await;
         }
     }
 }
 
-/// Updates `freshness` on a client agent until `stop`.
+/// Updates `freshness` on a client agent.
 pub async fn follow_replica(
     mut state: watch::Receiver<ReplicaState>,
     settings: Arc<ArcSwap<dns::Settings>>,
     freshness: Arc<Freshness>,
-    stop: CancellationToken,
 ) {
     loop {
         let (now, replica) = (Instant::now(), *state.borrow_and_update());
@@ -73,11 +66,9 @@ pub async fn follow_replica(
         }
         // Settings may change, too.
         let wait = until.map_or(SETTINGS_INTERVAL, |until| (until - now).min(SETTINGS_INTERVAL));
-        match stop.run_until_cancelled(timeout(wait, state.changed())).await {
-            None => return,
+        if let Ok(Err(_)) = timeout(wait, state.changed()).await {
             // The replica has ended, because this agent stops.
-            Some(Ok(Err(_))) => return stop.cancelled().await,
-            Some(Ok(Ok(())) | Err(_)) => {}
+            return;
         }
     }
 }

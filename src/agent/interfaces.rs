@@ -9,7 +9,6 @@ use std::{
 
 use arc_swap::ArcSwap;
 use tokio::time;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     catalog::Network,
@@ -58,9 +57,10 @@ fn is_public(ip: IpAddr) -> bool {
     !(is_private(ip) || ip.is_loopback() || ip.is_unspecified())
 }
 
-/// Updates the DNS settings when the interfaces have changed, until `stop`.
-pub async fn watch(settings: Arc<ArcSwap<Settings>>, stop: CancellationToken) {
-    while stop.run_until_cancelled(time::sleep(READ_INTERVAL)).await.is_some() {
+/// Updates the DNS settings when the interfaces have changed.
+pub async fn watch(settings: Arc<ArcSwap<Settings>>) {
+    loop {
+        time::sleep(READ_INTERVAL).await;
         let networks = networks();
         let with_networks = |settings: &Settings| {
             let mut settings = settings.clone();

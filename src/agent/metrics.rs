@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::{certificates, shared::Shared};
 use crate::{
@@ -81,10 +80,11 @@ pub fn lines(mut following: LogLines) -> ByteStream {
     })
 }
 
-/// Ends an interval every ten seconds, until `stop`.
-pub async fn close_intervals(shared: Arc<Shared>, stop: CancellationToken) {
+/// Ends an interval every ten seconds.
+pub async fn close_intervals(shared: Arc<Shared>) {
     let telemetry = &shared.metrics.telemetry;
-    while stop.run_until_cancelled(tokio::time::sleep(telemetry.time_until_end())).await.is_some() {
+    loop {
+        tokio::time::sleep(telemetry.time_until_end()).await;
         let metrics = shared.collect_metrics(Summary::take).await;
         telemetry.end_interval(metrics);
     }

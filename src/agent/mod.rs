@@ -46,7 +46,7 @@ use crate::{
     local::{self, Local, Registrations},
     net::tls::Tls,
     raft, rpc,
-    task::SpawnBoxed,
+    task::{SpawnBoxed, spawn_until},
     telemetry::{Telemetry, send_statsd},
 };
 use shared::{Addresses, LiveSettings, Metrics, Shared};
@@ -260,17 +260,13 @@ impl Agent {
                 services.clone(),
             ));
         }
-        tasks.spawn_boxed(history::record(
-            membership.history.clone(),
-            cluster.clone(),
-            registrations.clone(),
-            services.clone(),
-        ));
-        tasks.spawn_boxed(zones::watch(settings.zones.clone(), settings.dns.clone(), services.clone()));
+        let record = history::record(membership.history.clone(), cluster.clone(), registrations.clone());
+        spawn_until(&mut tasks, &services, record);
+        spawn_until(&mut tasks, &services, zones::watch(settings.zones.clone(), settings.dns.clone()));
         let own_certificate = identity.server.then(|| agent_tls.clone());
-        tasks.spawn_boxed(certificates::watch(shared.tls.clone(), own_certificate, services.clone()));
-        tasks.spawn_boxed(interfaces::watch(settings.dns.clone(), services.clone()));
-        tasks.spawn_boxed(metrics::close_intervals(shared.clone(), services.clone()));
+        spawn_until(&mut tasks, &services, certificates::watch(shared.tls.clone(), own_certificate));
+        spawn_until(&mut tasks, &services, interfaces::watch(settings.dns.clone()));
+        spawn_until(&mut tasks, &services, metrics::close_intervals(shared.clone()));
         if let Some(address) = reloadable.telemetry.statsd {
             let intervals = shared.metrics.telemetry.follow();
             tasks.spawn_boxed(send_statsd(address, intervals, services.clone()));
@@ -441,11 +437,11 @@ impl Shared {
         };
         let freshness = Arc::new(dns::Freshness::new(state));
         if let Some(raft) = self.cluster.raft() {
-            tasks.spawn_boxed(freshness::follow(raft.clone(), freshness.clone(), stop.clone()));
+            spawn_until(tasks, stop, freshness::follow(raft.clone(), freshness.clone()));
         }
         if let Some(replica) = self.cluster.replica() {
             let (state, settings) = (replica.state(), self.settings.dns.clone());
-            tasks.spawn_boxed(freshness::follow_replica(state, settings, freshness.clone(), stop.clone()));
+            spawn_until(tasks, stop, freshness::follow_replica(state, settings, freshness.clone()));
         }
         let has_acls = self.cluster.acls().is_some();
         let (catalog, token_catalogs) = match self.cluster.server().filter(|_| has_acls) {
@@ -469,14 +465,11 @@ impl Shared {
             token_catalogs,
             failed_hosts: Arc::default(),
         };
-        tasks.spawn_boxed(failed_hosts::publish(
-            self.cluster.members(),
-            published.failed_hosts.clone(),
-            stop.clone(),
-        ));
+        let members = self.cluster.members();
+        spawn_until(tasks, stop, failed_hosts::publish(members, published.failed_hosts.clone()));
         let datacenters = published.datacenters.clone();
         let settings = self.settings.dns.clone();
-        tasks.spawn_boxed(datacenters::publish(self.cluster.clone(), settings, datacenters, stop.clone()));
+        spawn_until(tasks, stop, datacenters::publish(self.cluster.clone(), settings, datacenters));
         let forwarder = Arc::new(forward::DatacenterForward { cluster: self.cluster.clone() });
         let server = match is_server {
             true => server.with_datacenter_forwarder(forwarder.clone()),

@@ -7,7 +7,6 @@ use std::{
 
 use arc_swap::ArcSwap;
 use tokio::{sync::Notify, time};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     dns::{Settings, StaticZones, ZoneFiles},
@@ -62,12 +61,11 @@ impl Zones {
     }
 }
 
-/// Reloads changed zone files until `stop`.
-pub async fn watch(zones: Arc<Zones>, settings: Arc<ArcSwap<Settings>>, stop: CancellationToken) {
+/// Reloads changed zone files.
+pub async fn watch(zones: Arc<Zones>, settings: Arc<ArcSwap<Settings>>) {
     loop {
         let none = settings.load().zones.is_empty();
         tokio::select! {
-            () = stop.cancelled() => return,
             () = zones.reloaded.notified() => continue,
             () = time::sleep(CHECK_INTERVAL), if !none => {}
         }

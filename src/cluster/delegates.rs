@@ -1,5 +1,5 @@
 //! Public methods of [`Cluster`] that only call the type that owns the logic. The documentation is there. They exist
-//! for other crates; this crate calls the owners.
+//! for other crates. The unit tests are compiled without this file, so that this crate must call the owners.
 
 use std::{future::pending, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -21,7 +21,10 @@ use super::{
     write_error::WriteError,
 };
 use crate::{
-    catalog::{Authorization, Catalog, Command, Reply, Secret, Text, TokenError, View},
+    catalog::{
+        Authorization, Catalog, Command, Reply, Secret, Subscribe, Subscription, Text, TokenError, Topic,
+        View, fold,
+    },
     publish::Published,
     raft::{ProposeError, Raft},
     rpc::{self, CallError, Failure, ReplicaParts, ReplicaRequest, TokenRequest, TokenResponse},
@@ -107,7 +110,7 @@ impl Cluster {
         self.client().map_or_else(|| vec![false; commands.len()], |client| client.expect_writes(commands))
     }
     pub fn correct_writes(&self, before: &Catalog, accepted: &[Command]) {
-        let before = before.node(&crate::catalog::fold(&self.identity.node_name)).map(|entry| &**entry);
+        let before = before.node(&fold(&self.identity.node_name)).map(|entry| &**entry);
         self.client().inspect(|client| client.correct_writes(before, accepted));
     }
     pub fn registrations_written(&self, index: u64) { self.replica().inspect(|it| it.registrations_written(index)); }
@@ -122,19 +125,18 @@ impl Cluster {
 impl Cluster {
     /// Updates the list of other servers whenever the members change, until `stop`.
     pub async fn follow_servers(self: Arc<Self>, stop: CancellationToken) {
-        follow_servers(self, stop).await;
+        stop.run_until_cancelled(follow_servers(self)).await;
+        stop.cancelled().await;
     }
 }
 
-/// On a client agent, this is the cache of a few nodes and not the replica, which is [`Cluster::read_source`]. The unit
-/// tests are compiled without it, so that this crate cannot use it by accident.
-#[cfg(not(test))]
-impl crate::catalog::Subscribe for Cluster {
+/// On a client agent, this is the cache of a few nodes and not the replica, which is [`Cluster::read_source`].
+impl Subscribe for Cluster {
     fn catalog(&self) -> Arc<Catalog> {
         self.alias_targets().catalog()
     }
 
-    fn subscribe(&self, topics: Vec<crate::catalog::Topic>) -> crate::catalog::Subscription {
+    fn subscribe(&self, topics: Vec<Topic>) -> Subscription {
         self.alias_targets().subscribe(topics)
     }
 }

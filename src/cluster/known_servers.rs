@@ -2,16 +2,14 @@
 
 use std::{collections::HashSet, net::SocketAddr, sync::Arc};
 
-use tokio_util::sync::CancellationToken;
-
 use super::{identity::Identity, server_member::server_members, state::Cluster};
 use crate::{
     gossip::{Members, Status},
     rpc::Address,
 };
 
-/// Updates the list of other servers whenever the members change, until `stop`.
-pub async fn follow_servers(cluster: Arc<Cluster>, stop: CancellationToken) {
+/// Updates the list of other servers whenever the members change.
+pub async fn follow_servers(cluster: Arc<Cluster>) {
     let mut members = cluster.members.clone();
     loop {
         let known = members.borrow_and_update().clone();
@@ -26,11 +24,9 @@ pub async fn follow_servers(cluster: Arc<Cluster>, stop: CancellationToken) {
             let addresses: HashSet<SocketAddr> = present.map(|member| member.address).collect();
             server.lanes.retain(|address| addresses.contains(&address));
         }
-        match stop.run_until_cancelled(members.changed()).await {
-            Some(Ok(())) => {}
+        if members.changed().await.is_err() {
             // Gossip has ended. Keep the servers that are known.
-            Some(Err(_)) => return stop.cancelled().await,
-            None => return,
+            return;
         }
     }
 }

@@ -15,6 +15,7 @@ mod any_agent;
 mod client;
 mod clock;
 mod datacenters;
+#[cfg(not(test))]
 mod delegates;
 mod identity;
 mod known_servers;

@@ -22,7 +22,13 @@ use super::{
     state::{Cluster, Role},
     tokens::{acls::AclSettings, agent::AgentTokens, dns::DnsToken, resolver::TokenResolver},
 };
-use crate::{gossip::Members, mutex::lock, raft::Raft, rpc, task::SpawnBoxed};
+use crate::{
+    gossip::Members,
+    mutex::lock,
+    raft::Raft,
+    rpc,
+    task::{SpawnBoxed, spawn_until},
+};
 
 /// Settings of the replicas on an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,7 +114,7 @@ impl Cluster {
     /// Starts the tasks that connect this agent with the catalog. [`Cluster::ready`] says when there is a leader.
     pub fn start(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         self.write_coordinates(tasks, stop);
-        tasks.spawn_boxed(follow_servers(self.clone(), stop.clone()));
+        spawn_until(tasks, stop, follow_servers(self.clone()));
         let others = lock(&self.datacenter_replicas).take();
         if let Some(others) = others {
             tasks.spawn_boxed(others.run(stop.clone()));
@@ -122,8 +128,8 @@ impl Cluster {
     /// Starts the task that writes network coordinates to the catalog, or sends them to a server.
     pub fn write_coordinates(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         match &self.role {
-            Role::Server(server) => tasks.spawn_boxed(server.clone().write_coordinates(stop.clone())),
-            Role::Client(client) => tasks.spawn_boxed(client.clone().write_coordinates(stop.clone())),
-        };
+            Role::Server(server) => spawn_until(tasks, stop, server.clone().write_coordinates()),
+            Role::Client(client) => spawn_until(tasks, stop, client.clone().write_coordinates()),
+        }
     }
 }

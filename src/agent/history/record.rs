@@ -3,7 +3,6 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use super::{catalog_changes::CatalogChanges, latest::History, server_contact::ServerContact};
 use crate::{
@@ -20,21 +19,13 @@ const COMPLETION_POLL: Duration = Duration::from_millis(20);
 /// Interval at which an agent without servers checks whether one responds again.
 const CONTACT_POLL: Duration = Duration::from_secs(10);
 
-/// Adds events until `stop`.
-pub async fn record(
-    history: History,
-    cluster: Arc<Cluster>,
-    registrations: Arc<Registrations>,
-    stop: CancellationToken,
-) {
-    let events = async {
-        tokio::join!(
-            watch_catalog(&history, &cluster, &registrations),
-            watch_leader(&history, &cluster),
-            watch_servers(&history, &cluster),
-        )
-    };
-    stop.run_until_cancelled(events).await;
+/// Adds events as they happen.
+pub async fn record(history: History, cluster: Arc<Cluster>, registrations: Arc<Registrations>) {
+    tokio::join!(
+        watch_catalog(&history, &cluster, &registrations),
+        watch_leader(&history, &cluster),
+        watch_servers(&history, &cluster),
+    );
 }
 
 async fn watch_catalog(history: &History, cluster: &Cluster, registrations: &Registrations) {

@@ -28,7 +28,7 @@ use crate::{
     catalog::{Command, NodeCoordinate, NodeEntry, Service, Subscribe, Text},
     mutex::lock,
     rpc::{self, CallError},
-    task::SpawnBoxed,
+    task::{SpawnBoxed, spawn_until},
 };
 use followed_nodes::FollowedNodes;
 use node_cache::NodeCache;
@@ -74,7 +74,7 @@ impl ClientAgent {
     /// Starts to follow a server.
     pub(super) fn start(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         tasks.spawn_boxed(self.replica.clone().run(stop.clone()));
-        tasks.spawn_boxed(self.clone().watch_server(stop.clone()));
+        spawn_until(tasks, stop, self.clone().watch_server());
     }
 
     pub fn replica(&self) -> &Replica {
@@ -122,15 +122,12 @@ impl ClientAgent {
         self.has_coordinate.notify_one();
     }
 
-    /// Sends the network coordinates of this node to a server, until `stop`. A lost one is not sent again, because a
-    /// newer one follows.
-    pub(super) async fn write_coordinates(self: Arc<Self>, stop: CancellationToken) {
-        while stop.run_until_cancelled(self.has_coordinate.notified()).await.is_some() {
-            let (Some(coordinate), token) = (lock(&self.coordinate).take(), self.tokens.own()) else {
-                continue;
-            };
-            if let Some(Err(error)) = stop.run_until_cancelled(self.rpc.coordinate(&coordinate, &token)).await
-            {
+    /// Sends the network coordinates of this node to a server. A lost one is not repeated, because a newer one follows.
+    pub(super) async fn write_coordinates(self: Arc<Self>) {
+        loop {
+            self.has_coordinate.notified().await;
+            let Some(coordinate) = lock(&self.coordinate).take() else { continue };
+            if let Err(error) = self.rpc.coordinate(&coordinate, &self.tokens.own()).await {
                 tracing::debug!(%error, "failed to send the network coordinate of this node to a server");
             }
         }

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use super::ClientAgent;
 use crate::{catalog::Subscribe, cluster::replica::ReplicaState};
@@ -60,26 +59,23 @@ impl ClientAgent {
         drop(timeout(WRITE_WAIT, state.wait_for(is_done)).await);
     }
 
-    /// Updates [`ClientAgent::follows_server`] until `stop`. Thousands of requests may wait for a change of it, so it
+    /// Updates [`ClientAgent::follows_server`]. Thousands of requests may wait for a change of it, so it
     /// changes less often than the state of the replica.
-    pub(super) async fn watch_server(self: Arc<Self>, stop: CancellationToken) {
+    pub(super) async fn watch_server(self: Arc<Self>) {
         let mut state = self.replica.state();
-        let watch = async {
-            loop {
-                let current = *state.borrow_and_update();
-                let is_valid = |until: &Instant| *until > Instant::now() && !current.is_filtered;
-                let until = current.current_until().filter(is_valid);
-                self.follows_server.send_if_modified(|follows| {
-                    let former = std::mem::replace(follows, until.is_some());
-                    former != *follows
-                });
-                // `self` owns the sender, so only the timeout can fail.
-                match until {
-                    Some(until) => drop(timeout_at(until, state.changed()).await),
-                    None => drop(state.changed().await),
-                }
+        loop {
+            let current = *state.borrow_and_update();
+            let is_valid = |until: &Instant| *until > Instant::now() && !current.is_filtered;
+            let until = current.current_until().filter(is_valid);
+            self.follows_server.send_if_modified(|follows| {
+                let former = std::mem::replace(follows, until.is_some());
+                former != *follows
+            });
+            // `self` owns the sender, so only the timeout can fail.
+            match until {
+                Some(until) => drop(timeout_at(until, state.changed()).await),
+                None => drop(state.changed().await),
             }
-        };
-        stop.run_until_cancelled(watch).await;
+        }
     }
 }

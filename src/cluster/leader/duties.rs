@@ -26,7 +26,7 @@ use crate::{
     cluster::tokens::acls::AclSettings,
     gossip::Members,
     raft::{Leadership, Raft},
-    task::SpawnBoxed,
+    task::{SpawnBoxed, spawn_until},
 };
 
 /// Tasks that run only while this server leads. Clones share the same state, which is empty under another leader.
@@ -136,14 +136,14 @@ impl Duties {
         if let Some(replication) = self.from_primary.clone() {
             tasks.spawn_boxed(replication.run(term.clone(), ended.clone()));
         } else if let Some(acls) = &self.acls {
-            let prepare = prepare_acls(term.clone(), acls.initial_management.clone(), ended.clone());
-            tasks.spawn_boxed(async move {
+            let prepare = prepare_acls(term.clone(), acls.initial_management.clone());
+            spawn_until(&mut tasks, ended, async move {
                 prepare.await;
                 // This fails if nothing waits for it.
                 let _sent = prepared.send(());
             });
         }
-        tasks.spawn_boxed(delete_expired_tokens(term.clone(), self.from_primary.is_some(), ended.clone()));
+        spawn_until(&mut tasks, ended, delete_expired_tokens(term.clone(), self.from_primary.is_some()));
         let voters = self.voters.clone();
         let member_sync = self.member_sync.clone();
         tasks.spawn_boxed(voters.run(
@@ -154,10 +154,8 @@ impl Duties {
             ended.clone(),
         ));
         // The previous leader may have stopped during a restore.
-        let (own_term, own_ended) = (term.clone(), ended.clone());
-        tasks.spawn_boxed(async move {
-            own_ended.run_until_cancelled(give_up(&own_term)).await.unwrap_or_default()
-        });
+        let own_term = term.clone();
+        spawn_until(&mut tasks, ended, async move { give_up(&own_term).await });
         let ready = async {
             if is_registered.await.is_err() {
                 return;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::term::Term;
@@ -21,17 +20,14 @@ const VERSION_INTERVAL: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Creates the built-in policies and the anonymous token if they are missing. If there was no token with all rights
-/// yet, creates one with the secret `initial_management`, unless that is empty. Returns early if `ended` is cancelled.
-pub async fn prepare_acls(term: Term, initial_management: Secret, ended: CancellationToken) {
-    let work = async {
-        if let Err(refusal) = propose(&term, Command::Acl(AclWrite::prepare(now()))).await {
-            tracing::error!(%refusal, "cannot create the built-in policies");
-        }
-        if !initial_management.0.is_empty() && term.catalog().acl_reset_index().is_none() {
-            create_initial_token(&term, initial_management).await;
-        }
-    };
-    ended.run_until_cancelled(work).await;
+/// yet, creates one with the secret `initial_management`, unless that is empty.
+pub async fn prepare_acls(term: Term, initial_management: Secret) {
+    if let Err(refusal) = propose(&term, Command::Acl(AclWrite::prepare(now()))).await {
+        tracing::error!(%refusal, "cannot create the built-in policies");
+    }
+    if !initial_management.0.is_empty() && term.catalog().acl_reset_index().is_none() {
+        create_initial_token(&term, initial_management).await;
+    }
 }
 
 async fn create_initial_token(term: &Term, secret: Secret) {
@@ -47,31 +43,27 @@ async fn create_initial_token(term: &Term, secret: Secret) {
     }
 }
 
-/// Deletes expired tokens until `ended` is cancelled. With `only_local`, the primary datacenter deletes the global
-/// ones.
-pub async fn delete_expired_tokens(term: Term, only_local: bool, ended: CancellationToken) {
-    let work = async {
-        loop {
-            let changed = term.subscribe(vec![Topic::Acl(Table::AclTokens), Topic::Everything]);
-            match time_until(term.catalog().next_token_expiry(only_local), now()) {
-                None => drop(changed.await),
-                Some(Duration::ZERO) => {
-                    let expire = AclWrite::ExpireTokens { now: now(), only_local };
-                    if let Err(refusal) = propose(&term, Command::Acl(expire)).await {
-                        tracing::error!(%refusal, "cannot delete the expired tokens");
-                    }
-                }
-                Some(wait) => {
-                    tokio::select! {
-                        _ = changed => {}
-                        () = sleep(wait) => {}
-                    }
+/// Deletes tokens when they expire. With `only_local`, the primary datacenter deletes the global ones.
+pub async fn delete_expired_tokens(term: Term, only_local: bool) {
+    loop {
+        let changed = term.subscribe(vec![Topic::Acl(Table::AclTokens), Topic::Everything]);
+        match time_until(term.catalog().next_token_expiry(only_local), now()) {
+            None => drop(changed.await),
+            Some(Duration::ZERO) => {
+                let expire = AclWrite::ExpireTokens { now: now(), only_local };
+                if let Err(refusal) = propose(&term, Command::Acl(expire)).await {
+                    tracing::error!(%refusal, "cannot delete the expired tokens");
                 }
             }
-            sleep(PAUSE).await;
+            Some(wait) => {
+                tokio::select! {
+                    _ = changed => {}
+                    () = sleep(wait) => {}
+                }
+            }
         }
-    };
-    ended.run_until_cancelled(work).await;
+        sleep(PAUSE).await;
+    }
 }
 
 /// Writes a command, and repeats it until its result is known. Never returns if this server is no longer the leader,

@@ -46,7 +46,7 @@ use crate::{
     gossip::{Members, Pool},
     raft::{self, Raft},
     rpc::{self, Failure, Lanes, ServerIdentity},
-    task::SpawnBoxed,
+    task::{SpawnBoxed, spawn_until},
     telemetry::{Metric, ReadSummary},
 };
 use bootstrap_task::BootstrapTask;
@@ -156,8 +156,8 @@ impl Server {
         let (raft, leadership, members) = (self.raft.clone(), self.raft.leadership(), self.members.clone());
         tasks.spawn_boxed(self.duties.clone().run(raft, leadership, members, ready, stop.clone()));
         tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));
-        tasks.spawn_boxed(self.clone().follow_health(stop.clone()));
-        tasks.spawn_boxed(self.clone().identify(stop.clone()));
+        spawn_until(tasks, stop, self.clone().follow_health());
+        spawn_until(tasks, stop, self.clone().identify());
     }
 
     /// Creates a datacenter with other servers, or waits until a leader adds this server. After an error, the task ends
@@ -170,11 +170,9 @@ impl Server {
     }
 
     /// Adds the ID of the datacenter to the requests of this server as soon as the catalog contains it.
-    async fn identify(self: Arc<Self>, stop: CancellationToken) {
-        if let Some(datacenter_id) = stop.run_until_cancelled(self.wait_for_datacenter_id()).await {
-            self.rpc.set_identity(ServerIdentity { datacenter_id, node: self.identity.node_name.clone() });
-        }
-        stop.cancelled().await;
+    async fn identify(self: Arc<Self>) {
+        let datacenter_id = self.wait_for_datacenter_id().await;
+        self.rpc.set_identity(ServerIdentity { datacenter_id, node: self.identity.node_name.clone() });
     }
 
     pub fn raft(&self) -> &Raft {

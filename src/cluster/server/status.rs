@@ -2,8 +2,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use tokio_util::sync::CancellationToken;
-
 use super::{
     Server,
     health::{HealthSummary, ReportedHealth, ServerStatus},
@@ -106,24 +104,21 @@ impl Server {
         reported.filter(is_current).map(|reported| reported.summary).unwrap_or_default()
     }
 
-    /// Asks the leader for the health of the servers while this server follows it, until `stop`.
-    pub(super) async fn follow_health(self: Arc<Self>, stop: CancellationToken) {
-        let follow = async {
-            loop {
-                if let Some(leader) = self.router.leader().filter(|_| !self.raft.is_leader()) {
-                    let asked = now();
-                    let reported = self.rpc.describe(leader).await.ok().map(|described| {
-                        let summary = HealthSummary {
-                            is_healthy: described.are_servers_healthy,
-                            failure_tolerance: described.failure_tolerance,
-                        };
-                        ReportedHealth { summary, leader, asked }
-                    });
-                    *lock(&self.reported_health) = reported;
-                }
-                tokio::time::sleep(REPORT_INTERVAL).await;
+    /// Asks the leader for the health of the servers while this server follows it.
+    pub(super) async fn follow_health(self: Arc<Self>) {
+        loop {
+            if let Some(leader) = self.router.leader().filter(|_| !self.raft.is_leader()) {
+                let asked = now();
+                let reported = self.rpc.describe(leader).await.ok().map(|described| {
+                    let summary = HealthSummary {
+                        is_healthy: described.are_servers_healthy,
+                        failure_tolerance: described.failure_tolerance,
+                    };
+                    ReportedHealth { summary, leader, asked }
+                });
+                *lock(&self.reported_health) = reported;
             }
-        };
-        stop.run_until_cancelled(follow).await;
+            tokio::time::sleep(REPORT_INTERVAL).await;
+        }
     }
 }

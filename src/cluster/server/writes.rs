@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
-
 use super::Server;
 use crate::{
     catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe},
@@ -103,21 +101,17 @@ impl Server {
         Ok(reply)
     }
 
-    /// Writes network coordinates through the leader, until `stop`. If this fails, agents send their coordinates again.
-    pub(in crate::cluster) async fn write_coordinates(self: Arc<Self>, stop: CancellationToken) {
-        let write = async {
-            loop {
-                self.coordinates.collect().await;
-                for batch in self.coordinates.batches(&self.raft.catalog()) {
-                    if let Err(error) =
-                        self.propose_for(Sender::Client, Command::Coordinates(batch), None).await
-                    {
-                        tracing::debug!(%error, "failed to write network coordinates");
-                    }
+    /// Writes network coordinates through the leader. If this fails, agents send their coordinates again.
+    pub(in crate::cluster) async fn write_coordinates(self: Arc<Self>) {
+        loop {
+            self.coordinates.collect().await;
+            for batch in self.coordinates.batches(&self.raft.catalog()) {
+                if let Err(error) = self.propose_for(Sender::Client, Command::Coordinates(batch), None).await
+                {
+                    tracing::debug!(%error, "failed to write network coordinates");
                 }
             }
-        };
-        stop.run_until_cancelled(write).await;
+        }
     }
 }
 

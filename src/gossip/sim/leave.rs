@@ -2,12 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Sim, nodes};
-use crate::gossip::{Members, PoolEvent, Status, Timing, UnknownMember};
-
-fn has(name: &'static str, status: Status) -> impl Fn(&Members) -> bool {
-    move |members| members.get(name).is_some_and(|it| it.status == status)
-}
+use super::{Sim, has, nodes};
+use crate::gossip::{PoolEvent, Status, Timing, UnknownMember};
 
 #[test]
 fn leaving_member_is_shown_as_left() {

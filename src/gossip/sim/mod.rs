@@ -375,3 +375,8 @@ impl Latencies {
 pub(crate) fn nodes(usual: usize) -> usize {
     std::env::var("LICTOR_GOSSIP_NODES").ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
 }
+
+/// Returns a condition: the member with this name has this status.
+fn has(name: &'static str, status: Status) -> impl Fn(&Members) -> bool {
+    move |members| members.get(name).is_some_and(|it| it.status == status)
+}

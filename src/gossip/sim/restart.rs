@@ -2,15 +2,11 @@
 
 use std::time::Duration;
 
-use super::Sim;
-use crate::gossip::{Counters, Members, PoolEvent, Status, Timing};
+use super::{Sim, has};
+use crate::gossip::{Counters, PoolEvent, Status, Timing};
 
 fn counted(sim: &Sim, at: usize, of: fn(&Counters) -> &crate::telemetry::Counter) -> u64 {
     of(sim.nodes[at].machine.as_ref().expect("the process runs").counters()).get()
-}
-
-fn has(name: &'static str, status: Status) -> impl Fn(&Members) -> bool {
-    move |members| members.get(name).is_some_and(|it| it.status == status)
 }
 
 #[test]

@@ -205,7 +205,7 @@ async fn first_leader_creates_the_token_with_all_rights() {
     let delete = AclWrite::DeleteToken { accessor: created.accessor, caller: None };
     scene.write(Command::Acl(delete)).await;
     let next_leader = Term::new(scene.raft.clone(), scene.term);
-    prepare_acls(next_leader, Secret("m".into()), CancellationToken::new()).await;
+    prepare_acls(next_leader, Secret("m".into())).await;
     assert_eq!(token(), None, "a deleted token does not return with the next leader");
     scene.stop().await;
 }
