@@ -11,15 +11,14 @@ use std::{
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{Agent, Process, examples, has, repository, wait_for};
+use crate::support::{Agent, Process, examples, has, wait_for};
 
 /// Maximum run time of a client. Clients also have their own timeouts.
 const CLIENT_LIMIT: Duration = Duration::from_secs(180);
 
 /// Returns the path of an installed client, or `None`.
 fn installed(language: &str, file: &str) -> Option<PathBuf> {
-    let path = format!("target/clients/{language}/{file}");
-    has(&path).then(|| repository().join(path))
+    crate::support::installed(&format!("clients/{language}/{file}"))
 }
 
 /// Starts an agent with the given flags, and runs a client until it ends.

@@ -18,8 +18,8 @@ use nix::{
 };
 
 use crate::support::{
-    Agent, Folder, LICTOR, Process, examples, fresh_address, repository, require, run_with_input,
-    try_request, wait_for,
+    Agent, Folder, LICTOR, Process, examples, fresh_address, installed, require, run_with_input, try_request,
+    wait_for,
 };
 
 /// Port of the proxies in the examples.
@@ -48,8 +48,7 @@ fn nginx_sends_requests_to_healthy_instances() {
 /// The README has another configuration for newer versions, which also finds the ports.
 #[test]
 fn new_nginx_sends_requests_while_the_agent_does_not_respond() {
-    let program = "target/clients/nginx/bin/nginx";
-    require!(program);
+    let Some(program) = installed("clients/nginx/bin/nginx") else { return };
 
     let mut test = ProxyTest::start();
     let readme = test.copy_example("nginx/README.md", "README.md");
@@ -57,7 +56,7 @@ fn new_nginx_sends_requests_while_the_agent_does_not_respond() {
     let config = readme.split("```nginx\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     fs::write(test.folder.join("web.conf"), config).unwrap();
     test.nginx();
-    let mut nginx = Command::new(repository().join(program));
+    let mut nginx = Command::new(program);
     let globals = format!("user root; pid {}/pid;", test.folder.display());
     let _nginx = test.run(nginx.args(["-e", "stderr", "-g", &globals, "-c"]).arg(test.folder.join("main")));
     test.check_requests();

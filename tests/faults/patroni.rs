@@ -4,13 +4,13 @@ use std::{env, fs};
 
 use crate::{
     network::Network,
-    support::{DEADLINE, Folder, LICTOR, Process, examples, piped, repository, require},
+    support::{DEADLINE, Folder, LICTOR, Process, examples, installed, piped, require},
 };
 
 #[test]
 fn dns_follows_a_switchover_after_the_leader_is_killed() {
-    require!("target/clients/patroni/installed", "/usr/lib/postgresql");
-    let packages = repository().join("target/clients/patroni");
+    require!("/usr/lib/postgresql");
+    let Some(packages) = installed("clients/patroni") else { return };
     let (example, data) = (examples().join("patroni"), Folder::new());
     let readme = fs::read_to_string(example.join("README.md")).unwrap();
     let commands: Vec<&str> = readme.split("```").skip(1).step_by(2).collect();

@@ -12,16 +12,17 @@ use std::{
 
 use serde_json::Value;
 
-use super::{DEADLINE, Process, has, piped, poll, request, wait_for};
+use super::{DEADLINE, Process, has, installed, piped, poll, request, wait_for};
 
 /// Directory into which `.ci/install` installs playwright-core.
-const MODULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/clients/browser/node_modules");
+const MODULES: &str = "clients/browser/node_modules";
 const DRIVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/browser/driver.js");
 
 /// The running browser. It ends with the process of the tests, because its standard input is then closed.
 static BROWSER: LazyLock<(Process, SocketAddr)> = LazyLock::new(|| {
-    let mut driver =
-        Process::start(piped("node").env("NODE_PATH", MODULES).arg(DRIVER).stdin(Stdio::piped()));
+    let mut driver = Process::start(
+        piped("node").env("NODE_PATH", installed(MODULES).unwrap()).arg(DRIVER).stdin(Stdio::piped()),
+    );
     poll(4 * DEADLINE, &mut || !driver.stdout().is_empty() || driver.has_ended());
     let port = driver.stdout().trim().parse::<u16>();
     let port = port.unwrap_or_else(|_| panic!("the browser did not start: {}", driver.log()));
@@ -44,7 +45,8 @@ impl Page {
     /// Returns `None` if there is no browser.
     pub fn open(url: &str) -> Option<Page> {
         static NEXT: AtomicU16 = AtomicU16::new(1);
-        let (_, browser) = ["chromium", "node", MODULES].into_iter().all(has).then(|| &*BROWSER)?;
+        let is_installed = has("chromium") && has("node") && installed(MODULES).is_some();
+        let (_, browser) = is_installed.then(|| &*BROWSER)?;
         let page = Page { browser: *browser, path: format!("/{}", NEXT.fetch_add(1, Ordering::Relaxed)) };
         page.run(&format!("await page.goto({})", Value::from(url)));
         Some(page)

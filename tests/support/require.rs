@@ -27,13 +27,13 @@ pub(crate) use require;
 
 /// Returns whether a requirement is met, and otherwise calls [`skip`]. A requirement is one of these:
 /// - a program in `PATH`: `dig`
-/// - a file, relative to the repository: `target/clients/go/client`
+/// - a file: `/etc/bind/rndc.key`
 /// - a shell command that must succeed: `unshare --mount true`
 pub fn has(requirement: &str) -> bool {
     let (is_met, problem) = if requirement.contains(' ') {
         (run(piped("sh").args(["-c", requirement])).is_success(), "fails here")
     } else if requirement.contains('/') {
-        (repository().join(requirement).exists(), "does not exist; see .ci/run")
+        (Path::new(requirement).exists(), "does not exist; see .ci/install")
     } else {
         let folders = env::var_os("PATH").unwrap_or_default();
         let is_found = env::split_paths(&folders).any(|folder| folder.join(requirement).exists());
@@ -68,8 +68,21 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
+/// Returns the path of a file that `.ci/install` creates in `target`, and calls [`skip`] if it is missing.
+/// `LICTOR_INSTALLED` can name another directory, so that several clones share one installation.
+pub fn installed(file: &str) -> Option<PathBuf> {
+    existing(repository().join(env::var("LICTOR_INSTALLED").unwrap_or("target".into())).join(file), "install")
+}
+
+fn existing(path: PathBuf, script: &str) -> Option<PathBuf> {
+    if !path.exists() {
+        skip(&format!("{} does not exist; see .ci/{script}", path.display()));
+    }
+    path.exists().then_some(path)
+}
+
 /// Returns the program of the released commit, which `.ci/build-release` builds. Calls [`skip`] if it is missing.
 pub fn released_program() -> Option<PathBuf> {
     let path = env::var("LICTOR_PREVIOUS").unwrap_or("target/previous/lictor".into());
-    has(&path).then(|| repository().join(path))
+    existing(repository().join(path), "build-release")
 }

@@ -1,11 +1,14 @@
 //! Starts systemd-resolved. It only reads `/etc`, so it gets an overlay over that directory.
 
-use std::{path::Path, process::Command};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
-use super::{MOUNTS, has, piped, repository};
+use super::{MOUNTS, has, installed, piped};
 
 const INSTALLED: &str = "/lib/systemd/systemd-resolved";
-const UNPACKED: &str = "target/systemd-resolved/lib/systemd/systemd-resolved";
+const UNPACKED: &str = "systemd-resolved/lib/systemd/systemd-resolved";
 const START: &str = r#"
 mount -t tmpfs none /run
 mkdir -p /run/systemd/resolve /run/upper /run/work
@@ -17,18 +20,18 @@ chown systemd-resolve:systemd-resolve /run/systemd/resolve
 exec "$2"
 "#;
 
-fn program() -> &'static str {
-    if Path::new(INSTALLED).exists() { INSTALLED } else { UNPACKED }
+fn program() -> Option<PathBuf> {
+    if Path::new(INSTALLED).exists() { Some(INSTALLED.into()) } else { installed(UNPACKED) }
 }
 
 /// Returns whether systemd-resolved can run here. See [`has`].
 pub fn is_available() -> bool {
-    has(MOUNTS) && has(program())
+    has(MOUNTS) && program().is_some()
 }
 
 /// Returns the command for systemd-resolved with the configuration in the directory `etc` of `root`.
 pub fn command(root: &Path) -> Command {
     let mut command = piped("unshare");
-    command.args(["-m", "sh", "-ec", START, "sh"]).arg(root).arg(repository().join(program()));
+    command.args(["-m", "sh", "-ec", START, "sh"]).arg(root).arg(program().unwrap());
     command
 }
