@@ -133,3 +133,37 @@ impl Cluster {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        catalog::Secret,
+        cluster::{Resolution, TokenPurpose, TokenScope},
+    };
+
+    #[tokio::test]
+    async fn recovery_token_is_valid_only_for_requests_to_this_agent() {
+        let identity = Arc::new(Identity {
+            node_name: "ash".into(),
+            node_id: uuid::Uuid::nil(),
+            datacenter: "north".into(),
+            server: false,
+            bootstrap_expect: 0,
+            advertise: [127, 0, 0, 1].into(),
+            advertise_wan: [127, 0, 0, 1].into(),
+            server_port: 0,
+            serf_lan_port: 0,
+            serf_wan_port: None,
+        });
+        let (members, acls) = (watch::channel(Members::new()).1, Some(AclSettings::new("north".into())));
+        let (rpc, limits) = Default::default();
+        let (cluster, tasks) = Cluster::open(identity, members, rpc, limits, None, acls, None).await.unwrap();
+        let resolve = |secret: &str, scope| cluster.token_resolver().resolve(&Secret(secret.into()), scope);
+        assert!(matches!(resolve("", TokenScope::Agent), Some(Resolution::Remote(_))), "none is set yet");
+        cluster.tokens().set(TokenPurpose::AgentRecovery, Secret("r".into()));
+        assert!(matches!(resolve("r", TokenScope::Agent), Some(Resolution::Known(Ok(_)))));
+        assert!(matches!(resolve("r", TokenScope::Catalog), Some(Resolution::Remote(_))));
+        tasks.stop().await;
+    }
+}
