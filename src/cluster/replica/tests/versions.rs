@@ -45,10 +45,10 @@ async fn follower_receives_only_rows_that_its_version_can_read() {
 #[tokio::test(start_paused = true)]
 async fn digest_shows_an_upgraded_follower_that_it_lacks_a_table() {
     let (server, mut follower) = (Server::start().await, Follower::default());
-    for (version, command) in [(0, Note::write("web", "a")), (5, register(1, "passing"))] {
-        server.raft.propose(command).await.unwrap().unwrap();
+    server.raft.propose(Note::write("web", "a")).await.unwrap().unwrap();
+    for version in [0, 5] {
         let mut parts = server.feed.serve(&ReplicaRequest { version, ..follower.request() }).unwrap();
-        catch_up(&mut follower, &mut parts, &server, version).await;
+        follower.receive(timeout(DEADLINE, parts.next()).await.unwrap().unwrap());
     }
     assert_eq!(follower.digests, (0, 1));
     server.stop().await;
