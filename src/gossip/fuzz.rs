@@ -1,6 +1,22 @@
 //! Fuzz targets for the encryption and the files of gossip. `tests/fuzz/shared/gossip.rs` has that for its messages.
 
-use super::{Key, Keyring, Seal, SealSettings, member_journal, seal::Direction};
+use super::{
+    Key, Keyring, Seal, SealSettings,
+    identity::Id,
+    member_journal,
+    seal::Direction,
+    wire::{packet::Packet, stream},
+};
+
+/// Returns whether the input has the form of a packet. Its broadcasts and its coordinate may still be invalid.
+pub fn is_packet(input: &[u8]) -> bool {
+    Packet::decode(input, &Id { key: 1, address: ([192, 0, 2, 1], 8301).into(), generation: 1 }).is_ok()
+}
+
+/// Returns whether the input has the form of a request.
+pub fn is_request(input: &[u8]) -> bool {
+    stream::decode::<stream::Request>(input).is_ok()
+}
 
 /// Checks that only a member with the key can create packets and chunks, and that it can send any content.
 pub fn sealed(input: &[u8]) {

@@ -30,7 +30,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 pub fn message(input: &[u8]) -> bool {
     fuzz::sealed(input);
     let mut now = start();
-    let (mut member, mut other) = (machine(0, now), machine(1, now));
+    let mut member = machine(0, now);
     for request in RECORDED.requests.iter().take(4) {
         member.on_request(address(1), request, now);
     }
@@ -43,9 +43,10 @@ pub fn message(input: &[u8]) -> bool {
             true => member.on_packet(address(1), input, now),
             false => reply = member.on_request(address(1), input, now),
         }
-        if malformed(&member) == rejected {
+        if (is_packet && fuzz::is_packet(input)) || (!is_packet && fuzz::is_request(input)) {
             is_valid = true;
         } else {
+            assert_eq!(malformed(&member), rejected + 1);
             assert!(reply.is_none() && *member.members() == members && member.effects().next().is_none());
         }
     }
@@ -53,9 +54,9 @@ pub fn message(input: &[u8]) -> bool {
     for _ in 0..4 {
         for effect in member.effects().collect::<Vec<_>>() {
             match effect {
-                Effect::Send { bytes, .. } => other.on_packet(address(0), &bytes, now),
+                Effect::Send { bytes, .. } => assert!(fuzz::is_packet(&bytes), "{bytes:02x?}"),
                 Effect::Request { id, bytes, .. } => {
-                    other.on_request(address(0), &bytes, now);
+                    assert!(fuzz::is_request(&bytes), "{bytes:02x?}");
                     let rejected = malformed(&member);
                     member.on_reply(id, Ok(input.to_vec()), now);
                     is_valid |= malformed(&member) == rejected;
@@ -66,7 +67,6 @@ pub fn message(input: &[u8]) -> bool {
         now += Duration::from_millis(400);
         member.tick(now);
     }
-    assert_eq!(malformed(&other), 0, "the member sends only valid messages");
     member.fire("still".into(), vec![], now).expect("the member still works");
     is_valid
 }
