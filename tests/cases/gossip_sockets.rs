@@ -460,10 +460,11 @@ async fn silent_streams_do_not_block_other_members() {
 
 #[tokio::test]
 async fn hosts_outside_the_allowed_networks_are_ignored() {
-    let allowed = vec!["127.83.0.0/16".parse().unwrap()];
-    let closed = Member::start(PoolSettings { allowed, ..settings("closed", address()) });
-    let stranger = Member::start(settings("stranger", "127.84.0.1".parse().unwrap()));
-    let friend = Member::start(settings("friend", address()));
+    let (own, known) = (address(), address());
+    let allowed = [own, known].map(|address| format!("{address}/32").parse().unwrap()).into();
+    let closed = Member::start(PoolSettings { allowed, ..settings("closed", own) });
+    let stranger = Member::start(settings("stranger", address()));
+    let friend = Member::start(settings("friend", known));
     assert!(stranger.join(closed.address()).await.is_err());
     friend.join(closed.address()).await.unwrap();
     closed.sees(2, Status::Alive).await;

@@ -61,9 +61,11 @@ fn one_command_replaces_the_key_on_all_agents() {
     let late = start("late", &["-encrypt", ONE]);
     let (status, refused) = late.request("PUT", &format!("/v1/agent/join/{}", oak.address), "");
     assert_eq!(status, 500, "{refused}");
-    oak.wait_for_log("rejected gossip messages");
+    // Both agents have created a datacenter, so their WAN pools may reject messages for another reason.
+    let rejected = "encrypted with a key that is not in the keyring";
+    oak.wait_for_log(rejected);
     late.request("PUT", &format!("/v1/agent/join/{}", oak.address), "");
-    assert_eq!(oak.log().matches("rejected gossip messages").count(), 1, "{}", oak.log());
+    assert_eq!(oak.log().matches(rejected).count(), 1, "{}", oak.log());
     assert_eq!(alive(&late), ["late"]);
     wait_for_alive(&oak, &["elm", "oak"]);
 }

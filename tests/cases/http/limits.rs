@@ -91,7 +91,7 @@ async fn header_limit_applies_to_new_connections() {
 #[tokio::test]
 async fn unix_socket_has_its_mode_and_replaces_a_stale_one() {
     let folder = Folder::new();
-    let path = folder.join("http.sock");
+    let path = folder.join("lictor-http.sock");
     let socket = UnixSocket { path: path.clone(), mode: Some(0o600), ..UnixSocket::default() };
     // A stale socket, as after a crash.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
