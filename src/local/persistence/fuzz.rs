@@ -4,7 +4,7 @@ use super::{
     file_format,
     ttl_journal::{self, TtlStates},
 };
-use crate::{journal, local::Local};
+use crate::{journal, local::registry::Local};
 
 /// Returns the file with valid checksums, so that the code behind them runs, too.
 pub fn signed(bytes: &[u8]) -> Vec<u8> {
