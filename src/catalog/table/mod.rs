@@ -204,6 +204,7 @@ impl RecordKey {
 }
 
 impl AnyRecord {
+    #[allow(clippy::unit_arg, reason = "the key of a table with one record is `()`")]
     pub(crate) fn key(&self) -> RecordKey {
         with_type!(AnyRecord, self, record => R::any_key(record.key()))
     }
