@@ -96,9 +96,15 @@ fn restarted_agent_has_its_services_and_all_checks_are_critical() {
     for check in checks.as_object_mut().unwrap().values_mut() {
         check["Status"] = json!("critical");
     }
-    assert_eq!(agent.get("/v1/agent/checks"), checks);
+    // The HTTP check may have run and failed in either process.
+    let mut found = agent.get("/v1/agent/checks");
+    found["service:Web-1:2"]["Output"] = checks["service:Web-1:2"]["Output"].clone();
+    assert_eq!(found, checks);
     assert_not_in_dns(&agent, "web");
-    assert!(data.files("quarantine").is_empty() && !agent.log().contains("WARN"), "{}", agent.log());
+    let log = agent.log();
+    let has_warning =
+        log.lines().any(|line| line.contains("WARN") && !line.contains("critical: check=service:Web-1:2"));
+    assert!(data.files("quarantine").is_empty() && !has_warning, "{log}");
 }
 
 #[test]

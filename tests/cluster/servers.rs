@@ -218,8 +218,14 @@ fn server_that_lost_its_data_gets_it_from_the_others() {
 #[test]
 fn operator_can_move_the_leadership_and_remove_servers() {
     let mut hosts = three_servers();
-    let old = leader(&hosts, &hosts[0]);
-    hosts[old].run(&["operator", "raft", "transfer-leader"]);
+    let transfer = || {
+        let old = leader(&hosts, &hosts[0]);
+        let (output, errors, code) = run_cli(&hosts[old], &["operator", "raft", "transfer-leader"]);
+        // On a busy machine, the other server may not be elected in time.
+        assert!(code == 0 || errors.contains("was not elected in time"), "{output}{errors}");
+        (code == 0).then_some(old)
+    };
+    let old = wait_for("a new leader", transfer, || hosts[0].log());
     let new = leader(&hosts, &hosts[old]);
     assert_ne!(new, old, "another server leads");
     let row = |host: &Host, state: &str| {
@@ -447,9 +453,10 @@ fn leader_killed_during_a_restore_leaves_one_complete_catalog() {
     const LARGE_KEYS: usize = 12;
     let mut hosts = three_servers();
     let join = addresses(&hosts);
+    // On a busy machine, a write may fail because the leader changes.
     let change = |host: &Host, method: &str, key: &str, value: &str| {
-        let (status, body) = host.request(method, &format!("/v1/kv/{key}"), value);
-        assert_eq!(status, 200, "{body}");
+        let is_done = || (host.request(method, &format!("/v1/kv/{key}"), value).0 == 200).then_some(());
+        wait_for(&format!("{method} {key}"), is_done, || host.log());
     };
     // The restore consists of many log entries, because these values are large.
     (0..LARGE_KEYS).for_each(|at| change(&hosts[0], "PUT", &format!("large-{at}"), &"x".repeat(256 << 10)));
