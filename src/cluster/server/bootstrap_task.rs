@@ -61,10 +61,11 @@ impl BootstrapTask {
         let mut answers = JoinSet::new();
         let mut event: Option<Event> = None;
         while !self.raft.has_data() {
+            // This is read first, so that the members include those of a join that has just ended.
+            let still_joins = *is_joining.borrow_and_update();
             let servers = server_members(&members.borrow_and_update(), &self.identity.datacenter);
             let now = Instant::now();
-            let known =
-                Event::Members { servers: servers.clone(), is_joining: *is_joining.borrow_and_update() };
+            let known = Event::Members { servers: servers.clone(), is_joining: still_joins };
             let mut actions = lock(&self.bootstrap).next(known, now.into_std());
             let answer = event.take().unwrap_or(Event::Timer);
             actions.extend(lock(&self.bootstrap).next(answer, now.into_std()));

@@ -401,7 +401,11 @@ impl Driver {
             PoolEvent::Query(_) => {}
             PoolEvent::Response { id, from, payload } => self.keys.on_response(id, &from, &payload),
             PoolEvent::QueryFinished { id } => self.keys.finish_query(id),
-            PoolEvent::JoinFinished { id, outcome } => self.joining.finish(id, outcome),
+            PoolEvent::JoinFinished { id, outcome } => {
+                // The caller must find the new members, but their own event comes later.
+                self.on_pool_event(PoolEvent::MembersChanged);
+                self.joining.finish(id, outcome);
+            }
             PoolEvent::PingFinished { id, responds } => {
                 let _caller_gone = self.pings.remove(&id).map(|reply| reply.send(responds));
             }
