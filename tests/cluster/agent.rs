@@ -367,7 +367,7 @@ fn readme_commands_work() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let readme = fs::read_to_string(root.join("README.md")).unwrap();
     let commands: Vec<&str> = readme.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
-    let start = "cargo run --release -- agent -dev -config-dir examples/one-agent";
+    let start = "cargo run -- agent -dev -config-dir examples/one-agent";
     assert!(commands.contains(&start), "{commands:?}");
     // A check of the example asks the agent itself, which has another address here.
     let (own, example) = (support::fresh_address(), examples().join("one-agent"));
@@ -393,7 +393,7 @@ fn readme_commands_work() {
             continue;
         }
         let address = agent.address.to_string();
-        let here = command.replace("127.0.0.1", &address).replace("./target/release/lictor", "lictor");
+        let here = command.replace("127.0.0.1", &address).replace("./target/debug/lictor", "lictor");
         let here = here.replace('…', secrets.last().map_or("…", String::as_str));
         let http = if command.starts_with("lictor acl ") { secured.http() } else { agent.http() };
         let path = format!("{}:{}", binary.parent().unwrap().display(), std::env::var("PATH").unwrap());
