@@ -39,7 +39,7 @@
 //! - `msgpack`: encoding of stored records and of messages between agents
 //! - `filter`: expressions that select records
 //! - `pattern`: limits for the regular expressions that clients send
-//! - [`syntax`]: parsers for HCL and JSON
+//! - [`syntax`]: parsers for HCL, JSON and durations, and decoding by Consul's rules
 
 #![forbid(unsafe_code)]
 
