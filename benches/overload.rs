@@ -15,7 +15,7 @@ use std::{
     env,
     error::Error,
     fs,
-    io::{BufRead, Read, Write},
+    io::{Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket},
     process::{Command, Stdio},
     sync::{

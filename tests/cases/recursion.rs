@@ -27,7 +27,7 @@ use lictor::{
     net::ClientLimits,
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::AsyncWriteExt,
     net::{TcpStream, UdpSocket},
     task::{JoinHandle, JoinSet},
     time::timeout,

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::Read,
     net::{Ipv4Addr, SocketAddr, TcpListener},
     path::Path,
     process::Command,

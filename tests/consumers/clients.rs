@@ -3,7 +3,6 @@
 //! `.ci/install` installs the clients.
 
 use std::{
-    io::BufRead,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,

@@ -31,8 +31,7 @@ fn start_agent(authority: &Authority, recursors: &[String]) -> Agent {
         dns_config {{ recursor_timeout = "10s" }}
         lictor {{ dns {{ tls {{ recursor_ca_file = {ca:?} }} }} }}"#
     );
-    let agent = Agent::start_at(address, &["-dev"], &[("a.hcl", &config)]);
-    agent
+    Agent::start_at(address, &["-dev"], &[("a.hcl", &config)])
 }
 
 async fn start_recursor(lines: &[&str], issued: &Issued) -> Upstream {

@@ -178,7 +178,7 @@ fn run_command(agent: &Target, words: &[String], input: &str) -> String {
         command.env("CONSUL_HTTP_TOKEN", agent.token);
     }
     command.current_dir(&agent.folder).envs(variables.iter().filter_map(|word| word.split_once('=')));
-    let output = support::run_with_input(&mut command, &input);
+    let output = support::run_with_input(&mut command, input);
     let text =
         |mark: &str, text: &str| -> String { text.lines().map(|line| format!("{mark}{line}\n")).collect() };
     let code = output.code.unwrap();
