@@ -11,7 +11,7 @@ use hyper::{
 
 use super::{
     agent::Pending,
-    call::Call,
+    call::{Api, Call},
     query::Query,
     reply::{HttpError, Outcome},
     route::{Requirement, Route},
@@ -19,7 +19,9 @@ use super::{
 use crate::{
     acl::{Operation, Resource, Right},
     auth::Rights,
-    catalog::{Authorization, Command, Denied, OwnedRight, Reply, Secret, Status, Token, TokenError, fold},
+    catalog::{
+        Authorization, Caller, Command, Denied, OwnedRight, Reply, Secret, Status, Token, TokenError, fold,
+    },
     check::Alias,
     cluster::{Acls, AgentTokens, Resolution, TokenPurpose, TokenScope},
     local::{Change, ChangeError, Owner, Unknown},
@@ -32,6 +34,29 @@ const CHECKS_MAX: usize = 16;
 pub const TOKEN_HEADER: &str = "x-consul-token";
 /// Header of responses that lack objects because the caller may not read them.
 pub const FILTERED: &str = "x-consul-results-filtered-by-acls";
+
+impl Api {
+    /// Returns what a caller may do. `None` if access control is disabled.
+    ///
+    /// # Errors
+    /// If the caller has sent an unknown or expired token.
+    pub async fn authorize(&self, caller: &Caller) -> Result<Option<Authorization>, HttpError> {
+        Ok(self.cluster.token_resolver().authorize(&caller.token, TokenScope::Agent).await?)
+    }
+
+    /// Returns what a caller may do after its request has waited. `former` is what it could do before.
+    ///
+    /// # Errors
+    /// If the token was deleted or has expired.
+    pub async fn authorize_again(
+        &self,
+        caller: &Caller,
+        former: Option<&Authorization>,
+    ) -> Result<Option<Authorization>, HttpError> {
+        let current = self.authorize(caller).await?;
+        Ok(former.zip(current).map(|(former, current)| former.renewed(current)))
+    }
+}
 
 /// Calls the handler of a route if the caller has the rights for that.
 pub fn answer(route: &'static Route, call: Call) -> Pending<'static, Outcome> {

@@ -13,7 +13,7 @@ use crate::{
         Refusal, Secret, ServiceQuery, Source, Template, Text, View,
     },
     check::parse_duration,
-    cluster::{Repeat, TokenScope},
+    cluster::Repeat,
     http::{
         blocking_query::Scope,
         call::Call,
@@ -399,8 +399,7 @@ async fn execute(call: &Call, name: &str) -> Outcome {
         // A query with a token gives the rights of this token to everyone.
         Some(_) if !query.token.is_empty() => {
             let caller = Caller { token: Secret(query.token.clone()), ..call.caller.clone() };
-            let authorization =
-                call.api.cluster.token_resolver().authorize(&caller.token, TokenScope::Agent).await?;
+            let authorization = call.api.authorize(&caller).await?;
             View::new(call.api.cluster.read_source().catalog(), authorization)
         }
         _ => catalog,
