@@ -63,6 +63,12 @@ fn ask(agent: &Agent, name: &str) -> Message {
     ask_with_edns(agent.dns(), name, RecordType::A)
 }
 
+/// Waits until a client agent answers from its replica. Before that, its server answers for it.
+fn wait_for_replica(agent: &Agent) {
+    let is_usable = || (agent.get("/v1/agent/self")["Stats"]["replica"]["usable"] == "true").then_some(());
+    wait_for("a usable replica", is_usable, || agent.log());
+}
+
 fn wait_for_stored_copy(host: &Host) {
     let path = host.data.join("replica.snapshot");
     wait_for("a stored replica", || path.exists().then_some(()), || path.display().to_string());
@@ -96,6 +102,7 @@ fn failed_local_instance_is_not_answered_while_all_servers_are_down() {
     let server = Host::server();
     let elm = Host::client(&server, "elm", &[]);
     let (oak, agent) = (server.start(), elm.start());
+    wait_for_replica(&agent);
     agent.wait_for_addresses("web.service.consul", 1, false);
     drop(oak);
     assert_eq!(agent.request("PUT", "/v1/agent/check/fail/service:web", "").0, 200);
@@ -177,6 +184,7 @@ fn no_query_fails_while_the_server_restarts() {
     let server = Host::server();
     let elm = Host::client(&server, "elm", &[]);
     let (mut oak, agent) = (server.start(), elm.start());
+    wait_for_replica(&agent);
     agent.wait_for_addresses("web.service.consul", 1, false);
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
