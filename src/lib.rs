@@ -82,3 +82,5 @@ mod watch;
 
 #[cfg(any(test, fuzzing))]
 pub use auth::fuzz as auth_fuzz;
+#[cfg(any(test, fuzzing))]
+pub use pki::fuzz as pki_fuzz;

@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     catalog::Subscribe,
     check::Runner,
-    cluster::{Cluster, ClusterTasks, Identity, ServerSettings, Suspicion},
+    cluster::{Cluster, ClusterTasks, Identity, MeshSettings, ServerSettings, Suspicion},
     dns, http,
     local::{self, Local, Registrations},
     net::tls::Tls,
@@ -168,6 +168,8 @@ impl Agent {
         .await?;
         let (cluster, cluster_tasks) = opened;
         cluster.admission().follow(membership.pool.admitted());
+        cluster
+            .configure_mesh(MeshSettings { domain: reloadable.dns.domain.as_str().into(), ..settings.mesh });
         if let Some(server) = cluster.server() {
             settings.autopilot.into_iter().for_each(|autopilot| server.configure_autopilot(autopilot));
             server.set_joining(!pool.joining.addresses.is_empty());

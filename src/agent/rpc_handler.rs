@@ -12,7 +12,7 @@ use crate::{
     rpc::{
         self, Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse, HttpRequest,
         HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest,
-        ServerIdentity, TokenRequest, TokenResponse,
+        ServerIdentity, SignRequest, SignResponse, TokenRequest, TokenResponse,
     },
 };
 
@@ -93,6 +93,11 @@ impl rpc::Handler for RpcHandler {
 
     fn token(self: Arc<Self>, request: TokenRequest) -> Pending<Result<TokenResponse, Failure>> {
         Box::pin(async move { self.cluster.token_resolver().describe(request).await })
+    }
+
+    fn sign(self: Arc<Self>, request: SignRequest) -> Pending<Result<SignResponse, Failure>> {
+        let sender = if request.forwarded { Sender::Server } else { Sender::ClientAgent };
+        Box::pin(async move { self.server.sign(sender, request).await })
     }
 
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {

@@ -6,7 +6,7 @@ use super::{data_dir::DataDir, membership::PoolSettings, socket_activation::Acti
 use crate::{
     catalog::Autopilot,
     check::{self, Definition, ServiceDefinition},
-    cluster::{AclSettings, AgentSecrets, MassFailure, ReplicaLimits},
+    cluster::{AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits},
     dns, gossip, http, local,
     net::tls::{self, Tls},
     rpc, telemetry,
@@ -67,6 +67,7 @@ pub struct Settings {
     pub wan_pool: PoolSettings,
     /// Encryption of gossip.
     pub encryption: gossip::Encryption,
+    pub mesh: MeshSettings,
 }
 
 /// Resources of the process that an agent uses.

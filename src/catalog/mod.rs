@@ -13,6 +13,7 @@
 //!    ├───── sessions ─────> holders of locks; each ends with its node or with one of its checks
 //!    ├───── coordinates ──> network coordinates of nodes
 //!    ├───── queries ──────> prepared queries
+//!    ├───── ca ───────────> roots, key and settings of the certificate authority
 //!    └───── acls ─────────> tokens, policies, roles, auth methods and binding rules
 //! Instance = a service on a node, joined with the node and all checks that affect its health
 //! ```
@@ -25,6 +26,7 @@ mod address_index;
 mod apply;
 mod autopilot;
 mod blob;
+mod ca;
 mod coordinate;
 mod digest;
 mod failed_hosts;
@@ -72,6 +74,7 @@ pub use apply::{
 };
 pub use autopilot::{Autopilot, SetAutopilot};
 pub use blob::Blob;
+pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
 pub use coordinate::{Coordinate, NodeCoordinate};
 pub(crate) use digest::Digester;
 pub use failed_hosts::FailedHosts;
@@ -134,6 +137,7 @@ pub struct Catalog {
     acls: acl::Acls,
     /// The autopilot configuration. Without a record, all settings have their defaults.
     autopilot: Stored<Autopilot>,
+    ca: ca::Ca,
     #[cfg(test)]
     notes: Stored<note::Note>,
     /// Rows received so far in a restore that will replace this catalog.

@@ -93,8 +93,9 @@ impl Catalog {
             return Err(Refusal::RowsMissing { rows, arrived });
         }
         let all = pieces.iter().flat_map(|piece| piece.iter().cloned()).map(Ok::<Row, Mismatch>);
-        let restored = Catalog::from_rows(all).map_err(|fault| Refusal::NoCatalog(fault.to_string()))?;
+        let mut restored = Catalog::from_rows(all).map_err(|fault| Refusal::NoCatalog(fault.to_string()))?;
         let (index, datacenter_id) = (restored.index.max(self.index + 1), self.datacenter_id);
+        restored.restore_ca(self, index);
         // An archive without tokens must not remove the existing ones, because any client could then bootstrap the ACLs
         // again.
         let has_tokens = restored.acl_reset_index().is_some();

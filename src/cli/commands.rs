@@ -6,7 +6,7 @@ use super::{
     acl::{self, login},
     agent, catalog,
     client::{WithAgent, WithServers},
-    dns, event, events, explain,
+    connect, dns, event, events, explain,
     failure::Outcome,
     help, import, info, keygen, keyring,
     kv::{self, transfer},
@@ -34,6 +34,9 @@ pub enum Command {
         after_help = "Example: lictor completions bash > /etc/bash_completion.d/lictor"
     )]
     Completions(help::Completions),
+    /// Manages the service mesh
+    #[command(subcommand)]
+    Connect(connect::Connect),
     /// Configures the DNS resolver of this host
     #[command(subcommand)]
     Dns(Dns),
@@ -274,6 +277,7 @@ impl Command {
             Command::Catalog(Catalog::Nodes(command)) => command.run(catalog::nodes),
             Command::Catalog(Catalog::Services(command)) => command.run(catalog::services),
             Command::Completions(arguments) => help::completions(arguments, command_line()),
+            Command::Connect(command) => command.run(),
             Command::Dns(Dns::Install(command)) => command.run(dns::install),
             Command::Event(command) => command.run(event::event),
             Command::Events(command) => command.run(events::events),

@@ -10,6 +10,7 @@ mod catalog;
 mod child;
 mod client;
 mod commands;
+mod connect;
 mod dns;
 mod event;
 mod events;

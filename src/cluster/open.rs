@@ -107,6 +107,7 @@ impl Cluster {
             resolver,
             datacenters,
             datacenter_replicas: Mutex::new(Some(others)),
+            is_mesh_enabled: Default::default(),
         };
         Ok((Arc::new(cluster), ClusterTasks { raft: raft_task, rpc, stop }))
     }

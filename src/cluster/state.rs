@@ -1,6 +1,6 @@
 //! [`Cluster`] and the accessors for its parts.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::watch;
 
@@ -34,6 +34,7 @@ pub struct Cluster {
     pub(super) datacenters: Arc<Datacenters>,
     /// Replicas of the other datacenters. `None` after the start, because a task owns them then.
     pub(super) datacenter_replicas: Mutex<Option<DatacenterReplicas>>,
+    pub(super) is_mesh_enabled: OnceLock<bool>,
 }
 
 pub(super) enum Role {

@@ -4,6 +4,7 @@
 mod acl;
 mod addresses;
 mod autopilot;
+mod connect;
 mod definitions;
 mod encryption;
 mod flags;
@@ -108,6 +109,7 @@ impl Config {
             ("gossip_wan, serf_wan or another key of gossip", old.wan_pool != new.wan_pool),
             ("lictor.mass_failure_guard", old.mass_failure != new.mass_failure),
             ("autopilot", old.autopilot != new.autopilot),
+            ("connect", old.mesh != new.mesh),
             ("bootstrap", self.may_bootstrap != other.may_bootstrap),
             ("bootstrap_expect", self.bootstrap_expect != other.bootstrap_expect),
             ("bind_addr", old.rpc.local_address != new.rpc.local_address),

@@ -11,7 +11,7 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    Config, Flags, Scripts, acl, addresses, autopilot, definitions, encryption, gossip, log, page,
+    Config, Flags, Scripts, acl, addresses, autopilot, connect, definitions, encryption, gossip, log, page,
     reader::{Diagnostics, Fields, is_datacenter_name},
     recursors, rpc,
     sources::display_io_error,
@@ -97,6 +97,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         saves_tokens: access_control.saves_tokens,
         raft_multiplier: 1,
         autopilot: autopilot::read(&mut top),
+        mesh: connect::read(&mut top),
         mass_failure: MassFailure::default(),
         rpc: crate::rpc::Settings { local_address: bind, ..Default::default() },
         pool,

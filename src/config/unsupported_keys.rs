@@ -49,7 +49,6 @@ pub const TOP_LEVEL: Keys = &[
     ("check_reap_interval", Fixed),
     ("cloud", AnyBlock),
     ("config_entries", AnyBlock),
-    ("connect", AnyBlock),
     ("disable_anonymous_signature", Bool),
     ("disable_host_node_id", Bool),
     ("disable_remote_exec", Bool),

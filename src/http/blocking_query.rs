@@ -65,6 +65,8 @@ pub enum Scope {
     Acl(Table),
     /// The tables with this name that other datacenters copy.
     Copied(&'static str),
+    /// All records of a declared table.
+    Table(Table),
 }
 
 impl Call {
@@ -256,7 +258,7 @@ impl Topics for Scope {
                 authorization.as_ref().is_none_or(may)
             })),
             Scope::Sessions | Scope::Session(_) | Scope::NodeSessions(_) => newest(&[Table::Sessions]),
-            Scope::Acl(table) => newest(&[*table]),
+            Scope::Acl(table) | Scope::Table(table) => newest(&[*table]),
             Scope::Copied(name) => Export::tables(name).map(|it| catalog.table_index(it.table)).max(),
         };
         index.unwrap_or(0).max(1)
@@ -291,6 +293,7 @@ impl Topics for Scope {
             Scope::Session(id) => vec![Topic::Session(*id)],
             Scope::NodeSessions(node) => vec![Topic::NodeSessions(node.clone())],
             Scope::Acl(table) => vec![Topic::Acl(*table)],
+            Scope::Table(table) => vec![table.topic()],
             Scope::Copied(name) => Export::tables(name).map(|it| it.table.topic()).collect(),
         }
     }

@@ -31,7 +31,7 @@ use super::{
     message::{
         Body, CoordinateRequest, Description, DnsRequest, DnsResponse, Empty, Failure, FollowRequest,
         FollowResponse, HttpRequest, HttpResponse, NodeRequest, Pending, Pieces, ProposeRequest,
-        ProposeResponse, ServerIdentity, TokenRequest, TokenResponse,
+        ProposeResponse, ServerIdentity, SignRequest, SignResponse, TokenRequest, TokenResponse,
     },
     replica::ReplicaRequest,
     replica_connection::ReplicaStream,
@@ -356,6 +356,12 @@ impl Client {
     ) -> Result<TokenResponse, CallError> {
         let request = TokenRequest { forwarded: self.target.is_some(), ..request.clone() };
         self.unary(dispatch::TOKEN, Kind::Read, time_limit, &request).await
+    }
+
+    /// Requests a certificate. The request may be sent to several servers, because signing stores nothing.
+    pub async fn sign(&self, request: &SignRequest) -> Result<SignResponse, CallError> {
+        let request = SignRequest { forwarded: self.target.is_some(), ..request.clone() };
+        self.unary(dispatch::SIGN, Kind::Read, self.time_limit(), &request).await
     }
 
     /// Runs a task until this agent stops. [`Client::stopped`] waits for it.

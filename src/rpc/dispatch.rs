@@ -37,6 +37,7 @@ pub const HTTP: &str = "/lictor.agents.v1/Http";
 pub const DNS: &str = "/lictor.agents.v1/Dns";
 pub const COORDINATE: &str = "/lictor.agents.v1/Coordinate";
 pub const TOKEN: &str = "/lictor.agents.v1/Token";
+pub const SIGN: &str = "/lictor.agents.v1/Sign";
 pub const DESCRIBE: &str = "/lictor.agents.v1/Describe";
 pub const FOLLOW: &str = "/lictor.agents.v1/FollowBootstrap";
 
@@ -90,6 +91,7 @@ pub fn answer(
             })
         }),
         TOKEN => unary(request, move |request| handler.clone().token(request)),
+        SIGN => unary(request, move |request| handler.clone().sign(request)),
         DESCRIBE => unary(request, move |Empty {}| handler.clone().describe()),
         FOLLOW => unary(request, move |request| handler.clone().follow(request)),
         NODE => {

@@ -9,7 +9,9 @@ use tokio_stream::Stream;
 use uuid::Uuid;
 
 use super::replica::{ReplicaParts, ReplicaRequest};
-use crate::catalog::{AclRefusal, AclRow, Command, NodeCoordinate, NodeEntry, Query, Reply, Secret, Text};
+use crate::catalog::{
+    AclRefusal, AclRow, CaRoots, Command, NodeCoordinate, NodeEntry, Query, Reply, Secret, Text,
+};
 
 /// The result of a request that is being handled.
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -44,6 +46,11 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Returns a token with its roles and policies, or the reason why it is rejected.
     fn token(self: Arc<Self>, request: TokenRequest) -> Pending<Result<TokenResponse, Failure>>;
+
+    /// Signs the certificate of a service or a client agent.
+    fn sign(self: Arc<Self>, _request: SignRequest) -> Pending<Result<SignResponse, Failure>> {
+        Box::pin(std::future::ready(Err(Failure::Other("this server signs no certificates".into()))))
+    }
 
     /// Sends a replica, and then its changes, until the receiver is dropped.
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure>;
@@ -295,6 +302,37 @@ pub struct TokenResponse {
     pub rows: Vec<AclRow>,
     /// Why the token is rejected. `None` if it is valid.
     pub refusal: Option<AclRefusal>,
+}
+
+/// Requests a certificate from the authority of the service mesh.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SignRequest {
+    /// The signing request as PEM.
+    pub request: String,
+    pub token: Secret,
+    /// The datacenter that must sign. Empty for that of the server.
+    pub datacenter: Text,
+    /// Whether only a client agent of the server's datacenter may get a certificate.
+    pub only_agent: bool,
+    /// Whether the request was forwarded by a server, not by a client agent. [`super::Client`] sets this.
+    pub forwarded: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SignResponse {
+    /// `None` if the rate limit was reached.
+    pub signed: Option<Signed>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Signed {
+    /// The leaf, and the certificates that lead from it to a root, as PEM.
+    pub chain: String,
+    /// The roots at the time of the signature.
+    pub roots: Arc<CaRoots>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -46,7 +46,7 @@ pub use listen::{BindError, Limits, Server};
 pub use message::{
     Body, Description, DnsRequest, DnsResponse, FailoverQuery, Failure, FollowRequest, FollowResponse,
     Handler, HttpRequest, HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ServerIdentity,
-    TokenRequest, TokenResponse,
+    SignRequest, SignResponse, Signed, TokenRequest, TokenResponse,
 };
 pub(crate) use replica::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL};
 pub use replica::{ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows, unpack_rows};

@@ -90,6 +90,7 @@ impl Catalog {
                     .collect()
             }
             Command::Autopilot(set) => Vec::from_iter(owned(set.autopilot.right(Operation::Write))),
+            Command::SetCa(set) => Vec::from_iter(owned(set.state.right(Operation::Write))),
             Command::Records { deleted, records } => {
                 let keys = deleted.iter().cloned().chain(records.iter().map(|record| record.key()));
                 let all = keys.filter_map(|key| self.record(&key)).chain(records.iter().cloned());

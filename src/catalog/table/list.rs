@@ -23,6 +23,8 @@ pub enum Table {
     AclRoles,
     AclAuthMethods,
     AclBindingRules,
+    CaRoots,
+    CaState,
     #[cfg(test)]
     Notes,
 }
@@ -109,5 +111,7 @@ tables! {
     #[serde(skip)] AclAuthMethods(crate::catalog::AuthMethod) in acls.auth_methods,
     #[serde(skip)] AclBindingRules(crate::catalog::BindingRule) in acls.binding_rules,
     #[serde(skip)] AclTokens(crate::catalog::Token) in acls.tokens,
+    CaRoots(crate::catalog::CaRoots) in ca.roots,
+    CaState(crate::catalog::CaState) in ca.state,
     #[cfg(test)] Notes(crate::catalog::note::Note) in notes,
 }

@@ -1,6 +1,9 @@
 //! Starts the duties of the leader when this server begins to lead, and stops them when its leadership ends.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, OnceLock, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::{
     sync::{oneshot, watch},
@@ -10,6 +13,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    authority::AuthorityTask,
     expiry_task::ExpiryTask,
     from_primary::FromPrimary,
     mass_failure::MassFailure,
@@ -39,6 +43,8 @@ pub struct Duties {
     acls: Option<AclSettings>,
     /// Copies the tables of the primary datacenter. `None` in that datacenter, and if access control is disabled.
     pub from_primary: Option<FromPrimary>,
+    /// Maintains the certificate authority. Empty while the service mesh is disabled.
+    pub authority: Arc<OnceLock<AuthorityTask>>,
 }
 
 /// Role of this server.
@@ -53,6 +59,8 @@ enum Role {
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a new datacenter waits for its first ACL token before it counts as ready.
 const ACLS_WAIT: Duration = Duration::from_secs(5);
+/// How long a new datacenter waits for its certificate authority before it counts as ready.
+const AUTHORITY_WAIT: Duration = Duration::from_secs(2);
 
 impl From<&Leadership> for Role {
     fn from(leadership: &Leadership) -> Role {
@@ -73,7 +81,14 @@ impl Duties {
         acls: Option<AclSettings>,
     ) -> Duties {
         let member_sync = MemberSync::new(own, mass_failure, suspicion, voters.pool.clone());
-        Duties { member_sync, expiry: ExpiryTask::default(), voters, acls, from_primary: None }
+        Duties {
+            member_sync,
+            expiry: ExpiryTask::default(),
+            voters,
+            acls,
+            from_primary: None,
+            authority: Arc::default(),
+        }
     }
 
     /// Runs the duties during each leadership of this server, until `stop`. Sets `ready` while there is a leader: on
@@ -156,6 +171,10 @@ impl Duties {
         // The previous leader may have stopped during a restore.
         let own_term = term.clone();
         spawn_until(&mut tasks, ended, async move { give_up(&own_term).await });
+        let (started, is_started) = oneshot::channel();
+        let authority =
+            self.authority.get().cloned().map(|task| task.run(raft.clone(), term.clone(), started));
+        authority.into_iter().for_each(|work| spawn_until(&mut tasks, ended, work));
         let ready = async {
             if is_registered.await.is_err() {
                 return;
@@ -164,6 +183,9 @@ impl Duties {
             if is_new {
                 // Clients of a new datacenter need the first token. Servers of an older version can delay it.
                 let _prepared_in_time = timeout(ACLS_WAIT, is_prepared).await;
+            }
+            if term.catalog().ca_roots().is_none() {
+                let _created_in_time = timeout(AUTHORITY_WAIT, is_started).await;
             }
             ready.send_replace(true);
         };

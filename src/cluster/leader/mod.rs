@@ -4,6 +4,7 @@
 //! [`Duties`] starts these tasks with each leadership of this server, and stops them when it ends. They write through a
 //! [`Term`].
 
+mod authority;
 mod duties;
 mod expiry;
 mod expiry_task;
@@ -19,6 +20,7 @@ mod tokens;
 mod voters;
 mod voters_task;
 
+pub(crate) use authority::{Authority, AuthorityTask, IntermediateBody, IntermediateResponse, unix_secs};
 pub use duties::Duties;
 pub use from_primary::{AclReplicationStatus, FromPrimary};
 pub use mass_failure::MassFailure;

@@ -4,6 +4,7 @@
 //! - `permitted`: the catalog as other agents and DNS clients receive it
 //! - `bootstrap`, `bootstrap_task`: creation of a datacenter by several servers
 //! - `departure`, `operator`: changes of the leader and of the Raft configuration
+//! - `sign`, `signing`, `sign_limit`: the certificate authority of the service mesh
 //! - `status`, `health`, `metrics`: what operators see
 
 mod bootstrap;
@@ -14,13 +15,16 @@ pub(super) mod health;
 pub(super) mod metrics;
 pub(super) mod operator;
 mod permitted;
+mod sign;
+mod sign_limit;
+mod signing;
 pub(super) mod snapshot;
 mod status;
 mod transport;
 mod writes;
 
 use std::{
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, Mutex, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -53,6 +57,7 @@ use bootstrap_task::BootstrapTask;
 use coordinates::CoordinateUpdates;
 use health::ReportedHealth;
 use metrics::{RowCounter, WriteDurations};
+use signing::Signing;
 use snapshot::{Archive, SnapshotTasks};
 use transport::RaftTransport;
 
@@ -81,6 +86,8 @@ pub(crate) struct Server {
     reported_health: Mutex<Option<ReportedHealth>>,
     pub(super) write_durations: WriteDurations,
     row_counter: RowCounter,
+    /// Empty while the service mesh is disabled.
+    signing: OnceLock<Signing>,
 }
 
 /// Settings of a server.
@@ -136,6 +143,7 @@ impl Server {
             reported_health: Mutex::default(),
             write_durations: WriteDurations::default(),
             row_counter: RowCounter::default(),
+            signing: OnceLock::new(),
             raft,
             lanes,
             router,

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use super::{coordinate, definition, operator, query, register, session, txn};
+use super::{connect_ca, coordinate, definition, operator, query, register, session, txn};
 use crate::{
     catalog::{Catalog, Command, Coordinate, QueryWrite, Secret, SessionWrite, Source, Text},
     check::{Definition, ServiceDefinition},
@@ -18,7 +18,9 @@ use crate::{
 /// a text or a valid value, and the catalog must stay consistent.
 pub fn body(input: &[u8]) -> bool {
     let is_acl = super::acl::fuzz::body(input);
-    decode_all(input).contains(&true) || is_acl
+    let authority = Object::parse(input).map_err(HttpError::from).and_then(connect_ca::decode_ca_settings);
+    let is_authority = check_outcome(authority).is_some();
+    decode_all(input).contains(&true) || is_acl || is_authority
 }
 
 /// Checks that percent-encoding loses nothing, and that the log never shows the token of a query string.

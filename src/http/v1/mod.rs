@@ -7,6 +7,7 @@ mod agent_health;
 mod catalog;
 mod check_copies;
 mod confirm_failed;
+mod connect_ca;
 mod coordinate;
 mod definition;
 mod event;
@@ -50,6 +51,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
 pub static DATACENTER_ROUTES: &[&[Route]] = &[
     acl::ROUTES,
     catalog::ROUTES,
+    connect_ca::ROUTES,
     coordinate::ROUTES,
     event::FIRE_ROUTES,
     explain::ROUTES,

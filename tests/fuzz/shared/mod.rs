@@ -35,6 +35,12 @@ pub const TARGETS: &[Target] = &[
         words: r#"{|}|[|]|=|:|,|#|/*|*/|"deny"|"list"|"write"|policy|intentions|_prefix|key "a"|mesh = "read"|namespace"#,
     },
     Target {
+        name: "certificate",
+        body: lictor::pki_fuzz::certificate,
+        seeds: lictor::pki_fuzz::seeds,
+        words: "/|%|%2f|%ff|ap/default/|*|?",
+    },
+    Target {
         name: "config",
         body: lictor::config::fuzz::file,
         seeds: seeds::config,

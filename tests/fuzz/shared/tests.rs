@@ -24,6 +24,7 @@ macro_rules! seeded_tests {
 
 seeded_tests! {
     acl_rules: 2000,
+    certificate: 300,
     config: 1000,
     dns_query: 1000,
     dns_response: 2000,

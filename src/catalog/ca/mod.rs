@@ -1,0 +1,160 @@
+//! The certificate authority of the service mesh: one table with its public roots, and one with its private key and
+//! settings. Each has one record, and only servers have them. All times are in seconds since 1970.
+
+mod roots;
+mod settings;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Answer, Catalog, Mismatch, Refusal, Secret, Table, Text,
+    table::{Distribution, Reader, Record, Stored, indexes_in_fields},
+    write::Write,
+};
+use crate::acl::{Operation, Resource, Right};
+
+pub use roots::{CaRoot, CaRoots};
+pub use settings::{CaSettings, KeyKind};
+
+/// The private part of the authority.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CaState {
+    /// The datacenter that this authority signs for.
+    pub datacenter: Text,
+    /// Number of writes so far. It says which of two versions of an authority is the newer one.
+    pub revision: u64,
+    pub settings: CaSettings,
+    /// The private key that signs leaves, as PEM.
+    pub key: Secret,
+    /// Whether an operator has provided the key.
+    pub is_own_key: bool,
+    /// The certificate of the key in a secondary datacenter. In the primary one, that is the active root.
+    pub intermediate: Option<Intermediate>,
+    /// IDs of former roots, each with the time until which it is trusted.
+    pub retired: BTreeMap<Text, i64>,
+    /// Life of leaves in each secondary datacenter that has an intermediate of the active root.
+    pub secondary_leaf_secs: BTreeMap<Text, i64>,
+    /// Time until which leaves can be valid that were signed before their life was shortened.
+    pub longer_leaves_end: i64,
+    pub created: u64,
+    pub modified: u64,
+}
+
+/// The certificate with which a secondary datacenter signs leaves.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Intermediate {
+    pub certificate: Text,
+    /// The life of leaves that was reported to the primary datacenter with the request.
+    pub leaf_secs: i64,
+}
+
+/// Replaces both records of the authority.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SetCa {
+    /// [`Catalog::ca_index`] of the version that was changed. With another index, nothing is written.
+    pub cas: u64,
+    pub roots: CaRoots,
+    pub state: CaState,
+}
+
+/// The tables of the authority.
+#[derive(Clone, Default)]
+pub(super) struct Ca {
+    pub roots: Stored<CaRoots>,
+    pub state: Stored<CaState>,
+}
+
+impl Record for CaState {
+    type Key = ();
+    type Lookups = ();
+
+    const NAME: &'static str = "ConnectCAConfig";
+    const VERSION: u32 = 5;
+    const READERS: &'static [Reader] = &[Reader::All(Resource::Operator, Operation::Write)];
+    const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+
+    fn key(&self) {}
+
+    fn right(&self, _: Operation) -> Option<Right<'_>> {
+        Some(Right::new(Resource::Operator, Operation::Write, ""))
+    }
+
+    fn check(&self, catalog: &Catalog) -> Result<(), Mismatch> {
+        match catalog.ca_roots() {
+            Some(_) => self.settings.check().map_err(Mismatch::Record),
+            None => Err(Mismatch::Record("the certificate authority has a key, but no roots".into())),
+        }
+    }
+
+    indexes_in_fields!();
+}
+
+impl Catalog {
+    /// Returns the roots of the authority. `None` until it has been created, and in replicas.
+    pub fn ca_roots(&self) -> Option<&Arc<CaRoots>> {
+        self.ca.roots.get(&())
+    }
+
+    pub(crate) fn ca_state(&self) -> Option<&Arc<CaState>> {
+        self.ca.state.get(&())
+    }
+
+    /// Returns the trust domain of the authority. `None` until it has been created, and in replicas.
+    pub fn trust_domain(&self) -> Option<&str> {
+        self.ca_roots().map(|roots| &*roots.trust_domain)
+    }
+
+    /// Returns the index of the last write to the authority.
+    pub(crate) fn ca_index(&self) -> u64 {
+        self.table_index(Table::CaState)
+    }
+
+    /// Chooses the authority of a catalog that is restored at `index` and replaces `current`.
+    ///
+    /// Running services have certificates of the current authority. So it stays if the snapshot has none, or an older
+    /// version of it, or that of another datacenter in the same mesh.
+    pub(super) fn restore_ca(&mut self, current: &Catalog, index: u64) {
+        let is_kept = match (current.ca_state(), self.ca_state()) {
+            (_, None) => true,
+            (None, Some(_)) => false,
+            (Some(own), Some(restored)) => {
+                current.trust_domain() == self.trust_domain()
+                    && (own.datacenter != restored.datacenter || own.revision >= restored.revision)
+            }
+        };
+        if is_kept {
+            self.ca = current.ca.clone();
+        }
+        for table in [Table::CaRoots, Table::CaState] {
+            self.tables[table as usize] = if is_kept { current.table_index(table) } else { index };
+        }
+    }
+}
+
+impl Write<'_> {
+    pub(super) fn set_ca(&mut self, SetCa { cas, mut roots, mut state }: SetCa) -> Result<Answer, Refusal> {
+        if cas != self.catalog.ca_index() {
+            return Ok(Answer::NotDone);
+        }
+        roots.check(self.catalog).map_err(|invalid| Refusal::Record(invalid.to_string()))?;
+        state.settings.check().map_err(Refusal::Record)?;
+        let (former_roots, former) = (self.catalog.ca_roots().cloned(), self.catalog.ca_state().cloned());
+        for root in &mut roots.roots {
+            let stored = former_roots.as_ref().and_then(|former| former.root(&root.id));
+            (root.create_index, root.modify_index) =
+                stored.map_or((self.index, 0), |it| (it.create_index, it.modify_index));
+            if stored != Some(&*root) {
+                root.modify_index = self.index;
+            }
+        }
+        state.revision = former.as_ref().map_or(1, |former| former.revision.saturating_add(1));
+        self.put(roots, former_roots.as_deref());
+        self.put(state, former.as_deref());
+        Ok(Answer::Done)
+    }
+}

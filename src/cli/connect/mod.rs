@@ -1,0 +1,36 @@
+//! `lictor connect`: the commands of the service mesh.
+
+mod ca;
+
+use clap::Subcommand;
+
+use super::{client::WithServers, failure::Outcome};
+
+#[derive(Subcommand)]
+pub enum Connect {
+    /// Manages the certificate authority of the service mesh
+    #[command(subcommand)]
+    Ca(Ca),
+}
+
+#[derive(Subcommand)]
+pub enum Ca {
+    /// Prints the active root and its private key; the leader logs this
+    #[command(after_help = "Example: lictor connect ca export > root.pem")]
+    Export(WithServers<()>),
+    /// Prints the settings of the authority
+    GetConfig(WithServers<()>),
+    /// Replaces the settings of the authority; another key or root starts a rotation
+    #[command(after_help = "Example: lictor connect ca set-config -config-file ca.json")]
+    SetConfig(WithServers<ca::SetConfig>),
+}
+
+impl Connect {
+    pub fn run(self) -> Outcome {
+        match self {
+            Connect::Ca(Ca::Export(command)) => command.run(ca::export),
+            Connect::Ca(Ca::GetConfig(command)) => command.run(ca::get_config),
+            Connect::Ca(Ca::SetConfig(command)) => command.run(ca::set_config),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Creates and maintains the certificate authority while this server leads. It writes only when something changes.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tokio::{sync::oneshot, time::sleep};
+
+use super::{
+    change::Authority,
+    primary::{IntermediateBody, Primary},
+};
+use crate::{
+    backoff::Backoff,
+    catalog::{Answer, CaRoots, CaSettings, Secret, Subscribe, Table, Text, Topic},
+    cluster::{datacenters::known::Datacenters, leader::term::Term, tokens::agent::AgentTokens},
+    mutex::lock,
+    pki::{IntermediateRequest, create_key},
+    raft::Raft,
+    task::spawn_blocking,
+};
+
+/// The duty of the leader for the authority. Clones share the last error.
+#[derive(Clone)]
+pub(crate) struct AuthorityTask {
+    datacenter: Text,
+    /// `None` in the primary datacenter.
+    primary: Option<Primary>,
+    /// The settings with which a new authority starts.
+    first_settings: CaSettings,
+    error: Arc<Mutex<Option<String>>>,
+}
+
+/// Version of commands that all servers must understand.
+const VERSION: u32 = 5;
+/// Pauses while a server is too old, or its version is not known yet.
+const VERSION_PAUSE: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
+/// Pauses after errors.
+const RETRY: Backoff = Backoff::doubling(Duration::from_millis(250), Duration::from_secs(30));
+/// Interval at which the clock is read. Nothing is sent or written then, unless something is due.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum time between two requests for the roots of the primary datacenter.
+const REQUEST_PAUSE: Duration = Duration::from_millis(100);
+
+/// Returns the current time in seconds since 1970.
+pub(crate) fn unix_secs() -> i64 {
+    chrono::Utc::now().timestamp()
+}
+
+impl AuthorityTask {
+    pub fn new(
+        datacenter: Text,
+        primary: Text,
+        first_settings: CaSettings,
+        datacenters: Arc<Datacenters>,
+        tokens: AgentTokens,
+    ) -> AuthorityTask {
+        let primary = (primary != datacenter).then_some(Primary { name: primary, datacenters, tokens });
+        AuthorityTask { datacenter, primary, first_settings, error: Arc::default() }
+    }
+
+    /// Returns the name of the primary datacenter, unless this is the primary one.
+    pub fn primary(&self) -> Option<&Text> {
+        self.primary.as_ref().map(|primary| &primary.name)
+    }
+
+    /// Returns why the authority could not be created or renewed at the last attempt of this server.
+    pub fn error(&self) -> Option<String> {
+        lock(&self.error).clone()
+    }
+
+    /// Runs until it is dropped. Drops `started` once it has created the authority, or cannot do that by itself.
+    pub async fn run(self, raft: Raft, term: Term, started: oneshot::Sender<()>) {
+        let mut started = self.primary.is_none().then_some(started);
+        *lock(&self.error) = None;
+        let mut attempts = 0;
+        while raft.command_version() < VERSION {
+            drop(started.take());
+            sleep(VERSION_PAUSE.pause(attempts)).await;
+            attempts = attempts.saturating_add(1);
+        }
+        match &self.primary {
+            Some(primary) => self.follow(&term, primary).await,
+            None => loop {
+                let changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
+                let result = self.maintain(&term).await;
+                drop(started.take());
+                let pause = self.report(result, &mut attempts).unwrap_or(CLOCK_INTERVAL);
+                tokio::select! {
+                    _ = changed => {}
+                    () = sleep(pause) => {}
+                }
+            },
+        }
+    }
+
+    /// Creates or renews the root of the primary datacenter.
+    async fn maintain(&self, term: &Term) -> Result<(), String> {
+        let (stored, now) = (Authority::of(&term.catalog(), &self.datacenter), unix_secs());
+        let (mut next, first_settings) = (stored.clone(), self.first_settings.clone());
+        let change = move || {
+            match (next.has_root_key(), next.exists()) {
+                (true, _) => next.maintain(now)?,
+                // This datacenter was a secondary one.
+                (false, true) => next.configure(next.state.settings.clone(), now)?,
+                (false, false) => next.configure(first_settings, now)?,
+            }
+            Ok::<_, String>(next)
+        };
+        let next = spawn_blocking(change).await.map_err(|error| error.to_string())??;
+        let is_near_end = next.is_root_near_end(now);
+        write(term, &stored, next).await?;
+        match is_near_end {
+            true => {
+                Err("the configured root is near its end; set a new one with `lictor connect ca set-config`"
+                    .into())
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Follows the roots of the primary datacenter.
+    async fn follow(&self, term: &Term, primary: &Primary) {
+        let (mut index, mut failures) = (0, 0);
+        let (mut tokens, mut datacenters) = (primary.tokens.subscribe(), primary.datacenters.changes());
+        let mut changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
+        loop {
+            let roots = tokio::select! {
+                roots = primary.roots(index) => Some(roots),
+                _ = &mut changed => None,
+            };
+            changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
+            let result = match roots {
+                Some(Ok((roots, current))) => self.update(term, primary, &roots).await.map(|()| current),
+                Some(Err(error)) => Err(error),
+                None => {
+                    index = 0;
+                    continue;
+                }
+            };
+            index = *result.as_ref().unwrap_or(&0);
+            let result =
+                result.map(drop).map_err(|error| format!("primary datacenter {}: {error}", primary.name));
+            if let Some(pause) = self.report(result, &mut failures) {
+                // `primary` owns the senders, so these cannot fail.
+                tokio::select! {
+                    () = sleep(pause) => {}
+                    _ = tokens.changed() => {}
+                    _ = datacenters.changed() => {}
+                }
+            }
+            sleep(REQUEST_PAUSE).await;
+        }
+    }
+
+    /// Stores the roots of the primary datacenter, and then requests an intermediate if one is needed. So a new root is
+    /// trusted before it is used, and also if the request fails.
+    async fn update(&self, term: &Term, primary: &Primary, roots: &CaRoots) -> Result<(), String> {
+        let stored = Authority::of(&term.catalog(), &self.datacenter);
+        let mut next = stored.clone();
+        next.follow(roots, unix_secs());
+        write(term, &stored, next).await?;
+
+        let stored = Authority::of(&term.catalog(), &self.datacenter);
+        if !stored.needs_intermediate(roots, unix_secs()) {
+            return Ok(());
+        }
+        let mut next = stored.clone();
+        if !next.exists() {
+            next.configure_secondary(self.first_settings.clone(), unix_secs());
+        }
+        let kind = next.state.settings.key_kind;
+        let key = spawn_blocking(move || create_key(kind)).await.map_err(|error| error.to_string())??;
+        let body = IntermediateBody {
+            datacenter: self.datacenter.clone(),
+            request: IntermediateRequest::create(&key)?,
+            leaf_secs: next.state.settings.leaf_secs(),
+        };
+        let signed = primary.sign(&body).await?;
+        next.adopt(&signed.roots, &signed.certificate, Secret(key.into()), unix_secs())?;
+        write(term, &stored, next).await
+    }
+
+    /// Stores the result of an attempt, and logs a new error. Returns the pause before the next attempt after an error.
+    fn report(&self, result: Result<(), String>, failures: &mut u32) -> Option<Duration> {
+        let mut last = lock(&self.error);
+        let Err(error) = result else {
+            (*last, *failures) = (None, 0);
+            return None;
+        };
+        if last.as_ref() != Some(&error) {
+            tracing::warn!(
+                error,
+                "failed to maintain the certificate authority of the service mesh, will retry"
+            );
+        }
+        (*last, *failures) = (Some(error), failures.saturating_add(1));
+        Some(RETRY.pause(*failures - 1))
+    }
+}
+
+/// Writes the next version if it differs. If another one was written first, that write wakes the task again.
+async fn write(term: &Term, stored: &Authority, next: Authority) -> Result<(), String> {
+    if next == *stored {
+        return Ok(());
+    }
+    let (root, is_new_key) = (next.roots.active_root_id.clone(), next.state.key != stored.state.key);
+    let applied = term.propose(next.command()).await.map_err(|error| error.to_string())?;
+    if applied.map_err(|refusal| refusal.to_string())?.answer == Answer::Done && is_new_key {
+        tracing::info!(%root, "the certificate authority of the service mesh signs with a new key");
+    }
+    Ok(())
+}

@@ -1,0 +1,38 @@
+//! The service mesh on any agent: whether it is enabled, and the signing of certificates.
+
+use super::{mesh_settings::MeshSettings, router::Sender, sign_error::SignError, state::Cluster};
+use crate::{
+    catalog::Secret,
+    rpc::{SignRequest, Signed},
+};
+
+impl Cluster {
+    /// Sets the settings of the service mesh, which is disabled until then. Call this once, before [`Cluster::start`].
+    pub fn configure_mesh(&self, settings: MeshSettings) {
+        self.is_mesh_enabled.get_or_init(|| settings.is_enabled);
+        if let Some(server) = self.server().filter(|_| settings.is_enabled) {
+            server.enable_mesh(settings);
+        }
+    }
+
+    pub fn is_mesh_enabled(&self) -> bool {
+        self.is_mesh_enabled.get() == Some(&true)
+    }
+
+    /// Has the leader of a datacenter sign a request in PEM. An empty `datacenter` means that of this agent. The token
+    /// needs the right to write the service, or the node of the agent.
+    pub(crate) async fn sign(
+        &self,
+        request: &str,
+        token: &Secret,
+        datacenter: &str,
+    ) -> Result<Signed, SignError> {
+        let (request, token, datacenter) = (request.into(), token.clone(), datacenter.into());
+        let request = SignRequest { request, token, datacenter, ..SignRequest::default() };
+        let response = match self.server() {
+            Some(server) => Box::pin(server.sign(Sender::Client, request)).await?,
+            None => self.rpc.sign(&request).await?,
+        };
+        response.signed.ok_or(SignError::RateLimited)
+    }
+}

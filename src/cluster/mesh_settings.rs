@@ -1,0 +1,14 @@
+//! The settings of the service mesh that an agent is started with.
+
+use crate::catalog::{CaSettings, Text};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct MeshSettings {
+    pub is_enabled: bool,
+    /// Whether client agents can get certificates from the authority.
+    pub signs_agents: bool,
+    /// The domain in the names of servers, `server.DATACENTER.DOMAIN`. The authority never signs such names.
+    pub domain: Text,
+    /// The settings with which a new authority starts. Later, only its API changes them.
+    pub authority: CaSettings,
+}
