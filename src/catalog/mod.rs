@@ -14,6 +14,7 @@
 //!    ├───── coordinates ──> network coordinates of nodes
 //!    ├───── queries ──────> prepared queries
 //!    ├───── ca ───────────> roots, key and settings of the certificate authority
+//!    ├───── config_entries, intentions > settings of the service mesh
 //!    └───── acls ─────────> tokens, policies, roles, auth methods and binding rules
 //! Instance = a service on a node, joined with the node and all checks that affect its health
 //! ```
@@ -27,6 +28,7 @@ mod apply;
 mod autopilot;
 mod blob;
 mod ca;
+pub(crate) mod config_entry;
 mod coordinate;
 mod digest;
 mod failed_hosts;
@@ -138,6 +140,8 @@ pub struct Catalog {
     /// The autopilot configuration. Without a record, all settings have their defaults.
     autopilot: Stored<Autopilot>,
     ca: ca::Ca,
+    config_entries: Stored<config_entry::ConfigEntry>,
+    intentions: Stored<config_entry::IntentionsEntry>,
     #[cfg(test)]
     notes: Stored<note::Note>,
     /// Rows received so far in a restore that will replace this catalog.

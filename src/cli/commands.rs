@@ -6,7 +6,7 @@ use super::{
     acl::{self, login},
     agent, catalog,
     client::{WithAgent, WithServers},
-    connect, dns, event, events, explain,
+    config_entry, connect, dns, event, events, explain,
     failure::Outcome,
     help, import, info, keygen, keyring,
     kv::{self, transfer},
@@ -34,6 +34,9 @@ pub enum Command {
         after_help = "Example: lictor completions bash > /etc/bash_completion.d/lictor"
     )]
     Completions(help::Completions),
+    /// Reads and writes config entries: protocols, subsets, failover, splits and routes of services
+    #[command(subcommand)]
+    Config(config_entry::Config),
     /// Manages the service mesh
     #[command(subcommand)]
     Connect(connect::Connect),
@@ -277,6 +280,7 @@ impl Command {
             Command::Catalog(Catalog::Nodes(command)) => command.run(catalog::nodes),
             Command::Catalog(Catalog::Services(command)) => command.run(catalog::services),
             Command::Completions(arguments) => help::completions(arguments, command_line()),
+            Command::Config(command) => command.run(),
             Command::Connect(command) => command.run(),
             Command::Dns(Dns::Install(command)) => command.run(dns::install),
             Command::Event(command) => command.run(event::event),

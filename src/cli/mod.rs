@@ -10,6 +10,7 @@ mod catalog;
 mod child;
 mod client;
 mod commands;
+mod config_entry;
 mod connect;
 mod dns;
 mod event;

@@ -58,6 +58,13 @@ pub enum Scope {
         /// Changes of keys that the caller may not read do not count. `None` if access control is disabled.
         authorization: Option<Authorization>,
     },
+    /// Records of declared tables. The index is that of the tables, but only changes with these topics end a wait.
+    Records {
+        tables: &'static [Table],
+        topics: Vec<Topic>,
+    },
+    /// Another scope, and all config entries except intentions.
+    WithConfigEntries(Box<Scope>),
     Sessions,
     Session(Uuid),
     NodeSessions(Key),
@@ -67,6 +74,13 @@ pub enum Scope {
     Copied(&'static str),
     /// All records of a declared table.
     Table(Table),
+}
+
+impl Scope {
+    /// Returns the scope of a read of config entries. All kinds have one index.
+    pub(super) fn config_entries(topics: Vec<Topic>) -> Scope {
+        Scope::Records { tables: &[Table::ConfigEntries, Table::Intentions], topics }
+    }
 }
 
 impl Call {
@@ -248,6 +262,10 @@ impl Topics for Scope {
                 Some(find_node(catalog, name).map_or(catalog.node_gone(), |entry| entry.index()))
             }
             Scope::Absent => None,
+            Scope::Records { tables, .. } => newest(tables),
+            Scope::WithConfigEntries(scope) => {
+                newest(&[Table::ConfigEntries]).max(Some(scope.index(catalog)))
+            }
             Scope::NodeChecks(_) | Scope::ServiceChecks(_) | Scope::State(_) => newest(&[Table::Checks]),
             Scope::Overview => newest(&[Table::Nodes, Table::Services, Table::Checks]),
             Scope::Coordinates | Scope::Coordinate(_) => newest(&[Table::Coordinates]),
@@ -278,6 +296,10 @@ impl Topics for Scope {
                 None => vec![Topic::Nodes, Topic::NodeGone],
             },
             Scope::Absent => vec![],
+            Scope::Records { topics, .. } => topics.clone(),
+            Scope::WithConfigEntries(scope) => {
+                [scope.topics(catalog), vec![Table::ConfigEntries.topic()]].concat()
+            }
             Scope::NodeChecks(node) => vec![Topic::NodeChecks(node.clone())],
             Scope::ServiceChecks(key) => vec![Topic::Service(key.clone())],
             Scope::State(state) if state == ANY => vec![Topic::Checks],

@@ -315,7 +315,10 @@ impl Call {
     /// Whether the response contains all instances of a service as they are, so that cached lists can be used.
     pub fn wants_plain_list(&self) -> bool {
         let changes_list = |name: &&str| self.query.has(name);
-        !["tag", "node-meta", "peer", "filter", "near"].iter().any(changes_list) && !self.has_wan_addresses()
+        !["tag", "node-meta", "peer", "filter", "near", super::central_config::PARAMETER]
+            .iter()
+            .any(changes_list)
+            && !self.has_wan_addresses()
     }
 
     pub fn by_node_meta(&self) -> bool {

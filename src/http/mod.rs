@@ -20,6 +20,7 @@ mod access;
 mod agent;
 mod blocking_query;
 mod call;
+mod central_config;
 mod connection;
 mod counters;
 mod datacenter;

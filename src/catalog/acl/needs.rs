@@ -96,6 +96,7 @@ impl Catalog {
                 let all = keys.filter_map(|key| self.record(&key)).chain(records.iter().cloned());
                 all.filter_map(|record| owned(record.right(Operation::Write))).collect()
             }
+            Command::ConfigEntries(write) => write.rights(),
             Command::Permitted { command, .. } => return self.needs(command),
             Command::EndLockDelays(_)
             | Command::ForgetTombstones { .. }

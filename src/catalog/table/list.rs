@@ -25,6 +25,8 @@ pub enum Table {
     AclBindingRules,
     CaRoots,
     CaState,
+    ConfigEntries,
+    Intentions,
     #[cfg(test)]
     Notes,
 }
@@ -113,5 +115,7 @@ tables! {
     #[serde(skip)] AclTokens(crate::catalog::Token) in acls.tokens,
     CaRoots(crate::catalog::CaRoots) in ca.roots,
     CaState(crate::catalog::CaState) in ca.state,
+    ConfigEntries(crate::catalog::config_entry::ConfigEntry) in config_entries,
+    Intentions(crate::catalog::config_entry::IntentionsEntry) in intentions,
     #[cfg(test)] Notes(crate::catalog::note::Note) in notes,
 }

@@ -295,6 +295,10 @@ impl Write<'_> {
             self.delete(key);
         }
         for record in records {
+            if let Some(entry) = record.config_entry() {
+                self.put_config_entry(entry.clone());
+                continue;
+            }
             with_type!(AnyRecord, record, record => {
                 let former = R::stored(self.catalog).get(&record.key()).cloned();
                 self.put(Arc::unwrap_or_clone(record), former.as_deref());

@@ -3,9 +3,6 @@
 //!
 //! These functions only choose an encoding. They do not decide who receives a record.
 
-// Outside of tests, there is no later table yet.
-#![allow(unreachable_patterns)]
-
 use super::{AnyRecord, Export, RecordKey, Table};
 use crate::catalog::{AclExport, AclId, AclRow, AclWrite, Command, Indexes, ReplicaRow, Row, RowKey, Topic};
 

@@ -118,13 +118,16 @@ fn instances(call: Call, access: Access) -> Pending<'static, Outcome> {
 
 async fn selected(call: Call, access: Access) -> Outcome {
     let (key, filter) = (fold(call.name("Missing service name")?), call.filter::<CatalogService>()?);
-    call.read(Scope::Service { key: key.as_ref().into(), access, checks: false }, |view, json| {
+    let scope = Scope::Service { key: key.as_ref().into(), access, checks: false };
+    call.read(call.with_central_config(scope), |view, json| {
         let wanted = view
             .instances(access, &key)
             .filter(|instance| call.wants_instance(instance) && filter.matches(instance));
         let wanted = call.sorted_by_distance(view, wanted, |instance| &instance.node.name);
         json.list(|json| {
-            wanted.iter().for_each(|instance| encode::service_node(json, &instance.node, &instance.service));
+            wanted.iter().for_each(|instance| {
+                encode::service_node(json, &instance.node, &call.merged(view, instance).service)
+            });
         });
     })
     .await
@@ -158,10 +161,10 @@ async fn node_services(call: Call) -> Outcome {
         encode::node(json.key("Node"), entry.node());
         json.key("Services").list(|json| {
             let wanted = view.instances_on(entry).filter(|instance| filter.matches(&instance.service));
-            wanted.for_each(|instance| encode::node_service(json, &instance.service));
+            wanted.for_each(|instance| encode::node_service(json, &call.merged(view, instance).service));
         });
     };
-    call.read(Scope::Node(name.into()), |view, json| {
+    call.read(call.with_central_config(Scope::Node(name.into())), |view, json| {
         json.object(|json| match visible_node(view, name) {
             Some(entry) => write(view, entry, json),
             None => {

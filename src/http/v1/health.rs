@@ -51,17 +51,18 @@ async fn selected(call: Call, access: Access) -> Outcome {
             && call.wants_instance(instance)
             && filter.matches(instance)
     };
-    call.read(Scope::Service { key: key.as_ref().into(), access, checks: true }, |view, json| {
+    let scope = Scope::Service { key: key.as_ref().into(), access, checks: true };
+    call.read(call.with_central_config(scope), |view, json| {
         json.list(|json| {
             let instances = view.instances(access, &key).filter(wanted);
             let instances = call.sorted_by_distance(view, instances, |instance| &instance.node.name);
-            instances.iter().for_each(|instance| encode::instance(json, instance));
+            instances.iter().for_each(|instance| encode::instance(json, &call.merged(view, instance)));
         });
     })
     .await
 }
 
-/// Returns an empty list, because ingress gateways need config entries, which are not supported.
+/// Returns an empty list, because ingress gateways are not supported.
 async fn ingress(call: Call) -> Outcome {
     call.name("Missing service name")?;
     call.flag("passing")?;

@@ -41,6 +41,7 @@ use deserializer::{Node, Step};
 
 pub(crate) use deserializer::unknown_key;
 pub use object::Object;
+pub(crate) use object::parse as parse_body;
 
 /// Declares structs that derive `Deserialize` and `Default`. All keys are optional. The name of a field is its
 /// identifier in Pascal case, unless `= "Name"` follows its type. Fields have the visibility of their struct.
@@ -96,7 +97,7 @@ pub(crate) struct Settings(pub serde_json::Value);
 pub(crate) struct Ignored;
 
 /// The type of a field for a feature that is not supported. Only empty values are accepted, because others would be lost.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "$Unsupported")]
 pub(crate) struct Unsupported;
 

@@ -65,7 +65,8 @@ impl Default for Object {
     }
 }
 
-pub(super) fn parse(body: &[u8]) -> Result<Value, Malformed> {
+/// Parses a body that may be any JSON value.
+pub(crate) fn parse(body: &[u8]) -> Result<Value, Malformed> {
     let text = String::from_utf8_lossy(body);
     if text.trim_ascii().is_empty() {
         return Err(Malformed("EOF".into()));

@@ -1,0 +1,161 @@
+//! The command that writes and deletes a set of config entries, and the rules that depend on several entries.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use super::{ChainOptions, ConfigEntry, EntryKind, IntentionsEntry, ServiceIntentions, is_http};
+use crate::{
+    acl::{Operation, Resource},
+    catalog::{Answer, Catalog, Key, OwnedRight, Refusal, Text, fold_key, write::Write},
+};
+
+/// Changes that are applied together. If a condition is not met or the result is invalid, none has an effect.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EntryWrite {
+    /// Name of this datacenter, for which chains are compiled.
+    pub(crate) datacenter: Text,
+    pub(crate) changes: Vec<EntryChange>,
+}
+
+/// Writes or deletes one entry.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct EntryChange {
+    pub kind: EntryKind,
+    pub name: Text,
+    /// The new entry, which is normalized. `None` deletes the entry.
+    pub entry: Option<Arc<ConfigEntry>>,
+    /// If set, the index of the last change of the entry must equal this. For a write, 0 means that it must not exist.
+    pub cas: Option<u64>,
+}
+
+impl EntryChange {
+    pub(crate) fn put(entry: ConfigEntry) -> EntryChange {
+        EntryChange { kind: entry.kind(), name: entry.name.clone(), entry: Some(entry.into()), cas: None }
+    }
+
+    pub(crate) fn delete(kind: EntryKind, name: &str) -> EntryChange {
+        EntryChange { kind, name: name.into(), entry: None, cas: None }
+    }
+
+    fn is_condition_met(&self, catalog: &Catalog) -> bool {
+        self.cas.is_none_or(|index| match catalog.config_entry(self.kind, &self.name) {
+            // A client that repeats a write after a timeout finds its own entry.
+            Some(stored) => {
+                let is_equal =
+                    |new: &Arc<ConfigEntry>| (&new.meta, &new.body) == (&stored.meta, &stored.body);
+                stored.modified == index || self.entry.as_ref().is_some_and(is_equal)
+            }
+            None => index == 0 && self.entry.is_some(),
+        })
+    }
+}
+
+impl EntryWrite {
+    /// Returns the rights to write each entry, and to read the services to which it sends traffic.
+    pub(crate) fn rights(&self) -> Vec<OwnedRight> {
+        let mut rights = Vec::new();
+        for EntryChange { kind, name, entry, .. } in &self.changes {
+            let own = kind.right(Operation::Write, name);
+            rights.extend(own.map(|right| OwnedRight::new(right.resource, right.operation, right.name)));
+            let others: BTreeSet<&Text> = entry.iter().flat_map(|entry| entry.services()).collect();
+            rights.extend(
+                others.into_iter().map(|name| OwnedRight::new(Resource::Service, Operation::Read, &**name)),
+            );
+        }
+        rights
+    }
+
+    pub(crate) fn only_deletes(&self) -> bool {
+        self.changes.iter().all(|change| change.entry.is_none())
+    }
+}
+
+impl Write<'_> {
+    /// Applies changes together. The answer is [`Answer::NotDone`] if the condition of one is not met.
+    pub(in crate::catalog) fn change_entries(
+        &mut self,
+        datacenter: Text,
+        changes: Vec<EntryChange>,
+    ) -> Result<Answer, Refusal> {
+        if !changes.iter().all(|change| change.is_condition_met(self.catalog)) {
+            return Ok(Answer::NotDone);
+        }
+        let mut result = self.catalog.clone();
+        Write::new(&mut result).store_changes(&changes);
+        let options = ChainOptions { datacenter, ..ChainOptions::default() };
+        for service in result.affected_services(self.catalog, &changes) {
+            result.check_service(&service, &options).map_err(Refusal::Record)?;
+        }
+        self.store_changes(&changes);
+        Ok(Answer::Done)
+    }
+
+    fn store_changes(&mut self, changes: &[EntryChange]) {
+        for EntryChange { kind, name, entry, .. } in changes {
+            match entry {
+                Some(entry) => self.put_config_entry(ConfigEntry::clone(entry)),
+                None => self.delete_config_entry(*kind, name),
+            }
+        }
+    }
+
+    /// Writes an entry without looking at the others.
+    pub(in crate::catalog) fn put_config_entry(&mut self, entry: ConfigEntry) {
+        let (kind, name) = (entry.kind(), fold_key(&entry.name));
+        if kind == EntryKind::Intentions {
+            let former = self.catalog.intentions.get(&name).cloned();
+            self.put(IntentionsEntry(entry), former.as_deref());
+        } else {
+            let former = self.catalog.config_entries.get(&(kind, name)).cloned();
+            self.put(entry, former.as_deref());
+        }
+    }
+
+    fn delete_config_entry(&mut self, kind: EntryKind, name: &str) {
+        self.delete(kind.key(name));
+    }
+}
+
+impl Catalog {
+    /// Returns the services whose chains or intentions may have become invalid since the catalog `before`. Their number
+    /// does not depend on unrelated entries.
+    fn affected_services(&self, before: &Catalog, changes: &[EntryChange]) -> BTreeSet<Key> {
+        let (mut affected, mut waiting) = (BTreeSet::new(), Vec::new());
+        for change in changes {
+            match change.kind {
+                EntryKind::Mesh | EntryKind::ProxyDefaults | EntryKind::Intentions => {}
+                _ => waiting.push(fold_key(&change.name)),
+            }
+        }
+        while let Some(service) = waiting.pop() {
+            if affected.insert(service.clone()) {
+                waiting.extend(self.config_entries.lookups.of(&service).cloned());
+            }
+        }
+        let intentions = changes.iter().filter(|change| change.kind == EntryKind::Intentions);
+        affected.extend(intentions.map(|change| fold_key(&change.name)));
+        let [protocol, former] = [self, before].map(|it| it.proxy_defaults().and_then(|it| it.protocol()));
+        if protocol != former {
+            let kinds = [EntryKind::Intentions, EntryKind::Resolver, EntryKind::Router, EntryKind::Splitter];
+            let entries = kinds.into_iter().flat_map(|kind| self.config_entries(kind));
+            affected.extend(entries.map(|entry| fold_key(&entry.name)));
+        }
+        affected
+    }
+
+    /// Checks that a service has a chain, and the protocol that its intentions need.
+    fn check_service(&self, service: &Key, options: &ChainOptions) -> Result<(), String> {
+        self.chain(service, options).map_err(|error| error.to_string())?;
+        let protocol = self.protocol(service);
+        if !is_http(protocol)
+            && self.service_intentions(service).is_some_and(ServiceIntentions::has_permissions)
+        {
+            return Err(format!(
+                "service {service:?} has protocol {protocol:?}, which is incompatible with L7 intentions permissions"
+            ));
+        }
+        Ok(())
+    }
+}
