@@ -117,14 +117,17 @@ impl Catalog {
     /// Chooses the authority of a catalog that is restored at `index` and replaces `current`.
     ///
     /// Running services have certificates of the current authority. So it stays if the snapshot has none, or an older
-    /// version of it, or that of another datacenter in the same mesh.
+    /// version of it, or that of another datacenter in the same mesh. A secondary datacenter has nothing to gain from
+    /// any version, because it gets everything from the primary one.
     pub(super) fn restore_ca(&mut self, current: &Catalog, index: u64) {
         let is_kept = match (current.ca_state(), self.ca_state()) {
             (_, None) => true,
             (None, Some(_)) => false,
             (Some(own), Some(restored)) => {
                 current.trust_domain() == self.trust_domain()
-                    && (own.datacenter != restored.datacenter || own.revision >= restored.revision)
+                    && (own.intermediate.is_some()
+                        || own.datacenter != restored.datacenter
+                        || own.revision >= restored.revision)
             }
         };
         if is_kept {

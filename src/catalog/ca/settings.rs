@@ -24,7 +24,8 @@ pub struct CaSettings {
     /// Maximum number of leaves that a server signs in a second, and at the same time. 0 means no limit.
     pub requests_per_second_max: f64,
     pub concurrent_requests_max: u32,
-    /// Whether a new root gets no bridge from the former one.
+    /// Whether a new root gets no bridge from the former one. It is not stored, so that it affects only one rotation.
+    #[serde(skip)]
     pub skips_bridge: bool,
 }
 

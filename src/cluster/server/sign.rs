@@ -48,15 +48,21 @@ impl Server {
         });
     }
 
-    /// Returns why this leader cannot create or renew the authority. `None` if it can, or if this is not the leader.
+    /// Returns why this leader cannot renew the authority in time. `None` if it can, or if this is not the leader.
     pub fn authority_error(&self) -> Option<String> {
-        self.duties.authority.get().filter(|_| self.raft.is_leader())?.error()
+        self.duties
+            .authority
+            .get()
+            .filter(|_| self.raft.is_leader())?
+            .error()
+            .filter(|it| it.is_overdue)
+            .map(|it| it.text)
     }
 
     /// Returns the error for a request that needs the authority before it exists.
     pub fn missing_authority(&self) -> Failure {
-        Failure::Other(match self.authority_error() {
-            Some(reason) => format!("{NOT_CREATED}: {reason}"),
+        Failure::Other(match self.duties.authority.get().and_then(AuthorityTask::error) {
+            Some(error) => format!("{NOT_CREATED}: {}", error.text),
             None if self.raft.command_version() < 5 => {
                 format!("{NOT_CREATED}: it waits until all servers are upgraded")
             }

@@ -133,7 +133,7 @@ fn write_configuration(json: &mut Json, state: &CaState) {
             json.key("RootCertTTL").text(&settings.root_ttl.text);
         });
         json.key("State").null();
-        json.key("ForceWithoutCrossSigning").flag(settings.skips_bridge);
+        json.key("ForceWithoutCrossSigning").flag(false);
         encode::indexes(json, state.created, state.modified);
     });
 }

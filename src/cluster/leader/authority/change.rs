@@ -67,6 +67,7 @@ impl Authority {
     /// Applies settings in the primary datacenter. Creates a root if there is none, or if they ask for another one.
     pub fn configure(&mut self, mut settings: CaSettings, now: i64) -> Result<(), String> {
         let key = std::mem::take(&mut settings.private_key).0;
+        let needs_bridge = !std::mem::take(&mut settings.skips_bridge);
         let current = if self.has_root_key() { Some(self.signer()?) } else { None };
         let is_current_key = match &current {
             Some(current) => key.is_empty() || is_key_of(&key, &current.certificate)?,
@@ -88,7 +89,7 @@ impl Authority {
         }
         self.set_settings(settings, now);
         if !keeps_root {
-            self.rotate(Some(key).filter(|key| !key.is_empty()), now)?;
+            self.rotate(Some(key).filter(|key| !key.is_empty()), needs_bridge, now)?;
         }
         if !self.state.settings.root_cert.is_empty() {
             // The operator's text could also contain the key.
@@ -100,7 +101,12 @@ impl Authority {
     /// Applies settings in a secondary datacenter, whose roots are those of the primary one.
     pub fn configure_secondary(&mut self, settings: CaSettings, now: i64) {
         self.set_settings(
-            CaSettings { root_cert: Text::default(), private_key: Secret::default(), ..settings },
+            CaSettings {
+                root_cert: Text::default(),
+                private_key: Secret::default(),
+                skips_bridge: false,
+                ..settings
+            },
             now,
         );
     }
@@ -117,7 +123,7 @@ impl Authority {
             }
         }
         if self.state.settings.root_cert.is_empty() && self.is_root_near_end(now) {
-            self.rotate(self.state.is_own_key.then(|| self.state.key.0.clone()), now)?;
+            self.rotate(self.state.is_own_key.then(|| self.state.key.0.clone()), true, now)?;
         }
         Ok(())
     }
@@ -183,12 +189,16 @@ impl Authority {
         else {
             return true;
         };
-        let CertificateInfo { not_before, not_after, .. } = signer.info;
         root.id != self.roots.active_root_id
             || primary.trust_domain != self.roots.trust_domain
             || signer.key_kind != self.state.settings.key_kind
             || intermediate.leaf_secs != self.state.settings.leaf_secs()
-            || (now >= not_before + (not_after - not_before) / 2 && not_after < root.not_after)
+            || (self.is_half_over(now) && signer.info.not_after < root.not_after)
+    }
+
+    /// Returns whether the certificate that signs leaves has had half of its life.
+    pub fn is_half_over(&self, now: i64) -> bool {
+        self.signer().is_ok_and(|Signer { info, .. }| now - info.not_before >= info.not_after - now)
     }
 
     /// Makes a secondary datacenter sign with an intermediate of the active root in `primary`.
@@ -227,7 +237,7 @@ impl Authority {
     }
 
     /// Creates a root by the settings, and makes it the active one.
-    fn rotate(&mut self, own_key: Option<Text>, now: i64) -> Result<(), String> {
+    fn rotate(&mut self, own_key: Option<Text>, needs_bridge: bool, now: i64) -> Result<(), String> {
         if self.roots.trust_domain.is_empty() {
             self.roots.trust_domain = format!("{}.consul", Uuid::new_v4()).into();
         }
@@ -245,7 +255,7 @@ impl Authority {
         }
         new.verify("", &new.certificate, trust_domain, now)?;
         let mut bridge = None;
-        if self.has_root_key() && !settings.skips_bridge {
+        if self.has_root_key() && needs_bridge {
             let former = self.signer()?;
             // The bridge outlives the last leaf that carries it.
             let end = self.trust_end(now) + self.leaf_secs_max();

@@ -29,7 +29,15 @@ pub(crate) struct AuthorityTask {
     primary: Option<Primary>,
     /// The settings with which a new authority starts.
     first_settings: CaSettings,
-    error: Arc<Mutex<Option<String>>>,
+    error: Arc<Mutex<Option<AuthorityError>>>,
+}
+
+/// Why the last attempt to maintain the authority has failed.
+#[derive(Clone)]
+pub(crate) struct AuthorityError {
+    pub text: String,
+    /// Whether a certificate should have been renewed. Otherwise there is none yet, or it has time.
+    pub is_overdue: bool,
 }
 
 /// Version of commands that all servers must understand.
@@ -66,7 +74,7 @@ impl AuthorityTask {
     }
 
     /// Returns why the authority could not be created or renewed at the last attempt of this server.
-    pub fn error(&self) -> Option<String> {
+    pub fn error(&self) -> Option<AuthorityError> {
         lock(&self.error).clone()
     }
 
@@ -80,13 +88,15 @@ impl AuthorityTask {
             sleep(VERSION_PAUSE.pause(attempts)).await;
             attempts = attempts.saturating_add(1);
         }
+        let mut failures = 0;
         match &self.primary {
             Some(primary) => self.follow(&term, primary).await,
             None => loop {
                 let changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
                 let result = self.maintain(&term).await;
                 drop(started.take());
-                let pause = self.report(result, &mut attempts).unwrap_or(CLOCK_INTERVAL);
+                let is_overdue = term.catalog().ca_state().is_some();
+                let pause = self.report(result, is_overdue, &mut failures).unwrap_or(CLOCK_INTERVAL);
                 tokio::select! {
                     _ = changed => {}
                     () = sleep(pause) => {}
@@ -131,6 +141,9 @@ impl AuthorityTask {
                 _ = &mut changed => None,
             };
             changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
+            let stored = Authority::of(&term.catalog(), &self.datacenter);
+            let is_overdue =
+                stored.exists() && (matches!(roots, Some(Ok(_))) || stored.is_half_over(unix_secs()));
             let result = match roots {
                 Some(Ok((roots, current))) => self.update(term, primary, &roots).await.map(|()| current),
                 Some(Err(error)) => Err(error),
@@ -142,7 +155,7 @@ impl AuthorityTask {
             index = *result.as_ref().unwrap_or(&0);
             let result =
                 result.map(drop).map_err(|error| format!("primary datacenter {}: {error}", primary.name));
-            if let Some(pause) = self.report(result, &mut failures) {
+            if let Some(pause) = self.report(result, is_overdue, &mut failures) {
                 // `primary` owns the senders, so these cannot fail.
                 tokio::select! {
                     () = sleep(pause) => {}
@@ -183,19 +196,19 @@ impl AuthorityTask {
     }
 
     /// Stores the result of an attempt, and logs a new error. Returns the pause before the next attempt after an error.
-    fn report(&self, result: Result<(), String>, failures: &mut u32) -> Option<Duration> {
+    fn report(&self, result: Result<(), String>, is_overdue: bool, failures: &mut u32) -> Option<Duration> {
         let mut last = lock(&self.error);
         let Err(error) = result else {
             (*last, *failures) = (None, 0);
             return None;
         };
-        if last.as_ref() != Some(&error) {
+        if last.as_ref().is_none_or(|last| last.text != error) {
             tracing::warn!(
                 error,
                 "failed to maintain the certificate authority of the service mesh, will retry"
             );
         }
-        (*last, *failures) = (Some(error), failures.saturating_add(1));
+        (*last, *failures) = (Some(AuthorityError { text: error, is_overdue }), failures.saturating_add(1));
         Some(RETRY.pause(*failures - 1))
     }
 }

@@ -246,6 +246,10 @@ fn forced_rotation_has_no_bridge() {
     north.change(|authority| authority.configure(forced, START)).unwrap();
     assert!(verify_chain(&north.leaf(START), &before, START).is_err());
     verify_chain(&north.leaf(START), &north.trusted(), START).unwrap();
+    let before = north.trusted();
+    north.maintain(START + 80_000 * HOUR);
+    verify_chain(&north.leaf(START + 80_000 * HOUR), &before, START + 80_000 * HOUR)
+        .expect("a renewal has a bridge");
 }
 
 #[test]
