@@ -35,7 +35,7 @@ macro_rules! scripts {
     )*};
 }
 
-scripts! { catalog conventions explain kv maintenance operator services snapshot status tls validate waiting }
+scripts! { authority catalog conventions explain kv maintenance operator services snapshot status tls validate waiting }
 
 #[test]
 fn keyring() {

@@ -194,6 +194,8 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
         format!("pid {:?}", config.pid_file),
         format!("{:?}", agent.mass_failure),
         format!("{:?}", agent.encryption),
+        format!("mesh is enabled: {}", agent.mesh.is_enabled),
+        format!("{:?}", agent.mesh.authority),
         format!("acls {:?}, saves tokens {}", agent.acls, agent.saves_tokens),
         format!("pool forgets this one after {:?}", agent.pool.advertise_reconnect_timeout),
     ];

@@ -34,7 +34,8 @@ pub enum Fault {
     RollBack(Vec<usize>),
     /// An operator restores a snapshot of the datacenter of this host from before the fault.
     Restore(usize),
-    /// The host is installed again with the released program. It is upgraded when the fault ends.
+    /// A client agent is installed again with the released program. It is upgraded when the fault ends. A released server
+    /// could not join, because it cannot read the tables of the service mesh.
     Released(usize),
 }
 
@@ -86,7 +87,7 @@ const CHANGES: [Kind; 11] = [
     |choice| Fault::RollBack(vec![choice.host()]),
     |choice| Fault::Rename(choice.host()),
     |choice| Fault::Restore(choice.host()),
-    |choice| Fault::Released(choice.host()),
+    |choice| Fault::Released(choice.clients[choice.random.usize(..choice.clients.len())]),
     |choice| Fault::Wipe(vec![choice.host()]),
     |choice| Fault::Lose(choice.host()),
     |choice| Fault::RollBack(choice.servers.clone()),

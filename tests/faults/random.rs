@@ -131,6 +131,7 @@ fn check_writes(world: &mut World, is_thorough: bool) {
         let (host, mut scopes) = (&world.hosts[at], vec!["datacenter"]);
         scopes.extend((is_thorough && !host.is_disk_exhausted).then_some("agent"));
         scopes.extend((is_thorough && can_write(world, at, PRIMARY)).then_some("primary"));
+        scopes.extend((is_thorough && is_current(host) && can_write(world, at, PRIMARY)).then_some("mesh"));
         can_write(world, at, &host.datacenter).then_some((at, scopes))
     };
     let mut pending: Vec<_> = world.all().into_iter().filter_map(scopes).collect();

@@ -24,6 +24,8 @@ func main() {
 	ok(err)
 	if os.Getenv("LICTOR_CLIENT_TEST") == "acl" {
 		accessControl()
+	} else if os.Getenv("LICTOR_CLIENT_TEST") == "authority" {
+		authority(os.Args[2])
 	} else {
 		services()
 		proxies()
