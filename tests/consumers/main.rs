@@ -3,6 +3,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod check_certificates;
 mod clients;
 mod encrypted_dns;
 mod encrypted_recursors;

@@ -3,18 +3,12 @@
 use std::sync::{Arc, OnceLock};
 
 use rustls::{
-    CertificateError, ClientConfig, DEFAULT_VERSIONS, DigitallySignedStruct, Error, RootCertStore,
-    SignatureScheme, SupportedProtocolVersion,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    },
-    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    ClientConfig, DEFAULT_VERSIONS, Error, RootCertStore, SupportedProtocolVersion,
+    crypto::CryptoProvider,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 
-use super::provider;
+use super::{provider, verify::ServerVerifier};
 
 /// The servers to which a client connects.
 #[derive(Clone)]
@@ -76,18 +70,16 @@ pub fn client_config(
     provider: Arc<CryptoProvider>,
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
-    let lax = |verifier| Arc::new(LaxVerifier { verifier, provider: provider.clone() });
-    let builder = match trusted {
-        TrustedServers::Of(authorities) => builder.with_root_certificates(authorities),
-        TrustedServers::WithAnyName(authorities) => {
-            let verifier = WebPkiServerVerifier::builder_with_provider(authorities, provider.clone()).build();
-            let verifier = verifier.map_err(|error| Error::General(error.to_string()))?;
-            builder.dangerous().with_custom_certificate_verifier(lax(Some(verifier)))
-        }
-        TrustedServers::OfSystem => builder.with_root_certificates(system_authorities()),
-        TrustedServers::All => builder.dangerous().with_custom_certificate_verifier(lax(None)),
+    let (authorities, verifies_name) = match trusted {
+        TrustedServers::Of(authorities) => (Some(authorities), true),
+        TrustedServers::WithAnyName(authorities) => (Some(authorities), false),
+        TrustedServers::OfSystem => (Some(system_authorities()), true),
+        TrustedServers::All => (None, false),
     };
+    let algorithms = provider.signature_verification_algorithms;
+    let verifier = Arc::new(ServerVerifier { authorities, verifies_name, algorithms });
+    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
+    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     Ok(match key {
         Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
         None => builder.with_no_client_auth(),
@@ -103,56 +95,4 @@ fn system_authorities() -> Arc<RootCertStore> {
         Arc::new(authorities)
     };
     AUTHORITIES.get_or_init(read).clone()
-}
-
-/// Verifies less of a server's certificate than usual.
-#[derive(Debug)]
-struct LaxVerifier {
-    /// Verifies everything except the name. `None` accepts every certificate.
-    verifier: Option<Arc<WebPkiServerVerifier>>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for LaxVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Some(verifier) = &self.verifier else { return Ok(ServerCertVerified::assertion()) };
-        // The name is verified last, so all other errors are found before.
-        match verifier.verify_server_cert(certificate, intermediates, name, ocsp_response, now) {
-            Err(Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            result => result,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
 }

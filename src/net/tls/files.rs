@@ -16,6 +16,7 @@ use rustls::{
 use super::{
     provider,
     settings::{AuthorityFiles, IdentityFiles, Settings},
+    unsupported::Unsupported,
 };
 use crate::{
     file_watch::{FileStates, file_states},
@@ -92,11 +93,18 @@ impl IdentityFiles {
         }
         let private_key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
             .map_err(|_| invalid(format!("tls: failed to find any PEM data in key input: {key}")))?;
+        let unsupported = Unsupported::in_content(&chain[0]);
         let loaded = CertifiedKey::from_der(chain, private_key, &provider()).map_err(|error| match error {
             Error::InconsistentKeys(_) => {
                 invalid(format!("tls: private key does not match public key: {key}, {certificate}"))
             }
-            error => invalid(format!("{certificate}, {key}: {error}")),
+            error => invalid(match (unsupported, error) {
+                (Some(unsupported), _) => format!("{certificate}: {unsupported}"),
+                (None, Error::General(_)) => format!(
+                    "{key}: the private key is not supported; expected RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519"
+                ),
+                (None, error) => format!("{certificate}, {key}: {error}"),
+            }),
         });
         loaded.map(Arc::new)
     }

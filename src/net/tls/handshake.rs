@@ -7,8 +7,10 @@ use std::{
     time::Duration,
 };
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 use tokio::time::Instant;
+
+use super::unsupported::Unsupported;
 
 /// Log of failed handshakes.
 #[derive(Default)]
@@ -87,9 +89,32 @@ pub fn explain(error: &io::Error) -> String {
         Error::AlertReceived(AlertDescription::BadCertificate) => {
             "the other side rejects the certificate of this agent, probably because it lacks the required name"
         }
-        _ => return tls.to_string(),
+        _ => return explain_unsupported(tls).unwrap_or_else(|| tls.to_string()),
     };
     text.into()
+}
+
+/// Returns a sentence for an error whose cause may be a certificate, version or algorithm that lictor does not support.
+pub(crate) fn explain_unsupported(error: &Error) -> Option<String> {
+    let text = match error {
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => {
+            "the certificate is signed by an unsupported kind of key, such as P-521; expected RSA, P-256, P-384 or Ed25519"
+        }
+        Error::InvalidCertificate(error) => return Unsupported::in_error(error).map(Unsupported::to_string),
+        Error::AlertReceived(AlertDescription::ProtocolVersion)
+        | Error::PeerIncompatible(PeerIncompatible::ServerDoesNotSupportTls12Or13) => {
+            "the other side shares no version of TLS with lictor, which supports TLS 1.2 and 1.3"
+        }
+        Error::AlertReceived(AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity) => {
+            "handshake failure: the other side requires a client certificate, or something that lictor does not support: \
+             a key with the curve P-521, a cipher suite with CBC, or a key exchange without ECDHE"
+        }
+        _ => return None,
+    };
+    Some(text.into())
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@ mod files;
 mod handshake;
 mod names;
 mod settings;
+mod unsupported;
+mod verify;
 
 use std::{
     path::{Path, PathBuf},
@@ -27,6 +29,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::file_watch::{FileStates, FileWatch};
 
 pub use client::{RecursorClients, TrustedServers, client_config};
+pub(crate) use handshake::explain_unsupported;
 pub use handshake::{HandshakeLog, explain};
 pub use names::{certificate_error, check_name};
 pub use settings::{
@@ -227,12 +230,12 @@ fn server_config(
         ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions(settings))?;
     let builder = match authorities.filter(|_| settings.verify_incoming || callers == Callers::Agents) {
         Some(authorities) => {
-            let mut verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider);
+            let mut verifier = WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider);
             if !settings.verify_incoming {
                 verifier = verifier.allow_unauthenticated();
             }
-            let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-            builder.with_client_cert_verifier(verifier)
+            let standard = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
+            builder.with_client_cert_verifier(Arc::new(verify::ClientVerifier { standard, authorities }))
         }
         None => builder.with_no_client_auth(),
     };

@@ -7,6 +7,8 @@ use rustls::{
     server::ParsedCertificate,
 };
 
+use super::unsupported::Unsupported;
+
 /// Checks that a certificate has a DNS name. Its signature is not verified.
 ///
 /// # Errors
@@ -45,7 +47,7 @@ pub fn certificate_error(error: &CertificateError) -> String {
         | CertificateError::ExpiredContext { .. }
         | CertificateError::NotValidYet
         | CertificateError::NotValidYetContext { .. } => "certificate has expired or is not yet valid".into(),
-        error => error.to_string(),
+        error => Unsupported::in_error(error).map_or_else(|| error.to_string(), Unsupported::to_string),
     }
 }
 
