@@ -4,6 +4,7 @@ mod docker;
 mod http2;
 mod kinds;
 mod programs;
+mod tolerance;
 mod udp;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};

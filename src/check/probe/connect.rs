@@ -1,7 +1,12 @@
 //! Connects probes to their targets, with TLS if the check uses it.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
+    time::Duration,
+};
 
+use nix::net::if_::if_nametoindex;
 use rustls::{InvalidMessage, pki_types::ServerName};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -11,21 +16,29 @@ use super::{
     error_cause,
     tls::{Protocol, Trust},
 };
-use crate::{check::Tls, net};
+use crate::{
+    check::Tls,
+    net::{self, tls::explain_unsupported},
+};
 
 /// A plain or TLS connection.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// Splits `host:port`. An IPv6 address is in brackets.
-pub fn split(address: &str) -> Result<(&str, u16), String> {
-    let missing = || format!("address {address}: missing port in address");
-    let (host, port) = address.rsplit_once(':').filter(|(_, port)| !port.is_empty()).ok_or_else(missing)?;
-    let port = port.parse().map_err(|_| format!("lookup tcp/{port}: unknown port"))?;
-    Ok((host.trim_start_matches('[').trim_end_matches(']'), port))
-}
-
+/// Returns the addresses of a host. `::` means this host with either version of IP, and a link-local address may
+/// contain its interface, as in `fe80::1%eth0`.
 pub async fn lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
-    net::lookup(host, port).await.map_err(|error| format!("lookup {host}: {error}"))
+    let (address, interface) = host.split_once('%').unwrap_or((host, ""));
+    match address.parse::<Ipv6Addr>() {
+        Ok(address) if address.is_unspecified() => {
+            Ok(vec![(Ipv6Addr::LOCALHOST, port).into(), (Ipv4Addr::LOCALHOST, port).into()])
+        }
+        Ok(address) if !interface.is_empty() => {
+            let index = interface.parse().ok().or_else(|| if_nametoindex(interface).ok());
+            let index = index.ok_or_else(|| format!("lookup {host}: no such network interface"))?;
+            Ok(vec![SocketAddrV6::new(address, port, 0, index).into()])
+        }
+        _ => net::lookup(host, port).await.map_err(|error| format!("lookup {host}: {error}")),
+    }
 }
 
 /// Tries all addresses of the host in turn. Each gets an equal part of the time limit, so that one without a
@@ -67,7 +80,12 @@ pub async fn tls_handshake(
     (trust, protocol): (&Trust, Protocol),
 ) -> Result<TlsStream<TcpStream>, String> {
     let (config, name) = trust.client(tls, host, protocol);
-    let name = ServerName::try_from(name.clone()).map_err(|error| format!("tls: {error}: {name}"))?;
+    let name = match ServerName::try_from(name.clone()) {
+        Ok(name) => name,
+        // The name is not verified. An address in its place means that none is sent.
+        Err(_) if tls.skip_verify => std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED).into(),
+        Err(error) => return Err(format!("tls: {error}: {name}")),
+    };
     TlsConnector::from(config).connect(name, stream).await.map_err(|error| display_tls_error(&error))
 }
 
@@ -77,7 +95,7 @@ fn display_tls_error(error: &io::Error) -> String {
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "tls: first record does not look like a TLS handshake".into()
         }
-        Some(inner) => format!("tls: {inner}"),
+        Some(inner) => format!("tls: {}", explain_unsupported(inner).unwrap_or_else(|| inner.to_string())),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".into(),
         None => format!("tls: {}", error_cause(error)),
     }

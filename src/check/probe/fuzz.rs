@@ -1,6 +1,10 @@
-//! Fuzz target for the responses to gRPC health checks.
+//! Fuzz targets for the responses to health checks, and for their URLs.
 
-use super::grpc::decode_status;
+use super::{
+    grpc::decode_status,
+    target::{parse_url, request_target, without_password},
+};
+use crate::net::http1::with_standard_status_line;
 
 /// Decodes a message. A status that follows valid fields must count.
 pub fn grpc_status(message: &[u8]) -> bool {
@@ -9,4 +13,16 @@ pub fn grpc_status(message: &[u8]) -> bool {
     let is_valid = decode(message).is_some();
     assert!(!is_valid || decode(&[message, &[8, 3]].concat()) == Some(3));
     is_valid | decode_status(message).is_some()
+}
+
+/// Reads a text as the URL of a check and as a status line. A corrected status line is still one.
+pub fn http_check(text: &str) -> bool {
+    let line = with_standard_status_line(format!("{text}\n").as_bytes());
+    if let Some(line) = &line {
+        assert!(line.starts_with(b"HTTP/1.1 ") && with_standard_status_line(line).is_some());
+    }
+    let shown = without_password(text);
+    assert!(shown == text || shown.contains(":***@"));
+    let url = parse_url(text).inspect(|url| assert!(request_target(url).len() >= url.path().len()));
+    url.is_ok() || line.is_some()
 }

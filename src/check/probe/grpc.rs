@@ -13,6 +13,7 @@ use super::{
     ProbeResult, connect,
     h2::{drive, handshake},
     percent_decoded,
+    target::split,
     tls::{Protocol, Trust},
 };
 use crate::check::Tls;
@@ -83,11 +84,14 @@ async fn call_health_check(
     let dial_error = |error: String| {
         unavailable(format!("connection error: desc = \"transport: Error while dialing: {error}\""))
     };
-    let host_and_port = connect::split(address).map_err(|error| dial_error(format!("dial tcp: {error}")))?;
+    let (host, port) = split(address, "tcp").map_err(|error| dial_error(format!("dial tcp: {error}")))?;
     let stream =
-        connect::open(host_and_port, tls, (trust, Protocol::Http2), limit).await.map_err(dial_error)?;
+        connect::open((host, port), tls, (trust, Protocol::Http2), limit).await.map_err(dial_error)?;
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let request = Request::post(format!("{scheme}://{address}/grpc.health.v1.Health/Check"))
+    // The interface of a link-local address has a meaning only on this host.
+    let host = host.split('%').next().unwrap_or(host);
+    let authority = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let request = Request::post(format!("{scheme}://{authority}/grpc.health.v1.Health/Check"))
         .version(Version::HTTP_2)
         .header(header::CONTENT_TYPE, "application/grpc")
         .header(header::TE, "trailers")

@@ -9,6 +9,7 @@ use super::{
     ProbeResult,
     connect::{self, Stream},
     h2::{drive, handshake},
+    target::split,
     tls::{Protocol, Trust},
 };
 use crate::check::Tls;
@@ -28,7 +29,7 @@ pub async fn run_probe(address: &str, tls: Option<&Tls>, trust: &Trust, limit: D
 }
 
 async fn open(address: &str, tls: Option<&Tls>, trust: &Trust, limit: Duration) -> Result<Stream, String> {
-    let target = connect::split(address).map_err(|error| format!("dial tcp: {error}"))?;
+    let target = split(address, "tcp").map_err(|error| format!("dial tcp: {error}"))?;
     connect::open(target, tls, (trust, Protocol::Http2), limit).await
 }
 

@@ -21,6 +21,7 @@ use super::{
     ProbeResult, connect, error_cause,
     output::Tail,
     percent_decoded,
+    target::{parse_url, request_target, without_password},
     tls::{Protocol, Trust},
 };
 use crate::{
@@ -79,7 +80,7 @@ impl HttpProbe<'_> {
     }
 
     fn first_hop(&self) -> Result<Hop, String> {
-        let url = Url::parse(self.url).map_err(|error| error.to_string())?;
+        let url = parse_url(self.url).map_err(|error| error.to_string())?;
         let method = Method::from_bytes(self.method.as_bytes()).map_err(|error| error.to_string())?;
         let headers = headers(&url, self.header)?;
         Ok(Hop { url, method, headers, body: Bytes::copy_from_slice(self.body.as_bytes()) })
@@ -105,9 +106,13 @@ impl HttpProbe<'_> {
         let stream = timeout_at(deadline, opened).await.map_err(|_| timeout_message())??;
         let mut request = Request::new(Full::new(hop.body.clone()));
         *request.method_mut() = hop.method.clone();
-        let path = &hop.url[Position::BeforePath..Position::AfterQuery];
+        let path = request_target(&hop.url);
         *request.uri_mut() = path.parse().map_err(|error| format!("{path}: {error}"))?;
         *request.headers_mut() = hop.headers.clone();
+        if hop.body.is_empty() && [Method::POST, Method::PUT, Method::PATCH].contains(&hop.method) {
+            // Some servers respond with 411 to such a request without a length.
+            request.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
         send_request(TokioIo::new(stream), request, deadline, async |response| {
             let response = response.map_err(|error| display_error(&error))?;
             match self.redirect_target(&hop.url, &response)? {
@@ -127,7 +132,9 @@ impl HttpProbe<'_> {
         };
         let location = String::from_utf8_lossy(location.as_bytes());
         let to = from.join(&location);
-        to.map(Some).map_err(|error| format!("failed to parse Location header {location:?}: {error}"))
+        to.map(Some).map_err(|error| {
+            format!("failed to parse Location header {:?}: {error}", without_password(&location))
+        })
     }
 
     async fn read(
@@ -168,7 +175,7 @@ impl HttpProbe<'_> {
         let reason = sent.map_or(code.canonical_reason().unwrap_or("").as_bytes(), ReasonPhrase::as_bytes);
         let (reason, (output, _)) = (String::from_utf8_lossy(reason), tail.finish());
         let body = String::from_utf8_lossy(&output);
-        let HttpProbe { method, url, .. } = self;
+        let (method, url) = (self.method, without_password(self.url));
         ProbeResult {
             status,
             output: format!("HTTP {method} {url}: {} {reason} Output: {body}", code.as_u16()),
@@ -181,7 +188,7 @@ impl HttpProbe<'_> {
         let first = letters.next().map(|letter| letter.to_ascii_uppercase());
         let verb: String =
             first.into_iter().chain(letters.map(|letter| letter.to_ascii_lowercase())).collect();
-        format!("{verb} {:?}: {error}", self.url)
+        format!("{verb} {:?}: {error}", without_password(self.url))
     }
 }
 
@@ -211,7 +218,7 @@ fn headers(url: &Url, defined: &[(String, Vec<String>)]) -> Result<HeaderMap, St
     all.insert(header::ACCEPT, HeaderValue::from_static("text/plain, text/*, */*"));
     all.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     all.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    if !url.username().is_empty() {
+    if !url.username().is_empty() || url.password().is_some() {
         let user = percent_decoded(url.username());
         let password = percent_decoded(url.password().unwrap_or_default());
         let basic = format!("Basic {}", base64(format!("{user}:{password}").as_bytes()));

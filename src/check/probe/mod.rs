@@ -11,6 +11,7 @@ mod h2ping;
 mod http;
 mod os_service;
 mod script;
+mod target;
 mod tcp;
 mod tls;
 mod udp;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{error::Elapsed, timeout};
 
 use super::{
-    ProbeResult, connect,
+    ProbeResult, connect, target,
     tls::{Protocol, Trust},
 };
 use crate::check::Tls;
@@ -19,7 +19,7 @@ pub async fn run_probe(address: &str, tls: Option<&Tls>, trust: &Trust, limit: D
 }
 
 async fn connect(address: &str, tls: Option<&Tls>, trust: &Trust, limit: Duration) -> Result<(), String> {
-    let (host, port) = connect::split(address).map_err(|error| format!("dial tcp: {error}"))?;
+    let (host, port) = target::split(address, "tcp").map_err(|error| format!("dial tcp: {error}"))?;
     let stream = connect::tcp(host, port, limit).await?;
     let Some(tls) = tls else { return Ok(()) };
     connect::tls_handshake(stream, host, tls, (trust, Protocol::Any)).await.map(drop)

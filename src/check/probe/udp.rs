@@ -7,10 +7,10 @@ use std::{io, net::SocketAddr, time::Duration};
 use socket2::{Domain, Socket, Type};
 use tokio::{net::UdpSocket, time::timeout};
 
-use super::{ProbeResult, connect, error_cause};
+use super::{ProbeResult, connect, error_cause, target};
 
 pub async fn run_probe(address: &str, limit: Duration) -> ProbeResult {
-    let found = match connect::split(address) {
+    let found = match target::split(address, "udp") {
         Ok((host, port)) => timeout(limit, connect::lookup(host, port)).await,
         Err(error) => return ProbeResult::critical(format!("dial udp: {error}")),
     };

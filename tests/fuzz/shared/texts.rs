@@ -32,7 +32,15 @@ pub fn acl_rules(input: &[u8]) -> bool {
 /// Parses the input as each kind of short value.
 pub fn value(input: &[u8]) -> bool {
     let text = String::from_utf8_lossy(input);
-    let parsers = [duration, network, join_address, gossip_key, template, http::fuzz::query_string];
+    let parsers = [
+        duration,
+        network,
+        join_address,
+        gossip_key,
+        template,
+        http::fuzz::query_string,
+        check::fuzz::http_check,
+    ];
     parsers.map(|parse| parse(&text)).contains(&true) | check::fuzz::grpc_status(input)
 }
 
