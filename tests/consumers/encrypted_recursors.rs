@@ -1,5 +1,5 @@
-//! Tests of agents whose recursors use DNS over TLS or HTTPS: scripted ones with good and bad certificates, and
-//! Unbound.
+//! Tests of agents whose recursors use DNS over TLS or HTTPS: scripted ones with good and bad certificates,
+//! Unbound and BIND.
 
 use std::{
     fs,
@@ -173,4 +173,31 @@ fn next_recursor_is_asked_if_the_path_is_wrong() {
     let address = unbound.address;
     let urls = ["/wrong", ""].map(|path| format!("https://{address}:8443{path}#{NAME}"));
     assert_eq!(start_agent(&authority, &urls).answers("one.test.", RecordType::A), ["A 203.0.113.1"]);
+}
+
+#[test]
+fn bind_can_be_a_recursor_over_https() {
+    require!("named");
+    let (authority, folder) = (Authority::new(), Folder::new());
+    let issued = authority.issue(&[NAME]);
+    folder.write("a.pem", &issued.certificate);
+    folder.write("a-key.pem", &issued.key);
+    folder.write("test.zone", "$TTL 300\n@ SOA one root 1 1 1 1 1\n@ NS one\none A 203.0.113.1\n");
+    // BIND listens only on the addresses of interfaces, so this needs a free port of the usual loopback address.
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let directory = folder.display();
+    let config = format!(
+        r#"tls own {{ cert-file "{directory}/a.pem"; key-file "{directory}/a-key.pem"; }};
+        options {{
+            directory "{directory}"; pid-file none; session-keyfile none; recursion no; dnssec-validation no; notify no;
+            listen-on port {port} tls own http default {{ 127.0.0.1; }}; listen-on-v6 {{ none; }};
+        }};
+        controls {{ }};
+        zone "test" {{ type primary; file "test.zone"; }};"#
+    );
+    folder.write("named.conf", &config);
+    let named = Process::start(piped("named").args(["-g", "-n", "1", "-c"]).arg(folder.join("named.conf")));
+    named.wait_for_log(" running\n");
+    let agent = start_agent(&authority, &[format!("https://127.0.0.1:{port}/dns-query#{NAME}")]);
+    assert_eq!(agent.answers("one.test.", RecordType::A), ["A 203.0.113.1"], "{}", agent.log());
 }

@@ -7,7 +7,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use h2::client::{Builder, SendRequest};
 use hyper::{
     Request, StatusCode, Uri,
-    header::{ACCEPT, CONTENT_TYPE},
+    header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -105,7 +105,8 @@ async fn request(
     query: Vec<u8>,
 ) -> Result<io::Result<Vec<u8>>, h2::Error> {
     let request = Request::post(uri).header(CONTENT_TYPE, MESSAGE_TYPE).header(ACCEPT, MESSAGE_TYPE);
-    let request = match request.body(()) {
+    // BIND rejects a request without a length.
+    let request = match request.header(CONTENT_LENGTH, query.len()).body(()) {
         Ok(request) => request,
         Err(error) => return Ok(Err(io::Error::other(error))),
     };
