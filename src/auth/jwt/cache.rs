@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -16,6 +16,8 @@ use crate::auth::claims::LoginClaims;
 
 /// Time after which keys are fetched again.
 const AGE_MAX: Duration = Duration::from_secs(300);
+/// Time for which keys stay in use if they cannot be fetched again. After it, logins fail.
+const OUTAGE_AGE_MAX: Duration = Duration::from_secs(3600);
 /// Minimum time between two requests to a provider if clients send JWTs with unknown keys, or if it does not respond.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of logins that wait for the keys of a provider. Others are rejected, so that they do not use up the
@@ -28,8 +30,23 @@ pub struct LoginKeys {
     waiting: Semaphore,
 }
 
-/// The last result of fetching keys, and its time. The lock is held during the request, so that there is only one.
-type Source = tokio::sync::Mutex<Option<(Instant, Result<Vec<Key>, String>)>>;
+#[derive(Default)]
+struct Source {
+    results: Mutex<Results>,
+    /// Held during a request to the provider, so that there is only one.
+    request: tokio::sync::Mutex<()>,
+}
+
+/// What the requests to one provider have returned.
+#[derive(Default)]
+struct Results {
+    /// The keys of the last successful request, and its time.
+    keys: Option<(Instant, Vec<Key>)>,
+    /// Time of the last request, if it has failed.
+    failed: Option<Instant>,
+}
+
+const UNAVAILABLE: &str = "the keys of the identity provider cannot be fetched, see the log of this agent";
 
 impl Default for LoginKeys {
     fn default() -> LoginKeys {
@@ -45,46 +62,76 @@ impl LoginKeys {
     /// Returns why the client may not log in.
     pub async fn verify(&self, config: &JwtConfig, token: &str, now: u64) -> Result<LoginClaims, String> {
         keys::check_header(token)?;
-        match config.verify(token, &self.keys(config, AGE_MAX).await?, now) {
-            Err(fault) if fault == UNKNOWN_KEY && !matches!(config.keys, KeySource::Static(_)) => {
-                config.verify(token, &self.keys(config, REFRESH_INTERVAL).await?, now)
+        if matches!(config.keys, KeySource::Static(_)) {
+            return config.verify(token, &fetch::keys(config).await?, now);
+        }
+        let source = self.source(config);
+        let keys = match self.keys(&source, config, AGE_MAX).await {
+            Ok(keys) => keys,
+            Err(fault) => source.results().keys_within(OUTAGE_AGE_MAX).ok_or(fault)?,
+        };
+        match config.verify(token, &keys, now) {
+            Err(fault) if fault == UNKNOWN_KEY => {
+                config.verify(token, &self.keys(&source, config, REFRESH_INTERVAL).await?, now)
             }
             result => result,
         }
     }
 
-    /// Returns keys that were fetched at most `age_max` ago.
-    async fn keys(&self, config: &JwtConfig, age_max: Duration) -> Result<Vec<Key>, String> {
-        if matches!(config.keys, KeySource::Static(_)) {
-            return fetch::keys(config).await;
+    fn source(&self, config: &JwtConfig) -> Arc<Source> {
+        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        // Settings that were replaced are not used any more.
+        sources.retain(|_, source| Arc::strong_count(source) > 1 || source.results().is_needed());
+        sources.entry(config.keys.clone()).or_default().clone()
+    }
+
+    /// Returns keys that were fetched at most `age_max` ago. Only callers that need newer ones wait for the provider.
+    async fn keys(&self, source: &Source, config: &JwtConfig, age_max: Duration) -> Result<Vec<Key>, String> {
+        if let Some(result) = source.results().current(age_max) {
+            return result;
         }
         let _permit =
             self.waiting.try_acquire().map_err(|_| "too many logins wait for the identity provider")?;
-        let source = {
-            let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
-            // Settings that were replaced are not used any more.
-            sources.retain(|source, state| {
-                *source == config.keys || Arc::strong_count(state) > 1 || is_recent(state)
-            });
-            sources.entry(config.keys.clone()).or_default().clone()
-        };
-        let mut last = source.lock().await;
-        if let Some((fetched, result)) = &*last {
-            let age_max = if result.is_ok() { age_max } else { REFRESH_INTERVAL };
-            if fetched.elapsed() < age_max {
-                return result.clone();
+        let _request = source.request.lock().await;
+        if let Some(result) = source.results().current(age_max) {
+            return result;
+        }
+        match fetch::keys(config).await {
+            Ok(keys) => {
+                *source.results() = Results { keys: Some((Instant::now(), keys.clone())), failed: None };
+                Ok(keys)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot fetch the keys of an identity provider; logins work only with keys from the last hour");
+                source.results().failed = Some(Instant::now());
+                Err(UNAVAILABLE.into())
             }
         }
-        let result = fetch::keys(config).await.map_err(|error| {
-            tracing::warn!(%error, "cannot fetch the keys of an identity provider, so clients cannot log in");
-            "the keys of the identity provider cannot be fetched, see the log of this agent".to_string()
-        });
-        *last = Some((Instant::now(), result.clone()));
-        result
     }
 }
 
-fn is_recent(source: &Source) -> bool {
-    let last = source.try_lock();
-    last.is_ok_and(|last| last.as_ref().is_some_and(|(fetched, _)| fetched.elapsed() < AGE_MAX))
+impl Source {
+    fn results(&self) -> MutexGuard<'_, Results> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Results {
+    /// Returns recent keys, or the error of a recent request. Returns `None` if a new request is due.
+    fn current(&self, age_max: Duration) -> Option<Result<Vec<Key>, String>> {
+        self.keys_within(age_max).map(Ok).or_else(|| self.has_just_failed().then(|| Err(UNAVAILABLE.into())))
+    }
+
+    fn keys_within(&self, age_max: Duration) -> Option<Vec<Key>> {
+        self.keys.as_ref().filter(|(fetched, _)| fetched.elapsed() < age_max).map(|(_, keys)| keys.clone())
+    }
+
+    fn has_just_failed(&self) -> bool {
+        self.failed.is_some_and(|failed| failed.elapsed() < REFRESH_INTERVAL)
+    }
+
+    fn is_needed(&self) -> bool {
+        self.has_just_failed()
+            || self.keys.as_ref().is_some_and(|(fetched, _)| fetched.elapsed() < OUTAGE_AGE_MAX)
+    }
 }

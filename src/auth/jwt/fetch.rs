@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     Request, StatusCode,
-    header::{ACCEPT, HOST},
+    header::{ACCEPT, HOST, LOCATION},
 };
 use hyper_util::rt::TokioIo;
 use rustls::{
@@ -26,13 +26,21 @@ use super::{
 use crate::net::{
     connect_to_host,
     http1::{RequestError, send_request},
-    tls::{TrustedServers, client_config, provider},
+    tls::{TrustedServers, client_config, explain, provider},
 };
 
-/// Time limit for each request.
+/// Time limit for each request, with its redirects.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum size of a response. Larger ones are errors.
 const BODY_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of redirects after a request. A further one is an error.
+const REDIRECTS_MAX: usize = 10;
+
+enum Fetched {
+    Body(Bytes),
+    /// A redirect, with its `Location` header.
+    Redirect(String),
+}
 
 /// Returns the public keys for an auth method.
 ///
@@ -67,14 +75,33 @@ async fn discover(issuer: &str, authorities: &str) -> Result<Vec<Key>, String> {
 /// Sends a GET request. `authorities` contains the certificates that the server may use, in PEM. If it is empty, those
 /// of the operating system apply.
 async fn get(url: &str, authorities: &str) -> Result<Bytes, String> {
-    let result = timeout(DEADLINE, exchange(url, authorities)).await;
+    let result = timeout(DEADLINE, follow_redirects(url, authorities)).await;
     result
         .unwrap_or_else(|_| Err("the server did not respond in time".into()))
         .map_err(|fault| format!("{url}: {fault}"))
 }
 
-async fn exchange(url: &str, authorities: &str) -> Result<Bytes, String> {
-    let url = Url::parse(url).map_err(|error| error.to_string())?;
+async fn follow_redirects(url: &str, authorities: &str) -> Result<Bytes, String> {
+    let mut url = Url::parse(url).map_err(|error| error.to_string())?;
+    for _ in 0..=REDIRECTS_MAX {
+        match exchange(&url, authorities).await? {
+            Fetched::Body(body) => return Ok(body),
+            Fetched::Redirect(location) => url = redirect_target(&url, &location)?,
+        }
+    }
+    Err(format!("stopped after {REDIRECTS_MAX} redirects"))
+}
+
+/// Returns the URL to which a redirect leads. It must not leave HTTPS, because others could then replace the keys.
+pub(super) fn redirect_target(from: &Url, location: &str) -> Result<Url, String> {
+    let to = from.join(location).map_err(|error| format!("invalid redirect to {location:?}: {error}"))?;
+    if from.scheme() == "https" && to.scheme() != "https" {
+        return Err(format!("found a redirect to {location:?}; expected one to an https URL"));
+    }
+    Ok(to)
+}
+
+async fn exchange(url: &Url, authorities: &str) -> Result<Fetched, String> {
     let host = url.host_str().ok_or("the URL has no host")?.trim_matches(['[', ']']);
     let port = url.port_or_known_default().ok_or("the URL has no port")?;
     let stream = connect_to_host(host, port).await.map_err(|error| error.to_string())?;
@@ -85,7 +112,7 @@ async fn exchange(url: &str, authorities: &str) -> Result<Bytes, String> {
             let config = Arc::new(config.map_err(|error| error.to_string())?);
             let name = ServerName::try_from(host.to_string()).map_err(|error| error.to_string())?;
             let connected = TlsConnector::from(config).connect(name, stream).await;
-            Either::Right(Box::new(connected.map_err(|error| error.to_string())?))
+            Either::Right(Box::new(connected.map_err(|error| explain(&error))?))
         }
         other => return Err(format!("unsupported protocol scheme {other:?}")),
     };
@@ -100,11 +127,16 @@ async fn exchange(url: &str, authorities: &str) -> Result<Bytes, String> {
             RequestError::Timeout => "the server did not respond in time".to_string(),
             RequestError::Hyper(error) => error.to_string(),
         })?;
+        if let (301..=303 | 307 | 308, Some(location)) =
+            (response.status().as_u16(), response.headers().get(LOCATION))
+        {
+            return Ok(Fetched::Redirect(String::from_utf8_lossy(location.as_bytes()).into_owned()));
+        }
         if response.status() != StatusCode::OK {
             return Err(format!("the server responded with status {}", response.status()));
         }
         let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
-        body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
+        body.map(|body| Fetched::Body(body.to_bytes())).map_err(|error| error.to_string())
     })
     .await
 }

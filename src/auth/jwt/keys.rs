@@ -1,11 +1,11 @@
 //! Verifies the signatures of JWTs with public keys. `jsonwebtoken` reads the JWTs, and `ring` checks the signatures.
 
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, Header, Validation,
     crypto::{CryptoProvider, JwtVerifier, KeyUtils},
     decode, decode_header,
     errors::{ErrorKind, new_error},
-    jwk::JwkSet,
     signature::{self, Verifier},
 };
 use ring::signature::{
@@ -113,18 +113,38 @@ pub fn of_pem(keys: &[String]) -> Result<Vec<Key>, String> {
     keys.iter().map(read).collect()
 }
 
-/// Reads a JSON Web Key Set. Keys of other kinds than RSA and ECDSA are ignored.
+/// Reads a JSON Web Key Set. Invalid keys, and those of other kinds than RSA and ECDSA, are ignored (RFC 7517, section 5).
 ///
 /// # Errors
 /// If this is no key set.
 pub fn of_key_set(json: &[u8]) -> Result<Vec<Key>, String> {
-    let set: JwkSet = serde_json::from_slice(json).map_err(|error| format!("invalid key set: {error}"))?;
-    let keys = set.keys.iter().filter_map(|key| {
-        let decoding = DecodingKey::from_jwk(key).ok()?;
-        let is_public = matches!(decoding.family(), AlgorithmFamily::Rsa | AlgorithmFamily::Ec);
-        is_public.then(|| Key { id: key.common.key_id.clone(), key: decoding })
-    });
-    Ok(keys.collect())
+    let set: Value = serde_json::from_slice(json).map_err(|error| format!("invalid key set: {error}"))?;
+    let keys = set["keys"].as_array().ok_or("invalid key set: expected an object with the list \"keys\"")?;
+    Ok(keys.iter().filter_map(of_web_key).collect())
+}
+
+/// Reads one key of a set. Some providers write its numbers with leading zeros, or with the padding of base64.
+fn of_web_key(key: &Value) -> Option<Key> {
+    let number = |name: &str| -> Option<Vec<u8>> {
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok()?;
+        Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
+    };
+    let point = |coordinate_bytes: usize| {
+        // 4 marks a point that is not compressed.
+        let mut point = vec![4];
+        for coordinate in [number("x")?, number("y")?] {
+            point.resize(point.len() + coordinate_bytes.checked_sub(coordinate.len())?, 0);
+            point.extend(coordinate);
+        }
+        Some(DecodingKey::from_ec_der(&point))
+    };
+    let decoding = match (key["kty"].as_str()?, key["crv"].as_str()) {
+        ("RSA", _) => DecodingKey::from_rsa_raw_components(&number("n")?, &number("e")?),
+        ("EC", Some("P-256")) => point(32)?,
+        ("EC", Some("P-384")) => point(48)?,
+        _ => return None,
+    };
+    Some(Key { id: key["kid"].as_str().map(String::from), key: decoding })
 }
 
 /// Parses the header of a JWT.

@@ -21,8 +21,7 @@ use crate::syntax::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtConfig {
     keys: KeySource,
-    /// Names of permitted algorithms. If it is empty, all algorithms are permitted for static keys, and only `RS256`
-    /// for others.
+    /// Names of permitted algorithms. If it is empty, all that suit a key are permitted.
     algorithms: Vec<String>,
     /// Issuer that the JWT must have. If it is empty, every issuer is valid.
     issuer: String,
@@ -136,10 +135,7 @@ impl JwtConfig {
     /// # Errors
     /// Returns why the client may not log in.
     pub fn verify(&self, token: &str, keys: &[keys::Key], now: u64) -> Result<LoginClaims, String> {
-        let default =
-            if matches!(self.keys, KeySource::Static(_)) { &[][..] } else { &["RS256".to_string()] };
-        let algorithms = if self.algorithms.is_empty() { default } else { &self.algorithms };
-        let claims = keys::verify(token, keys, algorithms)?;
+        let claims = keys::verify(token, keys, &self.algorithms)?;
         let now = i64::try_from(now).unwrap_or(i64::MAX) / NANOS;
         self.check(&claims, now).map_err(|fault| format!("error validating claims: {fault}"))?;
         self.map(&claims)

@@ -1,5 +1,7 @@
 //! Tests of the settings of auth methods, and of the checks of JWTs.
 
+use std::time::Duration;
+
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
 use ring::{
@@ -7,6 +9,10 @@ use ring::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
 };
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
 
 use super::{keys::Key, *};
 use crate::filter::Filter;
@@ -175,4 +181,61 @@ fn selectors_match_no_missing_claims() {
         assert_eq!(filter.matches(&claims), expected, "{selector}");
     }
     assert!(Filter::<LoginClaims>::parse("user == bob").is_err());
+}
+
+/// Returns a key set in which a leading zero and padding surround each coordinate.
+fn careless_key_set(key: &KeyPair) -> Value {
+    let (x, y) = key.der_bytes()[1..].split_at(32);
+    let encode = |bytes: &[u8]| base64::prelude::BASE64_URL_SAFE.encode([&[0, 0][..], bytes].concat());
+    json!({ "keys": [7, { "kty": "RSA", "kid": 1 }, { "kty": "EC", "crv": "P-256", "x": encode(x), "y": encode(y) }] })
+}
+
+#[test]
+fn modulus_may_have_a_leading_zero() {
+    let (modulus, token) = include_str!("testdata/rsa.txt").trim().split_once('\n').unwrap();
+    let modulus = BASE64_URL_SAFE_NO_PAD.decode(modulus).unwrap();
+    for zeros in [&[][..], &[0]] {
+        let modulus = BASE64_URL_SAFE_NO_PAD.encode([zeros, &modulus[..]].concat());
+        let set = json!({ "keys": [{ "kty": "RSA", "n": modulus, "e": "AAEAAQ==" }] });
+        let keys = keys::of_key_set(set.to_string().as_bytes()).unwrap();
+        assert_eq!(keys::verify(token, &keys, &[]), Ok(json!({ "a": 1 })));
+    }
+}
+
+#[test]
+fn redirect_must_not_leave_https() {
+    let target =
+        |from: &str, location| fetch::redirect_target(&from.parse().unwrap(), location).map(String::from);
+    assert_eq!(target("https://a/b/c", "d").unwrap(), "https://a/b/d");
+    assert_eq!(target("http://a/", "https://b/").unwrap(), "https://b/");
+    assert!(target("https://a/", "http://a/").unwrap_err().contains("expected one to an https URL"));
+}
+
+#[tokio::test]
+async fn keys_behind_a_redirect_outlast_an_outage_of_the_provider() {
+    let [key, unknown] = [(); 2].map(|()| KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/old", listener.local_addr().unwrap());
+    let found = format!("HTTP/1.1 200 OK\r\n\r\n{}", careless_key_set(&key));
+    tokio::spawn(async move {
+        let responses = ["HTTP/1.1 302 Found\r\nLocation: /new\r\n\r\n", &found];
+        for response in responses.into_iter().chain(std::iter::repeat("HTTP/1.1 503 Down\r\n\r\n")) {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    let config = JwtConfig::parse(&json!({ "JWKSURL": url }).to_string()).unwrap();
+    let cache = cache::LoginKeys::default();
+    let login = async |key: &KeyPair| {
+        cache.verify(&config, &sign(key, &json!({ "exp": NOW })), (NOW * NANOS) as u64).await.map(drop)
+    };
+    assert_eq!(login(&key).await, Ok(()));
+    for (secs, has_keys) in [(11, true), (600, true), (3000, false)] {
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(secs)).await;
+        tokio::time::resume();
+        assert!(login(&unknown).await.unwrap_err().contains("cannot be fetched"));
+        assert_eq!(login(&key).await.is_ok(), has_keys, "after {secs} more seconds");
+    }
 }
