@@ -38,7 +38,7 @@
 //! - [`acl`]: rules of access control, and decisions with them
 //! - `msgpack`: encoding of stored records and of messages between agents
 //! - `filter`: expressions that select records
-//! - `pattern`: limits for the regular expressions that clients send
+//! - `pattern`: syntax and limits of the regular expressions that clients send
 //! - [`syntax`]: parsers for HCL, JSON and durations, and decoding by Consul's rules
 
 #![forbid(unsafe_code)]

@@ -97,8 +97,8 @@ impl Member {
 }
 
 pub async fn members(client: Client, arguments: Members) -> Outcome {
-    let status =
-        Regex::new(arguments.status.as_deref().unwrap_or("")).context("Failed to compile status regexp")?;
+    let status = Regex::new(&crate::pattern::translate(arguments.status.as_deref().unwrap_or("")))
+        .context("Failed to compile status regexp")?;
     let segment = arguments.segment.filter(is_set).unwrap_or_else(|| "_all".into());
     let request = Request::get("/v1/agent/members")
         .with("segment", segment)

@@ -4,12 +4,12 @@
 mod field;
 pub(crate) mod parse;
 
-use std::{fmt::Display, sync::OnceLock};
+use std::sync::{LazyLock, OnceLock};
 
 use regex::Regex;
 
 use crate::{
-    pattern::{self, Budget, PatternError},
+    pattern::{Budget, Cache, PatternError, describe},
     syntax::parse_flag,
 };
 use parse::{Comparison, Operator, Tree};
@@ -51,6 +51,10 @@ struct Patterns {
 
 /// Maximum size of a compiled regular expression. Larger ones are rejected.
 const REGEX_BYTES_MAX: usize = 256 * 1024;
+/// Maximum size of all compiled expressions that are kept for later requests. It is enough for 512 usual ones.
+const CACHE_BYTES_MAX: usize = 16 << 20;
+
+static CACHE: LazyLock<Cache> = LazyLock::new(|| Cache::new(REGEX_BYTES_MAX, CACHE_BYTES_MAX));
 
 impl<S: Shape> Filter<S> {
     /// Parses an expression for the fields of `S`.
@@ -175,7 +179,7 @@ impl Patterns {
         if self.is_deferred {
             return Ok(Test::Matches(text.into(), OnceLock::new()));
         }
-        let regex = pattern::compile(text, REGEX_BYTES_MAX).map_err(|error| failed(describe(error)))?;
+        let regex = CACHE.compile(text).map_err(|error| failed(describe(error)))?;
         Ok(Test::Matches(text.into(), Some(regex).into()))
     }
 }
@@ -186,15 +190,7 @@ impl Patterns {
 /// Returns Go's prefix and the reason.
 pub fn pattern(text: &str) -> Result<Regex, String> {
     Budget::default().spend(text).map_err(describe)?;
-    pattern::compile(text, REGEX_BYTES_MAX).map_err(describe)
-}
-
-/// Returns Go's prefix and the reason why a regular expression is rejected.
-fn describe(error: impl Display) -> String {
-    let text = error.to_string();
-    // The error has several lines that show the position. The last one contains the reason.
-    let fault = text.lines().last().unwrap_or_default();
-    format!("error parsing regexp: {}", fault.strip_prefix("error: ").unwrap_or(fault))
+    CACHE.compile(text).map_err(describe)
 }
 
 impl<T: 'static> Matcher<T> {
@@ -224,7 +220,7 @@ impl Test {
             (Test::Empty, Found::Texts(texts)) => texts.is_empty(),
             (Test::Empty, Found::Keys { is_empty, .. } | Found::List { is_empty }) => *is_empty,
             (Test::Matches(pattern, compiled), Found::Text(text)) => {
-                let regex = compiled.get_or_init(|| pattern::compile(pattern, REGEX_BYTES_MAX).ok());
+                let regex = compiled.get_or_init(|| CACHE.compile(pattern).ok());
                 regex.as_ref().is_some_and(|regex| regex.is_match(text))
             }
             _ => false,
@@ -236,6 +232,7 @@ impl Test {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pattern::PATTERNS_MAX;
 
     /// A record that consists of a name.
     struct NodeRecord;
@@ -261,13 +258,16 @@ mod tests {
         let large = invalid::<NodeRecord>("Node matches `(a{1000}){1000}`");
         assert!(large.contains("Compiled regex exceeds size limit"), "{large}");
         let many = |count| vec!["Node matches a"; count].join(" or ");
-        assert!(Filter::<NodeRecord>::parse(&many(pattern::PATTERNS_MAX)).is_ok());
-        assert_eq!(
-            invalid::<NodeRecord>(&many(pattern::PATTERNS_MAX + 1)),
-            "more than 32 regular expressions"
-        );
+        assert!(Filter::<NodeRecord>::parse(&many(PATTERNS_MAX)).is_ok());
+        assert_eq!(invalid::<NodeRecord>(&many(PATTERNS_MAX + 1)), "more than 32 regular expressions");
         let costly = invalid::<NodeRecord>(&format!("Node matches `(?i){}`", r"[\s\S]".repeat(200)));
         assert!(costly.contains("too many large character classes"), "{costly}");
+    }
+
+    #[test]
+    fn regular_expressions_have_the_syntax_of_go() {
+        let filter = Filter::<NodeRecord>::parse(r"Node matches `^\w{6}[\w-.]{1,63}\pL\Q+\Ea{b}$`").unwrap();
+        assert!(filter.matches(&"web_01-.é+a{b}".into()) && !filter.matches(&"wéb_01-.é+a{b}".into()));
     }
 
     #[test]

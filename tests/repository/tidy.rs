@@ -36,7 +36,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("file_watch.rs", &[]),
     ("msgpack", &[]),
     ("mutex.rs", &[]),
-    ("pattern.rs", &[]),
+    ("pattern", &[]),
     ("pki", &["net"]),
     ("suggest.rs", &[]),
     ("task.rs", &[]),
@@ -47,7 +47,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 /// Modules without dependencies that every module may use.
-const SHARED: &[&str] = &["msgpack"];
+const SHARED: &[&str] = &["msgpack", "pattern"];
 
 #[test]
 fn modules_use_only_their_allowed_dependencies() {

@@ -1,13 +1,18 @@
-//! Limits for the regular expressions that clients send.
+//! The regular expressions that clients send: their syntax, their limits, and a cache of compiled ones.
 //!
 //! The `regex` crate limits the size of a compiled expression, but it expands character classes before it knows that
 //! size. `(?i)[\s\S]` has ten bytes, and its expansion visits a million characters. So the cost of the classes is
 //! estimated from the syntax first.
 
-use std::convert::Infallible;
+mod cache;
+mod translate;
 
-use regex::{Regex, RegexBuilder};
+use std::{convert::Infallible, fmt::Display};
+
 use regex_syntax::ast::{self, Ast, ClassPerl, ClassPerlKind, ClassSetBinaryOp, ClassSetItem, Flag, Flags};
+
+pub use cache::Cache;
+pub use translate::translate;
 
 /// What the regular expressions of one request may still cost.
 pub struct Budget {
@@ -41,15 +46,13 @@ const PATTERN_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of capture groups in an expression, because a search needs memory for each group in each state.
 const GROUPS_MAX: usize = 64;
 /// Maximum number of steps for the classes in a request. It allows four classes of all characters that ignore case, or
-/// 500 classes such as `\w`.
+/// 500 classes such as `\pL`.
 const STEPS_MAX: u64 = 5_000_000;
-/// Steps to copy and sort the ranges of a class such as `\w`.
+/// Steps to copy and sort the ranges of a class such as `\pL`.
 const TABLE_STEPS: u64 = 10_000;
-/// Number of ranges in `\w`, the largest predefined class, rounded up.
+/// Number of ranges in the largest predefined class, rounded up.
 const TABLE_RANGES: u64 = 800;
 const ALL_CHARACTERS: u64 = char::MAX as u64 + 1;
-/// Maximum size of the cache that an expression builds while it runs.
-const CACHE_BYTES_MAX: usize = 256 << 10;
 
 impl Default for Budget {
     fn default() -> Self {
@@ -67,7 +70,7 @@ impl Budget {
         if pattern.len() > PATTERN_BYTES_MAX {
             return Err(PatternError::TooLong(pattern.len()));
         }
-        let parsed = ast::parse::Parser::new().parse(pattern);
+        let parsed = ast::parse::Parser::new().parse(&translate(pattern));
         let parsed = parsed.map_err(|error| PatternError::Syntax(error.to_string()))?;
         let Ok(Cost { steps, groups, .. }) = ast::visit(&parsed, Cost::default());
         if groups > GROUPS_MAX {
@@ -78,12 +81,12 @@ impl Budget {
     }
 }
 
-/// Compiles an expression that a [`Budget`] has accepted, or that is stored.
-///
-/// # Errors
-/// If the expression is invalid, or larger than `bytes_max` when compiled.
-pub fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(pattern).size_limit(bytes_max).dfa_size_limit(CACHE_BYTES_MAX).build()
+/// Returns Go's prefix and the reason why a regular expression is rejected.
+pub fn describe(error: impl Display) -> String {
+    let text = error.to_string();
+    // The error has several lines that show the position in the translated expression. The last one contains the reason.
+    let fault = text.lines().last().unwrap_or_default();
+    format!("error parsing regexp: {}", fault.strip_prefix("error: ").unwrap_or(fault))
 }
 
 /// An upper limit for the work to expand the classes of an expression.
@@ -229,6 +232,7 @@ mod tests {
             r"(?i)[\s\S]*error[\s\S]*",
             r"(?i)^[^.]+\.[^.]+\.[^.]+\.[^.]+\.[^.]+\.[^.]+$",
             &r"\d".repeat(400),
+            &format!("(?i){}", r"[\w.-]".repeat(200)),
             &r"[\s\S]".repeat(200),
             &"(a)".repeat(GROUPS_MAX),
             &names.join("|"),
@@ -247,10 +251,10 @@ mod tests {
             format!("(?i){}", "[a[^b]]".repeat(5)),
             format!("(?i){}", "[[:^alpha:]]".repeat(5)),
             format!("(?i){}", r"\P{Nd}".repeat(5)),
-            format!("(?i){}", r"[\w]".repeat(50)),
+            format!("(?iu){}", r"[\w]".repeat(50)),
             format!(r"(?i)[\S{}]", "&&a".repeat(5)),
             format!(r"(?i){}\S{}", "[a".repeat(5), "]".repeat(5)),
-            r"\w{0}".repeat(501),
+            r"\pL{0}".repeat(501),
             format!("[{many_characters}]"),
         ] {
             assert_eq!(check(&pattern), Err(PatternError::TooCostly), "{pattern}");
