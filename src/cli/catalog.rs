@@ -9,7 +9,7 @@ use super::{
     client::{Client, ClientError, Request, Response},
     failure::{Outcome, ResultExt},
     flags::{Pair, parse_pair},
-    output::{OutputFormat, print, print_error, print_json, table, wide_table},
+    output::{OutputFormat, print, print_error, print_json, print_line, table, wide_table},
 };
 
 #[derive(Args)]
@@ -144,7 +144,7 @@ pub async fn services(client: Client, arguments: Services) -> Outcome {
         return Ok(());
     }
     if !arguments.tags {
-        return services.keys().try_for_each(print);
+        return services.keys().try_for_each(print_line);
     }
     let tags = |tags: &Tags| tags.iter().map(String::as_str).collect::<Vec<_>>().join(",");
     let lines = services.iter().map(|(name, service_tags)| format!("{name}\t{}", tags(service_tags)));

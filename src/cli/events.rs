@@ -9,7 +9,7 @@ use super::{
     child::Interrupt,
     client::{Client, ClientError, Request},
     failure::{Outcome, ResultExt},
-    output::{print, print_error, without_control_characters},
+    output::{print_error, print_exact, print_line},
 };
 
 #[derive(Args)]
@@ -42,9 +42,9 @@ async fn print_events(client: &Client, arguments: &Events) -> Outcome {
     loop {
         match read_after(client, index, &printed).await {
             Ok((events, new_index)) => {
-                events
-                    .iter()
-                    .try_for_each(|event| print(if is_json { event.to_string() } else { line(event) }))?;
+                events.iter().try_for_each(|event| {
+                    if is_json { print_exact(event) } else { print_line(line(event)) }
+                })?;
                 index = new_index;
                 let last = events.last().and_then(|event| event["Time"].as_str());
                 printed = last.map_or(printed, String::from);
@@ -82,5 +82,5 @@ async fn read_after(client: &Client, index: u64, printed: &str) -> Result<(Vec<V
 
 fn line(event: &Value) -> String {
     let text = |key: &str| event[key].as_str().unwrap_or_default();
-    without_control_characters(&format!("{}  {:<8}  {}", text("Time"), text("Status"), text("Text")))
+    format!("{}  {:<8}  {}", text("Time"), text("Status"), text("Text"))
 }

@@ -5,7 +5,7 @@ use clap::Args;
 use super::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    output::{OutputFormat, print, print_json, table, without_control_characters},
+    output::{OutputFormat, print, print_json, table},
 };
 use crate::dns::{ExplainedInstance, Explanation, ResponseRecord};
 
@@ -32,7 +32,7 @@ pub async fn explain(client: Client, Explain { output, name, record_type }: Expl
     if output.is_json() {
         print_json(&response.body)?;
     } else {
-        print(without_control_characters(&text(&explanation)))?;
+        print(text(&explanation))?;
     }
     if explanation.response.answers_total == 0 { Err(Failure::silent(1)) } else { Ok(()) }
 }

@@ -11,6 +11,7 @@ use super::{
     failure::{Failure, Outcome, ResultExt},
     output::{print, value_text},
 };
+use crate::telemetry::escape_controls;
 
 #[derive(Args)]
 pub struct Maint {
@@ -70,10 +71,11 @@ async fn list(client: &Client, node: &str) -> Outcome {
     let checks: BTreeMap<String, Check> =
         client.read(Request::get("/v1/agent/checks")).await.context("Error getting checks")?;
     for check in checks.values() {
+        let reason = escape_controls(&check.notes);
         if check.id == "_node_maintenance" {
-            print(format_args!("Node:\n  Name:   {node}\n  Reason: {}\n", check.notes))?;
+            print(format_args!("Node:\n  Name:   {node}\n  Reason: {reason}\n"))?;
         } else if let Some(id) = check.id.strip_prefix("_service_maintenance:") {
-            print(format_args!("Service:\n  ID:     {id}\n  Reason: {}\n", check.notes))?;
+            print(format_args!("Service:\n  ID:     {}\n  Reason: {reason}\n", escape_controls(id)))?;
         }
     }
     Ok(())

@@ -1,4 +1,7 @@
 //! Prints lines, tables, JSON and the progress of commands.
+//!
+//! Texts of users may contain sequences that control the terminal, so control characters are escaped. Only
+//! [`print_exact`], [`print_bytes`] and [`print_json`] leave them as they are.
 
 use std::{
     fmt::{self, Display},
@@ -9,6 +12,7 @@ use clap::Args;
 use serde_json::Value;
 
 use super::failure::{Failure, Outcome};
+use crate::telemetry::escape_controls;
 
 /// The flag of commands that can print JSON.
 #[derive(Args)]
@@ -24,8 +28,18 @@ impl OutputFormat {
     }
 }
 
-/// Prints a line on standard output.
+/// Prints a text and a line break on standard output. The text may have several lines.
 pub fn print(text: impl Display) -> Outcome {
+    print_exact(printable(&text.to_string()))
+}
+
+/// Prints a text as one line, also if it contains line breaks.
+pub fn print_line(text: impl Display) -> Outcome {
+    print_exact(escape_controls(&text.to_string()))
+}
+
+/// Prints a value for programs, and a line break.
+pub fn print_exact(text: impl Display) -> Outcome {
     print_bytes(format!("{text}\n").as_bytes())
 }
 
@@ -40,18 +54,26 @@ pub fn print_bytes(bytes: &[u8]) -> Outcome {
 
 /// Prints a line about the progress of a command, which continues even if standard output is closed.
 pub fn report(text: impl Display) {
-    let _ignored = writeln!(io::stdout(), "{text}");
+    let _ignored = writeln!(io::stdout(), "{}", printable(&text.to_string()));
 }
 
 /// Prints a line on standard error. If that is closed, the line is lost.
 pub fn print_error(text: impl Display) {
-    let _ignored = writeln!(io::stderr(), "{text}");
+    let _ignored = writeln!(io::stderr(), "{}", printable(&text.to_string()));
 }
 
-/// Replaces control characters except line breaks by spaces. The output of checks may contain sequences that change the
-/// terminal.
-pub fn without_control_characters(text: &str) -> String {
-    text.replace(|character: char| character.is_control() && character != '\n', " ")
+/// Escapes control characters, except tabs and the ends of lines.
+fn printable(text: &str) -> String {
+    let line = |line: &str| {
+        let content = line.strip_suffix("\r\n").or_else(|| line.strip_suffix('\n')).unwrap_or(line);
+        escape_cells(content) + &line[content.len()..]
+    };
+    text.split_inclusive('\n').map(line).collect()
+}
+
+/// Escapes control characters, except tabs.
+fn escape_cells(line: &str) -> String {
+    line.split('\t').map(escape_controls).collect::<Vec<_>>().join("\t")
 }
 
 /// Formats a table with two spaces between the columns. Tabs separate the cells of a line.
@@ -64,8 +86,9 @@ pub fn wide_table(lines: &[String]) -> String {
     align(lines, 6)
 }
 
-/// Pads all cells to the width of their column, except the last of each line.
+/// Pads all cells to the width of their column, except the last of each line. A cell cannot begin another line.
 fn align(lines: &[String], space: usize) -> String {
+    let lines: Vec<String> = lines.iter().map(|line| escape_cells(line)).collect();
     let mut widths = Vec::new();
     for (column, cell) in lines.iter().flat_map(|line| line.split('\t').enumerate()) {
         widths.resize(widths.len().max(column + 1), 0);
@@ -137,7 +160,7 @@ pub fn value_text(value: &Value) -> String {
 
 /// Prints a JSON response of the API.
 pub fn print_json(body: &[u8]) -> Outcome {
-    print(reformat(&String::from_utf8_lossy(body), Some("    ")))
+    print_exact(reformat(&String::from_utf8_lossy(body), Some("    ")))
 }
 
 /// Shows the progress of a long command on standard error, if that is a terminal. The line is removed at the
@@ -208,6 +231,12 @@ mod tests {
         let lines = ["Node\tAddress", "é-long\ta", "x\t", "single"].map(String::from);
         assert_eq!(table(&lines), "Node    Address\né-long  a\nx       \nsingle");
         assert_eq!(wide_table(&["Key\ta".into(), "Value\t".into()]), "Key        a\nValue      ");
+    }
+
+    #[test]
+    fn texts_cannot_control_the_terminal_or_add_rows() {
+        assert_eq!(printable("a\tb\r\nc\rd\u{1b}[2J\u{85}\n"), "a\tb\r\nc\\rd\\u001b[2J\\u0085\n");
+        assert_eq!(table(&["a\nb\tc".into(), "d\te".into()]), "a\\nb  c\nd     e");
     }
 
     #[test]

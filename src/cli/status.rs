@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    output::{OutputFormat, print, print_json, table, without_control_characters},
+    output::{OutputFormat, print, print_json, table},
     problems::{self, Problem},
 };
 
@@ -83,7 +83,7 @@ pub async fn status(client: Client, output: OutputFormat) -> Outcome {
         tokio::join!(client.read::<Value>(request), servers(&client), problems::read(&client));
     if overview.is_err() && !output.is_json() && problems.iter().any(Problem::is_fault) {
         // The problems of the agent may be the reason.
-        print(without_control_characters(&describe_problems(&problems)))?;
+        print(describe_problems(&problems))?;
     }
     let mut overview = overview.context("Error reading the status").map_err(Failure::unknown)?;
     let servers = servers.map_err(Failure::unknown)?;
@@ -99,7 +99,7 @@ pub async fn status(client: Client, output: OutputFormat) -> Outcome {
     } else {
         let overview: Overview =
             serde_json::from_value(overview).context("Error reading the status").map_err(Failure::unknown)?;
-        print(without_control_characters(&describe(&overview, &servers, &problems)))?;
+        print(describe(&overview, &servers, &problems))?;
     }
     if is_failing {
         return Err(Failure::silent(FAILING));

@@ -13,7 +13,7 @@ use super::{
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     kv,
-    output::{print, print_error, reformat},
+    output::{print_error, print_exact, reformat},
 };
 use crate::{
     backoff::Backoff,
@@ -143,7 +143,7 @@ async fn follow(client: &Client, arguments: &Watch, target: &WatchTarget) -> Out
             () = interrupt.interrupted() => return Ok(()),
         };
         if arguments.program.is_empty() {
-            return print(reformat(&value, Some("    ")));
+            return print_exact(reformat(&value, Some("    ")));
         }
         let mut child = start(arguments, &value, index).map_err(handler_error)?;
         tokio::select! {

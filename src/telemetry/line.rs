@@ -9,7 +9,9 @@ use tracing::{
     level_filters::LevelFilter,
 };
 
-/// One line of the log.
+use super::escape::{escape_controls, is_control};
+
+/// One line of the log. Control characters in its texts are escaped in each format.
 pub struct Line {
     now: chrono::DateTime<chrono::Utc>,
     level: Level,
@@ -79,10 +81,10 @@ impl Line {
 
     /// Formats the module, the message and its fields, without the time and the level.
     pub fn message(&self) -> String {
-        let mut line = format!("{}: {}", self.module, self.content.message);
+        let mut line = format!("{}: {}", self.module, escape_controls(&self.content.message));
         for (at, (key, value)) in self.content.fields.iter().enumerate() {
             let text = value.as_str().map_or_else(|| value.to_string(), str::to_string);
-            let plain = !text.is_empty() && !text.contains([' ', '"', '=', '\n']);
+            let plain = !text.is_empty() && !text.contains([' ', '"', '=']) && !text.contains(is_control);
             let text = if plain { text } else { format!("{text:?}") };
             line.push_str(&format!("{} {key}={text}", if at == 0 { ":" } else { "" }));
         }
@@ -101,7 +103,7 @@ impl Line {
         let fields = self.content.fields.iter().map(|(key, value)| (*key, value.clone()));
         let object: serde_json::Map<String, Value> =
             own.into_iter().chain(fields).map(|(key, value)| (key.to_string(), value)).collect();
-        Value::Object(object).to_string()
+        escape_controls(&Value::Object(object).to_string()).into_owned()
     }
 }
 
@@ -173,5 +175,16 @@ mod tests {
             r#"{"@level":"warn","@message":"Deregistered service","@module":"agent","@timestamp":"2024-05-06T07:08:09.123456Z","count":3,"error":"no such host","service":"z"}"#
         );
         assert_eq!(module(&["lictor", "dns", "tcp"].join("::")), "agent.dns");
+    }
+
+    #[test]
+    fn control_characters_are_escaped_in_both_formats() {
+        let text = "é\r\n\u{1b}[2J\u{9b}\u{202e}";
+        let mut line = Line::warning(text.into());
+        line.content.fields.insert("id", text.replace('\n', "").into());
+        let expected = r#"agent: é\r\n\u001b[2J\u009b\u202e: id="é\r\u{1b}[2J\u{9b}\u{202e}""#;
+        assert_eq!(line.message(), expected);
+        assert!(!line.json().contains(is_control));
+        assert_eq!(serde_json::from_str::<Value>(&line.json()).unwrap()["@message"], text);
     }
 }

@@ -9,6 +9,7 @@
 //! ```
 
 mod counter;
+mod escape;
 mod filter;
 mod histogram;
 mod interval;
@@ -32,6 +33,7 @@ use chrono::{DateTime, DurationRound, TimeDelta, Utc};
 use tokio::sync::watch;
 
 pub use counter::{Counter, Summary, SummaryValue, nanos};
+pub(crate) use escape::escape_controls;
 pub use filter::{Filter, InvalidRule};
 pub use histogram::{Histogram, HistogramValue};
 pub use interval::Interval;

@@ -15,7 +15,7 @@ use super::{
     client::{Client, ClientError, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
-    output::{print, print_bytes},
+    output::{print, print_bytes, print_exact},
 };
 use crate::net::reason;
 
@@ -167,7 +167,7 @@ async fn print_keys(client: &Client, prefix: &str, separator: &str) -> Outcome {
     let found = client.find(request).await.context(QUERY_ERROR)?;
     let keys: Vec<String> =
         found.map(|response| response.read()).transpose().context(QUERY_ERROR)?.unwrap_or_default();
-    keys.iter().try_for_each(print)
+    keys.iter().try_for_each(print_exact)
 }
 
 fn value(entry: &Entry, in_base64: bool) -> Result<Vec<u8>, Failure> {

@@ -9,7 +9,7 @@ use crate::cli::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
-    output::{Progress, print, reformat},
+    output::{Progress, print, print_exact, reformat},
 };
 
 #[derive(Args)]
@@ -45,7 +45,7 @@ pub async fn export(client: Client, Export { prefix }: Export) -> Outcome {
     let prefix = prefix.strip_prefix('/').unwrap_or(prefix);
     let (entries, _) =
         read(&client, Request::get(path(prefix)).with("recurse", "")).await.context(QUERY_ERROR)?;
-    print(write(entries).context("Error exporting")?)
+    print_exact(write(entries).context("Error exporting")?)
 }
 
 /// Formats the keys like Consul: indented by tabs, with the characters escaped that are special in HTML.
