@@ -33,6 +33,7 @@
 //! - `backoff`: pauses between attempts
 //! - `mutex`: locks that ignore poisoning
 //! - `file_watch`: detects changed files
+//! - `plain_text`: reads text files in UTF-16 or with other line ends
 //! - `suggest`: finds the name that a user probably meant
 //! - [`catalog`]: replicated state and the commands that change it, without I/O
 //! - [`acl`]: rules of access control, and decisions with them
@@ -68,6 +69,7 @@ mod mutex;
 pub mod net;
 mod pattern;
 mod pki;
+mod plain_text;
 mod publish;
 pub mod raft;
 pub mod rpc;

@@ -7,9 +7,10 @@
 pub mod fuzz;
 
 use std::{
-    fs,
+    env,
     io::{self, ErrorKind},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
+    path::Path,
     time::Duration,
 };
 
@@ -22,6 +23,7 @@ use tokio::{
 };
 
 use super::unspecified_address;
+use crate::plain_text;
 
 /// Timeout for one name, with all its search domains and DNS servers.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(30);
@@ -33,6 +35,10 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const DNS_PORT: u16 = 53;
 /// Maximum number of DNS servers that are used, as in the C library.
 const SERVERS_MAX: usize = 3;
+/// Maximum size of `/etc/hosts`. With a larger file, lookups fail.
+const HOSTS_BYTES_MAX: u64 = 64 << 20;
+/// Maximum size of `/etc/resolv.conf`. With a larger file, lookups that need it fail.
+const RESOLV_CONF_BYTES_MAX: u64 = 1 << 20;
 const HEADER_BYTES: usize = 12;
 /// Maximum length of a name in a DNS message (RFC 1035, section 2.3.4).
 const NAME_BYTES_MAX: usize = 255;
@@ -48,6 +54,23 @@ struct Resolver {
     /// Timeout for one response.
     wait: Duration,
     attempts: usize,
+    /// Whether queries start at any server, instead of the first one.
+    rotates: bool,
+    /// Whether queries are sent only over TCP.
+    uses_tcp: bool,
+    /// Whether a name without dots is also queried without a search domain.
+    queries_top_level: bool,
+    queries_v6: bool,
+}
+
+/// What the resolver takes from the host and the process.
+#[derive(Default)]
+struct Environment {
+    host_name: String,
+    /// The variable `LOCALDOMAIN`, which replaces the search domains.
+    search: Option<String>,
+    /// The variable `RES_OPTIONS`, with further options.
+    options: String,
 }
 
 /// Type of a DNS record with an address.
@@ -75,11 +98,12 @@ pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![(address, port).into()]);
     }
-    let found = addresses_in_hosts(&fs::read_to_string("/etc/hosts").unwrap_or_default(), host);
+    let found = addresses_in_hosts(&read_file("/etc/hosts", HOSTS_BYTES_MAX)?, host);
     let found = match found.is_empty() {
         true if is_localhost(host) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
         true => {
-            let resolver = Resolver::parse(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
+            let text = read_file("/etc/resolv.conf", RESOLV_CONF_BYTES_MAX)?;
+            let resolver = Resolver::parse(&text, &Environment::current());
             let slow = |_| io::Error::new(ErrorKind::TimedOut, "the DNS servers did not respond in time");
             timeout(LOOKUP_LIMIT, resolver.lookup(host)).await.map_err(slow)??
         }
@@ -135,13 +159,30 @@ fn is_localhost(host: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost")
 }
 
+/// Returns the text of a file. A file that cannot be read counts as empty, as in the C library.
+fn read_file(path: &str, bytes_max: u64) -> io::Result<String> {
+    match plain_text::read(Path::new(path), bytes_max) {
+        Ok(bytes) => Ok(decode(bytes)),
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+            Err(io::Error::other(format!("{path}: {error}")))
+        }
+        Err(_) => Ok(String::new()),
+    }
+}
+
+/// Decodes a file. Bytes that are not UTF-8 affect only the word that contains them.
+fn decode(bytes: Vec<u8>) -> String {
+    let text = String::from_utf8(plain_text::normalize(bytes));
+    text.unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+}
+
 /// Returns the addresses of a host in the text of `/etc/hosts`.
 fn addresses_in_hosts(text: &str, host: &str) -> Vec<IpAddr> {
     let host = host.trim_end_matches('.');
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace());
     let found = lines.filter_map(|mut words| {
         let address = words.next()?.parse().ok()?;
-        words.any(|name| name.eq_ignore_ascii_case(host)).then_some(address)
+        words.any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host)).then_some(address)
     });
     found.collect()
 }
@@ -155,28 +196,47 @@ fn parse_server(text: &str) -> Option<SocketAddr> {
     Some(SocketAddrV6::new(address.parse().ok()?, DNS_PORT, 0, interface).into())
 }
 
+impl Environment {
+    fn current() -> Environment {
+        Environment {
+            host_name: nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned(),
+            search: env::var("LOCALDOMAIN").ok(),
+            options: env::var("RES_OPTIONS").unwrap_or_default(),
+        }
+    }
+}
+
 impl Resolver {
-    /// Parses the text of `/etc/resolv.conf`. Unknown lines and options are ignored.
-    fn parse(text: &str) -> Resolver {
+    /// Parses the text of `/etc/resolv.conf`, as resolv.conf(5) describes it. Unknown lines and options are ignored.
+    fn parse(text: &str, environment: &Environment) -> Resolver {
         let mut resolver = Resolver {
             servers: Vec::new(),
             search: Vec::new(),
             dots_min: 1,
             wait: Duration::from_secs(5),
             attempts: 2,
+            rotates: false,
+            uses_tcp: false,
+            queries_top_level: true,
+            queries_v6: true,
         };
+        let mut search: Vec<&str> =
+            environment.host_name.split_once('.').map(|(_, it)| it).into_iter().collect();
         for line in text.lines() {
-            let mut words = line.split_whitespace();
+            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace().peekable();
             match words.next() {
                 Some("nameserver") => resolver.servers.extend(words.next().and_then(parse_server)),
-                Some("search" | "domain") => {
-                    let domains = words.map(|domain| domain.trim_matches('.').to_string());
-                    resolver.search = domains.filter(|domain| !domain.is_empty()).collect();
-                }
+                Some("search" | "domain") if words.peek().is_some() => search = words.collect(),
                 Some("options") => words.for_each(|option| resolver.set(option)),
                 _ => {}
             }
         }
+        if let Some(domains) = &environment.search {
+            search = domains.split_whitespace().collect();
+        }
+        let domains = search.into_iter().map(|domain| domain.trim_matches('.').to_string());
+        resolver.search = domains.filter(|domain| !domain.is_empty()).collect();
+        environment.options.split_whitespace().for_each(|option| resolver.set(option));
         resolver.servers.truncate(SERVERS_MAX);
         if resolver.servers.is_empty() {
             resolver.servers.push((Ipv4Addr::LOCALHOST, DNS_PORT).into());
@@ -185,14 +245,16 @@ impl Resolver {
     }
 
     fn set(&mut self, option: &str) {
-        let Some((name, Ok(value))) = option.split_once(':').map(|(name, value)| (name, value.parse::<u8>()))
-        else {
-            return;
-        };
-        match name {
-            "ndots" => self.dots_min = value.min(15).into(),
-            "timeout" => self.wait = Duration::from_secs(value.clamp(1, 30).into()),
-            "attempts" => self.attempts = value.clamp(1, 5).into(),
+        let (name, digits) = option.split_once(':').unwrap_or((option, ""));
+        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+        match (name, is_number.then(|| digits.parse().unwrap_or(u8::MAX))) {
+            ("ndots", Some(value)) => self.dots_min = value.min(15).into(),
+            ("timeout", Some(value)) => self.wait = Duration::from_secs(value.clamp(1, 30).into()),
+            ("attempts", Some(value)) => self.attempts = value.clamp(1, 5).into(),
+            ("rotate", _) => self.rotates = true,
+            ("use-vc", _) => self.uses_tcp = true,
+            ("no-tld-query", _) => self.queries_top_level = false,
+            ("no-aaaa", _) => self.queries_v6 = false,
             _ => {}
         }
     }
@@ -204,15 +266,21 @@ impl Resolver {
         }
         let mut names: Vec<String> = self.search.iter().map(|domain| format!("{host}.{domain}")).collect();
         let is_long = host.matches('.').count() >= self.dots_min;
-        names.insert(if is_long { 0 } else { names.len() }, host.into());
+        if self.queries_top_level || host.contains('.') || names.is_empty() {
+            names.insert(if is_long { 0 } else { names.len() }, host.into());
+        }
         names
     }
 
     async fn lookup(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut failure = None;
         for name in self.candidates(host) {
-            let types = [RecordType::A, RecordType::Aaaa];
-            match join_addresses(types.map(|record_type| self.addresses(&name, record_type))).await {
+            let types = [RecordType::A].into_iter().chain(self.queries_v6.then_some(RecordType::Aaaa));
+            let mut lookups = Vec::new();
+            for record_type in types {
+                lookups.push(self.addresses(&name, record_type));
+            }
+            match join_addresses(lookups).await {
                 Ok(found) if found.is_empty() => {}
                 Ok(found) => return Ok(found),
                 Err(error) => failure = failure.or(Some(error)),
@@ -225,8 +293,17 @@ impl Resolver {
     async fn addresses(&self, name: &str, record_type: RecordType) -> io::Result<Vec<IpAddr>> {
         let Some(query) = encode_query(name, record_type, fastrand::u16(..)) else { return Ok(Vec::new()) };
         let mut failure = io::Error::new(ErrorKind::TimedOut, "the DNS servers did not respond in time");
-        for server in (0..self.attempts).flat_map(|_| &self.servers) {
-            match timeout(self.wait, exchange(*server, &query)).await {
+        let first = if self.rotates { fastrand::usize(..self.servers.len()) } else { 0 };
+        for turn in first..first + self.attempts * self.servers.len() {
+            let server = self.servers[turn % self.servers.len()];
+            let response = async {
+                if self.uses_tcp {
+                    exchange_over_tcp(server, &query).await
+                } else {
+                    exchange(server, &query).await
+                }
+            };
+            match timeout(self.wait, response).await {
                 Ok(Ok(Response::Addresses(found))) => return Ok(found),
                 Ok(Ok(_)) => failure = io::Error::other(format!("the DNS server {server} cannot answer")),
                 Ok(Err(error)) => failure = error,
@@ -264,12 +341,15 @@ async fn exchange(server: SocketAddr, query: &[u8]) -> io::Result<Response> {
     loop {
         let length = socket.recv(&mut packet).await?;
         match parse_response(&packet[..length], query) {
-            Some(Response::Truncated) => break,
+            Some(Response::Truncated) => return exchange_over_tcp(server, query).await,
             Some(response) => return Ok(response),
             // This packet does not belong to the query.
             None => {}
         }
     }
+}
+
+async fn exchange_over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Response> {
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(query.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
@@ -356,14 +436,49 @@ mod tests {
     fn resolver_settings_are_parsed() {
         let text = "; comment\nnameserver 10.0.0.53\nnameserver fe80::1%1\nnameserver x\nsearch a.example b.example.\n\
                     options ndots:2 timeout:1 rotate attempts:200\n";
-        let resolver = Resolver::parse(text);
+        let resolver = Resolver::parse(text, &Environment::default());
         let expected = ["10.0.0.53:53", "[fe80::1%1]:53"].map(|server| server.parse().unwrap());
         assert_eq!(resolver.servers, expected);
         assert_eq!((resolver.dots_min, resolver.wait, resolver.attempts), (2, Duration::from_secs(1), 5));
         assert_eq!(resolver.candidates("db.x"), ["db.x.a.example", "db.x.b.example", "db.x"]);
         assert_eq!(resolver.candidates("a.b.c"), ["a.b.c", "a.b.c.a.example", "a.b.c.b.example"]);
         assert_eq!(resolver.candidates("db."), ["db."]);
-        assert_eq!(Resolver::parse("").servers, ["127.0.0.1:53".parse().unwrap()]);
+        assert_eq!(Resolver::parse("", &Environment::default()).servers, ["127.0.0.1:53".parse().unwrap()]);
+    }
+
+    #[test]
+    fn search_domains_follow_the_manual_page() {
+        let names = |text: &str, search: Option<&str>, options: &str| {
+            let (host_name, search) = ("oak.corp.example".into(), search.map(String::from));
+            let environment = Environment { host_name, search, options: options.into() };
+            Resolver::parse(text, &environment).candidates("db").join(" ")
+        };
+        assert_eq!(names("", None, ""), "db.corp.example db", "the default is the domain of the host");
+        assert_eq!(names("search\n", None, ""), "db.corp.example db");
+        assert_eq!(names("search .\n", None, ""), "db");
+        assert_eq!(names("domain a\nsearch b c # d\n;search e\n", None, ""), "db.b db.c db");
+        assert_eq!(names("search a\n", Some("b c"), "ndots:0"), "db db.b db.c");
+        assert_eq!(names("options no-tld-query\n", None, ""), "db.corp.example");
+        let resolver = Resolver::parse("options ndots:1000 rotate use-vc no-aaaa", &Environment::default());
+        assert!(resolver.dots_min == 15 && resolver.rotates && resolver.uses_tcp && !resolver.queries_v6);
+    }
+
+    #[test]
+    fn files_are_read_in_other_encodings_and_up_to_a_limit() {
+        let text = "# café\n10.0.0.1 db.\nnameserver 10.0.0.53\n";
+        let latin1: Vec<u8> = text.chars().map(|it| it as u8).collect();
+        let utf16 = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [latin1, utf16, text.replace('\n', "\r").into(), text.replace('\n', "\r\n").into()] {
+            let text = decode(bytes);
+            assert_eq!(addresses_in_hosts(&text, "db"), [IpAddr::from([10, 0, 0, 1])]);
+            assert_eq!(
+                Resolver::parse(&text, &Environment::default()).servers,
+                ["10.0.0.53:53".parse().unwrap()]
+            );
+        }
+        let error = read_file("Cargo.toml", 10).unwrap_err();
+        assert_eq!(error.to_string(), "Cargo.toml: the file has more than 10 bytes");
+        assert_eq!(read_file("/dev/zero", 10).unwrap(), "");
     }
 
     #[tokio::test(start_paused = true)]

@@ -38,6 +38,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("mutex.rs", &[]),
     ("pattern", &[]),
     ("pki", &["net"]),
+    ("plain_text.rs", &[]),
     ("suggest.rs", &[]),
     ("task.rs", &[]),
     ("test_folder.rs", &[]),

@@ -20,9 +20,28 @@ pub enum State {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
     pub text: String,
+    /// Whether the file is not UTF-8. Each character of `text` is one of its bytes then, so that all are preserved.
+    pub is_latin1: bool,
     pub mode: u32,
     /// IDs of the user and the group. `None` means those of this process.
     pub owner: Option<(u32, u32)>,
+}
+
+impl File {
+    pub fn from_bytes(bytes: Vec<u8>, mode: u32, owner: Option<(u32, u32)>) -> File {
+        let (text, is_latin1) = match String::from_utf8(bytes) {
+            Ok(text) => (text, false),
+            Err(error) => (error.as_bytes().iter().map(|byte| char::from(*byte)).collect(), true),
+        };
+        File { text, is_latin1, mode, owner }
+    }
+
+    pub fn bytes(&self) -> Vec<u8> {
+        match self.is_latin1 {
+            true => self.text.chars().map(|it| u8::try_from(it).unwrap_or(b'?')).collect(),
+            false => self.text.clone().into_bytes(),
+        }
+    }
 }
 
 /// A path with its states before and after the change.
@@ -182,7 +201,7 @@ impl Plan<'_> {
         let folder = path.rsplit_once('/').map_or("/", |(folder, _)| folder);
         let is_new = self.state(folder)? == State::Missing;
         let (mut file, with_folder) = match self.state(path)? {
-            State::Missing => (File { text: String::new(), mode: MODE, owner: None }, is_new),
+            State::Missing => (File::from_bytes(Vec::new(), MODE, None), is_new),
             State::File(file) if file.text.contains(MARKER) => {
                 let with_folder = file.text.contains(FOLDER_MARKER);
                 (file, with_folder)
@@ -266,7 +285,7 @@ impl Plan<'_> {
         };
         let mut file = match self.state(path)? {
             State::File(file) if file.text.contains(MARKER) => file,
-            _ => File { text: String::new(), mode: MODE, owner: None },
+            _ => File::from_bytes(Vec::new(), MODE, None),
         };
         file.text = format!("# {MARKER}; {UNDO}\n{text}{}", remaining_lines(&original, text));
         self.set(path, State::File(file))
@@ -355,7 +374,7 @@ mod tests {
 
     impl Host {
         fn with(files: &[(&str, &str)]) -> Host {
-            let file = |text: &str| State::File(File { text: text.into(), mode: 0o640, owner: Some((0, 7)) });
+            let file = |text: &str| State::File(File::from_bytes(text.into(), 0o640, Some((0, 7))));
             Host(files.iter().map(|(path, text)| (path.to_string(), file(text))).collect())
         }
 
@@ -456,7 +475,7 @@ mod tests {
         rewritten.change(&[Change {
             path: "/etc/resolv.conf".into(),
             before: host.state("/etc/resolv.conf").unwrap(),
-            after: State::File(File { text: "nameserver 9.9.9.9\n".into(), mode: 0o644, owner: None }),
+            after: State::File(File::from_bytes("nameserver 9.9.9.9\n".into(), 0o644, None)),
         }]);
         assert_eq!(undo(&rewritten), Ok((vec![], vec![])), "not ours any more");
     }

@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{self, Write},
     os::unix::{
-        fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink},
+        fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink},
         process::CommandExt,
     },
     path::{Path, PathBuf},
@@ -23,9 +23,12 @@ use super::{
     plan::{Change, File, Files, State},
     render::{Resolver, Snippet},
 };
+use crate::plain_text;
 
 /// Timeout for programs that check or restart a resolver. systemd waits equally long for a service to start.
 const LIMIT: Duration = Duration::from_secs(90);
+/// Maximum size of a configuration file of a resolver. A larger one is an error.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 pub struct Host {
     root: PathBuf,
@@ -155,15 +158,15 @@ impl Files for Host {
         } else if found.is_symlink() {
             Ok(State::Link(fs::read_link(&full_path).map_err(failed)?))
         } else {
-            let text = fs::read_to_string(&full_path).map_err(failed)?;
+            let bytes = read(&full_path).map_err(failed)?;
             let owner = Some((found.uid(), found.gid()));
-            Ok(State::File(File { text, mode: found.permissions().mode() & 0o7777, owner }))
+            Ok(State::File(File::from_bytes(bytes, found.permissions().mode() & 0o7777, owner)))
         }
     }
 
     fn read(&self, path: &str) -> Result<Option<String>, String> {
-        match fs::read_to_string(self.full_path(path)) {
-            Ok(text) => Ok(Some(text)),
+        match read(&self.full_path(path)) {
+            Ok(bytes) => Ok(Some(String::from_utf8_lossy(&plain_text::normalize(bytes)).into_owned())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(format!("{}: {error}", self.full_path(path).display())),
         }
@@ -199,7 +202,7 @@ pub fn reload_command(resolver: Resolver) -> Option<&'static [&'static str]> {
 fn put_file(full_path: &Path, temporary_path: &Path, file: &File) -> io::Result<()> {
     let mut written =
         fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(temporary_path)?;
-    written.write_all(file.text.as_bytes())?;
+    written.write_all(&file.bytes())?;
     written.set_permissions(fs::Permissions::from_mode(file.mode))?;
     if let Some((user, group)) = file.owner {
         chown(temporary_path, Some(user), Some(group))?;
@@ -218,8 +221,9 @@ fn put_file(full_path: &Path, temporary_path: &Path, file: &File) -> io::Result<
 /// Writes over the old content before it cuts off the rest, so that a full disk cannot leave the file empty.
 fn overwrite(full_path: &Path, file: &File) -> io::Result<()> {
     let mut written = fs::OpenOptions::new().write(true).open(full_path)?;
-    written.write_all(file.text.as_bytes())?;
-    written.set_len(file.text.len() as u64)?;
+    let bytes = file.bytes();
+    written.write_all(&bytes)?;
+    written.set_len(bytes.len() as u64)?;
     let found = written.metadata()?;
     if found.permissions().mode() & 0o7777 != file.mode {
         written.set_permissions(fs::Permissions::from_mode(file.mode))?;
@@ -230,6 +234,14 @@ fn overwrite(full_path: &Path, file: &File) -> io::Result<()> {
         chown(full_path, Some(user), Some(group))?;
     }
     written.sync_all()
+}
+
+/// Returns the bytes of a file. A link to `/dev/null`, with which systemd masks a file, is empty.
+fn read(full_path: &Path) -> io::Result<Vec<u8>> {
+    match fs::metadata(full_path)?.file_type().is_char_device() {
+        true => Ok(Vec::new()),
+        false => plain_text::read(full_path, FILE_BYTES_MAX),
+    }
 }
 
 /// Removes a directory if it is empty.

@@ -5,8 +5,8 @@ use super::*;
 /// Parses the input as both files and as a response. All results must be within their limits.
 pub fn resolver(input: &[u8]) -> bool {
     // Each interface becomes a number, because the system would be asked for a name.
-    let text = String::from_utf8_lossy(input).replace('%', "%1 ");
-    let resolver = Resolver::parse(&text);
+    let text = decode(input.to_vec()).replace('%', "%1 ");
+    let resolver = Resolver::parse(&text, &Environment::default());
     assert!((1..=SERVERS_MAX).contains(&resolver.servers.len()) && resolver.dots_min <= 15);
     assert!((1..=5).contains(&resolver.attempts) && (1..=30).contains(&resolver.wait.as_secs()));
     for query in resolver.candidates("oak").iter().filter_map(|name| encode_query(name, RecordType::A, 1)) {
@@ -20,5 +20,5 @@ pub fn resolver(input: &[u8]) -> bool {
     if let Some(Response::Addresses(found)) = &response {
         assert!(input[..2] == query[..2] && query.len() + 15 * found.len() <= input.len());
     }
-    response.is_some() || !hosts.is_empty() || resolver != Resolver::parse("")
+    response.is_some() || !hosts.is_empty() || resolver != Resolver::parse("", &Environment::default())
 }

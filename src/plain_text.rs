@@ -1,0 +1,78 @@
+//! Reads text files as editors of other systems save them: with a byte order mark, in UTF-16, or with CR line ends.
+
+use std::{
+    fs,
+    io::{self, ErrorKind, Read},
+    path::Path,
+};
+
+/// Returns the bytes of a regular file. Others, such as pipes, may never end.
+///
+/// # Errors
+/// The kind is [`ErrorKind::FileTooLarge`] if the file has more than `bytes_max` bytes.
+pub(crate) fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let too_large =
+        || io::Error::new(ErrorKind::FileTooLarge, format!("the file has more than {bytes_max} bytes"));
+    let found = fs::metadata(path)?;
+    if !found.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    if found.len() > bytes_max {
+        return Err(too_large());
+    }
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > bytes_max { Err(too_large()) } else { Ok(bytes) }
+}
+
+/// Returns a text without a byte order mark, in UTF-8 instead of UTF-16, and with LF instead of CR as its line end. Other
+/// bytes stay as they are, also if they are not UTF-8.
+pub(crate) fn normalize(bytes: Vec<u8>) -> Vec<u8> {
+    let mut text = match &bytes[..] {
+        [0xef, 0xbb, 0xbf, rest @ ..] => rest.to_vec(),
+        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
+        [1..=0x7f, 0, _, 0, ..] => from_utf16(&bytes, u16::from_le_bytes),
+        [0, 1..=0x7f, 0, ..] => from_utf16(&bytes, u16::from_be_bytes),
+        _ => bytes,
+    };
+    let is_single = |text: &[u8], at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
+    // In a file whose lines end with LF, a CR may be data.
+    if text.contains(&b'\r')
+        && (0..text.len()).filter(|at| is_single(&text, *at)).count()
+            > text.iter().filter(|byte| **byte == b'\n').count()
+    {
+        for at in 0..text.len() {
+            if is_single(&text, at) {
+                text[at] = b'\n';
+            }
+        }
+    }
+    text
+}
+
+fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u8> {
+    let units = bytes.as_chunks::<2>().0.iter().map(|pair| unit(*pair));
+    let characters = char::decode_utf16(units).map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER));
+    characters.collect::<String>().into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encodings_and_line_ends_give_the_same_text() {
+        let text = "a é\nb\n";
+        let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+        for saved in [text.to_string(), format!("\u{feff}{text}"), text.replace('\n', "\r")] {
+            let (little, big) = (utf16(&saved, u16::to_le_bytes), utf16(&saved, u16::to_be_bytes));
+            for bytes in [little, big, saved.into_bytes()] {
+                assert_eq!(normalize(bytes), text.as_bytes());
+            }
+        }
+        for unchanged in [&b"a\r\nb\r\n"[..], b"a\rb\nc\n", b"caf\xe9\n", b""] {
+            assert_eq!(normalize(unchanged.to_vec()), unchanged);
+        }
+    }
+}
