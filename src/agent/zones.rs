@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use tokio::{sync::Notify, time};
 
 use crate::{
-    dns::{Settings, StaticZones, ZoneFiles},
+    dns::{Settings, StaticZones, ZoneFiles, ZoneLoadEvent},
     mutex::lock,
     task::spawn_blocking,
 };
@@ -48,11 +48,16 @@ impl Zones {
         let mut files = lock(&self.files);
         // Load the settings only after locking, because they may have changed during the wait.
         let settings = settings.load_full();
+        files.configure(&settings);
         if !all && !files.have_changed(&settings.zones) {
             return;
         }
         for message in files.read(&settings.zones, &settings.domains(), all) {
-            if message.is_fault() { tracing::error!("{message}") } else { tracing::info!("{message}") }
+            match message {
+                ZoneLoadEvent::Warning(_) => tracing::warn!("{message}"),
+                _ if message.is_fault() => tracing::error!("{message}"),
+                _ => tracing::info!("{message}"),
+            }
         }
         // With recursors, the built-in zones for private addresses are not needed: the recursors answer for
         // them.
@@ -64,7 +69,7 @@ impl Zones {
 /// Reloads changed zone files.
 pub async fn watch(zones: Arc<Zones>, settings: Arc<ArcSwap<Settings>>) {
     loop {
-        let none = settings.load().zones.is_empty();
+        let none = settings.load().zones.is_empty() && settings.load().zone_files.is_empty();
         tokio::select! {
             () = zones.reloaded.notified() => continue,
             () = time::sleep(CHECK_INTERVAL), if !none => {}

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     config::{Config, Flags, Format, load},
-    dns::ZoneFiles,
+    dns::{ZoneFiles, ZoneLoadEvent},
 };
 
 #[derive(Args)]
@@ -45,7 +45,11 @@ pub fn validate(arguments: Validate) -> Outcome {
 /// Reports errors in zone files. An agent would start without these zones.
 fn check_zones(config: &Config) -> Outcome {
     let dns = &config.agent.reloadable.dns;
-    let reports = ZoneFiles::default().read(&dns.zones, &dns.domains(), true);
+    let mut files = ZoneFiles::default();
+    files.configure(dns);
+    let reports = files.read(&dns.zones, &dns.domains(), true);
+    let warnings = reports.iter().filter(|report| matches!(report, ZoneLoadEvent::Warning(_)));
+    warnings.for_each(|warning| print_error(format_args!("Warning: {warning}")));
     let faults = reports.iter().filter(|report| report.is_fault()).map(ToString::to_string);
     let faults: Vec<String> = faults.collect();
     if faults.is_empty() { Ok(()) } else { Err(Failure::new(faults.join("\n"))) }

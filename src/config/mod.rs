@@ -25,6 +25,7 @@ mod telemetry;
 mod tls;
 mod unsupported_keys;
 mod watches;
+mod zone_files;
 
 use std::{net::IpAddr, path::PathBuf};
 

@@ -493,6 +493,7 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
             recursors::read_fallback(&mut block).into_iter().map(|(addr, _)| addr.into()).collect();
         dns.reverse = read_reverse(&mut block);
         dns.zones = read_zones(&mut block);
+        dns.zone_files = super::zone_files::read(&mut block);
         block.finish();
     }
     own.finish();

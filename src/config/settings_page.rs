@@ -50,6 +50,7 @@ fn changed(key: &str, type_name: &str, default: Option<&str>, unchanged: &Config
         "size" => vec!["\"1KiB\"".into()],
         "duration" => vec!["\"1h\"".into()],
         "list" => TEXTS.map(|text| format!("[{text:?}]")).into(),
+        "map" => vec![r#"{ name = "Cargo.toml" }"#.into()],
         _ => TEXTS.map(|text| format!("{text:?}")).into(),
     };
     let mut configs = values.iter().filter_map(|value| try_load(key, value).ok());
@@ -86,6 +87,9 @@ fn keys_of_block(block: &str) -> Vec<String> {
 fn type_of(key: &str) -> Option<&'static str> {
     let errors = ["{}", "\"?\""].map(|value| try_load(key, value).err().unwrap_or_default());
     let has = |text: &str| errors.iter().any(|error| error.contains(text));
+    if try_load(key, "{ name = [] }").is_err_and(|error| error.contains(&format!("{key}[name]"))) {
+        return Some("map");
+    }
     let names = [
         ("expected type 'bool'", "boolean"),
         ("expected type 'int'", "number"),

@@ -75,6 +75,7 @@ pub use settings::{
     Protocol as RecursorProtocol, Recursion, Recursor, ServiceTtl, Settings, Soa, Strategy, is_private,
 };
 pub use trace::Subject;
+pub(crate) use zones::parse_origin;
 pub use zones::{LoadEvent as ZoneLoadEvent, StaticZones, ZoneFiles};
 #[cfg(any(test, fuzzing))]
 pub use {recursor::fuzz as recursor_fuzz, zones::fuzz as zone_fuzz};

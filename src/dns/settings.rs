@@ -51,6 +51,9 @@ pub struct Settings {
     /// Zone files, and directories that contain them.
     #[serde(skip)]
     pub zones: Vec<PathBuf>,
+    /// Further zone files, each after the name of its zone.
+    #[serde(skip)]
+    pub zone_files: Vec<(String, PathBuf)>,
     /// Whether UDP packets are received and sent in batches, with one thread per core. This works only on
     /// Linux; otherwise one task handles single packets.
     pub udp_batch: bool,
@@ -140,6 +143,7 @@ impl Default for Settings {
             udp_bytes_max_private: 8192,
             udp_bytes_max: 1232,
             zones: Vec::new(),
+            zone_files: Vec::new(),
             udp_batch: true,
             recursion: Recursion::default(),
             reverse: Vec::new(),

@@ -108,8 +108,9 @@ const NAMES: &[&str] = &[
     "mail.people",
 ];
 
-const TYPES: &[u16] =
-    &[1, 2, 5, 6, 12, 13, 15, 16, 17, 18, 28, 33, 35, 39, 43, 44, 48, 52, 64, 65, 255, 256, 257, 65280];
+const TYPES: &[u16] = &[
+    1, 2, 5, 6, 12, 13, 15, 16, 17, 18, 28, 29, 33, 35, 39, 43, 44, 48, 49, 52, 64, 65, 255, 256, 257, 65280,
+];
 
 #[test]
 fn responses_are_equal_to_those_of_bind() {
@@ -274,6 +275,96 @@ fn bind_accepts_our_zone_files() {
     }
 }
 
+/// BIND converts a file to plain records. lictor must serve the same for both files, also if the first one has another
+/// encoding or other line ends.
+#[test]
+fn records_are_those_that_bind_reads() {
+    require!("named-checkzone");
+    let path = "tests/corpus/zones/series.zone";
+    let dump = ["-q", "-D", "-i", "none", "-k", "ignore", "a.example", path];
+    let dump = Command::new("named-checkzone").args(dump).output().unwrap();
+    assert!(dump.status.success(), "{dump:?}");
+    let load = |bytes: &[u8]| {
+        let folder = Folder::new();
+        fs::write(folder.join("a.example.zone"), bytes).unwrap();
+        served(&folder)
+    };
+    let (theirs, dump) = (load(&dump.stdout), String::from_utf8(dump.stdout).unwrap());
+    let owners: BTreeSet<&str> = dump.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    assert_eq!(owners.len(), 15, "{dump}");
+    let packet = |owner: &str| {
+        let labels = owner.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+        [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0]
+            .into_iter()
+            .chain(labels)
+            .chain([0, 255, 0, 1])
+            .collect::<Vec<u8>>()
+    };
+    let text = fs::read_to_string(path).unwrap();
+    let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [text.replace('\n', "\r").into(), text.replace('\n', "\r\n").into(), utf16, text.into()] {
+        let zones = load(&bytes);
+        for owner in &owners {
+            let (found, expected) = (ours(&zones, &packet(owner)), ours(&theirs, &packet(owner)));
+            assert!(!expected.answers.is_empty(), "{owner}");
+            assert_eq!(comparable(&found), comparable(&expected), "{owner}");
+        }
+    }
+}
+
+/// One file may serve several zones, and the stated origin replaces the name of the file.
+#[test]
+fn configuration_states_the_origin() {
+    let folder = Folder::new();
+    let (file, other) = (folder.join("db.corp"), folder.join("other"));
+    fs::write(&file, format!("{SOA}www A 192.0.2.1\n")).unwrap();
+    fs::write(&other, format!("$ORIGIN x.example.\n{SOA}")).unwrap();
+    let files =
+        format!(r#"{{ "corp.example" = {file:?}, "Lab.example." = {file:?}, "c.example" = {other:?} }}"#);
+    let config = format!("lictor {{ dns {{ zones = [{file:?}] zone_files = {files} }} }}");
+    let agent = Agent::start(&["-dev", "-hcl", &config]);
+    for name in ["www.corp.example.", "www.lab.example."] {
+        assert_eq!(agent.answers(name, RecordType::A), ["A 192.0.2.1"]);
+    }
+    let code = |name: &str| ask(agent.dns(), name, RecordType::A).metadata.response_code;
+    assert_eq!((code("www.db.corp."), code("c.example.")), (ResponseCode::Refused, ResponseCode::ServFail));
+    agent.wait_for_log(
+        "the SOA record is at x.example.; expected c.example., as lictor.dns.zone_files states",
+    );
+    fs::write(&file, format!("{SOA}www A 192.0.2.2\n")).unwrap();
+    agent.wait_for_answers("www.lab.example.", RecordType::A, &["A 192.0.2.2"]);
+}
+
+/// Each of these files includes the next one 20 times.
+#[test]
+fn number_of_included_files_is_limited() {
+    let files = (1..8).map(|at| format!("-- {at}.inc\n{}", format!("$INCLUDE {}.inc\n", at + 1).repeat(20)));
+    let case = format!("\n-- a.example.zone\n{SOA}$INCLUDE 1.inc\n{}-- 8.inc\n;", files.collect::<String>());
+    let messages = outcome(&case);
+    assert!(messages.contains(": more than 4096 files are included in a zone\n"), "{messages}");
+    assert_eq!(messages.lines().count(), 2, "{messages}");
+}
+
+/// `lictor dns install` keeps the settings of such a file, and restores its bytes.
+#[test]
+fn resolv_conf_with_a_latin1_comment_is_changed_and_restored() {
+    let folder = Folder::new();
+    let (path, original) = (folder.join("etc/resolv.conf"), b"# caf\xe9\nnameserver 192.0.2.53\n");
+    fs::create_dir(folder.join("etc")).unwrap();
+    fs::write(&path, original).unwrap();
+    let install = |more: &[&str]| {
+        let mut command = Command::new(LICTOR);
+        command.args(["dns", "install", "-resolver=resolv.conf", "-root"]).arg(&*folder);
+        let output = command.args(more).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    install(&["-server=127.0.0.1:53", "-domain=consul", "-apply"]);
+    let text = fs::read_to_string(&path).unwrap();
+    assert!(text.contains("nameserver 127.0.0.1\n") && text.contains("nameserver 192.0.2.53\n"), "{text}");
+    install(&["-undo"]);
+    assert_eq!(fs::read(&path).unwrap(), original);
+}
+
 const SOA: &str = "$TTL 60\n@ SOA ns hostmaster 1 2 3 4 5\n@ NS ns\n";
 
 /// Changed files are noticed without a reload. A reload reads them at once.
@@ -396,6 +487,12 @@ fn validate_also_checks_zone_files() {
         (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
     };
     assert_eq!(validate(), (Some(0), "Configuration is valid!\n".into()));
+    fs::write(folder.join("a.example.zone"), format!("{SOA}x.test. A 192.0.2.1\n")).unwrap();
+    let (code, text) = validate();
+    assert!(
+        code == Some(0) && text.contains("Warning: ") && text.contains("x.test. is outside the zone"),
+        "{text}"
+    );
     fs::write(folder.join("a.example.zone"), format!("{SOA}x B 1\n")).unwrap();
     let (code, text) = validate();
     assert!(code == Some(1) && text.contains("a.example.zone:4:3: found \"B\"; expected a type"), "{text}");

@@ -5,6 +5,7 @@ use std::{net::IpAddr, ops::Range};
 use base64::{Engine, engine::general_purpose::STANDARD};
 
 use super::{
+    loc,
     rdata::{self, Field},
     zone::display_name,
 };
@@ -28,7 +29,7 @@ fn fields_text(kind: u16, message: &[u8], data: Range<usize>) -> Option<String> 
                 let name = [name_at(message, at)?, vec![0]].concat();
                 (display_name(&name), wire::skip_name(message, at)? - at)
             }
-            Field::Number(bytes) => (number(rest.get(..*bytes)?), *bytes),
+            Field::Number(bytes) | Field::Named(bytes, _) => (number(rest.get(..*bytes)?), *bytes),
             Field::Span => (number(rest.get(..4)?), 4),
             Field::Text | Field::Tag => string(rest)?,
             Field::Texts => {
@@ -43,6 +44,10 @@ fn fields_text(kind: u16, message: &[u8], data: Range<usize>) -> Option<String> 
             Field::Rest => (quoted(rest), rest.len()),
             Field::Hex => (hex(rest), rest.len()),
             Field::Base64 => (STANDARD.encode(rest), rest.len()),
+            Field::Eui(bytes) => {
+                (rest.get(..*bytes)?.chunks(1).map(hex).collect::<Vec<_>>().join("-"), *bytes)
+            }
+            Field::Location => (loc::text(rest)?, rest.len()),
             Field::Params if rest.is_empty() => continue,
             Field::Params => return None,
         };

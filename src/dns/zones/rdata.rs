@@ -3,7 +3,7 @@
 
 use super::{
     lex::{Position, SyntaxError, Token, syntax_error},
-    svcb, text,
+    loc, svcb, text,
 };
 use crate::dns::{message::kind::ANY, wire::labels_end};
 
@@ -23,6 +23,8 @@ pub enum Field {
     Name,
     /// An unsigned number with this many bytes.
     Number(usize),
+    /// An unsigned number with this many bytes, or one of these names for it.
+    Named(usize, &'static [(&'static str, u16)]),
     /// A duration in seconds.
     Span,
     /// A string of at most 255 bytes, preceded by its length.
@@ -36,6 +38,10 @@ pub enum Field {
     Hex,
     Base64,
     Params,
+    /// A hardware address with this many bytes: `00-00-5e-00-53-2a`.
+    Eui(usize),
+    /// All data of a LOC record.
+    Location,
 }
 
 /// Maximum size of record data, so that they fit into a message with a question and an OPT record.
@@ -47,7 +53,7 @@ struct Type {
     layout: &'static [Field],
 }
 
-use Field::{Base64, Hex, Name, Number, Params, Rest, Span, Tag, Text, Texts, V4, V6};
+use Field::{Base64, Eui, Hex, Location, Name, Named, Number, Params, Rest, Span, Tag, Text, Texts, V4, V6};
 
 const fn row(number: u16, name: &'static str, layout: &'static [Field]) -> Type {
     Type { number, name, layout }
@@ -56,35 +62,83 @@ const fn row(number: u16, name: &'static str, layout: &'static [Field]) -> Type 
 const U8: Field = Number(1);
 const U16: Field = Number(2);
 const U32: Field = Number(4);
+/// Algorithm of a key (RFC 4034, appendix A.1, and its successors).
+const ALGORITHM: Field = Named(
+    1,
+    &[
+        ("RSAMD5", 1),
+        ("DH", 2),
+        ("DSA", 3),
+        ("RSASHA1", 5),
+        ("NSEC3DSA", 6),
+        ("NSEC3RSASHA1", 7),
+        ("RSASHA256", 8),
+        ("RSASHA512", 10),
+        ("ECDSAP256SHA256", 13),
+        ("ECDSAP384SHA384", 14),
+        ("ED25519", 15),
+        ("ED448", 16),
+    ],
+);
+const DIGEST: Field = Named(1, &[("SHA-1", 1), ("SHA-256", 2), ("SHA-384", 4)]);
+/// Type of a certificate (RFC 4398 §2.1).
+const CERTIFICATE: Field = Named(
+    2,
+    &[
+        ("PKIX", 1),
+        ("SPKI", 2),
+        ("PGP", 3),
+        ("IPKIX", 4),
+        ("ISPKI", 5),
+        ("IPGP", 6),
+        ("URI", 253),
+        ("OID", 254),
+    ],
+);
 
 const TYPES: &[Type] = &[
     row(1, "A", &[V4]),
     row(2, "NS", &[Name]),
     row(5, "CNAME", &[Name]),
     row(6, "SOA", &[Name, Name, U32, Span, Span, Span, Span]),
+    row(7, "MB", &[Name]),
+    row(8, "MG", &[Name]),
+    row(9, "MR", &[Name]),
     row(12, "PTR", &[Name]),
     row(13, "HINFO", &[Text, Text]),
+    row(14, "MINFO", &[Name, Name]),
     row(15, "MX", &[U16, Name]),
     row(16, "TXT", &[Texts]),
     row(17, "RP", &[Name, Name]),
     row(18, "AFSDB", &[U16, Name]),
+    row(19, "X25", &[Text]),
+    row(20, "ISDN", &[Texts]),
+    row(21, "RT", &[U16, Name]),
+    row(25, "KEY", &[U16, U8, ALGORITHM, Base64]),
+    row(26, "PX", &[U16, Name, Name]),
+    row(27, "GPOS", &[Text, Text, Text]),
     row(28, "AAAA", &[V6]),
+    row(29, "LOC", &[Location]),
     row(33, "SRV", &[U16, U16, U16, Name]),
     row(35, "NAPTR", &[U16, U16, Text, Text, Text, Name]),
     row(36, "KX", &[U16, Name]),
-    row(37, "CERT", &[U16, U16, U8, Base64]),
+    row(37, "CERT", &[CERTIFICATE, U16, ALGORITHM, Base64]),
     row(39, "DNAME", &[Name]),
-    row(43, "DS", &[U16, U8, U8, Hex]),
+    row(43, "DS", &[U16, ALGORITHM, DIGEST, Hex]),
     row(44, "SSHFP", &[U8, U8, Hex]),
-    row(48, "DNSKEY", &[U16, U8, U8, Base64]),
+    row(48, "DNSKEY", &[U16, U8, ALGORITHM, Base64]),
+    row(49, "DHCID", &[Base64]),
     row(52, "TLSA", &[U8, U8, U8, Hex]),
     row(53, "SMIMEA", &[U8, U8, U8, Hex]),
-    row(59, "CDS", &[U16, U8, U8, Hex]),
-    row(60, "CDNSKEY", &[U16, U8, U8, Base64]),
+    row(59, "CDS", &[U16, ALGORITHM, DIGEST, Hex]),
+    row(60, "CDNSKEY", &[U16, U8, ALGORITHM, Base64]),
     row(61, "OPENPGPKEY", &[Base64]),
+    row(63, "ZONEMD", &[U32, U8, U8, Hex]),
     row(64, "SVCB", &[U16, Name, Params]),
     row(65, "HTTPS", &[U16, Name, Params]),
     row(99, "SPF", &[Texts]),
+    row(108, "EUI48", &[Eui(6)]),
+    row(109, "EUI64", &[Eui(8)]),
     row(256, "URI", &[U16, U16, Rest]),
     row(257, "CAA", &[U8, Tag, Rest]),
 ];
@@ -163,7 +217,7 @@ fn read_fields(
 ) -> Result<Vec<u8>, SyntaxError> {
     let mut wire = Vec::new();
     for field in known.layout {
-        let takes_all = matches!(field, Texts | Hex | Base64 | Params);
+        let takes_all = matches!(field, Texts | Hex | Base64 | Params | Location);
         let Some(first) = tokens.first() else {
             if *field == Params {
                 break;
@@ -172,7 +226,7 @@ fn read_fields(
         };
         let taken = if takes_all { tokens } else { &tokens[..1] };
         tokens = &tokens[taken.len()..];
-        read_field(*field, first, taken, origin, &mut wire)?;
+        read_field(*field, first, taken, origin, end, &mut wire)?;
     }
     match tokens.first() {
         Some(more) => more.not(&format!("nothing more in {}", known.name)),
@@ -185,6 +239,7 @@ fn read_field(
     token: &Token,
     all: &[Token],
     origin: Option<&[u8]>,
+    end: Position,
     wire: &mut Vec<u8>,
 ) -> Result<(), SyntaxError> {
     let not = || token.not(field.expected());
@@ -202,7 +257,22 @@ fn read_field(
             let number = text::number(token, (1 << (8 * bytes)) - 1)?;
             wire.extend_from_slice(&number.to_be_bytes()[8 - bytes..]);
         }
-        Span => wire.extend_from_slice(&text::span(token)?.to_be_bytes()),
+        Named(bytes, names) => {
+            match names.iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(token.raw)) {
+                Some((_, number)) => wire.extend_from_slice(&number.to_be_bytes()[2 - bytes..]),
+                None => return read_field(Number(bytes), token, all, origin, end, wire),
+            }
+        }
+        Eui(bytes) => {
+            let pairs: Vec<Token> =
+                token.raw.split(|byte| *byte == b'-').map(|raw| Token { raw, ..*token }).collect();
+            if pairs.len() != bytes || pairs.iter().any(|pair| pair.raw.len() != 2) {
+                return not();
+            }
+            return text::hex(&pairs, wire);
+        }
+        Location => return loc::read(all, end, wire),
+        Span => wire.extend_from_slice(&text::long_span(token)?.to_be_bytes()),
         Text => text::put_string(token, wire)?,
         Texts => return all.iter().try_for_each(|token| text::put_string(token, wire)),
         Tag => {
@@ -226,8 +296,8 @@ impl Field {
             V4 => "an IPv4 address",
             V6 => "an IPv6 address",
             Name => "a name",
-            Number(1) => "a number from 0 to 255",
-            Number(2) => "a number from 0 to 65535",
+            Number(1) | Named(1, _) => "a number from 0 to 255",
+            Number(2) | Named(..) => "a number from 0 to 65535",
             Number(_) => "a number from 0 to 4294967295",
             Span => "seconds",
             Text | Texts | Rest => "a text",
@@ -235,6 +305,9 @@ impl Field {
             Hex => "hexadecimal digits",
             Base64 => "base64",
             Params => "parameters",
+            Eui(6) => "six pairs of hexadecimal digits with hyphens between them",
+            Eui(_) => "eight pairs of hexadecimal digits with hyphens between them",
+            Location => "a latitude, a longitude and an altitude",
         }
     }
 }
@@ -255,7 +328,7 @@ pub fn names_in(kind: u16, wire: &[u8]) -> Option<Vec<(usize, usize)>> {
                 names.push((at, at + length));
                 length
             }
-            Number(bytes) => *bytes,
+            Number(bytes) | Named(bytes, _) | Eui(bytes) => *bytes,
             Text => counted(rest)?,
             Tag => counted(rest).filter(|end| *end > 1)?,
             Texts => {
@@ -266,7 +339,7 @@ pub fn names_in(kind: u16, wire: &[u8]) -> Option<Vec<(usize, usize)>> {
                 end
             }
             Hex | Base64 => Some(rest.len()).filter(|length| *length > 0)?,
-            Rest => rest.len(),
+            Rest | Location => rest.len(),
             Params => Some(rest.len()).filter(|_| svcb::is_valid(rest))?,
         };
         at += length;

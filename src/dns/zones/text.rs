@@ -4,7 +4,7 @@ use super::lex::{SyntaxError, Token, syntax_error};
 use crate::dns::message::NAME_BYTES_MAX;
 
 /// Maximum TTL or duration (RFC 2181 §8).
-const SECS_MAX: u64 = i32::MAX as u64;
+pub const SECS_MAX: u64 = i32::MAX as u64;
 
 /// Parses a name to wire form. Relative names are completed with `origin`.
 pub fn name(token: &Token, origin: Option<&[u8]>) -> Result<Vec<u8>, SyntaxError> {
@@ -114,6 +114,12 @@ pub fn span(token: &Token) -> Result<u32, SyntaxError> {
     let secs = token.as_str().and_then(secs).filter(|secs| *secs <= SECS_MAX);
     let secs = secs.and_then(|secs| u32::try_from(secs).ok());
     secs.map_or_else(|| token.not("seconds from 0 to 2147483647, or a span such as 1h30m"), Ok)
+}
+
+/// Parses a duration in an SOA record, which may use all 32 bits.
+pub fn long_span(token: &Token) -> Result<u32, SyntaxError> {
+    let secs = token.as_str().and_then(secs).and_then(|secs| u32::try_from(secs).ok());
+    secs.map_or_else(|| token.not("seconds from 0 to 4294967295, or a span such as 1h30m"), Ok)
 }
 
 fn secs(text: &str) -> Option<u64> {

@@ -86,8 +86,11 @@ pub enum Found<'z> {
 }
 
 impl Zone {
-    /// Builds a zone. Each error has the index of a record's location.
-    pub fn build(records: Vec<Record>) -> Result<Zone, Vec<(usize, String)>> {
+    /// Builds a zone. Each error and warning has the index of a record's location.
+    pub fn build(
+        records: Vec<Record>,
+        warnings: &mut Vec<(usize, String)>,
+    ) -> Result<Zone, Vec<(usize, String)>> {
         let mut errors = Vec::new();
         let Some(soa) = records.iter().find(|record| record.kind == kind::SOA) else {
             return Err(vec![(
@@ -98,25 +101,25 @@ impl Zone {
         let (name, soa_location) = (soa.owner.to_ascii_lowercase(), soa.location);
         let serial = soa_number(&soa.data, 0);
         let negative_secs = soa.ttl_secs.min(soa_number(&soa.data, 4));
-        let count = records.len();
+        let mut count = 0;
         let (mut nodes, mut locations) = (AHashMap::<Box<[u8]>, Node>::new(), AHashMap::new());
         let mut seen = AHashSet::new();
         nodes.insert([].into(), Node::default());
         for record in records {
             let Some(key) = key_in(&record.owner, &name) else {
-                errors.push((
-                    record.location,
-                    format!("{} is outside the zone {}", display_name(&record.owner), display_name(&name)),
-                ));
+                let (owner, zone) = (display_name(&record.owner), display_name(&name));
+                warnings
+                    .push((record.location, format!("{owner} is outside the zone {zone}; it is left out")));
                 continue;
             };
-            if record.kind == kind::SOA && record.location != soa_location {
-                errors.push((record.location, "a second SOA; expected one, at the zone's name".into()));
-                continue;
-            }
             let data = Data::new(record.kind, record.data, &name);
-            // Duplicate records count once (RFC 2181 §5).
+            // Duplicate records count once (RFC 2181 §5). A zone transfer repeats the SOA record at its end.
             if seen.insert((key.clone(), record.kind, data.folded())) {
+                if record.kind == kind::SOA && record.location != soa_location {
+                    errors.push((record.location, "a second SOA; expected one, at the zone's name".into()));
+                    continue;
+                }
+                count += 1;
                 locations.entry(key.clone()).or_insert(record.location);
                 nodes.entry(key).or_default().add(record.kind, record.ttl_secs, data);
             }
@@ -132,7 +135,11 @@ impl Zone {
         zone.add_parents();
         zone.hide_names_below_cuts();
         let location_of = |key: &[u8]| locations.get(key).copied().unwrap_or(soa_location);
-        zone.check(|key, text| errors.push((location_of(key), text)));
+        zone.check(
+            |key, text| errors.push((location_of(key), text)),
+            |key, text| warnings.push((location_of(key), text)),
+        );
+        warnings.sort();
         if zone.set(&[], kind::NS).is_none() {
             errors.push((soa_location, "no NS beside the SOA; expected at least one".into()));
         }
@@ -224,7 +231,7 @@ impl Zone {
     }
 
     /// Checks the rules for the records of a name, and for names below a DNAME.
-    fn check(&self, mut error: impl FnMut(&[u8], String)) {
+    fn check(&self, mut error: impl FnMut(&[u8], String), mut warn: impl FnMut(&[u8], String)) {
         for (key, node) in &self.nodes {
             let owner = || display_name(&[key, &self.name[..]].concat());
             for (kind, type_name) in [(kind::CNAME, "CNAME"), (DNAME, "DNAME")] {
@@ -239,7 +246,7 @@ impl Zone {
             }
             let below_dname = parents(key).any(|at| self.set(&key[at..], DNAME).is_some());
             if below_dname && !node.sets.is_empty() {
-                error(key, format!("{} is below a DNAME; expected no records there", owner()));
+                warn(key, format!("{} is below a DNAME, which hides its records", owner()));
             }
         }
         for (key, node) in &self.nodes {
@@ -248,10 +255,9 @@ impl Zone {
             for server in servers.filter(|server| server.zone_start.is_some()) {
                 if self.set(&server.key, kind::CNAME).is_some() {
                     let server = display_name(&[&server.key, &self.name[..]].concat());
-                    error(
-                        key,
-                        format!("the name server {server} is a CNAME; expected a name with addresses"),
-                    );
+                    let text = format!("the name server {server} is a CNAME; expected a name with addresses");
+                    // A faulty delegation does not affect the rest of the zone.
+                    if key.is_empty() { error(key, text) } else { warn(key, text) }
                 }
             }
         }

@@ -215,10 +215,11 @@ fn assert_same_record(original: &rr::Record, forwarded: &rr::Record, age: Age) {
 
 /// Checks that the message ends with its last record, and that hickory can parse it. Hickory rejects empty
 /// records and SVCB parameters that are not UTF-8, which RFC 3597 and RFC 9460 allow. It also rejects NAPTR flags that
-/// are not letters or digits, which lictor serves as the zone file has them.
+/// are not letters or digits, which lictor serves as the zone file has them. The same applies to the flags of KEY
+/// records.
 fn check_response(reply: &[u8]) {
     let records = records(reply).unwrap_or_else(|| panic!("not whole: {reply:02x?}"));
-    let strict = records.iter().any(|(kind, bytes)| matches!(kind, 35 | 64 | 65) || *bytes == 0);
+    let strict = records.iter().any(|(kind, bytes)| matches!(kind, 25 | 35 | 64 | 65) || *bytes == 0);
     if let (Err(error), false) = (Message::from_vec(reply), strict) {
         panic!("{error}: {reply:02x?}");
     }

@@ -101,6 +101,7 @@ pub const TARGETS: &[Target] = &[
         seeds: || files("corpus/zones"),
         words: "(|)|\\0|\\255|\\256|;|\t|@|*|.|..|$ORIGIN|$TTL 1|$INCLUDE x|$INCLUDE x y.|IN|CH|A|NS|SOA|CNAME|DNAME|MX|\
                 TXT|SRV|HTTPS|CAA|TYPE65280|TYPE1|\\# 4 00000001|\\# 0|192.0.2.1|::1|1w|alpn=\"a,b\"|key7=|\
+                $GENERATE 1-3|$|${1,3,n}|LOC|1 2 3.5 N|-2m|EUI48|RSASHA256|RRSIG|\
                 mandatory=port|ipv4hint=1.2.3.4|abcdefghijklmnopqrstuvwxyzabcdefghijklmnopqrstuvwxyz",
     },
 ];
