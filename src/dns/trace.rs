@@ -8,7 +8,7 @@ use ahash::AHashSet;
 use crate::{
     catalog::{Access, Exclusion, Instance, Query, Text, View, fold},
     dns::{
-        address::AddressKind,
+        address::{self, AddressKind},
         answer::wanted_tags,
         context::AnswerContext,
         message::kind,
@@ -50,6 +50,10 @@ pub struct Finding {
     pub has_reasons: bool,
     /// Whether the response contains instances that the reader of the explanation may not read.
     pub has_unreadable: bool,
+    /// Whether any response for this name may contain an instance or a node that the reader may not read.
+    pub may_have_unreadable: bool,
+    /// The host names that the healthy instances or the node have as addresses, in wire form without the root.
+    pub hosts: Vec<Vec<u8>>,
     pub addresses: AddressKind,
     /// Existing names that are similar to the queried one. Empty if that exists.
     pub suggestions: Vec<String>,
@@ -131,6 +135,8 @@ impl Trace {
             instances: Vec::new(),
             has_reasons: false,
             has_unreadable: false,
+            may_have_unreadable: false,
+            hosts: Vec::new(),
             addresses: AddressKind::Lan,
             suggestions: Vec::new(),
         });
@@ -145,6 +151,9 @@ impl Trace {
         {
             // The queried name may be the start of the node's ID.
             finding.subject = Subject::Node(entry.node().name.to_string());
+            finding.hosts.extend(address::of_node(entry.node(), context.addresses).host);
+            finding.may_have_unreadable =
+                self.reader.as_ref().is_some_and(|reader| !reader.has_node(entry.node()));
         }
         if let Lookup::Query(part) = lookup {
             if !context.has_query(part) {
@@ -169,7 +178,16 @@ impl Trace {
             && eligible.all(|(it, _)| context.is_on_failed_host(it));
         finding.has_only_failed_hosts = keeps_failed;
         let (mut found, mut has_unreadable) = (Vec::new(), false);
+        // A local token is not valid in other datacenters.
         let is_local_token = reader.authorization().is_some_and(|reader| reader.token().is_local);
+        let is_valid = context.is_in_own_datacenter() || !is_local_token;
+        finding.may_have_unreadable |= !is_valid;
+        for (instance, _) in instances.iter().filter(|(_, exclusion)| exclusion.is_none()) {
+            finding.may_have_unreadable |= !reader.has_instance(instance);
+            finding
+                .hosts
+                .extend(address::of_instance(instance, context.query_labels(), context.addresses).host);
+        }
         for (instance, exclusion) in instances {
             let result = match exclusion {
                 None if uses_gossip && !keeps_failed && context.is_on_failed_host(&instance) => {
@@ -177,8 +195,6 @@ impl Trace {
                 }
                 exclusion => self.result(reader, context, &instance, exclusion),
             };
-            // A local token is not valid in other datacenters.
-            let is_valid = context.is_in_own_datacenter() || !is_local_token;
             if is_valid && reader.has_instance(&instance) {
                 found.push((instance, result));
             } else {

@@ -1,7 +1,7 @@
 //! Creates each situation in which an instance is missing in DNS, with real agents, and checks that `lictor explain` and
 //! the web page name the reason.
 
-use crate::support::{Agent, browser::page_text, host::Host, run_cli, wait_for};
+use crate::support::{Agent, Folder, browser::page_text, host::Host, run_cli, wait_for};
 
 /// Failures are detected sooner than with the defaults.
 const FAST_GOSSIP: &str =
@@ -90,4 +90,37 @@ fn reason_for_each_missing_instance_is_named() {
     assert!(text.is_none_or(|text| text.contains("Failing now") && !text.contains("no output")));
     // The agent runs this check itself, so it has the output without a server.
     wait_for_reason(&client, "web.service.consul", check_fails, true);
+}
+
+#[test]
+fn aliases_do_not_reveal_hidden_addresses() {
+    let folder = Folder::new();
+    let zone = "@ SOA ns hostmaster 1 2 3 4 5\n@ NS ns\nopen CNAME api.service.consul.\n\
+                closed CNAME next\nnext CNAME vault.service.consul.\n";
+    std::fs::write(folder.join("corp.example.zone"), zone).unwrap();
+    let config = format!(
+        r#"-hcl=lictor {{ dns {{ zones = [{:?}] }} }}
+        services = [
+            {{ name = "api", address = "192.0.2.1" }},
+            {{ name = "vault", address = "192.0.2.99" }},
+            {{ name = "direct", address = "vault.service.consul" }},
+            {{ name = "indirect", address = "closed.corp.example" }},
+        ]"#,
+        &*folder
+    );
+    let agent = Agent::start(&["-dev", ACCESS_CONTROL, &config]);
+    let run = |words: &[&str], token: &str| run_cli(&agent, &[words, &["-token", token]].concat());
+    let policy = ["acl", "policy", "create", "-name=p", "-rules", r#"service "vault" { policy = "deny" }"#];
+    wait_for("a policy", || (run(&policy, ROOT).2 == 0).then_some(()), || agent.log());
+    assert_eq!(run(&["acl", "token", "create", "-policy-name=p", "-secret", READER], ROOT).2, 0);
+    let explain = |name: &str, token: &str| run_cli(&agent, &["explain", "-token", token, name]).0;
+    let shows = |name, token, text| {
+        wait_for(text, || explain(name, token).contains(text).then_some(()), || explain(name, token))
+    };
+    shows("open.corp.example", READER, "192.0.2.1");
+    for name in ["closed.corp.example", "direct", "indirect"] {
+        shows(name, ROOT, "192.0.2.99");
+        let output = explain(name, READER);
+        assert!(output.contains("NOERROR") && !output.contains("192.0.2.99"), "{output}");
+    }
 }

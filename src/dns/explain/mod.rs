@@ -5,6 +5,7 @@
 //! response to a [`Trace`], which compares the instances with the response.
 
 mod explanation;
+mod indirect;
 mod query;
 mod reason;
 mod response;
@@ -100,7 +101,9 @@ pub fn explain(
     if findings.iter().any(|finding| finding.has_only_failed_hosts) {
         explanation.notes.push(ONLY_FAILED_HOSTS.into());
     }
-    if findings.iter().any(|finding| finding.has_unreadable) {
+    if findings.iter().any(|finding| finding.has_unreadable)
+        || indirect::leads_to_unreadable(view, forwarding, reader, client.ip, response, &findings)
+    {
         explanation.hide_records();
     }
     if explanation.response.flags.iter().any(|flag| flag == "tc") {

@@ -30,9 +30,13 @@ impl ExplainedQuery {
         let qtype = if is_any { Some(kind::ANY) } else { type_number(record_type) };
         let qtype =
             qtype.ok_or_else(|| format!("unknown record type {record_type:?}; expected one such as A"))?;
+        Ok(ExplainedQuery::for_labels(&labels, qtype, client))
+    }
+
+    /// Returns the query for a name in wire form, without the root.
+    pub(super) fn for_labels(labels: &[u8], qtype: u16, client: IpAddr) -> ExplainedQuery {
         let [[t0, t1], [c0, c1]] = [qtype, class::IN].map(u16::to_be_bytes);
-        let question = [&labels[..], &[0, t0, t1, c0, c1]].concat();
-        Ok(ExplainedQuery::with_question(&question, client))
+        ExplainedQuery::with_question(&[labels, &[0, t0, t1, c0, c1]].concat(), client)
     }
 
     /// Returns the query to which a message responds. `None` if the message has no question.
