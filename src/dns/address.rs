@@ -114,7 +114,13 @@ pub fn only_ip(instance: &Instance, kind: AddressKind) -> Option<(IpAddr, bool)>
 pub fn srv_target(instance: &Instance, query_name: &[u8], kind: AddressKind) -> Option<SrvTarget> {
     #[cfg(test)]
     INSTANCES_READ.set(INSTANCES_READ.get() + 1);
-    let node = || name_of(&instance.node.name).map(|_| SrvTarget::Node);
+    let node = || {
+        if is_host_name(&instance.node.name) {
+            Some(SrvTarget::Node)
+        } else {
+            by_address(&instance.node, kind)
+        }
+    };
     match service_target(instance, Family::Any, kind) {
         None => match node_target(&instance.node, Family::Any, kind)? {
             Target::Ip(ip) if is_of_name(&instance.node, ip, kind) => node(),
@@ -129,6 +135,21 @@ pub fn srv_target(instance: &Instance, query_name: &[u8], kind: AddressKind) -> 
         Some(Target::Host(host)) => Some(SrvTarget::Host(host)),
         Some(Target::Invalid) => None,
     }
+}
+
+/// Returns whether the name of a node can be the target of an SRV record. Resolvers reject names with other characters,
+/// such as spaces.
+pub fn is_host_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    name.split('.').all(|label| (1..=63).contains(&label.len()) && label.bytes().all(is_allowed))
+}
+
+/// Returns the target for a node whose own name cannot be used. Its main address is preferred.
+pub fn by_address(node: &Node, kind: AddressKind) -> Option<SrvTarget> {
+    let found = of_node(node, kind);
+    let (v4, v6) = (found.v4.map(IpAddr::V4), found.v6.map(IpAddr::V6));
+    let main = v6.filter(|ip| target(&node.address) == Some(Target::Ip(*ip)));
+    main.or(v4).or(v6).map(SrvTarget::Address).or(found.host.map(SrvTarget::Host))
 }
 
 /// Returns whether the node's name resolves to this address. It does if this is the node's main address, or
@@ -196,6 +217,7 @@ fn choose<'a>(
 
 /// Parses a registered address. Returns `None` if it is empty.
 fn target(text: &str) -> Option<Target> {
+    let text = text.trim_ascii();
     if text.is_empty() {
         return None;
     }

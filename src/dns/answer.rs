@@ -4,10 +4,10 @@
 use std::net::IpAddr;
 
 use super::{
-    address,
+    address::{self, SrvTarget},
     context::{AnswerContext, NONE_HEALTHY, meta_records, shuffle_by_weight},
     message::{Ede, kind},
-    name::{Lookup, NamePart, labels_of},
+    name::{Lookup, NamePart, labels_of, unescaped},
     record::{Answer, Data, Item, Owner, Record},
     wire::name_of,
 };
@@ -104,7 +104,8 @@ impl AnswerContext<'_> {
     fn node(&self, part: &NamePart) -> Answer {
         let text = self.text(part);
         let Some(node) = self.find_node(&text).map(NodeEntry::node) else {
-            let is_parent = self.catalog.is_parent_of_node(&text);
+            let is_parent = self.catalog.is_parent_of_node(&text)
+                || unescaped(&text).is_some_and(|text| self.catalog.is_parent_of_node(&text));
             return if is_parent { self.no_data() } else { self.no_such_name() };
         };
         let ttl_secs = self.node_ttl_secs();
@@ -125,7 +126,8 @@ impl AnswerContext<'_> {
 
     /// Finds a node by its name or by the start of its ID.
     pub fn find_node(&self, text: &str) -> Option<&NodeEntry> {
-        self.catalog.node(text).map(|entry| &**entry).or_else(|| self.node_by_id(text))
+        let named = self.catalog.node(text).or_else(|| self.catalog.node(&unescaped(text)?));
+        named.map(|entry| &**entry).or_else(|| self.node_by_id(text))
     }
 
     /// Finds a node by the start of its ID. As in Consul, the last character of a text with odd length is
@@ -192,24 +194,41 @@ impl AnswerContext<'_> {
         let ttl_secs = self.node_ttl_secs();
         let (mut servers, mut glue) = (Vec::new(), Vec::new());
         for node in self.healthy_servers(random) {
-            let Some(labels) = name_of(&node.name.to_ascii_lowercase()) else { continue };
-            let Some(target) = self.name_in_zone(&labels, &self.datacenter.node_tail) else { continue };
-            let found = address::of_node(node, self.addresses);
-            let both = [found.v4.map(IpAddr::V4), found.v6.map(IpAddr::V6)].into_iter().flatten();
-            glue.extend(both.map(|ip| Record { owner: target.clone(), ttl_secs, data: Data::Address(ip) }));
-            servers.push(Record { owner: Owner::Zone, ttl_secs, data: Data::Ns(target) });
+            let Some((target, addresses)) = self.name_server(node) else { continue };
+            let server = Record { owner: Owner::Zone, ttl_secs, data: Data::Ns(target.clone()) };
+            if !servers.contains(&server) {
+                let record = |ip| Record { owner: target.clone(), ttl_secs, data: Data::Address(ip) };
+                glue.extend(addresses.into_iter().map(record));
+                servers.push(server);
+            }
         }
         (servers, glue)
     }
 
-    /// Returns at most three healthy servers in random order. Nodes whose names are not valid host names are
-    /// left out.
+    /// Returns the name of a server in NS records, and its addresses. If the name of its node is not a host name (RFC
+    /// 1123 §2.1), this is the name of its address.
+    fn name_server(&self, node: &Node) -> Option<(Owner, Vec<IpAddr>)> {
+        let is_valid = address::is_host_name(&node.name) && !node.name.contains('_');
+        let labels = name_of(&node.name.to_ascii_lowercase()).filter(|_| is_valid);
+        if let Some(name) = labels.and_then(|labels| self.name_in_zone(&labels, &self.datacenter.node_tail)) {
+            let found = address::of_node(node, self.addresses);
+            return Some((
+                name,
+                [found.v4.map(IpAddr::V4), found.v6.map(IpAddr::V6)].into_iter().flatten().collect(),
+            ));
+        }
+        match address::by_address(node, self.addresses)? {
+            SrvTarget::Address(ip) => Some((self.name_of_address(ip)?, vec![ip])),
+            SrvTarget::Host(host) => Some((Owner::Elsewhere(host), Vec::new())),
+            SrvTarget::Node => None,
+        }
+    }
+
+    /// Returns at most three healthy servers in random order.
     fn healthy_servers(&self, random: &mut fastrand::Rng) -> Vec<&Node> {
-        let is_host = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         let entry = self.catalog.service("consul");
         let healthy = entry.map_or(vec![], |entry| self.select(entry, &[]).0);
-        let mut nodes: Vec<&Node> =
-            healthy.into_iter().map(|instance| &*instance.node).filter(|node| is_host(&node.name)).collect();
+        let mut nodes: Vec<&Node> = healthy.into_iter().map(|instance| &*instance.node).collect();
         // Instances are sorted by node.
         nodes.dedup_by_key(|node| &node.name);
         random.shuffle(&mut nodes);

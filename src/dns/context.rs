@@ -156,9 +156,13 @@ impl AnswerContext<'_> {
         let mut seen = AHashSet::new();
         let mut items = Vec::new();
         for instance in instances {
-            let Some(target) = address::srv_target(instance, self.query_labels(), self.addresses) else {
-                continue;
+            let target = match address::srv_target(instance, self.query_labels(), self.addresses) {
+                Some(SrvTarget::Node) if !self.has_space_for(&instance.node) => {
+                    address::by_address(&instance.node, self.addresses)
+                }
+                target => target,
             };
+            let Some(target) = target else { continue };
             let node = (target == SrvTarget::Node).then_some(&*instance.node.name);
             if seen.insert((node, target.clone(), address::port(&instance.service, self.addresses))) {
                 items.extend(self.srv(instance, target, ttl_secs));
@@ -183,9 +187,7 @@ impl AnswerContext<'_> {
                 let both = [found.v4.map(IpAddr::V4), found.v6.map(IpAddr::V6)];
                 (node_name.clone()?, both.into_iter().flatten().collect())
             }
-            SrvTarget::Address(ip) => {
-                (self.name_in_zone(&address_label(ip), &self.datacenter.address_tail)?, vec![ip])
-            }
+            SrvTarget::Address(ip) => (self.name_of_address(ip)?, vec![ip]),
             SrvTarget::Host(host) => (Owner::Elsewhere(host), vec![]),
         };
         let weight = address::weight(instance.service.weights, instance.health);
@@ -255,6 +257,16 @@ impl AnswerContext<'_> {
     pub fn name_in_zone(&self, labels: &[u8], tail: &[u8]) -> Option<Owner> {
         let fits = labels.len() + tail.len() + self.zone_bytes <= NAME_BYTES_MAX;
         fits.then(|| Owner::InZone([labels, tail].concat()))
+    }
+
+    /// Returns whether the name of a node, which is a host name, is short enough for a name in the zone.
+    fn has_space_for(&self, node: &Node) -> bool {
+        1 + node.name.len() + self.datacenter.node_tail.len() + self.zone_bytes <= NAME_BYTES_MAX
+    }
+
+    /// Returns the name that contains an address, such as `0a090005.addr.dc1.consul`.
+    pub fn name_of_address(&self, ip: IpAddr) -> Option<Owner> {
+        self.name_in_zone(&address_label(ip), &self.datacenter.address_tail)
     }
 
     pub fn service_ttl_secs(&self, entry: &ServiceEntry) -> u32 {

@@ -4,7 +4,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use super::{
     freshness::CatalogState,
-    name::{Lookup, Name, NamePart},
+    name::{Lookup, Name, NamePart, unescaped},
     request::{Rights, View},
 };
 use crate::catalog::{FormerCatalog, Node, Query, RowKey, Service, fold_key};
@@ -30,7 +30,9 @@ impl<'a> View<'a> {
             }
             Lookup::Connect(service) => former.is_only_source_of(&RowKey::MeshService(text(service).into())),
             Lookup::Node(node) => {
-                self.is_former_resident(former, former.catalog().node(&text(node))?.node(), None)
+                let (catalog, text) = (former.catalog(), text(node));
+                let entry = catalog.node(&text).or_else(|| catalog.node(&unescaped(&text)?))?;
+                self.is_former_resident(former, entry.node(), None)
             }
             Lookup::Query(part) => return self.for_former_query(former, &text(part)),
             _ => false,

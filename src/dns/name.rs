@@ -345,6 +345,26 @@ impl<'a> Name<'a> {
     }
 }
 
+/// Returns a text written by `write_text` without its escapes. `None` if it has none, if a label contains a dot, or if it
+/// is not UTF-8.
+pub fn unescaped(text: &str) -> Option<String> {
+    if !text.contains('\\') {
+        return None;
+    }
+    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
+    loop {
+        let (byte, length) = match rest {
+            [] => return String::from_utf8(bytes).ok(),
+            [b'\\', b'.', ..] => return None,
+            [b'\\', b'0'..=b'9', ..] => (std::str::from_utf8(rest.get(1..4)?).ok()?.parse().ok()?, 4),
+            [b'\\', byte, ..] => (*byte, 2),
+            [byte, ..] => (*byte, 1),
+        };
+        bytes.push(byte);
+        rest = &rest[length..];
+    }
+}
+
 /// Splits a text written by `write_text` at the dots that are not escaped.
 pub fn labels_of(text: &str) -> impl Iterator<Item = &str> {
     let mut escaped = false;

@@ -399,7 +399,8 @@ impl Record {
                     IpAddr::V4(v4) => (Some(v4), None),
                     IpAddr::V6(v6) => (None, Some(v6)),
                 };
-                Some((v4, v6, (!is_nodes).then_some(ip)))
+                let uses_name = is_nodes && address::is_host_name(&instance.node.name);
+                Some((v4, v6, (!uses_name).then_some(ip)))
             }
             None => Record::of_several(instance, addresses),
         };
