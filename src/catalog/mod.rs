@@ -25,6 +25,7 @@ mod address_index;
 mod apply;
 mod autopilot;
 mod blob;
+mod check_owners;
 mod coordinate;
 mod digest;
 mod failed_hosts;
@@ -102,6 +103,7 @@ pub use txn::{KvOp, Op, OpError, OpResult, RowVerb};
 pub use view::{Caller, View};
 
 use address_index::AddressEntry;
+use check_owners::CheckOwners;
 use table::Stored;
 
 /// A lower-cased name, used as key in lookups.
@@ -175,6 +177,7 @@ pub struct NodeEntry {
     /// The worst health of these checks.
     health: Health,
     instances: imbl::OrdMap<Key, Arc<Instance>>,
+    check_owners: CheckOwners,
     index: u64,
 }
 
@@ -285,7 +288,8 @@ impl Catalog {
 
 impl NodeEntry {
     fn new(node: Arc<Node>, checks: Arc<[Arc<Check>]>, index: u64) -> NodeEntry {
-        NodeEntry { node, health: worst_health(&checks), checks, instances: imbl::OrdMap::new(), index }
+        let (instances, check_owners) = Default::default();
+        NodeEntry { node, health: worst_health(&checks), checks, instances, check_owners, index }
     }
 
     /// Replaces the checks of the node itself, and returns the former ones. The caller then rebuilds the instances.
@@ -342,7 +346,8 @@ impl NodeEntry {
     ) -> AHashMap<Cow<'a, str>, &'a Arc<Check>> {
         let (mut missing, mut found): (AHashSet<_>, _) =
             (ids.into_iter().map(fold).collect(), AHashMap::new());
-        let mut checks = self.all_checks();
+        let instances = self.check_owners.candidates(&self.instances, &mut missing.iter().map(|id| &**id));
+        let mut checks = self.checks.iter().chain(instances.into_iter().flat_map(|(_, it)| it.checks.iter()));
         while !missing.is_empty()
             && let Some(check) = checks.next()
         {

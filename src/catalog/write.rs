@@ -221,7 +221,9 @@ impl<'a> Write<'a> {
         self.catalog.failing.replace_checks(&instance.checks, &[]);
         self.update_address(AddressEntry::service(&instance), None);
         self.update_mesh_services(Some(&instance), None);
-        self.node_entry(node).instances.remove(&*id);
+        let entry = self.node_entry(node);
+        entry.instances.remove(&*id);
+        entry.check_owners.update(&entry.instances, &(&*id).into(), Some(&instance));
         self.changes.rows.push(RowKey::Instance(node.clone(), (&*id).into()));
         self.touch(Table::Checks, []);
         self.touch_service_row(node);
@@ -261,7 +263,9 @@ impl<'a> Write<'a> {
 
     fn insert_instance(&mut self, key: &Key, name: &Text, id: Key, instance: Arc<Instance>) {
         let node = fold_key(&instance.node.name);
-        let former = self.node_entry(&node).instances.insert(id.clone(), instance.clone());
+        let entry = self.node_entry(&node);
+        let former = entry.instances.insert(id.clone(), instance.clone());
+        entry.check_owners.update(&entry.instances, &id, former.as_deref());
         let is_same_in_copies = |former: &Arc<Instance>| {
             Arc::ptr_eq(&former.service, &instance.service)
                 && !differ_in_replicas(&former.checks, &instance.checks)

@@ -116,7 +116,8 @@ impl Edits {
     /// Finds the stored checks with these IDs.
     fn new<'a>(entry: &NodeEntry, ids: impl IntoIterator<Item = &'a str>) -> Edits {
         let ids: AHashSet<Cow<str>> = ids.into_iter().map(fold).collect();
-        let of_instances = entry.instances.iter().map(|(id, instance)| (Some(id), &instance.checks));
+        let instances = entry.check_owners.candidates(&entry.instances, &mut ids.iter().map(|id| &**id));
+        let of_instances = instances.into_iter().map(|(id, instance)| (Some(id), &instance.checks));
         let mut current = BTreeMap::new();
         for (owner, checks) in [(None, &entry.checks)].into_iter().chain(of_instances) {
             for check in checks.iter().filter(|check| ids.contains(&*fold(&check.id))) {
