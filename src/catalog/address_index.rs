@@ -96,7 +96,7 @@ impl PartialEq for AddressEntry {
 impl Eq for AddressEntry {}
 
 fn parse(text: &str) -> Option<Ipv6Addr> {
-    text.parse().ok().map(to_ipv6)
+    text.trim_ascii().parse().ok().map(to_ipv6)
 }
 
 fn to_ipv6(address: IpAddr) -> Ipv6Addr {

@@ -133,7 +133,27 @@ pub struct Locality {
     pub zone: Text,
 }
 
+impl Node {
+    /// Removes the white space around its addresses, which scripts often leave there.
+    pub(crate) fn with_trimmed_addresses(mut self) -> Node {
+        self.address = self.address.trim().into();
+        let trim =
+            |all: Map<Text>| all.iter().map(|(tag, it)| (tag.clone(), Text::from(it.trim()))).collect();
+        self.tagged_addresses = self.tagged_addresses.map(trim);
+        self
+    }
+}
+
 impl Service {
+    /// Removes the white space around its addresses, which scripts often leave there.
+    pub(crate) fn with_trimmed_addresses(mut self) -> Service {
+        self.address = self.address.trim().into();
+        let trim = |it: &ServiceAddress| ServiceAddress { address: it.address.trim().into(), port: it.port };
+        let trim = |all: Map<ServiceAddress>| all.iter().map(|(tag, it)| (tag.clone(), trim(it))).collect();
+        self.tagged_addresses = self.tagged_addresses.map(trim);
+        self
+    }
+
     /// Returns the ID, or the name if the service has no ID.
     pub fn id_or_name(&self) -> &Text {
         if self.id.is_empty() { &self.name } else { &self.id }
@@ -168,8 +188,20 @@ impl Status {
             Status::Passing => Health::Passing,
             Status::Warning => Health::Warning,
             Status::Critical => Health::Critical,
-            Status::Other(_) => Health::Unknown,
+            // Earlier versions have stored texts such as `Critical` unchanged.
+            Status::Other(text) => Status::standard(text).map_or(Health::Unknown, |status| status.health()),
         }
+    }
+
+    /// Returns the status that a user means. Letter case and surrounding spaces do not count. Stored and sent statuses
+    /// are read with `from`, so that all versions have the same catalog.
+    pub(crate) fn of_input(text: &str) -> Status {
+        Status::standard(text).unwrap_or_else(|| Status::Other(text.into()))
+    }
+
+    fn standard(text: &str) -> Option<Status> {
+        let all = [Status::Passing, Status::Warning, Status::Critical];
+        all.into_iter().find(|status| status.as_str().eq_ignore_ascii_case(text.trim()))
     }
 }
 
@@ -199,5 +231,17 @@ impl Serialize for Status {
 impl<'de> Deserialize<'de> for Status {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Status::from(&*String::deserialize(deserializer)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_status_in_another_letter_case_keeps_its_text_and_has_the_intended_health() {
+        let stored = Status::from("Critical");
+        assert_eq!((stored.as_str(), stored.health()), ("Critical", Health::Critical));
+        assert_eq!(Status::from("unknown").health(), Health::Unknown);
     }
 }

@@ -156,7 +156,7 @@ impl CheckSpec {
             id: id.into(),
             name: name.into(),
             notes: self.notes.unwrap_or_default().into(),
-            status: self.status.filter(|status| !status.is_empty()).map(|status| Status::from(&*status)),
+            status: self.status.filter(|status| !status.is_empty()).map(|status| Status::of_input(&status)),
             service_id: self.service_id.unwrap_or_default().into(),
             token: self.token.unwrap_or_default(),
             interval: at_least(&self.interval, INTERVAL_MIN).unwrap_or(INTERVAL_MIN),

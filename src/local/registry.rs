@@ -16,11 +16,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use imbl::{OrdMap, ordmap::DiffItem};
+use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 
 use super::refusals::{Item, Refusals};
 use crate::{
-    catalog::{Check, Key, Map, Secret, Service, ServiceAddress, Status, Text, fold},
+    catalog::{Check, Key, Map, Secret, Service, ServiceAddress, Status, Text, fold, fold_key},
     check::{Definition, Kind, NODE_MAINTENANCE, SERVICE_MAINTENANCE, ServiceDefinition},
 };
 
@@ -39,6 +39,10 @@ pub enum Source {
 pub struct Local {
     services: OrdMap<Key, LocalService>,
     checks: OrdMap<Key, LocalCheck>,
+    /// The ID of each check after that of its service, which is empty for checks of the node.
+    checks_by_service: OrdSet<(Key, Key)>,
+    /// The checks that have an `output_due`, by that time.
+    outputs_due: OrdSet<(Instant, Key)>,
     changed: Ids,
     /// Checks that must be started, restarted or stopped.
     rerun: BTreeSet<Key>,
@@ -131,12 +135,14 @@ impl Local {
     /// Registers a service with its checks. Known checks keep their status and output. `replace_checks`
     /// removes the other checks of the service.
     pub fn register_service(&mut self, definition: ServiceDefinition, source: Source, replace_checks: bool) {
-        let ServiceDefinition { mut service, checks, token } = definition;
+        let ServiceDefinition { service, checks, token } = definition;
+        let mut service = service.with_trimmed_addresses();
         add_tagged_addresses(&mut service);
         let id: Key = fold(&service.id).into();
         if replace_checks {
             let new_ids: BTreeSet<Key> = checks.iter().map(|check| fold(&check.id).into()).collect();
-            self.remove_checks(|check, own| !own.is_of(&id) || new_ids.contains(check));
+            let gone = self.checks_of(&id).into_iter().filter(|check| !new_ids.contains(check));
+            self.remove_each_check(gone.collect());
         }
         let defined = Arc::new(service);
         let previous = self.services.get(&id).or_else(|| self.removed_services.get(&id));
@@ -172,7 +178,7 @@ impl Local {
         let (id, own) =
             self.services.remove_with_key(&*fold(id)).ok_or_else(|| Unknown::Service(id.into()))?;
         self.removed_service(&id, own);
-        self.remove_checks(|_, own| !own.is_of(&id));
+        self.remove_each_check(self.checks_of(&id));
         Ok(())
     }
 
@@ -265,12 +271,14 @@ impl Local {
         let is_first_output = own.record.output.is_empty() && own.output_due.is_none();
         own.record = Arc::new(Check { status, output: output.into(), ..Check::clone(&own.record) });
         if status_changed || is_first_output || delay.is_zero() {
-            own.output_due = None;
+            if let Some(due) = own.output_due.take() {
+                self.outputs_due.remove(&(due, (&*id).into()));
+            }
             self.changed.checks.insert(id.into());
             return Ok(true);
         }
         let waits = own.output_due.is_some();
-        own.output_due.get_or_insert(now + delay);
+        self.outputs_due.insert((*own.output_due.get_or_insert(now + delay), id.into()));
         Ok(!waits)
     }
 
@@ -338,8 +346,8 @@ impl Local {
 
     /// Returns the time at which the next delayed output or refused write is due.
     pub fn next_due(&self) -> Option<Instant> {
-        let outputs = self.checks.values().filter_map(|own| own.output_due);
-        outputs.chain(self.refusals.next_due()).min()
+        let output = self.outputs_due.get_min().map(|(due, _)| *due);
+        output.into_iter().chain(self.refusals.next_due()).min()
     }
 
     /// Returns all services by their lower-case ID.
@@ -396,9 +404,9 @@ impl Local {
 
     /// Returns what changed since the last call and may differ from the catalog.
     pub(super) fn take_changed(&mut self, now: Instant) -> Ids {
-        let is_due = |(_, own): &(&Key, &LocalCheck)| own.output_due.is_some_and(|due| due <= now);
-        let due: Vec<Key> = self.checks.iter().filter(is_due).map(|(id, _)| id.clone()).collect();
-        for id in due {
+        while self.outputs_due.get_min().is_some_and(|(due, _)| *due <= now)
+            && let Some((_, id)) = self.outputs_due.remove_min()
+        {
             if let Some(own) = self.checks.get_mut(&id) {
                 own.output_due = None;
             }
@@ -422,8 +430,7 @@ impl Local {
         };
         if previous.is_some_and(renamed) {
             // The checks have copies of the service's ID, name and tags.
-            let own = self.checks.iter().filter(|(_, own)| own.is_of(&id)).map(|(check, _)| check.clone());
-            for check in own.collect::<Vec<_>>() {
+            for check in self.checks_of(&id) {
                 if let Some(own) = self.checks.get_mut(&check) {
                     own.record = Arc::new(with_service_fields(Check::clone(&own.record), &service));
                 }
@@ -457,14 +464,21 @@ impl Local {
         }
         let own = LocalCheck { definition, record: Arc::new(record), source, output_due, critical_since };
         self.unsaved.insert_check(&id, &own.record);
+        let service = own.service_key();
         if let Some(previous) = self.checks.insert(id.clone(), own) {
             self.unsaved.insert_check(&id, &previous.record);
+            self.checks_by_service.remove(&(previous.service_key(), id.clone()));
         }
+        self.checks_by_service.insert((service, id));
     }
 
     fn remove_checks(&mut self, keep: impl Fn(&Key, &LocalCheck) -> bool) {
         let gone = self.checks.iter().filter(|(id, own)| !keep(id, own)).map(|(id, _)| id.clone());
-        for id in gone.collect::<Vec<_>>() {
+        self.remove_each_check(gone.collect());
+    }
+
+    fn remove_each_check(&mut self, ids: Vec<Key>) {
+        for id in ids {
             if let Some(own) = self.checks.remove(&id) {
                 self.removed_check(id, &own);
             }
@@ -479,6 +493,10 @@ impl Local {
     }
 
     fn removed_check(&mut self, id: Key, own: &LocalCheck) {
+        self.checks_by_service.remove(&(own.service_key(), id.clone()));
+        if let Some(due) = own.output_due {
+            self.outputs_due.remove(&(due, id.clone()));
+        }
         self.refusals.remove(&Item::Check(id.clone()));
         self.unsaved.insert_check(&id, &own.record);
         self.changed.checks.insert(id.clone());
@@ -498,8 +516,8 @@ impl Ids {
 }
 
 impl LocalCheck {
-    fn is_of(&self, service: &Key) -> bool {
-        self.record.service_id.eq_ignore_ascii_case(service)
+    fn service_key(&self) -> Key {
+        fold_key(&self.record.service_id)
     }
 }
 

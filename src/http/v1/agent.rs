@@ -194,7 +194,7 @@ keys! {
 
 async fn update(call: Call) -> Outcome {
     let CheckUpdate { status, output } = call.body()?.decode()?;
-    let known = match Status::from(&*status) {
+    let known = match Status::of_input(&status) {
         Status::Other(_) => return Err(HttpError::bad(format!("Invalid check status: '{status}'"))),
         known => known,
     };

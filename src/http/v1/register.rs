@@ -194,7 +194,8 @@ impl NodeBody {
     fn split(self, own: &Text, meta: Option<Map<Text>>) -> (Node, String) {
         let NodeBody { id, node: name, address, tagged_addresses, .. } = self;
         let (datacenter, locality) = (own.clone(), self.locality.map(LocalityBody::build));
-        (Node { name, address, datacenter, tagged_addresses, meta, locality, ..Node::default() }, id)
+        let node = Node { name, address, datacenter, tagged_addresses, meta, locality, ..Node::default() };
+        (node.with_trimmed_addresses(), id)
     }
 }
 
@@ -255,7 +256,7 @@ impl CatalogService {
             modified: self.modify_index,
             ..service
         };
-        Ok((service, spec.port.unwrap_or(0)))
+        Ok((service.with_trimmed_addresses(), spec.port.unwrap_or(0)))
     }
 }
 
@@ -265,7 +266,7 @@ impl From<CatalogCheck> for Check {
             node: body.node,
             id: if body.id.is_empty() { body.name.clone() } else { body.id },
             name: body.name,
-            status: if body.status.is_empty() { Status::default() } else { Status::from(&*body.status) },
+            status: if body.status.is_empty() { Status::default() } else { Status::of_input(&body.status) },
             notes: body.notes,
             output: body.output,
             service_id: body.service_id,

@@ -40,8 +40,8 @@ impl Local {
         let own = self.services.get(id)?;
         let registered = (own.source == Source::Api)
             .then(|| RegisteredService { service: own.defined.clone(), token: own.token.clone() });
-        let is_saved = |check: &&LocalCheck| check.source == Source::Api && check.is_of(id);
-        let from_api: Vec<&LocalCheck> = self.checks.values().filter(is_saved).collect();
+        let own_checks = self.checks_of(id).into_iter().filter_map(|check| self.checks.get(&check));
+        let from_api: Vec<&LocalCheck> = own_checks.filter(|check| check.source == Source::Api).collect();
         let checks: Vec<_> = from_api.iter().filter_map(|check| check.definition.clone()).collect();
         let maintenance = from_api.iter().find(|check| check.definition.is_none());
         let maintenance = maintenance.map(|check| check.record.notes.clone());

@@ -63,7 +63,8 @@ impl Local {
 
     /// Returns the IDs of the checks of a service, in lower case.
     pub fn checks_of(&self, service: &Key) -> Vec<Key> {
-        self.checks.iter().filter(|(_, own)| own.is_of(service)).map(|(id, _)| id.clone()).collect()
+        let following = self.checks_by_service.range((service.clone(), Key::default())..);
+        following.take_while(|(owner, _)| owner == service).map(|(_, id)| id.clone()).collect()
     }
 
     /// Records that a write succeeded.
