@@ -8,19 +8,27 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
+use super::join_command;
 use crate::{
     gossip::{JoinOutcome, Pool, Status},
     net,
 };
 
-/// Address of a member as the operator wrote it: an IP address or host name, with or without a port.
+/// Address of a member as the operator wrote it: an IP address or host name, with or without a port. In the
+/// configuration, it may also be a command that prints such addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinAddress {
-    host: String,
-    port: Option<u16>,
+    source: Source,
     text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Source {
+    Host(String, Option<u16>),
+    Command(String),
 }
 
 /// Error returned when a text is not a valid address of a member.
@@ -50,7 +58,7 @@ pub struct Exhausted;
 
 /// Timeout for resolving one host name, so that the others are resolved, too.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of addresses used of one host name. Further ones are ignored.
+/// Maximum number of addresses used of one host name or command. Further ones are ignored.
 const ADDRESSES_MAX: usize = 64;
 /// Minimum pause between two attempts, also if the configuration has less.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -67,7 +75,8 @@ impl FromStr for JoinAddress {
     type Err = ParseJoinAddressError;
 
     fn from_str(text: &str) -> Result<Self, ParseJoinAddressError> {
-        let parsed = |host: &str, port| JoinAddress { host: host.into(), port, text: text.into() };
+        let parsed =
+            |host: &str, port| JoinAddress { source: Source::Host(host.into(), port), text: text.into() };
         if text.split_whitespace().any(|word| word.starts_with("provider=")) {
             return Err(ParseJoinAddressError::Provider);
         }
@@ -105,24 +114,55 @@ impl fmt::Display for JoinAddress {
 }
 
 impl JoinAddress {
-    /// Returns the current socket addresses. Host names are resolved.
+    /// Parses an address or `exec=COMMAND`. Texts from clients must not get here, because the command will run.
+    pub(crate) fn parse_configured(text: &str) -> Result<JoinAddress, ParseJoinAddressError> {
+        match text.strip_prefix("exec=").map(str::trim) {
+            Some("") => Err(ParseJoinAddressError::Malformed),
+            Some(line) => Ok(JoinAddress { source: Source::Command(line.into()), text: text.into() }),
+            None => text.parse(),
+        }
+    }
+
+    /// Returns the current socket addresses. Host names are resolved, and commands run.
     ///
     /// # Errors
-    /// Returns an error text if the host name cannot be resolved.
+    /// Returns an error text if the host name cannot be resolved, or the command gives no address.
     pub async fn resolve(&self, default_port: u16) -> Result<Vec<SocketAddr>, String> {
-        let port = self.port.unwrap_or(default_port);
-        if let Ok(address) = self.host.parse::<IpAddr>() {
-            return Ok(vec![(address, port).into()]);
-        }
-        let found = tokio::time::timeout(RESOLVE_TIMEOUT, net::lookup(&self.host, port)).await;
-        let found =
-            found.map_err(|_| format!("lookup {}: the resolver did not respond in time", self.host))?;
-        let mut found: Vec<SocketAddr> = found.map_err(|error| format!("lookup {}: {error}", self.host))?;
+        let mut found = match &self.source {
+            Source::Host(host, port) => lookup(host, port.unwrap_or(default_port)).await?,
+            Source::Command(line) => {
+                let program = line.split_whitespace().find(|word| !word.contains('=')).unwrap_or_default();
+                let found = addresses_of_command(line, default_port).await;
+                found.map_err(|error| format!("the command {program} of exec= {error}"))?
+            }
+        };
         found.truncate(ADDRESSES_MAX);
         found.sort();
         found.dedup();
         Ok(found)
     }
+}
+
+async fn lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return Ok(vec![(address, port).into()]);
+    }
+    let found = tokio::time::timeout(RESOLVE_TIMEOUT, net::lookup(host, port)).await;
+    let found = found.map_err(|_| format!("lookup {host}: the resolver did not respond in time"))?;
+    found.map_err(|error| format!("lookup {host}: {error}"))
+}
+
+/// Returns the addresses that a command prints. Other words are skipped, such as the `None` of a host that starts.
+async fn addresses_of_command(line: &str, default_port: u16) -> Result<Vec<SocketAddr>, String> {
+    let output = join_command::run(line).await?;
+    let words = output.split(|letter: char| letter.is_whitespace() || letter == ',');
+    let lookups = words.filter_map(|word| match word.parse::<JoinAddress>().ok()?.source {
+        Source::Host(host, port) => Some(async move { lookup(&host, port.unwrap_or(default_port)).await }),
+        Source::Command(_) => None,
+    });
+    let lookups: Vec<_> = lookups.take(ADDRESSES_MAX).collect();
+    let found: Vec<SocketAddr> = join_all(lookups).await.into_iter().flatten().flatten().collect();
+    if found.is_empty() { Err("printed no address".into()) } else { Ok(found) }
 }
 
 impl JoinSettings {
@@ -142,7 +182,8 @@ impl JoinSettings {
     ) -> Result<(), Exhausted> {
         let mut failed = 0;
         loop {
-            let (mut addresses, mut errors) = self.resolve(own.port()).await;
+            let resolved = stop.run_until_cancelled(self.resolve(own.port())).await;
+            let Some((mut addresses, mut errors)) = resolved else { return Ok(()) };
             let has_addresses = !addresses.is_empty();
             addresses.retain(|address| *address != own);
             if errors.is_empty() && has_addresses && addresses.is_empty() {
@@ -256,11 +297,13 @@ mod tests {
             ("a:70000", None),
             ("a b", None),
             ("[a]", None),
+            ("exec=/bin/true", None),
         ];
         for (text, expected) in table {
             let found = text.parse::<JoinAddress>();
-            let expected = expected.ok_or(ParseJoinAddressError::Malformed);
-            let shown = found.as_ref().map(|place| (&*place.host, place.port)).map_err(Clone::clone);
+            let expected = expected.map(|(host, port)| Source::Host(host.into(), port));
+            let (shown, expected) =
+                (found.map(|it| it.source), expected.ok_or(ParseJoinAddressError::Malformed));
             assert_eq!(shown, expected, "{text:?}");
         }
         assert_eq!(
@@ -268,6 +311,30 @@ mod tests {
             Err(ParseJoinAddressError::Provider)
         );
         assert_eq!("{{ GetPrivateIP }}".parse::<JoinAddress>(), Err(ParseJoinAddressError::Template));
+    }
+
+    #[tokio::test]
+    async fn command_gives_the_addresses_on_its_standard_output() {
+        let resolve = async |line: &str| {
+            let found = JoinAddress::parse_configured(&format!("exec={line}")).unwrap().resolve(8301).await;
+            found.map_or_else(|error| error, |found| format!("{found:?}"))
+        };
+        for (line, expected) in [
+            ("echo 10.0.0.2:1 10.0.0.1,::1", "[10.0.0.1:8301, 10.0.0.2:1, [::1]:8301]"),
+            ("echo 10.0.0.9 >&2; printf '<none>\\n10.0.0.1\\t'", "[10.0.0.1:8301]"),
+            ("true", "the command true of exec= printed no address"),
+            (
+                "KEY=secret echo denied >&2; exit 3",
+                "the command echo of exec= failed with exit status: 3: \"denied\"",
+            ),
+            ("yes 10.0.0.1", "the command yes of exec= printed more than 65536 bytes"),
+            (
+                "/missing -key=secret",
+                "the command /missing of exec= cannot be started: no such file or directory",
+            ),
+        ] {
+            assert_eq!(resolve(line).await, expected);
+        }
     }
 
     #[tokio::test]

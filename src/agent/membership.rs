@@ -117,7 +117,8 @@ pub fn start(
 ) -> Result<(Arc<Membership>, JoinHandle<EndReason>), String> {
     let mut settings = settings.of_lan(&identity, coordinates, encryption);
     settings.journal = data_dir.map(|folder| folder.join("serf/local.snapshot"));
-    let (pool, task) = start_pool(settings, "-bind, -serf-lan-bind or -serf-lan-port", stop)?;
+    let (pool, task) = Pool::start(settings, stop)
+        .map_err(|error| explain_start_error(&error, "-bind, -serf-lan-bind or -serf-lan-port"))?;
     let membership = Membership {
         identity,
         pool,
@@ -160,19 +161,15 @@ impl PoolSettings {
     }
 }
 
-/// Starts a pool. If its address is in use, the error names `flags`, which choose another one.
-pub fn start_pool(
-    settings: gossip::PoolSettings,
-    flags: &str,
-    stop: CancellationToken,
-) -> Result<(Pool, JoinHandle<EndReason>), String> {
-    Pool::start(settings, stop).map_err(|error| match &error {
+/// Says why a pool did not start. If its address is in use, the text names `flags`, which choose another one.
+pub fn explain_start_error(error: &StartError, flags: &str) -> String {
+    match error {
         StartError::Bind(BindError { address, error: source }) => {
             let conflict = port_conflict::explain(source, "TCP", *address);
             format!("{error}; choose another address with {flags}{conflict}")
         }
         _ => error.to_string(),
-    })
+    }
 }
 
 /// Returns the gossip tags that describe this agent, except its ID and its datacenter. The names are

@@ -15,6 +15,7 @@ mod host;
 mod http_api;
 mod interfaces;
 mod join;
+mod join_command;
 mod keyring;
 mod members;
 mod membership;
@@ -54,7 +55,7 @@ use shared::{Addresses, LiveSettings, Metrics, Shared};
 pub use data_dir::DataDir;
 pub use join::{JoinAddress, JoinSettings, ParseJoinAddressError};
 pub use membership::PoolSettings;
-pub use settings::{ReadConfig, Reloadable, Resources, Settings};
+pub use settings::{IgnoredSecurity, ReadConfig, Reloadable, Resources, Settings};
 pub use socket_activation::{Activation, Configured};
 
 /// A running agent.
@@ -78,6 +79,9 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// Sizes of the Raft log in bytes at which a snapshot replaces it: the first for a log on disk, the second
 /// for one in memory.
 const LOG_BYTES_MAX: [usize; 2] = [16 << 20, 1 << 20];
+
+/// Reason why a server stops that would serve a protected catalog without protection.
+const TOKENS_REFUSED: &str = "the catalog has access tokens, but -ignore-security-key disables access control on this server: it stops, so that it does not serve the catalog to every client; remove the flag";
 
 /// How long a server collects network coordinates before it writes them together.
 const COORDINATE_INTERVAL: Duration = Duration::from_secs(5);
@@ -167,6 +171,15 @@ impl Agent {
         )
         .await?;
         let (cluster, cluster_tasks) = opened;
+        cluster.set_ignored_keys(settings.ignored_security.keys);
+        if let Some(raft) = cluster.raft().filter(|_| settings.ignored_security.lacks_acls) {
+            let gate = &raft.waiters().token_gate;
+            gate.close(|| raft.catalog());
+            if gate.refused.is_cancelled() {
+                let _timeout = tokio::time::timeout(STOP_LIMIT, cluster_tasks.stop()).await;
+                return Err(TOKENS_REFUSED.into());
+            }
+        }
         cluster.admission().follow(membership.pool.admitted());
         if let Some(server) = cluster.server() {
             settings.autopilot.into_iter().for_each(|autopilot| server.configure_autopilot(autopilot));
@@ -202,12 +215,14 @@ impl Agent {
         local.reload(take(&mut reloadable.services), take(&mut reloadable.checks));
         let (registrations, storage_files) =
             Registrations::open(cluster.clone(), local, data_dir, runner, reloadable.local)?;
+        registrations.advertise(settings.tagged_addresses);
         let shared = Arc::new(Shared {
             settings: LiveSettings::new(&reloadable),
             addresses: Addresses {
                 dns: listeners.dns.addrs().to_vec(),
                 http: listeners.http.addrs().to_vec(),
                 https: listeners.http.https_addrs().to_vec(),
+                grpc_tls: settings.grpc_tls_addrs,
                 gossip: pool.bind,
                 rpc: rpc_address,
             },
@@ -271,6 +286,10 @@ impl Agent {
             let intervals = shared.metrics.telemetry.follow();
             tasks.spawn_boxed(send_statsd(address, intervals, services.clone()));
         }
+        if let Some(server) = reloadable.telemetry.dogstatsd {
+            let node = reloadable.telemetry.with_node.then(|| identity.node_name.to_string());
+            tasks.spawn_boxed(server.send(node, shared.metrics.telemetry.follow(), services.clone()));
+        }
         let (grpc, stop) = (listeners.grpc, services.clone());
         tasks.spawn_boxed(async move {
             if let Err(error) = grpc.run(stop).await {
@@ -328,7 +347,13 @@ impl Agent {
                 None => std::future::pending().await,
             }
         };
+        let gate = self.shared.cluster.raft().map(|raft| raft.waiters().token_gate.refused.clone());
+        let tokens_refused = gate.unwrap_or_default();
         let ended = tokio::select! {
+            () = tokens_refused.cancelled() => {
+                tracing::error!("{TOKENS_REFUSED}");
+                return;
+            }
             ended = self.tasks.join_next() => ended,
             ended = storage_thread => {
                 self.storage_thread = None;

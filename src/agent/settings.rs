@@ -1,6 +1,9 @@
 //! Settings of an agent, as the configuration provides them.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use super::{data_dir::DataDir, membership::PoolSettings, socket_activation::Activation};
 use crate::{
@@ -67,6 +70,18 @@ pub struct Settings {
     pub wan_pool: PoolSettings,
     /// Encryption of gossip.
     pub encryption: gossip::Encryption,
+    /// Further addresses of the node by their tags, such as `lan_ipv6`.
+    pub tagged_addresses: Vec<(&'static str, IpAddr)>,
+    pub ignored_security: IgnoredSecurity,
+}
+
+/// Security settings that have no effect because of `-ignore-security-key`.
+#[derive(Clone, Debug, Default)]
+pub struct IgnoredSecurity {
+    /// Paths of the keys, such as `acl.enabled`.
+    pub keys: Vec<String>,
+    /// Whether one of them would restrict requests without a token.
+    pub lacks_acls: bool,
 }
 
 /// Resources of the process that an agent uses.

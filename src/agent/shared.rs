@@ -71,6 +71,7 @@ pub struct Addresses {
     pub dns: Vec<SocketAddr>,
     pub http: Vec<SocketAddr>,
     pub https: Vec<SocketAddr>,
+    pub grpc_tls: Vec<SocketAddr>,
     pub gossip: IpAddr,
     pub rpc: IpAddr,
 }

@@ -17,7 +17,7 @@ use crate::{
     backoff::Backoff,
     catalog::{Coordinate, Text, fold},
     cluster::{Cluster, Datacenters, Identity, RemoteServer},
-    gossip::{self, DATACENTER_ID, EndReason, Kind, Member, Members, Pool, Status, Tags},
+    gossip::{self, DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags},
     rpc,
 };
 
@@ -46,7 +46,7 @@ const ADD_RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::f
 /// `datacenter_id` is the ID of this server's datacenter, if it is known already.
 ///
 /// # Errors
-/// Returns an error if an address cannot be bound or a file cannot be read.
+/// Returns an error if `retry_join_wan` is set and the address cannot be bound, or if a file cannot be read.
 pub fn start(
     identity: Arc<Identity>,
     settings: &PoolSettings,
@@ -59,6 +59,7 @@ pub fn start(
     let Some(port) = identity.serf_wan_port.filter(|_| identity.server) else { return Ok(None) };
     let name = self::name(&identity.node_name, &identity.datacenter);
     let address = SocketAddr::from((identity.advertise_wan, port));
+    let has_joins = !settings.joining.addresses.is_empty();
     let mut settings = settings.of_lan(&identity, coordinates, encryption.clone());
     let node = &mut settings.node;
     (node.kind, node.name, node.advertise, node.members_max) =
@@ -81,7 +82,15 @@ pub fn start(
     (settings.encryption.keyring, settings.journal) = (keyring, journal);
     let flags =
         "-serf-wan-bind or -serf-wan-port, or disable the gossip between datacenters with -serf-wan-port=-1";
-    let (pool, task) = membership::start_pool(settings, flags, stop)?;
+    let (pool, task) = match Pool::start(settings, stop) {
+        // Earlier versions did not use this port, so several servers on one host may have the same.
+        Err(error @ StartError::Bind(_)) if !has_joins => {
+            let error = membership::explain_start_error(&error, flags);
+            tracing::warn!(error, "this server runs without the gossip between datacenters");
+            return Ok(None);
+        }
+        started => started.map_err(|error| membership::explain_start_error(&error, flags))?,
+    };
     let wan = Wan { identity, name, address, pool, counters: MemberCounters::default(), tags };
     Ok(Some((Arc::new(wan), task)))
 }

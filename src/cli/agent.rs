@@ -217,6 +217,14 @@ fn config_reader(
 ) -> crate::agent::ReadConfig {
     Box::new(move || {
         let config = load(&flags).map_err(|errors| errors.to_string())?;
+        let ignored = &started.agent.ignored_security.keys;
+        if let Some(key) = config.agent.ignored_security.keys.iter().find(|key| !ignored.contains(key))
+            && config.agent.reloadable.tls != started.agent.reloadable.tls
+        {
+            return Err(format!(
+                "-ignore-security-key would now ignore {key} and change the settings of TLS; correct them, or restart the agent"
+            ));
+        }
         config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         for key in started.keys_changed_until_restart(&config) {
             tracing::warn!(key, "this key has changed, and takes effect at the next start only");
@@ -286,7 +294,7 @@ fn first_steps(config: &Config, http: SocketAddr) -> String {
     let Reloadable { dns, services, http: settings, .. } = &config.agent.reloadable;
     let service = services.first().map_or("consul", |definition| &definition.service.name);
     let page = match settings.page {
-        Some(_) => format!("\n    http://{http}{PAGE_PATH}"),
+        Some(_) => format!("\n    http://{http}{}", settings.page_path.as_deref().unwrap_or(PAGE_PATH)),
         None => String::new(),
     };
     format!(

@@ -7,7 +7,6 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use chrono::Utc;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::{
     Layer, Registry, filter::Targets, layer::Context, layer::SubscriberExt, reload, util::SubscriberInitExt,
@@ -29,9 +28,7 @@ pub fn start(settings: &config::Log) -> Result<(LevelHandle, Monitor), String> {
     let (json, mut copies) = (settings.json, Vec::new());
     if let Some(file) = &settings.file {
         let path = file.path.display().to_string();
-        let opened = LogFile::open(file.clone(), json, Utc::now());
-        let mut opened =
-            opened.map_err(|error| failed(&format!("cannot write to log_file {path}: {error}")))?;
+        let mut opened = LogFile::new(file.clone(), json);
         copies.push(LogCopy::new(path, move |line| opened.write(line)));
     }
     if let Some(facility) = settings.syslog {

@@ -1,8 +1,17 @@
 //! Reports the state of the agent to systemd, if `NOTIFY_SOCKET` is set.
 
-use std::time::Duration;
+use std::{
+    env,
+    ffi::OsStr,
+    io,
+    os::unix::net::{SocketAddr, UnixDatagram},
+    time::Duration,
+};
 
 use sd_notify::NotifyState;
+
+/// Time after which a message is dropped if the service manager does not read it.
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reports that the agent has started, or that a reload is complete.
 pub fn ready() {
@@ -34,7 +43,20 @@ pub fn watchdog_interval() -> Option<Duration> {
 }
 
 fn notify(states: &[NotifyState]) {
-    if let Err(error) = sd_notify::notify(states) {
+    let Some(socket) = env::var_os("NOTIFY_SOCKET") else { return };
+    if let Err(error) = send(&socket, states) {
         tracing::warn!(%error, "failed to notify systemd");
     }
+}
+
+/// Sends to the path of a socket, or to `@name` in the abstract namespace.
+fn send(socket: &OsStr, states: &[NotifyState]) -> io::Result<()> {
+    let address = match socket.as_encoded_bytes().strip_prefix(b"@") {
+        #[cfg(target_os = "linux")]
+        Some(name) => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(socket)?,
+    };
+    let (sender, message) = (UnixDatagram::unbound()?, states.iter().map(|state| format!("{state}\n")));
+    sender.set_write_timeout(Some(SEND_TIMEOUT))?;
+    sender.send_to_addr(message.collect::<String>().as_bytes(), &address).map(drop)
 }

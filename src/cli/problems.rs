@@ -20,13 +20,15 @@ pub struct Problem {
 const UNKNOWN: &str = "unknown";
 /// Kind of the entry for an agent whose version does not report problems.
 const UNSUPPORTED: &str = "unsupported";
+/// Kind of the entry for security settings that the operator ignores on purpose.
+const IGNORED: &str = "security_ignored";
 /// Timeout of each request. An agent waits some seconds for a leader.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Problem {
-    /// Returns whether this is a fault, and not a note about missing information.
+    /// Returns whether this is a fault, and not a note about missing information or a choice of the operator.
     pub fn is_fault(&self) -> bool {
-        ![UNKNOWN, UNSUPPORTED].contains(&&*self.kind)
+        ![UNKNOWN, UNSUPPORTED, IGNORED].contains(&&*self.kind)
     }
 
     /// Returns whether this says that problems could not be read, although the agent would report them.

@@ -16,7 +16,7 @@ pub struct Validate {
     /// syntax of all files, whatever their extension: hcl or json
     #[arg(long, value_name = "FORMAT")]
     config_format: Option<String>,
-    /// accept this security setting although it is not supported yet, such as acl.enabled; repeatable
+    /// ignore this security setting, such as auto_encrypt; repeatable
     #[arg(long, value_name = "KEY")]
     ignore_security_key: Vec<String>,
     /// print nothing if the configuration is valid

@@ -107,6 +107,7 @@ impl Cluster {
             resolver,
             datacenters,
             datacenter_replicas: Mutex::new(Some(others)),
+            ignored_keys: Mutex::default(),
         };
         Ok((Arc::new(cluster), ClusterTasks { raft: raft_task, rpc, stop }))
     }

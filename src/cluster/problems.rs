@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{leader::Fault, state::Cluster};
-use crate::{catalog::Text, telemetry::Metric};
+use crate::{catalog::Text, mutex::lock, telemetry::Metric};
 
 /// A fault that needs the attention of an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,8 @@ const DISK: &str = "disk_full";
 const MASS_FAILURE: &str = "mass_failure";
 const REPLICA: &str = "replica_lags";
 const SERVER: &str = "server_unhealthy";
-const KINDS: [&str; 5] = [CERTIFICATE, DISK, MASS_FAILURE, REPLICA, SERVER];
+const SECURITY: &str = "security_ignored";
+const KINDS: [&str; 6] = [CERTIFICATE, DISK, MASS_FAILURE, REPLICA, SECURITY, SERVER];
 
 /// Age from which the catalog of a server lags. Each heartbeat confirms it.
 const CATALOG_AGE_MAX: Duration = Duration::from_secs(10);
@@ -40,6 +41,12 @@ pub(crate) fn own(cluster: &Cluster) -> Vec<Problem> {
     }
     if cluster.raft().is_some_and(|raft| raft.is_disk_full()) {
         problems.push(Problem::of_server(node, Fault::DiskFull));
+    }
+    let ignored = lock(&cluster.ignored_keys).join(", ");
+    if !ignored.is_empty() {
+        let text =
+            format!("these settings do not secure this agent, because of -ignore-security-key: {ignored}");
+        problems.push(Problem { kind: SECURITY, node: node.clone(), text });
     }
     let lags = own_lag(cluster).into_iter().chain(lags_of_other_datacenters(cluster));
     problems.extend(lags.map(|text| Problem { kind: REPLICA, node: node.clone(), text }));

@@ -34,6 +34,8 @@ pub struct Cluster {
     pub(super) datacenters: Arc<Datacenters>,
     /// Replicas of the other datacenters. `None` after the start, because a task owns them then.
     pub(super) datacenter_replicas: Mutex<Option<DatacenterReplicas>>,
+    /// Security settings that the operator ignores.
+    pub(super) ignored_keys: Mutex<Vec<String>>,
 }
 
 pub(super) enum Role {
@@ -44,6 +46,11 @@ pub(super) enum Role {
 impl Cluster {
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// Sets the keys of the ignored security settings, which are reported as problems.
+    pub(crate) fn set_ignored_keys(&self, keys: Vec<String>) {
+        *crate::mutex::lock(&self.ignored_keys) = keys;
     }
 
     /// Returns the server. `None` on a client agent.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    reader::{Diagnostics, Fields},
+    reader::Fields,
     unsupported_keys::{ACL, ACL_TOKENS, take_unsupported, warn_of_old_key},
 };
 use crate::{
@@ -80,20 +80,6 @@ pub fn read(top: &mut Fields, datacenter: &str) -> AccessControl {
         settings: is_enabled.then_some(settings),
         tokens: tokens.map(secret),
         saves_tokens: new.saves_tokens.unwrap_or(false),
-    }
-}
-
-/// Reports flags that would ignore the keys for access control. Earlier versions of lictor did not support these keys.
-pub fn check_ignored(top: &Fields, diagnostics: &Diagnostics) {
-    for flag in &diagnostics.ignored_security {
-        let flag = flag.to_lowercase();
-        let key = flag.split('.').next().unwrap_or_default();
-        if key == "acl" || OLD_KEYS.iter().any(|(old, _)| *old == key) {
-            let text = format!(
-                "access control is supported now, so -ignore-security-key={flag} cannot ignore it; remove the flag, or set acl.enabled = false"
-            );
-            diagnostics.error(top.location_of(key), text);
-        }
     }
 }
 

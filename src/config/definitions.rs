@@ -9,7 +9,10 @@ use crate::{
     syntax::{Kind, Member, SourceLocation},
 };
 
-use super::reader::{Diagnostics, Fields};
+use super::{
+    expand::Expander,
+    reader::{Diagnostics, Fields},
+};
 
 /// The valid definitions of all files. If an ID is repeated, its last definition counts.
 #[derive(Default)]
@@ -41,12 +44,13 @@ const LABEL_BYTES_MAX: usize = 63;
 
 impl Definitions {
     /// Removes the definitions from all trees and validates them.
-    pub fn take(trees: &mut [Vec<Member>], diagnostics: &Diagnostics) -> Self {
+    pub fn take(trees: &mut [Vec<Member>], expander: &Expander, diagnostics: &Diagnostics) -> Self {
         let mut definitions = Definitions::default();
         for tree in trees {
             let is_definition =
                 |member: &mut Member| KEYS.iter().any(|key| member.key.eq_ignore_ascii_case(key));
-            let members: Vec<Member> = tree.extract_if(.., is_definition).collect();
+            let mut members: Vec<Member> = tree.extract_if(.., is_definition).collect();
+            expander.expand_definitions(&mut members, diagnostics);
             let mut top = Fields::top(&members, diagnostics);
             for service in both(&mut top, "services", "service") {
                 definitions.read_service(service);
@@ -180,9 +184,9 @@ fn read_connect(fields: &mut Fields) -> bool {
     if connect.take("sidecar_service").is_some() {
         let path = connect.path("sidecar_service");
         let text = format!(
-            "{path} is not supported: this agent does not create sidecar proxies. Remove it, and define the proxy as a service of its own, with kind = \"connect-proxy\" and proxy {{ destination_service_name = \"NAME\" }}"
+            "{path} is ignored: this agent does not create sidecar proxies. Define the proxy as a service of its own, with kind = \"connect-proxy\" and proxy {{ destination_service_name = \"NAME\" }}"
         );
-        connect.error("sidecar_service", text);
+        connect.warn("sidecar_service", text);
     }
     connect.finish();
     is_native

@@ -26,7 +26,7 @@ pub struct Flags {
     /// configuration as HCL text, which overrides files and other flags; repeatable
     #[arg(long = "hcl", value_name = "TEXT")]
     pub fragments: Vec<String>,
-    /// start without this security setting if it is not supported yet, such as acl.enabled; repeatable
+    /// start without this security setting, such as auto_encrypt; repeatable
     #[arg(long = "ignore-security-key", value_name = "KEY")]
     pub ignored_security: Vec<String>,
     #[command(flatten)]
@@ -92,7 +92,7 @@ const CLUSTER: &[KeyFlag] = &[
     ("server", Bool, "server", "run as a server"),
     ("bootstrap", Bool, "bootstrap", "start a new datacenter if the data directory has none"),
     ("bootstrap-expect", Int, "bootstrap_expect", "number of servers that create a new datacenter together"),
-    ("retry-join", List, "retry_join", "address of an agent to join, such as 10.0.0.1; repeatable"),
+    ("retry-join", List, "retry_join", "address of an agent to join, or exec=COMMAND; repeatable"),
     ("join", List, "start_join", "old name of -retry-join"),
     ("retry-interval", Text, "retry_interval", "time between two attempts to join, such as 30s"),
     ("retry-max", Int, "retry_max", "retries to join before the agent stops; 0 means no limit"),
@@ -154,6 +154,7 @@ const HTTP: &[KeyFlag] = &[
     ("max-query-time", Text, "max_query_time", "longest time that a blocking query may wait"),
     ("ui", Bool, "ui_config.enabled", "serve the web page /ui/ (default with -dev)"),
     ("ui-dir", Text, "ui_config.dir", "directory with other files for the web page"),
+    ("ui-content-path", Text, "ui_config.content_path", "path of the web page (default /ui/)"),
 ];
 
 const CHECKS: &[KeyFlag] = &[
@@ -204,7 +205,6 @@ const COMPATIBILITY: &[KeyFlag] = &[
     ("primary-gateway", List, "primary_gateways", IGNORED),
     ("protocol", Int, "protocol", IGNORED),
     ("raft-protocol", Int, "raft_protocol", IGNORED),
-    ("ui-content-path", Text, "ui_content_path", IGNORED),
 ];
 
 /// Parses the arguments after `lictor agent`.

@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
-use super::{Flags, definitions::Definitions, reader::Diagnostics, settings, sources};
+use super::{
+    Flags, definitions::Definitions, expand::Expander, file_text, reader::Diagnostics, settings, sources,
+    template,
+};
 use crate::syntax::{Kind, Member, Value, hcl, json};
 
 /// Runs both parsers, and reads the configuration from their results. The JSON parser must agree with serde_json.
 pub fn file(input: &[u8]) -> bool {
     let (file, text): (Arc<str>, _) = ("fuzz".into(), &*String::from_utf8_lossy(input));
+    let _any_result = file_text::decode(input.into());
     let mut is_valid = false;
-    for parsed in [hcl::parse(&file, text), json::parse(&file, text)] {
+    for parsed in [hcl::parse(&file, text), hcl::parse_config(&file, text), json::parse(&file, text)] {
         is_valid |= parsed.is_ok();
         match parsed {
             Ok(mut value) => {
@@ -55,8 +59,11 @@ fn remove_host_keys(value: &mut Value) {
 fn read_config(members: Vec<Member>) {
     let diagnostics = Diagnostics { ignored_security: vec!["acl".into()], ..Diagnostics::default() };
     let mut trees = [members];
-    Definitions::take(&mut trees, &diagnostics);
-    let [members] = trees;
+    let expander = Expander::new(|| Ok(template::examples()), false);
+    Definitions::take(&mut trees, &expander, &diagnostics);
+    let [mut members] = trees;
+    sources::unwrap_blocks(&mut members);
+    expander.expand_settings(&mut members, &diagnostics);
     settings::read(&members, &Flags::default(), &diagnostics);
     let mut merged = members.clone();
     sources::merge(&mut merged, members);
@@ -92,7 +99,7 @@ fn corpus_files_are_valid() {
     for path in files {
         let text = std::fs::read_to_string(&path).unwrap();
         let is_json = path.extension().is_some_and(|extension| extension == "json");
-        let read = if is_json { json::parse } else { hcl::parse };
+        let read = if is_json { json::parse } else { hcl::parse_config };
         read(&"corpus".into(), &text).unwrap_or_else(|error| panic!("{}: {error:?}", path.display()));
     }
 }

@@ -2,15 +2,23 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use super::{addresses, reader::Fields};
+use super::{
+    addresses,
+    reader::{DEFAULT_APPLIES, Fields},
+};
 use crate::{
-    agent::{JoinAddress, JoinSettings, ParseJoinAddressError, PoolSettings},
+    agent::{JoinAddress, ParseJoinAddressError, PoolSettings},
     gossip::Timing,
 };
 
 /// Intervals and timeouts in dev mode, where an agent is alone or shares the host with a few others.
 const DEV_INTERVAL: Duration = Duration::from_millis(100);
 const DEV_SUSPICION_MULT: u32 = 3;
+
+/// End of a warning about settings with which a server cannot take part in the pool of all datacenters.
+pub const WAN_IS_OFF: &str = "the gossip between datacenters is disabled";
+const EXPECTED: &str = "expected an IP address or a host name, with or without a port";
+const PROVIDER_ADVICE: &str = "use \"exec=COMMAND\" with a command that prints the addresses, see \"Join in a cloud\" in docs/members.md";
 
 /// The keys of a gossip pool.
 struct Keys {
@@ -48,19 +56,30 @@ const WAN: Keys = Keys {
 };
 
 /// Reads the settings of the pool of this datacenter, and those of the pool of all datacenters. `bind` is the address
-/// on which the agent listens.
-pub fn read(top: &mut Fields, bind: IpAddr, dev: bool) -> (PoolSettings, PoolSettings) {
+/// on which the agent listens. The second pool is `None` if its address or its networks are invalid.
+///
+/// Invalid values for the second pool cause only warnings, because earlier versions ignored its keys.
+pub fn read(top: &mut Fields, bind: IpAddr, dev: bool) -> (PoolSettings, Option<PoolSettings>) {
     let rejoin_after_leave = top.bool("rejoin_after_leave").unwrap_or(false);
-    let lan = PoolSettings {
+    let mut lan = PoolSettings {
+        bind,
         rejoin_after_leave,
         advertise_reconnect_timeout: top.duration("advertise_reconnect_timeout"),
         ..PoolSettings::default()
     };
-    let wan = PoolSettings { rejoin_after_leave, timing: Timing::wan(), ..PoolSettings::default() };
-    (read_pool(top, &LAN, lan, bind, dev), read_pool(top, &WAN, wan, bind, dev))
+    read_pool(top, &LAN, &mut lan, dev);
+    lan.joining.addresses = read_join_addresses(top, &LAN);
+    read_listener(top, &LAN, &mut lan);
+    let mut wan = PoolSettings { bind, rejoin_after_leave, timing: Timing::wan(), ..PoolSettings::default() };
+    top.tolerantly(DEFAULT_APPLIES, |top| read_pool(top, &WAN, &mut wan, dev));
+    wan.joining.addresses = top.tolerantly("it is ignored", |top| read_join_addresses(top, &WAN));
+    let errors_before = top.diagnostics.error_count();
+    read_listener(top, &WAN, &mut wan);
+    let is_invalid = top.diagnostics.tolerate_since(errors_before, WAN_IS_OFF);
+    (lan, (!is_invalid).then_some(wan))
 }
 
-fn read_pool(top: &mut Fields, keys: &Keys, mut pool: PoolSettings, bind: IpAddr, dev: bool) -> PoolSettings {
+fn read_pool(top: &mut Fields, keys: &Keys, pool: &mut PoolSettings, dev: bool) {
     if dev {
         pool.coordinate_interval = DEV_INTERVAL;
         pool.timing.gossip_interval = DEV_INTERVAL;
@@ -69,17 +88,15 @@ fn read_pool(top: &mut Fields, keys: &Keys, mut pool: PoolSettings, bind: IpAddr
         pool.timing.suspicion_mult = DEV_SUSPICION_MULT;
     }
     read_timing(top, keys, &mut pool.timing);
+    pool.joining.interval = top.duration(keys.retry_interval).unwrap_or(pool.joining.interval);
+    pool.joining.retries_max = top.count(keys.retry_max, u32::MAX).unwrap_or(pool.joining.retries_max);
+}
+
+/// Reads where the pool listens, and which networks it admits.
+fn read_listener(top: &mut Fields, keys: &Keys, pool: &mut PoolSettings) {
     let address = top.non_empty_text(keys.bind);
-    PoolSettings {
-        bind: address.and_then(|text| addresses::parse_one(top, keys.bind, &text)).unwrap_or(bind),
-        allowed: addresses::read_networks(top, keys.allowed),
-        joining: JoinSettings {
-            addresses: read_join_addresses(top, keys),
-            interval: top.duration(keys.retry_interval).unwrap_or(pool.joining.interval),
-            retries_max: top.count(keys.retry_max, u32::MAX).unwrap_or(pool.joining.retries_max),
-        },
-        ..pool
-    }
+    pool.bind = address.and_then(|text| addresses::parse_one(top, keys.bind, &text)).unwrap_or(pool.bind);
+    pool.allowed = addresses::read_networks(top, keys.allowed);
 }
 
 fn read_timing(top: &mut Fields, keys: &Keys, timing: &mut Timing) {
@@ -92,9 +109,11 @@ fn read_timing(top: &mut Fields, keys: &Keys, timing: &mut Timing) {
         ("probe_interval", &mut timing.probe_interval),
         ("probe_timeout", &mut timing.probe_timeout),
     ] {
-        *setting = block.duration(key).unwrap_or(*setting);
-        if *setting < Duration::from_millis(1) {
-            block.error(key, format!("{} is too short; expected at least 1ms", block.path(key)));
+        match block.duration(key) {
+            Some(duration) if duration < Duration::from_millis(1) => {
+                block.error(key, format!("{} is too short; expected at least 1ms", block.path(key)));
+            }
+            duration => *setting = duration.unwrap_or(*setting),
         }
     }
     timing.gossip_nodes = block.between("gossip_nodes", 1..=100).unwrap_or(timing.gossip_nodes);
@@ -119,10 +138,17 @@ fn read_join_addresses(top: &mut Fields, keys: &Keys) -> Vec<JoinAddress> {
     for key in [retry_join, start_join] {
         for (at, (text, location)) in top.located_texts(key).unwrap_or_default().into_iter().enumerate() {
             let report = |error: ParseJoinAddressError| {
-                let expected = "expected an IP address or a host name, with or without a port";
-                top.diagnostics.error(location, format!("{key}[{at}]: found {text:?}: {error}; {expected}"));
+                let text = match error {
+                    // The text may contain the keys of a cloud account.
+                    ParseJoinAddressError::Provider => format!("{error}; {PROVIDER_ADVICE}"),
+                    _ => format!("found {text:?}: {error}; {EXPECTED}"),
+                };
+                top.diagnostics.error(location, format!("{key}[{at}]: {text}"));
             };
-            join_addresses.extend(text.parse::<JoinAddress>().map_err(report));
+            // Generated files have empty entries.
+            if !text.trim().is_empty() {
+                join_addresses.extend(JoinAddress::parse_configured(text.trim()).map_err(report));
+            }
         }
     }
     join_addresses

@@ -4,8 +4,11 @@
 use std::{fmt, net::SocketAddr};
 
 use super::{
-    Config, Flags, Scripts, acl, addresses,
+    Config, Flags, Scripts, addresses,
     definitions::Definitions,
+    expand::{Expander, remove_templates},
+    gossip::WAN_IS_OFF,
+    ignored_keys, interfaces,
     reader::{Diagnostics, Fields, LocatedText},
     recursors, settings, sources, tls, watches,
 };
@@ -37,22 +40,30 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
         diagnostics.error(SourceLocation::default(), text);
     }
     let all_sources_read = diagnostics.error_count() == 0;
-    let definitions = Definitions::take(&mut trees, &diagnostics);
+    let expander = Expander::new(interfaces::read, flags.validate);
+    let definitions = Definitions::take(&mut trees, &expander, &diagnostics);
+    trees.retain(|tree| !tree.is_empty());
+    let only_definitions = trees.is_empty();
+    let mut merged = Vec::new();
+    for tree in &mut trees {
+        sources::unwrap_blocks(tree);
+        sources::merge(&mut merged, tree.clone());
+    }
+    ignored_keys::remove(&mut merged, &mut trees, &diagnostics);
     // First check each source alone, so that errors in overridden values are found too. Warnings come from
     // the merged configuration.
     let per_source = new_diagnostics();
-    for tree in &trees {
+    for tree in &mut trees {
+        remove_templates(tree);
         settings::read(tree, flags, &per_source);
     }
-    let mut merged = Vec::new();
-    trees.into_iter().for_each(|tree| sources::merge(&mut merged, tree));
-    let only_definitions = merged.is_empty();
     if flags.validate && only_definitions && definitions.is_empty() && diagnostics.error_count() == 0 {
         let (paths, expected) = (flags.paths.join(", "), "expected files with the extension .hcl or .json");
         diagnostics
             .error(SourceLocation::default(), format!("no configuration found in {paths}; {expected}"));
     }
     let errors_before = diagnostics.error_count();
+    expander.expand_settings(&mut merged, &diagnostics);
     let mut config = settings::read(&merged, flags, &diagnostics);
     // An incomplete configuration would only cause misleading further errors.
     let is_valid = all_sources_read && diagnostics.error_count() == errors_before;
@@ -63,14 +74,18 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
     if is_valid {
         complete(&mut config, &merged, flags, &diagnostics);
     }
-    let Diagnostics { errors, unsupported_security, warnings, .. } = diagnostics;
+    let Diagnostics { errors, unsupported_security, warnings, ignored_keys: ignored, .. } = diagnostics;
     let errors =
         [errors, unsupported_security, per_source.errors].into_iter().flat_map(|errors| errors.into_inner());
     ConfigErrors::check(errors.collect())?;
     let mut warnings = warnings.into_inner();
     warnings.sort();
+    warnings.dedup();
     config.warnings = warnings.iter().map(Diagnostic::to_string).collect();
     config.files = files;
+    let keys = ignored.into_inner();
+    let lacks_acls = keys.iter().any(|key| ignored_keys::restricts_access(key));
+    config.agent.ignored_security = agent::IgnoredSecurity { keys, lacks_acls };
     let reloadable = &mut config.agent.reloadable;
     reloadable.services = definitions.services.into_iter().map(|(service, _)| service).collect();
     reloadable.checks = definitions.checks.into_iter().map(|(check, _)| check).collect();
@@ -86,7 +101,8 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
 /// Returns all errors of all files and services.
 pub fn load_services(flags: &Flags) -> Result<(Vec<ServiceDefinition>, Vec<String>), ConfigErrors> {
     let diagnostics = Diagnostics::default();
-    let definitions = Definitions::take(&mut sources::read(flags, &diagnostics), &diagnostics);
+    let expander = Expander::new(interfaces::read, false);
+    let definitions = Definitions::take(&mut sources::read(flags, &diagnostics), &expander, &diagnostics);
     ConfigErrors::check(diagnostics.errors.into_inner())?;
     let services = definitions.services.into_iter().map(|(service, _)| service).collect();
     Ok((services, diagnostics.warnings.borrow().iter().map(Diagnostic::to_string).collect()))
@@ -118,11 +134,8 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
         check_data_dir(config, &top, flags);
     }
     check_alt_domain(config, &top);
-    watches::check_listener(config, &top);
+    check_wan_port(config, merged, diagnostics);
     warn_about_node_name(&config.node_name, diagnostics);
-    if config.agent.acls.is_some() {
-        acl::check_ignored(&top, diagnostics);
-    }
     let is_open = config.agent.acls.as_ref().is_none_or(|acls| acls.default_policy == DefaultPolicy::Allow);
     if config.scripts == Scripts::All && is_open && config.agent.reloadable.http.writers.is_empty() {
         let text = "enable_script_checks without access control is DANGEROUS: every client of the HTTP API can run programs on this host; enable_local_script_checks is enough for checks in files";
@@ -134,6 +147,11 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     let mut tls = dns.and_then(|mut dns| dns.block("tls"));
     let tls_listen = tls.as_mut().and_then(|tls| tls.located_texts("listen")).unwrap_or_default();
     let recursor_ca_file = tls.and_then(|mut tls| tls.non_empty_text("recursor_ca_file"));
+    config.agent.reloadable.tls = net::tls::Settings {
+        recursor_authorities: recursor_ca_file.map(|file| AuthorityFiles::File(file.into())),
+        ..read_tls(config, merged, diagnostics)
+    };
+    watches::check_listener(config, &top);
     let agent = &mut config.agent;
     let keys = "addresses.dns (with ports.dns) and lictor.dns.listen";
     agent.dns_addrs = check_listeners(&agent.dns_addrs, &listen, ("DNS", keys), diagnostics);
@@ -149,10 +167,6 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     for (at, later) in listeners.iter().enumerate() {
         listeners[..at].iter().for_each(|earlier| check_conflicts(*later, *earlier, diagnostics));
     }
-    config.agent.reloadable.tls = net::tls::Settings {
-        recursor_authorities: recursor_ca_file.map(|file| AuthorityFiles::File(file.into())),
-        ..read_tls(config, merged, diagnostics)
-    };
     check_grpc_tls(&mut config.agent, merged, diagnostics);
     let internal_rpc = &config.agent.reloadable.tls.internal_rpc;
     if config.server && !config.may_bootstrap && internal_rpc.verify_incoming && !internal_rpc.verify_outgoing
@@ -166,7 +180,8 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
         recursors::resolve(recursors::read(&mut top), &listeners, diagnostics);
     recursors::check_fallback(&fallback, &listeners, diagnostics);
     if config.advertise.is_unspecified() && !flags.validate {
-        match addresses::only_private_address() {
+        let (bind, tagged) = (config.advertise, &config.agent.tagged_addresses);
+        match interfaces::read().and_then(|found| addresses::default_advertised(bind, tagged, &found)) {
             Ok(address) => config.advertise = address,
             Err(text) => diagnostics.error(SourceLocation::default(), text),
         }
@@ -174,6 +189,27 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     if config.advertise_wan.is_unspecified() {
         config.advertise_wan = config.advertise;
     }
+}
+
+/// Disables the gossip between datacenters if another listener of this server has its port.
+fn check_wan_port(config: &mut Config, merged: &[Member], diagnostics: &Diagnostics) {
+    let Some(port) = config.serf_wan_port.filter(|_| config.server) else { return };
+    let (agent, wan) = (&config.agent, config.agent.wan_pool.bind);
+    let (lan, rpc) = (
+        [(agent.pool.bind, config.serf_lan_port).into()],
+        [(agent.rpc.local_address, config.server_port).into()],
+    );
+    let others: [(&str, &[SocketAddr]); 4] =
+        [("serf_lan", &lan), ("server", &rpc), ("http", &agent.http_addrs), ("dns", &agent.dns_addrs)];
+    let overlaps = |other: &SocketAddr| {
+        other.port() == port && (other.ip() == wan || other.ip().is_unspecified() || wan.is_unspecified())
+    };
+    let Some((key, _)) = others.into_iter().find(|(_, addrs)| addrs.iter().any(overlaps)) else { return };
+    let location = Fields::top(merged, diagnostics).block("ports").map(|ports| ports.location_of(key));
+    let text =
+        format!("ports.{key} and ports.serf_wan are both {port}; {WAN_IS_OFF} until one of them changes");
+    diagnostics.warn(location.unwrap_or_default(), text);
+    config.serf_wan_port = None;
 }
 
 /// Reports the addresses of one protocol that are already used by another one.
@@ -212,8 +248,8 @@ fn check_grpc_tls(agent: &mut agent::Settings, merged: &[Member], diagnostics: &
     }
 }
 
-/// Checks the rules for TLS, and returns its settings.
-fn read_tls(config: &Config, merged: &[Member], diagnostics: &Diagnostics) -> net::tls::Settings {
+/// Checks the rules for TLS, and returns its settings. Without a certificate, the port of HTTPS stays closed.
+fn read_tls(config: &mut Config, merged: &[Member], diagnostics: &Diagnostics) -> net::tls::Settings {
     // Invalid values were already reported.
     let settings =
         tls::read(&mut Fields::top(merged, &Diagnostics::default())).settings(&config.node_name, diagnostics);
@@ -224,7 +260,9 @@ fn read_tls(config: &Config, merged: &[Member], diagnostics: &Diagnostics) -> ne
     let advice = "set tls.https.cert_file and tls.https.key_file to files from `lictor tls cert create`";
     if !config.agent.https_addrs.is_empty() {
         let location = top.block("ports").map(|ports| ports.location_of("https")).unwrap_or_default();
-        diagnostics.error(location, format!("HTTPS needs a certificate: {advice}, or ports.https to -1"));
+        let text = "ports.https stays closed, because HTTPS needs a certificate";
+        diagnostics.warn(location, format!("{text}: {advice}, or ports.https to -1"));
+        config.agent.https_addrs.clear();
     }
     if !config.agent.dns_tls_addrs.is_empty() {
         let dns = top.block("lictor").and_then(|mut block| block.block("dns"));

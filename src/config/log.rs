@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use super::reader::Fields;
+use super::reader::{DEFAULT_APPLIES, Fields};
 use crate::telemetry::{Facility, LogFileSettings, log_filter};
 
 /// Settings of the log.
@@ -37,7 +37,8 @@ fn read_level(top: &mut Fields) -> Option<String> {
 fn read_file(top: &mut Fields) -> Option<LogFileSettings> {
     let path = top.non_empty_text("log_file");
     // 0 selects the default.
-    let bytes_max = top.count::<u64>("log_rotate_bytes", i64::MAX).filter(|bytes| *bytes > 0);
+    let bytes_max =
+        top.int("log_rotate_bytes").and_then(|bytes| u64::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
     let age_max = top.duration("log_rotate_duration").filter(|age| !age.is_zero()).unwrap_or(AGE_MAX);
     let archives_max = match top.int("log_rotate_max_files") {
         None | Some(0) => None,
@@ -54,10 +55,14 @@ fn read_file(top: &mut Fields) -> Option<LogFileSettings> {
 fn read_syslog(top: &mut Fields) -> Option<Facility> {
     let is_enabled = top.bool("enable_syslog").unwrap_or(false);
     let facility = match top.non_empty_text("syslog_facility") {
-        Some(name) => Facility::parse(&name).or_else(|| {
+        Some(name) => Facility::parse(&name).unwrap_or_else(|| {
             let expected = "expected a name such as DAEMON or LOCAL0";
-            top.invalid("syslog_facility", format!("syslog_facility: found {name:?}; {expected}"))
-        })?,
+            top.warn(
+                "syslog_facility",
+                format!("syslog_facility: found {name:?}; {expected}; {DEFAULT_APPLIES}"),
+            );
+            Facility::default()
+        }),
         None => Facility::default(),
     };
     is_enabled.then_some(facility)

@@ -6,11 +6,15 @@ mod addresses;
 mod autopilot;
 mod definitions;
 mod encryption;
+mod expand;
+mod file_text;
 mod flags;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod go_flags;
 mod gossip;
+mod ignored_keys;
+mod interfaces;
 mod load;
 mod log;
 mod page;
@@ -22,6 +26,7 @@ mod settings;
 mod settings_page;
 mod sources;
 mod telemetry;
+mod template;
 mod tls;
 mod unsupported_keys;
 mod watches;
@@ -117,6 +122,7 @@ impl Config {
             ("performance.raft_multiplier", old.raft_multiplier != new.raft_multiplier),
             ("advertise_addr", self.advertise != other.advertise),
             ("advertise_addr_wan", self.advertise_wan != other.advertise_wan),
+            ("advertise_addr_ipv4 or a related key", old.tagged_addresses != new.tagged_addresses),
             ("domain", old_dns.domain != new_dns.domain),
             ("alt_domain", old_dns.alt_domain != new_dns.alt_domain),
             ("lictor.dns.udp_batch", old_dns.udp_batch != new_dns.udp_batch),

@@ -23,6 +23,8 @@ pub struct Diagnostics {
     pub warnings: RefCell<Vec<Diagnostic>>,
     /// Keys given with `-ignore-security-key`. They cause a warning instead of an error if they are not supported.
     pub ignored_security: Vec<String>,
+    /// Paths of the security settings that were ignored because of this flag.
+    pub ignored_keys: RefCell<Vec<String>>,
     /// Paths of the keys that readers requested. A test compares them with `docs/settings.md`.
     #[cfg(test)]
     pub requested: RefCell<BTreeSet<String>>,
@@ -40,6 +42,9 @@ pub struct Fields<'a> {
     /// Keys that readers requested, for suggestions.
     known: Vec<String>,
 }
+
+/// End of the warning about an invalid value that [`Fields::tolerantly`] has read.
+pub const DEFAULT_APPLIES: &str = "the default applies";
 
 /// A string and its position.
 pub type LocatedText = (String, SourceLocation);
@@ -295,7 +300,16 @@ impl<'a> Fields<'a> {
             Kind::List(values) => values.iter().collect(),
             _ => vec![value],
         });
-        values.enumerate().filter_map(|(at, value)| self.nested(format!("{path}[{at}]"), value)).collect()
+        let values = values.enumerate().filter(|(_, value)| value.kind != Kind::Null);
+        values.filter_map(|(at, value)| self.nested(format!("{path}[{at}]"), value)).collect()
+    }
+
+    /// Calls `read`. Its errors become warnings, see [`Diagnostics::tolerate_since`].
+    pub fn tolerantly<T>(&mut self, consequence: &str, read: impl FnOnce(&mut Self) -> T) -> T {
+        let errors_before = self.diagnostics.error_count();
+        let value = read(self);
+        self.diagnostics.tolerate_since(errors_before, consequence);
+        value
     }
 
     /// Reports an error at the position of a key.
@@ -355,6 +369,16 @@ impl Diagnostics {
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
         };
         self.ignored_security.iter().any(contains)
+    }
+
+    /// Turns the errors after the first `count` into warnings that end with `consequence`. Returns whether there were
+    /// any. This is for keys that earlier versions ignored, so that a configuration that started still starts.
+    pub fn tolerate_since(&self, count: usize, consequence: &str) -> bool {
+        let errors = self.errors.borrow_mut().split_off(count);
+        errors
+            .iter()
+            .for_each(|error| self.warn(error.location.clone(), format!("{}; {consequence}", error.text)));
+        !errors.is_empty()
     }
 
     pub fn error(&self, location: SourceLocation, text: impl Into<String>) {

@@ -48,10 +48,6 @@ pub fn read(top: &mut Fields) -> Vec<ConfiguredRecursor> {
             let expected = if has_scheme { URL_EXPECTED } else { EXPECTED };
             top.diagnostics.error(location.clone(), format!("recursors: {text}; {expected}"));
         };
-        if text.contains("{{") {
-            error(format!("address templates are not evaluated here; found {text:?}"));
-            continue;
-        }
         let words = text.split(|c: char| c.is_whitespace() || c == ',').filter(|word| !word.is_empty());
         let parsed = words.filter_map(|word| parse(word).map_err(error).ok());
         recursors.extend(parsed.map(|(host, protocol)| ConfiguredRecursor {

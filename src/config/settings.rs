@@ -54,7 +54,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
     let default_bind = if dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
     let bind = top.text("bind_addr").and_then(|text| addresses::parse_one(&top, "bind_addr", &text));
     let bind = bind.unwrap_or(default_bind.into());
-    let advertise = read_advertise_address(&mut top, "advertise_addr").unwrap_or(bind);
+    let advertise = addresses::read_advertised(&mut top, "advertise_addr").unwrap_or(bind);
     let ports = read_ports(&mut top);
     let scripts = read_scripts(&mut top);
     // This only validates the recursors. `load` resolves their names.
@@ -62,6 +62,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
     // Files can complete each other, so `load` checks the rules and creates the settings.
     tls::read(&mut top);
     let (pool, wan_pool) = gossip::read(&mut top, bind, dev);
+    let serf_wan_port = ports.serf_wan.filter(|_| wan_pool.is_some());
     let mut agent = agent::Settings {
         reloadable: agent::Reloadable {
             dns: read_dns(&mut top, &node_name, &datacenter),
@@ -100,7 +101,9 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         mass_failure: MassFailure::default(),
         rpc: crate::rpc::Settings { local_address: bind, ..Default::default() },
         pool,
-        wan_pool,
+        wan_pool: wan_pool.unwrap_or_default(),
+        tagged_addresses: addresses::read_tagged(&mut top),
+        ignored_security: Default::default(),
         encryption: encryption::read(&mut top, data_dir.as_deref(), dev),
     };
     agent.reloadable.dns.wan_addresses = agent.reloadable.http.wan_addresses;
@@ -117,10 +120,10 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         bootstrap_expect,
         data_dir,
         advertise,
-        advertise_wan: read_advertise_address(&mut top, "advertise_addr_wan").unwrap_or(advertise),
+        advertise_wan: addresses::read_advertised(&mut top, "advertise_addr_wan").unwrap_or(advertise),
         server_port: ports.server,
         serf_lan_port: ports.serf_lan,
-        serf_wan_port: ports.serf_wan,
+        serf_wan_port,
         scripts,
         agent,
         leave_on_terminate: top.bool("leave_on_terminate").unwrap_or(!server),
@@ -176,16 +179,6 @@ fn read_node_meta(top: &mut Fields) -> Vec<(String, String)> {
         top.error("node_meta", format!("node_meta invalid: {error}"));
     }
     pairs
-}
-
-fn read_advertise_address(top: &mut Fields, key: &str) -> Option<IpAddr> {
-    let text = top.non_empty_text(key)?;
-    let address = addresses::parse_one(top, key, &text)?;
-    if address.is_unspecified() {
-        let text = "Advertise address cannot be 0.0.0.0, :: or [::]; expected an address at which others reach this agent";
-        return top.invalid(key, format!("{key}: {text}"));
-    }
-    Some(address)
 }
 
 /// The ports of the listeners. `None` disables a listener.
@@ -253,8 +246,14 @@ fn read_client_addresses(top: &mut Fields, ports: &Ports, agent: &mut agent::Set
     let socket = read_unix_sockets(top);
     if let Some(mut block) = top.block("addresses") {
         dns = list(&mut block, "dns");
-        https = list(&mut block, "https");
-        grpc_tls = list(&mut block, "grpc_tls");
+        for (key, addresses) in [("https", &mut https), ("grpc_tls", &mut grpc_tls)] {
+            let Some(text) = block.non_empty_text(key).filter(|text| !text.trim().is_empty()) else {
+                continue;
+            };
+            let parse =
+                |word| block.tolerantly("it gets no listener", |it| addresses::parse_list(it, key, word));
+            *addresses = Some(text.split_whitespace().filter_map(parse).flatten().collect());
+        }
         let text = block.non_empty_text("http");
         if let Some((addresses, sockets)) =
             text.and_then(|text| addresses::parse_mixed(&block, "http", &text))
@@ -347,7 +346,7 @@ fn read_http(top: &mut Fields, dev: bool) -> http::Settings {
     http.coordinates = !top.bool("disable_coordinates").unwrap_or(!http.coordinates);
     http.any_character = top.bool("disable_http_unprintable_char_filter").unwrap_or(http.any_character);
     http.wan_addresses = top.bool("translate_wan_addrs").unwrap_or(http.wan_addresses);
-    http.page = page::read(top, dev);
+    page::read(top, dev, &mut http);
     let Some(mut block) = top.block("http_config") else { return http };
     for (name, (value, location)) in block.map("response_headers").unwrap_or_default() {
         match http::response_header(&name, &value) {

@@ -8,7 +8,11 @@ use std::{
 
 use ahash::AHashMap;
 
-use super::{Flags, reader::Diagnostics};
+use super::{
+    Flags,
+    file_text::{self, FILE_BYTES_MAX},
+    reader::Diagnostics,
+};
 use crate::{
     file_watch::{self, FileStates},
     syntax::{Diagnostic, Kind, Member, SourceLocation, Value, hcl, json},
@@ -37,23 +41,37 @@ impl Format {
 
 /// Maps whose keys the user chooses. Only these keys are case-sensitive.
 const FREE_MAPS: &[&str] = &["node_meta", "service_ttl", "response_headers"];
+/// Keys whose value is a list of blocks.
+const BLOCK_LISTS: &[&str] = &["watches", "managed_service_provider"];
+/// Maximum size of all files together. Beyond it, no file is parsed.
+const ALL_BYTES_MAX: u64 = 64 << 20;
+/// Maximum number of entries in a directory. A directory with more is an error.
+const ENTRIES_MAX: usize = 50_000;
 
 /// Reads all sources in order of increasing priority: list flags, files, other flags, `-hcl` texts.
 pub fn read(flags: &Flags, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
     let mut lists = Vec::new();
     merge(&mut lists, flags.keys.lists.clone());
     let mut trees = vec![lists];
-    for path in &flags.paths {
-        for file in files(Path::new(path), flags.format, diagnostics) {
-            trees.extend(read_file(&file, flags.format, diagnostics));
-        }
+    let paths: Vec<PathBuf> =
+        flags.paths.iter().flat_map(|path| files(Path::new(path), flags.format, diagnostics)).collect();
+    // Files above their own limit are reported by name.
+    let sizes = paths.iter().filter_map(|path| Some(fs::metadata(path).ok()?.len()));
+    let bytes: u64 = sizes.filter(|bytes| *bytes <= FILE_BYTES_MAX).sum();
+    if bytes > ALL_BYTES_MAX {
+        let (paths, max) = (flags.paths.join(", "), ALL_BYTES_MAX >> 20);
+        let text =
+            format!("the configuration files in {paths} have {bytes} bytes; expected at most {max} MiB");
+        diagnostics.error(SourceLocation::default(), text);
+    } else {
+        trees.extend(paths.iter().filter_map(|file| read_file(file, flags.format, diagnostics)));
     }
     let mut scalars = Vec::new();
     merge(&mut scalars, flags.keys.scalars.clone());
     trees.push(scalars);
     for (at, fragment) in flags.fragments.iter().enumerate() {
         let file: Arc<str> = format!("flags-{at}.hcl").into();
-        trees.extend(into_members(hcl::parse(&file, fragment), diagnostics));
+        trees.extend(into_members(hcl::parse_config(&file, fragment), diagnostics));
     }
     trees
 }
@@ -65,6 +83,23 @@ pub fn file_states(flags: &Flags) -> FileStates {
     file_watch::file_states(
         flags.paths.iter().flat_map(|path| files(Path::new(path), flags.format, &ignored)),
     )
+}
+
+/// Replaces each list of one block by this block. Programs that convert HCL to JSON write all blocks as lists.
+pub fn unwrap_blocks(members: &mut [Member]) {
+    for Member { key, value } in members {
+        if BLOCK_LISTS.iter().any(|list| key.eq_ignore_ascii_case(list)) {
+            continue;
+        }
+        if let Kind::List(items) = &mut value.kind
+            && let [Value { kind: Kind::Object(_), .. }] = items[..]
+        {
+            *value = items.remove(0);
+        }
+        if let Kind::Object(inner) = &mut value.kind {
+            unwrap_blocks(inner);
+        }
+    }
 }
 
 /// Merges `later` into `base`. Lists are appended, blocks and maps are merged, and other values are replaced.
@@ -100,7 +135,7 @@ fn files(path: &Path, format: Option<Format>, diagnostics: &Diagnostics) -> Vec<
     let known = |path: &Path| format.is_some() || Format::from_path(path).is_some();
     let display_path = path.display();
     let paths = match fs::metadata(path) {
-        Ok(found) if found.is_dir() => list(path),
+        Ok(found) if found.is_dir() => list(path, ENTRIES_MAX),
         Ok(_) if known(path) => return vec![path.to_path_buf()],
         Ok(_) => {
             let text = format!(
@@ -129,10 +164,14 @@ fn files(path: &Path, format: Option<Format>, diagnostics: &Diagnostics) -> Vec<
 
 /// Returns the regular files in a directory, sorted by name. Others are left out, because reading a pipe
 /// might never end.
-fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
+fn list(directory: &Path, entries_max: usize) -> io::Result<Vec<PathBuf>> {
     let mut paths = fs::read_dir(directory)?
         .map(|entry| entry.map(|entry| entry.path()))
+        .take(entries_max + 1)
         .collect::<io::Result<Vec<PathBuf>>>()?;
+    if paths.len() > entries_max {
+        return Err(io::Error::other(format!("the directory has more than {entries_max} entries")));
+    }
     paths.retain(|path| fs::metadata(path).map_or(true, |found| found.is_file()));
     paths.sort_by(|a, b| a.as_os_str().cmp(b.as_os_str()));
     Ok(paths)
@@ -144,18 +183,21 @@ fn read_file(path: &Path, format: Option<Format>, diagnostics: &Diagnostics) -> 
     let report = |text: String| {
         diagnostics.error(SourceLocation { file: file.clone(), line: 0, column: 0 }, text);
     };
-    let bytes = fs::read(path);
+    let bytes = file_text::read(path);
     let bytes = bytes
         .map_err(|error| report(format!("config: ReadFile failed: {}", display_io_error(&error))))
         .ok()?;
-    let text = String::from_utf8(bytes);
-    let text = text.map_err(|_| report("failed to parse: expected UTF-8 text".into())).ok()?;
-    if text.trim().is_empty() {
+    let Some(bytes) = bytes else {
+        report(format!("the file is too large; expected at most {} MiB", FILE_BYTES_MAX >> 20));
+        return None;
+    };
+    let text = file_text::decode(bytes).map_err(|error| report(format!("failed to parse: {error}"))).ok()?;
+    if text.trim_start_matches('\u{feff}').trim().is_empty() {
         return None;
     }
     let parsed = match format.or(Format::from_path(path)) {
         Some(Format::Json) => json::parse(&file, &text),
-        _ => hcl::parse(&file, &text),
+        _ => hcl::parse_config(&file, &text),
     };
     into_members(parsed, diagnostics)
 }
@@ -181,5 +223,19 @@ pub fn display_io_error(error: &io::Error) -> String {
         io::ErrorKind::NotFound => "no such file or directory".into(),
         io::ErrorKind::PermissionDenied => "permission denied".into(),
         _ => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_folder::Folder;
+
+    #[test]
+    fn directory_with_too_many_entries_is_refused() {
+        let folder = Folder::new();
+        ["a.hcl", "b.hcl", "c"].iter().for_each(|name| fs::write(folder.0.join(name), "").unwrap());
+        assert_eq!(list(&folder.0, 3).unwrap().len(), 3);
+        assert_eq!(list(&folder.0, 2).unwrap_err().to_string(), "the directory has more than 2 entries");
     }
 }

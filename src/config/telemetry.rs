@@ -4,7 +4,7 @@ use super::{
     reader::Fields,
     unsupported_keys::{TELEMETRY, take_unsupported},
 };
-use crate::telemetry::Settings;
+use crate::telemetry::{Dogstatsd, Settings};
 
 pub fn read(top: &mut Fields) -> Settings {
     let mut settings = Settings::default();
@@ -23,21 +23,32 @@ pub fn read(top: &mut Fields) -> Settings {
     }
     settings.prometheus =
         block.duration("prometheus_retention_time").is_none_or(|retention| !retention.is_zero());
-    settings.statsd = read_address(&mut block);
+    settings.statsd = read_address(&mut block, "statsd_address");
+    settings.dogstatsd = read_dogstatsd(&mut block);
     take_unsupported(&mut block, TELEMETRY);
     block.finish();
     settings
 }
 
-/// Reads the address of a statsd server.
-fn read_address(block: &mut Fields) -> Option<String> {
-    let text = block.non_empty_text("statsd_address")?;
-    let is_valid = text
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0));
-    if is_valid {
-        return Some(text);
+/// Reads the address of a statsd server. Without a host, it is on this one.
+fn read_address(block: &mut Fields, key: &str) -> Option<String> {
+    let text = block.non_empty_text(key)?;
+    match text.trim().rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok_and(|port| port > 0) => {
+            Some(format!("{}:{port}", if host.is_empty() { "127.0.0.1" } else { host }))
+        }
+        _ => {
+            let expected = "expected a host and a port, such as 127.0.0.1:8125";
+            block.invalid(key, format!("{}: found {text:?}; {expected}", block.path(key)))
+        }
     }
-    let expected = "expected a host and a port, such as 127.0.0.1:8125";
-    block.invalid("statsd_address", format!("telemetry.statsd_address: found {text:?}; {expected}"))
+}
+
+fn read_dogstatsd(block: &mut Fields) -> Option<Dogstatsd> {
+    let (key, tags) = ("dogstatsd_addr", block.texts("dogstatsd_tags").unwrap_or_default());
+    let address = match block.non_empty_text(key)? {
+        socket if socket.starts_with("unix:///") => socket,
+        _ => block.tolerantly("no metrics are sent there", |block| read_address(block, key))?,
+    };
+    Some(Dogstatsd { address, tags })
 }

@@ -3,7 +3,7 @@
 use rustls::CipherSuite;
 
 use super::{
-    reader::{Diagnostics, Fields},
+    reader::{DEFAULT_APPLIES, Diagnostics, Fields},
     unsupported_keys::unsupported_warning,
 };
 use crate::{
@@ -85,6 +85,7 @@ fn read_block(fields: &mut Fields, name: &str) -> Block {
         fields.warn("use_auto_cert", unsupported_warning("tls.grpc.use_auto_cert"));
     }
     let mut block = read_common(fields);
+    block.cipher_suites = located(fields, "tls_cipher_suites", read_cipher_suites);
     block.verify_server_hostname = located(fields, "verify_server_hostname", Fields::bool);
     block.version_min = located(fields, "tls_min_version", |fields, key| {
         let text = fields.text(key)?;
@@ -102,7 +103,6 @@ fn read_common(fields: &mut Fields) -> Block {
         key_file: located(fields, "key_file", Fields::text),
         verify_incoming: located(fields, "verify_incoming", Fields::bool),
         verify_outgoing: located(fields, "verify_outgoing", Fields::bool),
-        cipher_suites: located(fields, "tls_cipher_suites", read_cipher_suites),
         ..Block::default()
     }
 }
@@ -131,6 +131,8 @@ fn read_old_keys(top: &mut Fields, keys: &mut Keys) {
         top.warn(key, format!("The '{key}' field is deprecated and will be ignored."));
     }
     let mut old = read_common(top);
+    old.cipher_suites =
+        top.tolerantly(DEFAULT_APPLIES, |top| located(top, "tls_cipher_suites", read_cipher_suites));
     old.version_min = located(top, "tls_min_version", |top, key| {
         let text = top.text(key)?;
         let new = match text.as_str() {
@@ -138,7 +140,7 @@ fn read_old_keys(top: &mut Fields, keys: &mut Keys) {
             "tls11" => "TLSv1_1",
             "tls12" => "TLSv1_2",
             "tls13" => "TLSv1_3",
-            _ => return parse_version(top, key, &text),
+            _ => return top.tolerantly(DEFAULT_APPLIES, |top| parse_version(top, key, &text)),
         };
         let advice = format!("please specify '{new}' instead");
         top.warn(key, format!("'tls_min_version' value '{text}' is deprecated, {advice}"));
@@ -170,8 +172,9 @@ fn parse_version(fields: &Fields, key: &str, text: &str) -> Option<Version> {
         "" | "TLS_AUTO" | "TLSv1_2" => Some(Version::Tls12),
         "TLSv1_3" => Some(Version::Tls13),
         "TLSv1_0" | "TLSv1_1" => {
-            let text = format!("{path}: lictor does not support {text}, because it is unsafe; expected TLSv1_2 or TLSv1_3");
-            fields.invalid(key, text)
+            let text = format!("{path}: lictor does not support {text}, because it is unsafe; TLSv1_2 applies");
+            fields.warn(key, text);
+            Some(Version::Tls12)
         }
         _ => fields.invalid(
             key,
@@ -200,19 +203,34 @@ fn read_cipher_suites(fields: &mut Fields, key: &str) -> Option<Vec<CipherSuite>
     }
     if !unsupported.is_empty() {
         let reason = "because cipher suites with CBC are unsafe";
-        let text = format!("{path}: lictor does not support {}, {reason}", unsupported.join(","));
-        return fields.invalid(key, text);
+        let used = if suites.is_empty() { "the default ones apply" } else { "the other ones apply" };
+        fields.warn(
+            key,
+            format!("{path}: lictor does not support {}, {reason}; {used}", unsupported.join(",")),
+        );
     }
-    Some(suites)
+    Some(suites).filter(|suites| !suites.is_empty())
 }
 
 impl Keys {
+    /// Returns the paths of the enabled keys that verify the connections between agents, and the paths that they have in
+    /// `tls.internal_rpc`.
+    pub fn verification_between_agents(&self) -> Vec<String> {
+        let block = self.internal_rpc.inherit(&self.defaults);
+        let keys = [
+            ("verify_incoming", block.verify_incoming),
+            ("verify_outgoing", block.verify_outgoing),
+            ("verify_server_hostname", block.verify_server_hostname),
+        ];
+        let enabled = keys.into_iter().filter_map(|(key, it)| Some((key, it.filter(|it| it.value)?)));
+        enabled.flat_map(|(key, it)| [format!("tls.internal_rpc.{key}"), it.path]).collect()
+    }
+
     /// Checks the rules that involve several keys, and returns the settings.
     pub fn settings(self, node_name: &str, diagnostics: &Diagnostics) -> Settings {
         self.defaults.check_cipher_suites(diagnostics);
         let [https, grpc, internal_rpc] =
             [&self.https, &self.grpc, &self.internal_rpc].map(|block| block.inherit(&self.defaults));
-        internal_rpc.check_ignored(diagnostics);
         Settings {
             // HTTPS and gRPC have no outgoing connections, so `verify_outgoing` has no effect on them.
             https: Block { verify_outgoing: None, ..https }.settings(diagnostics),
@@ -259,27 +277,9 @@ impl Block {
 
     fn check_cipher_suites(&self, diagnostics: &Diagnostics) {
         if let Some(suites) = self.cipher_suites.as_ref().filter(|_| self.is_tls13_only()) {
-            let text = format!("{}: TLS 1.3 cipher suites are not configurable", suites.path);
-            diagnostics.error(suites.location.clone(), text);
-        }
-    }
-
-    /// Reports settings for port 8300 that the operator ignores with a flag. Earlier versions did not support them. If
-    /// they took effect with an upgrade, agents with the new version could not reach those with the old one.
-    fn check_ignored(&self, diagnostics: &Diagnostics) {
-        for (key, setting) in [
-            ("verify_incoming", &self.verify_incoming),
-            ("verify_outgoing", &self.verify_outgoing),
-            ("verify_server_hostname", &self.verify_server_hostname),
-        ] {
-            let Some(setting) = setting.as_ref().filter(|setting| setting.value) else { continue };
-            let own = format!("tls.internal_rpc.{key}");
-            if diagnostics.ignores_security(&own) || diagnostics.ignores_security(&setting.path) {
-                let text = format!(
-                    "{own} is supported now, so -ignore-security-key cannot ignore it; set it to false, remove the flag, and then follow \"Switch on TLS between agents\" in docs/secure.md"
-                );
-                diagnostics.error(setting.location.clone(), text);
-            }
+            let text =
+                format!("{}: TLS 1.3 cipher suites are not configurable; the key is ignored", suites.path);
+            diagnostics.warn(suites.location.clone(), text);
         }
     }
 

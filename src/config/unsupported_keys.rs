@@ -35,10 +35,6 @@ const DURATION: ValueType = ValueType::Duration;
 /// Unsupported keys at the top level.
 pub const TOP_LEVEL: Keys = &[
     ("acl_enforce_version_8", Bool),
-    ("advertise_addr_ipv4", TEXT),
-    ("advertise_addr_ipv6", TEXT),
-    ("advertise_addr_wan_ipv4", TEXT),
-    ("advertise_addr_wan_ipv6", TEXT),
     ("ae_interval", Fixed),
     ("audit", AnyBlock),
     ("auto_config", AnyBlock),
@@ -77,7 +73,6 @@ pub const TOP_LEVEL: Keys = &[
     ("revision", Fixed),
     ("rpc", Block(&[("enable_streaming", Bool)])),
     ("server_rejoin_age_max", DurationMin(6 * HOUR)),
-    ("ui_content_path", TEXT),
     ("use_streaming_backend", Bool),
     ("version", Fixed),
     ("version_metadata", Fixed),
@@ -121,8 +116,6 @@ pub const TELEMETRY: Keys = &[
     ("circonus_check_tags", TEXT),
     ("circonus_submission_interval", TEXT),
     ("circonus_submission_url", TEXT),
-    ("dogstatsd_addr", TEXT),
-    ("dogstatsd_tags", Texts),
     ("enable_host_metrics", Bool),
     ("disable_per_tenancy_usage_metrics", Bool),
     ("retry_failed_connection", Bool),
@@ -131,7 +124,6 @@ pub const TELEMETRY: Keys = &[
 
 /// Unsupported keys in the block `ui_config`.
 pub const UI_CONFIG: Keys = &[
-    ("content_path", TEXT),
     ("dashboard_url_templates", AnyBlock),
     ("metrics_provider", TEXT),
     ("metrics_provider_files", Texts),
@@ -143,8 +135,7 @@ pub const UI_CONFIG: Keys = &[
 pub const ADDRESSES: Keys = &[("grpc", TEXT)];
 
 /// Deprecated keys and the keys that replace them in Consul. lictor supports neither of them yet.
-const DEPRECATED: &[(&str, &str)] =
-    &[("raft_boltdb", "raft_logstore.boltdb"), ("ui_content_path", "ui_config.content_path")];
+const DEPRECATED: &[(&str, &str)] = &[("raft_boltdb", "raft_logstore.boltdb")];
 
 const ENTERPRISE: &[&str] = &[
     "acl.msp_disable_bootstrap",
@@ -167,7 +158,7 @@ pub fn take_unsupported(block: &mut Fields, keys: Keys) {
         }
         let mut security_settings = Vec::new();
         find_security_settings(&path, value, &mut security_settings);
-        if security_settings.is_empty() {
+        if security_settings.is_empty() && !is_already_true(key, &value.kind) {
             block.warn(key, unsupported_warning(&path));
         }
         for (path, location) in security_settings {
@@ -185,13 +176,43 @@ pub fn reject_security_setting(
     advice: &str,
 ) {
     if diagnostics.ignores_security(path) {
-        let text = "is ignored because of -ignore-security-key, and does not secure this agent";
-        diagnostics.warn(location, format!("{path} {text}"));
+        warn_of_ignored(diagnostics, path, location);
     } else {
         let text = format!(
             "{path} is a security setting that lictor does not support yet; {advice}, or start without this protection by -ignore-security-key={path}"
         );
         diagnostics.unsupported_security.borrow_mut().push(Diagnostic { location, text });
+    }
+}
+
+/// Reports that a security setting has no effect, because the operator ignores it.
+pub fn warn_of_ignored(diagnostics: &Diagnostics, path: &str, location: SourceLocation) {
+    let text = "is ignored because of -ignore-security-key, and does not secure this agent";
+    diagnostics.warn(location, format!("{path} {text}"));
+    diagnostics.ignored_keys.borrow_mut().push(path.into());
+}
+
+/// Returns whether the value of an unsupported key asks for what lictor does in any case. Most such values turn off a
+/// feature that lictor lacks.
+fn is_already_true(key: &str, value: &Kind) -> bool {
+    match (key, value) {
+        ("acl_enforce_version_8", _) => false,
+        ("retry_failed_connection", Kind::Bool(is_on)) => *is_on,
+        (_, Kind::Bool(is_on)) => *is_on == key.starts_with("disable_"),
+        ("protocol", Kind::Int(2 | 3)) | ("raft_protocol", Kind::Int(3)) | ("rpc_rate", Kind::Int(..0)) => {
+            true
+        }
+        ("partition", Kind::Text(name)) if name == "default" => true,
+        (_, Kind::Text(text)) => text.is_empty(),
+        (_, Kind::List(values)) => values.is_empty(),
+        (_, Kind::Object(members)) => {
+            let enabled = members.iter().rfind(|member| member.key.eq_ignore_ascii_case("enabled"));
+            enabled.is_some_and(|member| member.value.kind == Kind::Bool(false))
+                || members
+                    .iter()
+                    .all(|member| is_already_true(&member.key.to_lowercase(), &member.value.kind))
+        }
+        (_, other) => *other == Kind::Null,
     }
 }
 

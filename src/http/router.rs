@@ -133,8 +133,11 @@ impl Router {
 
     fn start(self: &Arc<Self>, request: Request<RequestBody>, origin: Origin) -> Started {
         let settings = self.api.settings.load();
-        if let Some(work) = settings.page.as_ref().and_then(|files| page::answer(files, &request)) {
-            return match access::may_ask(&settings, page::PATH, "") {
+        let page_path = settings.page_path.as_deref();
+        if let Some(work) = settings.page.as_ref().and_then(|files| page::answer(files, page_path, &request))
+        {
+            let may_ask = |path| access::may_ask(&settings, path, "");
+            return match page_path.into_iter().chain([page::PATH]).try_for_each(may_ask) {
                 Ok(()) => Started::Running { path: page::PATH, work, pretty: false, is_blocking: false },
                 Err(error) => Started::Done { reply: error.into(), has_route: true },
             };
@@ -300,13 +303,15 @@ fn route_of<B>(
     if clean != path {
         return Err(redirect(request, &clean));
     }
-    let has_page = api.settings.load().page.is_some();
+    let settings = api.settings.load();
     match find(&path) {
         Found::Route(route, rest) => Ok((route, rest.to_string())),
         Found::WithSlash => Err(redirect(request, &format!("{path}/"))),
-        Found::Nothing if has_page && ["/", "/ui"].contains(&&*path) => Err(redirect(request, page::PATH)),
-        Found::Nothing if path == "/" => Err(Reply::new(StatusCode::OK, Body::Text(describe(api)))),
-        Found::Nothing => Err(unknown_path(&path)),
+        Found::Nothing => Err(match page::redirect_of(settings.page_path.as_deref(), &path) {
+            Some(page) if settings.page.is_some() => redirect(request, page),
+            _ if path == "/" => Reply::new(StatusCode::OK, Body::Text(describe(api))),
+            _ => unknown_path(&path),
+        }),
     }
 }
 

@@ -40,6 +40,8 @@ pub struct Settings {
     pub wan_addresses: bool,
     /// The files of the web page. `None` disables it.
     pub page: Option<PageFiles>,
+    /// Path of the web page, with a slash at both ends. `None` means `/ui/`, which works in any case.
+    pub page_path: Option<String>,
 }
 
 /// Requests per second, for all clients together. `None` means no limit.
@@ -119,6 +121,7 @@ impl Default for Settings {
             use_cache: true,
             wan_addresses: false,
             page: None,
+            page_path: None,
         }
     }
 }

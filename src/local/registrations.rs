@@ -3,6 +3,7 @@
 //! success.
 
 use std::{
+    collections::BTreeMap,
     net::IpAddr,
     path::Path,
     sync::{
@@ -36,6 +37,8 @@ pub struct Registrations {
     /// Saves registrations. `None` without a data directory.
     pub(super) store: Option<StoreHandle>,
     node_meta: ArcSwap<Map<Text>>,
+    /// Configured addresses of the node by their tags. They replace those that follow from its identity.
+    tagged_addresses: ArcSwap<Vec<(&'static str, IpAddr)>>,
     /// Number of local changes that have been written to the catalog, or whose write has failed.
     pub(super) synced_changes: watch::Sender<u64>,
     /// Index of the catalog after the last write of this agent that replicas show.
@@ -69,6 +72,7 @@ impl Registrations {
             state: Arc::new(LocalState::new(local, runner, settings)),
             store: store.is_some().then_some(store_handle),
             node_meta: ArcSwap::default(),
+            tagged_addresses: ArcSwap::default(),
             synced_changes: watch::channel(0).0,
             written_index: AtomicU64::default(),
             sync_writes: Counter::default(),
@@ -110,17 +114,24 @@ impl Registrations {
         self.state.changes.send_modify(|count| *count += 1);
     }
 
+    /// Sets further addresses of the node, by tags such as `lan_ipv6`.
+    pub(crate) fn advertise(&self, tagged: Vec<(&'static str, IpAddr)>) {
+        self.tagged_addresses.store(Arc::new(tagged));
+    }
+
     /// Returns the record with which this agent registers its node.
     pub fn node(&self) -> Node {
         let Identity { node_name, node_id, datacenter, advertise, advertise_wan, .. } =
             self.cluster.identity();
         let family = |address: &IpAddr| if address.is_ipv4() { "ipv4" } else { "ipv6" };
-        let tagged = [
+        let mut tagged = BTreeMap::from([
             ("lan".to_string(), advertise),
             (format!("lan_{}", family(advertise)), advertise),
             ("wan".to_string(), advertise_wan),
             (format!("wan_{}", family(advertise_wan)), advertise_wan),
-        ];
+        ]);
+        let configured = self.tagged_addresses.load();
+        tagged.extend(configured.iter().map(|(tag, address)| (tag.to_string(), address)));
         Node {
             id: Some(*node_id),
             name: node_name.clone(),

@@ -1,6 +1,7 @@
 //! Publishes versions of a catalog, and wakes the readers that wait for their changes. Servers, replicas and the parts
 //! of a catalog that tokens may read all use it.
 
+mod token_gate;
 mod waiters;
 
 use std::sync::Arc;
@@ -41,7 +42,8 @@ impl Publisher {
     /// Publishes a catalog, and wakes the readers that wait for these topics.
     pub fn publish(&mut self, catalog: Catalog, topics: &AHashSet<Topic>) {
         let is_replaced = topics.contains(&Topic::Everything);
-        let previous = self.published.swap(Some(Arc::new(catalog)));
+        let swap = |catalog| self.published.swap(Some(Arc::new(catalog)));
+        let Some(previous) = self.waiters.token_gate.pass(catalog, swap) else { return };
         self.retired.extend(previous.map(|catalog| Retired { catalog, is_large: false }));
         if is_replaced {
             self.retired.iter_mut().for_each(|old| old.is_large = true);

@@ -13,6 +13,7 @@ use std::{
 
 use tokio::sync::Notify;
 
+use super::token_gate::TokenGate;
 use crate::{
     catalog::{Blob, Topic, WakeReason},
     telemetry::Counter,
@@ -30,6 +31,8 @@ pub struct Waiters {
     replaced: AtomicU64,
     dropped: Counter,
     woken: Counter,
+    /// Decides which catalogs the readers get.
+    pub(crate) token_gate: TokenGate,
 }
 
 /// Waits for a change to certain topics. To miss no change, register first, then read the catalog, then wait.

@@ -16,7 +16,17 @@ use super::{
 /// # Errors
 /// Returns the first syntax error.
 pub fn parse(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
-    let mut reader = Reader { cursor: Cursor::new(file, text) };
+    parse_with(file, text, false)
+}
+
+/// Parses a configuration file. Unlike in access rules, `${…}` in a string may contain quotes, as in `"${X:-"a"}"`.
+/// Servers of all versions must agree on which access rules are valid, so their syntax cannot grow.
+pub(crate) fn parse_config(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
+    parse_with(file, text, true)
+}
+
+fn parse_with(file: &Arc<str>, text: &str, has_placeholders: bool) -> Result<Value, Diagnostic> {
+    let mut reader = Reader { cursor: Cursor::new(file, text), has_placeholders };
     if reader.cursor.rest().trim_start().starts_with('{') {
         return json::parse(file, text);
     }
@@ -27,7 +37,12 @@ pub fn parse(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
 
 struct Reader<'a> {
     cursor: Cursor<'a>,
+    /// Whether quotes in `${…}` belong to the string.
+    has_placeholders: bool,
 }
+
+/// Maximum length of a `${…}` with quotes. In a longer one, the first quote ends the string.
+const PLACEHOLDER_BYTES_MAX: usize = 256;
 
 type Read<T> = Result<T, Diagnostic>;
 
@@ -170,6 +185,11 @@ impl Reader<'_> {
             match self.cursor.next() {
                 Some('"') => return Ok(text),
                 Some('\\') => text.push(self.cursor.escape()?),
+                Some('$') if self.has_placeholders => {
+                    text.push('$');
+                    let placeholder = quoting_placeholder(self.cursor.rest()).unwrap_or_default();
+                    text.extend(placeholder.chars().filter_map(|_| self.cursor.next()));
+                }
                 Some('\n') | None => {
                     return Err(Diagnostic {
                         location: start,
@@ -236,6 +256,23 @@ impl Reader<'_> {
             }
         }
     }
+}
+
+/// Returns the `{…}` with which a text begins, if it ends on its line and contains pairs of quotes.
+fn quoting_placeholder(text: &str) -> Option<&str> {
+    let (mut depth, mut quotes, mut is_escaped) = (0, 0_u32, false);
+    for (at, byte) in text.bytes().enumerate().take(PLACEHOLDER_BYTES_MAX) {
+        match byte {
+            b'{' => depth += 1,
+            _ if depth == 0 || byte == b'\n' => return None,
+            b'}' if depth == 1 => return (quotes > 0 && quotes.is_multiple_of(2)).then(|| &text[..=at]),
+            b'}' => depth -= 1,
+            b'"' if !is_escaped => quotes += 1,
+            _ => {}
+        }
+        is_escaped = byte == b'\\' && !is_escaped;
+    }
+    None
 }
 
 fn is_key(letter: char) -> bool {

@@ -63,6 +63,11 @@ impl LogFile {
         Ok(LogFile { settings, json, current, checked: now })
     }
 
+    /// Returns a log that opens its file with the first line. While that fails, it tries again every second.
+    pub(crate) fn new(settings: LogFileSettings, json: bool) -> LogFile {
+        LogFile { settings, json, current: None, checked: DateTime::UNIX_EPOCH }
+    }
+
     /// Appends a line. Before that, the file is replaced if it is too large or too old.
     ///
     /// # Errors

@@ -43,7 +43,7 @@ pub use log_file::{LogFile, LogFileSettings};
 pub use metric::{Metric, ReadSummary, Value};
 pub use monitor::{LogLines, Monitor};
 pub use process::process_metrics;
-pub use statsd::send as send_statsd;
+pub use statsd::{Dogstatsd, send as send_statsd};
 pub use syslog::{Facility, SYSLOG_SOCKET, Syslog};
 
 use interval::Totals;
@@ -62,6 +62,7 @@ pub struct Settings {
     pub prometheus: bool,
     /// Address of a statsd server as `host:port`.
     pub statsd: Option<String>,
+    pub dogstatsd: Option<Dogstatsd>,
 }
 
 impl Default for Settings {
@@ -73,6 +74,7 @@ impl Default for Settings {
             filter: Filter::default(),
             prometheus: true,
             statsd: None,
+            dogstatsd: None,
         }
     }
 }

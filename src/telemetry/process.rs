@@ -24,6 +24,8 @@ pub fn process_metrics(start: DateTime<Utc>) -> Vec<Metric> {
     let mut gauge = |name, help, value: Option<f64>| {
         metrics.extend(value.map(|value| Metric::gauge(name, help, value)));
     };
+    let uptime = (Utc::now() - start).as_seconds_f64().max(0.0);
+    gauge("process.uptime_seconds", "Time since the agent started, in seconds.", Some(uptime));
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bytes = |name| field(&status, name).map(|kilobytes| kilobytes * 1024.0);
     let (resident, anonymous) = (bytes("VmRSS:"), bytes("RssAnon:"));

@@ -1,8 +1,12 @@
-//! Sends each interval to a statsd server over UDP. Metrics that cannot be sent are lost.
+//! Sends each interval to a statsd or DogStatsD server. Metrics that cannot be sent are lost.
 
-use std::{fmt::Write, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use tokio::{net::UdpSocket, sync::watch, time::timeout};
+use tokio::{
+    net::{UdpSocket, UnixDatagram},
+    sync::watch,
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -11,6 +15,25 @@ use super::{
 };
 use crate::net;
 
+/// A server for DogStatsD, the form of statsd with tags.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Dogstatsd {
+    /// `host:port`, or `unix://` and the path of a socket.
+    pub address: String,
+    /// Tags of all metrics, such as `env:test`.
+    pub tags: Vec<String>,
+}
+
+/// How labels are sent.
+enum Format {
+    /// As parts of the name.
+    Statsd,
+    /// As tags after these ones. The name of the node is removed from names, because the server adds the host.
+    Tagged { tags: Vec<String>, node: Option<String> },
+}
+
+type Intervals = watch::Receiver<Option<Arc<Interval>>>;
+
 /// Maximum size of a packet. It fits into one Ethernet frame.
 const PACKET_BYTES_MAX: usize = 1432;
 /// Timeout for resolving the address, and for sending one packet.
@@ -18,15 +41,22 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends each interval to `address` (`host:port`) until `stop`. If several intervals end during one transfer,
 /// only the newest of them is sent.
-pub async fn send(
-    address: String,
-    mut intervals: watch::Receiver<Option<Arc<Interval>>>,
-    stop: CancellationToken,
-) {
+pub async fn send(address: String, intervals: Intervals, stop: CancellationToken) {
+    send_as(address, Format::Statsd, intervals, stop).await;
+}
+
+impl Dogstatsd {
+    /// Sends each interval until `stop`. `node` is the name of the node if the names of gauges contain it.
+    pub(crate) async fn send(self, node: Option<String>, intervals: Intervals, stop: CancellationToken) {
+        send_as(self.address, Format::Tagged { tags: self.tags, node }, intervals, stop).await;
+    }
+}
+
+async fn send_as(address: String, format: Format, mut intervals: Intervals, stop: CancellationToken) {
     let mut was_reachable = true;
     while let Some(Ok(())) = stop.run_until_cancelled(intervals.changed()).await {
         let Some(interval) = intervals.borrow_and_update().clone() else { continue };
-        let sent = stop.run_until_cancelled(send_one(&address, &interval)).await;
+        let sent = stop.run_until_cancelled(send_one(&address, packets(&interval, &format))).await;
         let is_reachable = match sent {
             None => return,
             Some(Ok(())) => true,
@@ -49,14 +79,22 @@ pub async fn send(
 }
 
 /// Sends one interval. The address is resolved each time because it may change.
-async fn send_one(address: &str, interval: &Interval) -> Result<(), String> {
+async fn send_one(address: &str, packets: Vec<String>) -> Result<(), String> {
+    if let Some(path) = address.strip_prefix("unix://") {
+        let socket = UnixDatagram::unbound().map_err(|error| error.to_string())?;
+        for packet in packets {
+            let sent = timeout(TIMEOUT, socket.send_to(packet.as_bytes(), path)).await;
+            sent.map_err(|_| "sending timed out")?.map_err(|error| error.to_string())?;
+        }
+        return Ok(());
+    }
     let (host, port) = address.rsplit_once(':').ok_or("expected an address as HOST:PORT")?;
     let port = port.parse().map_err(|_| format!("{port:?} is not a port"))?;
     let found = timeout(TIMEOUT, net::lookup(host.trim_matches(['[', ']']), port)).await;
     let found = found.map_err(|_| "resolving the address timed out")?.map_err(|error| error.to_string())?;
     let addr = *found.first().ok_or("the name has no address")?;
     let socket = UdpSocket::bind(net::unspecified_address(addr)).await.map_err(|error| error.to_string())?;
-    for packet in packets(interval) {
+    for packet in packets {
         let sent = timeout(TIMEOUT, socket.send_to(packet.as_bytes(), addr)).await;
         sent.map_err(|_| "sending timed out")?.map_err(|error| error.to_string())?;
     }
@@ -64,21 +102,18 @@ async fn send_one(address: &str, interval: &Interval) -> Result<(), String> {
 }
 
 /// Formats one line per metric and fills packets with as many lines as fit.
-fn packets(interval: &Interval) -> Vec<String> {
+fn packets(interval: &Interval, format: &Format) -> Vec<String> {
     let Interval { gauges, counters, samples, .. } = interval;
-    let gauges =
-        gauges.iter().map(|Gauge { name, value, labels }| format!("{}:{value}|g\n", flat_name(name, labels)));
+    let gauges = gauges.iter().map(|Gauge { name, value, labels }| {
+        format.line(&format.gauge_name(name), labels, &format!("{value}|g"))
+    });
     let counters = counters
         .iter()
-        .map(|Sample { name, sum, labels, .. }| format!("{}:{sum}|c\n", flat_name(name, labels)));
+        .map(|Sample { name, sum, labels, .. }| format.line(name, labels, &format!("{sum}|c")));
     // One line with the mean represents all values. Its sample rate gives their number.
     let samples = samples.iter().map(|Sample { name, mean, count, labels, .. }| {
-        let mut line = format!("{}:{mean}|ms", flat_name(name, labels));
-        if *count > 1 {
-            // Writing to a string never fails.
-            let _ignored = write!(line, "|@{}", 1.0 / *count as f64);
-        }
-        line + "\n"
+        let rate = if *count > 1 { format!("|@{}", 1.0 / *count as f64) } else { String::new() };
+        format.line(name, labels, &format!("{mean}|ms{rate}"))
     });
     let mut packets: Vec<String> = Vec::new();
     for line in gauges.chain(counters).chain(samples).filter(|line| line.len() <= PACKET_BYTES_MAX) {
@@ -88,6 +123,27 @@ fn packets(interval: &Interval) -> Vec<String> {
         }
     }
     packets
+}
+
+impl Format {
+    fn gauge_name(&self, name: &str) -> String {
+        match self {
+            Format::Tagged { node: Some(node), .. } => name.replacen(&format!(".{node}."), ".", 1),
+            _ => name.into(),
+        }
+    }
+
+    fn line(&self, name: &str, labels: &Labels, value: &str) -> String {
+        let Format::Tagged { tags, .. } = self else {
+            return format!("{}:{value}\n", flat_name(name, labels));
+        };
+        let tags = tags.iter().cloned().chain(labels.iter().map(|(key, value)| format!("{key}:{value}")));
+        let is_reserved = |letter: char| letter.is_whitespace() || "|,".contains(letter);
+        let tags: Vec<String> =
+            tags.filter(|tag| !tag.is_empty()).map(|tag| tag.replace(is_reserved, "_")).collect();
+        let mark = if tags.is_empty() { "" } else { "|#" };
+        format!("{}:{value}{mark}{}\n", flat_name(name, &Labels::new()), tags.join(","))
+    }
 }
 
 /// Appends the values of the labels to the name, because statsd has no labels.
@@ -131,7 +187,23 @@ mod tests {
             Metric::summary("consul.time", "", summary.read()),
         ];
         let expected = "consul.peers:1.5|g\nlictor.queries.node.a__b:3|c\nconsul.time:3|ms|@0.25\n";
-        assert_eq!(packets(&interval(metrics)), [expected]);
+        assert_eq!(packets(&interval(metrics), &Format::Statsd), [expected]);
+    }
+
+    #[tokio::test]
+    async fn dogstatsd_gets_labels_as_tags_and_names_without_the_node() {
+        let metrics = vec![
+            Metric::gauge("consul.oak.peers", "", 1.5),
+            Metric::count("lictor.queries", "", 3).with("form", "a,b|c"),
+        ];
+        let format = Format::Tagged { tags: vec!["env:test".into()], node: Some("oak".into()) };
+        let folder = crate::test_folder::Folder::new();
+        let path = folder.0.join("dsd.socket");
+        let (server, mut packet) = (UnixDatagram::bind(&path).unwrap(), [0; PACKET_BYTES_MAX]);
+        send_one(&format!("unix://{}", path.display()), packets(&interval(metrics), &format)).await.unwrap();
+        let length = server.recv(&mut packet).await.unwrap();
+        let expected = "consul.peers:1.5|g|#env:test\nlictor.queries:3|c|#env:test,form:a_b_c\n";
+        assert_eq!(String::from_utf8_lossy(&packet[..length]), expected);
     }
 
     #[test]
@@ -144,7 +216,7 @@ mod tests {
             })
             .chain([Metric::count("lictor.queries", "", 1).with("form", "x".repeat(PACKET_BYTES_MAX))])
             .collect();
-        let packets = packets(&interval(metrics));
+        let packets = packets(&interval(metrics), &Format::Statsd);
         assert!(packets.iter().all(|packet| packet.len() <= PACKET_BYTES_MAX && packet.ends_with('\n')));
         assert_eq!(packets.iter().map(|packet| packet.lines().count()).sum::<usize>(), 300);
         assert!(packets.len() < 20, "{}", packets.len());

@@ -79,6 +79,17 @@ fn proxy_settings_can_have_many_keys() {
     assert!(proxy.json.contains("\"k199999\":1"));
 }
 
+/// This is not in a data file, because the error lists the interfaces of the machine.
+#[test]
+fn missing_interface_of_bind_addr_stops_an_agent_but_not_validate() {
+    let words = ["-dev".into(), "-bind={{ GetInterfaceIP `missing0` }}".into()];
+    let flags = config::parse_flags(&words).unwrap();
+    let fault = config::load(&flags).unwrap_err().to_string();
+    assert!(fault.contains("finds no address on this host, which has 127.0.0.1/8 on lo"), "{fault}");
+    let config = config::load(&config::Flags { validate: true, ..flags }).unwrap();
+    assert!(config.warnings.iter().any(|warning| warning.contains("finds no address")));
+}
+
 /// This is not in a data file, because the addresses of `localhost` depend on the machine.
 #[test]
 fn recursors_can_be_host_names() {
@@ -165,6 +176,8 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
         ),
         format!("node_meta {node_meta:?}"),
         format!("advertise {advertise} {advertise_wan}"),
+        format!("tagged addresses {:?}", agent.tagged_addresses),
+        format!("{:?}", agent.ignored_security),
         format!(
             "ports server {} serf {} {:?}",
             config.server_port, config.serf_lan_port, config.serf_wan_port

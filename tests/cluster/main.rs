@@ -10,6 +10,7 @@ mod client;
 mod datacenters;
 mod durability;
 mod encryption;
+mod existing_files;
 mod explain;
 mod import;
 mod members;

@@ -7,7 +7,6 @@ use std::{
     io::{Read, Write},
     net::TcpListener,
     os::unix::net::UnixDatagram,
-    process::Command,
 };
 
 use crate::support::{Agent, DEADLINE, Folder, LICTOR, MOUNTS, fresh_address, piped, require, wait_for};
@@ -100,12 +99,6 @@ fn log_file_is_created_again_after_another_program_has_moved_it() {
     };
     wait_for("a new log file", has_new_file, || agent.log());
     assert!(!text(&log).contains("agent running!"));
-    let path = folder.join("none/a.log");
-    let output =
-        Command::new(LICTOR).args(["agent", "-dev", &format!("-log-file={}", path.display())]).output();
-    let error = String::from_utf8(output.unwrap().stderr).unwrap();
-    let expected = format!("Failed to setup logging: cannot write to log_file {}: ", path.display());
-    assert!(error.starts_with(&expected), "{error}");
 }
 
 /// The agent runs in a mount namespace in which `/dev` is a directory of the test.

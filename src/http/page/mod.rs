@@ -54,8 +54,15 @@ const HEADERS: [(&str, &str); 4] = [
 ];
 
 /// Returns a future with the response to a request, or `None` if the request is not for the page.
-pub fn answer<B>(files: &PageFiles, request: &Request<B>) -> Option<Pending<'static, Outcome>> {
-    let name = request.uri().path().strip_prefix(PATH)?;
+/// `configured` is a further path of the page.
+pub fn answer<B>(
+    files: &PageFiles,
+    configured: Option<&str>,
+    request: &Request<B>,
+) -> Option<Pending<'static, Outcome>> {
+    let mut paths = configured.into_iter().chain([PATH]);
+    let (path, name) = paths.find_map(|path| Some((path, request.uri().path().strip_prefix(path)?)))?;
+    let path = path.to_string();
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         return None;
     }
@@ -65,7 +72,7 @@ pub fn answer<B>(files: &PageFiles, request: &Request<B>) -> Option<Pending<'sta
         let Some(content) = files.read(&name).await else {
             // Links to pages of Consul's UI, such as `/ui/dc1/services`, open this page.
             return match name.contains('.') {
-                false => Ok(Reply::new(StatusCode::FOUND, Body::Empty).with_static("location", PATH)),
+                false => Ok(Reply::new(StatusCode::FOUND, Body::Empty).with("location", path)),
                 true => Err(HttpError::missing(format!("The page has no file {name}\n"))),
             };
         };
@@ -81,6 +88,11 @@ pub fn answer<B>(files: &PageFiles, request: &Request<B>) -> Option<Pending<'sta
             .fold(reply, |reply, (name, value)| reply.with_static(name, value))
             .with("etag", tag))
     }))
+}
+
+/// Returns the path of the page if a request for `path` is redirected to it.
+pub fn redirect_of<'a>(configured: Option<&'a str>, path: &str) -> Option<&'a str> {
+    configured.into_iter().chain([PATH]).find(|page| path == "/" || page.strip_suffix('/') == Some(path))
 }
 
 impl PageFiles {

@@ -150,6 +150,7 @@ impl<'a> Node<'a> {
             | (Type::Text | Type::Duration, Kind::Text(_))
             | (Type::List, Kind::List(_))
             | (Type::Map | Type::Struct, Kind::Object(_)) => return same,
+            (Type::Text | Type::List, Kind::Null) => return same,
             (_, Kind::Null) | (Type::Duration, Kind::Int(_)) if !is_file => return same,
             (Type::Duration, Kind::Large(_)) if !is_file => Some(Kind::Int(i64::MAX)),
             (Type::Duration, Kind::Float(nanos)) if !is_file => Some(Kind::Int(*nanos as i64)),

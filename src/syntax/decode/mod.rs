@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | Keys | `ServiceID`, and its aliases | `service_id` |
 //! | Repeated key | the last value counts | the same, but a block may occur only once |
-//! | `null` in a list or map | the default value | an error |
+//! | `null` in a list or map | the default value | an empty text or list; otherwise an error |
 //! | Fraction for an integer | an error | cut off |
 //! | `DurationText` | a text, or nanoseconds | a text |
 //! | Errors | the first one, with the name of its field | all, each with its position and path |

@@ -39,7 +39,7 @@ pub const TARGETS: &[Target] = &[
         body: lictor::config::fuzz::file,
         seeds: seeds::config,
         words: "{|}|[|]|,|=|:|\\u|\\ud83d|\\udc00|\\x4|/*|*/|//|#|<<E\n|<<-E\n|\nE\n|null|true|0x|-|services|check|\
-                ports {|acl|\"5s\"|\"9999999h\"|9223372036854775807",
+                ports {|acl|${|{{ |}}|GetAllInterfaces|range |{{ end }}|\"5s\"|\"9999999h\"|9223372036854775807",
     },
     Target {
         name: "dns_query",

@@ -1,0 +1,129 @@
+//! Tests of agents with settings that work with Consul, or that earlier versions of lictor started with.
+#![cfg(target_os = "linux")]
+
+use std::{
+    fs::File,
+    os::{
+        linux::net::SocketAddrExt,
+        unix::net::{SocketAddr, UnixDatagram},
+    },
+};
+
+use hickory_proto::rr::RecordType;
+use serde_json::json;
+
+use crate::support::{Agent, DEADLINE, Folder, LICTOR, fresh_address, piped, run_cli, wait_for};
+
+const ROOT: &str = "11111111-0000-4000-8000-000000000000";
+
+#[test]
+fn agent_starts_with_the_settings_of_an_existing_host() {
+    let (address, folder) = (fresh_address(), Folder::new());
+    let name = format!("lictor-test-{address}");
+    let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    manager.set_read_timeout(Some(DEADLINE)).unwrap();
+    let mut command = piped(LICTOR);
+    command.env("NOTIFY_SOCKET", format!("@{name}"));
+    let hcl = r#"
+        ports { https = 8501 }
+        ui_config { content_path = "/consul/" }
+        advertise_addr_ipv6 = "fd00::1"
+        service { name = "down", address = "192.0.2.8", check { ttl = "1h", status = "Critical" } }
+        service { name = "up", address = "192.0.2.9 ", check { ttl = "1h", status = "Passing " } }"#;
+    let log_file = format!("-log-file={}/missing/a.log", folder.display());
+    let arguments = ["-dev", "-serf-lan-port=8302", &log_file];
+    let agent = Agent::launch(command, address, &arguments, &[("a.hcl", hcl)]).running();
+    let mut message = [0; 64];
+    let length = manager.recv(&mut message).unwrap();
+    assert_eq!(&message[..length], b"READY=1\n");
+    assert!(agent.log().contains("cannot write the log to"), "{}", agent.log());
+    assert!(std::net::TcpStream::connect((address, 8501)).is_err(), "the port of HTTPS is closed");
+    agent.wait_for_answers("up.service.consul", RecordType::A, &["A 192.0.2.9"]);
+    assert_eq!(agent.get("/v1/health/state/critical")[0]["ServiceName"], "down");
+    assert!(agent.answers("down.service.consul", RecordType::A).is_empty());
+    agent.wait_for_answers("test-1.node.consul", RecordType::AAAA, &["AAAA fd00::1"]);
+    let statuses = ["/consul/", "/consul/page.js", "/ui/"].map(|path| agent.request("GET", path, "").0);
+    assert_eq!(statuses, [200; 3]);
+    assert!(agent.request("GET", "/", "").1.contains("href=\"/consul/\""));
+    let debug = &agent.get("/v1/agent/self")["DebugConfig"];
+    let for_nomad = ["ConnectEnabled", "EnableDebug", "GRPCPort", "GRPCTLSPort"].map(|key| &debug[key]);
+    assert_eq!(json!(for_nomad), json!([false, false, -1, -1]));
+    assert!(agent.metric("process_uptime_seconds") > 0.0);
+    std::fs::create_dir(folder.join("missing")).unwrap();
+    let has_file =
+        || agent.request("PUT", "/v1/agent/reload", "").0 == 200 && folder.join("missing/a.log").exists();
+    wait_for("the log file", || has_file().then_some(()), || agent.log());
+}
+
+#[test]
+fn slips_are_corrected_in_every_api() {
+    let agent = Agent::start(&["-dev"]);
+    let service =
+        json!({"Name": "a", "Address": " 192.0.2.1\n", "Check": {"TTL": "1h", "Status": "WARNING"}});
+    agent.put_ok("/v1/agent/service/register", &service.to_string());
+    let node = json!({"Node": "b", "Address": "192.0.2.2 ", "Service": {"Service": "b", "Address": "192.0.2.3 "},
+        "Check": {"CheckID": "b", "Status": "Critical"}});
+    agent.put_ok("/v1/catalog/register", &node.to_string());
+    let operations = json!([
+        {"Node": {"Verb": "set", "Node": {"Node": "c", "Address": "192.0.2.4 "}}},
+        {"Service": {"Verb": "set", "Node": "c", "Service": {"ID": "c", "Service": "c", "Address": "192.0.2.5 "}}},
+        {"Check": {"Verb": "set", "Check": {"Node": "c", "CheckID": "c", "Status": "Critical"}}},
+    ]);
+    agent.put_ok("/v1/txn", &operations.to_string());
+    let stored = |name: &str| {
+        let instance = &agent.get(&format!("/v1/health/service/{name}"))[0];
+        let check =
+            instance["Checks"].as_array().unwrap().iter().find(|check| check["CheckID"] != "serfHealth");
+        json!([instance["Node"]["Address"], instance["Service"]["Address"], check.unwrap()["Status"]])
+    };
+    assert_eq!(stored("a"), json!([agent.address, "192.0.2.1", "warning"]));
+    assert_eq!(stored("b"), json!(["192.0.2.2", "192.0.2.3", "critical"]));
+    assert_eq!(stored("c"), json!(["192.0.2.4", "192.0.2.5", "critical"]));
+    agent.put_ok("/v1/agent/check/update/service:a", r#"{"Status": "Critical"}"#);
+    assert_eq!(stored("a")[2], "critical");
+}
+
+/// The second server gets the tokens through Raft while it runs, and the first one finds them in its data directory.
+#[test]
+fn server_that_ignores_access_control_stops_when_the_catalog_has_tokens() {
+    let acl = format!(
+        r#"acl {{ enabled = true, default_policy = "deny", tokens {{ initial_management = "{ROOT}" }} }}"#
+    );
+    let (files, data, address) = ([("acl.hcl", &*acl)], Folder::new(), fresh_address());
+    let [first_dir, second_dir] = ["a", "b"].map(|name| format!("-data-dir={}", data.join(name).display()));
+    let (secured, ignores) = (["-server", "-bootstrap", &first_dir], "-ignore-security-key=acl");
+    let ignoring = [&secured[..], &[ignores]].concat();
+    let first = Agent::start_at(address, &ignoring, &files);
+    first.put_ok("/v1/kv/a", "open");
+    let (output, _, code) = run_cli(&first, &["status"]);
+    assert!(output.contains("because of -ignore-security-key: acl") && code == 0, "{code}: {output}");
+    drop(first);
+    let first = Agent::start_at(address, &secured, &files);
+    let has_tokens = || (first.request("GET", &format!("/v1/kv/a?token={ROOT}"), "").0 == 200).then_some(());
+    wait_for("the management token", has_tokens, || first.log());
+    assert_eq!(first.request("GET", "/v1/kv/a", "").0, 403);
+    let join = format!("-retry-join=exec=echo {address}");
+    let second = Agent::spawn(&["-server", "-node=test-2", &second_dir, &join, ignores], &files);
+    let assert_stops = |mut agent: Agent| {
+        let log = agent.finish(4 * DEADLINE).text();
+        assert!(log.contains("the catalog has access tokens") && log.contains("code=1"), "{log}");
+    };
+    assert_stops(second);
+    drop(first);
+    assert_stops(Agent::launch(piped(LICTOR), address, &ignoring, &files));
+}
+
+#[test]
+fn oversized_configuration_is_refused_before_it_is_parsed() {
+    let folder = Folder::new();
+    let validate = || {
+        let output = piped(LICTOR).arg("validate").arg(folder.join("")).output().unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    };
+    // The files are sparse, so that they need no space.
+    let create = |name: &str, bytes: u64| File::create(folder.join(name)).unwrap().set_len(bytes).unwrap();
+    create("a.json", 1 << 40);
+    assert!(validate().contains("a.json: the file is too large; expected at most 16 MiB"), "{}", validate());
+    ["a.json", "b.json", "c.json", "d.json", "e.json"].into_iter().for_each(|name| create(name, 16 << 20));
+    assert!(validate().contains("have 83886080 bytes; expected at most 64 MiB"), "{}", validate());
+}
