@@ -3,15 +3,18 @@
 use std::{
     convert::Infallible,
     net::IpAddr,
-    pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    pin::{Pin, pin},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::{BoxFuture, Either, FutureExt};
 use hyper::{
     Request, Response, StatusCode, Uri,
     body::Incoming,
-    header::{HOST, HeaderValue},
+    header::{CONNECTION, HOST, HeaderValue},
     server::conn::http1,
     service::service_fn,
 };
@@ -28,6 +31,7 @@ use super::{
     response_body::ResponseBody,
     router::{Origin, Router},
     settings::Limits,
+    unread_body::{SharedBody, discard_body, discard_input},
 };
 use crate::{
     dns::HttpsQueries,
@@ -63,20 +67,34 @@ impl Connection {
             .header_read_timeout(self.limits.request_wait)
             .max_buf_size(self.limits.header_bytes_max.max(HEADER_BYTES_MIN))
             .title_case_headers(true);
+        // Whether the last request was answered before the end of its body.
+        let has_unread_body = &AtomicBool::new(false);
         let respond = service_fn(move |request: Request<Incoming>| {
-            let response = respond_to(request, &router, dns.as_ref(), from);
-            async move { Ok::<_, Infallible>(response.await) }
+            let (request, body) = SharedBody::share(request);
+            respond_to(request, &router, dns.as_ref(), from).map(move |mut response| {
+                let is_unread = body.take_unread().is_some();
+                has_unread_body.store(is_unread, Relaxed);
+                if is_unread {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response)
+            })
         });
-        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), respond));
-        // Errors of a connection are ignored, because a client may close it at any time.
-        let finished = tokio::select! {
+        let mut connection = http.serve_connection(TokioIo::new(stream), respond);
+        // Other errors than an invalid request are ignored, because a client may close its connection at any time.
+        let is_invalid = tokio::select! {
             biased;
-            _ = connection.as_mut() => true,
-            () = self.shutdown.cancelled() => false,
+            result = &mut connection => Some(result.is_err_and(|error| error.is_parse())),
+            () = self.shutdown.cancelled() => None,
         };
-        if !finished {
-            connection.as_mut().graceful_shutdown();
-            let _ = timeout(self.limits.stop_wait, connection).await;
+        let Some(is_invalid) = is_invalid else {
+            Pin::new(&mut connection).graceful_shutdown();
+            let _ = timeout(self.limits.stop_wait, &mut connection).await;
+            return;
+        };
+        if is_invalid || has_unread_body.load(Relaxed) {
+            let mut stream = connection.into_parts().io.into_inner();
+            Box::pin(self.shutdown.run_until_cancelled(discard_input(&mut *stream))).await;
         }
     }
 
@@ -116,27 +134,28 @@ impl Connection {
         let (is_first, tracked) = requests.start();
         let permit =
             if is_first { Ok(None) } else { self.limiter.acquire(self.from, self.client_limits).map(Some) };
-        let response = match permit {
-            Ok(permit) => {
-                let request = with_host(request);
-                let response = respond_to(request, &self.router, self.dns.as_ref(), self.from).await;
-                return Ok(response.map(|body| Body::new(tracked.body(body, permit))));
-            }
+        let (request, body) = SharedBody::share(with_host(request));
+        let (response, permit) = match permit {
+            Ok(permit) => (respond_to(request, &self.router, self.dns.as_ref(), self.from).await, permit),
             Err(reached) => {
                 self.counters.refused(Refused::from(reached));
                 let (status, text) = rejection(reached);
                 let mut response = Response::new(ResponseBody::One(text.into()));
                 *response.status_mut() = status;
-                response
+                (response, None)
             }
         };
-        Ok(response.map(|body| Body::new(tracked.body(body, None))))
+        // The stream is reset after the response, so the client must have sent everything by then.
+        if let Some(body) = body.take_unread() {
+            Box::pin(self.shutdown.run_until_cancelled(discard_body(body))).await;
+        }
+        Ok(response.map(|body| Body::new(tracked.body(body, permit))))
     }
 }
 
 /// Passes a request to the DNS server or to the router.
 fn respond_to(
-    request: Request<Incoming>,
+    request: Request<SharedBody>,
     router: &Arc<Router>,
     dns: Option<&Arc<HttpsQueries>>,
     from: Option<IpAddr>,

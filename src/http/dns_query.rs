@@ -7,7 +7,6 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use hyper::{
     Method, Request, Response, StatusCode,
-    body::Incoming,
     header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
 use tokio::time::timeout;
@@ -19,6 +18,7 @@ use super::{
     request_body,
     response_body::ResponseBody,
     settings::Settings,
+    unread_body::SharedBody,
 };
 use crate::dns::{HttpsQueries, HttpsResponse};
 
@@ -30,7 +30,7 @@ const MESSAGE_BYTES_MAX: usize = u16::MAX as usize;
 /// Answers a request for [`PATH`]. `client` is the address of the connection. Headers such as `X-Forwarded-For` do not
 /// count, because any client can set them.
 pub async fn answer(
-    request: Request<Incoming>,
+    request: Request<SharedBody>,
     client: IpAddr,
     server: Arc<HttpsQueries>,
     settings: Arc<Settings>,
@@ -66,7 +66,7 @@ pub async fn answer(
 }
 
 /// Returns the DNS message of a request: the parameter `dns` in base64url, or the body.
-async fn read_message(request: Request<Incoming>, settings: &Settings) -> Result<Bytes, HttpError> {
+async fn read_message(request: Request<SharedBody>, settings: &Settings) -> Result<Bytes, HttpError> {
     match *request.method() {
         Method::GET => {
             let query = Query::parse(request.uri().query().unwrap_or_default());

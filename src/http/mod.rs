@@ -3,12 +3,12 @@
 //! registrations of this agent, and the trait [`Agent`] for functions of the whole agent, such as a reload.
 //!
 //! A request passes through these modules:
-//! - `serve`, `connection`, `requests`, `stream`: connections and their limits
+//! - `serve`, `connection`, `requests`, `stream`, `unread_body`: connections and their limits
 //! - `router`, `route_table`, `route`, `access`: routes with their rights; access rules and rate limits
 //! - `rights`: tokens, and the rights that requests need
 //! - `v1`: handlers, one file per API group
 //! - `new_call`, `query`: headers and query parameters
-//! - `blocking_query`: waits for changes of the catalog
+//! - `blocking_query`, `empty_prefix`: wait for changes of the catalog
 //! - `encode`, `instance_list`, `reply`: JSON, cached JSON and status codes
 //! - `dns_query`: DNS over HTTPS
 //! - `page`: the web page
@@ -24,6 +24,7 @@ mod connection;
 mod counters;
 mod datacenter;
 mod dns_query;
+mod empty_prefix;
 mod encode;
 mod filter;
 mod forward;
@@ -48,6 +49,7 @@ mod router;
 mod serve;
 mod settings;
 mod stream;
+mod unread_body;
 mod v1;
 
 pub use crate::filter::pattern;

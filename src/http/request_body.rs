@@ -11,15 +11,15 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Limited};
 use hyper::{
     Request, StatusCode,
-    body::{Body, Frame, Incoming, SizeHint},
+    body::{Body, Frame, SizeHint},
     header::CONTENT_LENGTH,
 };
 
-use super::reply::HttpError;
+use super::{reply::HttpError, unread_body::SharedBody};
 use crate::rpc::Pieces;
 
 pub enum RequestBody {
-    Connected(Incoming),
+    Connected(SharedBody),
     Forwarded(Pieces),
 }
 

@@ -11,12 +11,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use rustls::ServerConfig;
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    sync::Semaphore,
-    task::JoinSet,
-    time::timeout,
-};
+use tokio::{io::AsyncWriteExt, sync::Semaphore, task::JoinSet, time::timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
@@ -30,10 +25,11 @@ use super::{
     router::Router,
     settings::{Settings, UnixSocket},
     stream::{Bound, Listener, Stream, TimedStream},
+    unread_body::discard_input,
 };
 use crate::{
     net::{
-        self, ClientLimiter, ClientLimits, LimitReached,
+        self, ClientLimiter, ClientLimits, LimitReached, ReadWrite,
         tls::{self, HandshakeLog, Tls},
     },
     task::SpawnBoxed,
@@ -321,10 +317,7 @@ async fn reject(stream: Stream, tls: Option<Arc<ServerConfig>>, reached: LimitRe
     send_rejection(TlsAcceptor::from(Arc::new(tls)).accept(stream).await?, reached).await
 }
 
-async fn send_rejection(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    reached: LimitReached,
-) -> io::Result<()> {
+async fn send_rejection(mut stream: impl ReadWrite, reached: LimitReached) -> io::Result<()> {
     let (status, text) = rejection(reached);
     let length = text.len();
     let response = format!(
@@ -332,6 +325,6 @@ async fn send_rejection(
     );
     stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;
-    while stream.read(&mut [0; 1024]).await? > 0 {}
+    discard_input(&mut stream).await;
     Ok(())
 }
