@@ -96,15 +96,25 @@ impl Catalog {
     /// Returns the index that a read of this prefix reports: that of the last change or deletion of a key that the
     /// caller may read. If there is none, returns that of the whole store.
     pub fn entries_index(&self, prefix: &[u8], may_read: impl Fn(&[u8]) -> bool) -> u64 {
-        let entries = self.entries_under(prefix).filter(|entry| may_read(&entry.key));
-        let entries = entries.map(|entry| entry.modified);
-        let deleted = with_prefix(&self.kv.tombstones, prefix).filter(|(key, _)| may_read(key));
-        let deleted = deleted.map(|(_, index)| *index);
-        let newest = entries.chain(deleted).max().unwrap_or(0);
+        let readable = self.key_changes(prefix).filter(|(key, _)| may_read(key));
+        let newest = readable.map(|(_, index)| index).max().unwrap_or(0);
         if prefix.is_empty() || newest == 0 { self.kv_index() } else { newest }
     }
 
-    fn kv_index(&self) -> u64 {
+    /// Returns the keys and tombstones with this prefix, each with the index of its last change.
+    pub(crate) fn key_changes<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a Blob, u64)> {
+        let entries = self.entries_under(prefix).map(|entry| (&entry.key, entry.modified));
+        entries.chain(with_prefix(&self.kv.tombstones, prefix).map(|(key, index)| (key, *index)))
+    }
+
+    /// Returns whether a shorter prefix of this one was deleted after an index.
+    pub(crate) fn is_parent_deleted_after(&self, prefix: &[u8], index: u64) -> bool {
+        let mut deletions = (1..prefix.len()).filter_map(|length| self.kv.tombstones.get(&prefix[..length]));
+        deletions.any(|deleted| *deleted > index)
+    }
+
+    /// Returns the index of the last change of any key.
+    pub(crate) fn kv_index(&self) -> u64 {
         self.table_index(Table::Kv).max(self.table_index(Table::Tombstones))
     }
 

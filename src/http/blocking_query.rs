@@ -9,18 +9,19 @@ use uuid::Uuid;
 use super::{
     agent::Pending,
     call::{Api, Call, Options},
+    empty_prefix::{self, may_read},
     encode::Json,
     instance_list::{Form, List},
     reply::{Body, HttpError, Outcome, Reply},
 };
 use crate::{
-    acl::{Operation, Resource, Right},
     auth::Rights,
     catalog::{
         Access, Authorization, Blob, Catalog, Export, Health, Instance, Key, NodeEntry, Status, Table, Topic,
         View, fold,
     },
     cluster::Consistency,
+    rpc::Failure,
     watch::{Topics, Until, watch},
 };
 
@@ -148,11 +149,24 @@ struct BlockingQuery {
 /// Builds the response from one version of the catalog. All routes share the code that waits, so this is not generic.
 type Answer<'a> = &'a mut (dyn FnMut(&View) -> Reply + Send);
 
+/// Lowest index of the list of nodes at which Consul's Go test server takes an agent as ready.
+const READY_INDEX: u64 = 2;
+
 impl BlockingQuery {
     async fn respond(&mut self, answer: Answer<'_>) -> Outcome {
+        if self.options.index == READY_INDEX && self.is_list_hidden() {
+            self.options.index = self.scope.index(&self.catalog()).max(READY_INDEX);
+        }
         let known = self.known_digest(answer);
         let mut deadline = None;
         let (view, reply) = loop {
+            if deadline.is_none()
+                && let Some(wait) = self.wait_on_empty_prefix()
+            {
+                let view = wait.await?;
+                let reply = answer(&view);
+                break (view, reply);
+            }
             let view = match self.view_without_wait() {
                 Some(view) => view,
                 None => {
@@ -176,8 +190,12 @@ impl BlockingQuery {
             self.options.index = index;
         };
         let contact = self.api.cluster.contact();
+        let index = match self.is_list_hidden() {
+            true => view.unfiltered().index().clamp(1, READY_INDEX),
+            false => self.scope.index(view.unfiltered()),
+        };
         let mut reply = reply
-            .with_number("x-consul-index", self.scope.index(view.unfiltered()))
+            .with_number("x-consul-index", index)
             .with_contact(contact)
             .with_static("x-consul-query-backend", "blocking-query");
         if self.has_consistency_header {
@@ -189,6 +207,30 @@ impl BlockingQuery {
             false if is_from_copy => reply.with_number("age", contact.age.as_secs()),
             false => reply,
         })
+    }
+
+    /// Returns whether this is a list of which an anonymous caller may read nothing. Its index is then constant, so
+    /// that it does not show the changes of hidden objects.
+    fn is_list_hidden(&self) -> bool {
+        matches!(self.scope, Scope::Nodes | Scope::Services { .. } | Scope::State(_))
+            && self.rights.authorization.as_ref().is_some_and(|it| it.is_anonymous() && it.reads_no_records())
+    }
+
+    /// Returns the wait of a blocking query for a key prefix in which the caller sees neither keys nor deletions.
+    /// `None` for all other requests.
+    fn wait_on_empty_prefix(&mut self) -> Option<Pending<'_, Result<View, Failure>>> {
+        let Options { consistency, index, wait } = self.options;
+        let Scope::Entries { prefix, authorization } = &self.scope else { return None };
+        if index == 0 || prefix.is_empty() {
+            return None;
+        }
+        let catalog = self.catalog();
+        let is_visible = catalog.key_changes(prefix).any(|(key, _)| may_read(authorization.as_ref(), key));
+        if is_visible || catalog.is_parent_deleted_after(prefix, index) {
+            return None;
+        }
+        let until = Until { index, deadline: Instant::now() + wait + jitter(wait), stop: &self.api.stop };
+        Some(Box::pin(empty_prefix::wait(&self.api.cluster, &mut self.rights, prefix, until, consistency)))
     }
 
     /// Returns the digest of the response that the client has already, if it lacks something that the caller may not
@@ -232,7 +274,11 @@ impl Topics for Scope {
     fn index(&self, catalog: &Catalog) -> u64 {
         let newest = |tables: &[Table]| tables.iter().map(|table| catalog.table_index(*table)).max();
         let index = match self {
-            Scope::Nodes => newest(&[Table::Nodes]),
+            Scope::Nodes => match catalog.table_index(Table::Nodes) {
+                // No change of a node is missed, because each later one has a higher index than the catalog.
+                1 => Some(catalog.index().min(READY_INDEX)),
+                index => Some(index),
+            },
             Scope::Services { by_node: false } => newest(&[Table::Services]),
             Scope::Services { by_node: true } => newest(&[Table::Services, Table::Nodes]),
             Scope::Service { key, access, checks } => match catalog.service_by(*access, key) {
@@ -251,10 +297,9 @@ impl Topics for Scope {
             Scope::Coordinates | Scope::Coordinate(_) => newest(&[Table::Coordinates]),
             Scope::Queries | Scope::Query(_) => newest(&[Table::Queries]),
             Scope::Entry(key) => Some(catalog.entry_index(key)),
-            Scope::Entries { prefix, authorization } => Some(catalog.entries_index(prefix, |key| {
-                let may = |it: &Authorization| it.may(&Right::new(Resource::Key, Operation::Read, key));
-                authorization.as_ref().is_none_or(may)
-            })),
+            Scope::Entries { prefix, authorization } => {
+                Some(catalog.entries_index(prefix, |key| may_read(authorization.as_ref(), key)))
+            }
             Scope::Sessions | Scope::Session(_) | Scope::NodeSessions(_) => newest(&[Table::Sessions]),
             Scope::Acl(table) => newest(&[*table]),
             Scope::Copied(name) => Export::tables(name).map(|it| catalog.table_index(it.table)).max(),

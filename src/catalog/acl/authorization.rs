@@ -172,12 +172,23 @@ impl Authorization {
 
     /// Returns the names of all objects of a resource that the caller may read. `None` if a prefix permits reading.
     pub(crate) fn readable_names(&self, resource: Resource) -> Option<Vec<&str>> {
+        self.allowing_rules(resource)
+            .map(|(name, matches)| (matches == Match::Exact).then_some(name))
+            .collect()
+    }
+
+    /// Returns prefixes that include the names of all objects of a resource that the caller may read.
+    pub(crate) fn readable_prefixes(&self, resource: Resource) -> Vec<&str> {
+        self.allowing_rules(resource).map(|(name, _)| name).collect()
+    }
+
+    /// Returns the rules that permit reading objects of a resource.
+    fn allowing_rules(&self, resource: Resource) -> impl Iterator<Item = (&str, Match)> {
         let rules = self.authorizer.read_rules(resource);
         // A rule for the empty prefix replaces the default, which comes first.
         let has_default = !matches!(rules.get(1), Some(("", Match::Prefix, _)));
-        let allowed =
-            rules.into_iter().skip(usize::from(!has_default)).filter(|(_, _, is_allowed)| *is_allowed);
-        allowed.map(|(name, matches, _)| (matches == Match::Exact).then_some(name)).collect()
+        let rules = rules.into_iter().skip(usize::from(!has_default));
+        rules.filter_map(|(name, matches, is_allowed)| is_allowed.then_some((name, matches)))
     }
 
     /// Returns a digest of the rules that decide about these kinds of rights. Nil if the caller has all of them.
@@ -289,7 +300,7 @@ impl Authorization {
             true => Denied::Anonymous(right.to_string()),
             false => {
                 let name = self.name.clone();
-                let accessor = name.unwrap_or_else(|| self.token.accessor.to_string().into());
+                let accessor = name.unwrap_or_else(|| self.token.accessor_text().into());
                 Denied::Token { accessor, right: right.to_string() }
             }
         }

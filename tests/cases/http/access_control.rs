@@ -271,6 +271,55 @@ async fn hidden_changes_do_not_end_a_wait() {
     secured.api.stop().await;
 }
 
+/// Spring Cloud Consul waits for one prefix after the other, so a wait for an empty one must not hide changes of others.
+#[tokio::test]
+async fn readable_keys_end_the_wait_for_an_empty_prefix() {
+    let mut secured = Secured::start(DefaultPolicy::Deny).await;
+    secured
+        .create_token("reader", r#"key_prefix "open/" { policy = "read" } key "open/no" { policy = "deny" }"#)
+        .await;
+    let [root, reader] =
+        ["root", "reader"].map(|name| format!("X-Consul-Token: {}\r\n", secured.secret(name)));
+    let (addr, path) = (secured.api.addr, "/v1/kv/open/empty/?recurse");
+    ask(addr, "PUT", "/v1/kv/open/a", &root, "0").await;
+    let first = index(&ask(addr, "GET", path, &reader, "").await);
+    let pending = wait_for_with(&secured.api, path, first, &reader).await;
+    let of_root = wait_for_with(&secured.api, path, first, &root).await;
+    for key in ["secret", "open/no"] {
+        ask(addr, "PUT", &format!("/v1/kv/{key}"), &root, "1").await;
+    }
+    let of_root = response_of(of_root).await;
+    assert!(of_root.status == 404 && index(&of_root) > first, "{of_root:?}");
+    // A client that is behind gets its response after the same pause, so the first pause of the reader is over then.
+    ask(addr, "GET", &format!("{path}&index={first}"), &root, "").await;
+    assert!(!pending.is_finished(), "hidden keys do not end the wait");
+    ask(addr, "PUT", "/v1/kv/open/a", &root, "2").await;
+    let second = index(&response_of(pending).await);
+
+    // Keys outside of the prefixes that the token may read do not even wake the query.
+    let pending = wait_for_with(&secured.api, path, second, &reader).await;
+    let woken = secured.api.backend.woken();
+    ask(addr, "PUT", "/v1/kv/secret", &root, "3").await;
+    assert_eq!(secured.api.backend.woken(), woken);
+    ask(addr, "PUT", "/v1/kv/open/empty/a", &root, "4").await;
+    assert_eq!(response_of(pending).await.status, 200);
+    secured.api.stop().await;
+}
+
+/// Consul's Go test server waits until the list of nodes has at least the index 2.
+#[tokio::test]
+async fn hidden_list_has_the_constant_index_2() {
+    let secured = Secured::start(DefaultPolicy::Deny).await;
+    let (addr, root) = (secured.api.addr, format!("X-Consul-Token: {}\r\n", secured.secret("root")));
+    assert_eq!(index(&ask(addr, "GET", "/v1/catalog/nodes", "", "").await), 2);
+    ask(addr, "PUT", "/v1/catalog/register", &root, r#"{"Node":"oak","Address":"10.0.0.1"}"#).await;
+    assert!(index(&ask(addr, "GET", "/v1/catalog/nodes", &root, "").await) > 2);
+    assert_eq!(index(&ask(addr, "GET", "/v1/catalog/nodes", "", "").await), 2);
+    let pending = wait_for_with(&secured.api, "/v1/catalog/nodes", 2, "").await;
+    secured.api.stop().await;
+    assert_eq!(index(&response_of(pending).await), 2);
+}
+
 /// Rights are checked again after a wait, so a caller that has lost them receives no new data.
 #[tokio::test]
 async fn revoked_rights_have_no_effect_after_a_wait() {
