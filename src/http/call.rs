@@ -96,6 +96,8 @@ pub struct Call {
     pub wants_openmetrics: bool,
     /// Whether the `Accept` header requests plain text.
     pub wants_text: bool,
+    /// Whether the request has a `User-Agent` header. Other agents forward it only for snapshots.
+    pub has_user_agent: bool,
     /// Always empty for a GET request.
     pub body: Bytes,
     /// The body, if the route reads it as a stream. `body` is then empty.

@@ -36,6 +36,10 @@ pub fn forwardable<B>(request: &Request<B>, caller: &Caller, pretty: bool) -> Ht
     let all = request.headers();
     let text = |name: &str| Some((name.to_string(), all.get(name)?.to_str().ok()?.to_string()));
     let mut headers: Vec<_> = HEADERS.into_iter().filter_map(text).collect();
+    // It selects the form of an archive, and has no effect on other routes.
+    if request.uri().path() == "/v1/snapshot" {
+        headers.extend(text("user-agent"));
+    }
     // Thousands of blocking queries may keep this in memory.
     headers.shrink_to_fit();
     HttpRequest {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::{
     HeaderMap, Request,
-    header::{ACCEPT, CACHE_CONTROL, HeaderName},
+    header::{ACCEPT, CACHE_CONTROL, HeaderName, USER_AGENT},
 };
 
 use super::{
@@ -55,6 +55,7 @@ pub fn new_call<B>(
         cache_control: header_text(headers, CACHE_CONTROL),
         wants_openmetrics: wants_openmetrics(headers),
         wants_text: header_text(headers, ACCEPT).starts_with("text/plain"),
+        has_user_agent: headers.contains_key(USER_AGENT),
         body: Bytes::new(),
         stream: None,
     }

@@ -6,8 +6,10 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
 use openraft::{CommittedLeaderId, LogId, SnapshotMeta};
 use serde::Serialize;
+use serde_json::json;
 
 use super::{
+    archive_tar::{SnapshotReader, write_tar},
     peer::{ServerId, VersionedPeer},
     snapshot::{self, Fault},
 };
@@ -25,6 +27,15 @@ pub struct ArchiveHead {
     pub index: u64,
 }
 
+/// What an archive contains below its compression. Both forms can be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ArchiveForm {
+    /// Only the snapshot. All versions of lictor read this form.
+    Plain,
+    /// A tar file with the snapshot, which Consul's commands and client libraries can verify.
+    Tar,
+}
+
 /// Contents of an archive, found without restoring it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveSummary {
@@ -37,7 +48,7 @@ pub struct ArchiveSummary {
     pub tables: Vec<ArchiveTable>,
     /// All keys of the key-value store in order, with the size of their rows in bytes.
     pub keys: Vec<(Blob, u64)>,
-    /// Size after decompression.
+    /// Size of the snapshot after decompression.
     pub bytes: u64,
 }
 
@@ -62,6 +73,16 @@ pub enum ArchiveError {
 /// # Errors
 /// If writing to `out` fails.
 pub fn write_archive(out: impl Write, head: &ArchiveHead, catalog: &Catalog) -> io::Result<()> {
+    write_archive_as(ArchiveForm::Plain, out, head, catalog)
+}
+
+/// Writes an archive in this form, as [`write_archive`] does.
+pub(crate) fn write_archive_as(
+    form: ArchiveForm,
+    out: impl Write,
+    head: &ArchiveHead,
+    catalog: &Catalog,
+) -> io::Result<()> {
     let leader = CommittedLeaderId::new(head.term, 0);
     let meta = SnapshotMeta {
         last_log_id: Some(LogId::new(leader, head.index)),
@@ -69,10 +90,20 @@ pub fn write_archive(out: impl Write, head: &ArchiveHead, catalog: &Catalog) -> 
         ..SnapshotMeta::default()
     };
     let mut out = GzEncoder::new(out, Compression::fast());
-    snapshot::write(&mut out, &meta, &catalog.without_restore()).map_err(|fault| match fault {
-        Fault::Io(error) => error,
-        Fault::Damaged(fault) => io::Error::other(fault),
-    })?;
+    let catalog = catalog.without_restore();
+    let write_snapshot = |mut out: &mut dyn Write| {
+        snapshot::write(&mut out, &meta, &catalog).map_err(|fault| match fault {
+            Fault::Io(error) => error,
+            Fault::Damaged(fault) => io::Error::other(fault),
+        })
+    };
+    match form {
+        ArchiveForm::Plain => write_snapshot(&mut out)?,
+        ArchiveForm::Tar => {
+            let meta = json!({"Version": 1, "ID": head.id, "Index": head.index, "Term": head.term});
+            write_tar(&mut out, meta, &write_snapshot)?;
+        }
+    }
     out.finish()?.flush()
 }
 
@@ -83,7 +114,9 @@ pub fn write_archive(out: impl Write, head: &ArchiveHead, catalog: &Catalog) -> 
 /// Returns the first error found.
 pub fn read_archive(from: impl Read, bytes_max: u64) -> Result<(ArchiveHead, Catalog), ArchiveError> {
     let mut from = LimitedReader::new(from, bytes_max);
-    let (meta, catalog) = snapshot::read(&mut from).map_err(ArchiveError::from)?;
+    let mut reader = SnapshotReader::open(&mut from as &mut dyn Read)?;
+    let (meta, catalog) = snapshot::read(&mut reader)?;
+    reader.end()?;
     from.end()?;
     Ok((ArchiveHead::from_meta(&meta), catalog.without_restore()))
 }
@@ -94,7 +127,8 @@ pub fn read_archive(from: impl Read, bytes_max: u64) -> Result<(ArchiveHead, Cat
 /// Returns the first error found.
 pub fn inspect_archive(from: impl Read) -> Result<ArchiveSummary, ArchiveError> {
     let mut from = LimitedReader::new(from, u64::MAX);
-    let (head, mut rows) = snapshot::open(&mut from).map_err(ArchiveError::from)?;
+    let mut reader = SnapshotReader::open(&mut from as &mut dyn Read)?;
+    let (head, mut rows) = snapshot::open(&mut reader)?;
     let mut tables = empty_tables(head.version);
     let (mut catalog_index, mut keys) = (0, Vec::new());
     // Build a catalog as well, because only this checks that the rows are consistent.
@@ -115,6 +149,8 @@ pub fn inspect_archive(from: impl Read) -> Result<ArchiveSummary, ArchiveError> 
     Catalog::from_rows(counted).map_err(ArchiveError::from)?;
     rows.end().map_err(ArchiveError::from)?;
     drop(rows);
+    let bytes = reader.bytes_read;
+    reader.end()?;
     from.end()?;
     Ok(ArchiveSummary {
         head: ArchiveHead::from_meta(&head.meta),
@@ -122,7 +158,7 @@ pub fn inspect_archive(from: impl Read) -> Result<ArchiveSummary, ArchiveError> 
         catalog_index,
         tables,
         keys,
-        bytes: from.bytes_read,
+        bytes,
     })
 }
 

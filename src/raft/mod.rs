@@ -15,6 +15,7 @@
 
 mod answer;
 mod archive;
+mod archive_tar;
 mod batch;
 mod command_version;
 mod compaction;
@@ -80,6 +81,7 @@ pub use answer::Connection;
 pub use archive::{
     ArchiveError, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive, write_archive,
 };
+pub(crate) use archive::{ArchiveForm, write_archive_as};
 pub use batch::ProposeError;
 pub use configuration::{Change, Server};
 pub use counters::Counters;

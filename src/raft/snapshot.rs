@@ -19,7 +19,7 @@ pub type Meta = SnapshotMeta<ServerId, VersionedPeer>;
 
 /// Start of each file. The format version follows, then frames: length, checksum of frame number and
 /// contents, contents. The last frame is empty.
-const MAGIC: &[u8; 8] = b"lictsnap";
+pub const MAGIC: &[u8; 8] = b"lictsnap";
 /// Version 1 had only the rows `Indexes`, `Group` and `Node`, version 2 had no `DatacenterId`, and
 /// version 3 had no `Acl`. Snapshots have the same versions as commands.
 const VERSION_MAX: u32 = COMMAND_VERSION;

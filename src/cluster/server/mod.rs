@@ -44,7 +44,7 @@ use super::{
 use crate::{
     catalog::{Autopilot, NodeCoordinate, Subscribe, Text, Topic, View},
     gossip::{Members, Pool},
-    raft::{self, Raft},
+    raft::{self, ArchiveForm, Raft},
     rpc::{self, Failure, Lanes, ServerIdentity},
     task::{SpawnBoxed, spawn_until},
     telemetry::{Metric, ReadSummary},
@@ -250,9 +250,9 @@ impl Server {
         confirmed
     }
 
-    /// Returns an archive of the current catalog.
-    pub fn save(&self) -> Result<Archive, Failure> {
-        self.snapshots.save(&self.raft)
+    /// Returns an archive of the current catalog in this form.
+    pub(crate) fn save(&self, form: ArchiveForm) -> Result<Archive, Failure> {
+        self.snapshots.save(&self.raft, form)
     }
 
     /// Replaces the catalog with the one in an archive. If this fails, nothing changes. The archive ends when `pieces`

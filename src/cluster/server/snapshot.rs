@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use crate::{
     catalog::Subscribe,
     cluster::leader::{Term, restore},
-    raft::{ArchiveHead, Raft, read_archive, write_archive},
+    raft::{ArchiveForm, ArchiveHead, Raft, read_archive, write_archive_as},
     rpc::Failure,
     task::SpawnBoxed,
 };
@@ -71,7 +71,7 @@ impl SnapshotTasks {
         self.tasks.wait().await;
     }
 
-    pub fn save(&self, raft: &Raft) -> Result<Archive, Failure> {
+    pub(crate) fn save(&self, raft: &Raft, form: ArchiveForm) -> Result<Archive, Failure> {
         let permit = self.try_acquire()?;
         // The status must be read first: the catalog may then be newer than the status, but never older.
         let status = raft.status();
@@ -87,7 +87,7 @@ impl SnapshotTasks {
             // complete one.
             let last = pieces.clone().try_reserve_owned();
             let out = BufWriter::with_capacity(PIECE_BYTES, PieceWriter { pieces, wait: SEND_WAIT });
-            if let (Err(error), Ok(last)) = (write_archive(out, &head, &catalog), last) {
+            if let (Err(error), Ok(last)) = (write_archive_as(form, out, &head, &catalog), last) {
                 let _gone = last.send(Err(error));
             }
         });

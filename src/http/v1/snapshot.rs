@@ -11,6 +11,7 @@ use crate::{
         reply::{Body, HttpError, Outcome, Reply},
         route::{BodyRule, Enterprise, Requirement::Write, Route},
     },
+    raft::ArchiveForm,
 };
 
 /// Both methods need the highest right, because an archive contains all secrets.
@@ -29,13 +30,15 @@ async fn snapshot(call: Call) -> Outcome {
 
 async fn save(call: Call) -> Outcome {
     call.current_catalog()?;
-    let archive = call.api.cluster.require_server()?.save()?;
+    // lictor's commands send no `User-Agent`, and the released ones read only the plain form.
+    let form = if call.has_user_agent { ArchiveForm::Tar } else { ArchiveForm::Plain };
+    let archive = call.api.cluster.require_server()?.save(form)?;
     Ok(Reply::new(StatusCode::OK, Body::Archive(archive.pieces))
         .with("x-consul-index", archive.index.max(1))
         .with_contact(call.api.cluster.contact()))
 }
 
-/// Restores an archive. After an error the connection is closed, so that the rest of the archive need not be received.
+/// Restores an archive. After an error the connection is closed, because a part of the archive may be unread.
 async fn restore(mut call: Call) -> Outcome {
     let (body_wait, bytes_max) = {
         let limits = &call.api.settings.load().limits;

@@ -1,8 +1,12 @@
 //! Tests of archives: valid ones are read, and all others are rejected.
 
-use std::{fs, io::Write, path::Path};
+use std::{
+    fs,
+    io::{Read, Write},
+    path::Path,
+};
 
-use flate2::{Compression, write::GzEncoder};
+use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 
 use super::*;
 use crate::catalog::{
@@ -50,6 +54,47 @@ fn archive_is_restored_unchanged() {
     assert_eq!(own, head());
     read.assert_consistent();
     assert_eq!(rows(&read), rows(&catalog()));
+}
+
+/// Returns an archive in the form of a tar file, without its compression.
+fn tar_file() -> Vec<u8> {
+    let (mut archive, mut plain) = (Vec::new(), Vec::new());
+    write_archive_as(ArchiveForm::Tar, &mut archive, &head(), &catalog()).unwrap();
+    GzDecoder::new(&archive[..]).read_to_end(&mut plain).unwrap();
+    plain
+}
+
+#[test]
+fn tar_file_has_the_same_contents_as_the_plain_archive() {
+    let (own, read) = read_archive(&compress(&tar_file())[..], BYTES_MAX).unwrap();
+    assert_eq!((own, rows(&read)), (head(), rows(&catalog())));
+    assert_eq!(
+        inspect_archive(&compress(&tar_file())[..]).unwrap(),
+        inspect_archive(&archive()[..]).unwrap()
+    );
+    let stored =
+        fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/v4/archive-tar")).unwrap();
+    let (_, read) = read_archive(&stored[..], BYTES_MAX).unwrap();
+    assert_eq!(read.entry_count(), 1);
+}
+
+#[test]
+fn damaged_tar_files_and_those_of_consul_are_rejected() {
+    let file = tar_file();
+    let changed = |old: &[u8], new: &[u8]| {
+        let (mut file, at) = (file.clone(), file.windows(old.len()).position(|it| it == old).unwrap());
+        file[at..at + new.len()].copy_from_slice(new);
+        fault(&compress(&file))
+    };
+    assert!(changed(b"\"Term\":2", b"\"Term\":3").ends_with("the checksum of meta.json does not match"));
+    assert!(changed(b"  state.bin", b"0").ends_with("the checksum of state.bin does not match"));
+    assert!(changed(b"state.bin", b"other").ends_with("the file \"other.bin\" where state.bin is expected"));
+    assert!(changed(b"lictsnap", b"\x81\xa9").contains("snapshot of Consul, which lictor cannot restore"));
+    assert!(fault(&compress(&[&file[..], b"x"].concat())).ends_with("it has extra data at the end"));
+    // The last two blocks are empty.
+    for length in (0..file.len() - 1024).step_by(61) {
+        assert!(fault(&compress(&file[..length])).ends_with("unexpected EOF"), "{length} bytes");
+    }
 }
 
 #[test]
