@@ -20,7 +20,7 @@ pub enum Shape {
     Text,
     /// A text that is also returned if it is empty.
     TextAlways,
-    /// A text with a default value.
+    /// A text with the default value that agents fill in. It is also returned if it is empty.
     TextOr(&'static str),
     /// The name of a namespace or partition. Only `default` is accepted, and it is not returned.
     TextDefault,
@@ -59,8 +59,11 @@ const ENVOY_EXTENSION: &[Key] = &[
     ("EnvoyVersion|envoy_version", Shape::Text),
 ];
 
+/// Default type of an upstream.
+const DESTINATION_TYPE: &str = "service";
+
 const UPSTREAM: &[Key] = &[
-    ("DestinationType|destination_type", Shape::TextOr("service")),
+    ("DestinationType|destination_type", Shape::TextOr(DESTINATION_TYPE)),
     ("DestinationName|destination_name", Shape::TextAlways),
     ("DestinationNamespace|destination_namespace", Shape::TextDefault),
     ("DestinationPartition|destination_partition", Shape::TextDefault),
@@ -108,8 +111,15 @@ pub fn decode_proxy(proxy: Object) -> Result<Option<Arc<Proxy>>, Malformed> {
     proxy.decode().map(stored_proxy)
 }
 
-/// Returns the stored form of a proxy, or `None` if it has default values only.
-pub(crate) fn stored_proxy(settings: ProxySettings) -> Option<Arc<Proxy>> {
+/// Returns the stored form of a proxy that is registered with an agent, or `None` if it has default values only.
+pub(crate) fn stored_proxy(mut settings: ProxySettings) -> Option<Arc<Proxy>> {
+    let without_type = settings.upstreams.iter_mut().filter(|upstream| upstream.destination_type.is_empty());
+    without_type.for_each(|upstream| upstream.destination_type = DESTINATION_TYPE.into());
+    catalog_proxy(settings)
+}
+
+/// Returns the stored form of a proxy that is written to the catalog directly. It gets no default values.
+pub(crate) fn catalog_proxy(settings: ProxySettings) -> Option<Arc<Proxy>> {
     let fields = serde_json::to_value(&settings).expect("all keys of maps are texts");
     let mut json = Json::default();
     write_object(&mut json, &fields, PROXY);
@@ -136,8 +146,7 @@ fn write_object(json: &mut Json, fields: &Value, keys: &[Key]) {
             let value = &fields[in_files.to_lowercase()];
             match (shape, value) {
                 (Shape::TextDefault, _) => {}
-                (Shape::TextAlways, _) => write(json.key(name), value),
-                (Shape::TextOr(default), _) if is_empty(value) => json.key(name).text(default),
+                (Shape::TextAlways | Shape::TextOr(_), _) => write(json.key(name), value),
                 (Shape::Object(_), Value::Object(fields)) if fields.values().all(is_empty) => {}
                 (Shape::Object(keys) | Shape::ObjectAlways(keys), _) => {
                     write_object(json.key(name), value, keys)

@@ -55,6 +55,9 @@ pub struct Secret(pub Text);
 pub struct Token {
     /// Public ID, used in paths, logs and errors.
     pub accessor: Uuid,
+    /// The accessor ID as the client has written it, if it has capital letters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accessor_spelling: Option<Text>,
     pub secret: Secret,
     pub description: Text,
     pub links: Links,
@@ -191,6 +194,11 @@ impl fmt::Debug for Secret {
 }
 
 impl Token {
+    /// Returns the accessor ID in the spelling with which the token was created.
+    pub(crate) fn accessor_text(&self) -> String {
+        self.accessor_spelling.as_deref().map_or_else(|| self.accessor.to_string(), String::from)
+    }
+
     /// Returns whether the token has expired at this time, in nanoseconds since 1970.
     pub fn is_expired(&self, now: u64) -> bool {
         self.expires_at.is_some_and(|at| at <= now)

@@ -93,6 +93,9 @@ pub struct Bootstrap {
 #[serde(default)]
 pub struct TokenWrite {
     pub accessor: Uuid,
+    /// See [`Token::accessor_spelling`]. An update does not change it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accessor_spelling: Option<Text>,
     /// May be empty in an update.
     pub secret: Secret,
     pub description: Text,
@@ -259,6 +262,7 @@ impl Write<'_> {
         let (links, roles) = self.catalog.token_links(&write)?;
         let token = Token {
             accessor: write.accessor,
+            accessor_spelling: write.accessor_spelling,
             secret: write.secret,
             description: write.description,
             links,
@@ -302,6 +306,7 @@ impl Write<'_> {
         let ids = |ids: &[Uuid]| ids.iter().copied().map(Link::Id).collect();
         self.create_token(TokenWrite {
             accessor: clone.accessor,
+            accessor_spelling: None,
             secret: clone.secret,
             description: clone.description,
             policies: ids(&original.links.policies),

@@ -20,18 +20,18 @@ pub struct SetAgentToken {
 
 pub async fn set_agent_token(client: Client, SetAgentToken { words }: SetAgentToken) -> Outcome {
     let (kind, secret) = match &words[..] {
-        [] => return Err(Failure::usage("Error! Missing TYPE and TOKEN arguments")),
-        [_] => return Err(Failure::usage("Error! Missing TOKEN argument")),
+        [] => return Err(Failure::new("Error! Missing TYPE and TOKEN arguments")),
+        [_] => return Err(Failure::new("Error! Missing TOKEN argument")),
         [kind, secret] => (kind.as_str(), secret),
         more => {
             let text = format!("Error! Too many arguments: expected 2 got {}", more.len());
-            return Err(Failure::usage(&text));
+            return Err(Failure::new(text));
         }
     };
     let name = match kind {
         "default" | "dns" | "agent" | "replication" | "config_file_service_registration" => kind,
         "recovery" => "agent_recovery",
-        _ => return Err(Failure::usage("Unknown token type")),
+        _ => return Err(Failure::new("Unknown token type")),
     };
     let secret = if secret == "-" { read_secret(secret)? } else { secret.clone() };
     let request =

@@ -90,7 +90,7 @@ pub struct Delete {
 
 fn required(value: &Option<String>, flag: &str) -> Result<String, Failure> {
     let value = value.clone().filter(is_set);
-    value.ok_or_else(|| Failure::usage(&format!("Missing required '-{flag}' flag")))
+    value.ok_or_else(|| Failure::new(format!("Missing required '-{flag}' flag")))
 }
 
 impl Fields {
@@ -130,8 +130,9 @@ impl Fields {
 }
 
 pub async fn create(client: Client, Create { r#type, method, format }: Create) -> Outcome {
-    let kind = required(&r#type, "type")?;
-    required(&method.name, "name")?;
+    let with_help = |failure: Failure| Failure::usage(&failure.text);
+    let kind = required(&r#type, "type").map_err(with_help)?;
+    required(&method.name, "name").map_err(with_help)?;
     let mut body = json!({ "Type": kind });
     method.apply(&mut body)?;
     requests::create(&client, Kind::AuthMethod, &body, &format).await

@@ -85,7 +85,7 @@ impl Fields {
 
 impl Selected {
     async fn id(self, client: &Client) -> Result<String, Failure> {
-        let id = self.id.filter(is_set).ok_or_else(|| Failure::usage("Must specify the -id parameter"))?;
+        let id = self.id.filter(is_set).ok_or_else(|| Failure::new("Must specify the -id parameter"))?;
         full_id(client, Kind::BindingRule, &id).await
     }
 }

@@ -37,7 +37,7 @@ pub struct Login {
 
 pub async fn login(client: Client, arguments: Login) -> Outcome {
     let required = |value: Option<String>, flag: &str| {
-        value.filter(is_set).ok_or_else(|| Failure::usage(&format!("Missing required '-{flag}' flag")))
+        value.filter(is_set).ok_or_else(|| Failure::new(format!("Missing required '-{flag}' flag")))
     };
     let method = required(arguments.method, "method")?;
     let sink = required(arguments.token_sink_file, "token-sink-file")?;

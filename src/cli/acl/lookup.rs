@@ -57,7 +57,7 @@ pub async fn full_id(client: &Client, kind: Kind, id: &str) -> Result<String, Fa
     let error = || format!("Error determining {name}");
     let objects: Vec<Value> = client.read(Request::get(kind.list_path())).await.context(&error())?;
     let ids = objects.iter().filter_map(|object| object[key].as_str());
-    let found: Vec<&str> = ids.filter(|known| known.starts_with(id)).collect();
+    let found: Vec<&str> = ids.filter(|known| known.to_lowercase().starts_with(&id.to_lowercase())).collect();
     match found[..] {
         [only] => Ok(only.into()),
         [] => Err(Failure::new(format!("{}: No such {name} with prefix: {id}", error()))),
@@ -74,7 +74,7 @@ pub async fn id_of(
 ) -> Result<String, Failure> {
     match (id, name) {
         (Some(id), _) => full_id(client, kind, id).await,
-        (None, None) => Err(Failure::usage("Must specify either the -id or -name parameters")),
+        (None, None) => Err(Failure::new("Must specify either the -id or -name parameters")),
         (None, Some(name)) => {
             let context = format!("Error determining {} ID", kind.name());
             let request = Request::get(format!("{}/name/{name}", kind.path()));

@@ -73,7 +73,7 @@ pub async fn create(client: Client, Create { role, format }: Create) -> Outcome 
     }
     let lists = role.lists(&client).await?;
     if lists.iter().all(|(_, items)| items.is_empty()) {
-        return Err(Failure::usage(
+        return Err(Failure::new(
             "Cannot create a role without specifying -policy-name, -policy-id, -service-identity, or -node-identity at least once",
         ));
     }
@@ -84,7 +84,7 @@ pub async fn create(client: Client, Create { role, format }: Create) -> Outcome 
 
 pub async fn update(client: Client, Update { id, no_merge, role, format }: Update) -> Outcome {
     let Some(id) = id.filter(is_set) else {
-        return Err(Failure::usage("Cannot update a role without specifying the -id parameter"));
+        return Err(Failure::new("Cannot update a role without specifying the -id parameter"));
     };
     let id = full_id(&client, Kind::Role, &id).await?;
     let path = format!("/v1/acl/role/{id}");

@@ -155,7 +155,7 @@ impl Selected {
                 print_error("The flag -id is deprecated, use -accessor-id instead");
                 id
             }
-            (None, None) => return Err(Failure::usage(missing)),
+            (None, None) => return Err(Failure::new(missing)),
         };
         match &*accessor {
             "anonymous" => Ok(ANONYMOUS.into()),
@@ -180,7 +180,7 @@ pub async fn create(client: Client, arguments: Create) -> Outcome {
         arguments;
     let lists = lists(&client, &policies, &roles, &identities).await?;
     if lists.iter().all(|(_, items)| items.is_empty()) {
-        return Err(Failure::usage(
+        return Err(Failure::new(
             "Cannot create a token without specifying -policy-name, -policy-id, -role-name, -role-id, -service-identity, or -node-identity at least once",
         ));
     }
@@ -203,7 +203,7 @@ pub async fn read(client: Client, Read { selected, own, expanded, format }: Read
     if own && expanded {
         let text =
             "Cannot use both -expanded and -self. Instead, use -expanded and -accessor-id=<accessor id>.";
-        return Err(Failure::usage(text));
+        return Err(Failure::new(text));
     }
     let name = if own { "self".into() } else { selected.accessor(&client, MISSING).await? };
     let request = Request::get(format!("/v1/acl/token/{name}"));

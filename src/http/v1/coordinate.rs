@@ -75,7 +75,7 @@ async fn nodes(call: Call) -> Outcome {
     .await
 }
 
-/// Returns the coordinates of a node. If there are none, the response has status 404 and no index headers.
+/// Returns the coordinates of a node. If there are none, the response has status 404 and no body.
 async fn node(call: Call) -> Outcome {
     enabled(&call)?;
     let key = fold(call.name("Missing node name")?);
@@ -92,7 +92,11 @@ async fn node(call: Call) -> Outcome {
             });
         })
         .await?;
-    Ok(if has_coordinate { reply } else { Reply::new(StatusCode::NOT_FOUND, Body::Empty) })
+    Ok(if has_coordinate {
+        reply
+    } else {
+        Reply { status: StatusCode::NOT_FOUND, body: Body::Empty, ..reply }
+    })
 }
 
 fn is_of_segment(call: &Call, one: &Arc<NodeCoordinate>) -> bool {

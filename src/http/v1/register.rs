@@ -7,10 +7,15 @@ use uuid::Uuid;
 
 use crate::{
     catalog::{
-        Check, Command, Locality, Map, Node, Register, Service, ServiceAddress, Status, Target, Text, Weights,
+        Check, Command, Locality, Map, Node, Proxy, ProxySettings, Register, Service, ServiceAddress, Status,
+        Target, Text, Weights,
     },
     check::{DurationText, ServiceKeys, ServiceSpec},
-    http::{encode::Json, proxy::stored_proxy, reply::HttpError},
+    http::{
+        encode::Json,
+        proxy::{catalog_proxy, stored_proxy},
+        reply::HttpError,
+    },
     syntax::decode::{Ignored, Malformed, Object, Pairs, Unknown, Unsupported, keys},
 };
 
@@ -209,6 +214,14 @@ impl ServiceBody {
     /// Returns the definition, and a service with the values to which the rules of definitions do not apply. For example,
     /// a service may have both a socket and an address over HTTP, but not in a configuration file.
     pub fn split(self) -> Result<(ServiceSpec, Service), Malformed> {
+        self.split_with(stored_proxy)
+    }
+
+    /// Works like `split`. `store` returns the stored form of a proxy.
+    fn split_with(
+        self,
+        store: fn(ProxySettings) -> Option<Arc<Proxy>>,
+    ) -> Result<(ServiceSpec, Service), Malformed> {
         if self.connect.sidecar.is_some() {
             return Err(Malformed(SIDECAR.into()));
         }
@@ -221,7 +234,7 @@ impl ServiceBody {
             socket_path: spec.socket_path.take().unwrap_or_default().into(),
             tagged_addresses: (!addresses.is_empty()).then_some(addresses),
             locality: self.locality.map(LocalityBody::build),
-            proxy: proxy.and_then(stored_proxy),
+            proxy: proxy.and_then(store),
             connect_native: self.connect.native,
             ..Service::default()
         };
@@ -238,7 +251,7 @@ impl CatalogService {
 
     /// Returns the service, and its port, which may be out of range.
     fn split(self) -> Result<(Service, i64), Malformed> {
-        let (spec, service) = self.rest.split()?;
+        let (spec, service) = self.rest.split_with(catalog_proxy)?;
         let text = |text: Option<String>| Text::from(text.unwrap_or_default());
         let weight = |weight: Option<i64>| weight.unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into()) as i32;
         let (passing, warning) =

@@ -69,7 +69,7 @@ pub fn token(json: &mut Json, catalog: &Catalog, token: &Token, secrets: Secrets
 
 /// Writes the fields of a token without the braces, so that others can follow.
 pub fn token_fields(json: &mut Json, catalog: &Catalog, token: &Token, secrets: Secrets) {
-    json.key("AccessorID").text(&token.accessor.to_string());
+    json.key("AccessorID").text(&token.accessor_text());
     json.key("SecretID").text(if secrets == Secrets::Shown { &token.secret.0 } else { "<hidden>" });
     json.key("Description").text(&token.description);
     policies(json, catalog, &token.links);

@@ -246,7 +246,12 @@ impl Request<'_> {
         let malformed = |error| HttpError::bad(format!("{} decoding failed: {error}", kind.type_name()));
         if let Some(original) = self.rest.strip_suffix("/clone").filter(|_| kind == Kind::Token) {
             let original = self.id(original)?;
-            let CloneBody { description, .. } = from_body(self.body).map_err(malformed)?;
+            let CloneBody { mut description, .. } = from_body(self.body).map_err(malformed)?;
+            if description.is_empty()
+                && let Some(token) = catalog.token(original)
+            {
+                description = token.description.clone();
+            }
             let secret = Secret(chosen.secret.to_string().into());
             let clone = CloneToken { original, accessor: chosen.id, secret, description, now: chosen.now };
             return Ok(Change { write: AclWrite::CloneToken(clone.into()), kind, id: chosen.id });
@@ -291,6 +296,10 @@ impl Request<'_> {
                 }
                 if is_new && token.secret.0.is_empty() {
                     token.secret = Secret(chosen.secret.to_string().into());
+                }
+                let canonical = id.to_string();
+                if is_new && given != canonical && given.eq_ignore_ascii_case(&canonical) {
+                    token.accessor_spelling = Some(given.into());
                 }
                 let token = Box::new(token);
                 if is_new { AclWrite::CreateToken(token) } else { AclWrite::UpdateToken(token) }
@@ -411,6 +420,7 @@ fn token(body: Object, accessor: Uuid, now: u64) -> Result<(TokenWrite, i64), Ma
     let RoleWrite { description, policies, services, nodes, .. } = body.rest.build()?;
     let token = TokenWrite {
         accessor,
+        accessor_spelling: None,
         secret: Secret(body.secret),
         description,
         policies,
