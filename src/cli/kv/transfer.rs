@@ -1,15 +1,21 @@
 //! `lictor kv export` and `lictor kv import`: copy keys as JSON, in the format of Consul's commands.
 
+use std::collections::HashMap;
+
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::{Entry, QUERY_ERROR, path, read, read_data, without_colon};
-use crate::cli::{
-    client::{Client, Request},
-    failure::{Failure, Outcome, ResultExt},
-    flags::is_set,
-    output::{Progress, print, print_exact, reformat},
+use crate::{
+    cli::{
+        client::{Client, Request},
+        failure::{Failure, Outcome, ResultExt},
+        flags::is_set,
+        output::{Progress, print, print_exact, reformat},
+    },
+    plain_text,
 };
 
 #[derive(Args)]
@@ -34,7 +40,7 @@ struct ExportedKey {
     #[serde(alias = "Key")]
     key: String,
     #[serde(default, alias = "Flags")]
-    flags: u64,
+    flags: Option<u64>,
     /// Value in base64.
     #[serde(default, alias = "Value")]
     value: Option<String>,
@@ -52,7 +58,7 @@ pub async fn export(client: Client, Export { prefix }: Export) -> Outcome {
 fn write(entries: Vec<Entry>) -> Result<String, serde_json::Error> {
     let exported = entries.into_iter().map(|Entry { key, flags, value, .. }| ExportedKey {
         key,
-        flags,
+        flags: Some(flags),
         value: Some(value.unwrap_or_default()),
     });
     let json = serde_json::to_string(&exported.collect::<Vec<_>>())?;
@@ -71,22 +77,62 @@ fn write(entries: Vec<Entry>) -> Result<String, serde_json::Error> {
 pub async fn import(client: Client, Import { prefix, data }: Import) -> Outcome {
     let data = data.filter(is_set).ok_or_else(|| Failure::new("Error! Missing DATA argument"))?;
     let data = read_data(&data).context("Error!").map_err(without_colon)?;
-    let all: Vec<ExportedKey> = serde_json::from_slice(&data).map_err(|error| {
-        let end = "unexpected end of JSON input".to_string();
-        let text = if error.is_eof() { end } else { error.to_string() };
-        Failure::new(format!("Cannot unmarshal data: {text}"))
-    })?;
+    let all = parse(data).context("Cannot unmarshal data")?;
     let mut progress = Progress::for_items("Importing", "keys");
     for exported in all {
         let key = join(prefix.as_deref().unwrap_or(""), &exported.key);
-        let value = BASE64_STANDARD.decode(exported.value.unwrap_or_default());
+        // The command `base64` breaks its lines.
+        let value = BASE64_STANDARD.decode(exported.value.unwrap_or_default().replace(['\r', '\n'], ""));
         let value = value.context(&format!("Error base64 decoding value for key {}", exported.key))?;
-        let request = Request::put(path(&key)).with("flags", exported.flags.to_string()).body(value);
+        let request = put(&key, exported.flags.unwrap_or(0), value);
         client.ok(request).await.context(&format!("Error! Failed writing data for key {}", exported.key))?;
         print(format_args!("Imported: {key}"))?;
         progress.add(1);
     }
     Ok(())
+}
+
+/// Reads exported keys. A key such as `a//b` becomes `a/b`, under which clients find it, unless the data has that key,
+/// too.
+fn parse(data: Vec<u8>) -> Result<Vec<ExportedKey>, String> {
+    let all = serde_json::from_slice::<Option<Vec<ExportedKey>>>(&plain_text::normalize(data));
+    let all = all.map_err(|error| match error.is_eof() {
+        true => "unexpected end of JSON input".into(),
+        false => error.to_string(),
+    });
+    let mut all = all?.unwrap_or_default();
+    let mut counts = HashMap::<String, usize>::new();
+    all.iter().for_each(|exported| *counts.entry(clean(&exported.key)).or_default() += 1);
+    for exported in &mut all {
+        let key = clean(&exported.key);
+        if !key.is_empty() && counts.get(&key) == Some(&1) {
+            exported.key = key;
+        }
+    }
+    Ok(all)
+}
+
+/// Returns the key to which agents redirect a path with this key. A final slash remains.
+fn clean(key: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in key.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            segment => segments.push(segment),
+        }
+    }
+    segments.join("/") + if key.ends_with('/') && !segments.is_empty() { "/" } else { "" }
+}
+
+/// Returns the request that writes a key. It is a transaction if no path can name the key.
+fn put(key: &str, flags: u64, value: Vec<u8>) -> Request {
+    if clean(key) == key && !key.contains(char::is_control) {
+        return Request::put(path(key)).with("flags", flags.to_string()).body(value);
+    }
+    let operation =
+        json!({"Verb": "set", "Key": key, "Flags": flags, "Value": BASE64_STANDARD.encode(value)});
+    Request::put("/v1/txn").body(json!([{"KV": operation}]).to_string())
 }
 
 /// Joins a prefix and a key with exactly one slash.
@@ -113,6 +159,15 @@ mod tests {
         assert_eq!(write(Vec::new()).unwrap(), "[]");
         let read: Vec<ExportedKey> = serde_json::from_str(&written).unwrap();
         assert_eq!(read[0].key, "a/<b>&");
+    }
+
+    #[test]
+    fn files_of_other_systems_are_read() {
+        let text = "\u{feff}[\r{\"key\": \"é\", \"flags\": null}\r]\r";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+        for data in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(parse(data), Ok(vec![ExportedKey { key: "é".into(), flags: None, value: None }]));
+        }
     }
 
     #[test]
