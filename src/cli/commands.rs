@@ -49,7 +49,7 @@ pub enum Command {
     /// Marks a failed member as left, which removes it from the catalog
     #[command(after_help = "Example: lictor force-leave -prune oak")]
     ForceLeave(WithAgent<members::ForceLeave>),
-    /// Copies the nodes, services and checks of a Consul datacenter
+    /// Copies services, keys and tokens from a Consul datacenter
     #[command(after_help = "Example: lictor import -from http://consul:8500 -follow")]
     Import(WithServers<import::Import>),
     /// Prints statistics of the agent

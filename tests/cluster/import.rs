@@ -11,6 +11,7 @@ use std::{
     thread,
 };
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 use serde_json::{Value, json};
 
@@ -245,7 +246,14 @@ fn responses_of_consul_are_copied_completely() {
     let from = format!("-from={consul}");
     let agent = Agent::start(&["-dev"]);
     let import = || run_cli(&agent, &["import", &from, "-from-token=secret"]);
-    let expected = format!("Imported 1 node and 2 instances of north from {consul}\n");
+    let expected = [
+        &format!("Imported 1 node and 2 instances of north from {consul}\n\n"),
+        "Objects    Consul  lictor  Skipped  Missing  Different\n",
+        "nodes      1       2       0        0        0\n",
+        "services   2       2       0        0        0\n",
+        "instances  2       2       0        0        0\n",
+    ]
+    .concat();
     assert_eq!(import(), (expected.clone(), String::new(), 0));
 
     let without_indexes = |mut value: Value| {
@@ -326,6 +334,36 @@ fn services_that_cannot_be_read_do_not_stop_the_copy_of_others() {
     for (service, nodes) in [("db", &["oak"][..]), ("job", &[]), ("large", &[]), ("web", &["oak"])] {
         assert_eq!(nodes_of(&agent, service), nodes, "{service}");
     }
+}
+
+/// The tested version of Consul has no auth methods of the type `jwt`, so an agent of lictor is the source.
+#[test]
+fn auth_methods_are_copied_with_their_binding_rules() {
+    let acls = r#"acl { enabled = true, tokens { initial_management = "root", default = "root" } }"#;
+    let [source, target] = [(); 2].map(|()| Agent::start(&["-dev", "-hcl", acls]));
+    for agent in [&source, &target] {
+        wait_for(
+            "the token",
+            || (agent.request("GET", "/v1/acl/tokens", "").0 == 200).then_some(()),
+            || agent.log(),
+        );
+    }
+    let key = rcgen::PublicKeyData::subject_public_key_info(&rcgen::KeyPair::generate().unwrap());
+    let key =
+        format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", BASE64_STANDARD.encode(key));
+    let config = json!({"JWTValidationPubKeys": [key], "JWTSupportedAlgs": ["ES256"]});
+    let method = json!({"Name": "ci", "Type": "jwt", "MaxTokenTTL": "5m", "Config": config});
+    source.put_ok("/v1/acl/auth-method", &method.to_string());
+    source.put_ok("/v1/acl/binding-rule", r#"{"AuthMethod":"ci","BindType":"service","BindName":"web"}"#);
+    let from = format!("-from={}", source.http());
+    for is_first in [true, false] {
+        let (output, errors, code) = run_cli(&target, &["import", &from, "-with=acls"]);
+        assert_eq!((&*errors, code, output.contains("Copying binding-rules")), ("", 0, is_first), "{output}");
+        assert_eq!(target.get("/v1/acl/auth-method/ci")["Config"], config);
+        assert_eq!(target.get("/v1/acl/binding-rules").as_array().unwrap().len(), 1);
+    }
+    let (_, errors, code) = run_cli(&target, &["import", &from, "-with=acls", "-follow"]);
+    assert!(code == 1 && errors.contains("-with copies once"), "{errors}");
 }
 
 #[test]

@@ -28,7 +28,8 @@ use crate::{
 /// Follows the catalog of one agent.
 pub struct Follower<'a> {
     client: &'a Client,
-    /// Whether the catalog lacks services that cannot be read. Otherwise there is no catalog without them.
+    /// Whether the catalog lacks what cannot be read or copied. Otherwise it lacks only services whose names no path can
+    /// contain, because these are never copies.
     skips_services: bool,
     requests: FuturesUnordered<LocalBoxFuture<'a, (List, Result<Response, ClientError>)>>,
     /// Services that are requested, or wait for a connection.
@@ -43,6 +44,8 @@ pub struct Follower<'a> {
     failures: BTreeMap<List, u32>,
     /// Services that cannot be copied, at least not all of their instances, with the reason.
     problems: BTreeMap<String, String>,
+    /// Number of the instances of each service that cannot be copied. The catalog lacks them.
+    invalid_counts: BTreeMap<String, usize>,
 }
 
 /// A list that the HTTP API returns.
@@ -102,10 +105,23 @@ impl<'a> Follower<'a> {
             services: BTreeMap::new(),
             failures: BTreeMap::new(),
             problems: BTreeMap::new(),
+            invalid_counts: BTreeMap::new(),
         };
         follower.request(List::Nodes, Duration::ZERO);
         follower.request(List::Names, Duration::ZERO);
         follower
+    }
+
+    /// Reads the catalog of lictor once.
+    ///
+    /// # Errors
+    /// If a request fails.
+    pub async fn read_once(client: &'a Client) -> Result<Follower<'a>, String> {
+        let mut follower = Follower::new(client, false);
+        while !follower.has_catalog() {
+            follower.next().await.connection.transpose()?;
+        }
+        Ok(follower)
     }
 
     /// Waits for the next event. The call can be cancelled without losing one.
@@ -120,8 +136,15 @@ impl<'a> Follower<'a> {
             let mut event = None;
             // Consul responds with 403 or 429 to all requests if the token is invalid or there are too many requests.
             let agent_works = matches!(result, Ok(_) | Err(ClientError::Status(400..=402 | 404..=428, _)));
+            // A path with `//` is redirected, and one with unprintable characters is rejected.
+            let has_no_path = matches!(result, Err(ClientError::Status(300..=400, _)));
             let stored = result.and_then(|response| self.store(&list, &response));
             let (stored, pause) = match (stored, &list) {
+                (Err(_), List::Service(name)) if has_no_path => {
+                    let problem =
+                        format!("cannot copy the service {name:?}, because no URL can contain its name");
+                    (Ok(self.set_problem(name, problem)), RETRY.max)
+                }
                 (Err(error), List::Service(name)) if agent_works && self.skips_services => {
                     let problem =
                         format!("cannot read the service {name}, so its copies stay unchanged: {error}");
@@ -157,6 +180,7 @@ impl<'a> Follower<'a> {
                     self.followed.remove(&name);
                     self.services.remove(&name);
                     self.problems.remove(&name);
+                    self.invalid_counts.remove(&name);
                     self.failures.remove(&List::Service(name));
                 }
                 List::Service(name) if pause == PAUSE => self.waiting.push_back(name),
@@ -178,15 +202,26 @@ impl<'a> Follower<'a> {
     /// Returns the catalog, or `None` until each list was requested once.
     pub fn catalog(&self) -> Option<Catalog<'_>> {
         let (nodes, names) = (self.nodes.as_ref()?, self.names.as_ref()?);
-        let is_unread = |name: &&String| *name != SERVERS && !self.services.contains_key(*name);
-        let unread: Vec<&String> = names.value.keys().filter(is_unread).collect();
-        if unread.iter().any(|name| !self.problems.contains_key(*name)) {
+        if !self.has_catalog() {
             return None;
         }
+        let unread = names.value.keys().filter(|name| self.is_unread(name));
         let services = self.services.values().map(|read| (read.index, &*read.value));
         let mut catalog = Catalog::new(&nodes.value, services);
-        catalog.unread_services = unread.into_iter().map(|name| name.to_lowercase()).collect();
+        catalog.unread_services = unread.map(|name| name.to_lowercase()).collect();
+        catalog.invalid_instances = self.invalid_counts.values().sum();
         Some(catalog)
+    }
+
+    fn has_catalog(&self) -> bool {
+        let is_pending = |name: &String| self.is_unread(name) && !self.problems.contains_key(name);
+        // Services are requested in the order of their names, so the last ones are most likely pending.
+        self.nodes.is_some()
+            && self.names.as_ref().is_some_and(|names| !names.value.keys().rev().any(is_pending))
+    }
+
+    fn is_unread(&self, service: &str) -> bool {
+        service != SERVERS && !self.services.contains_key(service)
     }
 
     /// Returns whether the access token does not permit reading the whole catalog.
@@ -249,20 +284,17 @@ impl<'a> Follower<'a> {
             List::Nodes => self.nodes = Some(read(index, response)?),
             List::Service(name) => {
                 let mut instances: ListResponse<Vec<Instance>> = read(index, response)?;
-                let has_invalid_port =
-                    |instance: &mut Instance| u16::try_from(instance.service.port).is_err();
-                let invalid: Vec<Instance> = instances.value.extract_if(.., has_invalid_port).collect();
+                let is_invalid = |instance: &mut Instance| self.skips_services && instance.fault().is_some();
+                let invalid: Vec<Instance> = instances.value.extract_if(.., is_invalid).collect();
+                self.invalid_counts.insert(name.clone(), invalid.len());
                 self.services.insert(name.clone(), instances);
-                let Some(Instance { node, service, .. }) = invalid.first() else {
+                let Some(fault) = invalid.first().and_then(Instance::fault) else {
                     self.problems.remove(name);
                     return Ok(Some(Event::default()));
                 };
                 let problem = format!(
-                    "cannot copy {} of the service {name}, because of invalid ports: {} on {} has the port {}",
-                    count(invalid.len(), "instance"),
-                    service.id,
-                    node.name,
-                    service.port
+                    "cannot copy {} of the service {name}, because of {fault}",
+                    count(invalid.len(), "instance")
                 );
                 return Ok(Some(self.set_problem(name, problem).unwrap_or_default()));
             }

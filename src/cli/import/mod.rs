@@ -1,7 +1,9 @@
 //! `lictor import`: copies the nodes, services and checks of a Consul datacenter, so that services can move to lictor
-//! one host at a time.
+//! one host at a time. On request, it also copies keys, tokens and other objects.
 
+mod comparison;
 mod follow;
+mod objects;
 mod plan;
 mod progress;
 mod rows;
@@ -15,8 +17,9 @@ use clap::Args;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::{
-    follow::Follower,
-    plan::{KeptCounts, MissingPolicy, compare, remove_copies},
+    comparison::{Counts, comparison_table},
+    follow::{Event, Follower},
+    plan::{Catalog, KeptCounts, MissingPolicy, compare, count_copies, remove_copies},
     progress::Progress,
     write::write,
 };
@@ -33,13 +36,16 @@ pub struct Import {
     /// address of a Consul agent, such as http://consul:8500
     #[arg(long, value_name = "ADDRESS")]
     from: Option<String>,
+    /// also copy these objects, separated by commas: keys, acls, queries, or all
+    #[arg(long, value_name = "KINDS")]
+    with: Option<String>,
     /// keep copying changes until the command is stopped
     #[arg(long)]
     follow: bool,
     /// remove all copies that Consul no longer has, even if Consul may have lost its data
     #[arg(long)]
     remove_missing: bool,
-    /// remove everything that was imported; -from is not needed
+    /// remove the imported nodes, services and checks; -from is not needed
     #[arg(long)]
     undo: bool,
     /// access token for Consul
@@ -59,12 +65,26 @@ pub struct Import {
     from_client_key: Option<String>,
 }
 
+/// Result of copying the catalog once.
+struct CopiedCatalog {
+    counts: [Counts; 3],
+    /// Why the copy is incomplete.
+    problem: Option<&'static str>,
+}
+
+const NOT_COPIED: &str = "some objects could not be copied";
 /// Time between a change and the comparison, so that changes that belong together are written together.
 const DELAY: Duration = Duration::from_millis(50);
 /// Pause before the next attempt to reach an agent at the start.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 pub async fn import(target: Client, arguments: Import) -> Outcome {
+    let kinds = objects::select(arguments.with.as_deref().unwrap_or_default());
+    let kinds = kinds.map_err(|error| Failure::new(format!("Error! {error}")))?;
+    // With -follow, each restart would replace what clients have written to lictor since.
+    if !kinds.is_empty() && (arguments.follow || arguments.undo) {
+        return Err(Failure::new("Error! -with copies once, so it cannot be combined with -follow or -undo"));
+    }
     if arguments.undo {
         require_lictor(&target, false).await?;
         return undo(&target).await;
@@ -86,7 +106,19 @@ pub async fn import(target: Client, arguments: Import) -> Outcome {
         let datacenter =
             first_response("Consul", arguments.follow, async || datacenter(&source).await).await?;
         let progress = Progress::new(address, datacenter, arguments.follow);
-        copy(&source, &target, progress, arguments.remove_missing).await
+        let (mut all, mut is_complete) = (Vec::new(), true);
+        for kind in kinds {
+            let copied = objects::copy(kind, &source, &target).await?;
+            all.push(copied.counts);
+            is_complete &= copied.is_complete;
+        }
+        let catalog = copy(&source, &target, progress, arguments.remove_missing).await?;
+        all.extend(catalog.counts);
+        print(format_args!("\n{}", comparison_table(&all)))?;
+        match catalog.problem.or((!is_complete).then_some(NOT_COPIED)) {
+            Some(problem) => Err(Failure::new(format!("Error! The copy is incomplete, because {problem}"))),
+            None => Ok(()),
+        }
     };
     tokio::select! {
         outcome = copied => outcome,
@@ -144,7 +176,12 @@ async fn first_response<T>(
 }
 
 /// Copies the catalog of `source`: once, or until the command is stopped.
-async fn copy(source: &Client, target: &Client, mut progress: Progress, remove_missing: bool) -> Outcome {
+async fn copy(
+    source: &Client,
+    target: &Client,
+    mut progress: Progress,
+    remove_missing: bool,
+) -> Result<CopiedCatalog, Failure> {
     let (mut from, mut to) = (Follower::new(source, true), Follower::new(target, false));
     // Whether Consul has lost its state and does not have everything again yet.
     let mut was_reset = false;
@@ -157,7 +194,8 @@ async fn copy(source: &Client, target: &Client, mut progress: Progress, remove_m
                 due = due.or(Some(Instant::now() + DELAY));
             }
             event = to.next() => {
-                progress.report_event("lictor", &event)?;
+                // Services of lictor that cannot be read do not concern the copy.
+                progress.report_event("lictor", &Event { problem: None, ..event })?;
                 due = due.or(Some(Instant::now() + DELAY));
             }
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
@@ -169,14 +207,14 @@ async fn copy(source: &Client, target: &Client, mut progress: Progress, remove_m
                     (false, false) => MissingPolicy::RemoveFew,
                 };
                 let plan = compare(&consul, &own, &progress.datacenter, missing);
-                let is_complete = consul.unread_services.is_empty();
                 was_reset &= plan.kept != KeptCounts::default();
                 let written = write(target, &plan.changes).await;
                 to.refresh(plan.changes.iter().flat_map(|change| &change.services));
                 let next = progress.written(&plan, written)?;
                 if next.is_none() && !progress.follows {
-                    let error = "Error! The copy is incomplete, because services could not be read";
-                    return if is_complete { Ok(()) } else { Err(Failure::new(error)) };
+                    // Its blocking queries would use up the connections that lictor accepts from one address.
+                    drop(to);
+                    return compare_again(&consul, target, &progress).await;
                 }
                 due = next.map(|pause| Instant::now() + pause);
             }
@@ -184,22 +222,32 @@ async fn copy(source: &Client, target: &Client, mut progress: Progress, remove_m
     }
 }
 
+/// Compares Consul's catalog with that of lictor after the copy.
+async fn compare_again(
+    consul: &Catalog<'_>,
+    target: &Client,
+    progress: &Progress,
+) -> Result<CopiedCatalog, Failure> {
+    let own = Follower::read_once(target).await.context("Error reading from lictor")?;
+    let counts = count_copies(consul, &own.catalog().unwrap_or_default(), &progress.datacenter);
+    let problem = match consul.unread_services.is_empty() {
+        true => (consul.invalid_instances > 0 || !progress.rejected.is_empty()).then_some(NOT_COPIED),
+        false => Some("services could not be read"),
+    };
+    Ok(CopiedCatalog { counts, problem })
+}
+
 /// Removes all copies, whatever datacenter they are from.
 async fn undo(target: &Client) -> Outcome {
     let mut removed = BTreeSet::new();
     loop {
-        let mut all = Follower::new(target, false);
-        while all.catalog().is_none() {
-            if let Some(Err(error)) = all.next().await.connection {
-                return Err(Failure::new(format!("Error reading the catalog: {error}")));
-            }
-        }
+        let all = Follower::read_once(target).await.context("Error reading the catalog")?;
         if all.is_filtered() {
             return Err(Failure::new("Error! The access token must permit reading all nodes and services"));
         }
         let changes = all.catalog().map(|catalog| remove_copies(&catalog)).unwrap_or_default();
         let written = write(target, &changes).await.context("Error removing nodes")?;
-        if let Some((node, error)) = written.rejected.first() {
+        if let Some((node, error)) = written.rejected.first_key_value() {
             return Err(Failure::new(format!("Error removing {node}: {error}")));
         }
         let is_partial = changes.iter().any(|change| change.is_partial);

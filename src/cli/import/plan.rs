@@ -13,11 +13,15 @@
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet, HashSet},
+    ops::Range,
 };
 
 use serde_json::json;
 
-use super::rows::{Check, Instance, MARKER, Node, Service, Version};
+use super::{
+    comparison::Counts,
+    rows::{Check, Instance, MARKER, Node, Service, Version},
+};
 
 /// Name of the service that Consul's servers register for themselves. It is not copied.
 pub const SERVERS: &str = "consul";
@@ -37,6 +41,8 @@ pub struct Catalog<'a> {
     nodes: BTreeMap<String, NodeEntry<'a>>,
     /// Names of the services whose instances are unknown. Their copies stay unchanged.
     pub unread_services: BTreeSet<String>,
+    /// Number of instances that are left out, because lictor cannot store them.
+    pub invalid_instances: usize,
 }
 
 struct NodeEntry<'a> {
@@ -99,6 +105,8 @@ pub struct NodeChange {
     pub node: String,
     /// Operations of a transaction, in JSON.
     pub operations: Vec<String>,
+    /// The ID of each changed instance, and the positions of its operations. Those of the node itself come before.
+    pub instances: Vec<(String, Range<usize>)>,
     /// Whether there was too much to write at once.
     pub is_partial: bool,
     /// Names of the services that are changed.
@@ -130,7 +138,12 @@ impl<'a> Catalog<'a> {
                 entry.instances.insert(service.id.to_lowercase(), InstanceEntry { service, checks });
             }
         }
-        Catalog { nodes, unread_services: BTreeSet::new() }
+        Catalog { nodes, ..Catalog::default() }
+    }
+
+    /// Returns the services of all instances.
+    fn services(&self) -> impl Iterator<Item = &Service> {
+        self.nodes.values().flat_map(|entry| entry.instances.values().map(|instance| instance.service))
     }
 }
 
@@ -239,6 +252,35 @@ pub fn compare(source: &Catalog, target: &Catalog, datacenter: &str, missing: Mi
     changes.extend(remove_leftover_copies(target));
     let instances = copies.values().map(|copy| copy.instances.len()).sum();
     Plan { changes, copies: (copies.len(), instances), kept }
+}
+
+/// Returns how many of the nodes, services and instances of `source` have a copy in `target`.
+pub fn count_copies(source: &Catalog, target: &Catalog, datacenter: &str) -> [Counts; 3] {
+    let counts = |name, consul, lictor| Counts { name, consul, lictor, skipped: consul, ..Counts::default() };
+    let mut nodes = counts("nodes", source.nodes.len(), target.nodes.len());
+    let mut instances = counts("instances", source.services().count(), target.services().count());
+    let count = |counts: &mut Counts, is_equal: Option<bool>| {
+        counts.skipped -= 1;
+        counts.missing += usize::from(is_equal.is_none());
+        counts.different += usize::from(is_equal == Some(false));
+    };
+    for (key, copy) in copies(source, target, datacenter) {
+        let own = target.nodes.get(&key);
+        count(&mut nodes, own.map(|own| *own.node == copy.node));
+        for (id, instance) in copy.instances {
+            let own = own.and_then(|own| own.instances.get(id));
+            count(&mut instances, own.map(|own| own.service == instance.service));
+        }
+    }
+    instances.consul += source.invalid_instances;
+    instances.missing += source.invalid_instances;
+    let [names, own_names] = [source, target].map(|catalog| {
+        let read = catalog.services().map(|service| service.name.to_lowercase());
+        BTreeSet::from_iter(read.chain(catalog.unread_services.iter().cloned()))
+    });
+    let missing = names.difference(&own_names).count();
+    let services = Counts { skipped: 0, missing, ..counts("services", names.len(), own_names.len()) };
+    [nodes, services, instances]
 }
 
 /// Returns the changes that remove all copies from a catalog, whatever datacenter they are from.
@@ -364,7 +406,7 @@ fn change(
         if changes_all || !operations.is_empty() {
             change.services.push(service.name.clone());
         }
-        if change.add(operations) && current.is_none() {
+        if change.add_instance(&service.id, operations) && current.is_none() {
             change.added.push(service.id.clone());
         }
     }
@@ -375,7 +417,7 @@ fn change(
         change.services.push(service.name.clone());
         let deleted = json!({"ID": service.id, "Service": service.name});
         let delete = json!({"Service": {"Verb": "delete", "Node": node.name, "Service": deleted}});
-        if change.add(vec![delete.to_string()]) {
+        if change.add_instance(&service.id, vec![delete.to_string()]) {
             change.removed.push(service.id.clone());
         }
     }
@@ -383,6 +425,16 @@ fn change(
 }
 
 impl NodeChange {
+    /// Adds the operations of an instance, as [`NodeChange::add`] does.
+    fn add_instance(&mut self, id: &str, operations: Vec<String>) -> bool {
+        let start = self.operations.len();
+        let is_added = self.add(operations);
+        if self.operations.len() > start {
+            self.instances.push((id.into(), start..self.operations.len()));
+        }
+        is_added
+    }
+
     /// Adds operations that must be written together, if there is space. Returns whether they were added.
     fn add(&mut self, operations: Vec<String>) -> bool {
         let bytes = |operations: &[String]| operations.iter().map(String::len).sum::<usize>();

@@ -1,6 +1,6 @@
 //! What `lictor import` prints: a line for each meaningful change. Errors that stay the same are printed once.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
 use super::{
     follow::Event,
@@ -24,6 +24,16 @@ pub struct Progress {
     kept: KeptCounts,
     /// The last error of a write.
     error: String,
+    /// The nodes and instances that lictor has rejected last, with the errors.
+    pub rejected: BTreeMap<String, String>,
+}
+
+/// Reports each tenth of a long series of writes.
+pub struct Steps {
+    /// What is written, in the plural.
+    name: &'static str,
+    done: usize,
+    all: usize,
 }
 
 /// Time until the next comparison if lictor had newer data, or if a node had too many changes for one transaction.
@@ -32,17 +42,19 @@ const AGAIN_AFTER: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Maximum number of names in a line.
 const NAMES_MAX: usize = 5;
+/// Minimum number of writes whose progress is reported.
+const STEPS_MIN: usize = 1000;
 
 impl Progress {
     pub fn new(address: String, datacenter: String, follows: bool) -> Progress {
         let (kept, error) = (KeptCounts::default(), String::new());
-        Progress { address, datacenter, follows, is_complete: false, kept, error }
+        Progress { address, datacenter, follows, is_complete: false, kept, error, rejected: BTreeMap::new() }
     }
 
     /// Reports that Consul or lictor does not respond any more or responds again, and what cannot be copied.
     pub fn report_event(&self, agent: &str, event: &Event) -> Outcome {
         if let Some(problem) = &event.problem {
-            print_error(format_args!("[WARN] import: {problem}"));
+            warn(problem);
         }
         match &event.connection {
             Some(Err(error)) if !self.follows => {
@@ -65,38 +77,38 @@ impl Progress {
         result: Result<WriteResult, ClientError>,
     ) -> Result<Option<Duration>, Failure> {
         self.report_kept(plan.kept);
-        let (written, error) = match result {
-            Ok(written) => {
-                let rejected = written.rejected.first();
-                let error = rejected.map(|(node, error)| {
-                    let others = match written.rejected.len() {
-                        1 => String::new(),
-                        count => format!(" and {} other nodes", count - 1),
-                    };
-                    format!("lictor rejects the copy of {node}{others}: {error}")
-                });
-                (written, error.unwrap_or_default())
+        let written = match result {
+            Ok(written) => written,
+            Err(error) if !self.follows => {
+                return Err(Failure::new(format!("Error! cannot write to lictor: {error}")));
             }
-            Err(error) => (WriteResult::default(), format!("cannot write to lictor: {error}")),
+            Err(error) => {
+                let error = error.to_string();
+                if self.error != error {
+                    print_error(format_args!("[ERR] import: cannot write to lictor: {error}"));
+                }
+                self.error = error;
+                return Ok(Some(RETRY_AFTER));
+            }
         };
-        if !error.is_empty() && !self.follows {
-            return Err(Failure::new(format!("Error! {error}")));
+        self.error.clear();
+        let is_new = |(object, error): &(&String, &String)| self.rejected.get(*object) != Some(*error);
+        for (object, error) in written.rejected.iter().filter(is_new) {
+            warn(format_args!("lictor rejects the copy of {object}: {error}"));
         }
-        if self.error != error && !error.is_empty() {
-            print_error(format_args!("[ERR] import: {error}"));
-        }
-        self.error = error;
-        if !self.error.is_empty() {
-            return Ok(Some(RETRY_AFTER));
-        }
-        if !written.outdated.is_empty() || plan.changes.iter().any(|change| change.is_partial) {
+        self.rejected = written.rejected;
+        if !written.outdated.is_empty() || written.has_more {
             return Ok(Some(AGAIN_AFTER));
         }
         if self.is_complete {
             self.report_changes(&plan.changes);
         } else {
             self.is_complete = true;
-            let (nodes, instances) = plan.copies;
+            let (mut nodes, mut instances) = plan.copies;
+            for change in &plan.changes {
+                nodes = nodes.saturating_sub(self.rejected.contains_key(&change.node).into());
+                instances -= change.added.iter().filter(|id| self.is_rejected(change, id)).count();
+            }
             let Progress { datacenter, address, .. } = self;
             report(format_args!(
                 "Imported {} and {} of {datacenter} from {address}",
@@ -104,14 +116,20 @@ impl Progress {
                 count(instances, "instance")
             ));
         }
-        Ok(None)
+        Ok((self.follows && !self.rejected.is_empty()).then_some(RETRY_AFTER))
+    }
+
+    fn is_rejected(&self, change: &NodeChange, id: &str) -> bool {
+        self.rejected.contains_key(&change.node)
+            || self.rejected.contains_key(&format!("{id} on {}", change.node))
     }
 
     fn report_changes(&self, changes: &[NodeChange]) {
         let names = |of: fn(&NodeChange) -> &[String]| {
-            let all = changes
-                .iter()
-                .flat_map(|change| of(change).iter().map(|id| format!("{id} on {}", change.node)));
+            let all = changes.iter().flat_map(|change| {
+                let written = of(change).iter().filter(|id| !self.is_rejected(change, id));
+                written.map(|id| format!("{id} on {}", change.node))
+            });
             let all: Vec<String> = all.collect();
             let more = all.len().saturating_sub(NAMES_MAX);
             let shown = all[..all.len() - more].join(", ");
@@ -149,4 +167,26 @@ impl Progress {
             self.address
         ));
     }
+}
+
+impl Steps {
+    pub fn new(name: &'static str, all: usize) -> Steps {
+        Steps { name, done: 0, all }
+    }
+
+    pub fn add(&mut self, more: usize) {
+        let (Steps { name, done: before, all }, done) = (&*self, self.done + more);
+        if *all >= STEPS_MIN && done * 10 / all > before * 10 / all {
+            report(format_args!("Writing {name}: {done} of {all}"));
+        }
+        self.done = done;
+    }
+}
+
+/// Prints a warning in one line. It may contain names and errors with control characters.
+pub fn warn(text: impl Display) {
+    print_error(format_args!(
+        "[WARN] import: {}",
+        text.to_string().replace(char::is_control, " ").trim_end()
+    ));
 }

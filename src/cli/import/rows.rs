@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use crate::catalog::{InvalidMeta, check_meta};
+
 /// Metadata of copied nodes and instances. Its value is the datacenter from which they were copied.
 pub const MARKER: &str = "lictor-imported-from";
 
@@ -75,6 +77,28 @@ pub struct Instance {
     pub checks: Vec<Check>,
 }
 
+impl Instance {
+    /// Returns why lictor cannot store a copy of this instance, as far as that is known without trying it.
+    pub fn fault(&self) -> Option<String> {
+        let Instance { node, service, .. } = self;
+        let name = format!("{} on {}", service.id, node.name);
+        if u16::try_from(service.port).is_err() {
+            return Some(format!("invalid ports: {name} has the port {}", service.port));
+        }
+        let pairs = service.meta.0.iter().filter(|(key, _)| *key != MARKER);
+        let pairs: Vec<_> = pairs.map(|(key, value)| (&**key, &**value)).chain([(MARKER, "")]).collect();
+        Some(match check_meta(pairs.into_iter()).err()? {
+            InvalidMeta::TooMany => {
+                format!(
+                    "too much metadata: {name} has {} keys, and its copy needs one more",
+                    service.meta.0.len()
+                )
+            }
+            error => format!("invalid metadata: {name}: {error}"),
+        })
+    }
+}
+
 /// Metadata of an instance. An instance and its copy are equal, although only the copy has [`MARKER`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ServiceMeta(pub BTreeMap<String, String>);
@@ -108,7 +132,8 @@ impl PartialEq for CopiedJson {
     }
 }
 
-fn is_equal(one: &Value, other: &Value) -> bool {
+/// Returns whether two values are equal, except for fields that are missing or empty.
+pub fn is_equal(one: &Value, other: &Value) -> bool {
     match (one, other) {
         (Value::Object(one), Value::Object(other)) => {
             let is_same = |key: &String| {
@@ -124,7 +149,7 @@ fn is_equal(one: &Value, other: &Value) -> bool {
     }
 }
 
-fn is_empty(value: &Value) -> bool {
+pub fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(flag) => !flag,

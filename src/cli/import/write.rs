@@ -1,9 +1,14 @@
-//! Writes changes in transactions: as many nodes at once as a transaction may have, but each node completely or not at
-//! all.
+//! Writes changes in transactions: as many nodes at once as a transaction may have. An instance is always written together
+//! with its checks.
+
+use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::plan::{BYTES_MAX, NodeChange, OPERATIONS_MAX};
+use super::{
+    plan::{BYTES_MAX, NodeChange, OPERATIONS_MAX},
+    progress::Steps,
+};
 use crate::cli::client::{Client, ClientError, Request};
 
 /// Result of writing changes.
@@ -11,8 +16,10 @@ use crate::cli::client::{Client, ClientError, Request};
 pub struct WriteResult {
     /// Names of the nodes that were not written because lictor has newer data than the comparison.
     pub outdated: Vec<String>,
-    /// Names of the nodes that lictor rejected, each with the first error.
-    pub rejected: Vec<(String, String)>,
+    /// What lictor has rejected, with the first error: a node by its name, and an instance as `ID on NODE`.
+    pub rejected: BTreeMap<String, String>,
+    /// Whether a part of the changes of a node was written, because they were too many for one transaction.
+    pub has_more: bool,
 }
 
 #[derive(Deserialize)]
@@ -33,42 +40,84 @@ struct OperationError {
 /// lictor did not respond. Some changes may have been written.
 pub async fn write(client: &Client, changes: &[NodeChange]) -> Result<WriteResult, ClientError> {
     let mut written = WriteResult::default();
+    let mut steps = Steps::new("nodes", changes.len());
     let mut rest = changes;
     while !rest.is_empty() {
-        let (batch, after) = rest.split_at(batch_length(rest));
+        let (batch, after) = rest.split_at(batch_length(rest.iter().map(|change| &*change.operations)));
         rest = after;
-        if commit(client, batch).await?.is_none() {
-            continue;
-        }
-        // A rejected transaction changes nothing. Its other nodes must not wait for the one that caused the error.
-        for change in batch {
-            match commit(client, std::slice::from_ref(change)).await? {
-                None => {}
-                Some(error) if error.ends_with("index is stale") => {
-                    written.outdated.push(change.node.clone())
-                }
-                Some(error) => written.rejected.push((change.node.clone(), error)),
+        if commit(client, batch.iter().flat_map(|change| &change.operations)).await?.is_none() {
+            written.has_more |= batch.iter().any(|change| change.is_partial);
+        } else {
+            // A rejected transaction changes nothing. Its other nodes must not wait for the one that caused the error.
+            for change in batch {
+                written.write_node(client, change).await?;
             }
         }
+        steps.add(batch.len());
     }
     Ok(written)
 }
 
-/// Returns how many of the changes fit into one transaction. This is at least one.
-fn batch_length(changes: &[NodeChange]) -> usize {
+impl WriteResult {
+    /// Writes one node. If lictor rejects it, each instance is written by itself.
+    async fn write_node(&mut self, client: &Client, change: &NodeChange) -> Result<(), ClientError> {
+        let NodeChange { node, operations, instances, is_partial, .. } = change;
+        let mut error = commit(client, operations).await?;
+        if error.is_none() {
+            self.has_more |= is_partial;
+            return Ok(());
+        }
+        if let Some((_, first)) = instances.first() {
+            error = commit(client, &operations[..first.start]).await?;
+        }
+        if let Some(error) = error {
+            self.add_error(node, node.clone(), error);
+            return Ok(());
+        }
+        for (id, range) in instances {
+            // The first operation checks that the node is still a copy.
+            match commit(client, operations[..1].iter().chain(&operations[range.clone()])).await? {
+                None => self.has_more |= is_partial,
+                Some(error) if is_outdated(&error) => {
+                    self.add_error(node, node.clone(), error);
+                    break;
+                }
+                Some(error) => self.add_error(node, format!("{id} on {node}"), error),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_error(&mut self, node: &str, object: String, error: String) {
+        if is_outdated(&error) {
+            self.outdated.push(node.into());
+        } else {
+            self.rejected.insert(object, error);
+        }
+    }
+}
+
+fn is_outdated(error: &str) -> bool {
+    error.ends_with("index is stale")
+}
+
+/// Returns how many of these groups of operations fit into one transaction. This is at least one.
+pub fn batch_length<'a>(groups: impl Iterator<Item = &'a [String]>) -> usize {
     let (mut operations, mut bytes) = (0, 0);
-    let fits = |change: &&NodeChange| {
-        operations += change.operations.len();
-        bytes += change.operations.iter().map(String::len).sum::<usize>();
+    let fits = |group: &&[String]| {
+        operations += group.len();
+        bytes += group.iter().map(String::len).sum::<usize>();
         operations <= OPERATIONS_MAX && bytes <= BYTES_MAX
     };
-    changes.iter().take_while(fits).count().max(1)
+    groups.take_while(fits).count().max(1)
 }
 
 /// Runs a transaction. Returns the first error if lictor rejects it.
-async fn commit(client: &Client, changes: &[NodeChange]) -> Result<Option<String>, ClientError> {
-    let operations: Vec<&str> =
-        changes.iter().flat_map(|change| &change.operations).map(String::as_str).collect();
+pub async fn commit<'a>(
+    client: &Client,
+    operations: impl IntoIterator<Item = &'a String>,
+) -> Result<Option<String>, ClientError> {
+    let operations: Vec<&str> = operations.into_iter().map(String::as_str).collect();
     let body = format!("[{}]", operations.join(","));
     match client.ok(Request::put("/v1/txn").body(body)).await {
         Ok(_) => Ok(None),
