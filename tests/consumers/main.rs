@@ -5,6 +5,7 @@ mod support;
 
 mod check_certificates;
 mod clients;
+mod consul;
 mod encrypted_dns;
 mod encrypted_recursors;
 mod examples;
@@ -14,3 +15,4 @@ mod page;
 mod resolvers;
 mod systemd;
 mod tls;
+mod tools;

@@ -1,0 +1,2 @@
+channels: [conda-forge]
+dependencies: [consul=1.7.3]

@@ -1,0 +1,2 @@
+channels: [conda-forge]
+dependencies: [opentofu=1.11.5]

@@ -1,0 +1,2 @@
+channels: [conda-forge]
+dependencies: [traefik=3.7.1]

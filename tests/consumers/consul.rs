@@ -1,0 +1,214 @@
+//! Tests with the program `consul`: as a client of lictor, and as the source of `lictor import`. `.ci/install` installs
+//! it.
+
+use std::{
+    ffi::OsStr,
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use hickory_proto::rr::RecordType;
+use serde_json::{Value, json};
+
+use crate::support::{
+    Agent, Folder, LICTOR, Process, fresh_address, host::Host, installed, piped, released_program, request,
+    run, run_cli, security::ROOT, try_request, wait_for,
+};
+
+/// Returns a command that uses the agent at this address, and does not check for updates.
+fn command(program: impl AsRef<OsStr>, http: SocketAddr) -> Command {
+    let mut command = piped(program);
+    command.env_clear().env("CHECKPOINT_DISABLE", "1").env("CONSUL_HTTP_ADDR", http.to_string());
+    command
+}
+
+fn program() -> Option<PathBuf> {
+    installed("clients/consul/bin/consul")
+}
+
+/// A server of Consul with access control. Its management token is [`ROOT`], as that of lictor.
+struct Consul {
+    _process: Process,
+    http: SocketAddr,
+    _data: Folder,
+}
+
+impl Consul {
+    fn start(program: &Path) -> Consul {
+        let (address, data) = (fresh_address(), Folder::new());
+        let settings = format!(
+            r#"disable_update_check = true
+            primary_datacenter = "dc1"
+            performance {{ raft_multiplier = 1 }}
+            acl {{ enabled = true, default_policy = "deny", tokens {{ master = "{ROOT}" }} }}"#
+        );
+        let http = SocketAddr::from((address, 8500));
+        let mut agent = command(program, http);
+        agent.args([
+            "agent",
+            "-server",
+            "-bootstrap",
+            &data.data_flag(),
+            "-node=old",
+            "-log-level=warn",
+            "-hcl",
+            &settings,
+        ]);
+        let process = Process::start(agent.args([format!("-bind={address}"), format!("-client={address}")]));
+        let nodes = || try_request(http, "GET", &format!("/v1/catalog/service/consul?token={ROOT}"), "").ok();
+        wait_for("Consul", || nodes().filter(|(_, body)| body.contains("\"old\"")), || process.log());
+        Consul { _process: process, http, _data: data }
+    }
+
+    /// Sends a request that must succeed, and returns the response.
+    #[track_caller]
+    fn send(&self, method: &str, path: &str, body: &impl ToString) -> Value {
+        let (status, text) = request(self.http, method, &format!("{path}?token={ROOT}"), &body.to_string());
+        assert_eq!(status, 200, "{method} {path}: {text}");
+        serde_json::from_str(&text).unwrap_or_default()
+    }
+
+    fn register(&self, service: Value) {
+        self.send(
+            "PUT",
+            "/v1/catalog/register",
+            &json!({"Node": "oak", "Address": "10.0.0.1", "Service": service}),
+        );
+    }
+}
+
+/// Returns a server, and a client agent that can write.
+fn datacenter() -> (Host, Host) {
+    let (mut server, mut client) = (Host::new("ash"), Host::new("elm"));
+    server.start(&[], &["-server", "-bootstrap"]);
+    client.start(&[server.address], &[]);
+    wait_for("a leader", || client.put("ready").then_some(()), || client.log());
+    (server, client)
+}
+
+#[test]
+fn consul_and_lictor_save_and_restore_snapshots_of_lictor() {
+    let (Some(consul), Some(released)) = (program(), released_program()) else { return };
+    let ((server, client), folder) = (datacenter(), Folder::new());
+    let snapshot = |program: &Path, agent: &Agent, verb: &str, file: &str| {
+        run(command(program, agent.http()).current_dir(&folder).args(["snapshot", verb, file])).success()
+    };
+    let (consul, current, released) = (&*consul, Path::new(LICTOR), &*released);
+    for (agent, saver, inspector, restorer) in [
+        (&client, consul, consul, consul),
+        (&server, consul, current, current),
+        (&client, released, released, released),
+        (&server, current, released, consul),
+    ] {
+        agent.put_ok("/v1/kv/a", "saved");
+        assert!(snapshot(saver, agent, "save", "file").starts_with("Saved and verified snapshot to index "));
+        assert!(snapshot(inspector, agent, "inspect", "file").contains("Term"));
+        agent.put_ok("/v1/kv/a", "changed");
+        assert_eq!(snapshot(restorer, agent, "restore", "file"), "Restored snapshot\n");
+        assert_eq!(agent.request("GET", "/v1/kv/a?raw", ""), (200, "saved".into()));
+        fs::remove_file(folder.join("file")).unwrap();
+    }
+}
+
+/// Returns the numbers of a row in the comparison that `lictor import` prints.
+fn row(output: &str, name: &str) -> String {
+    let line = output.lines().find(|line| line.starts_with(&format!("{name}  ")));
+    Vec::from_iter(line.unwrap_or_else(|| panic!("{name}: {output}")).split_whitespace().skip(1)).join(" ")
+}
+
+#[test]
+fn everything_is_imported_from_consul_and_odd_objects_are_reported() {
+    let Some(program) = program() else { return };
+    let (consul, (_server, lictor)) = (Consul::start(&program), datacenter());
+    let set = |key: String| json!({"KV": {"Verb": "set", "Key": key, "Flags": 7, "Value": "/wA="}});
+    for batch in 0..20 {
+        consul.send("PUT", "/v1/txn", &Value::from_iter((0..60).map(|at| set(format!("app/{batch}/{at}")))));
+    }
+    consul.send("PUT", "/v1/txn", &json!([set("odd//key".into())]));
+    let large = "x".repeat(500_000);
+    consul.send("PUT", "/v1/kv/large", &large);
+    consul.send("PUT", "/v1/kv/empty/", &"");
+    let rules = r#"key_prefix "app/" { policy = "read" }"#;
+    let policy = consul.send("PUT", "/v1/acl/policy", &json!({"Name": "App", "Rules": rules}));
+    consul.send("PUT", "/v1/acl/role", &json!({"Name": "reader", "Policies": [{"Name": "App"}]}));
+    let token = json!({"Roles": [{"Name": "reader"}], "ServiceIdentities": [{"ServiceName": "web"}], "ExpirationTTL": "1h"});
+    let token = consul.send("PUT", "/v1/acl/token", &token);
+    let anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002";
+    consul.send("PUT", anonymous, &json!({"Policies": [{"Name": "App"}]}));
+    consul.send("POST", "/v1/query", &json!({"Name": "nearest", "Service": {"Service": "web"}}));
+    let session = consul.send("PUT", "/v1/session/create", &json!({}));
+    consul.send("POST", "/v1/query", &json!({"Session": session["ID"], "Service": {"Service": "web"}}));
+    consul.register(json!({"Service": "web", "Port": 80}));
+    let (from, from_token) = (format!("-from={}", consul.http), format!("-from-token={ROOT}"));
+    let import = || run_cli(&lictor, &["import", &from, &from_token, "-with=all"]);
+
+    let (output, errors, code) = import();
+    assert_eq!((&*errors, code), ("", 0), "{output}");
+    assert!(output.contains("Writing keys: 1203 of 1203\n"), "{output}");
+    // In Consul, in lictor, skipped, missing, different.
+    for (name, numbers) in [
+        ("keys", "1203 1204 0 0 0"),
+        ("policies", "1 1 0 0 0"),
+        ("roles", "1 1 0 0 0"),
+        ("tokens", "3 3 0 0 0"),
+        ("queries", "2 1 1 0 0"),
+        ("instances", "1 1 0 0 0"),
+    ] {
+        assert_eq!(row(&output, name), numbers, "{output}");
+    }
+    let secret = token["SecretID"].as_str().unwrap();
+    assert!(!output.contains(secret));
+    assert_eq!(lictor.get(&format!("/v1/acl/token/self?token={secret}"))["AccessorID"], token["AccessorID"]);
+    for secret in [secret, "anonymous"] {
+        let entry = &lictor.get(&format!("/v1/kv/app/19/59?token={secret}"))[0];
+        assert_eq!((&entry["Flags"], &entry["Value"]), (&json!(7), &json!("/wA=")));
+        assert_eq!(lictor.request("GET", &format!("/v1/kv/large?token={secret}"), "").0, 403);
+    }
+    assert!(lictor.get("/v1/kv/large")[0]["Value"] == BASE64_STANDARD.encode(large));
+    assert_eq!(lictor.get("/v1/kv/odd?keys"), json!(["odd//key"]));
+    lictor.wait_for_answers("nearest.query.consul.", RecordType::A, &["A 10.0.0.1"]);
+
+    // A second run writes only what has changed. All odd services are on the node of a new one.
+    let path = format!("/v1/acl/policy/{}", policy["ID"].as_str().unwrap());
+    consul.send("PUT", &path, &json!({"Name": "App", "Rules": rules.replace("app/", "app/1")}));
+    consul.send("PUT", "/v1/acl/create", &json!({"Name": "old", "Rules": r#"key "" { policy = "read" }"#}));
+    consul.send("PUT", "/v1/kv/ready", &"of Consul");
+    let session: Value =
+        serde_json::from_str(&lictor.put_ok("/v1/session/create", r#"{"Checks":[]}"#)).unwrap();
+    lictor.put_ok(&format!("/v1/kv/ready?acquire={}", session["ID"].as_str().unwrap()), "locked");
+    let meta = Value::from_iter((0..64).map(|at| (format!("key{at}"), "")));
+    consul.register(json!({"Service": "crowded", "Meta": meta}));
+    consul.register(json!({"Service": "http://shop"}));
+    consul.register(
+        json!({"Service": "bad-port", "TaggedAddresses": {"wan": {"Address": "a", "Port": 70_000}}}),
+    );
+    consul.register(json!({"Service": "db", "Port": 5432}));
+    let (output, errors, code) = import();
+    let copied: Vec<&str> = output.lines().filter(|line| line.starts_with("Copying")).collect();
+    assert_eq!((copied, code), (vec!["Copying policies: 1 of 1 are new or changed"], 1), "{output}{errors}");
+    for expected in [
+        "keys: cannot copy \"ready\": a session in lictor has locked it",
+        "(\"old\"): it is a legacy token",
+        "cannot copy the service \"http://shop\"",
+        "crowded on oak has 64 keys",
+        "lictor rejects the copy of bad-port on oak",
+        "Error! The copy is incomplete",
+    ] {
+        assert!(errors.contains(expected), "{expected:?} is missing: {errors}");
+    }
+    let rows = ["keys", "policies", "tokens", "instances"].map(|name| row(&output, name));
+    assert_eq!(rows, ["1204 1204 0 0 1", "1 1 0 0 0", "4 3 0 1 0", "4 2 0 2 0"], "{output}");
+    lictor.wait_for_answers("db.service.consul.", RecordType::A, &["A 10.0.0.1"]);
+
+    let folder = Folder::new();
+    let file = folder.join("consul.snap").display().to_string();
+    let mut save = command(&program, consul.http);
+    run(save.env("CONSUL_HTTP_TOKEN", ROOT).args(["snapshot", "save", &file])).success();
+    for verb in ["inspect", "restore"] {
+        let (_, errors, code) = run_cli(&lictor, &["snapshot", verb, &file]);
+        assert!(code == 1 && errors.contains("`lictor import -from ADDRESS -with all`"), "{errors}");
+    }
+}
