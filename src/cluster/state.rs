@@ -35,6 +35,8 @@ pub struct Cluster {
     /// Replicas of the other datacenters. `None` after the start, because a task owns them then.
     pub(super) datacenter_replicas: Mutex<Option<DatacenterReplicas>>,
     pub(super) is_mesh_enabled: OnceLock<bool>,
+    /// Security settings that the operator ignores.
+    pub(super) ignored_keys: Mutex<Vec<String>>,
 }
 
 pub(super) enum Role {
@@ -45,6 +47,11 @@ pub(super) enum Role {
 impl Cluster {
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// Sets the keys of the ignored security settings, which are reported as problems.
+    pub(crate) fn set_ignored_keys(&self, keys: Vec<String>) {
+        *crate::mutex::lock(&self.ignored_keys) = keys;
     }
 
     /// Returns the server. `None` on a client agent.

@@ -11,6 +11,7 @@ mod client;
 mod datacenters;
 mod durability;
 mod encryption;
+mod existing_files;
 mod explain;
 mod import;
 mod members;

@@ -4,7 +4,9 @@
 mod support;
 
 mod certificates;
+mod check_certificates;
 mod clients;
+mod consul;
 mod encrypted_dns;
 mod encrypted_recursors;
 mod examples;
@@ -14,3 +16,4 @@ mod page;
 mod resolvers;
 mod systemd;
 mod tls;
+mod tools;

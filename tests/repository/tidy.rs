@@ -36,8 +36,9 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("file_watch.rs", &[]),
     ("msgpack", &[]),
     ("mutex.rs", &[]),
-    ("pattern.rs", &[]),
+    ("pattern", &[]),
     ("pki", &["catalog", "net"]),
+    ("plain_text.rs", &[]),
     ("suggest.rs", &[]),
     ("task.rs", &[]),
     ("test_folder.rs", &[]),
@@ -47,7 +48,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 /// Modules without dependencies that every module may use.
-const SHARED: &[&str] = &["msgpack"];
+const SHARED: &[&str] = &["msgpack", "pattern"];
 
 #[test]
 fn modules_use_only_their_allowed_dependencies() {

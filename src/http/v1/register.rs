@@ -7,10 +7,15 @@ use uuid::Uuid;
 
 use crate::{
     catalog::{
-        Check, Command, Locality, Map, Node, Register, Service, ServiceAddress, Status, Target, Text, Weights,
+        Check, Command, Locality, Map, Node, Proxy, ProxySettings, Register, Service, ServiceAddress, Status,
+        Target, Text, Weights,
     },
     check::{DurationText, ServiceKeys, ServiceSpec},
-    http::{encode::Json, proxy::stored_proxy, reply::HttpError},
+    http::{
+        encode::Json,
+        proxy::{catalog_proxy, stored_proxy},
+        reply::HttpError,
+    },
     syntax::decode::{Ignored, Malformed, Object, Pairs, Unknown, Unsupported, keys},
 };
 
@@ -194,7 +199,8 @@ impl NodeBody {
     fn split(self, own: &Text, meta: Option<Map<Text>>) -> (Node, String) {
         let NodeBody { id, node: name, address, tagged_addresses, .. } = self;
         let (datacenter, locality) = (own.clone(), self.locality.map(LocalityBody::build));
-        (Node { name, address, datacenter, tagged_addresses, meta, locality, ..Node::default() }, id)
+        let node = Node { name, address, datacenter, tagged_addresses, meta, locality, ..Node::default() };
+        (node.with_trimmed_addresses(), id)
     }
 }
 
@@ -208,6 +214,14 @@ impl ServiceBody {
     /// Returns the definition, and a service with the values to which the rules of definitions do not apply. For example,
     /// a service may have both a socket and an address over HTTP, but not in a configuration file.
     pub fn split(self) -> Result<(ServiceSpec, Service), Malformed> {
+        self.split_with(stored_proxy)
+    }
+
+    /// Works like `split`. `store` returns the stored form of a proxy.
+    fn split_with(
+        self,
+        store: fn(ProxySettings) -> Option<Arc<Proxy>>,
+    ) -> Result<(ServiceSpec, Service), Malformed> {
         if self.connect.sidecar.is_some() {
             return Err(Malformed(SIDECAR.into()));
         }
@@ -220,7 +234,7 @@ impl ServiceBody {
             socket_path: spec.socket_path.take().unwrap_or_default().into(),
             tagged_addresses: (!addresses.is_empty()).then_some(addresses),
             locality: self.locality.map(LocalityBody::build),
-            proxy: proxy.and_then(stored_proxy),
+            proxy: proxy.and_then(store),
             connect_native: self.connect.native,
             ..Service::default()
         };
@@ -237,7 +251,7 @@ impl CatalogService {
 
     /// Returns the service, and its port, which may be out of range.
     fn split(self) -> Result<(Service, i64), Malformed> {
-        let (spec, service) = self.rest.split()?;
+        let (spec, service) = self.rest.split_with(catalog_proxy)?;
         let text = |text: Option<String>| Text::from(text.unwrap_or_default());
         let weight = |weight: Option<i64>| weight.unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into()) as i32;
         let (passing, warning) =
@@ -255,7 +269,7 @@ impl CatalogService {
             modified: self.modify_index,
             ..service
         };
-        Ok((service, spec.port.unwrap_or(0)))
+        Ok((service.with_trimmed_addresses(), spec.port.unwrap_or(0)))
     }
 }
 
@@ -265,7 +279,7 @@ impl From<CatalogCheck> for Check {
             node: body.node,
             id: if body.id.is_empty() { body.name.clone() } else { body.id },
             name: body.name,
-            status: if body.status.is_empty() { Status::default() } else { Status::from(&*body.status) },
+            status: if body.status.is_empty() { Status::default() } else { Status::of_input(&body.status) },
             notes: body.notes,
             output: body.output,
             service_id: body.service_id,
