@@ -49,7 +49,7 @@ impl Shared {
             "AdvertiseAddrLAN": advertise,
             "AdvertiseAddrWAN": advertise_wan,
             "BindAddr": self.addresses.rpc,
-            "ConnectEnabled": false,
+            "ConnectEnabled": self.cluster.is_mesh_enabled(),
             "DNSAddrs": urls(&["tcp", "udp"], &self.addresses.dns),
             "DNSDomain": *self.settings.dns.load().domain,
             "DNSPort": port(&self.addresses.dns),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cli::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    output::{print, print_bytes, reformat, value_text},
+    output::{print, print_bytes, print_exact, reformat, value_text},
 };
 
 #[derive(Args)]
@@ -27,7 +27,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub async fn get_config(client: Client, (): ()) -> Outcome {
     let response = client.ok(Request::get(PATH)).await.context("Error querying CA configuration")?;
-    print(reformat(&response.text(), Some("\t")).trim_end())
+    print_exact(reformat(&response.text(), Some("\t")).trim_end())
 }
 
 pub async fn set_config(client: Client, arguments: SetConfig) -> Outcome {
