@@ -7,7 +7,6 @@ use crate::{
         CertificateInfo, IntermediateRequest, LeafRequest, Signer, SpiffeId, create_key, create_request,
         verify_chain,
     },
-    syntax::{Kind, decode::Object},
 };
 
 const START: i64 = 1_800_000_000;
@@ -45,7 +44,7 @@ impl Datacenter {
     }
 
     fn configure(&mut self, json: &str, now: i64) -> Result<(), String> {
-        self.change(|authority| authority.configure(settings(json)?, now))
+        self.change(|authority| authority.configure(CaSettings::from_json(json)?, now))
     }
 
     fn maintain(&mut self, now: i64) {
@@ -100,11 +99,6 @@ impl Datacenter {
         }
         self.catalog.assert_consistent();
     }
-}
-
-fn settings(json: &str) -> Result<CaSettings, String> {
-    let Kind::Object(members) = Object::parse(json.as_bytes()).unwrap().0.kind else { panic!("{json}") };
-    CaSettings::read(&members)
 }
 
 fn length(chain: &str) -> usize {
@@ -168,7 +162,7 @@ fn former_root_stays_until_the_longest_leaves_of_any_datacenter_have_ended() {
     let (mut north, mut south) = (Datacenter::primary(), Datacenter::new("south"));
     south.follow(&mut north, START);
     let longer = |south: &mut Authority| {
-        settings(r#"{"LeafCertTTL": "100h"}"#).map(|it| south.configure_secondary(it, START))
+        CaSettings::from_json(r#"{"LeafCertTTL": "100h"}"#).map(|it| south.configure_secondary(it, START))
     };
     south.change(longer).unwrap();
     south.follow(&mut north, START);
@@ -242,7 +236,7 @@ fn own_root_is_used_and_its_key_is_needed_only_once() {
 fn forced_rotation_has_no_bridge() {
     let mut north = Datacenter::primary();
     let (before, forced) =
-        (north.trusted(), CaSettings { skips_bridge: true, ..settings(OTHER_KEY).unwrap() });
+        (north.trusted(), CaSettings { skips_bridge: true, ..CaSettings::from_json(OTHER_KEY).unwrap() });
     north.change(|authority| authority.configure(forced, START)).unwrap();
     assert!(verify_chain(&north.leaf(START), &before, START).is_err());
     verify_chain(&north.leaf(START), &north.trusted(), START).unwrap();
