@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::{
     AclRefusal, AclWrite, Blob, Catalog, Key, KvWrite, NodeCoordinate, NodeEntry, Op, OpError, OpResult,
     OwnedRight, QueryWrite, SessionWrite, SetAutopilot, SetCa, check_meta,
-    config_entry::EntryWrite,
+    config_entry::{EntryWrite, IntentionWrite},
     fold, fold_key,
     record::{Check, Node, Service, Status, Text},
     replica::RowKey,
@@ -68,6 +68,7 @@ pub enum Command {
     },
     SetCa(Box<SetCa>),
     ConfigEntries(EntryWrite),
+    Intention(IntentionWrite),
 }
 
 /// Writes a node, then a service on it, then checks. If one of them is rejected, nothing changes.
@@ -279,7 +280,7 @@ impl Command {
             Command::SetDatacenterId(_) => 3,
             Command::Acl(_) => 4,
             Command::SetCa(_) => 5,
-            Command::ConfigEntries(_) => 5,
+            Command::ConfigEntries(_) | Command::Intention(_) => 5,
             Command::Permitted { command, .. } => command.version().max(4),
             Command::Records { deleted, records } => {
                 let keys = deleted.iter().cloned().chain(records.iter().map(AnyRecord::key));
@@ -486,6 +487,7 @@ impl Write<'_> {
             Command::Records { deleted, records } => self.records(deleted, records)?,
             Command::SetCa(set) => return self.set_ca(*set),
             Command::ConfigEntries(write) => return self.change_entries(write.datacenter, write.changes),
+            Command::Intention(write) => return self.change_intention(write),
             Command::Txn(_) => unreachable!("a transaction is applied to a copy"),
             Command::Permitted { .. } => unreachable!("the inner command is applied"),
             Command::Restore(_) => unreachable!("a restore replaces the whole catalog"),

@@ -74,6 +74,7 @@ pub(super) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
         Command::Acl(AclWrite::Copy { rows, .. }) => rows.is_empty(),
         Command::Records { records, .. } => records.is_empty(),
         Command::ConfigEntries(write) => write.only_deletes(),
+        Command::Intention(write) => write.only_deletes(),
         Command::Deregister { .. }
         | Command::Session(SessionWrite::Destroy(_))
         | Command::EndLockDelays(_)

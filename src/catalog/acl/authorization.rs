@@ -94,6 +94,9 @@ impl Authorizers {
 }
 
 impl Authorization {
+    /// Replaces the accessor ID in errors if the rights of a token are not known because no server answers.
+    pub(crate) const NO_SERVER: &str = "primary-dc-down";
+
     /// Returns the authorization of a caller that has no rights, whatever the default policy is.
     pub fn without_rights() -> Authorization {
         let authorizer = Arc::new(Authorizer::new(&[], DefaultPolicy::Deny));
@@ -131,6 +134,11 @@ impl Authorization {
     /// Returns the token of the request, which may be the anonymous one.
     pub fn token(&self) -> &Arc<Token> {
         &self.token
+    }
+
+    /// Returns whether no server has described the token, so that only a default policy applies.
+    pub(crate) fn is_unchecked(&self) -> bool {
+        self.name.as_deref() == Some(Authorization::NO_SERVER)
     }
 
     pub fn is_anonymous(&self) -> bool {

@@ -97,6 +97,7 @@ impl Catalog {
                 all.filter_map(|record| owned(record.right(Operation::Write))).collect()
             }
             Command::ConfigEntries(write) => write.rights(),
+            Command::Intention(write) => vec![write.right()],
             Command::Permitted { command, .. } => return self.needs(command),
             Command::EndLockDelays(_)
             | Command::ForgetTombstones { .. }

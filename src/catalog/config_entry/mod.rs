@@ -33,7 +33,11 @@ pub(crate) use chain::{Chain, ChainOptions, Next, Resolution, Share, Target};
 pub(crate) use codec::to_json;
 pub(crate) use defaults::{MeshGateway, ProxyDefaults, ServiceDefaults};
 pub(crate) use fields::Span;
-pub(crate) use intentions::ServiceIntentions;
+pub use intentions::IntentionWrite;
+pub(crate) use intentions::{
+    Action, Intention, IntentionList, IntentionSource, Permission, ServiceIntentions, SourceChange, WILDCARD,
+    check_intention_name,
+};
 pub(crate) use mesh::Mesh;
 pub(crate) use resolver::Resolver;
 pub(crate) use router::Router;
