@@ -15,6 +15,7 @@
 //! - [`config`]: reads files and flags into one validated configuration
 //! - [`agent`]: starts, reloads and stops the other modules; membership in the gossip pool
 //! - [`http`]: HTTP API under `/v1/`
+//! - `mesh`: roots, leaves, intentions and upstreams that this agent follows and stores
 //! - `watch`: waits for changes of the catalog on behalf of a client
 //! - `auth`: rights of requests; logins with JWTs
 //! - [`local`]: services and checks that are registered on this agent, and their anti-entropy
@@ -64,6 +65,7 @@ pub mod gossip;
 pub mod http;
 mod journal;
 pub mod local;
+mod mesh;
 mod msgpack;
 mod mutex;
 pub mod net;

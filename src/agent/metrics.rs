@@ -24,6 +24,7 @@ impl Shared {
             vec![version.with("version", COMPATIBLE_VERSION).with("lictor", env!("CARGO_PKG_VERSION"))];
         metrics.extend(self.cluster.metrics(read));
         metrics.extend(self.registrations.metrics());
+        metrics.extend(self.mesh.metrics(&self.cluster, &self.registrations));
         metrics.extend(self.membership.metrics());
         metrics.extend(counters.dns.metrics(&self.cluster.identity().node_name, read));
         metrics.extend(counters.http.metrics(read));

@@ -45,6 +45,7 @@ use crate::{
     cluster::{Cluster, ClusterTasks, Identity, MeshSettings, ServerSettings, Suspicion},
     dns, http,
     local::{self, Local, Registrations},
+    mesh::Mesh,
     net::tls::Tls,
     raft, rpc,
     task::{SpawnBoxed, spawn_until},
@@ -228,6 +229,7 @@ impl Agent {
                 gossip: pool.bind,
                 rpc: rpc_address,
             },
+            mesh: Arc::new(Mesh::open(&cluster, state_dir, services.clone())),
             cluster,
             registrations,
             membership,
@@ -522,14 +524,20 @@ impl Shared {
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
     ) {
-        let api = Arc::new(http::Api::new(
+        let api = http::Api::new(
             self.cluster.clone(),
             self.registrations.clone(),
             self.clone(),
             https_dns,
             self.settings.http.clone(),
             stop.clone(),
-        ));
+        );
+        let api = Arc::new(api.with_mesh(self.mesh.clone()));
+        if self.cluster.is_mesh_enabled() {
+            tasks.spawn_boxed(api.clone().follow_mesh());
+            let (registrations, tokens) = (self.registrations.clone(), self.cluster.tokens().clone());
+            spawn_until(tasks, stop, self.mesh.clone().prefetch(registrations, tokens));
+        }
         if let (Some(rpc), Some(server)) = (rpc, self.cluster.server().cloned()) {
             let (http, cluster) = (http.forward_handler(api.clone()), self.cluster.clone());
             let handler = Arc::new(rpc_handler::RpcHandler { cluster, server, http, dns: dns_handler });

@@ -22,6 +22,7 @@ use crate::{
     cluster::Cluster,
     dns, http,
     local::Registrations,
+    mesh::Mesh,
     net::tls::{Loaded, Tls},
     rpc,
     telemetry::{Monitor, Telemetry},
@@ -31,6 +32,7 @@ use crate::{
 pub struct Shared {
     pub cluster: Arc<Cluster>,
     pub registrations: Arc<Registrations>,
+    pub mesh: Arc<Mesh>,
     pub membership: Arc<Membership>,
     /// Membership in the pool of all datacenters. `None` on a client agent, and if this gossip is disabled.
     pub wan: Option<Arc<Wan>>,

@@ -8,7 +8,7 @@ use super::{
     client::{WithAgent, WithServers},
     config_entry, connect, dns, event, events, explain,
     failure::Outcome,
-    help, import, info, keygen, keyring,
+    help, import, info, intention, keygen, keyring,
     kv::{self, transfer},
     lock, maint, members, monitor,
     operator::{autopilot, confirm_failed, raft, recover, usage},
@@ -60,6 +60,9 @@ pub enum Command {
     Import(WithServers<import::Import>),
     /// Prints statistics of the agent
     Info(WithAgent<OutputFormat>),
+    /// Manages intentions, which say which services may connect to each other
+    #[command(subcommand)]
+    Intention(intention::Intentions),
     /// Makes the agent join other agents
     #[command(after_help = "Example: lictor join 10.0.0.1 10.0.0.2")]
     Join(WithAgent<members::Join>),
@@ -289,6 +292,7 @@ impl Command {
             Command::ForceLeave(command) => command.run(members::force_leave),
             Command::Import(command) => command.run(import::import),
             Command::Info(command) => command.run(info::info),
+            Command::Intention(command) => command.run(),
             Command::Join(command) => command.run(members::join),
             Command::Keygen => keygen::keygen(),
             Command::Keyring(command) => command.run(keyring::keyring),

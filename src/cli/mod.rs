@@ -21,6 +21,7 @@ mod flags;
 mod help;
 mod import;
 mod info;
+mod intention;
 mod keygen;
 mod keyring;
 mod kv;

@@ -11,7 +11,7 @@ use crate::{catalog::Text, mutex::lock, telemetry::Metric};
 /// A fault that needs the attention of an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
-    /// One of [`KINDS`].
+    /// One of [`KINDS`], or [`NOT_RENEWED`].
     pub kind: &'static str,
     /// The agent that has the fault. Empty if it concerns the datacenter.
     pub node: Text,
@@ -22,6 +22,8 @@ pub(crate) struct Problem {
 const CERTIFICATE: &str = "certificate_expired";
 const DISK: &str = "disk_full";
 const MASS_FAILURE: &str = "mass_failure";
+/// A certificate of the service mesh is not renewed in time. Agents count their leaves in the same metric.
+pub(crate) const NOT_RENEWED: &str = "certificate_not_renewed";
 const REPLICA: &str = "replica_lags";
 const SERVER: &str = "server_unhealthy";
 const SECURITY: &str = "security_ignored";
@@ -66,6 +68,10 @@ pub(crate) fn known(cluster: &Cluster) -> Vec<Problem> {
         let fault = health.map_or(Some(Fault::Silent), |health| health.fault);
         problems.extend(fault.map(|fault| Problem::of_server(node, fault)));
     }
+    problems.extend(server.authority_error().map(|reason| {
+        let text = format!("the authority of the service mesh cannot get or renew its certificate: {reason}");
+        Problem { kind: NOT_RENEWED, node: Text::default(), text }
+    }));
     let doubted = server.unconfirmed().len();
     if doubted > 0 {
         let text = format!(
@@ -77,12 +83,15 @@ pub(crate) fn known(cluster: &Cluster) -> Vec<Problem> {
 }
 
 pub(super) fn metrics(cluster: &Cluster) -> [Metric; KINDS.len()] {
-    let help = "Problems of this agent, by kind. The leader also counts those of the other servers and of the datacenter.";
     let problems = known(cluster);
-    KINDS.map(|kind| {
-        let count = problems.iter().filter(|problem| problem.kind == kind).count();
-        Metric::gauge("lictor.problems", help, count as f64).with("kind", kind)
-    })
+    KINDS.map(|kind| metric(kind, &problems))
+}
+
+/// Returns the number of the problems of one kind.
+pub(crate) fn metric(kind: &'static str, problems: &[Problem]) -> Metric {
+    let help = "Problems of this agent, by kind. The leader also counts those of the other servers and of the datacenter.";
+    let count = problems.iter().filter(|problem| problem.kind == kind).count();
+    Metric::gauge("lictor.problems", help, count as f64).with("kind", kind)
 }
 
 /// Describes how the catalog of this server, or the replica of this client agent, lags. `None` if it is current.

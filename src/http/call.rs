@@ -23,6 +23,7 @@ use crate::{
     dns::HttpsQueries,
     filter::{Filter, Shape},
     local::Registrations,
+    mesh::Mesh,
     rpc::FailoverQuery,
     syntax::{
         decode::{Malformed, Object},
@@ -40,6 +41,8 @@ pub struct Api {
     pub settings: Arc<ArcSwap<Settings>>,
     /// Keys of the identity providers with which clients log in.
     pub(super) login_keys: LoginKeys,
+    /// What this agent knows about the service mesh.
+    pub(super) mesh: Arc<Mesh>,
     /// When this is cancelled, blocking queries respond at once.
     pub stop: CancellationToken,
 }
@@ -53,7 +56,13 @@ impl Api {
         settings: Arc<ArcSwap<Settings>>,
         stop: CancellationToken,
     ) -> Api {
-        Api { cluster, registrations, agent, dns, settings, login_keys: LoginKeys::default(), stop }
+        let mesh = Arc::new(Mesh::open(&cluster, None, stop.clone()));
+        Api { cluster, registrations, agent, dns, settings, login_keys: LoginKeys::default(), mesh, stop }
+    }
+
+    /// Replaces the state of the service mesh, which is otherwise only in memory.
+    pub(crate) fn with_mesh(self, mesh: Arc<Mesh>) -> Api {
+        Api { mesh, ..self }
     }
 
     pub fn datacenter(&self) -> &Text {

@@ -48,6 +48,20 @@ pub fn other_datacenter(route: &Route, call: &Call, sender: Sender) -> Option<Te
     name.filter(|name| !name.is_empty() && name != call.api.datacenter())
 }
 
+impl Call {
+    /// Returns the name of this datacenter, for a write of config entries. Fails if it is not the primary one.
+    pub fn require_primary(&self) -> Result<Text, HttpError> {
+        let (own, primary) = (self.api.datacenter(), self.api.cluster.token_resolver().primary_datacenter());
+        match own == primary {
+            true => Ok(own.clone()),
+            false => Err(HttpError::failed(format!(
+                "config entries can be written only in the primary datacenter, which is {primary} for the servers of {own}; \
+                 set the same primary_datacenter on all servers"
+            ))),
+        }
+    }
+}
+
 /// Returns whether this datacenter has tokens. Otherwise, its servers ask the primary datacenter what a token may do.
 pub fn has_tokens(call: &Call) -> bool {
     call.api.cluster.acls().is_some_and(Acls::has_tokens)

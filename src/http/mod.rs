@@ -33,6 +33,7 @@ mod forward_handler;
 mod grpc;
 mod instance_list;
 mod json;
+mod mesh_source;
 mod new_call;
 mod page;
 mod plan;

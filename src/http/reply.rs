@@ -75,7 +75,7 @@ pub enum Cause {
 pub type Outcome = Result<Reply, HttpError>;
 
 /// Prefix of errors that were received from a server, as in Consul.
-const ERROR_PREFIX: &str = "rpc error making call: ";
+pub(super) const ERROR_PREFIX: &str = "rpc error making call: ";
 /// Minimum size of a body that is compressed.
 const GZIP_BYTES_MIN: usize = 1400;
 

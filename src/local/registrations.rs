@@ -25,7 +25,7 @@ use super::{
     state::{ChangeError, LocalState, Settings},
 };
 use crate::{
-    catalog::{Check, Map, Node, Service, Status, Text, fold},
+    catalog::{Check, Map, Node, Secret, Service, Status, Text, fold},
     check::{Definition, Runner, ServiceDefinition},
     cluster::{COMPATIBLE_VERSION, Cluster, Identity, now},
     telemetry::{Counter, Metric},
@@ -148,6 +148,15 @@ impl Registrations {
     /// Returns the registered services, sorted by ID. Their indexes have no meaning.
     pub fn services(&self) -> Vec<Arc<Service>> {
         self.state.lock().local.services().map(|(_, service)| service.clone()).collect()
+    }
+
+    /// Returns the proxies and native services of the mesh, each with the token of its registration.
+    pub(crate) fn mesh_services(&self) -> Vec<(Arc<Service>, Secret)> {
+        let (state, tokens) = (self.state.lock(), self.cluster.tokens());
+        let services = state.local.services().filter(|(_, service)| service.mesh_name().is_some());
+        services
+            .filter_map(|(id, it)| Some((it.clone(), state.local.token_of_service(id, tokens)?.secret)))
+            .collect()
     }
 
     /// Returns the name of the registered service with this ID.

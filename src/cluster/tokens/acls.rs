@@ -82,9 +82,6 @@ pub enum Resolution {
     Remote(Pending<Result<Authorization, TokenError>>),
 }
 
-/// Replaces the accessor ID in errors if the rights of a token are not known because no server answers.
-const NO_SERVER: &str = "primary-dc-down";
-
 impl AclSettings {
     /// Returns the default settings of a datacenter that owns its ACLs.
     pub fn new(datacenter: Text) -> AclSettings {
@@ -193,7 +190,9 @@ impl Acls {
                 Ok(token) => check_expiry(token),
                 Err(LookupError::Rejected(error)) => Err(error),
                 Err(LookupError::Failed(reason)) => Err(TokenError::Lookup(reason)),
-                Err(LookupError::NoAnswer) => Ok(Authorization::by_default(policy_without_answer, NO_SERVER)),
+                Err(LookupError::NoAnswer) => {
+                    Ok(Authorization::by_default(policy_without_answer, Authorization::NO_SERVER))
+                }
             }
         }))
     }

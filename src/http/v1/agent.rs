@@ -81,7 +81,11 @@ async fn service(mut call: Call) -> Outcome {
             service.ok_or_else(|| HttpError::missing(format!("unknown service ID: {}", call.rest)))?;
         // The caller may lose the right while it waits.
         call.renew_authorization().await?;
-        call.check(Resource::Service, Operation::Read, &*service.name)?;
+        if let Err(denied) = call.check(Resource::Service, Operation::Read, &*service.name)
+            && !call.is_proxy_without_servers(&service).await
+        {
+            return Err(denied);
+        }
         let hash = content_hash(&service);
         if known_hash.as_deref() != Some(hash.as_str()) {
             break (service, hash);

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use super::{connect_ca, coordinate, definition, operator, query, register, session, txn};
+use super::{connect_ca, coordinate, definition, intention, operator, query, register, session, txn};
 use crate::{
     catalog::{Catalog, Command, Coordinate, QueryWrite, Secret, SessionWrite, Source, Text},
     check::{Definition, ServiceDefinition},
@@ -20,7 +20,9 @@ pub fn body(input: &[u8]) -> bool {
     let is_acl = super::acl::fuzz::body(input);
     let authority = Object::parse(input).map_err(HttpError::from).and_then(connect_ca::decode_ca_settings);
     let is_authority = check_outcome(authority).is_some();
-    decode_all(input).contains(&true) || is_acl || is_authority
+    let source = Object::parse(input).map_err(HttpError::from);
+    let source = check_outcome(source.and_then(|body| intention::decode_intention(body, "web".into(), "db")));
+    source.is_some() || decode_all(input).contains(&true) || is_acl || is_authority
 }
 
 /// Checks that percent-encoding loses nothing, and that the log never shows the token of a query string.

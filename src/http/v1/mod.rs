@@ -2,6 +2,7 @@
 
 mod acl;
 mod agent;
+mod agent_connect;
 mod agent_events;
 mod agent_health;
 mod catalog;
@@ -16,6 +17,7 @@ mod failover;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
+mod intention;
 mod keyring;
 mod kv;
 mod member;
@@ -39,6 +41,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     unsupported::ROUTES,
     acl::AGENT_ROUTES,
     agent::ROUTES,
+    agent_connect::AGENT_ROUTES,
     agent_events::ROUTES,
     agent_health::ROUTES,
     event::LIST_ROUTES,
@@ -50,12 +53,14 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
 /// Routes that only servers answer. Client agents forward them.
 pub static DATACENTER_ROUTES: &[&[Route]] = &[
     acl::ROUTES,
+    agent_connect::ROUTES,
     catalog::ROUTES,
     connect_ca::ROUTES,
     coordinate::ROUTES,
     event::FIRE_ROUTES,
     explain::ROUTES,
     health::ROUTES,
+    intention::ROUTES,
     keyring::ROUTES,
     kv::ROUTES,
     operator::ROUTES,

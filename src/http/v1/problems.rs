@@ -20,7 +20,12 @@ pub const ROUTES: &[Route] =
         .answered_by(AnsweredBy::Leader)];
 
 async fn of_agent(call: Call) -> Outcome {
-    list(&call, &problems::own(&call.api.cluster))
+    let (api, mut problems) = (&call.api, problems::own(&call.api.cluster));
+    for leaf in api.mesh.stuck_leaves(&api.registrations) {
+        let may_name = call.may_list(Resource::Service, &*leaf.service);
+        problems.push(leaf.problem(&api.cluster.identity().node_name, may_name));
+    }
+    list(&call, &problems)
 }
 
 async fn of_datacenter(call: Call) -> Outcome {
@@ -29,7 +34,7 @@ async fn of_datacenter(call: Call) -> Outcome {
 }
 
 /// Lists problems. Each token may see all of them, so that missing rights do not look like health. Only the names of
-/// nodes need a right. A client without a token needs the right to read the node of this agent.
+/// nodes and services need a right. A client without a token needs the right to read the node of this agent.
 fn list(call: &Call, problems: &[Problem]) -> Outcome {
     if call.authorization.as_ref().is_some_and(|authorization| authorization.is_anonymous()) {
         call.check(Resource::Node, Operation::Read, &*call.api.cluster.identity().node_name)?;

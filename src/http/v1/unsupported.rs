@@ -16,7 +16,7 @@ use crate::{
         reply::{Body, HttpError, Outcome, Reply},
         route::{
             AnsweredBy,
-            Requirement::{Nothing, Objects, Read, ReadNamed, Write, WriteNamed},
+            Requirement::{Objects, Read, ReadNamed, Write},
             Route,
         },
     },
@@ -24,14 +24,6 @@ use crate::{
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
-    Route::write("/v1/agent/connect/authorize", &["POST"], Objects, Repeat::Never, no_mesh),
-    Route::get("/v1/agent/connect/ca/leaf/", WriteNamed(Resource::Service), no_mesh),
-    Route::get("/v1/agent/connect/ca/roots", Nothing, no_mesh),
-    Route::new("/v1/connect/intentions", &["GET", "POST"], Objects, Objects, Repeat::Never, no_mesh),
-    Route::new("/v1/connect/intentions/", &["GET", "PUT", "DELETE"], Objects, Objects, Repeat::Never, no_mesh),
-    Route::get("/v1/connect/intentions/check", Objects, no_mesh),
-    Route::new("/v1/connect/intentions/exact", &["GET", "PUT", "DELETE"], Objects, Objects, Repeat::Never, no_mesh),
-    Route::get("/v1/connect/intentions/match", Objects, no_mesh),
     Route::new("/v1/discovery-chain/", &["GET", "POST"], ReadNamed(Resource::Service), ReadNamed(Resource::Service),
         Repeat::Never, no_mesh),
     Route::put("/v1/config", Write(Resource::Mesh), Repeat::Never,

@@ -1,0 +1,153 @@
+//! The tasks that keep the feeds current, and that remove unused ones.
+
+use std::{mem::take, sync::Arc, time::Duration};
+
+use tokio::{
+    task::JoinSet,
+    time::{Instant, interval, sleep, timeout},
+};
+
+use super::{
+    feed::{FETCH_LIMIT, Feed, Now, Step},
+    source::{MeshError, Source, Update},
+    state::Mesh,
+    subject::Kind,
+    table::{FeedKey, SharedFeed},
+};
+use crate::{catalog::Secret, mutex::lock, task::SpawnBoxed};
+
+/// The task of one feed.
+struct Follower {
+    mesh: Arc<Mesh>,
+    source: Arc<dyn Source>,
+    key: FeedKey,
+    feed: SharedFeed,
+    token: Secret,
+}
+
+/// Interval at which unused feeds are removed.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+impl Mesh {
+    /// Keeps the feeds current and saves them, until the agent stops.
+    pub async fn run(self: Arc<Self>, source: Arc<dyn Source>) {
+        tokio::join!(self.stop.run_until_cancelled(self.run_followers(source)), self.save_changes());
+    }
+
+    async fn run_followers(self: &Arc<Self>, source: Arc<dyn Source>) {
+        let (mut tasks, mut cleanup) = (JoinSet::new(), interval(CLEANUP_INTERVAL));
+        loop {
+            tokio::select! {
+                () = self.has_starts.notified() => {
+                    for (key, feed, token) in take(&mut *lock(&self.starts)) {
+                        let (mesh, source) = (self.clone(), source.clone());
+                        tasks.spawn_boxed(Follower { mesh, source, key, feed, token }.run());
+                    }
+                }
+                Some(ended) = tasks.join_next() => {
+                    // A feed without its task would confirm outdated intentions.
+                    assert!(!ended.is_err_and(|error| error.is_panic()), "the task of a feed has panicked");
+                }
+                _ = cleanup.tick() => {
+                    let unused = lock(&self.table).unused(Instant::now());
+                    unused.into_iter().for_each(|key| self.remove_unused(key));
+                }
+            }
+        }
+    }
+
+    fn remove_unused(&self, key: FeedKey) {
+        let Some(feed) = lock(&self.table).remove(&key) else { return };
+        feed.send_modify(|feed| feed.end(MeshError::Unavailable("the agent has removed unused data".into())));
+        self.save_later(key);
+    }
+}
+
+impl Follower {
+    async fn run(self) {
+        let Follower { source, key: FeedKey { subject, .. }, token, .. } = &self;
+        let too_late = || MeshError::Unavailable("no server has responded in time".into());
+        let mut changes = self.feed.subscribe();
+        loop {
+            let interrupted = async { drop(changes.wait_for(Feed::is_interrupted).await) };
+            match self.apply(Feed::next) {
+                Step::End => return,
+                Step::Pause(pause) => tokio::select! {
+                    () = sleep(pause) => {}
+                    () = interrupted => {}
+                },
+                Step::Fetch => {
+                    let result = timeout(FETCH_LIMIT, source.fetch(subject, token, None)).await;
+                    self.fetched(result.unwrap_or_else(|_| Err(too_late())));
+                }
+                Step::Follow { known, limit } => tokio::select! {
+                    result = timeout(limit, source.fetch(subject, token, Some(known))) => match result {
+                        Ok(result) => self.fetched(result),
+                        Err(_) => self.apply(|feed, _| feed.timed_out()),
+                    },
+                    () = interrupted => {}
+                },
+                Step::Sign(trust_domain) => {
+                    let result = timeout(FETCH_LIMIT, source.sign(subject, token, trust_domain)).await;
+                    let result = result.unwrap_or_else(|_| Err(too_late()));
+                    if let Err(error) = &result {
+                        self.mesh.sign_failures.add(1);
+                        tracing::warn!(service = &*subject.name, %error, "failed to get a certificate for a service");
+                        self.record_refusal(error);
+                    }
+                    self.apply(|feed, now| feed.signed(result, now));
+                }
+            }
+        }
+    }
+
+    fn fetched(&self, result: Result<Update, MeshError>) {
+        let result = result.and_then(|mut update| {
+            let replaced = lock(&self.mesh.table).admit(&self.key, Instant::now())?;
+            replaced.into_iter().for_each(|key| self.mesh.remove_unused(key));
+            update.value.iter_mut().for_each(|value| self.mesh.apply_default_policy(value));
+            Ok(update)
+        });
+        if let Err(error) = &result {
+            let (kind, name) = (self.key.subject.kind.as_str(), &*self.key.subject.name);
+            tracing::debug!(kind, name, %error, "failed to read data of the mesh from a server");
+            self.record_refusal(error);
+        }
+        self.apply(|feed, now| feed.fetched(result, now));
+    }
+
+    /// Remembers a leaf that is in use, but will not be renewed because its token is rejected now.
+    fn record_refusal(&self, error: &MeshError) {
+        let (MeshError::Forbidden(reason), Kind::Leaf) = (error, self.key.subject.kind) else { return };
+        let Some(leaf) = self.feed.borrow().content().and_then(|content| content.leaf.clone()) else {
+            return;
+        };
+        let service = &self.key.subject.name;
+        tracing::warn!(
+            service = &**service,
+            reason,
+            "a certificate is not renewed, because its token is rejected"
+        );
+        lock(&self.mesh.refusals).add(service, leaf.not_after_secs, (self.mesh.settings.clock)());
+    }
+
+    /// Passes an event to the feed, and carries out what follows for the table and the files.
+    fn apply<T>(&self, event: impl FnOnce(&mut Feed, Now) -> T) -> T {
+        // The table stays locked, so that no request finds a feed that has ended.
+        let (mut table, mut outcome) = (lock(&self.mesh.table), None);
+        self.feed.send_modify(|feed| {
+            let (version, was_ended) = (feed.version(), feed.is_ended());
+            let result = event(feed, self.mesh.now());
+            outcome = Some((result, feed.version() != version, feed.is_ended() && !was_ended));
+        });
+        let (result, is_changed, has_ended) = outcome.expect("`send_modify` calls its argument");
+        if has_ended && table.get(&self.key).is_some_and(|feed| Arc::ptr_eq(feed, &self.feed)) {
+            table.remove(&self.key);
+        }
+        drop(table);
+        if is_changed {
+            self.mesh.save_later(self.key.clone());
+        }
+        result
+    }
+}

@@ -1,0 +1,35 @@
+//! What an agent knows about the service mesh: roots, leaves, intentions, and the endpoints of upstreams.
+//!
+//! ```text
+//! request ─> state ─> table ─> feed <─ follow ─> Source ─ ─ RPC ─ ─> serve ─> catalog of a server
+//! prefetch ────┘                 └───> store
+//! ```
+//!
+//! A *feed* is the agent's copy of one [`Subject`] for one token. A task keeps it current with a blocking query, which
+//! has this token. The server ends that query as soon as the token is deleted or loses its right, and the feed is then
+//! removed. So a feed is also the proof that its token may read it, and requests need no other check.
+//!
+//! Feeds are stored with a digest of their token. After a restart, the first request with this token starts the task.
+
+mod feed;
+mod follow;
+mod leaf;
+mod prefetch;
+mod report;
+mod serve;
+mod source;
+mod state;
+mod store;
+mod subject;
+mod table;
+#[cfg(test)]
+mod tests;
+mod upstream;
+
+pub(crate) use feed::Snapshot;
+pub(crate) use leaf::Leaf;
+pub(crate) use serve::{allows_by_default, serve};
+pub(crate) use source::{Known, MeshError, Source, Update};
+pub(crate) use state::{Mesh, Wait};
+pub(crate) use subject::{Kind, Subject, Value};
+pub(crate) use upstream::{Endpoint, QueryEndpoints};

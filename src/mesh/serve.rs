@@ -1,0 +1,186 @@
+//! The side of a server: reads a subject with the rights of a token, and waits until its value or the token changes.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    source::{Known, Update},
+    subject::{Kind, Subject, Value},
+    table::short_digest,
+    upstream::{ChainSplit, ChainTarget, Endpoint},
+};
+use crate::{
+    acl::DefaultPolicy,
+    auth::Rights,
+    catalog::{
+        Access, AclRow, Authorization, Catalog, HealthService, Table, Topic, View,
+        config_entry::{Chain, ChainOptions, EntryKind, IntentionList, Resolution, Target, WILDCARD},
+        fold_key,
+    },
+    cluster::{Cluster, Sender, unix_nanos},
+    filter::Filter,
+    msgpack,
+    rpc::Failure,
+};
+
+/// Shortest time between two checks of a token that only another datacenter has.
+const TOKEN_CHECK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Returns the value of a subject once it differs from `known`, or at the deadline.
+///
+/// # Errors
+/// [`Failure::Forbidden`] as soon as the token is deleted or loses its right. [`Failure::NoLeader`] if this server may
+/// miss changes, so that the agent asks another one.
+pub(crate) async fn serve(
+    cluster: &Cluster,
+    mut rights: Rights,
+    subject: &Subject,
+    (known, deadline): (Option<Known>, Instant),
+    stop: &CancellationToken,
+) -> Result<Update, Failure> {
+    let server = cluster.require_server()?;
+    // Roots are public, also before the first token exists.
+    rights.authorization.take_if(|_| subject.kind == Kind::Roots);
+    rights.renew(cluster).await?;
+    check(&rights, subject)?;
+    let filter = match &*subject.filter {
+        "" => Filter::everything(),
+        text => Filter::parse(text).map_err(|invalid| Failure::Other(invalid.to_string()))?,
+    };
+    let source = cluster.read_source();
+    loop {
+        let topics_before = topics(cluster, &source.catalog(), subject, &rights);
+        let subscription = source.subscribe(topics_before.clone());
+        rights.renew(cluster).await?;
+        check(&rights, subject)?;
+        let wake_at = {
+            let view = View::new(source.catalog(), rights.authorization.clone());
+            let catalog = view.unfiltered();
+            // The agent must not return to older intentions. Only a restore lowers the index of the leader.
+            if known.is_some_and(|known| known.index > catalog.index()) && !server.raft().is_leader() {
+                return Err(Failure::NoLeader);
+            }
+            let value = read(cluster, &view, subject, &filter)?;
+            let expires_at = rights.authorization.as_ref().and_then(|it| it.token().expires_at);
+            let encoded = msgpack::encode(&(&value, expires_at)).map_err(Failure::Other)?;
+            let current = Known { digest: short_digest(&encoded).as_u64_pair().0, index: catalog.index() };
+            let is_changed = known.is_none_or(|known| known.digest != current.digest);
+            if is_changed || Instant::now() >= deadline {
+                let token_expires_secs = expires_at.map(|nanos| (nanos / 1_000_000_000) as i64);
+                return Ok(Update { known: current, value: is_changed.then_some(value), token_expires_secs });
+            }
+            if topics(cluster, catalog, subject, &rights) != topics_before {
+                continue;
+            }
+            next_token_check(cluster, catalog, &rights).map_or(deadline, |at| at.min(deadline))
+        };
+        tokio::select! {
+            _ = subscription => {}
+            () = sleep_until(wake_at) => {}
+            () = cluster.leader_lost(Sender::ClientAgent) => return Err(Failure::NoLeader),
+            () = stop.cancelled() => return Err(Failure::NoLeader),
+        }
+    }
+}
+
+/// Returns whether connections are allowed if no intention applies.
+pub(crate) fn allows_by_default(cluster: &Cluster) -> bool {
+    cluster.acls().is_none_or(|acls| acls.settings().default_policy == DefaultPolicy::Allow)
+}
+
+fn check(rights: &Rights, subject: &Subject) -> Result<(), Failure> {
+    let Some((authorization, right)) = rights.authorization.as_ref().zip(subject.right()) else {
+        return Ok(());
+    };
+    authorization.check(&right).map_err(|denied| match authorization.is_unchecked() {
+        // The agent keeps what it has, because the token may still be valid.
+        true => {
+            Failure::Other("the primary datacenter does not respond, so the token cannot be checked".into())
+        }
+        false => denied.into(),
+    })
+}
+
+fn read(
+    cluster: &Cluster,
+    view: &View,
+    subject: &Subject,
+    filter: &Filter<HealthService>,
+) -> Result<Value, Failure> {
+    let (catalog, server) = (view.unfiltered(), cluster.require_server()?);
+    let roots = || catalog.ca_roots().ok_or_else(|| server.missing_authority());
+    Ok(match subject.kind {
+        Kind::Roots | Kind::Leaf => Value::Roots(roots()?.clone()),
+        Kind::Intentions => {
+            let intentions = catalog.intentions_to(&subject.name);
+            Value::Intentions(Arc::new(IntentionList::new(allows_by_default(cluster), intentions)))
+        }
+        Kind::Chain => Value::Chain(splits(&chain(cluster, catalog, subject)?, &roots()?.trust_domain)),
+        Kind::Endpoints => {
+            let name = fold_key(&subject.name);
+            let instances = view.instances(Access::Mesh, &name).filter(|instance| filter.matches(instance));
+            let is_remote = !subject.datacenter.is_empty();
+            Value::Endpoints(
+                instances.filter_map(|it| Endpoint::of(it, subject.only_passing, is_remote)).collect(),
+            )
+        }
+        Kind::Query => return Err(Failure::Other("prepared queries have a route of their own".into())),
+    })
+}
+
+fn chain(cluster: &Cluster, catalog: &Catalog, subject: &Subject) -> Result<Chain, Failure> {
+    let datacenter =
+        if subject.datacenter.is_empty() { &cluster.identity().datacenter } else { &subject.datacenter };
+    let options = ChainOptions { datacenter: datacenter.clone(), ..ChainOptions::default() };
+    catalog.chain(&subject.name, &options).map_err(|error| Failure::Other(error.to_string()))
+}
+
+fn splits(chain: &Chain, trust_domain: &str) -> Arc<[ChainSplit]> {
+    let target = |target: &Target| ChainTarget {
+        subject: Subject {
+            datacenter: target.datacenter.clone(),
+            filter: target.subset.filter.clone(),
+            only_passing: target.subset.only_passing,
+            ..Subject::new(Kind::Endpoints, &target.service)
+        },
+        sni: target.sni(trust_domain).into(),
+        connect_timeout_ms: target.connect_timeout.0.unsigned_abs().div_ceil(1_000_000),
+    };
+    let targets = |resolution: &Resolution| resolution.targets().map(target).collect();
+    let splits = chain.splits().into_iter();
+    splits
+        .map(|(weight, resolution)| ChainSplit { weight: weight.percent(), targets: targets(resolution) })
+        .collect()
+}
+
+/// Returns the topics of the value, and those of the token with its roles and policies.
+fn topics(cluster: &Cluster, catalog: &Catalog, subject: &Subject, rights: &Rights) -> Vec<Topic> {
+    let mut topics = match subject.kind {
+        Kind::Roots | Kind::Leaf | Kind::Query => vec![Table::CaRoots.topic()],
+        Kind::Intentions => [&*subject.name, WILDCARD].map(|name| EntryKind::Intentions.topic(name)).into(),
+        Kind::Chain => chain(cluster, catalog, subject).map(|chain| chain.topics()).unwrap_or_default(),
+        Kind::Endpoints => vec![Topic::MeshService(fold_key(&subject.name))],
+    };
+    let token = rights.authorization.as_ref().filter(|_| subject.right().is_some()).map(Authorization::token);
+    for row in token.into_iter().flat_map(|token| catalog.rows_of_token(token)) {
+        topics.push(Topic::AclObject(match row {
+            AclRow::Token(token) => token.accessor,
+            AclRow::Role(role) => role.id,
+            AclRow::Policy(policy) => policy.id,
+            _ => continue,
+        }));
+    }
+    topics
+}
+
+/// Returns when the token must be checked without a change of the catalog: when it expires, or regularly if only the
+/// primary datacenter has it.
+fn next_token_check(cluster: &Cluster, catalog: &Catalog, rights: &Rights) -> Option<Instant> {
+    let (token, acls) = (rights.authorization.as_ref()?.token(), cluster.acls()?);
+    let regular = catalog.token(token.accessor).is_none().then_some(acls.settings().token_ttl);
+    let expiry =
+        token.expires_at.zip(unix_nanos()).map(|(end, now)| Duration::from_nanos(end.saturating_sub(now)));
+    Instant::now().checked_add(regular.into_iter().chain(expiry).min()?.max(TOKEN_CHECK_PAUSE))
+}

@@ -1,0 +1,370 @@
+//! Tests of an agent's feeds, with paused time and simulated servers.
+
+use std::{os::unix::fs::PermissionsExt, path::Path, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{Instant, advance, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    state::Settings,
+    table::{KIND_MAX, REPLACEABLE_AFTER, UNUSED_MAX},
+    upstream::{ChainSplit, ChainTarget},
+    *,
+};
+use crate::{
+    catalog::{CaRoot, CaRoots, Secret, Text, config_entry::IntentionList},
+    mutex::lock,
+    rpc::Pending,
+    task::spawn,
+    test_folder::Folder,
+};
+
+const LIFE_SECS: i64 = 3600;
+const MINUTE: Duration = Duration::from_secs(60);
+
+thread_local!(static START: Instant = Instant::now());
+
+fn unix_secs() -> i64 {
+    2_000_000_000 + START.with(|start| start.elapsed().as_secs() as i64)
+}
+
+/// What the servers have.
+#[derive(Clone, Default)]
+struct World {
+    is_down: bool,
+    refuses_signing: bool,
+    allows: bool,
+    signing_key: u8,
+    /// Port of the endpoint in this datacenter.
+    port: u16,
+    deleted_token: &'static str,
+    token_expires_secs: Option<i64>,
+}
+
+#[derive(Clone, Default)]
+struct Servers {
+    world: watch::Sender<World>,
+    requests: watch::Sender<u64>,
+}
+
+struct Agent {
+    mesh: Arc<Mesh>,
+    task: JoinHandle<()>,
+}
+
+impl World {
+    fn read(&self, subject: &Subject, token: &Secret) -> Result<Update, MeshError> {
+        if self.is_down {
+            return Err(MeshError::Unavailable("No known Consul servers".into()));
+        }
+        if subject.right().is_some() && ["unknown", self.deleted_token].contains(&&*token.0) {
+            return Err(MeshError::Forbidden("ACL not found".into()));
+        }
+        let root = CaRoot { signing_key_id: self.signing_key.to_string().into(), ..CaRoot::default() };
+        let target = |datacenter: &str| ChainTarget {
+            subject: Subject { datacenter: datacenter.into(), ..Subject::new(Kind::Endpoints, "db") },
+            ..ChainTarget::default()
+        };
+        let value = match subject.kind {
+            Kind::Intentions => Value::Intentions(IntentionList::new(self.allows, Vec::new()).into()),
+            Kind::Chain => Value::Chain(
+                [ChainSplit { weight: 100.0, targets: ["north", "south"].map(target).into() }].into(),
+            ),
+            Kind::Endpoints => {
+                Value::Endpoints(Endpoint::new("a".into(), self.port, 1).into_iter().collect())
+            }
+            _ => Value::Roots(
+                CaRoots { trust_domain: "a.consul".into(), roots: vec![root], ..CaRoots::default() }.into(),
+            ),
+        };
+        let digest = ahash::RandomState::with_seeds(1, 2, 3, 4).hash_one(format!("{value:?}"));
+        let token_expires_secs = self.token_expires_secs.filter(|_| subject.right().is_some());
+        Ok(Update { known: Known { digest, index: 1 }, value: Some(value), token_expires_secs })
+    }
+}
+
+impl Source for Servers {
+    fn fetch(
+        &self,
+        subject: &Subject,
+        token: &Secret,
+        known: Option<Known>,
+    ) -> Pending<Result<Update, MeshError>> {
+        self.requests.send_modify(|count| *count += 1);
+        let (mut world, subject, token) = (self.world.subscribe(), subject.clone(), token.clone());
+        Box::pin(async move {
+            if &*subject.datacenter == "south" {
+                std::future::pending::<()>().await;
+            }
+            let is_new =
+                |world: &World| world.read(&subject, &token).map_or(true, |it| Some(it.known) != known);
+            let is_changed = timeout(5 * MINUTE, world.wait_for(is_new)).await.is_ok();
+            let update = world.borrow().read(&subject, &token)?;
+            Ok(Update { value: update.value.filter(|_| is_changed), ..update })
+        })
+    }
+
+    fn sign(&self, _: &Subject, _: &Secret, _: Text) -> Pending<Result<Leaf, MeshError>> {
+        self.requests.send_modify(|count| *count += 1);
+        let (world, now) = (self.world.borrow().clone(), unix_secs());
+        let leaf = Leaf {
+            serial: self.requests.borrow().to_string(),
+            not_before_secs: now,
+            not_after_secs: now + LIFE_SECS,
+            authority_key_id: world.signing_key.to_string(),
+            ..Leaf::default()
+        };
+        let refusal = MeshError::Unavailable("Rate limit reached".into());
+        Box::pin(std::future::ready(if world.refuses_signing { Err(refusal) } else { Ok(leaf) }))
+    }
+}
+
+impl Servers {
+    fn start_agent(&self, folder: Option<&Path>, grace: Option<Duration>) -> Agent {
+        let settings = Settings {
+            datacenter: "north".into(),
+            has_acls: true,
+            denies_by_default: false,
+            grace,
+            folder: folder.map(|folder| folder.join("mesh")),
+            clock: unix_secs,
+        };
+        let mesh = Arc::new(Mesh::new(settings, CancellationToken::new()));
+        Agent { task: spawn(mesh.clone().run(Arc::new(self.clone()))), mesh }
+    }
+
+    /// Changes what the servers have, and lets the agent react.
+    async fn change(&self, change: impl FnOnce(&mut World)) {
+        self.world.send_modify(change);
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+impl Agent {
+    async fn read(&self, kind: Kind, token: &str, wait: Wait) -> Result<Snapshot, MeshError> {
+        self.mesh.read(Subject::new(kind, "web"), &Secret(token.into()), wait).await
+    }
+
+    async fn allows(&self, token: &str) -> Result<bool, String> {
+        let snapshot =
+            self.read(Kind::Intentions, token, Wait::Cached).await.map_err(|error| error.to_string())?;
+        Ok(snapshot.value.intentions().unwrap().decide("mail").is_allowed)
+    }
+
+    /// Returns the leaf with its index. With `after`, it waits for the next one.
+    async fn leaf(&self, after: Option<u64>) -> (Arc<Leaf>, u64) {
+        let wait = after
+            .map_or(Wait::Current, |index| Wait::Change { index, deadline: Instant::now() + 60 * MINUTE });
+        let snapshot = self.read(Kind::Leaf, "web", wait).await.unwrap();
+        (snapshot.leaf.unwrap(), snapshot.index)
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let stuck = self.mesh.stuck_leaves_of(&|_| true);
+        stuck.iter().map(|leaf| leaf.problem(&"oak".into(), true).text).collect()
+    }
+
+    async fn stop(self) {
+        self.mesh.stop.cancel();
+        self.task.await.unwrap();
+    }
+}
+
+fn error(text: &str) -> Result<bool, String> {
+    Err(text.into())
+}
+
+#[tokio::test(start_paused = true)]
+async fn intentions_are_followed_and_decided_without_requests() {
+    let servers = Servers::default();
+    let agent = servers.start_agent(None, None);
+    assert_eq!(agent.allows("web").await, Ok(false));
+    servers.change(|world| world.allows = true).await;
+    let requests = *servers.requests.borrow();
+    for _ in 0..100 {
+        assert_eq!(agent.allows("web").await, Ok(true));
+    }
+    assert_eq!(*servers.requests.borrow(), requests);
+    assert_eq!(agent.allows("unknown").await, error("ACL not found"));
+
+    servers.change(|world| world.is_down = true).await;
+    sleep(60 * MINUTE).await;
+    assert_eq!(agent.allows("web").await, Ok(true));
+    assert_eq!(agent.allows("other").await, error("No known Consul servers"));
+    servers.change(|world| (world.is_down, world.allows) = (false, false)).await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(agent.allows("web").await, Ok(false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaves_are_renewed_at_random_between_60_and_90_percent_of_their_life() {
+    let agent = Servers::default().start_agent(None, None);
+    let ((mut leaf, mut index), mut ages) = (agent.leaf(None).await, Vec::new());
+    assert_eq!(agent.leaf(None).await, (leaf.clone(), index));
+    for _ in 0..40 {
+        let (next, next_index) = agent.leaf(Some(index)).await;
+        assert!(next_index > index && next.serial != leaf.serial);
+        ages.push((next.not_before_secs - leaf.not_before_secs) * 100 / LIFE_SECS);
+        (leaf, index) = (next, next_index);
+    }
+    ages.sort_unstable();
+    assert!((60..75).contains(&ages[0]) && (75..=90).contains(&ages[39]), "{ages:?}");
+    assert_eq!(agent.problems(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_signing_key_renews_leaves_within_30_seconds_or_at_a_plain_read() {
+    let servers = Servers::default();
+    let agent = servers.start_agent(None, None);
+    let (first, index) = agent.leaf(None).await;
+    servers.change(|world| world.signing_key = 1).await;
+    let (second, _) = agent.leaf(Some(index)).await;
+    assert!(second.authority_key_id == "1" && second.not_before_secs - first.not_before_secs <= 30);
+    servers.world.send_modify(|world| world.signing_key = 2);
+    assert_eq!(agent.leaf(None).await.0.authority_key_id, "2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaf_that_cannot_be_renewed_is_reported_and_used_until_it_expires() {
+    let faults: [(fn(&mut World), &str); 2] = [
+        (|world| world.is_down = true, "No known Consul servers"),
+        (|world| world.refuses_signing = true, "Rate limit reached"),
+    ];
+    for (fault, reason) in faults {
+        let servers = Servers::default();
+        let agent = servers.start_agent(None, None);
+        let first = agent.leaf(None).await;
+        servers.change(fault).await;
+        sleep(35 * MINUTE).await;
+        assert_eq!(agent.problems(), [""; 0]);
+        sleep(20 * MINUTE).await;
+        let problem = format!(
+            "the certificate of the service \"web\" expires in 5 min and cannot be renewed: {reason}"
+        );
+        assert_eq!((agent.problems(), agent.leaf(None).await), (vec![problem], first));
+        sleep(5 * MINUTE).await;
+        let expired = MeshError::Unavailable(format!("the certificate has expired: {reason}"));
+        assert_eq!(agent.read(Kind::Leaf, "web", Wait::Current).await.unwrap_err(), expired);
+        servers.change(|world| *world = World::default()).await;
+        sleep(MINUTE + Duration::from_secs(1)).await;
+        assert_eq!(agent.problems(), [""; 0]);
+        assert!(agent.leaf(None).await.0.not_after_secs > unix_secs());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_token_loses_its_data_at_once_and_also_on_disk() {
+    let (servers, folder) = (Servers::default(), Folder::new());
+    let agent = servers.start_agent(Some(&folder.0), None);
+    let ((_, index), deadline) = (agent.leaf(None).await, Instant::now() + MINUTE);
+    assert_eq!(agent.allows("web").await, Ok(false));
+    let waiting = agent.read(Kind::Leaf, "web", Wait::Change { index, deadline });
+    let deletion = async {
+        sleep(Duration::from_secs(5)).await;
+        servers.change(|world| world.deleted_token = "web").await;
+    };
+    assert_eq!(tokio::join!(waiting, deletion).0.unwrap_err(), MeshError::Forbidden("ACL not found".into()));
+    assert_eq!(agent.allows("web").await, error("ACL not found"));
+    assert!(agent.problems()[0].contains("cannot be renewed: its token was deleted"));
+    agent.read(Kind::Leaf, "successor", Wait::Current).await.unwrap();
+    assert_eq!(agent.problems(), [""; 0]);
+    agent.stop().await;
+
+    servers.change(|world| world.is_down = true).await;
+    let agent = servers.start_agent(Some(&folder.0), None);
+    assert_eq!(agent.allows("web").await, error("No known Consul servers"));
+    assert!(agent.read(Kind::Leaf, "web", Wait::Current).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_agent_without_servers_serves_only_the_tokens_that_had_the_right() {
+    let (servers, folder) = (Servers::default(), Folder::new());
+    servers.change(|world| (world.allows, world.token_expires_secs) = (true, Some(unix_secs() + 600))).await;
+    let agent = servers.start_agent(Some(&folder.0), None);
+    let (leaf, _) = agent.leaf(None).await;
+    for token in ["web", "s3cret"] {
+        assert_eq!(agent.allows(token).await, Ok(true));
+    }
+    agent.stop().await;
+    let files: Vec<_> =
+        folder.0.join("mesh").read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert_eq!(files.len(), 3);
+    for file in files {
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert!(!String::from_utf8_lossy(&std::fs::read(file).unwrap()).contains("s3cret"));
+    }
+    let damaged = folder.0.join("mesh/leaf-0");
+    std::fs::write(&damaged, "no feed").unwrap();
+
+    servers.change(|world| world.is_down = true).await;
+    let strict = servers.start_agent(Some(&folder.0), Some(MINUTE));
+    assert!(strict.allows("web").await.unwrap_err().contains("acl.down_policy") && !damaged.exists());
+    strict.stop().await;
+    let agent = servers.start_agent(Some(&folder.0), None);
+    assert_eq!((agent.allows("web").await, agent.leaf(None).await.0), (Ok(true), leaf));
+    assert_eq!(agent.allows("other").await, error("No known Consul servers"));
+    let remembers = async |token: &str| agent.mesh.remembers("web", &Secret(token.into())).await;
+    assert_eq!((remembers("web").await, remembers("other").await), (true, false));
+
+    servers.change(|world| (world.is_down, world.deleted_token) = (false, "s3cret")).await;
+    assert_eq!(agent.allows("s3cret").await, error("ACL not found"), "a server checks the first request");
+    servers.change(|world| world.is_down = true).await;
+    sleep(10 * MINUTE).await;
+    assert_eq!(agent.allows("web").await, error("ACL not found"), "the token has expired");
+}
+
+#[tokio::test(start_paused = true)]
+async fn down_policy_deny_ends_the_rights_after_the_ttl_of_tokens() {
+    let servers = Servers::default();
+    let agent = servers.start_agent(None, Some(MINUTE));
+    assert_eq!(agent.allows("web").await, Ok(false));
+    servers.change(|world| world.is_down = true).await;
+    assert_eq!(agent.allows("web").await, Ok(false));
+    sleep(MINUTE).await;
+    assert!(agent.allows("web").await.unwrap_err().contains("acl.down_policy"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn datacenter_that_does_not_respond_does_not_delay_other_targets() {
+    let servers = Servers::default();
+    let agent = servers.start_agent(None, None);
+    let ports = async |wait| {
+        let (upstream, index) =
+            agent.mesh.upstream(Subject::new(Kind::Chain, "db"), &Secret("web".into()), wait).await.unwrap();
+        let targets = &upstream.splits[0].targets;
+        assert_eq!(targets[1].service_uri, "spiffe://a.consul/ns/default/dc/south/svc/db");
+        (targets.iter().map(|it| it.endpoints.first().map(|it| it.port)).collect::<Vec<_>>(), index)
+    };
+    servers.change(|world| world.port = 80).await;
+    let (found, index) = ports(Wait::Current).await;
+    assert_eq!(found, [Some(80), None]);
+    let change = async {
+        sleep(Duration::from_secs(33)).await;
+        servers.world.send_modify(|world| world.port = 81);
+        Instant::now()
+    };
+    let ((found, _), changed_at) =
+        tokio::join!(ports(Wait::Change { index, deadline: Instant::now() + MINUTE }), change);
+    assert_eq!((found, Instant::now()), (vec![Some(81), None], changed_at));
+}
+
+#[tokio::test(start_paused = true)]
+async fn number_of_feeds_is_limited_and_unused_ones_are_removed() {
+    let agent = Servers::default().start_agent(None, None);
+    let count = || lock(&agent.mesh.table).followed(Kind::Intentions).count();
+    for token in 0..KIND_MAX {
+        assert_eq!(agent.allows(&token.to_string()).await, Ok(false));
+    }
+    assert!(agent.allows("web").await.unwrap_err().contains("which is the limit"));
+    agent.leaf(None).await;
+    advance(REPLACEABLE_AFTER).await;
+    assert_eq!((agent.allows("unknown").await, count()), (error("ACL not found"), KIND_MAX));
+    assert_eq!((agent.allows("web").await, count()), (Ok(false), KIND_MAX));
+    advance(UNUSED_MAX).await;
+    sleep(MINUTE).await;
+    assert_eq!(count(), 0);
+}
