@@ -10,6 +10,7 @@ tests:
       - {series: 'lictor_problems{job="lictor", kind="disk_full", instance="a"}', values: 0x60}
       - {series: 'lictor_problems{job="lictor", kind="replica_lags", instance="a"}', values: 0x60}
       - {series: 'lictor_problems{job="lictor", kind="certificate_expired", instance="a"}', values: 0x60}
+      - {series: 'lictor_problems{job="lictor", kind="certificate_not_renewed", instance="a"}', values: 1x4 0x55}
       - {series: 'consul_autopilot_healthy{job="lictor", instance="a"}', values: 1x60}
       - {series: 'consul_server_isLeader{job="lictor", instance="a"}', values: 1x60}
       - {series: 'consul_server_isLeader{job="lictor", instance="b"}', values: 0x60}
@@ -41,6 +42,7 @@ tests:
       - {series: 'lictor_problems{job="lictor", kind="disk_full", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="replica_lags", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="certificate_expired", instance="a"}', values: 1x60}
+      - {series: 'lictor_problems{job="lictor", kind="certificate_not_renewed", instance="a"}', values: 1x60}
       - {series: 'consul_autopilot_healthy{job="lictor", instance="a"}', values: 0x60}
       - {series: 'consul_server_isLeader{job="lictor", instance="a"}', values: 0x60}
       - {series: 'lictor_service_instances{service="web", datacenter="dc1", status="healthy", instance="a"}', values: 0x60}
@@ -87,6 +89,7 @@ tests:
           - {labels: '{alertname="LictorDiskFull"}', value: 1}
           - {labels: '{alertname="LictorReplicaLags"}', value: 1}
           - {labels: '{alertname="LictorCertificateExpired"}', value: 1}
+          - {labels: '{alertname="LictorCertificateNotRenewed"}', value: 1}
     alert_rule_test:
       - alertname: ServiceDown
         eval_time: 5m

@@ -136,6 +136,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports an expired certificate; `lictor status` there names the agent"
           runbook: docs/secure.md#renew-certificates
+      - alert: LictorCertificateNotRenewed
+        expr: lictor_problems{kind="certificate_not_renewed"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot renew a certificate of the service mesh; `lictor status` there says why"
+          runbook: docs/intentions.md#certificates-that-are-not-renewed
       - alert: LictorFilesRunOut
         expr: process_open_fds{job=~"lictor.*"} / process_max_fds > 0.8
         for: 5m

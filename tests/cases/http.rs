@@ -8,6 +8,7 @@ pub mod client;
 mod client_agents;
 mod datacenters;
 mod forwarded;
+mod intentions;
 mod limits;
 mod registrations;
 mod replication;
@@ -60,7 +61,9 @@ impl Running {
         let counters = server.counters().clone();
         let (addr, shutdown) = (server.addrs()[0], CancellationToken::new());
         let settings = Arc::new(ArcSwap::from_pointee(settings));
-        let task = tokio::spawn(server.run(backend.api(settings.clone(), shutdown.clone())));
+        let api = backend.api(settings.clone(), shutdown.clone());
+        tokio::spawn(api.clone().follow_mesh());
+        let task = tokio::spawn(server.run(api));
         Running { addr, backend, settings, counters, shutdown, task }
     }
 

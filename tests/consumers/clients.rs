@@ -75,6 +75,9 @@ fn consuls_go_client_works() {
         }
     }"#;
     run(Command::new(&client), &["-dev", "-hcl", proxy]);
+    let mut mesh = Command::new(&client);
+    mesh.env("LICTOR_CLIENT_TEST", "mesh");
+    run(mesh, &["-dev"]);
     let mut acl = Command::new(client);
     acl.env("LICTOR_CLIENT_TEST", "acl");
     run(acl, &["-dev", "-hcl", ACLS]);

@@ -219,6 +219,7 @@ impl Client<'_> {
         let instance = json!({"Node": name, "Address": address, "Service": {"Service": "kept"}});
         let txn = json!([{"KV": {"Verb": "set", "Key": format!("kept/{name}"), "Value": ""}}]);
         let (own, key) = (self.datacenter.as_str(), format!("/v1/kv/kept/{name}"));
+        let intention = format!("/v1/connect/intentions/exact?source={name}&destination=kept");
         let writes = [
             ("PUT", key.as_str(), json!(1), own, "/v1/kv/kept/?keys"),
             ("PUT", "/v1/txn", txn, own, "/v1/kv/kept/?keys"),
@@ -229,6 +230,7 @@ impl Client<'_> {
             ("PUT", "/v1/acl/token", json!({"Description": name}), PRIMARY, "/v1/acl/tokens"),
             ("PUT", "/v1/acl/policy", json!({"Name": name}), PRIMARY, "/v1/acl/policies"),
             ("PUT", "/v1/acl/role", json!({"Name": name}), PRIMARY, "/v1/acl/roles"),
+            ("PUT", intention.as_str(), json!({"Action": "deny"}), PRIMARY, "/v1/connect/intentions"),
         ];
         let (method, path, body, datacenter, list) = &writes[self.random.usize(..writes.len())];
         if self.api.send(method, path, &body.to_string()).is_ok() {

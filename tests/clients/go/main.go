@@ -26,6 +26,10 @@ func main() {
 		accessControl()
 	} else if os.Getenv("LICTOR_CLIENT_TEST") == "authority" {
 		authority(os.Args[2])
+	} else if os.Getenv("LICTOR_CLIENT_TEST") == "mesh" {
+		configEntries()
+		intentions()
+		certificates()
 	} else {
 		services()
 		proxies()
