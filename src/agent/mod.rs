@@ -215,6 +215,7 @@ impl Agent {
             start: Utc::now(),
         };
         let mut local = Local::default();
+        local.set_sidecar_ports(settings.sidecar_ports.clone());
         local.reload(take(&mut reloadable.services), take(&mut reloadable.checks));
         let (registrations, storage_files) =
             Registrations::open(cluster.clone(), local, data_dir, runner, reloadable.local)?;

@@ -47,6 +47,8 @@ pub struct Settings {
     /// Addresses for gRPC over TLS.
     pub grpc_tls_addrs: Vec<SocketAddr>,
     pub http_sockets: Vec<http::UnixSocket>,
+    /// Ports that are assigned to sidecars without a port. `None` if each needs a port of its own.
+    pub sidecar_ports: Option<std::ops::RangeInclusive<u16>>,
     /// Whether the catalog and the members are only in memory, even if there is a data directory.
     pub in_memory: bool,
     /// Minimum free disk space in bytes. A server rejects writes while less is free.

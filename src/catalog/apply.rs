@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::{
     AclRefusal, AclWrite, Blob, Catalog, Key, KvWrite, NodeCoordinate, NodeEntry, Op, OpError, OpResult,
-    OwnedRight, QueryWrite, SessionWrite, SetAutopilot, SetCa, check_meta,
+    OwnedRight, QueryWrite, SessionWrite, SetAutopilot, SetCa, VirtualRange, check_meta,
     config_entry::{EntryWrite, IntentionWrite},
     fold, fold_key,
     record::{Check, Node, Service, Status, Text},
@@ -61,6 +61,8 @@ pub enum Command {
         command: Box<Command>,
         rights: Vec<OwnedRight>,
     },
+    /// Sets the range of the virtual addresses. Each service of the mesh gets one in it, unless it has one.
+    SetVirtualRange(VirtualRange),
     /// Deletes and then writes records of tables that were added after version 4. If one is invalid, nothing changes.
     Records {
         deleted: Vec<RecordKey>,
@@ -281,6 +283,7 @@ impl Command {
             Command::Acl(_) => 4,
             Command::SetCa(_) => 5,
             Command::ConfigEntries(_) | Command::Intention(_) => 5,
+            Command::SetVirtualRange(_) => 5,
             Command::Permitted { command, .. } => command.version().max(4),
             Command::Records { deleted, records } => {
                 let keys = deleted.iter().cloned().chain(records.iter().map(AnyRecord::key));
@@ -339,6 +342,7 @@ impl Catalog {
             command => {
                 let mut write = Write::new(self);
                 let done = write.command(command);
+                write.update_virtual_addresses();
                 let changes = write.finish();
                 (done.map(|answer| Applied::new(&changes, answer)), changes)
             }
@@ -488,6 +492,9 @@ impl Write<'_> {
             Command::SetCa(set) => return self.set_ca(*set),
             Command::ConfigEntries(write) => return self.change_entries(write.datacenter, write.changes),
             Command::Intention(write) => return self.change_intention(write),
+            Command::SetVirtualRange(range) => {
+                self.set_virtual_range(range).map_err(|invalid| Refusal::Record(invalid.to_string()))?
+            }
             Command::Txn(_) => unreachable!("a transaction is applied to a copy"),
             Command::Permitted { .. } => unreachable!("the inner command is applied"),
             Command::Restore(_) => unreachable!("a restore replaces the whole catalog"),

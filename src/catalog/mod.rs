@@ -58,6 +58,7 @@ mod subscribe;
 mod table;
 mod txn;
 mod view;
+mod virtual_ip;
 mod write;
 mod write_checks;
 
@@ -106,6 +107,8 @@ pub use table::Table;
 pub(crate) use table::{ACLS, AnyRecord, Export, RELEASED_VERSION, RecordKey, TABLES};
 pub use txn::{KvOp, Op, OpError, OpResult, RowVerb};
 pub use view::{Caller, View};
+pub(crate) use virtual_ip::VIRTUAL_TAG;
+pub use virtual_ip::VirtualRange;
 
 use address_index::AddressEntry;
 use check_owners::CheckOwners;
@@ -144,6 +147,8 @@ pub struct Catalog {
     ca: ca::Ca,
     config_entries: Stored<config_entry::ConfigEntry>,
     intentions: Stored<config_entry::IntentionsEntry>,
+    virtual_pool: Stored<virtual_ip::VirtualPool>,
+    virtual_addresses: Stored<virtual_ip::VirtualAddress>,
     #[cfg(test)]
     notes: Stored<note::Note>,
     /// Rows received so far in a restore that will replace this catalog.

@@ -114,6 +114,14 @@ keys! {
 
 const PROXY: &str = "connect-proxy";
 
+impl InvalidMesh {
+    /// Returns the texts of the rules that are violated, if there are any.
+    pub(crate) fn check(rules: &[(bool, &str)]) -> Result<(), InvalidMesh> {
+        let faults: Vec<String> = rules.iter().filter(|rule| rule.0).map(|rule| rule.1.into()).collect();
+        if faults.is_empty() { Ok(()) } else { Err(InvalidMesh(faults)) }
+    }
+}
+
 impl Proxy {
     /// Decodes the stored JSON.
     pub(crate) fn settings(&self) -> Result<ProxySettings, Malformed> {

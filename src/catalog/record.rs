@@ -1,7 +1,7 @@
 //! The main records of the catalog: nodes, services and checks. They are stored in the Raft log and sent
 //! between agents.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, net::Ipv4Addr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -54,6 +54,10 @@ pub struct Service {
     /// Whether the service accepts mesh connections itself, without a proxy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub connect_native: bool,
+    /// Virtual address of the service for which this instance accepts mesh connections. Only the catalog sets it. It is
+    /// not among the tagged addresses, because older agents would write the service again to remove it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub virtual_address: Option<Ipv4Addr>,
     pub locality: Option<Arc<Locality>>,
     pub created: u64,
     pub modified: u64,

@@ -154,6 +154,7 @@ impl Catalog {
             };
             errors.extend(done.err().map(|what| OpError { at, what }));
         }
+        write.update_virtual_addresses();
         let changes = write.finish();
         (if errors.is_empty() { Ok(results) } else { Err(errors) }, changes)
     }

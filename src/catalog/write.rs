@@ -101,6 +101,7 @@ impl<'a> Write<'a> {
         let former = node_entry.instance(&fold(&service.id)).cloned();
         let mut checks: Arc<[Arc<Check>]> = Arc::new([]);
         service.created = self.index;
+        service.virtual_address = service.mesh_name().and_then(|name| self.catalog.virtual_address(name));
         if let Some(former) = &former {
             (service.created, service.modified) = (former.service.created, former.service.modified);
             if service == *former.service {

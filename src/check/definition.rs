@@ -108,6 +108,8 @@ pub struct ServiceDefinition {
     pub service: Service,
     pub checks: Vec<Definition>,
     pub token: Secret,
+    /// The proxy that is registered with the service. The agent adds its port and its checks if it has none.
+    pub sidecar: Option<Box<ServiceDefinition>>,
 }
 
 impl Kind {

@@ -7,6 +7,7 @@ mod keys;
 mod output;
 mod probe;
 mod runner;
+mod sidecar;
 mod spec;
 mod verdict;
 
@@ -21,6 +22,7 @@ pub use output::cut_output;
 pub use probe::fuzz;
 pub use probe::{HttpProbe, Trust, run_command};
 pub use runner::{CheckUpdate, Runner, Settings};
+pub(crate) use sidecar::{SIDECAR_CHECK, SIDECAR_SUFFIX, default_check_ids};
 pub use spec::{CheckSpec, Invalid, ServiceSpec};
 pub use verdict::Verdict;
 

@@ -103,6 +103,8 @@ const TICK: Duration = Duration::from_millis(50);
 const PROMPT_CHECKS_MAX: usize = 16;
 const BURST_TIME: Duration = Duration::from_secs(1);
 const FIRST_PROBE_WAIT: Duration = Duration::from_millis(500);
+/// Time between two probes of a sidecar that does not listen.
+const SIDECAR_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time between two evaluations of an alias check, even if no change was reported.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a new alias check waits for a missing target. A target that was defined at the same time may
@@ -243,6 +245,9 @@ impl Runner {
     /// Returns a random time for the first probe of a new check. A check whose definition has a status keeps
     /// it for up to an interval.
     fn first_probe(&mut self, definition: &Definition, now: Instant) -> Instant {
+        if definition.probes_sidecar() {
+            return now;
+        }
         let ((start, count), interval) = (self.burst, definition.interval);
         self.burst = if now < start + BURST_TIME { (start, count + 1) } else { (now, 1) };
         let is_prompt = definition.status.is_none() && self.burst.1 <= PROMPT_CHECKS_MAX;
@@ -297,6 +302,8 @@ async fn run_probe_loop(
         drop(permit);
         let Some(result) = outcome.filter(|_| !cancel.is_cancelled()) else { return };
         shared.counters.record_run(&definition.kind, &result.status, start.elapsed());
+        let is_urgent = result.status != Status::Passing && definition.probes_sidecar();
+        let interval = if is_urgent { SIDECAR_INTERVAL } else { definition.interval };
         if let Some(status) = verdict.record(result.status) {
             let is_open = tokio::select! {
                 () = cancel.cancelled() => return,
@@ -306,7 +313,7 @@ async fn run_probe_loop(
                 return;
             }
         }
-        next = next_run(next, definition.interval, Instant::now());
+        next = next_run(next, interval, Instant::now());
     }
 }
 
@@ -528,6 +535,16 @@ pub(super) mod tests {
             assert!(start.elapsed() <= FIRST_PROBE_WAIT + TICK, "check {id}");
             runner.remove(&format!("c{id}"));
             tokio::time::sleep(BURST_TIME / 10).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sidecar_is_probed_at_once_and_every_second_while_it_fails() {
+        let (updates, mut results) = mpsc::channel(8);
+        let (mut runner, start) = (runner(SETTINGS, updates), Instant::now());
+        runner.put(&Definition { name: "Connect Sidecar Listening".into(), ..portless(0) });
+        for secs in 0..3 {
+            assert_eq!(next(&mut results, start).await.0, secs);
         }
     }
 

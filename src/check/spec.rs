@@ -326,7 +326,7 @@ impl ServiceSpec {
             spec.build().map_err(|fault| Invalid::Check { at, id: given, fault: Box::new(fault) })
         });
         let checks = checks.collect::<Result<_, _>>()?;
-        Ok(ServiceDefinition { service, checks, token: self.token.unwrap_or_default() })
+        Ok(ServiceDefinition { service, checks, token: self.token.unwrap_or_default(), sidecar: None })
     }
 }
 

@@ -144,6 +144,9 @@ fn to_api_service(definition: &ServiceDefinition) -> Value {
         .collect();
     let meta = service.meta.iter().flat_map(|meta| meta.iter());
     let meta: Map<String, Value> = meta.map(|(key, value)| (key.to_string(), (&**value).into())).collect();
+    let mut sidecar = definition.sidecar.as_deref().map(to_api_service);
+    // The agent chooses the ID of a sidecar.
+    sidecar.iter_mut().for_each(|sidecar| sidecar["ID"] = Value::Null);
     json!({
         "ID": &*service.id,
         "Name": &*service.name,
@@ -157,7 +160,7 @@ fn to_api_service(definition: &ServiceDefinition) -> Value {
         "Weights": { "Passing": service.weights.passing, "Warning": service.weights.warning },
         "EnableTagOverride": service.enable_tag_override,
         "Proxy": service.proxy.as_ref().and_then(|proxy| serde_json::from_str::<Value>(&proxy.json).ok()),
-        "Connect": { "Native": service.connect_native },
+        "Connect": { "Native": service.connect_native, "SidecarService": sidecar },
         "Token": &*definition.token.0,
         "Checks": definition.checks.iter().map(|check| to_api_check(&check.written)).collect::<Vec<_>>(),
     })

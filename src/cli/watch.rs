@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{
     child::{Child, Input, Interrupt},
-    client::{Client, ClientError, Request, next_index},
+    client::{Client, ClientError, Request, Response, next_index},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     kv,
@@ -22,7 +22,8 @@ use crate::{
 
 #[derive(Args, Default)]
 pub struct Watch {
-    /// what to watch: key, keyprefix, services, nodes, service, checks or event
+    /// what to watch: key, keyprefix, services, nodes, service, checks, event, connect_roots, connect_leaf or
+    /// agent_service
     #[arg(long = "type", value_name = "TYPE")]
     kind: Option<String>,
     /// with -type=key: the key
@@ -31,9 +32,12 @@ pub struct Watch {
     /// with -type=keyprefix: the prefix of the keys
     #[arg(long)]
     prefix: Option<String>,
-    /// with -type=service or checks: name of the service
+    /// with -type=service, checks or connect_leaf: name of the service
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
+    /// with -type=agent_service: ID of the service
+    #[arg(long, value_name = "ID")]
+    service_id: Option<String>,
     /// with -type=service: only instances with this tag; repeatable
     #[arg(long)]
     tag: Vec<String>,
@@ -92,6 +96,7 @@ fn target(arguments: &Watch) -> Result<WatchTarget, Failure> {
         state: arguments.state.clone(),
         name: arguments.name.clone(),
         filter: arguments.filter.clone(),
+        service_id: arguments.service_id.clone(),
     };
     WatchTarget::new(parameters).map_err(Failure::new)
 }
@@ -118,8 +123,8 @@ impl<'a> Changes<'a> {
             self.failures = 0;
             let before = self.index;
             self.index = match self.target {
-                // The index of events is derived from an ID, so it does not grow.
-                WatchTarget::Events(_) => new_index,
+                // These indexes are derived from an ID or a hash, so they do not grow.
+                WatchTarget::Events(_) | WatchTarget::AgentService(_) => new_index,
                 _ => next_index(before, new_index),
             };
             if before != self.index && self.last_value.as_ref() != Some(&value) {
@@ -181,7 +186,24 @@ async fn read_value(client: &Client, target: &WatchTarget, index: u64) -> Result
             let response = client.ok(request).await?;
             Ok((json(&events_after(response.read()?, index))?, response.index))
         }
+        WatchTarget::AgentService(id) => {
+            let response = client.ok(agent_service(id, index, WAIT)).await?;
+            Ok((reformat(&response.text(), None), content_hash(&response)?))
+        }
     }
+}
+
+/// Returns the request for a service of the agent. Unless `hash` is 0, it waits until the service has another one.
+pub(super) fn agent_service(id: &str, hash: u64, wait: Duration) -> Request {
+    let known = (hash != 0).then(|| format!("{hash:016x}"));
+    Request::get(format!("/v1/agent/service/{id}")).newer_than(hash.min(1), wait).with_any("hash", known)
+}
+
+/// Returns the hash in the response to [`agent_service`].
+pub(super) fn content_hash(response: &Response) -> Result<u64, ClientError> {
+    let service: serde_json::Value = response.read()?;
+    let hash = service["ContentHash"].as_str().and_then(|hash| u64::from_str_radix(hash, 16).ok());
+    hash.ok_or_else(|| ClientError::Failed("invalid response: the service has no ContentHash".into()))
 }
 
 fn json(value: &impl Serialize) -> Result<String, ClientError> {
@@ -250,6 +272,8 @@ mod tests {
         );
         assert_eq!(parse("-type=checks"), path("/v1/health/state/any", &[]));
         assert_eq!(parse("-type=checks -service=a"), path("/v1/health/checks/a", &[]));
+        assert_eq!(parse("-type=connect_leaf -service=a"), path("/v1/agent/connect/ca/leaf/a", &[]));
+        assert_eq!(parse("-type=agent_service -service-id=a"), Ok(WatchTarget::AgentService("a".into())));
         for (words, text) in [
             ("-shell", "Watch type must be specified"),
             ("-type=zork", "Unsupported watch type: zork"),

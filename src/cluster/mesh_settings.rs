@@ -11,4 +11,6 @@ pub struct MeshSettings {
     pub domain: Text,
     /// The settings with which a new authority starts. Later, only its API changes them.
     pub authority: CaSettings,
+    /// Range of the virtual addresses. With `None`, a leader keeps the range that the datacenter has.
+    pub virtual_range: Option<crate::catalog::VirtualRange>,
 }

@@ -1,11 +1,14 @@
 //! Reads the definitions of services and checks from configuration files.
 
+use std::ops::RangeInclusive;
+
 use ahash::{AHashMap, AHashSet};
 
 use crate::{
-    catalog::{ProxySettings, Secret, check_mesh},
+    catalog::{ProxySettings, Secret, Service, check_mesh},
     check::{CheckKeys, CheckSpec, Definition, Invalid, ServiceDefinition, ServiceKeys, ServiceSpec},
     http::stored_proxy,
+    local::SIDECAR_PORTS,
     syntax::{Kind, Member, SourceLocation},
 };
 
@@ -17,7 +20,7 @@ use super::{
 /// The valid definitions of all files. If an ID is repeated, its last definition counts.
 #[derive(Default)]
 pub struct Definitions {
-    /// Each service with the positions of its checks.
+    /// Each service with the positions of its checks, followed by those of its sidecar.
     pub services: Vec<(ServiceDefinition, Vec<SourceLocation>)>,
     pub checks: Vec<(Definition, SourceLocation)>,
     /// IDs of all services in lower case. Invalid services are included, so that checks that refer to them
@@ -74,6 +77,19 @@ impl Definitions {
         self.service_ids.contains(&id.to_lowercase())
     }
 
+    /// Reports an error if more sidecars need a port than the agent can assign.
+    pub fn check_sidecar_ports(&self, ports: Option<RangeInclusive<u16>>, diagnostics: &Diagnostics) {
+        let sidecars = self.services.iter().filter_map(|(service, _)| service.sidecar.as_deref());
+        let size = ports.map_or(0, Iterator::count);
+        if let Some(sidecar) = sidecars.filter(|sidecar| sidecar.needs_port()).nth(size) {
+            let text = format!(
+                "no port is left for {:?}, because ports.sidecar_min_port to ports.sidecar_max_port has {size} ports; set the port of the sidecar, or extend the range",
+                sidecar.service.id
+            );
+            diagnostics.error(SourceLocation::default(), text);
+        }
+    }
+
     fn read_service(&mut self, mut fields: Fields) {
         let id = ["id", "name"].into_iter().filter_map(|key| fields.peek(key)).find_map(|value| match &value
             .kind
@@ -82,8 +98,25 @@ impl Definitions {
             _ => None,
         });
         self.service_ids.extend(id);
-        self.services.extend(read_service(fields));
+        let service = read_service(fields, None);
+        let sidecar = service.as_ref().and_then(|(service, _)| service.sidecar.as_deref());
+        self.service_ids.extend(sidecar.map(|sidecar| sidecar.service.id.to_lowercase()));
+        self.services.extend(service);
     }
+}
+
+/// Returns the ports that are assigned to sidecars. `bounds` has the keys for the lowest and the highest one: `None` if
+/// a key is unset, and `Some(None)` if it turns the assignment off.
+pub fn sidecar_ports(block: &Fields, bounds: [Option<Option<u16>>; 2]) -> Option<RangeInclusive<u16>> {
+    let min = bounds[0].unwrap_or(Some(*SIDECAR_PORTS.start()))?;
+    let max = bounds[1].unwrap_or(Some(*SIDECAR_PORTS.end()))?;
+    if min > max {
+        let text = format!(
+            "ports.sidecar_min_port is {min}, which is more than ports.sidecar_max_port ({max}), so each sidecar needs a port of its own"
+        );
+        block.warn("sidecar_min_port", text);
+    }
+    (min <= max).then_some(min..=max)
 }
 
 /// Returns the blocks of a key that has a plural and a singular name.
@@ -101,21 +134,30 @@ fn keep_last<T>(definitions: &mut Vec<T>, id: fn(&T) -> &str) {
     definitions.reverse();
 }
 
-/// Reads a service. Also returns the positions of its checks.
-fn read_service(mut fields: Fields) -> Option<(ServiceDefinition, Vec<SourceLocation>)> {
+/// Reads a service, or the sidecar of `parent`. Also returns the positions of its checks, followed by those of its
+/// sidecar.
+fn read_service(
+    mut fields: Fields,
+    parent: Option<&Service>,
+) -> Option<(ServiceDefinition, Vec<SourceLocation>)> {
     let (diagnostics, location) = (fields.diagnostics, fields.location.clone());
     let errors_before = diagnostics.error_count();
     let checks = both(&mut fields, "checks", "check");
-    let (check_paths, check_locations): (Vec<String>, Vec<SourceLocation>) =
+    let (check_paths, mut check_locations): (Vec<String>, Vec<SourceLocation>) =
         checks.iter().map(|check| (check.path.clone(), check.location.clone())).unzip();
     let checks = checks.into_iter().filter_map(read_check).collect();
-    let (name, token) = (fields.text("name"), read_token(&mut fields));
+    let (mut name, token) = (fields.text("name"), read_token(&mut fields));
     let path = fields.path.clone();
     if fields.take("locality").is_some() {
         fields.warn("locality", format!("{path}.locality is accepted and has no effect"));
     }
-    let connect_native = read_connect(&mut fields);
-    let (spec, proxy) = fields.decode_rest::<ServiceKeys>().split();
+    let (connect_native, sidecar) = read_connect(&mut fields);
+    let mut keys = fields.decode_rest::<ServiceKeys>();
+    if let Some(Err(error)) = parent.map(|parent| keys.complete_sidecar(&mut name, sidecar.is_some(), parent))
+    {
+        diagnostics.error(location.clone(), format!("{path}: {}", error.to_string().trim_end()));
+    }
+    let (spec, proxy) = keys.split();
     let spec = ServiceSpec { name, token, checks, meta: spec.meta.map(merge), ..spec };
     if let Some(key) = proxy.as_ref().and_then(enterprise_key) {
         fields.error("proxy", format!("{path}.proxy: unknown field {key:?}"));
@@ -124,7 +166,9 @@ fn read_service(mut fields: Fields) -> Option<(ServiceDefinition, Vec<SourceLoca
         return None;
     }
     let name = spec.name.clone().unwrap_or_default();
-    warn_about_dns_name(&name, &location, diagnostics);
+    if parent.is_none() {
+        warn_about_dns_name(&name, &location, diagnostics);
+    }
     let mut definition = match spec.build() {
         Ok(definition) => definition,
         Err(error) => {
@@ -147,7 +191,14 @@ fn read_service(mut fields: Fields) -> Option<(ServiceDefinition, Vec<SourceLoca
     };
     (definition.service.proxy, definition.service.connect_native) =
         (proxy.and_then(stored_proxy), connect_native);
-    if let Err(error) = check_mesh(&definition.service) {
+    // The service of a sidecar checks it.
+    let mut checked = if parent.is_none() { check_mesh(&definition.service) } else { Ok(()) };
+    if let Some(sidecar) = sidecar.filter(|_| checked.is_ok()) {
+        let (sidecar, locations) = read_service(sidecar, Some(&definition.service))?;
+        check_locations.extend(locations);
+        checked = definition.set_sidecar(sidecar);
+    }
+    if let Err(error) = checked {
         let text = format!("{path}: service {name:?}: {}", error.to_string().trim_end());
         diagnostics.error(location, text);
         return None;
@@ -177,19 +228,12 @@ fn enterprise_key(proxy: &ProxySettings) -> Option<&'static str> {
     names.find(|(_, name)| !name.is_empty() && !name.eq_ignore_ascii_case("default")).map(|(key, _)| key)
 }
 
-/// Returns whether the service accepts mesh connections itself.
-fn read_connect(fields: &mut Fields) -> bool {
-    let Some(mut connect) = fields.block("connect") else { return false };
-    let is_native = connect.bool("native").unwrap_or(false);
-    if connect.take("sidecar_service").is_some() {
-        let path = connect.path("sidecar_service");
-        let text = format!(
-            "{path} is ignored: this agent does not create sidecar proxies. Define the proxy as a service of its own, with kind = \"connect-proxy\" and proxy {{ destination_service_name = \"NAME\" }}"
-        );
-        connect.warn("sidecar_service", text);
-    }
+/// Returns whether the service accepts mesh connections itself, and the block of its sidecar.
+fn read_connect<'a>(fields: &mut Fields<'a>) -> (bool, Option<Fields<'a>>) {
+    let Some(mut connect) = fields.block("connect") else { return (false, None) };
+    let found = (connect.bool("native").unwrap_or(false), connect.block("sidecar_service"));
     connect.finish();
-    is_native
+    found
 }
 
 /// Reads a check that belongs to the node, or to a service by `service_id`.

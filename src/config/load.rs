@@ -70,6 +70,7 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
     // If a file contains only definitions, they may refer to services and settings in other files.
     if all_sources_read && !(flags.validate && only_definitions) {
         check_definitions(&definitions, config.scripts, &diagnostics);
+        definitions.check_sidecar_ports(config.agent.sidecar_ports.clone(), &diagnostics);
     }
     if is_valid {
         complete(&mut config, &merged, flags, &diagnostics);
@@ -350,8 +351,9 @@ fn check_data_dir(config: &Config, top: &Fields, flags: &Flags) {
 
 /// Checks definitions against the other definitions and the agent's settings.
 fn check_definitions(definitions: &Definitions, scripts: Scripts, diagnostics: &Diagnostics) {
-    let of_services =
-        definitions.services.iter().flat_map(|(service, locations)| service.checks.iter().zip(locations));
+    let of_services = definitions.services.iter().flat_map(|(service, locations)| {
+        service.with_sidecar().flat_map(|service| &service.checks).zip(locations)
+    });
     let of_node = definitions.checks.iter().map(|(check, location)| (check, location));
     for (check, location) in of_node.chain(of_services) {
         if let Some(text) = definition_error(check, definitions, scripts) {

@@ -91,6 +91,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         https_addrs: Vec::new(),
         grpc_tls_addrs: Vec::new(),
         http_sockets: Vec::new(),
+        sidecar_ports: ports.sidecars.clone(),
         in_memory: dev,
         free_bytes_min: FREE_BYTES_MIN,
         replicas: ReplicaLimits { bytes_max: REPLICA_BYTES_MAX, others_bytes_max: OTHER_REPLICAS_BYTES_MAX },
@@ -191,6 +192,7 @@ struct Ports {
     server: u16,
     serf_lan: u16,
     serf_wan: Option<u16>,
+    sidecars: Option<std::ops::RangeInclusive<u16>>,
 }
 
 fn read_ports(top: &mut Fields) -> Ports {
@@ -202,6 +204,7 @@ fn read_ports(top: &mut Fields) -> Ports {
         server: 8300,
         serf_lan: 8301,
         serf_wan: Some(8302),
+        sidecars: Some(local::SIDECAR_PORTS),
     };
     let Some(mut block) = top.block("ports") else { return ports };
     for (key, port) in [
@@ -215,7 +218,9 @@ fn read_ports(top: &mut Fields) -> Ports {
     }
     ports.server = block.between("server", 1..=65535).unwrap_or(ports.server);
     ports.serf_lan = block.between("serf_lan", 1..=65535).unwrap_or(ports.serf_lan);
-    for key in ["grpc", "sidecar_min_port", "sidecar_max_port", "expose_min_port", "expose_max_port"] {
+    let bounds = ["sidecar_min_port", "sidecar_max_port"].map(|key| read_port(&mut block, key));
+    ports.sidecars = definitions::sidecar_ports(&block, bounds);
+    for key in ["grpc", "expose_min_port", "expose_max_port"] {
         if read_port(&mut block, key).flatten().is_some() {
             block.warn(key, unsupported_warning(&format!("ports.{key}")));
         }
@@ -446,6 +451,12 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     agent.free_bytes_min = own.bytes("free_bytes_min").unwrap_or(agent.free_bytes_min);
     let archive_bytes_max = own.bytes("snapshot_bytes_max");
     http.limits.archive_bytes_max = archive_bytes_max.unwrap_or(http.limits.archive_bytes_max);
+    agent.mesh.virtual_range = own.non_empty_text("virtual_range").and_then(|text| {
+        let report = |expected| {
+            own.error("virtual_range", format!("lictor.virtual_range: found {text:?}; {expected}"))
+        };
+        text.parse().map_err(report).ok()
+    });
     if let Some(mut block) = own.block("replica") {
         let limits = &mut agent.replicas;
         limits.bytes_max = block.bytes("bytes_max").unwrap_or(limits.bytes_max);

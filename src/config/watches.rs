@@ -44,6 +44,8 @@ pub enum WatchTarget {
     Path(String, Vec<(&'static str, String)>),
     /// User events with this name, or all if it is empty.
     Events(String),
+    /// The definition of the service with this ID on the agent.
+    AgentService(String),
 }
 
 /// Parameters that select a target. Empty texts count as unset.
@@ -58,9 +60,10 @@ pub struct WatchParameters {
     pub state: Option<String>,
     pub name: Option<String>,
     pub filter: Option<String>,
+    pub service_id: Option<String>,
 }
 
-/// Types of Consul that belong to its service mesh.
+/// Types that belong to the service mesh. Earlier versions ignored them, so their errors must not stop an agent.
 const MESH_TYPES: [&str; 3] = ["agent_service", "connect_leaf", "connect_roots"];
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -71,6 +74,7 @@ impl fmt::Display for WatchTarget {
             WatchTarget::Prefix(prefix) => write!(f, "keys with the prefix {prefix}"),
             WatchTarget::Path(path, _) => f.write_str(path.trim_start_matches("/v1/")),
             WatchTarget::Events(name) => write!(f, "events {name}"),
+            WatchTarget::AgentService(id) => write!(f, "agent/service/{id}"),
         }
     }
 }
@@ -82,10 +86,20 @@ impl WatchTarget {
     /// Returns which parameter is missing, unknown, or not possible with this type.
     pub fn new(parameters: WatchParameters) -> Result<WatchTarget, String> {
         let is_set = |text: &String| !text.is_empty();
-        let WatchParameters { kind, key, prefix, service, tags, passing_only, state, name, filter } =
-            parameters;
-        let [kind, key, prefix, service, state, name, filter] =
-            [kind, key, prefix, service, state, name, filter].map(|text| text.filter(is_set));
+        let WatchParameters {
+            kind,
+            key,
+            prefix,
+            service,
+            tags,
+            passing_only,
+            state,
+            name,
+            filter,
+            service_id,
+        } = parameters;
+        let [kind, key, prefix, service, state, name, filter, service_id] =
+            [kind, key, prefix, service, state, name, filter, service_id].map(|text| text.filter(is_set));
         let kind = kind.ok_or("Watch type must be specified")?;
         let given = [
             ("filter", filter.is_some()),
@@ -94,6 +108,7 @@ impl WatchTarget {
             ("passingonly", passing_only.is_some()),
             ("prefix", prefix.is_some()),
             ("service", service.is_some()),
+            ("service_id", service_id.is_some()),
             ("state", state.is_some()),
             ("tag", tags.iter().any(is_set)),
         ];
@@ -120,6 +135,14 @@ impl WatchTarget {
                 (list(path, Vec::new()), &["filter", "service", "state"])
             }
             "event" => (WatchTarget::Events(name.unwrap_or_default()), &["name"]),
+            "connect_roots" => (list("/v1/agent/connect/ca/roots".into(), Vec::new()), &[]),
+            "connect_leaf" => {
+                let path = format!("/v1/agent/connect/ca/leaf/{}", required(service, "service")?);
+                (list(path, Vec::new()), &["service"])
+            }
+            "agent_service" => {
+                (WatchTarget::AgentService(required(service_id, "service_id")?), &["service_id"])
+            }
             other => return Err(format!("Unsupported watch type: {other}")),
         };
         let invalid = given.iter().filter(|(name, is_given)| *is_given && !known.contains(name));
@@ -132,10 +155,15 @@ impl WatchTarget {
         }
         Ok(target)
     }
+
+    fn is_of_mesh(&self) -> bool {
+        matches!(self, WatchTarget::AgentService(_))
+            || matches!(self, WatchTarget::Path(path, _) if path.starts_with("/v1/agent/connect/"))
+    }
 }
 
 pub fn read(top: &mut Fields) -> Vec<Watch> {
-    top.blocks("watches").into_iter().filter_map(read_watch).collect()
+    top.blocks("watches").into_iter().filter_map(read_any_watch).collect()
 }
 
 /// Reports an error if there are watches but no listener for the HTTP API, with which the agent reads the values.
@@ -143,23 +171,32 @@ pub fn check_listener(config: &Config, top: &Fields) {
     let agent = &config.agent;
     let has_listener =
         !agent.http_addrs.is_empty() || !agent.http_sockets.is_empty() || !agent.https_addrs.is_empty();
-    if !config.watches.is_empty() && !has_listener {
-        top.error("watches", "watches need the HTTP API of this agent; set ports.http or ports.https");
+    if config.watches.is_empty() || has_listener {
+        return;
+    }
+    let text = "watches need the HTTP API of this agent; set ports.http or ports.https";
+    match config.watches.iter().all(|watch| watch.target.is_of_mesh()) {
+        true => top.warn("watches", text),
+        false => top.error("watches", text),
     }
 }
 
-/// Reads a watch. Returns `None` if it is invalid or not supported.
-fn read_watch(mut fields: Fields) -> Option<Watch> {
-    let errors_before = fields.diagnostics.error_count();
+/// Reads a watch. If it has one of the [`MESH_TYPES`], its errors become warnings.
+fn read_any_watch(mut fields: Fields) -> Option<Watch> {
+    let (diagnostics, errors_before) = (fields.diagnostics, fields.diagnostics.error_count());
     let kind = fields.text("type");
-    let mesh_type = kind.as_deref().filter(|kind| MESH_TYPES.contains(kind));
-    if let Some(mesh_type) = mesh_type {
-        fields.warn(
-            "type",
-            format!("watches of the type {mesh_type} are ignored, because lictor has no service mesh yet"),
-        );
-        return None;
+    let is_of_mesh = kind.as_deref().is_some_and(|kind| MESH_TYPES.contains(&kind));
+    let watch = read_watch(fields, kind, errors_before);
+    if is_of_mesh {
+        for error in diagnostics.errors.borrow_mut().drain(errors_before..) {
+            diagnostics.warn(error.location, format!("{}; this watch is ignored", error.text));
+        }
     }
+    watch
+}
+
+/// Reads a watch of the type `kind`. Returns `None` if there are more errors than `errors_before`.
+fn read_watch(mut fields: Fields, kind: Option<String>, errors_before: usize) -> Option<Watch> {
     let tag = fields.peek("tag").map(|value| matches!(value.kind, Kind::List(_)));
     let parameters = WatchParameters {
         kind,
@@ -174,6 +211,7 @@ fn read_watch(mut fields: Fields) -> Option<Watch> {
         state: fields.text("state"),
         name: fields.text("name"),
         filter: fields.text("filter"),
+        service_id: fields.text("service_id"),
     };
     let (datacenter, token) = (fields.datacenter("datacenter"), fields.non_empty_text("token"));
     let handler = read_handler(&mut fields);

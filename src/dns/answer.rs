@@ -27,6 +27,7 @@ impl AnswerContext<'_> {
             Lookup::NameServer => self.servers(random),
             Lookup::Service { service, tag } => self.service(service, tag.as_ref(), random),
             Lookup::Connect(service) => self.connect(service, random),
+            Lookup::Virtual(service) => self.virtual_address(service),
             Lookup::Node(part) => self.node(part),
             Lookup::Query(part) => self.query(part, random),
             Lookup::Address(label) => self.address(*label),
@@ -97,6 +98,17 @@ impl AnswerContext<'_> {
         }
         shuffle_by_weight(&mut healthy, random);
         self.instances_answer(&healthy, false, self.service_ttl_secs(entry))
+    }
+
+    /// Returns the virtual address of a service. As in Consul, the name exists also if the service has none.
+    fn virtual_address(&self, service: &NamePart) -> Answer {
+        let ip = self.catalog.virtual_address(&self.text(service));
+        let record = ip.filter(|_| matches!(self.qtype, kind::A | kind::ANY)).map(|ip| Record {
+            owner: Owner::Question,
+            ttl_secs: self.node_ttl_secs(),
+            data: Data::Address(ip.into()),
+        });
+        self.records_or_no_data(record.into_iter().map(Item::new).collect())
     }
 
     /// Returns the addresses and metadata of a node, healthy or not. The node is found by its name or by the

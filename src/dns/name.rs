@@ -31,6 +31,8 @@ pub enum Lookup {
     },
     /// `pay.connect`: instances that accept mesh connections for a service.
     Connect(NamePart),
+    /// `pay.virtual`: the virtual address of a service.
+    Virtual(NamePart),
     Node(NamePart),
     /// Name or ID of a prepared query.
     Query(NamePart),
@@ -121,10 +123,11 @@ impl DatacenterLabels {
         match keyword {
             b"addr" if parts == 1 => Lookup::Address(0),
             b"addr" if parts == 0 => Lookup::Parent,
-            b"service" | b"node" | b"connect" if self.is_here(name, at + 1..depth) => {
+            b"service" | b"node" | b"connect" | b"virtual" if self.is_here(name, at + 1..depth) => {
                 match (keyword, parts) {
                     (_, 0) => Lookup::Parent,
                     (b"connect", _) => Lookup::Connect(NamePart::plain(parts - 1..parts)),
+                    (b"virtual", _) => Lookup::Virtual(NamePart::plain(parts - 1..parts)),
                     (b"node", _) => Lookup::Node(NamePart::plain(0..parts)),
                     _ => service(name, parts),
                 }
@@ -399,6 +402,7 @@ mod tests {
             }
             Lookup::Node(part) => format!("node {}", of(&part)),
             Lookup::Connect(part) => format!("connect {}", of(&part)),
+            Lookup::Virtual(part) => format!("virtual {}", of(&part)),
             Lookup::Query(part) => format!("query {}", of(&part)),
             other => format!("{other:?}").to_lowercase(),
         }
@@ -449,7 +453,8 @@ mod tests {
             ("pay.dc.consul", "unknown"),
             ("junk.consul", "unknown"),
             ("pay.connect.consul", "connect pay"),
-            ("pay.virtual.consul", "unknown"),
+            ("pay.virtual.consul", "virtual pay"),
+            ("pay.virtual.dc2.consul", "unknown"),
             ("query.consul", "parent"),
             ("query.dc1.consul", "parent"),
             ("query.dc2.consul", "unknown"),

@@ -527,7 +527,7 @@ impl CatalogQuery<'_> {
 
 fn query_kind(lookup: &Lookup) -> QueryKind {
     match lookup {
-        Lookup::Service { .. } | Lookup::Connect(_) => QueryKind::Service,
+        Lookup::Service { .. } | Lookup::Connect(_) | Lookup::Virtual(_) => QueryKind::Service,
         Lookup::Query(_) => QueryKind::Query,
         Lookup::Node(_) => QueryKind::Node,
         Lookup::Address(_) => QueryKind::Address,

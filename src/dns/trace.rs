@@ -339,6 +339,7 @@ impl Subject {
             Lookup::Connect(service) => Subject::MeshService(text(service)),
             Lookup::Node(part) => Subject::Node(text(part)),
             Lookup::Query(part) => Subject::Query(text(part)),
+            Lookup::Virtual(_) => Subject::Other("the virtual address of a service of the mesh"),
             Lookup::Apex => Subject::Other("the domain of the catalog itself"),
             Lookup::NameServer => Subject::Other("the addresses of the servers"),
             Lookup::Address(_) => Subject::Other("the address that the name contains"),

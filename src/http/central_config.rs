@@ -1,9 +1,9 @@
-//! The parameter `merge-central-config`: shows proxies with the defaults of the config entries.
+//! Shows proxies with the defaults of the config entries, at an agent and with the parameter `merge-central-config`.
 
 use std::{borrow::Cow, sync::Arc};
 
 use super::{blocking_query::Scope, call::Call, proxy::stored_proxy};
-use crate::catalog::{Instance, Service, View};
+use crate::catalog::{Catalog, Instance, ProxySettings, Service, Topic, View};
 
 pub const PARAMETER: &str = "merge-central-config";
 
@@ -15,14 +15,26 @@ impl Call {
 
     /// Returns an instance as the request wants to see it.
     pub(super) fn merged<'a>(&self, view: &View, instance: &'a Instance) -> Cow<'a, Instance> {
-        let is_wanted = self.query.has(PARAMETER) && &*instance.service.kind == "connect-proxy";
-        let proxy = instance.service.proxy.as_ref().filter(|_| is_wanted);
-        let Some(mut settings) = proxy.and_then(|proxy| proxy.settings().ok()) else {
-            return Cow::Borrowed(instance);
-        };
-        view.unfiltered().merge_central_config(&mut settings);
-        let service =
-            Arc::new(Service { proxy: stored_proxy(settings), ..Service::clone(&instance.service) });
-        Cow::Owned(Instance { service, ..instance.clone() })
+        let merged = self.query.has(PARAMETER).then(|| with_defaults(view.unfiltered(), &instance.service));
+        match merged.flatten() {
+            Some(service) => Cow::Owned(Instance { service, ..instance.clone() }),
+            None => Cow::Borrowed(instance),
+        }
     }
+}
+
+/// Returns a proxy with the defaults of the config entries. `None` for other services.
+pub(super) fn with_defaults(catalog: &Catalog, service: &Service) -> Option<Arc<Service>> {
+    let mut settings = proxy_settings(service)?;
+    catalog.merge_central_config(&mut settings);
+    Some(Arc::new(Service { proxy: stored_proxy(settings), ..service.clone() }))
+}
+
+/// Returns the topics of the config entries that [`with_defaults`] reads.
+pub(super) fn topics(service: &Service) -> Vec<Topic> {
+    proxy_settings(service).map_or_else(Vec::new, |settings| settings.central_config_topics())
+}
+
+fn proxy_settings(service: &Service) -> Option<ProxySettings> {
+    service.proxy.as_ref().filter(|_| &*service.kind == "connect-proxy")?.settings().ok()
 }

@@ -9,7 +9,7 @@ use super::agent::Member;
 use crate::{
     catalog::{
         Check, Coordinate, Entry, Instance, Locality, Map, Node, Service, ServiceAddress, Session, Text,
-        Weights,
+        VIRTUAL_TAG, Weights,
     },
     cluster::Contact,
 };
@@ -512,7 +512,15 @@ pub fn map_or_null(json: &mut Json, given: &Option<Map<Text>>) {
 }
 
 fn addresses(json: &mut Json, key: &str, service: &Service) {
-    let Some(addresses) = &service.tagged_addresses else { return };
+    let with_virtual = service.virtual_address.map(|ip| {
+        let given = service.tagged_addresses.iter().flat_map(Map::iter);
+        let own = ServiceAddress { address: ip.to_string().into(), port: service.port };
+        given
+            .map(|(name, address)| (&**name, address.clone()))
+            .chain([(VIRTUAL_TAG, own)])
+            .collect::<Map<_>>()
+    });
+    let Some(addresses) = with_virtual.as_ref().or(service.tagged_addresses.as_ref()) else { return };
     json.key(key).object(|json| {
         for (name, ServiceAddress { address, port }) in addresses.iter() {
             json.key(name).object(|json| {

@@ -289,7 +289,9 @@ impl From<WriteError> for HttpError {
 impl From<ChangeError> for HttpError {
     fn from(error: ChangeError) -> HttpError {
         match &error {
-            ChangeError::Unknown(unknown) if !matches!(unknown, Unknown::NoTtl(_) | Unknown::OtherOwners) => {
+            ChangeError::Unknown(unknown)
+                if !matches!(unknown, Unknown::NoTtl(_) | Unknown::OtherOwners | Unknown::SidecarPort(_)) =>
+            {
                 HttpError::missing(error.to_string())
             }
             _ => HttpError::failed(error.to_string()),

@@ -240,8 +240,8 @@ fn node_differs(own: &Node, stored: &Node) -> bool {
 }
 
 fn service_is_same(own: &Service, stored: &Service) -> bool {
-    let (created, modified) = (stored.created, stored.modified);
-    Service { created, modified, ..own.clone() } == *stored
+    let Service { created, modified, virtual_address, .. } = *stored;
+    Service { created, modified, virtual_address, ..own.clone() } == *stored
 }
 
 /// Adopts tags from the catalog for services with `enable_tag_override`. This comes before a full comparison, so that

@@ -28,6 +28,7 @@ mod write_token;
 pub use persistence::fuzz;
 pub use persistence::node_id;
 pub use registrations::{Registrations, StorageThread};
+pub(crate) use registry::sidecars::SIDECAR_PORTS;
 pub use registry::{
     Local, Source, Unknown,
     change::{Change, Owner},

@@ -4,6 +4,7 @@
 
 pub mod change;
 pub mod persisted;
+pub mod sidecars;
 mod tags;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,7 @@ pub struct Local {
     pub(super) refusals: Refusals,
     /// Removed services that may still be in the catalog, for their tokens.
     removed_services: BTreeMap<Key, LocalService>,
+    sidecars: sidecars::Sidecars,
 }
 
 /// IDs of services and checks, in lower case. Some may have been removed.
@@ -129,16 +131,20 @@ pub enum Unknown {
     /// The change affects other owners than those that were checked. The caller must check it again.
     #[error("the registrations of this agent have changed, try again")]
     OtherOwners,
+    /// A sidecar has no port, and none can be assigned for this reason.
+    #[error("no port provided for sidecar_service and {0}")]
+    SidecarPort(String),
 }
 
 impl Local {
     /// Registers a service with its checks. Known checks keep their status and output. `replace_checks`
     /// removes the other checks of the service.
     pub fn register_service(&mut self, definition: ServiceDefinition, source: Source, replace_checks: bool) {
-        let ServiceDefinition { service, checks, token } = definition;
+        let ServiceDefinition { service, checks, token, .. } = definition;
         let mut service = service.with_trimmed_addresses();
         add_tagged_addresses(&mut service);
         let id: Key = fold(&service.id).into();
+        self.sidecars.remove(&id);
         if replace_checks {
             let new_ids: BTreeSet<Key> = checks.iter().map(|check| fold(&check.id).into()).collect();
             let gone = self.checks_of(&id).into_iter().filter(|check| !new_ids.contains(check));
@@ -179,6 +185,7 @@ impl Local {
             self.services.remove_with_key(&*fold(id)).ok_or_else(|| Unknown::Service(id.into()))?;
         self.removed_service(&id, own);
         self.remove_each_check(self.checks_of(&id));
+        self.deregister_sidecar_of(&id);
         Ok(())
     }
 
@@ -222,7 +229,8 @@ impl Local {
 
     /// Replaces all definitions from files. Checks keep their status and output, and an unchanged check keeps
     /// running.
-    pub fn reload(&mut self, services: Vec<ServiceDefinition>, checks: Vec<Definition>) {
+    pub fn reload(&mut self, mut services: Vec<ServiceDefinition>, checks: Vec<Definition>) {
+        let with_sidecars = self.add_file_sidecars(&mut services);
         let nested = services.iter().flat_map(|service| &service.checks);
         let defined: BTreeSet<Key> = nested.chain(&checks).map(|check| fold(&check.id).into()).collect();
         let ids: BTreeSet<Key> = services.iter().map(|service| fold(&service.service.id).into()).collect();
@@ -240,6 +248,7 @@ impl Local {
         for check in checks {
             self.put_check(check, Source::File);
         }
+        self.record_file_sidecars(with_sidecars);
         let here: BTreeSet<Key> = self.services.keys().cloned().collect();
         self.remove_checks(|_, own| {
             let service_id = &own.record.service_id;
@@ -487,6 +496,7 @@ impl Local {
 
     fn removed_service(&mut self, id: &Key, own: LocalService) {
         self.repeat_service(id);
+        self.sidecars.remove(id);
         self.removed_services.insert(id.clone(), own);
         self.unsaved.services.insert(id.clone());
         self.changed.services.insert(id.clone());

@@ -235,7 +235,8 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
         ));
         lines.extend(format!("{:#?}", pool.timing).lines().map(|line| format!("{name} {}", line.trim())));
     }
-    for service in services {
+    for service in services.iter().flat_map(|service| [service].into_iter().chain(service.sidecar.as_deref()))
+    {
         let lictor::catalog::Service {
             id, name, tags, address, port, meta, weights, tagged_addresses, ..
         } = &service.service;

@@ -103,6 +103,7 @@ impl Catalog {
             | Command::ForgetTombstones { .. }
             | Command::Restore(_)
             | Command::SetDatacenterId(_)
+            | Command::SetVirtualRange(_)
             | Command::Acl(_) => vec![OwnedRight::new(Resource::Acl, Operation::Write, "")],
         };
         needs.into_iter().map(Need::one).collect()

@@ -27,6 +27,8 @@ pub enum Table {
     CaState,
     ConfigEntries,
     Intentions,
+    VirtualPool,
+    VirtualAddresses,
     #[cfg(test)]
     Notes,
 }
@@ -117,5 +119,7 @@ tables! {
     CaState(crate::catalog::CaState) in ca.state,
     ConfigEntries(crate::catalog::config_entry::ConfigEntry) in config_entries,
     Intentions(crate::catalog::config_entry::IntentionsEntry) in intentions,
+    VirtualPool(crate::catalog::virtual_ip::VirtualPool) in virtual_pool,
+    VirtualAddresses(crate::catalog::virtual_ip::VirtualAddress) in virtual_addresses,
     #[cfg(test)] Notes(crate::catalog::note::Note) in notes,
 }

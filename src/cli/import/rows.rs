@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use crate::catalog::{InvalidMeta, check_meta};
+use crate::catalog::{InvalidMeta, VIRTUAL_TAG, check_meta};
 
 /// Metadata of copied nodes and instances. Its value is the datacenter from which they were copied.
 pub const MARKER: &str = "lictor-imported-from";
@@ -41,6 +41,7 @@ pub struct Service {
     /// Consul accepts any number.
     pub port: i64,
     pub socket_path: String,
+    #[serde(deserialize_with = "without_virtual_address")]
     pub tagged_addresses: CopiedJson,
     #[serde(deserialize_with = "null_as_default")]
     pub meta: ServiceMeta,
@@ -130,6 +131,15 @@ impl PartialEq for CopiedJson {
     fn eq(&self, other: &CopiedJson) -> bool {
         is_equal(&self.0, &other.0)
     }
+}
+
+/// Reads tagged addresses without the virtual one, because each catalog assigns its own.
+fn without_virtual_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CopiedJson, D::Error> {
+    let mut addresses = Value::deserialize(deserializer)?;
+    if let Some(addresses) = addresses.as_object_mut() {
+        addresses.remove(VIRTUAL_TAG);
+    }
+    Ok(CopiedJson(addresses))
 }
 
 /// Returns whether two values are equal, except for fields that are missing or empty.

@@ -375,3 +375,9 @@ fn what_programs_register_on_copied_nodes_stays() {
         assert!(!target.nodes["sync"].meta.contains_key(MARKER), "{what}");
     }
 }
+
+#[test]
+fn virtual_address_is_no_difference() {
+    let service = |json: &str| serde_json::from_str::<super::rows::Service>(json).unwrap();
+    assert_eq!(service(r#"{"TaggedAddresses":{"consul-virtual":{"Address":"240.0.0.1"}}}"#), service("{}"));
+}

@@ -23,10 +23,11 @@ use super::{
     restore::give_up,
     term::Term,
     tokens::{delete_expired_tokens, prepare_acls},
+    virtual_range::store_virtual_range,
     voters_task::VotersTask,
 };
 use crate::{
-    catalog::{ANONYMOUS, Subscribe},
+    catalog::{ANONYMOUS, Subscribe, VirtualRange},
     cluster::tokens::acls::AclSettings,
     gossip::Members,
     raft::{Leadership, Raft},
@@ -45,6 +46,8 @@ pub struct Duties {
     pub from_primary: Option<FromPrimary>,
     /// Maintains the certificate authority. Empty while the service mesh is disabled.
     pub authority: Arc<OnceLock<AuthorityTask>>,
+    /// The configured range of the virtual addresses, if there is one. Empty while the service mesh is disabled.
+    pub virtual_range: Arc<OnceLock<Option<VirtualRange>>>,
 }
 
 /// Role of this server.
@@ -88,6 +91,7 @@ impl Duties {
             acls,
             from_primary: None,
             authority: Arc::default(),
+            virtual_range: Arc::default(),
         }
     }
 
@@ -171,6 +175,9 @@ impl Duties {
         // The previous leader may have stopped during a restore.
         let own_term = term.clone();
         spawn_until(&mut tasks, ended, async move { give_up(&own_term).await });
+        if let Some(range) = self.virtual_range.get() {
+            spawn_until(&mut tasks, ended, store_virtual_range(term.clone(), *range));
+        }
         let (started, is_started) = oneshot::channel();
         let authority =
             self.authority.get().cloned().map(|task| task.run(raft.clone(), term.clone(), started));

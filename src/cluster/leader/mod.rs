@@ -17,6 +17,7 @@ mod reconcile;
 mod restore;
 mod term;
 mod tokens;
+mod virtual_range;
 mod voters;
 mod voters_task;
 

@@ -40,6 +40,7 @@ impl Server {
             let tokens = self.tokens.agent_tokens().clone();
             AuthorityTask::new(own, primary, settings.authority.clone(), self.datacenters.clone(), tokens)
         });
+        self.duties.virtual_range.get_or_init(|| settings.virtual_range);
         self.signing.get_or_init(|| Signing {
             settings,
             limit: Mutex::default(),

@@ -12,6 +12,7 @@ use crate::{
     http::{
         blocking_query::jitter,
         call::Call,
+        central_config,
         encode::{self, Json},
         reply::{Body, HttpError, Outcome, Reply},
         route::{
@@ -67,8 +68,8 @@ async fn services(call: Call) -> Outcome {
     }))
 }
 
-/// Returns a service of this agent. If the client gives the hash of the definition that it has, waits until
-/// the definition changes.
+/// Returns a service of this agent; a proxy has the central defaults. If the client gives the hash of the definition
+/// that it has, waits until the definition changes.
 async fn service(mut call: Call) -> Outcome {
     let wait = call.wait()?;
     let known_hash = call.query.get("hash").map(String::from);
@@ -86,12 +87,16 @@ async fn service(mut call: Call) -> Outcome {
         {
             return Err(denied);
         }
+        let source = call.api.cluster.read_source();
+        let defaults_changed = source.subscribe(central_config::topics(&service));
+        let service = central_config::with_defaults(&source.catalog(), &service).unwrap_or(service);
         let hash = content_hash(&service);
         if known_hash.as_deref() != Some(hash.as_str()) {
             break (service, hash);
         }
         tokio::select! {
             _ = changes.changed() => {}
+            _ = defaults_changed => {}
             () = &mut timeout => break (service, hash),
             () = call.api.stop.cancelled() => break (service, hash),
         }
@@ -117,10 +122,12 @@ fn token_to_store(call: &Call) -> Secret {
 
 async fn register_service(call: Call) -> Outcome {
     let definition = definition::service(call.body()?, token_to_store(&call))?;
-    super::check_copies::check_definition(&definition)?;
+    definition.with_sidecar().try_for_each(super::check_copies::check_definition)?;
     let replace = call.query.all("replace-existing-checks").next();
     let replace_checks = matches!(replace, Some("" | "true"));
-    definition.checks.iter().try_for_each(|check| call.api.registrations.may_run(check))?;
+    for check in definition.with_sidecar().flat_map(|definition| &definition.checks) {
+        call.api.registrations.may_run(check)?;
+    }
     call.change(Change::RegisterService { definition, replace_checks }).await?;
     Ok(Reply::empty())
 }

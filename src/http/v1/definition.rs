@@ -27,7 +27,22 @@ keys! {
 
 /// Decodes a service that a client registers with this token. As in Consul, a token in the body has no effect.
 pub fn service(body: Object, token: Secret) -> Result<ServiceDefinition, HttpError> {
-    let AgentService { check, checks, name, rest, .. } = body.decode()?;
+    let invalid = |invalid| HttpError::bad(format!("Validation failed: {invalid}"));
+    let mut keys: AgentService = body.decode()?;
+    let sidecar = keys.rest.connect.sidecar.take();
+    let mut definition = build_service(keys, token)?;
+    check_mesh(&definition.service).map_err(invalid)?;
+    if let Some(sidecar) = sidecar {
+        let mut keys: AgentService = sidecar.decode()?;
+        let is_nested = keys.rest.connect.sidecar.is_some();
+        keys.rest.rest.complete_sidecar(&mut keys.name, is_nested, &definition.service).map_err(invalid)?;
+        definition.set_sidecar(build_service(keys, Secret::default())?).map_err(invalid)?;
+    }
+    Ok(definition)
+}
+
+fn build_service(keys: AgentService, token: Secret) -> Result<ServiceDefinition, HttpError> {
+    let AgentService { check, checks, name, rest, .. } = keys;
     let checks = check
         .iter()
         .chain(&checks)
@@ -48,8 +63,6 @@ pub fn service(body: Object, token: Secret) -> Result<ServiceDefinition, HttpErr
     let Service { socket_path, tagged_addresses, locality, proxy, connect_native, .. } = unchecked;
     definition.service =
         Service { socket_path, tagged_addresses, locality, proxy, connect_native, ..definition.service };
-    check_mesh(&definition.service)
-        .map_err(|invalid| HttpError::bad(format!("Validation failed: {invalid}")))?;
     Ok(definition)
 }
 

@@ -43,7 +43,8 @@ pub fn decode_all(body: &[u8]) -> [bool; 7] {
     let check = check_outcome(parsed().and_then(|body| definition::check(body, Secret::default())));
     let is_service = service.is_some();
     let is_check = check.is_some();
-    service.iter().for_each(assert_valid);
+    service.iter().flat_map(ServiceDefinition::with_sidecar).for_each(assert_valid);
+    service.iter().filter_map(|service| service.registered_sidecar(1)).for_each(|it| assert_valid(&it));
     check.iter().for_each(assert_rebuilds);
     let mut catalog = Catalog::default();
     for decode in [register::registration, register::deregistration] {

@@ -136,8 +136,8 @@ keys! {
     }
 }
 
-/// Error for a registration that requests a sidecar proxy.
-const SIDECAR: &str = "Connect.SidecarService is not supported: this agent does not create sidecar proxies. Remove it, and register the proxy as a service of its own, with Kind \"connect-proxy\" and Proxy.DestinationServiceName";
+/// Error for a registration in the catalog that requests a sidecar.
+const SIDECAR: &str = "Connect.SidecarService is only possible at /v1/agent/service/register. In the catalog, register the proxy as a service of its own, with Kind \"connect-proxy\" and Proxy.DestinationServiceName";
 
 /// Decodes a body as a command for this datacenter.
 pub type Decode = fn(Object, &Text) -> Result<Command, HttpError>;

@@ -45,6 +45,7 @@ mod v1 {
         pub checks: Vec<CheckSpec>,
         pub maintenance: Option<Text>,
         pub tag_override: Option<TagOverride>,
+        pub sidecar_port: Option<u16>,
     }
 
     #[derive(Default, Serialize, Deserialize)]
@@ -69,7 +70,7 @@ mod v1 {
 /// Encodes an entry as a file.
 pub fn encode(entry: &PersistedEntry, sequence: u64) -> Vec<u8> {
     let (kind, json) = match entry {
-        PersistedEntry::Service { id, registered, checks, maintenance, tags } => {
+        PersistedEntry::Service { id, registered, checks, maintenance, tags, sidecar_port } => {
             let service = v1::Service {
                 id: id.clone(),
                 service: registered.as_ref().map(|own| own.service.as_ref().clone()),
@@ -81,6 +82,7 @@ pub fn encode(entry: &PersistedEntry, sequence: u64) -> Vec<u8> {
                     written_at: if let TagsWritten::At(index) = written { Some(*index) } else { None },
                     is_unknown: *written == TagsWritten::Unknown,
                 }),
+                sidecar_port: *sidecar_port,
             };
             ("service", json(&service))
         }
@@ -139,7 +141,8 @@ fn decode_v1(kind: &str, json: &str) -> Result<PersistedEntry, String> {
         }
         "maintenance" => Ok(PersistedEntry::Maintenance(parse::<v1::Maintenance>(json)?.reason)),
         _ => {
-            let v1::Service { id, service, token, checks, maintenance, tag_override } = parse(json)?;
+            let v1::Service { id, service, token, checks, maintenance, tag_override, sidecar_port } =
+                parse(json)?;
             let checks = checks.into_iter().map(build).collect::<Result<Vec<_>, _>>()?;
             let is_of = |other: &str| fold(other) == fold(&id);
             if id.is_empty()
@@ -153,7 +156,7 @@ fn decode_v1(kind: &str, json: &str) -> Result<PersistedEntry, String> {
                 let otherwise = if is_unknown { TagsWritten::Unknown } else { TagsWritten::No };
                 (tags.into(), written_at.map_or(otherwise, TagsWritten::At))
             });
-            Ok(PersistedEntry::Service { id, registered, checks, maintenance, tags })
+            Ok(PersistedEntry::Service { id, registered, checks, maintenance, tags, sidecar_port })
         }
     }
 }

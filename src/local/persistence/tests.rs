@@ -186,8 +186,14 @@ fn proxy_settings_are_saved() {
         ..Service::default()
     };
     let registered = Some(RegisteredService { service: Arc::new(service), token: Secret::default() });
-    let entry =
-        PersistedEntry::Service { id: "p".into(), registered, checks: vec![], maintenance: None, tags: None };
+    let entry = PersistedEntry::Service {
+        id: "p".into(),
+        registered,
+        checks: vec![],
+        maintenance: None,
+        tags: None,
+        sidecar_port: None,
+    };
     assert_eq!(file_format::decode(&file_format::encode(&entry, 1)), Ok((1, entry)));
 }
 
@@ -201,6 +207,7 @@ fn state_of_the_tags_is_saved() {
             checks: vec![],
             maintenance: None,
             tags,
+            sidecar_port: Some(21000),
         };
         assert_eq!(file_format::decode(&file_format::encode(&entry, 1)), Ok((1, entry)));
     }
@@ -214,6 +221,7 @@ fn fields_without_a_value_are_not_saved() {
         checks: vec![],
         maintenance: None,
         tags: None,
+        sidecar_port: None,
     };
     let file = String::from_utf8(file_format::encode(&entry, 1)).unwrap();
     assert_eq!(file.lines().nth(1), Some(r#"{"checks":[],"id":"web","token":""}"#));

@@ -43,16 +43,24 @@ pub enum Change {
 impl Change {
     /// Returns the targets of the alias checks that a change registers.
     pub fn aliases(&self) -> impl Iterator<Item = &Alias> {
-        let checks = match self {
-            Change::RegisterService { definition, .. } => &definition.checks[..],
-            Change::RegisterCheck(check) => std::slice::from_ref(check),
-            _ => &[],
+        let (checks, definition) = match self {
+            Change::RegisterService { definition, .. } => (&definition.checks[..], Some(definition)),
+            Change::RegisterCheck(check) => (std::slice::from_ref(check), None),
+            _ => (&[][..], None),
         };
-        checks.iter().filter_map(|check| match &check.kind {
-            Kind::Alias(alias) => Some(alias),
-            _ => None,
-        })
+        let sidecar = definition.and_then(|definition| definition.sidecar.as_deref());
+        // The caller may write the service of a sidecar, although it is not registered yet.
+        let is_of_service = move |alias: &Alias| {
+            alias.node.is_empty()
+                && definition.is_some_and(|definition| definition.service.id == alias.service)
+        };
+        let of_sidecar = sidecar.into_iter().flat_map(|sidecar| &sidecar.checks).filter_map(alias);
+        checks.iter().filter_map(alias).chain(of_sidecar.filter(move |alias| !is_of_service(alias)))
     }
+}
+
+fn alias(check: &Definition) -> Option<&Alias> {
+    if let Kind::Alias(alias) = &check.kind { Some(alias) } else { None }
 }
 
 /// Returns whether this check ID is reserved, for example for maintenance mode. If a service could register such a
@@ -79,8 +87,7 @@ impl Local {
     pub fn apply(&mut self, change: Change) -> Result<(), Unknown> {
         match change {
             Change::RegisterService { definition, replace_checks } => {
-                self.register_service(definition, Source::Api, replace_checks);
-                Ok(())
+                self.register_with_sidecar(definition, replace_checks)
             }
             Change::DeregisterService(id) => self.deregister_service(&id),
             Change::RegisterCheck(definition) => self.register_check(definition, Source::Api),
@@ -106,13 +113,17 @@ impl Local {
     pub fn owners(&self, change: &Change) -> Vec<Owner> {
         let service = |id: &str| self.service(id).map(|service| Owner::Service(service.name.clone()));
         let owners: Vec<Option<Owner>> = match change {
-            Change::RegisterService {
-                definition: ServiceDefinition { service: new, checks, .. }, ..
-            } => {
-                let names = [Some(&new.name), new.mesh_name()].map(|name| name.cloned().map(Owner::Service));
-                let replaced = checks.iter().map(|check| self.owner_of_check(&check.id));
-                let reserved = checks.iter().any(|check| is_reserved(&check.id)).then_some(Owner::Node);
-                names.into_iter().chain([service(&new.id), reserved]).chain(replaced).collect()
+            Change::RegisterService { definition, .. } => {
+                // The owners do not depend on the port of the sidecar.
+                let sidecar = definition.registered_sidecar(1);
+                let owners = |ServiceDefinition { service: new, checks, .. }: &ServiceDefinition| {
+                    let names =
+                        [Some(&new.name), new.mesh_name()].map(|name| name.cloned().map(Owner::Service));
+                    let replaced = checks.iter().map(|check| self.owner_of_check(&check.id));
+                    let reserved = checks.iter().any(|check| is_reserved(&check.id)).then_some(Owner::Node);
+                    names.into_iter().chain([service(&new.id), reserved]).chain(replaced).collect::<Vec<_>>()
+                };
+                [definition].into_iter().chain(&sidecar).flat_map(owners).collect()
             }
             Change::RegisterCheck(check) if check.service_id.is_empty() || is_reserved(&check.id) => {
                 vec![Some(Owner::Node), self.owner_of_check(&check.id)]

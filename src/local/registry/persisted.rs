@@ -1,7 +1,7 @@
 //! Selects what is saved of an agent's registrations, and restores it after a restart. Only registrations
 //! over the API are saved. A service and its checks form one entry, because they change together.
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use super::{Local, LocalCheck, LocalService, Source, TagsWritten};
 use crate::{
@@ -21,6 +21,8 @@ pub enum PersistedEntry {
         maintenance: Option<Text>,
         /// The tags of the definition, and whether the catalog has received them. `None` without `enable_tag_override`.
         tags: Option<(Arc<[Text]>, TagsWritten)>,
+        /// Port of the service, if it was registered as the sidecar of another one.
+        sidecar_port: Option<u16>,
     },
     /// Check of the node.
     Check(Arc<Definition>),
@@ -46,9 +48,18 @@ impl Local {
         let maintenance = from_api.iter().find(|check| check.definition.is_none());
         let maintenance = maintenance.map(|check| check.record.notes.clone());
         let tags = own.defined.enable_tag_override.then(|| (own.defined.tags.clone(), own.tags_written));
-        let is_something = registered.is_some() || !from_api.is_empty() || tags.is_some();
+        let sidecar_port = self.sidecars.contains(id).then_some(own.service.port);
+        let is_something =
+            registered.is_some() || !from_api.is_empty() || tags.is_some() || sidecar_port.is_some();
         let id = own.service.id.clone();
-        is_something.then_some(PersistedEntry::Service { id, registered, checks, maintenance, tags })
+        is_something.then_some(PersistedEntry::Service {
+            id,
+            registered,
+            checks,
+            maintenance,
+            tags,
+            sidecar_port,
+        })
     }
 
     /// Returns what must be saved of a check of the node, or `None` if nothing. `id` is in lower case.
@@ -67,6 +78,7 @@ impl Local {
         for id in self.services.keys().cloned().collect::<Vec<_>>() {
             self.services[&id].tags_written = TagsWritten::Unknown;
         }
+        let mut sidecar_ports = BTreeMap::new();
         for entry in entries {
             match entry {
                 PersistedEntry::Check(definition) => {
@@ -77,7 +89,7 @@ impl Local {
                     self.unsaved.checks.insert(NODE_MAINTENANCE.into());
                     let _cannot_fail = self.maintain(None, &reason);
                 }
-                PersistedEntry::Service { id, registered, checks, maintenance, tags } => {
+                PersistedEntry::Service { id, registered, checks, maintenance, tags, sidecar_port } => {
                     let key: Key = fold(&id).into();
                     self.unsaved.services.insert(key.clone());
                     let is_file = |own: &LocalService| own.source == Source::File;
@@ -85,9 +97,13 @@ impl Local {
                         && !self.services.get(&key).is_some_and(is_file)
                     {
                         let service = Service::clone(&service);
-                        let definition = ServiceDefinition { service, checks: vec![], token };
+                        let definition = ServiceDefinition { service, checks: vec![], token, sidecar: None };
                         self.register_service(definition, Source::Api, false);
+                        if sidecar_port.is_some() {
+                            self.sidecars.insert(key.clone());
+                        }
                     }
+                    sidecar_ports.extend(sidecar_port.map(|port| (key.clone(), port)));
                     let Some(own) = self.services.get_mut(&key) else {
                         if !checks.is_empty() || maintenance.is_some() {
                             tracing::warn!(
@@ -110,6 +126,7 @@ impl Local {
                 }
             }
         }
+        self.restore_sidecar_ports(&sidecar_ports);
     }
 
     /// Restores a check with the status critical, until it reports a result.

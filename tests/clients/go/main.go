@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"reflect"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -122,9 +121,15 @@ func proxies() {
 	ok(err)
 	same([]any{entries[0].ServiceID, entries[1].ServiceProxy.Upstreams}, []any{"db-native", []api.Upstream{upstream}})
 	err = agent.ServiceRegister(&api.AgentServiceRegistration{
-		Name: "x", Port: 1, Connect: &api.AgentServiceConnect{SidecarService: &api.AgentServiceRegistration{}},
+		Name: "x", Port: 1, Connect: &api.AgentServiceConnect{SidecarService: &api.AgentServiceRegistration{
+			Check: &api.AgentServiceCheck{TTL: "1h"},
+		}},
 	})
-	same(err != nil && strings.Contains(err.Error(), "SidecarService"), true)
+	ok(err)
+	own, _, err = agent.Service("x-sidecar-proxy", nil)
+	ok(err)
+	same([]any{own.Kind, own.Proxy.DestinationServiceID, own.Proxy.LocalServicePort}, []any{api.ServiceKindConnectProxy, "x", 1})
+	ok(agent.ServiceDeregister("x"))
 	// A proxy from the agent's configuration, in which `envoy_extensions` is a single block.
 	own, _, err = agent.Service("web-proxy", nil)
 	ok(err)
