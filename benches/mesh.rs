@@ -8,13 +8,15 @@
 
 #[path = "mesh/intentions.rs"]
 mod intentions;
+#[path = "mesh/proxy.rs"]
+mod proxy;
 mod support;
 
 use support::Outcome;
 
 type Part = fn() -> Outcome<()>;
 
-const PARTS: &[(&str, Part)] = &[("intentions", intentions::run)];
+const PARTS: &[(&str, Part)] = &[("intentions", intentions::run), ("proxy", proxy::run)];
 
 fn main() -> Outcome<()> {
     let selected = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));

@@ -66,7 +66,7 @@ pub fn run(flags: Flags) -> Outcome {
 ///
 /// The new limit is at most 65,536. Programs of script checks inherit it, and some of them close every
 /// possible file descriptor at their start.
-fn raise_open_files_limit() {
+pub(super) fn raise_open_files_limit() {
     const OPEN_FILES_MAX: u64 = 65_536;
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
         && soft < hard.min(OPEN_FILES_MAX)

@@ -32,4 +32,4 @@ pub(crate) use serve::{allows_by_default, serve};
 pub(crate) use source::{Known, MeshError, Source, Update};
 pub(crate) use state::{Mesh, Wait};
 pub(crate) use subject::{Kind, Subject, Value};
-pub(crate) use upstream::{Endpoint, QueryEndpoints};
+pub(crate) use upstream::{Endpoint, QueryEndpoints, Upstream, UpstreamTarget};

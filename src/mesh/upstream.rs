@@ -11,13 +11,13 @@ use super::{
 use crate::catalog::{Health, Instance, Text};
 
 /// The response of `/v1/agent/connect/upstream/:name`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Upstream {
     pub splits: Vec<Split>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Split {
     /// Share of the connections in percent.
@@ -26,7 +26,7 @@ pub(crate) struct Split {
     pub targets: Vec<UpstreamTarget>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct UpstreamTarget {
     pub service: Text,

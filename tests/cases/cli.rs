@@ -35,7 +35,7 @@ macro_rules! scripts {
     )*};
 }
 
-scripts! { authority catalog conventions explain intention kv maintenance operator services snapshot status tls validate waiting }
+scripts! { authority catalog conventions explain intention kv maintenance operator services sidecars snapshot status tls validate waiting }
 
 #[test]
 fn keyring() {
@@ -66,6 +66,7 @@ fn validate_accepts_the_examples() {
         ("one-server-two-clients/elm.hcl", "Warning: data_dir is not set"),
         ("three-servers/server.hcl", "Warning: data_dir is not set"),
         ("three-servers/client.hcl", "Warning: data_dir is not set"),
+        ("mesh/ash.hcl", "Warning: data_dir is not set"),
         ("systemd/lictor.hcl", ""),
     ] {
         let output =

@@ -15,6 +15,7 @@ mod existing_files;
 mod explain;
 mod import;
 mod members;
+mod mesh_proxy;
 mod mesh_state;
 mod metrics;
 mod monitor;

@@ -30,7 +30,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("http", &["mesh", "pki", "syntax", "acl", "filter", "auth", "watch", "catalog", "telemetry", "net", "check", "rpc", "dns", "cluster", "local", "msgpack", "publish"]),
     ("agent", &["mesh", "acl", "catalog", "telemetry", "net", "check", "raft", "rpc", "gossip", "dns", "cluster", "local", "http", "msgpack", "publish"]),
     ("config", &["pki", "syntax", "acl", "catalog", "telemetry", "net", "check", "rpc", "gossip", "dns", "cluster", "local", "http", "agent"]),
-    ("cli", &["pki", "catalog", "telemetry", "net", "check", "raft", "dns", "cluster", "local", "http", "agent", "config"]),
+    ("cli", &["mesh", "pki", "catalog", "telemetry", "net", "check", "raft", "dns", "cluster", "local", "http", "agent", "config"]),
     ("journal.rs", &["atomic_file"]),
     ("atomic_file.rs", &[]),
     ("backoff.rs", &[]),

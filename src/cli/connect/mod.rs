@@ -1,16 +1,23 @@
 //! `lictor connect`: the commands of the service mesh.
 
 mod ca;
+mod proxy;
 
 use clap::Subcommand;
 
-use super::{client::WithServers, failure::Outcome};
+use super::{
+    client::{WithAgent, WithServers},
+    failure::Outcome,
+};
 
 #[derive(Subcommand)]
 pub enum Connect {
     /// Manages the certificate authority of the service mesh
     #[command(subcommand)]
     Ca(Ca),
+    /// Runs the built-in proxy, which connects a service with others over mutual TLS
+    #[command(after_help = "Example: lictor connect proxy -sidecar-for web")]
+    Proxy(WithAgent<proxy::Proxy>),
 }
 
 #[derive(Subcommand)]
@@ -31,6 +38,7 @@ impl Connect {
             Connect::Ca(Ca::Export(command)) => command.run(ca::export),
             Connect::Ca(Ca::GetConfig(command)) => command.run(ca::get_config),
             Connect::Ca(Ca::SetConfig(command)) => command.run(ca::set_config),
+            Connect::Proxy(command) => command.run(proxy::proxy),
         }
     }
 }
