@@ -9,9 +9,12 @@ use super::{
     client::{Client, Request, WithServers},
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, parse_pair},
-    output::{count, print, table},
+    output::{count, print, print_line, table},
 };
-use crate::catalog::config_entry::{Intention, WILDCARD};
+use crate::{
+    catalog::config_entry::{Intention, WILDCARD},
+    telemetry::escape_controls,
+};
 
 #[derive(Subcommand)]
 pub enum Intentions {
@@ -177,7 +180,7 @@ async fn write(client: &Client, body: &Value, may_replace: bool) -> Outcome {
     client.ok(request.body(body.to_string())).await.context(&failed)?;
     let effect = if text("Action").is_empty() { "permissions" } else { text("Action") };
     let verb = if former.is_some() { "Updated" } else { "Created" };
-    print(one_line(&format!("{verb}: {source} => {destination} ({effect})")))
+    print_line(format_args!("{verb}: {source} => {destination} ({effect})"))
 }
 
 async fn delete(client: Client, Names { names }: Names) -> Outcome {
@@ -225,7 +228,7 @@ async fn matching(client: Client, Match { source, destination, name }: Match) ->
     let request = Request::get(format!("{PATH}/match")).with("by", by).with("name", name);
     let lists: BTreeMap<String, Option<Vec<Intention>>> =
         client.read(request).await.context("Error matching the connection")?;
-    lists.values().flatten().flatten().try_for_each(|intention| print(summary(intention)))
+    lists.values().flatten().flatten().try_for_each(|intention| print_line(summary(intention)))
 }
 
 /// Reads the intention with an ID, or with a source and a destination.
@@ -263,16 +266,9 @@ fn effect(intention: &Intention) -> String {
 
 fn summary(intention: &Intention) -> String {
     let Intention { source_name, destination_name, .. } = intention;
-    one_line(&format!("{source_name} => {destination_name} ({})", effect(intention)))
+    format!("{source_name} => {destination_name} ({})", effect(intention))
 }
 
 fn row(cells: &[&str]) -> String {
-    cells.iter().map(|cell| one_line(cell)).collect::<Vec<_>>().join("\t")
-}
-
-/// Escapes control characters, because users have written the text.
-fn one_line(text: &str) -> String {
-    text.chars()
-        .map(|it| if it.is_control() { it.escape_default().collect() } else { it.to_string() })
-        .collect()
+    cells.iter().map(|cell| escape_controls(cell)).collect::<Vec<_>>().join("\t")
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use ahash::{AHashMap, AHashSet};
 use tokio::{
-    task::JoinSet,
+    task::{AbortHandle, JoinSet},
     time::{Instant, sleep},
 };
 
@@ -32,7 +32,7 @@ impl Mesh {
     /// Keeps the feeds that the proxies and native services in `registrations` need. It never returns.
     pub async fn prefetch(self: Arc<Self>, registrations: Arc<Registrations>, tokens: AgentTokens) {
         let (mut changes, mut token_changes) = (registrations.changes(), tokens.subscribe());
-        let (mut tasks, mut running) = (JoinSet::new(), AHashMap::new());
+        let (mut tasks, mut running) = (JoinSet::new(), AHashMap::<_, AbortHandle>::new());
         loop {
             let services = registrations.mesh_services();
             let with_token = |(service, token): &(Arc<Service>, Secret)| {
@@ -41,7 +41,7 @@ impl Mesh {
             };
             let needed: AHashSet<_> = services.iter().flat_map(with_token).collect();
             for (_, task) in running.extract_if(|need, _| !needed.contains(need)) {
-                tokio::task::AbortHandle::abort(&task);
+                task.abort();
             }
             for (subject, token) in needed {
                 let start = || tasks.spawn_boxed(self.clone().keep(subject.clone(), token.clone()));

@@ -4,7 +4,7 @@ use std::{
     future::pending,
     path::{Path, PathBuf},
     sync::{
-        Mutex,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -163,7 +163,8 @@ impl Mesh {
         loop {
             let snapshot = head.read(self)?;
             let subjects = Upstream::subjects(&snapshot.value);
-            readers.retain(|subject, _| subjects.contains(subject));
+            let wanted: AHashSet<&Subject> = subjects.iter().collect();
+            readers.retain(|subject, _| wanted.contains(subject));
             for subject in &subjects {
                 if !readers.contains_key(subject) {
                     readers.insert(subject.clone(), self.reader(subject.clone(), token, wait)?);
@@ -214,7 +215,7 @@ impl Mesh {
     /// Makes the default of a list of intentions deny, if the default policy of this agent does.
     pub(super) fn apply_default_policy(&self, value: &mut Value) {
         if let (Value::Intentions(intentions), true) = (value, self.settings.denies_by_default) {
-            std::sync::Arc::make_mut(intentions).deny_by_default();
+            Arc::make_mut(intentions).deny_by_default();
         }
     }
 

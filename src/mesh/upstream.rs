@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     leaf::service_id,
-    subject::{Kind, Subject, Value},
+    subject::{Subject, Value},
 };
 use crate::catalog::{Health, Instance, Text};
 
@@ -126,10 +126,7 @@ impl Upstream {
     pub(super) fn subjects(head: &Value) -> Vec<Subject> {
         let Value::Chain(splits) = head else { return Vec::new() };
         let targets = splits.iter().flat_map(|split| &split.targets);
-        targets
-            .map(|target| target.subject.clone())
-            .filter(|subject| subject.kind == Kind::Endpoints)
-            .collect()
+        targets.map(|target| target.subject.clone()).collect()
     }
 }
 
