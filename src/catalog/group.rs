@@ -76,6 +76,22 @@ impl ServiceEntry {
         ServiceEntry { key, name, index, chunks, health_counts, dns: Slot::new() }
     }
 
+    /// Returns a copy with other chunks, which are in the order of their instances. See [`Chunk::select`].
+    pub(crate) fn with_chunks(
+        &self,
+        parts: impl Iterator<Item = (Arc<Chunk>, HealthCounts)>,
+    ) -> ServiceEntry {
+        let mut copy = ServiceEntry::of(self.key.clone(), self.name.clone(), self.index, Vec::new());
+        for (chunk, HealthCounts { passing, warning, unknown, critical }) in parts {
+            copy.chunks.push(chunk);
+            copy.health_counts.passing += passing;
+            copy.health_counts.warning += warning;
+            copy.health_counts.unknown += unknown;
+            copy.health_counts.critical += critical;
+        }
+        copy
+    }
+
     /// Returns the name as spelled in the first registration.
     pub fn name(&self) -> &Text {
         &self.name
@@ -232,6 +248,17 @@ impl FromIterator<Health> for HealthCounts {
 impl Chunk {
     pub fn instances(&self) -> &[Arc<Instance>] {
         &self.instances
+    }
+
+    /// Returns a chunk with some of the instances, and their number by health. `None` if there are none.
+    pub(crate) fn select(
+        &self,
+        is_selected: &dyn Fn(&Instance) -> bool,
+    ) -> Option<(Arc<Chunk>, HealthCounts)> {
+        let instances: Vec<Arc<Instance>> =
+            self.instances.iter().filter(|it| is_selected(it)).cloned().collect();
+        let counts = instances.iter().map(|instance| instance.health).collect();
+        (!instances.is_empty()).then(|| (Arc::new(Chunk::new(instances)), counts))
     }
 
     fn tags(&self) -> &[Text] {

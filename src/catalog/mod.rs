@@ -79,6 +79,8 @@ pub use apply::{
 pub use autopilot::{Autopilot, SetAutopilot};
 pub use blob::Blob;
 pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
+pub(crate) use config_entry::{DnsRoute, DnsSplit};
+pub use config_entry::{DnsTarget, EntryWrite};
 pub use coordinate::{Coordinate, NodeCoordinate};
 pub(crate) use digest::Digester;
 pub use failed_hosts::FailedHosts;

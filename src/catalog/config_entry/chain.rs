@@ -130,6 +130,8 @@ struct Compiler<'a> {
     protocol: &'a str,
     has_router: bool,
     uses_splitters: bool,
+    /// Whether missing entries are no error. DNS uses the catalog that its token may read.
+    is_for_dns: bool,
     is_customized: bool,
     services: BTreeSet<Key>,
     steps: usize,
@@ -160,6 +162,7 @@ impl Catalog {
             protocol: own_protocol,
             has_router: router.is_some(),
             uses_splitters: routes_requests || splits_connections,
+            is_for_dns: false,
             is_customized: protocol != own_protocol,
             services: BTreeSet::new(),
             steps: 0,
@@ -181,6 +184,24 @@ impl Catalog {
         };
         let Compiler { is_customized, services, .. } = compiler;
         Ok(Chain { service, protocol: protocol.into(), is_customized, routes, next, services })
+    }
+
+    /// Compiles the splitter and the resolvers for the DNS name of a service or of a subset. Routers do not apply. The
+    /// datacenter of a target is empty unless an entry names it.
+    pub(super) fn next_for_dns(&self, service: &Text, subset: Text) -> Result<Next, ChainError> {
+        let mut compiler = Compiler {
+            catalog: self,
+            options: &ChainOptions::default(),
+            service: service.clone(),
+            protocol: "",
+            has_router: false,
+            uses_splitters: true,
+            is_for_dns: true,
+            is_customized: false,
+            services: BTreeSet::new(),
+            steps: 0,
+        };
+        compiler.next(service, subset)
     }
 }
 
@@ -255,14 +276,14 @@ impl Target {
         if self.subset_name.is_empty() { String::new() } else { format!("{}.", self.subset_name) }
     }
 
-    fn is_same(&self, other: &Target) -> bool {
+    pub(super) fn is_same(&self, other: &Target) -> bool {
         self.service.eq_ignore_ascii_case(&other.service)
             && self.subset_name == other.subset_name
             && self.datacenter.eq_ignore_ascii_case(&other.datacenter)
     }
 
     /// Returns the names to which a redirect or a failover leads from here. Another service has other subsets.
-    fn follow(&self, Reference { service, service_subset, datacenter, .. }: &Reference) -> Target {
+    pub(super) fn follow(&self, Reference { service, service_subset, datacenter, .. }: &Reference) -> Target {
         let or = |new: &Text, old: &Text| if new.is_empty() { old.clone() } else { new.clone() };
         let is_other = !service.is_empty() && !service.eq_ignore_ascii_case(&self.service);
         Target {
@@ -285,7 +306,7 @@ impl<'a> Compiler<'a> {
         if self.steps > STEPS_MAX {
             return Err(ChainError::TooLarge(self.service.clone()));
         }
-        if !self.services.insert(fold_key(service)) {
+        if !self.services.insert(fold_key(service)) || self.is_for_dns {
             return Ok(());
         }
         match self.catalog.protocol(service) {
@@ -406,7 +427,7 @@ impl<'a> Compiler<'a> {
         }
         match resolver.and_then(|resolver| resolver.subsets.get(&target.subset_name)) {
             Some(subset) => target.subset = subset.clone(),
-            None if target.subset_name.is_empty() => {}
+            None if target.subset_name.is_empty() || self.is_for_dns => {}
             None => return Err(ChainError::NoSubset { service: target.service, subset: target.subset_name }),
         }
         let timeout = resolver.map(|resolver| resolver.connect_timeout).filter(|timeout| timeout.0 > 0);

@@ -11,6 +11,7 @@
 mod chain;
 mod codec;
 mod defaults;
+mod dns_rules;
 mod fields;
 mod filter_fields;
 mod intentions;
@@ -32,6 +33,8 @@ use crate::acl::{Operation, Resource, Right};
 pub(crate) use chain::{Chain, ChainOptions, Next, Resolution, Share, Target};
 pub(crate) use codec::to_json;
 pub(crate) use defaults::{MeshGateway, ProxyDefaults, ServiceDefaults};
+pub use dns_rules::DnsTarget;
+pub(crate) use dns_rules::{DnsRoute, DnsSplit, describe};
 pub(crate) use fields::Span;
 pub use intentions::IntentionWrite;
 pub(crate) use intentions::{
@@ -248,6 +251,10 @@ impl ConfigEntry {
         }
     }
 
+    fn opts_in_to_dns(&self) -> bool {
+        self.meta.get(DNS_RULES_KEY).is_some_and(|value| &**value == "true")
+    }
+
     /// Returns the other services to which this entry sends traffic. A name may occur several times.
     pub(crate) fn services(&self) -> Vec<&Text> {
         let mut services = match &self.body {
@@ -332,7 +339,7 @@ impl Catalog {
     pub(crate) fn has_dns_rules(&self, service: &str) -> bool {
         let kinds = [EntryKind::ServiceDefaults, EntryKind::Resolver, EntryKind::Splitter];
         let mut entries = kinds.into_iter().filter_map(|kind| self.config_entry(kind, service));
-        entries.any(|entry| entry.meta.get(DNS_RULES_KEY).is_some_and(|value| &**value == "true"))
+        entries.any(ConfigEntry::opts_in_to_dns)
     }
 }
 

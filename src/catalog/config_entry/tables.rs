@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigEntry, EntryKind};
+use super::{ConfigEntry, EntryKind, dns_rules::DnsServices};
 use crate::{
     acl::{Operation, Resource, Right},
     catalog::{
@@ -18,7 +18,10 @@ pub struct IntentionsEntry(pub(super) ConfigEntry);
 
 /// For each service, the entries of other services that send traffic to it. All names are lower-cased.
 #[derive(Clone, Default, PartialEq)]
-pub struct Referrers(imbl::OrdSet<(Key, EntryKind, Key)>);
+pub struct Referrers {
+    named: imbl::OrdSet<(Key, EntryKind, Key)>,
+    pub(super) dns: DnsServices,
+}
 
 impl Record for ConfigEntry {
     type Key = (EntryKind, Key);
@@ -98,22 +101,24 @@ impl AnyRecord {
 impl Referrers {
     /// Returns the services whose entries name a service.
     pub(super) fn of<'a>(&'a self, service: &'a Key) -> impl Iterator<Item = &'a Key> {
-        let rest = self.0.range((service.clone(), EntryKind::ALL[0], Key::default())..);
+        let rest = self.named.range((service.clone(), EntryKind::ALL[0], Key::default())..);
         rest.take_while(move |(named, ..)| named == service).map(|(.., referrer)| referrer)
     }
 }
 
 impl Lookups<ConfigEntry> for Referrers {
     fn add(&mut self, entry: &ConfigEntry) -> bool {
+        self.dns.change(entry, true);
         for service in entry.services() {
-            self.0.insert((fold_key(service), entry.kind(), fold_key(&entry.name)));
+            self.named.insert((fold_key(service), entry.kind(), fold_key(&entry.name)));
         }
         true
     }
 
     fn remove(&mut self, entry: &ConfigEntry) {
+        self.dns.change(entry, false);
         for service in entry.services() {
-            self.0.remove(&(fold_key(service), entry.kind(), fold_key(&entry.name)));
+            self.named.remove(&(fold_key(service), entry.kind(), fold_key(&entry.name)));
         }
     }
 }

@@ -53,6 +53,19 @@ impl EntryChange {
 }
 
 impl EntryWrite {
+    /// Returns the command that writes the entries of a text in HCL or JSON.
+    ///
+    /// # Errors
+    /// If the text has no valid entries.
+    pub fn parse(datacenter: &str, text: &str) -> Result<EntryWrite, String> {
+        let mut entries = ConfigEntry::parse_file("entries", text)?;
+        entries.iter_mut().try_for_each(ConfigEntry::normalize)?;
+        Ok(EntryWrite {
+            datacenter: datacenter.into(),
+            changes: entries.into_iter().map(EntryChange::put).collect(),
+        })
+    }
+
     /// Returns the rights to write each entry, and to read the services to which it sends traffic.
     pub(crate) fn rights(&self) -> Vec<OwnedRight> {
         let mut rights = Vec::new();

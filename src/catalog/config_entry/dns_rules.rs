@@ -1,0 +1,301 @@
+//! Traffic rules for DNS: the targets of the names of a service that has opted in.
+//!
+//! The rules of a service are compiled by the first query that needs them. Each change of an entry drops all of them.
+
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
+
+use ahash::AHashMap;
+use serde::{Deserialize, Serialize};
+
+use super::{ConfigEntry, EntryKind, Resolution, Target, chain::ChainError, splitter::Weight};
+use crate::{
+    acl::Resource,
+    catalog::{Catalog, HealthService, Instance, Key, Text, View, fold_key},
+    filter::Filter,
+};
+
+/// The services that have opted in, and their compiled rules.
+#[derive(Clone, Default)]
+pub(super) struct DnsServices {
+    /// Each service with the kind of an entry that opts in.
+    names: imbl::OrdSet<(Key, EntryKind)>,
+    /// Shared by all versions of the catalog that have the same entries.
+    compiled: Arc<OnceLock<AHashMap<Box<[u8]>, ServiceRoutes>>>,
+}
+
+/// The routes of the names of one service.
+struct ServiceRoutes {
+    service: Key,
+    plain: OnceLock<DnsRoute>,
+    /// The names of the subsets, sorted.
+    subsets: OnceLock<Box<[(Text, OnceLock<DnsRoute>)]>>,
+}
+
+/// Where one DNS name leads.
+#[derive(Debug, Default)]
+pub(crate) struct DnsRoute {
+    service: Key,
+    /// Empty for the plain name of the service.
+    subset: Text,
+    /// The splits that have a weight. Empty if the entries contradict each other.
+    pub splits: Box<[DnsSplit]>,
+    pub total_weight: u32,
+    /// Whether an entry names the datacenter of a target.
+    pub names_datacenter: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct DnsSplit {
+    pub weight: u32,
+    pub target: DnsTarget,
+    /// The targets to use in this order while the earlier ones have no healthy instance.
+    pub failover: Box<[DnsTarget]>,
+}
+
+/// The instances from which a DNS response is built. Agents send it with the queries that they forward.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DnsTarget {
+    /// Name of the service in lower case. If it is empty, the target has no instances.
+    pub(crate) service: Key,
+    /// Name of the subset. Empty for all instances.
+    pub(crate) subset: Text,
+    /// Name in lower case. Empty for the datacenter of the queried name.
+    pub(crate) datacenter: Text,
+    /// The expression that selects the instances. Empty for all.
+    pub(crate) filter: Text,
+    pub(crate) only_passing: bool,
+    /// Whether the catalog lacks the definition of the subset, because its token may not read it or it is still being
+    /// copied. The target has no instances then.
+    pub(crate) is_undefined: bool,
+}
+
+impl DnsServices {
+    /// Records that an entry was added or removed.
+    pub(super) fn change(&mut self, entry: &ConfigEntry, is_added: bool) {
+        if entry.opts_in_to_dns() {
+            let name = (fold_key(&entry.name), entry.kind());
+            if is_added {
+                self.names.insert(name)
+            } else {
+                self.names.remove(&name)
+            };
+        }
+        self.compiled = Arc::default();
+    }
+
+    #[inline]
+    fn get(&self, service: &[u8]) -> Option<&ServiceRoutes> {
+        if self.names.is_empty() {
+            return None;
+        }
+        let routes = |(name, _): &(Key, EntryKind)| {
+            let routes =
+                ServiceRoutes { service: name.clone(), plain: OnceLock::new(), subsets: OnceLock::new() };
+            (name.as_bytes().into(), routes)
+        };
+        self.compiled.get_or_init(|| self.names.iter().map(routes).collect()).get(service)
+    }
+}
+
+impl PartialEq for DnsServices {
+    fn eq(&self, other: &DnsServices) -> bool {
+        self.names == other.names
+    }
+}
+
+impl Catalog {
+    /// Returns the route of a service's plain name, or of the name with `subset`. Both are in lower case. `None` if the
+    /// service has not opted in, or has no such subset.
+    #[inline]
+    pub(crate) fn dns_route(&self, service: &[u8], subset: Option<&[u8]>) -> Option<&DnsRoute> {
+        let routes = self.config_entries.lookups.dns.get(service)?;
+        match subset {
+            None => Some(routes.plain.get_or_init(|| self.compile_route(&routes.service, Text::default()))),
+            Some(subset) => self.route_of_subset(routes, subset),
+        }
+    }
+
+    fn route_of_subset<'a>(&self, routes: &'a ServiceRoutes, subset: &[u8]) -> Option<&'a DnsRoute> {
+        let subsets = routes.subsets.get_or_init(|| {
+            let names = self.service_resolver(&routes.service).into_iter().flat_map(|it| it.subsets.keys());
+            names.map(|name| (name.clone(), OnceLock::new())).collect()
+        });
+        let (name, route) =
+            &subsets[subsets.binary_search_by(|(name, _)| name.as_bytes().cmp(subset)).ok()?];
+        Some(route.get_or_init(|| self.compile_route(&routes.service, name.clone())))
+    }
+
+    #[cold]
+    fn compile_route(&self, service: &Key, subset: Text) -> DnsRoute {
+        let next = self.next_for_dns(service, subset.clone());
+        let split = |(weight, resolution): (Weight, &Resolution)| DnsSplit {
+            weight: weight.0,
+            target: self.dns_target(&resolution.target),
+            failover: resolution.failover.iter().map(|target| self.dns_target(target)).collect(),
+        };
+        let splits = next.iter().flat_map(|next| next.splits()).filter(|(weight, _)| weight.0 > 0);
+        let splits: Box<[DnsSplit]> = splits.map(split).collect();
+        let names_datacenter = splits.iter().flat_map(DnsSplit::targets).any(|it| !it.datacenter.is_empty());
+        let total_weight = splits.iter().map(|split| split.weight).sum();
+        DnsRoute { service: service.clone(), subset, splits, total_weight, names_datacenter }
+    }
+
+    fn dns_target(&self, target: &Target) -> DnsTarget {
+        let is_defined = self
+            .service_resolver(&target.service)
+            .is_some_and(|it| it.subsets.contains_key(&target.subset_name));
+        DnsTarget {
+            service: fold_key(&target.service),
+            subset: target.subset_name.clone(),
+            datacenter: fold_key(&target.datacenter),
+            filter: target.subset.filter.clone(),
+            only_passing: target.subset.only_passing,
+            is_undefined: !target.subset_name.is_empty() && !is_defined,
+        }
+    }
+
+    /// Returns a sentence for each step of a route. Steps from the entries of a service that `reader` may not read are
+    /// left out.
+    pub(crate) fn dns_steps(&self, route: &DnsRoute, reader: &View) -> Vec<String> {
+        let mut steps = Steps { catalog: self, reader, texts: Vec::new() };
+        match self.next_for_dns(&route.service, route.subset.clone()) {
+            Ok(_) => steps.add_next(&route.service, &route.subset, true),
+            Err(error) => steps.add_error(&route.service, &error),
+        }
+        steps.texts
+    }
+}
+
+/// Collects the descriptions of the steps of a valid route.
+struct Steps<'a> {
+    catalog: &'a Catalog,
+    reader: &'a View,
+    texts: Vec<String>,
+}
+
+/// Maximum number of steps that are described. Further ones are left out.
+const STEPS_MAX: usize = 200;
+
+impl Steps<'_> {
+    fn add(&mut self, service: &str, text: String) {
+        let is_readable = self.reader.has(Resource::Service, service);
+        let text =
+            if is_readable { text } else { "a step is not shown, because your token may not read it".into() };
+        if self.texts.len() < STEPS_MAX && !self.texts.contains(&text) {
+            self.texts.push(text);
+        }
+    }
+
+    fn add_error(&mut self, service: &str, error: &ChainError) {
+        self.add(service, format!("the entries of {service} contradict each other: {error}"));
+    }
+
+    fn add_next(&mut self, service: &Text, subset: &Text, may_split: bool) {
+        let Some(splitter) =
+            self.catalog.service_splitter(service).filter(|_| may_split && subset.is_empty())
+        else {
+            let start = Target { service: service.clone(), subset_name: subset.clone(), ..Target::default() };
+            let target = self.add_redirects(start);
+            return self.add_failover(&target);
+        };
+        for split in &splitter.splits {
+            let other = if split.service.is_empty() { service } else { &split.service };
+            let (percent, to) = (split.weight.percent(), describe(other, &split.service_subset, ""));
+            self.add(
+                service,
+                format!("the service-splitter of {service} sends {percent}% of the queries to {to}"),
+            );
+            self.add_next(other, &split.service_subset, !other.eq_ignore_ascii_case(service));
+        }
+    }
+
+    /// Adds the redirects from a target and its default subset. Returns the target to which they lead.
+    fn add_redirects(&mut self, mut target: Target) -> Target {
+        while let Some(resolver) = self.catalog.service_resolver(&target.service) {
+            let service = target.service.clone();
+            let next = resolver.redirect.as_ref().map(|redirect| target.follow(redirect));
+            if let Some(next) = next.filter(|next| !next.is_same(&target)) {
+                let to = describe(&next.service, &next.subset_name, &next.datacenter);
+                self.add(&service, format!("the service-resolver of {service} redirects to {to}"));
+                target = next;
+                continue;
+            }
+            if target.subset_name.is_empty() && !resolver.default_subset.is_empty() {
+                target.subset_name = resolver.default_subset.clone();
+                self.add(&service, format!("the default subset of {service} is {}", target.subset_name));
+            }
+            if let Some(subset) = resolver.subsets.get(&target.subset_name) {
+                let health = if subset.only_passing { "passing " } else { "" };
+                let condition = if subset.filter.is_empty() { "" } else { " with " };
+                let name = describe(&service, &target.subset_name, "");
+                self.add(&service, format!("{name} has the {health}instances{condition}{}", subset.filter));
+            }
+            break;
+        }
+        target
+    }
+
+    fn add_failover(&mut self, target: &Target) {
+        let resolver = self.catalog.service_resolver(&target.service);
+        let rule =
+            resolver.and_then(|it| it.failover.get(&target.subset_name).or_else(|| it.failover.get("*")));
+        let others: Vec<Target> =
+            rule.iter().flat_map(|it| it.references()).map(|it| target.follow(&it)).collect();
+        if others.is_empty() {
+            return;
+        }
+        let name = |it: &Target| describe(&it.service, &it.subset_name, &it.datacenter);
+        let (from, to) = (name(target), others.iter().map(name).collect::<Vec<_>>().join(", then to "));
+        self.add(&target.service, format!("without a healthy instance, {from} fails over to {to}"));
+        for other in others {
+            self.add_redirects(other);
+        }
+    }
+}
+
+impl DnsSplit {
+    /// Returns the target, and then those of its failover.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &DnsTarget> {
+        [&self.target].into_iter().chain(&self.failover)
+    }
+}
+
+impl DnsTarget {
+    pub(crate) fn is_readable_by(&self, reader: &View) -> bool {
+        reader.has(Resource::Service, &*self.service)
+    }
+
+    /// Returns whether the filter is within the limits for filters in entries.
+    pub(crate) fn is_valid(&self) -> bool {
+        self.filter.is_empty() || Filter::<HealthService>::parse(&self.filter).is_ok()
+    }
+
+    /// Compiles the filter. The result says whether an instance of the service belongs to the target, healthy or not.
+    pub(crate) fn selector(&self) -> impl Fn(&Instance) -> bool + use<> {
+        let filter = match &*self.filter {
+            _ if self.is_undefined => None,
+            "" => Some(Filter::everything()),
+            text => Filter::<HealthService>::parse_stored(text).ok(),
+        };
+        move |instance| filter.as_ref().is_some_and(|filter| filter.matches(instance))
+    }
+}
+
+impl fmt::Display for DnsTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&describe(&self.service, &self.subset, &self.datacenter))
+    }
+}
+
+/// Returns a text such as `the subset v2 of web in south`. `subset` and `datacenter` may be empty.
+pub(crate) fn describe(service: &str, subset: &str, datacenter: &str) -> String {
+    let place = if datacenter.is_empty() { "" } else { " in " };
+    match subset {
+        "" => format!("the service {service}{place}{datacenter}"),
+        _ => format!("the subset {subset} of {service}{place}{datacenter}"),
+    }
+}
