@@ -25,7 +25,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use lictor::{
-    catalog::{Catalog, Command, FailedHosts, Node, Register, Service},
+    catalog::{Catalog, Command, EntryWrite, FailedHosts, Node, Register, Service},
     dns::{
         CatalogState, Client, Datacenter, Datacenters, Published, Responder, Server, Settings, StaticZones,
         Transport, TransportSettings, UnknownDatacenters, View,
@@ -174,6 +174,38 @@ fn micro(calls: usize) {
         let questions: Vec<_> = names.map(|name| question(&name, kind, None)).collect();
         measure(name, &View { datacenters: &datacenters, ..own }, &questions, calls);
     }
+    // Responses with a split have three instances like `3-A`. The rows `beside` are for services without rules.
+    let catalog = with_splits(catalog.clone());
+    let view = View::new(Some(&catalog), &settings, &zones, CatalogState::Current);
+    for (prefix, service) in [("beside", "small"), ("split", "split")] {
+        for (name, kind) in [("3-A", A), ("3-SRV", SRV)] {
+            let names = (0..SMALL_SERVICES).map(|at| Target::Small.name(at).replace("small", service));
+            let questions: Vec<_> = names.map(|name| question(&name, kind, None)).collect();
+            measure(&format!("{prefix}-{name}"), &view, &questions, calls);
+        }
+    }
+}
+
+/// Adds as many services as there are small ones. Each is split 90:10 between two subsets with three instances.
+fn with_splits(mut catalog: Catalog) -> Catalog {
+    for at in 0..SMALL_SERVICES {
+        let name = format!("split-{at:03}");
+        for n in 0..6 {
+            catalog
+                .apply(instance(&name, (at * 6 + n) % NODES, 8_001 + n / 3))
+                .0
+                .expect("a plain registration");
+        }
+        let entries = format!(
+            r#"[{{"Kind": "service-resolver", "Name": "{name}", "Meta": {{"lictor-dns": "true"}}, "Subsets": {{
+                "v1": {{"Filter": "Service.Port == 8001"}}, "v2": {{"Filter": "Service.Port == 8002"}} }} }},
+            {{"Kind": "service-splitter", "Name": "{name}", "Splits": [
+                {{"Weight": 90, "ServiceSubset": "v1"}}, {{"Weight": 10, "ServiceSubset": "v2"}}] }}]"#
+        );
+        let write = EntryWrite::parse("dc1", &entries).expect("valid entries");
+        catalog.apply(Command::ConfigEntries(write)).0.expect("a valid chain");
+    }
+    catalog
 }
 
 /// Prints the time for each response and its size.

@@ -108,11 +108,11 @@ impl dns::TokenCatalogs for TokenCatalogs {
 }
 
 fn request(query: ForwardedQuery, token: Secret) -> DnsRequest {
-    let ForwardedQuery { packet, tcp, from, settings, datacenter, prepared_query, token: _ } = query;
-    DnsRequest { packet, tcp, from, settings, datacenter, prepared_query, token }
+    let ForwardedQuery { packet, tcp, from, settings, datacenter, prepared_query, target, token: _ } = query;
+    DnsRequest { packet, tcp, from, settings, datacenter, prepared_query, target, token }
 }
 
 fn forwarded_response(response: DnsResponse) -> ForwardedResponse {
-    let DnsResponse { reply, left, unsure, name_exists, name_is_missing } = response;
-    ForwardedResponse { reply, left, unsure, name_exists, name_is_missing }
+    let DnsResponse { reply, left, unsure, name_exists, name_is_missing, is_of_target } = response;
+    ForwardedResponse { reply, left, unsure, name_exists, name_is_missing, is_of_target }
 }

@@ -60,9 +60,9 @@ impl rpc::Handler for RpcHandler {
     }
 
     fn dns(self: Arc<Self>, request: DnsRequest) -> Pending<Result<DnsResponse, Failure>> {
-        let DnsRequest { packet, tcp, from, settings, datacenter, prepared_query, token } = request;
+        let DnsRequest { packet, tcp, from, settings, datacenter, prepared_query, target, token } = request;
         let token = Some(token);
-        let query = ForwardedQuery { packet, tcp, from, settings, datacenter, prepared_query, token };
+        let query = ForwardedQuery { packet, tcp, from, settings, datacenter, prepared_query, target, token };
         Box::pin(async move {
             let response = self.dns.answer(query).await.map_err(|error| match error {
                 dns::AnswerError::InvalidToken(reason) => Failure::Forbidden(reason),
@@ -70,8 +70,9 @@ impl rpc::Handler for RpcHandler {
             })?;
             // The client agent then tries another server.
             let response = response.ok_or(Failure::NoLeader)?;
-            let dns::ForwardedResponse { reply, left, unsure, name_exists, name_is_missing } = response;
-            Ok(DnsResponse { reply, left, unsure, name_exists, name_is_missing })
+            let dns::ForwardedResponse { reply, left, unsure, name_exists, name_is_missing, is_of_target } =
+                response;
+            Ok(DnsResponse { reply, left, unsure, name_exists, name_is_missing, is_of_target })
         })
     }
 

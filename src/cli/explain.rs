@@ -7,12 +7,17 @@ use super::{
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, table},
 };
-use crate::dns::{ExplainedInstance, Explanation, ResponseRecord};
+use crate::dns::{
+    Condition, ConditionStatus, ExplainedConnection, ExplainedInstance, Explanation, ResponseRecord,
+};
 
 #[derive(Args)]
 pub struct Explain {
     #[command(flatten)]
     output: OutputFormat,
+    /// also explain whether this service can connect through the mesh to a name such as db.connect.consul
+    #[arg(long, value_name = "SERVICE")]
+    from: Option<String>,
     /// queried name, such as web.service.consul; the name of a service is enough
     name: Option<String>,
     /// record type, such as SRV (default: A)
@@ -21,11 +26,15 @@ pub struct Explain {
 }
 
 /// Ends with code 1 if the response has no records, and with code 2 if there is no explanation. Scripts can check a name
-/// with it.
-pub async fn explain(client: Client, Explain { output, name, record_type }: Explain) -> Outcome {
+/// with it. With `-from`, code 1 means that the connection fails, and code 2 that this is not known.
+pub async fn explain(client: Client, Explain { output, from, name, record_type }: Explain) -> Outcome {
     let name = name.ok_or_else(|| Failure::usage("A name is required, such as web.service.consul"))?;
     let request = Request::get("/v1/agent/explain").with("name", name);
     let request = request.with("type", record_type.unwrap_or_else(|| "A".into()));
+    let request = match &from {
+        Some(from) => request.with("from", from.clone()),
+        None => request,
+    };
     let response = client.ok(request).await.context("Error explaining the name").map_err(Failure::unknown)?;
     let explanation: Result<Explanation, Failure> = response.read().context("Error reading the explanation");
     let explanation = explanation.map_err(Failure::unknown)?;
@@ -34,7 +43,15 @@ pub async fn explain(client: Client, Explain { output, name, record_type }: Expl
     } else {
         print(text(&explanation))?;
     }
-    if explanation.response.answers_total == 0 { Err(Failure::silent(1)) } else { Ok(()) }
+    match explanation.connection.map(|connection| connection.status) {
+        None if from.is_some() => Err(Failure::unknown(Failure::new(
+            "The agent did not explain the connection; it may be an older version",
+        ))),
+        None if explanation.response.answers_total == 0 => Err(Failure::silent(1)),
+        Some(ConditionStatus::Problem) => Err(Failure::silent(1)),
+        Some(ConditionStatus::Unknown) => Err(Failure::silent(2)),
+        _ => Ok(()),
+    }
 }
 
 /// Returns an explanation for people: the response, the instances, and what else is worth knowing.
@@ -55,6 +72,10 @@ fn text(explanation: &Explanation) -> String {
     let sections = [&response.answers, &response.additional];
     let records: Vec<String> = sections.into_iter().flatten().map(record).collect();
     parts.extend((!records.is_empty()).then(|| table(&records)));
+    if !explanation.steps.is_empty() {
+        let steps = explanation.steps.iter().enumerate().map(|(at, step)| format!("\n{}. {step}", at + 1));
+        parts.push(format!("Traffic rules:{}", steps.collect::<String>()));
+    }
     if !instances.is_empty() {
         let row = |it: &ExplainedInstance| {
             let address =
@@ -75,5 +96,16 @@ fn text(explanation: &Explanation) -> String {
     };
     let hints: Vec<String> = notes.chain(suggestions).collect();
     parts.extend((!hints.is_empty()).then(|| hints.join("\n")));
+    parts.extend(explanation.connection.as_ref().map(connection_text));
     parts.join("\n\n")
+}
+
+fn connection_text(ExplainedConnection { from, to, status, conditions }: &ExplainedConnection) -> String {
+    let result = match status {
+        ConditionStatus::Problem => format!("{from} cannot connect to {to}."),
+        ConditionStatus::Unknown => format!("It is not known whether {from} can connect to {to}."),
+        ConditionStatus::Ok | ConditionStatus::Warning => format!("{from} can connect to {to}."),
+    };
+    let row = |it: &Condition| format!("{}\t{}\t{}", it.status.as_str(), it.subject, it.text);
+    format!("{result}\n{}", table(&conditions.iter().map(row).collect::<Vec<_>>()))
 }

@@ -5,13 +5,13 @@ use std::net::IpAddr;
 
 use super::{
     address::{self, SrvTarget},
-    context::{AnswerContext, NONE_HEALTHY, meta_records, shuffle_by_weight},
+    context::{AnswerContext, NONE_HEALTHY, meta_records, secs, shuffle_by_weight},
     message::{Ede, kind},
     name::{Lookup, NamePart, labels_of, unescaped},
     record::{Answer, Data, Item, Owner, Record},
     wire::name_of,
 };
-use crate::catalog::{Access, Exclusion, Instance, Node, NodeEntry, ServiceEntry, Text, fold};
+use crate::catalog::{Access, DnsTarget, Exclusion, Instance, Node, NodeEntry, ServiceEntry, Text, fold};
 
 const NO_SUCH_DATACENTER: Ede = Ede { code: 0, text: "no datacenter has this name" };
 /// Maximum number of name servers in a response.
@@ -49,6 +49,9 @@ impl AnswerContext<'_> {
     }
 
     fn service(&self, service: &NamePart, tag: Option<&NamePart>, random: &mut fastrand::Rng) -> Answer {
+        if let Some(target) = self.target {
+            return self.of_target(target, service, random);
+        }
         let Some(entry) = self.catalog.service(&self.text(service)) else {
             return if service.is_protocol(self.name) { self.no_data() } else { self.no_such_name() };
         };
@@ -62,6 +65,24 @@ impl AnswerContext<'_> {
         }
         shuffle_by_weight(&mut healthy, random);
         self.instances_answer(&healthy, false, self.service_ttl_secs(entry))
+    }
+
+    /// Returns the instances of a target of traffic rules. The TTL is that of the queried service.
+    fn of_target(&self, target: &DnsTarget, service: &NamePart, random: &mut fastrand::Rng) -> Answer {
+        let Some(entry) = self.catalog.service(&target.service) else { return self.none_healthy(false) };
+        let is_member = target.selector();
+        let mut healthy: Vec<&Instance> =
+            entry.instances().map(|it| &**it).filter(|it| self.is_healthy(it) && is_member(it)).collect();
+        self.leave_out_failed(&mut healthy);
+        if healthy.is_empty() {
+            return self.none_healthy(true);
+        }
+        shuffle_by_weight(&mut healthy, random);
+        self.instances_answer(
+            &healthy,
+            false,
+            secs(self.settings.service_ttl.for_service(&self.text(service))),
+        )
     }
 
     /// Returns the instances of a service that a response may contain. Also returns whether others have the tags, but

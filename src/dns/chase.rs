@@ -6,14 +6,17 @@
 
 use super::{
     context::{AnswerContext, secs},
+    datacenters::Datacenter,
     fast,
     freshness::CatalogState,
     message::{Ede, Rcode, kind},
     name::{DatacenterPosition, Lookup, Name},
     record::{Answer, Data, HostRecords, Item, Owner, Record, TARGET_ADDRESSES_MAX, UnresolvedHost},
     request::mark_stale,
+    rules::Rules,
     zones::{Found, RecordSet, StaticZones},
 };
+use crate::catalog::Catalog;
 
 /// Maximum number of instances of another service that are read for a response.
 pub const INSTANCES_MAX: usize = 512;
@@ -87,40 +90,30 @@ impl AnswerContext<'_> {
         };
         let replica = other.map(|other| other.catalog.load());
         let (catalog, zone_bytes) = (self.hosts, wire.len() - name.offset(depth));
-        let mut context =
-            AnswerContext { catalog, name: &name, qtype, zone_bytes, prepared_query: None, ..*self };
+        let mut context = AnswerContext {
+            catalog,
+            name: &name,
+            qtype,
+            zone_bytes,
+            prepared_query: None,
+            target: None,
+            ..*self
+        };
         if let (Some(other), Some(replica)) = (other, &replica) {
             other.queries.add(1);
             let replica = replica.as_deref().filter(|_| self.rights.may_use_replicas());
             let Some(catalog) = replica else { return Some(without_replica()) };
-            let addresses = self.settings.address_kind(true);
-            let datacenter = &other.labels;
-            context = AnswerContext {
-                catalog,
-                is_replica: true,
-                failed_hosts: None,
-                datacenter,
-                addresses,
-                ..context
-            };
+            context = context.in_datacenter(other, catalog);
             lookup = other.labels.parse(&name, depth);
         }
         if matches!(&lookup, Lookup::Query(part) if !context.has_query(part)) {
             return Some(without_replica());
         }
-        let mut texts = Default::default();
-        let mut answer = match context.find_service(&lookup, &mut texts) {
-            Some(service) => {
-                let kind = fast::Kind::new(qtype);
-                let most = instances_max.min(self.items_max);
-                let (marked, only_passing) = (context.mark_failed(Some(service)), self.settings.only_passing);
-                let draw = |service| {
-                    fast::draw(service, &texts[1], kind, context.addresses, only_passing, most, random)
-                };
-                let drawn = context.draw_living(service, marked.as_ref(), draw);
-                context.drawn_answer(drawn, secs(self.settings.service_ttl.for_service(&texts[0])))
-            }
-            None => context.answer(&lookup, random),
+        let (datacenter, most) =
+            ((context.datacenter.name(), other.is_some()), instances_max.min(self.items_max));
+        let mut answer = match Rules::find(context.catalog, datacenter, (&name, depth), &lookup) {
+            Some(rules) => context.draw_by_rules(rules, &lookup, most, random),
+            None => context.draw(&lookup, most, random),
         };
         let limit = self.settings.a_record_limit;
         if lookup.is_of_service() && limit > 0 {
@@ -130,6 +123,72 @@ impl AnswerContext<'_> {
             mark_stale(&mut answer);
         }
         Some(answer)
+    }
+
+    /// Returns the response for a name in the catalog. Of a service, it has about `instances_max` instances.
+    fn draw(&self, lookup: &Lookup, instances_max: usize, random: &mut fastrand::Rng) -> Answer {
+        let mut texts = Default::default();
+        let service = self.find_service(lookup, &mut texts);
+        let subset = self.subset(service);
+        let Some(service) = subset.as_deref().or(service) else { return self.answer(lookup, random) };
+        let (kind, marked) = (fast::Kind::new(self.qtype), self.mark_failed(Some(service)));
+        let draw = |service| {
+            fast::draw(
+                service,
+                &texts[1],
+                kind,
+                self.addresses,
+                self.is_only_passing(),
+                instances_max,
+                random,
+            )
+        };
+        let drawn = self.draw_living(service, marked.as_ref(), draw);
+        self.drawn_answer(drawn, secs(self.settings.service_ttl.for_service(&texts[0])))
+    }
+
+    /// Returns the response of the first target that has a healthy instance. Other datacenters need a replica.
+    fn draw_by_rules(
+        &self,
+        rules: Rules,
+        lookup: &Lookup,
+        instances_max: usize,
+        random: &mut fastrand::Rng,
+    ) -> Answer {
+        let (mut order, mut otherwise) = (rules.order(random), self.none_healthy(true));
+        while let Some((target, datacenter)) = order.next(random) {
+            let context = AnswerContext { target: Some(target), ..*self };
+            let answer = match datacenter.map(|name| self.others.get(name)) {
+                None => context.draw(lookup, instances_max, random),
+                Some(None) => continue,
+                Some(Some(other)) => {
+                    other.queries.add(1);
+                    let replica = other.catalog.load();
+                    let Some(catalog) = replica.as_deref().filter(|_| self.rights.may_use_replicas()) else {
+                        otherwise = without_replica();
+                        continue;
+                    };
+                    let mut answer =
+                        context.in_datacenter(other, catalog).draw(lookup, instances_max, random);
+                    if other.freshness.get() != CatalogState::Current {
+                        mark_stale(&mut answer);
+                    }
+                    answer
+                }
+            };
+            if answer.rcode.is_none() {
+                return answer;
+            }
+        }
+        otherwise
+    }
+}
+
+impl<'a> AnswerContext<'a> {
+    /// Returns the context for the replica of another datacenter.
+    fn in_datacenter(&self, other: &'a Datacenter, catalog: &'a Catalog) -> AnswerContext<'a> {
+        let (datacenter, addresses) = (&other.labels, self.settings.address_kind(true));
+        AnswerContext { catalog, is_replica: true, failed_hosts: None, datacenter, addresses, ..*self }
     }
 }
 

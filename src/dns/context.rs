@@ -16,7 +16,7 @@ use super::{
     wire::name_of,
     zones::StaticZones,
 };
-use crate::catalog::{Access, Catalog, FailedHosts, Health, Instance, Node, Query, ServiceEntry};
+use crate::catalog::{Access, Catalog, DnsTarget, FailedHosts, Health, Instance, Node, Query, ServiceEntry};
 
 const SVCB: u16 = 64;
 const HTTPS: u16 = 65;
@@ -43,6 +43,8 @@ pub struct AnswerContext<'a> {
     pub static_zones: &'a StaticZones,
     /// Prepared query that is executed instead of the one with the queried name.
     pub prepared_query: Option<&'a Query>,
+    /// The target of traffic rules whose instances replace those of the queried service.
+    pub target: Option<&'a DnsTarget>,
     /// Whether `catalog` is a replica. With access control, it has only what the token of this agent may read.
     pub is_replica: bool,
     /// Whether `catalog` is the replica from before the servers lost their data.
@@ -75,10 +77,30 @@ impl<'a> AnswerContext<'a> {
         let [name, tag_name] = texts;
         self.name.write_text(service, name);
         tag_name.clear();
+        if let Some(target) = self.target {
+            return self
+                .catalog
+                .service(&target.service)
+                .filter(|_| !target.is_undefined)
+                .map(|entry| &**entry);
+        }
         if let Some(tag) = tag {
             self.name.write_text(tag, tag_name);
         }
         self.catalog.service_by(access, name).map(|entry| &**entry)
+    }
+
+    /// Returns the instances of a service that belong to the target. `None` if all do.
+    #[inline]
+    pub fn subset(&self, service: Option<&ServiceEntry>) -> Option<fast::Selected<ServiceEntry>> {
+        let target = self.target.filter(|target| !target.filter.is_empty())?;
+        Some(fast::subset(service?, target))
+    }
+
+    /// Returns whether instances with a warning are left out.
+    #[inline]
+    pub fn is_only_passing(&self) -> bool {
+        self.settings.only_passing || self.target.is_some_and(|target| target.only_passing)
     }
 
     /// Builds the response from the instances that `fast` has drawn.
@@ -115,7 +137,7 @@ impl AnswerContext<'_> {
 
     /// Returns whether responses may contain this instance. Critical instances are never healthy.
     pub fn is_healthy(&self, instance: &Instance) -> bool {
-        let worst = if self.settings.only_passing { Health::Passing } else { Health::Unknown };
+        let worst = if self.is_only_passing() { Health::Passing } else { Health::Unknown };
         instance.health <= worst
     }
 
@@ -221,9 +243,9 @@ impl AnswerContext<'_> {
     }
 
     /// Returns an NXDOMAIN response for a service without healthy instances. `any`: it has instances that are
-    /// not healthy.
+    /// not healthy. A name with traffic rules exists even without instances.
     pub fn none_healthy(&self, any: bool) -> Answer {
-        Answer { ede: any.then_some(NONE_HEALTHY), ..self.no_such_name() }
+        Answer { ede: (any || self.target.is_some()).then_some(NONE_HEALTHY), ..self.no_such_name() }
     }
 
     /// Returns the SOA record of the queried domain.

@@ -8,10 +8,11 @@ use super::{
     datacenters::{Datacenter, UnknownDatacenters},
     freshness::CatalogState,
     message::{AA, Ede, Rcode},
-    name::{DatacenterPosition, Lookup},
+    name::{DatacenterLabels, DatacenterPosition, Lookup, Name},
     request::{FailoverQuery, ResponseLimits, View, WaitsFor},
     responder::{CatalogQuery, Forwarding, Responder},
     response_writer::put_refusal,
+    settings::Settings,
 };
 use crate::catalog::{Query, Text};
 
@@ -24,6 +25,24 @@ pub struct Failover {
     datacenters: Vec<Text>,
     /// The prepared query, which the other datacenters may not have.
     query: Option<Arc<Query>>,
+}
+
+impl Failover {
+    /// Returns the failover of `lictor.dns.failover` for the name of a service. `None` if the name contains the datacenter.
+    pub(super) fn of_settings(
+        settings: &Settings,
+        name: &Name,
+        depth: usize,
+        own: &DatacenterLabels,
+    ) -> Option<Failover> {
+        if settings.failover.is_empty() {
+            return None;
+        }
+        let position = DatacenterPosition::find(name, depth);
+        let is_plain = position.is_none_or(|position| name.label(position.label) != own.name().as_bytes());
+        let datacenters = settings.failover.iter().map(|name| name.as_str().into()).collect();
+        is_plain.then_some(Failover { datacenters, query: None })
+    }
 }
 
 impl Responder {
@@ -59,7 +78,7 @@ impl Responder {
     }
 
     /// Answers a query from the replica of another datacenter.
-    fn answer_from_other(
+    pub(super) fn answer_from_other(
         &mut self,
         view: &View,
         other: &Datacenter,
@@ -118,7 +137,13 @@ impl Responder {
                 Some(WaitsFor::Catalog { datacenter: Some(_), .. }) => {
                     let datacenters = failover.datacenters.split_off(at);
                     let query = failover.query;
-                    let failover = FailoverQuery { datacenters, query, otherwise, name_is_missing };
+                    let failover = FailoverQuery {
+                        datacenters,
+                        query,
+                        otherwise,
+                        name_is_missing,
+                        ..FailoverQuery::default()
+                    };
                     return Some(WaitsFor::Failover { failover, zone_at, answers_max });
                 }
                 Some(waits_for) => return Some(waits_for),
@@ -134,12 +159,8 @@ impl AnswerContext<'_> {
     /// Returns where to search if no instance here is healthy. `None` if no failover is configured for this name.
     pub(super) fn failover(&self, view: &View, depth: usize, lookup: &Lookup) -> Option<Failover> {
         match lookup {
-            Lookup::Service { .. } if !self.settings.failover.is_empty() => {
-                let position = DatacenterPosition::find(self.name, depth);
-                let own = self.datacenter.name().as_bytes();
-                let is_plain = position.is_none_or(|position| self.name.label(position.label) != own);
-                let datacenters = self.settings.failover.iter().map(|name| name.as_str().into()).collect();
-                is_plain.then_some(Failover { datacenters, query: None })
+            Lookup::Service { .. } if self.target.is_none() => {
+                Failover::of_settings(self.settings, self.name, depth, self.datacenter)
             }
             Lookup::Query(part) if view.prepared_query.is_none() => {
                 let mut query = self.catalog.find_query(&self.text(part)).ok()?;

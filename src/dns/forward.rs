@@ -26,7 +26,7 @@ use super::{
     zones::StaticZones,
 };
 use crate::{
-    catalog::{Catalog, Query, Secret, Text},
+    catalog::{Catalog, DnsTarget, Query, Secret, Text},
     msgpack,
 };
 
@@ -85,6 +85,8 @@ pub struct ForwardedQuery {
     pub datacenter: Text,
     /// Prepared query of the forwarding agent's datacenter, which the server executes whatever the queried name is.
     pub prepared_query: Option<Arc<Query>>,
+    /// The target that the traffic rules of the forwarding agent have chosen for the queried service.
+    pub target: Option<Arc<DnsTarget>>,
     /// The token with whose rights the query is answered. `None` for that of this agent, if its own client sent the
     /// query.
     pub token: Option<Secret>,
@@ -105,6 +107,8 @@ pub struct ForwardedResponse {
     pub name_exists: bool,
     /// Whether the response is NXDOMAIN because the catalog does not have the queried name.
     pub name_is_missing: bool,
+    /// Whether the response comes from the target of the query. Older servers ignore that.
+    pub is_of_target: bool,
 }
 
 /// An answer with host names that recursors must resolve.
@@ -193,6 +197,9 @@ impl ForwardHandler {
             let error = format!("this server is in the datacenter {own_datacenter}, not in {datacenter}");
             return Err(error.into());
         }
+        if query.target.as_ref().is_some_and(|target| !target.is_valid()) {
+            return Err(AnswerError::InvalidQuery("the filter of the target is invalid".into()));
+        }
         let settings = self.settings(&query.settings, own_datacenter)?;
         let token = query.token.clone().unwrap_or_default();
         let Some(mut readable) = self.readable(token).await? else { return Ok(None) };
@@ -273,7 +280,16 @@ impl ForwardHandler {
         let published = snapshot.view();
         let catalog = readable.catalog.as_deref().or(published.catalog);
         let (hosts, rights) = (readable.hosts.as_deref(), readable.rights);
-        let mut view = View { catalog, settings, zones: &zones, prepared_query, hosts, rights, ..published };
+        let mut view = View {
+            catalog,
+            settings,
+            zones: &zones,
+            prepared_query,
+            target: query.target.as_deref(),
+            hosts,
+            rights,
+            ..published
+        };
         if !query.datacenter.is_empty() {
             view = view.without_other_datacenters();
         }
@@ -317,6 +333,7 @@ impl ForwardHandler {
         Ok(LocalResult::Response(ForwardedResponse {
             unsure: reverse_without_ptr.is_some(),
             name_exists: reverse_without_ptr == Some(true),
+            is_of_target: query.target.is_some(),
             ..response
         }))
     }
@@ -351,31 +368,50 @@ pub async fn forward_in_order(
     failover: &FailoverQuery,
     query: &ForwardedQuery,
 ) -> Option<ForwardedResponse> {
-    timeout(FAILOVER_TIMEOUT, ask_in_order(forwarder, failover, query)).await.unwrap_or_default()
+    match timeout(FAILOVER_TIMEOUT, ask_in_order(forwarder, failover, query)).await {
+        Ok(Ok(found)) => found,
+        _ => (!failover.unreachable.is_empty()).then(|| ForwardedResponse {
+            reply: failover.unreachable.clone().into(),
+            ..ForwardedResponse::default()
+        }),
+    }
 }
 
+/// Fails if no datacenter has a healthy instance, and one of them could not answer.
 async fn ask_in_order(
     forwarder: &dyn Forwarder,
     failover: &FailoverQuery,
     query: &ForwardedQuery,
-) -> Option<ForwardedResponse> {
-    for datacenter in &failover.datacenters {
+) -> Result<Option<ForwardedResponse>, ForwardError> {
+    let mut otherwise = Ok(None);
+    for (at, datacenter) in failover.datacenters.iter().enumerate() {
         let (datacenter, prepared_query) = (datacenter.clone(), failover.query.clone());
-        let response = forwarder.ask(ForwardedQuery { datacenter, prepared_query, ..query.clone() }).await;
-        match response {
-            Ok(response) if response.has_instances() => return Some(response),
-            Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "another datacenter does not answer a DNS query"),
-        }
+        let (target, has_target) = (failover.targets.get(at).cloned(), at < failover.targets.len());
+        let error =
+            match forwarder.ask(ForwardedQuery { datacenter, prepared_query, target, ..query.clone() }).await
+            {
+                Ok(response) if has_target && !response.is_of_target => {
+                    ForwardError::Failed("its version of lictor has no traffic rules".into())
+                }
+                Ok(response) if response.has_instances() => return Ok(Some(response)),
+                Ok(response) if response.code() == Some(Rcode::NxDomain as u8) => continue,
+                Ok(_) => ForwardError::Failed("its response is an error".into()),
+                Err(error) => error,
+            };
+        tracing::debug!(%error, "another datacenter does not answer a DNS query");
+        otherwise = Err(error);
     }
-    None
+    otherwise
 }
 
 impl ForwardedResponse {
     /// Returns whether the name exists and has healthy instances.
     fn has_instances(&self) -> bool {
-        let rcode = self.reply.get(3).map(|flags| flags & 0xf);
-        !self.left.is_empty() || rcode == Some(Rcode::NoError as u8)
+        !self.left.is_empty() || self.code() == Some(Rcode::NoError as u8)
+    }
+
+    fn code(&self) -> Option<u8> {
+        self.reply.get(3).map(|flags| flags & 0xf)
     }
 }
 

@@ -6,6 +6,7 @@
 //! server/          UDP, TCP, TLS and HTTPS; queries that have to wait for recursors or servers
 //! forward          queries that an agent without a catalog forwards to a server
 //! elsewhere        responses from the catalogs of other datacenters
+//! by_rules, rules  responses for services with traffic rules
 //! explain/         explanations of responses
 //! responder        one query -> one response
 //! trace, suggestions     how a response was built, for explanations
@@ -20,6 +21,7 @@
 
 mod address;
 mod answer;
+mod by_rules;
 mod chase;
 mod context;
 mod datacenters;
@@ -45,6 +47,7 @@ mod request;
 mod responder;
 mod response_writer;
 mod reverse;
+mod rules;
 mod server;
 mod service_query;
 mod settings;
@@ -55,9 +58,10 @@ mod wire;
 mod zones;
 
 pub use datacenters::{Datacenter, Datacenters, UnknownDatacenters};
+pub(crate) use explain::{Condition, ConditionStatus};
 pub use explain::{
-    ExplainedCheck, ExplainedInstance, ExplainedQuery, Explanation, ExtendedError, Response, ResponseRecord,
-    explain,
+    ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation, ExtendedError,
+    Response, ResponseRecord, explain,
 };
 pub use forward::{AnswerError, ForwardError, ForwardHandler, ForwardedQuery, ForwardedResponse, Forwarder};
 pub use freshness::{CatalogState, Freshness};

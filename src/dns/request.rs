@@ -21,7 +21,7 @@ use super::{
     wire,
     zones::StaticZones,
 };
-use crate::catalog::{Catalog, FailedHosts, FormerCatalog, Query as PreparedQuery, Secret, Text};
+use crate::catalog::{Catalog, DnsTarget, FailedHosts, FormerCatalog, Query as PreparedQuery, Secret, Text};
 
 /// Transport protocol of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,6 +129,7 @@ impl Snapshot {
             state: self.state,
             datacenters: &self.datacenters,
             prepared_query: None,
+            target: None,
             hosts: None,
             rights: self.rights,
             failed_hosts: self.failed_hosts.as_ref().map(|hosts| &***hosts),
@@ -149,6 +150,8 @@ pub struct View<'a> {
     pub datacenters: &'a Datacenters,
     /// Prepared query of another datacenter, which is executed whatever the queried name is.
     pub prepared_query: Option<&'a PreparedQuery>,
+    /// The target of traffic rules from which the queried service is answered. `None` until one is chosen.
+    pub target: Option<&'a DnsTarget>,
     /// The catalog in which the host names in addresses are looked up. `None` if it is `catalog`. The token of a
     /// prepared query must not reveal other nodes and services than its instances.
     pub hosts: Option<&'a Catalog>,
@@ -178,6 +181,7 @@ impl<'a> View<'a> {
             state,
             datacenters,
             prepared_query,
+            target: None,
             hosts: None,
             rights,
             failed_hosts: None,
@@ -294,10 +298,15 @@ pub enum WaitsFor {
 }
 
 /// A query that other datacenters answer, because no instance here is healthy.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct FailoverQuery {
     /// Names of the datacenters in the order in which they are asked.
     pub datacenters: Vec<Text>,
+    /// The target that each of them answers from, if the name has traffic rules. An empty name in `datacenters` then
+    /// means the servers of this client agent.
+    pub targets: Vec<Arc<DnsTarget>>,
+    /// The response instead of `otherwise` if one of them does not respond. Empty if there is no special one.
+    pub unreachable: Vec<u8>,
     /// The prepared query that they execute, if the name refers to one.
     pub query: Option<Arc<PreparedQuery>>,
     /// The response if none of them has a healthy instance.

@@ -25,6 +25,7 @@ use super::{
     },
     response_writer::{ResponseWriter, put_header_response, put_refusal},
     reverse::Reverse,
+    rules::Rules,
     service_query::ServiceQuery,
     settings::Settings,
     trace::Trace,
@@ -36,8 +37,8 @@ use crate::{catalog::Catalog, telemetry::Counter};
 /// Answers queries. Each thread has its own, because it contains a random number generator and reused
 /// buffers.
 pub struct Responder {
-    random: fastrand::Rng,
-    zones: CatalogZones,
+    pub(super) random: fastrand::Rng,
+    pub(super) zones: CatalogZones,
     writer: fast::Writer,
     /// Name and tag of the queried service, in lower case.
     texts: [String; 2],
@@ -59,7 +60,7 @@ pub struct Responder {
     /// Whether responses are logged at debug level. Off for responses that another responder or agent logs.
     logs: bool,
     /// Receives the data of responses that must be explained.
-    trace: Option<Box<Trace>>,
+    pub(super) trace: Option<Box<Trace>>,
     /// Kind of the current query.
     query_kind: QueryKind,
     /// Number of queries of each kind since `record_duration` was called.
@@ -260,6 +261,10 @@ impl Responder {
         {
             return self.answer_for_datacenter(view, position, &catalog_query, &mut limits, out);
         }
+        if let (Some(target), Lookup::Service { .. }) = (view.target, &lookup) {
+            let query = RulesQuery { view, other: None, catalog_query: &catalog_query, lookup: &lookup };
+            return self.answer_forwarded_target(&query, target, &mut limits, out);
+        }
         self.answer_from_catalog(view, None, &catalog_query, &lookup, &mut limits, out)
     }
 
@@ -284,6 +289,17 @@ impl Responder {
         self.query_kind = query_kind(lookup);
         if let Some(trace) = &mut self.trace {
             trace.add_name(name, lookup, &self.zones.own, other.map(Datacenter::name));
+        }
+        if let (Some(catalog), None) = (view.catalog, view.target) {
+            let datacenter = (other.map_or(&*settings.datacenter, Datacenter::name), other.is_some());
+            if let Some(rules) = Rules::find(catalog, datacenter, (name, depth), lookup) {
+                return self.answer_by_rules(
+                    &RulesQuery { view, other, catalog_query, lookup },
+                    rules,
+                    limits,
+                    out,
+                );
+            }
         }
         let answers_max = match settings.a_record_limit {
             limit @ 1.. if lookup.is_of_service() && query.qtype != kind::SRV => {
@@ -331,6 +347,7 @@ impl Responder {
             others: view.datacenters,
             static_zones: view.zones,
             prepared_query: view.prepared_query,
+            target: view.target,
             is_replica,
             is_former: view.is_former(),
             failed_hosts: view.failed_hosts.filter(|_| view.is_stale()),
@@ -373,6 +390,8 @@ impl Responder {
         let service_query =
             ServiceQuery { context: &context, query, limits, zone_at, stale: view.is_stale() };
         let service = context.find_service(lookup, &mut self.texts).filter(|_| self.fast);
+        let subset = context.subset(service);
+        let service = subset.as_deref().or(service);
         let marked = context.mark_failed(service);
         let write =
             |service| service_query.write(service, &self.texts, &mut self.writer, &mut self.random, out);
@@ -462,6 +481,7 @@ impl Responder {
             others: view.datacenters,
             static_zones: view.zones,
             prepared_query: None,
+            target: None,
             is_replica: forwards,
             is_former: view.is_former(),
             failed_hosts: view.failed_hosts.filter(|_| view.is_stale()),
@@ -516,6 +536,17 @@ pub struct CatalogQuery<'a> {
     pub depth: usize,
     /// Address for which the nearest instances are chosen.
     pub source: Option<IpAddr>,
+}
+
+/// A query for a name with traffic rules.
+#[derive(Clone, Copy)]
+pub struct RulesQuery<'a> {
+    /// Has the catalog with the rules.
+    pub view: &'a View<'a>,
+    /// The datacenter of that catalog, unless it is that of this agent.
+    pub other: Option<&'a Datacenter>,
+    pub catalog_query: &'a CatalogQuery<'a>,
+    pub lookup: &'a Lookup,
 }
 
 impl CatalogQuery<'_> {

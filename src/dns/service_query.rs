@@ -50,7 +50,7 @@ impl<'a> ServiceQuery<'a, '_> {
             tag: (!tag.is_empty()).then_some(&**tag),
             kind,
             addresses: context.addresses,
-            only_passing: settings.only_passing,
+            only_passing: context.is_only_passing(),
             answers_max: limits.answers_max.min(records_max),
             bytes_max: limits.bytes_max - opt_bytes,
             ttl_secs: secs(settings.service_ttl.for_service(name)).min(ttl_max),

@@ -6,7 +6,7 @@ use std::{net::IpAddr, ptr, sync::Arc};
 use ahash::AHashSet;
 
 use crate::{
-    catalog::{Access, Exclusion, Instance, Query, Text, View, fold},
+    catalog::{Access, Catalog, DnsRoute, DnsTarget, Exclusion, Instance, Query, Text, View, fold},
     dns::{
         address::{self, AddressKind},
         answer::wanted_tags,
@@ -30,6 +30,8 @@ pub struct Trace {
     has_data: bool,
     /// One element for each datacenter that the responder searched. The response comes from the last one.
     pub findings: Vec<Finding>,
+    /// Number of findings before the current target of traffic rules.
+    target_start: usize,
 }
 
 /// What a name means in one datacenter, and the instances to which it refers.
@@ -44,6 +46,10 @@ pub struct Finding {
     pub has_only_failed_hosts: bool,
     /// The prepared query with this name.
     pub query: Option<Arc<Query>>,
+    /// The target of traffic rules to which the instances belong.
+    pub target: Option<DnsTarget>,
+    /// The steps of the traffic rules of the name. Each of their targets has a finding after this one.
+    pub steps: Vec<String>,
     /// Empty if nothing is known about the instances.
     pub instances: Vec<(Arc<Instance>, InstanceResult)>,
     /// Whether `instances` is complete, because the catalog of the datacenter was available.
@@ -91,6 +97,8 @@ pub enum InstanceResult {
     HostNotResolved,
     /// The token for DNS of this agent may not read the instance.
     Hidden,
+    /// The instance is in no subset to which the traffic rules lead.
+    OutsideSubsets,
 }
 
 /// Data of a record that identify an instance.
@@ -120,6 +128,7 @@ impl Trace {
             answers: answers.iter().filter_map(|record| AnswerData::read(response, record)).collect(),
             has_data: answers.iter().any(|record| record.kind != kind::CNAME),
             findings: Vec::new(),
+            target_start: 0,
         }
     }
 
@@ -132,6 +141,8 @@ impl Trace {
             is_former: false,
             has_only_failed_hosts: false,
             query: None,
+            target: None,
+            steps: Vec::new(),
             instances: Vec::new(),
             has_reasons: false,
             has_unreadable: false,
@@ -146,6 +157,7 @@ impl Trace {
     pub fn add_instances(&mut self, context: &AnswerContext, lookup: &Lookup) {
         let Some(finding) = self.findings.last_mut() else { return };
         (finding.addresses, finding.is_former) = (context.addresses, context.is_former);
+        finding.target = context.target.cloned();
         if let Lookup::Node(part) = lookup
             && let Some(entry) = context.find_node(&context.text(part))
         {
@@ -167,7 +179,11 @@ impl Trace {
         finding.has_reasons = true;
         let query = finding.query.clone();
         let uses_gossip = !query.as_deref().is_some_and(ignores_failed_hosts);
-        let instances = candidates(reader, context, lookup, query);
+        let mut instances = candidates(reader, context, lookup, query);
+        let mut outside = Vec::new();
+        if let Some(is_member) = context.target.filter(|it| !it.is_undefined).map(DnsTarget::selector) {
+            (instances, outside) = instances.into_iter().partition(|(instance, _)| is_member(instance));
+        }
         let mut eligible = instances
             .iter()
             .filter(|(it, exclusion)| exclusion.is_none() && is_known(reader, context, it))
@@ -201,6 +217,8 @@ impl Trace {
                 has_unreadable |= matches!(result, InstanceResult::Answered | InstanceResult::HostNotUsed);
             }
         }
+        let outside = outside.into_iter().filter(|(instance, _)| is_valid && reader.has_instance(instance));
+        found.extend(outside.map(|(instance, _)| (instance, InstanceResult::OutsideSubsets)));
         let is_ip_used =
             found.iter().any(|(_, it)| matches!(it, InstanceResult::Answered | InstanceResult::NotChosen));
         if !is_ip_used {
@@ -218,6 +236,63 @@ impl Trace {
         }
         finding.instances = found;
         finding.has_unreadable = has_unreadable;
+    }
+
+    /// Records that the last added name has traffic rules. Returns the position of its finding.
+    pub fn add_rules(&mut self, catalog: &Catalog, route: &DnsRoute) -> usize {
+        if let (Some(finding), Some(reader)) = (self.findings.last_mut(), &self.reader) {
+            (finding.steps, finding.has_reasons) = (catalog.dns_steps(route, reader), true);
+            if finding.steps.is_empty() {
+                finding
+                    .steps
+                    .push("the service has no rule for this name, so all its instances are used".into());
+            }
+        }
+        self.target_start = self.findings.len();
+        self.target_start.saturating_sub(1)
+    }
+
+    /// Records the result for one target of the rules at the position `rules`. `datacenter` is set if it is another one.
+    pub fn end_target(&mut self, rules: usize, target: &DnsTarget, datacenter: Option<&str>) {
+        let found = self.findings.drain(self.target_start..).find(|finding| finding.has_reasons);
+        let has =
+            |result: InstanceResult| found.iter().flat_map(|it| &it.instances).any(|(_, it)| *it == result);
+        let target = &DnsTarget { datacenter: datacenter.unwrap_or_default().into(), ..target.clone() };
+        let step = match found.as_ref().map(Finding::healthy) {
+            None => format!("this agent has no replica with the instances of {target}"),
+            Some(0) if has(InstanceResult::Hidden) => {
+                format!("the token for DNS may not read {target}, so it is skipped")
+            }
+            Some(0) => format!("{target} has no healthy instance, so it is skipped"),
+            Some(count) => {
+                let plural = if count == 1 { "" } else { "s" };
+                let used = if has(InstanceResult::Answered) { "; this response comes from it" } else { "" };
+                format!("{target} has {count} healthy instance{plural}{used}")
+            }
+        };
+        if let (Some(finding), Some(reader)) = (self.findings.get_mut(rules), &self.reader) {
+            finding.steps.extend(target.is_readable_by(reader).then_some(step));
+            finding.may_have_unreadable |= found.is_none();
+        }
+        self.findings.extend(found);
+        self.target_start = self.findings.len();
+    }
+
+    /// Lists each instance only once among the targets of the rules at the position `rules`, with its best result.
+    pub fn end_rules(&mut self, rules: usize) {
+        let mut listed = AHashSet::new();
+        let rank = |result: &InstanceResult| match result {
+            InstanceResult::Answered => 0,
+            InstanceResult::OutsideSubsets => 2,
+            _ => 1,
+        };
+        for best in 0..3 {
+            for finding in self.findings.iter_mut().skip(rules) {
+                finding
+                    .instances
+                    .retain(|(it, result)| rank(result) != best || listed.insert(Arc::as_ptr(it)));
+            }
+        }
     }
 
     fn result(
@@ -248,6 +323,17 @@ impl Trace {
     }
 }
 
+impl Finding {
+    /// Returns the number of instances that are healthy, and that the DNS server may read.
+    fn healthy(&self) -> usize {
+        use InstanceResult::{Excluded, Hidden, HostFailed, OutsideSubsets};
+        self.instances
+            .iter()
+            .filter(|(_, it)| !matches!(it, Excluded(_) | Hidden | HostFailed | OutsideSubsets))
+            .count()
+    }
+}
+
 /// Returns the instances of the queried service, and why the response cannot contain them.
 fn candidates(
     reader: &View,
@@ -256,7 +342,10 @@ fn candidates(
     query: Option<Arc<Query>>,
 ) -> Vec<(Arc<Instance>, Option<Exclusion>)> {
     let (access, service, tag) = match (lookup, &query) {
-        (Lookup::Service { service, tag }, _) => (Access::Direct, context.text(service), tag.as_ref()),
+        (Lookup::Service { service, tag }, _) => match context.target {
+            Some(target) => (Access::Direct, target.service.to_string(), None),
+            None => (Access::Direct, context.text(service), tag.as_ref()),
+        },
         (Lookup::Connect(service), _) => (Access::Mesh, context.text(service), None),
         (Lookup::Query(_), Some(query)) => {
             let access = if query.service.connect { Access::Mesh } else { Access::Direct };

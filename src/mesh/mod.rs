@@ -13,6 +13,7 @@
 
 mod feed;
 mod follow;
+mod known;
 mod leaf;
 mod prefetch;
 mod report;

@@ -133,7 +133,7 @@ impl Upstream {
 impl Endpoint {
     /// Returns the endpoint of an instance. `None` if it must get no connections. For another datacenter, `is_remote`
     /// selects the WAN address.
-    pub(super) fn of(instance: &Instance, only_passing: bool, is_remote: bool) -> Option<Endpoint> {
+    pub fn of(instance: &Instance, only_passing: bool, is_remote: bool) -> Option<Endpoint> {
         let Instance { node, service, health, .. } = instance;
         let weight = match health {
             Health::Passing => service.weights.passing,

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::replica::{ReplicaParts, ReplicaRequest};
 use crate::catalog::{
-    AclRefusal, AclRow, CaRoots, Command, NodeCoordinate, NodeEntry, Query, Reply, Secret, Text,
+    AclRefusal, AclRow, CaRoots, Command, DnsTarget, NodeCoordinate, NodeEntry, Query, Reply, Secret, Text,
 };
 
 /// The result of a request that is being handled.
@@ -164,6 +164,8 @@ pub struct DnsRequest {
     pub datacenter: Text,
     /// A prepared query of the datacenter from which the DNS query comes. It is executed whatever the queried name is.
     pub prepared_query: Option<Arc<Query>>,
+    /// The target that the traffic rules of the forwarding agent have chosen for the queried service.
+    pub target: Option<Arc<DnsTarget>>,
     /// The token with whose rights the query is answered.
     pub token: Secret,
 }
@@ -184,6 +186,8 @@ pub struct DnsResponse {
     /// Whether the response is NXDOMAIN because the catalog does not have the queried name. The fallback of the
     /// forwarding agent may have it.
     pub name_is_missing: bool,
+    /// Whether the response comes from the target of the request. Older servers ignore that.
+    pub is_of_target: bool,
 }
 
 /// Identity and state of a server.

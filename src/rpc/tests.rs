@@ -135,6 +135,7 @@ impl Handler for Memory {
             unsure: request.tcp,
             name_exists: true,
             name_is_missing: request.tcp,
+            is_of_target: false,
         })))
     }
 
@@ -305,7 +306,8 @@ async fn all_methods_return_the_response_of_the_handler() {
             left: "s".into(),
             unsure: true,
             name_exists: true,
-            name_is_missing: true
+            name_is_missing: true,
+            is_of_target: false
         }
     );
     let coordinate = NodeCoordinate { node: "oak".into(), ..NodeCoordinate::default() };

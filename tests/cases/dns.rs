@@ -11,6 +11,7 @@
 //! template
 //! coordinate ash 0.5                                 network coordinate of a node, in seconds
 //! in dc2 node wan1 10.2.0.21                         any of these lines for the catalog of another datacenter
+//! entry {"Kind":…,DNS}                               config entry in JSON; `DNS` is the opt-in to traffic rules
 //! zones tests/zones                                  directory of zone files; the built-in zones are added
 //! set udp_answer_limit 8                             setting
 //! recursor one servfail                              behaviour of a recursor, see tests/support/upstream.rs
@@ -28,6 +29,7 @@
 //! ```
 
 mod explanations;
+mod rules;
 
 use std::{collections::BTreeMap, fs, mem, net::IpAddr, pin::Pin, sync::Arc, time::Duration};
 
@@ -38,8 +40,8 @@ use hickory_proto::{
 };
 use lictor::{
     catalog::{
-        Catalog, Check, Command, Coordinate, Map, Node, NodeCoordinate, Proxy, Query as PreparedQuery,
-        QueryWrite, Register, Secret, Service, ServiceAddress, Target, Text, Weights,
+        Catalog, Check, Command, Coordinate, EntryWrite, Map, Node, NodeCoordinate, Proxy,
+        Query as PreparedQuery, QueryWrite, Register, Secret, Service, ServiceAddress, Target, Text, Weights,
     },
     dns::{
         AnswerError, CatalogState, Client, Datacenter, Datacenters, ForwardError, ForwardHandler,
@@ -256,6 +258,11 @@ impl Case {
                 for number in 0..count.parse::<u32>().unwrap() {
                     self.service(&format!("type-{number:03}"), "birch", &["port=80"]);
                 }
+            }
+            ["entry", ..] => {
+                let json = words[1..].join(" ").replace(",DNS", r#","Meta":{"lictor-dns":"true"}"#);
+                let write = EntryWrite::parse("dc1", &json).unwrap_or_else(|error| panic!("{line}: {error}"));
+                self.apply(Command::ConfigEntries(write));
             }
             ["zones", directory] => {
                 let mut files = ZoneFiles::default();

@@ -9,6 +9,7 @@ mod authority;
 mod checks;
 mod client;
 mod datacenters;
+mod dns_rules;
 mod durability;
 mod encryption;
 mod existing_files;

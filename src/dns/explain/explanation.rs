@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::response::Response;
+use super::{connection::ExplainedConnection, response::Response};
 
 /// What a queried name means, the response, and why each instance is in the response or not.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -28,6 +28,12 @@ pub struct Explanation {
     pub instances: Vec<ExplainedInstance>,
     /// Number of all instances.
     pub instances_total: usize,
+    /// The steps of the traffic rules of the name, in words. Empty if it has none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<String>,
+    /// Set if the request names a service that wants to connect through the mesh.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connection: Option<ExplainedConnection>,
     pub notes: Vec<String>,
     /// Existing names that are similar to a missing one.
     pub suggestions: Vec<String>,
@@ -114,7 +120,7 @@ impl Explanation {
                 // No instance here is healthy, so another datacenter has answered.
                 None if instance.datacenter != self.datacenter => {
                     let note = failover_note(&self.datacenter, &instance.datacenter);
-                    if !self.notes.contains(&note) {
+                    if !self.notes.contains(&note) && self.steps.is_empty() {
                         self.notes.push(note);
                     }
                     self.instances_total += 1;

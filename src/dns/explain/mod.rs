@@ -4,6 +4,7 @@
 //! The query is answered a second time by the ordinary [`Responder`]. It passes the data from which it builds the
 //! response to a [`Trace`], which compares the instances with the response.
 
+mod connection;
 mod explanation;
 mod indirect;
 mod query;
@@ -30,6 +31,8 @@ use crate::{
     check::output_or_reason,
 };
 
+pub use connection::ExplainedConnection;
+pub(crate) use connection::{Condition, ConditionStatus};
 pub use explanation::{ExplainedCheck, ExplainedInstance, Explanation};
 pub use query::ExplainedQuery;
 pub use response::{ExtendedError, Response, ResponseRecord};
@@ -95,7 +98,11 @@ pub fn explain(
     }
     let limits = ResponseLimits::new(view.settings, client, &query);
     explanation.add_instances(view, &query, &limits, &findings);
-    if let ([own, .., other], true) = (&findings[..], explanation.response.is_successful()) {
+    if let ([own, .., other], true) = (&findings[..], explanation.response.is_successful())
+        && (own.steps.is_empty()
+            || other.datacenter != own.datacenter
+                && other.target.as_ref().is_none_or(|it| it.datacenter.is_empty()))
+    {
         explanation.notes.push(failover_note(&own.datacenter, &other.datacenter));
     }
     if findings.iter().any(|finding| finding.has_only_failed_hosts) {
@@ -121,7 +128,13 @@ impl Explanation {
             self.suggestions.clone_from(&finding.suggestions);
         }
         let place = format!("in the datacenter {}", finding.datacenter);
+        self.steps.clone_from(&finding.steps);
         self.meaning = match &finding.subject {
+            Subject::Service { name, tag } if !finding.steps.is_empty() => {
+                self.service.clone_from(name);
+                let subset = tag.as_ref().map_or(String::new(), |tag| format!("the subset {tag} of "));
+                format!("instances that the traffic rules select for {subset}the service {name} {place}")
+            }
             Subject::Service { name, tag } => {
                 self.service.clone_from(name);
                 self.tags = tag.iter().cloned().collect();
@@ -240,7 +253,7 @@ fn rank(result: &InstanceResult) -> usize {
         InstanceResult::Excluded(Exclusion::Unhealthy) | InstanceResult::HostFailed => 0,
         InstanceResult::Hidden => 1,
         InstanceResult::NoRecord | InstanceResult::HostNotUsed | InstanceResult::HostNotResolved => 2,
-        InstanceResult::Excluded(_) => 3,
+        InstanceResult::Excluded(_) | InstanceResult::OutsideSubsets => 3,
         InstanceResult::NotChosen => 4,
         InstanceResult::Answered => 5,
     }
@@ -268,6 +281,7 @@ fn source(outcome: &Outcome, query_kind: QueryKind, forwarding: Forwarding, find
         _ => match (query_kind, findings) {
             (QueryKind::StaticZone, _) => "a zone file or a built-in zone of this agent".into(),
             (QueryKind::Reverse, _) => "the addresses in the catalog".into(),
+            (_, [first, ..]) if !first.steps.is_empty() => "a target of the traffic rules".into(),
             (_, [.., last]) if last.is_former => {
                 "the replica from before the servers lost their data, because their new catalog has never had this name".into()
             }

@@ -48,6 +48,10 @@ impl ReasonContext<'_> {
                 instance.node.name
             ),
             InstanceResult::NotChosen if !self.is_successful => "the query failed".into(),
+            InstanceResult::NotChosen if self.finding.target.is_some() && self.answered == 0 => {
+                "this response comes from another target of the traffic rules".into()
+            }
+            InstanceResult::OutsideSubsets => "it is in no subset to which this name leads".into(),
             InstanceResult::NotChosen => self.not_chosen(),
             InstanceResult::NoRecord => match self.qtype {
                 kind::A => format!("it has no IPv4 address, only {address:?}"),
@@ -87,7 +91,9 @@ impl ReasonContext<'_> {
     fn is_only_passing(&self) -> bool {
         match &self.finding.query {
             Some(query) => query.service.only_passing,
-            None => self.settings.only_passing,
+            None => {
+                self.settings.only_passing || self.finding.target.as_ref().is_some_and(|it| it.only_passing)
+            }
         }
     }
 

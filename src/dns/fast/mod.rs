@@ -9,6 +9,7 @@
 mod dedup;
 mod marked;
 mod sampling;
+mod subsets;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,8 @@ use dedup::{Seen, mixed};
 pub use marked::Marked;
 pub use sampling::sort_key;
 use sampling::{Candidate, Sampler, Weights};
-use table::{Lists, Record, ServiceData, Source, Table, Tagged, Whole};
+pub use subsets::Selected;
+use table::{ChunkData, Lists, Record, ServiceData, Source, Table, Tagged, Whole};
 
 use super::{
     address::AddressKind,
@@ -34,7 +36,7 @@ use super::{
     record_writer::PRIORITY,
     txt, wire,
 };
-use crate::catalog::{Chunk, FailedHosts, Instance, ServiceEntry};
+use crate::catalog::{Chunk, DnsTarget, FailedHosts, Instance, ServiceEntry};
 
 /// A query for a service, and the limits of its response.
 pub struct Request<'a, 'q> {
@@ -348,6 +350,13 @@ impl Writer {
 /// Returns the copy of a service in which the instances on failed hosts are critical.
 pub fn mark_failed(service: &ServiceEntry, hosts: &FailedHosts) -> Marked {
     Marked::load(&ServiceData::of(service).marked, service, hosts)
+}
+
+/// Returns the copy of a service that has only the instances of a target.
+#[inline]
+pub fn subset(service: &ServiceEntry, target: &DnsTarget) -> Selected<ServiceEntry> {
+    let copies = ServiceData::of(service).subsets.get_or_init(Default::default);
+    copies.subset(service, target, |chunk| ChunkData::of(chunk).subsets.get_or_init(Default::default))
 }
 
 /// Draws about `instances_max` instances of a service. `context` builds the response from them.

@@ -14,7 +14,12 @@ use std::{
 
 use ahash::{AHashMap, AHashSet};
 
-use super::{dedup::mixed, marked::MarkedSlot, sampling::Weights};
+use super::{
+    dedup::mixed,
+    marked::MarkedSlot,
+    sampling::Weights,
+    subsets::{ByFilter, ChunkPart},
+};
 use crate::{
     catalog::{Chunk, Health, Instance, ServiceEntry, Text, fold},
     dns::{
@@ -154,10 +159,23 @@ pub struct ServiceData {
     /// `Whole` for all instances that are not critical, and for the passing ones. The second two have WAN addresses.
     wholes: [OnceLock<Option<Whole>>; 4],
     pub marked: MarkedSlot,
+    pub subsets: OnceLock<ByFilter<ServiceEntry>>,
 }
 
-/// Tables of a chunk: one with LAN addresses, and one with WAN addresses.
-type Tables = [OnceLock<Table>; 2];
+/// Data that is computed from the instances of a chunk.
+#[derive(Default)]
+pub struct ChunkData {
+    /// One table with LAN addresses, and one with WAN addresses.
+    tables: [OnceLock<Table>; 2],
+    pub subsets: OnceLock<ByFilter<ChunkPart>>,
+}
+
+impl ChunkData {
+    pub fn of(chunk: &Chunk) -> &ChunkData {
+        let data = chunk.dns_slot().get_or_init(|| Box::new(ChunkData::default()));
+        data.downcast_ref().expect("only this function fills the slot")
+    }
+}
 
 impl ServiceData {
     pub fn of(service: &ServiceEntry) -> &ServiceData {
@@ -210,9 +228,8 @@ impl Whole {
 impl Table {
     /// Returns the table of a chunk. The first call builds it.
     pub fn for_chunk(chunk: &Chunk, addresses: AddressKind) -> &Table {
-        let tables = chunk.dns_slot().get_or_init(|| Box::new(Tables::default()));
-        let tables: &Tables = tables.downcast_ref().expect("only this function fills the slot");
-        tables[addresses as usize].get_or_init(|| Table::build(chunk.instances(), addresses))
+        ChunkData::of(chunk).tables[addresses as usize]
+            .get_or_init(|| Table::build(chunk.instances(), addresses))
     }
 
     pub fn record(&self, position: u16) -> &Record {

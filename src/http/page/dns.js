@@ -48,11 +48,12 @@ export function Dns({ domain }) {
   `;
 }
 
-const Explanation = ({ Meaning, Source, Command, Response, Instances, InstancesTotal, Notes, Suggestions }) => html`
+const Explanation = ({ Meaning, Source, Command, Response, Instances, InstancesTotal, Notes, Suggestions, Steps }) => html`
   ${Notes.map((note) => html`<p class="warning">Note: ${note}</p>`)}
   ${Suggestions.length > 0 && html`<p>Did you mean ${Suggestions.map(suggestion)}?</p>`}
   <p class="quiet">This name means: ${Meaning}. The response comes from ${Source}.</p>
   <pre aria-label="Response"><span class="quiet">$ ${Command}</span>${"\n"}${responseText(Response)}</pre>
+  ${Steps && html`<ol aria-label="Traffic rules">${Steps.map((step) => html`<li>${step}</li>`)}</ol>`}
   <${InstanceList} instances=${Instances} total=${InstancesTotal} />
 `;
 

@@ -11,10 +11,14 @@ use hyper::StatusCode;
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 
+use super::explain_connection;
 use crate::{
     acl::{Operation, Resource},
     catalog::{Service, Text, fold},
-    dns::{ExplainedCheck, ExplainedInstance, ExplainedQuery, Explanation, Subject},
+    dns::{
+        ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
+        Subject,
+    },
     http::{
         call::Call,
         reply::{Body, HttpError, Outcome, Reply},
@@ -30,11 +34,15 @@ pub const ROUTES: &[Route] = &[Route::get("/v1/agent/explain", Objects, |call| B
 
 /// Time limit for the response of a server. Without one, the explanation lacks the output of checks.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum length of the parameter `from`. A longer one is an error.
+const SERVICE_BYTES_MAX: usize = 256;
 
 async fn explain(call: Call) -> Outcome {
     let about = call.api.agent.about();
     let (query, completed) = read_query(&call, &about.dns_domain)?;
-    check_rights(&call, call.api.dns.subject(&query))?;
+    let subject = call.api.dns.subject(&query);
+    let from = read_source(&call, subject.as_ref())?;
+    check_rights(&call, subject)?;
     let mut explanation = call.api.dns.explain(query, || call.catalog()).await;
     add_registrations(&call, &mut explanation);
     add_own_outputs(&call, &mut explanation);
@@ -59,6 +67,9 @@ async fn explain(call: Call) -> Outcome {
                 explanation.notes.extend(lacks_output.then(note));
             }
         }
+    }
+    if let Some(from) = from.filter(|_| !explanation.service.is_empty()) {
+        explanation.connection = Some(explain_connection(&call, from, &mut explanation).await);
     }
     if !is_permitted {
         explanation.hide_records();
@@ -85,10 +96,48 @@ fn read_query(call: &Call, domain: &str) -> Result<(ExplainedQuery, Option<Strin
     }
     let missing = || HttpError::bad("the parameter name is missing; expected one such as web.service.consul");
     let name = call.query.get("name").ok_or_else(missing)?;
-    let completed = (!name.contains('.')).then(|| format!("{name}.service.{}", domain.trim_end_matches('.')));
+    let kind = if call.query.get("from").is_some() { "connect" } else { "service" };
+    let completed = (!name.contains('.')).then(|| format!("{name}.{kind}.{}", domain.trim_end_matches('.')));
     let record_type = call.query.get("type").unwrap_or("A");
     let query = ExplainedQuery::new(completed.as_deref().unwrap_or(name), record_type, client);
     Ok((query.map_err(HttpError::bad)?, completed))
+}
+
+/// Returns the service in the parameter `from`, which wants to connect to the service of the queried name.
+fn read_source<'a>(call: &'a Call, subject: Option<&Subject>) -> Result<Option<&'a str>, HttpError> {
+    let Some(from) = call.query.get("from") else { return Ok(None) };
+    if !(1..=SERVICE_BYTES_MAX).contains(&from.len()) {
+        let expected = format!("expected the name of a service, with at most {SERVICE_BYTES_MAX} bytes");
+        return Err(HttpError::bad(format!("the parameter from is invalid; {expected}")));
+    }
+    if subject.is_some_and(|subject| !matches!(subject, Subject::MeshService(_))) {
+        return Err(HttpError::bad("the parameter from needs a name in the mesh, such as db.connect.consul"));
+    }
+    Ok(Some(from))
+}
+
+/// Explains whether `from` can connect to the service of an explanation. A client agent asks a server first.
+async fn explain_connection(call: &Call, from: &str, explanation: &mut Explanation) -> ExplainedConnection {
+    let own = &call.api.cluster.identity().datacenter;
+    let is_forwarded = call.query.get("response").is_some();
+    let mut of_server = None;
+    if call.api.cluster.raft().is_none() {
+        let source: String = from.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        match request_explanation(call, own.clone(), explanation, &format!("&from={source}")).await {
+            Ok((server, _)) => of_server = server.connection,
+            Err(error) => explanation.notes.push(format!("no server could explain the connection: {error}")),
+        }
+    }
+    let examine = || explain_connection::examine(call, from, &explanation.service, &explanation.datacenter);
+    let mut connection = of_server.unwrap_or_else(examine);
+    if *explanation.datacenter != **own && explanation.response.status == "NXDOMAIN" {
+        let text = format!("{} has no healthy sidecar in {}", explanation.service, explanation.datacenter);
+        connection.add("destination", ConditionStatus::Problem, text);
+    }
+    if !is_forwarded {
+        explain_connection::add_own_state(call, &mut connection);
+    }
+    connection
 }
 
 /// Returns the command that sends the same query to the DNS server at this address.
@@ -242,10 +291,23 @@ async fn ask_server(call: &Call, explanation: &Explanation) -> Option<Result<(Ex
     if !needs_server || explanation.has_reasons && explanation.service.is_empty() {
         return None;
     }
-    let datacenter = Text::from(&*explanation.datacenter);
+    Some(request_explanation(call, Text::from(&*explanation.datacenter), explanation, "").await)
+}
+
+/// Lets a server of a datacenter explain the same response. `parameters` are appended to the URI.
+async fn request_explanation(
+    call: &Call,
+    datacenter: Text,
+    explanation: &Explanation,
+    parameters: &str,
+) -> Result<(Explanation, bool), String> {
+    let cluster = &call.api.cluster;
     let request = HttpRequest {
         method: "GET".into(),
-        uri: format!("/v1/agent/explain?response={}", URL_SAFE_NO_PAD.encode(&explanation.message)),
+        uri: format!(
+            "/v1/agent/explain?response={}{parameters}",
+            URL_SAFE_NO_PAD.encode(&explanation.message)
+        ),
         headers: call.token_headers(),
         node: call.caller.node.clone(),
         source: call.caller.address,
@@ -277,5 +339,5 @@ async fn ask_server(call: &Call, explanation: &Explanation) -> Option<Result<(Ex
         let explanation = explanation.map_err(|error| format!("unreadable response: {error}"))?;
         Ok((explanation, response.headers.iter().any(|(name, _)| name == FILTERED)))
     };
-    Some(timeout(SERVER_TIMEOUT, response).await.unwrap_or_else(|_| Err("timeout".into())))
+    timeout(SERVER_TIMEOUT, response).await.unwrap_or_else(|_| Err("timeout".into()))
 }

@@ -13,6 +13,7 @@ mod coordinate;
 mod definition;
 mod event;
 mod explain;
+mod explain_connection;
 mod failover;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

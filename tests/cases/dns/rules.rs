@@ -1,0 +1,98 @@
+//! Tests of traffic rules that the text cases cannot express: shares, changes, rights and unreachable datacenters.
+
+use std::{collections::BTreeMap, fs, sync::Arc};
+
+use hickory_proto::op::Message;
+use lictor::{
+    catalog::Catalog,
+    dns::{
+        CatalogState, Datacenter, Datacenters, ForwardError, ForwardHandler, ForwardedQuery,
+        ForwardedResponse, Forwarder, Published, Responder, Settings, UnknownDatacenters, View,
+    },
+};
+
+use super::{Case, ForwardResult, given, question};
+
+const CANARY: &str = r#"entry {"Kind":"service-resolver","Name":"pay","Subsets":{"v1":{"Filter":"Blue in Service.Tags"},"v2":{"Filter":"green in Service.Tags"}}}
+entry {"Kind":"service-splitter","Name":"pay",DNS,"Splits":[{"Weight":90,"ServiceSubset":"v1"},{"Weight":10,"ServiceSubset":"v2"}]}"#;
+
+fn case(more: &str) -> Case {
+    Case::new("here", "rules", &format!("{}\n{more}", fs::read_to_string("tests/dns/fixture.txt").unwrap()))
+}
+
+/// Returns how many of 2,000 responses have each list of addresses.
+fn shares(case: &Case, catalog: &Catalog, responder: &mut Responder) -> Vec<(String, u32)> {
+    let view = View::new(Some(catalog), &case.settings, &case.zones, CatalogState::Current);
+    let (question, mut counts, mut out) = (question("pay.service.consul A"), BTreeMap::new(), Vec::new());
+    for _ in 0..2000 {
+        responder.respond(&view, &question.client, &question.packet, &mut out);
+        let answers = Message::from_vec(&out).unwrap().answers;
+        let mut addresses: Vec<String> = answers.iter().map(|record| record.data.to_string()).collect();
+        addresses.sort();
+        *counts.entry(addresses.join(" ")).or_default() += 1;
+    }
+    counts.into_iter().collect()
+}
+
+#[test]
+fn responses_follow_the_weights_and_each_change() {
+    let mut case = case(CANARY);
+    for responder in [&mut Responder::new(1), &mut Responder::without_tables(2)] {
+        let found = shares(&case, &case.catalog, responder);
+        assert!(matches!(&found[..], [_, (canary, 150..250)] if canary == "10.1.0.12"), "{found:?}");
+    }
+    let (responder, before) = (&mut Responder::new(3), case.catalog.clone());
+    case.state("service pay on Elm port=1 tags=green");
+    case.state("check c on ash of pay critical");
+    assert_eq!(shares(&case, &case.catalog, responder), [("10.1.0.12 10.1.0.15".into(), 2000)]);
+    case.state(r#"entry {"Kind":"service-resolver","Name":"pay","Subsets":{"v1":{"Filter":"Service.Port == 1"},"v2":{"Filter":"Service.Port == 2"}}}"#);
+    assert_eq!(shares(&case, &case.catalog, responder), [("10.1.0.15".into(), 2000)]);
+    case.state(r#"entry {"Kind":"proxy-defaults","Config":{"protocol":"http"}}"#);
+    case.state(
+        r#"entry {"Kind":"service-splitter","Name":"pay","Splits":[{"Weight":100,"ServiceSubset":"v1"}]}"#,
+    );
+    assert_eq!(shares(&case, &case.catalog, responder), [("10.1.0.12 10.1.0.15".into(), 2000)]);
+    assert_eq!(shares(&case, &before, responder).len(), 2, "an older catalog keeps its rules");
+}
+
+/// A datacenter that gives this result for each query.
+struct Remote(Result<ForwardedResponse, ForwardError>);
+
+impl Forwarder for Remote {
+    fn ask(&self, _: ForwardedQuery) -> ForwardResult {
+        Box::pin(std::future::ready(self.0.clone()))
+    }
+}
+
+/// The response of an older server has the instances of the queried service, and not those of the target.
+#[tokio::test]
+async fn target_in_an_unreachable_or_older_datacenter_is_skipped() {
+    let case = case(
+        r#"entry {"Kind":"service-resolver","Name":"far",DNS,"Redirect":{"Service":"db","Datacenter":"dc2"}}
+entry {"Kind":"service-resolver","Name":"down",DNS,"Failover":{"*":{"Targets":[{"Service":"db","Datacenter":"dc2"},{"Service":"cache"}]}}}"#,
+    );
+    let older = ForwardedResponse { reply: vec![0; 12].into(), ..ForwardedResponse::default() };
+    let replica = case.datacenters().get("dc2").unwrap().clone();
+    replica.freshness.set(CatalogState::Stale);
+    for (result, other, of_far) in [
+        (Err(ForwardError::Unreachable), Arc::new(Datacenter::new("dc2")), "SERVFAIL"),
+        (Ok(older), Arc::new(Datacenter::new("dc2")), "SERVFAIL"),
+        (Err(ForwardError::Unreachable), replica, "10.2.0.21"),
+    ] {
+        let published = Published::default();
+        published.catalog.store(Some(Arc::new(case.catalog.clone())));
+        published.datacenters.store(Arc::new(Datacenters::new([other], UnknownDatacenters::Missing)));
+        let handler = ForwardHandler::new(published, Arc::new(Remote(result)));
+        for (name, expected) in [("far", of_far), ("down", "10.9.0.5")] {
+            let query = ForwardedQuery {
+                packet: question(&format!("{name}.service.consul A")).packet.into(),
+                from: Some([127, 0, 0, 1].into()),
+                settings: rmp_serde::to_vec_named(&Settings::default()).unwrap().into(),
+                ..ForwardedQuery::default()
+            };
+            let reply = handler.answer(query).await.unwrap().unwrap().reply;
+            let given = given(&Message::from_vec(&reply).unwrap());
+            assert!(given.iter().any(|line| line.contains(expected)), "{name}: {given:?}");
+        }
+    }
+}
