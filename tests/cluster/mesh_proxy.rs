@@ -349,6 +349,10 @@ fn commands_of_the_mesh_example_work() {
                 let output = run(&mut cli(server, &line.split(' ').skip(1).collect::<Vec<_>>()));
                 assert!(output.text().starts_with("Denied"), "{line}: {}", output.text());
             }
+            ["lictor", "explain", ..] => {
+                let text = run(&mut cli(server, &line.split(' ').skip(1).collect::<Vec<_>>())).text();
+                assert!(text.contains("the intention web => db denies the connection"), "{line}: {text}");
+            }
             ["lictor", ref words @ ..] => {
                 run(&mut cli(server, words)).success();
                 is_denied = words.contains(&"-deny") || is_denied && !words.contains(&"delete");
