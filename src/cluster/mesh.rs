@@ -10,7 +10,11 @@ impl Cluster {
     /// Sets the settings of the service mesh, which is disabled until then. Call this once, before [`Cluster::start`].
     pub fn configure_mesh(&self, settings: MeshSettings) {
         self.is_mesh_enabled.get_or_init(|| settings.is_enabled);
+        if settings.is_enabled && !settings.primary_datacenter.is_empty() {
+            self.resolver.set_primary_datacenter(settings.primary_datacenter.clone());
+        }
         if let Some(server) = self.server().filter(|_| settings.is_enabled) {
+            server.enable_entries(&settings.entries);
             server.enable_mesh(settings);
         }
     }

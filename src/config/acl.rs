@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     acl::DefaultPolicy,
-    catalog::Secret,
+    catalog::{Secret, Text},
     cluster::{AclSettings, AgentSecrets, DownPolicy, TokenPurpose},
 };
 
@@ -17,6 +17,8 @@ pub struct AccessControl {
     /// `None` if access control is disabled.
     pub settings: Option<AclSettings>,
     pub tokens: AgentSecrets,
+    /// The service mesh needs it also without access control. Empty if it is not configured.
+    pub primary_datacenter: Text,
     /// Whether tokens that clients set over HTTP are saved.
     pub saves_tokens: bool,
 }
@@ -64,7 +66,7 @@ pub fn read(top: &mut Fields, datacenter: &str) -> AccessControl {
         token_ttl: effective_ttl(new.token_ttl.or(old.token_ttl), new.policy_ttl, default.token_ttl),
         key_list_policy: new.key_list_policy.or(old.key_list_policy).unwrap_or(default.key_list_policy),
         initial_management: secret(new.initial_management.or(old.initial_management)),
-        primary_datacenter: primary_datacenter.map_or(default.primary_datacenter, Into::into),
+        primary_datacenter: primary_datacenter.as_deref().map_or(default.primary_datacenter, Into::into),
         replicates_tokens: new
             .replicates_tokens
             .or(old.replicates_tokens)
@@ -72,11 +74,12 @@ pub fn read(top: &mut Fields, datacenter: &str) -> AccessControl {
     };
     let is_enabled = new.enabled.or(old.enabled).unwrap_or(false);
     if !is_enabled {
-        warn_of_disabled(top, &settings, datacenter);
+        warn_of_disabled(top, &settings);
     }
     let mut tokens = new.tokens;
     tokens.iter_mut().zip(&mut old.tokens).for_each(|(new, old)| *new = new.take().or(old.take()));
     AccessControl {
+        primary_datacenter: primary_datacenter.unwrap_or_default().into(),
         settings: is_enabled.then_some(settings),
         tokens: tokens.map(secret),
         saves_tokens: new.saves_tokens.unwrap_or(false),
@@ -186,13 +189,10 @@ fn is_uuid(text: &str) -> bool {
 }
 
 /// Warns about settings that have no effect while access control is disabled.
-fn warn_of_disabled(top: &Fields, settings: &AclSettings, datacenter: &str) {
+fn warn_of_disabled(top: &Fields, settings: &AclSettings) {
     if settings.default_policy == DefaultPolicy::Deny {
         let text =
             "access control is disabled, so its default policy deny has no effect; set acl.enabled = true";
         top.warn("acl", text);
-    }
-    if *settings.primary_datacenter != *datacenter {
-        top.warn("primary_datacenter", "primary_datacenter has no effect while access control is disabled");
     }
 }

@@ -4,7 +4,7 @@
 use std::{fmt, net::SocketAddr};
 
 use super::{
-    Config, Flags, Scripts, addresses,
+    Config, Flags, Scripts, addresses, config_entries,
     definitions::Definitions,
     expand::{Expander, remove_templates},
     gossip::WAN_IS_OFF,
@@ -42,8 +42,9 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
     let all_sources_read = diagnostics.error_count() == 0;
     let expander = Expander::new(interfaces::read, flags.validate);
     let definitions = Definitions::take(&mut trees, &expander, &diagnostics);
+    let entries = config_entries::take(&mut trees, &diagnostics);
     trees.retain(|tree| !tree.is_empty());
-    let only_definitions = trees.is_empty();
+    let only_definitions = trees.is_empty() && entries.as_ref().is_some_and(Vec::is_empty);
     let mut merged = Vec::new();
     for tree in &mut trees {
         sources::unwrap_blocks(tree);
@@ -87,6 +88,8 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
     let keys = ignored.into_inner();
     let lacks_acls = keys.iter().any(|key| ignored_keys::restricts_access(key));
     config.agent.ignored_security = agent::IgnoredSecurity { keys, lacks_acls };
+    config.agent.mesh.is_enabled &= entries.is_some();
+    config.agent.mesh.entries = entries.unwrap_or_default();
     let reloadable = &mut config.agent.reloadable;
     reloadable.services = definitions.services.into_iter().map(|(service, _)| service).collect();
     reloadable.checks = definitions.checks.into_iter().map(|(check, _)| check).collect();

@@ -4,6 +4,7 @@
 mod acl;
 mod addresses;
 mod autopilot;
+mod config_entries;
 mod connect;
 mod definitions;
 mod encryption;
@@ -115,7 +116,7 @@ impl Config {
             ("gossip_wan, serf_wan or another key of gossip", old.wan_pool != new.wan_pool),
             ("lictor.mass_failure_guard", old.mass_failure != new.mass_failure),
             ("autopilot", old.autopilot != new.autopilot),
-            ("connect or lictor.virtual_range", old.mesh != new.mesh),
+            ("connect, config_entries, primary_datacenter or lictor.virtual_range", old.mesh != new.mesh),
             ("bootstrap", self.may_bootstrap != other.may_bootstrap),
             ("bootstrap_expect", self.bootstrap_expect != other.bootstrap_expect),
             ("bind_addr", old.rpc.local_address != new.rpc.local_address),

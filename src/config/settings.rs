@@ -23,7 +23,7 @@ use crate::{
     agent,
     catalog::{Network, check_meta},
     check,
-    cluster::{MassFailure, ReplicaLimits},
+    cluster::{MassFailure, MeshSettings, ReplicaLimits},
     dns, http, local, net,
     syntax::Member,
 };
@@ -99,7 +99,10 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         saves_tokens: access_control.saves_tokens,
         raft_multiplier: 1,
         autopilot: autopilot::read(&mut top),
-        mesh: connect::read(&mut top),
+        mesh: MeshSettings {
+            primary_datacenter: access_control.primary_datacenter,
+            ..connect::read(&mut top)
+        },
         mass_failure: MassFailure::default(),
         rpc: crate::rpc::Settings { local_address: bind, ..Default::default() },
         pool,

@@ -44,7 +44,6 @@ pub const TOP_LEVEL: Keys = &[
     ("check_deregister_interval_min", Fixed),
     ("check_reap_interval", Fixed),
     ("cloud", AnyBlock),
-    ("config_entries", AnyBlock),
     ("disable_anonymous_signature", Bool),
     ("disable_host_node_id", Bool),
     ("disable_remote_exec", Bool),

@@ -6,6 +6,7 @@ pub mod backend;
 mod blocking;
 pub mod client;
 mod client_agents;
+mod config_entries;
 mod datacenters;
 mod forwarded;
 mod intentions;

@@ -8,6 +8,7 @@ mod api;
 mod authority;
 mod checks;
 mod client;
+mod config_entries;
 mod datacenters;
 mod dns_rules;
 mod durability;

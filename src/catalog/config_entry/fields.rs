@@ -128,7 +128,7 @@ fn is_header_name(name: &str) -> bool {
 
 impl Span {
     /// Rejects a negative duration in the field with this name.
-    pub(super) fn check(self, field: &str) -> Result<(), String> {
+    pub(crate) fn check(self, field: &str) -> Result<(), String> {
         if self.0 < 0 { Err(format!("Bad {field} '{self}', must be >= 0")) } else { Ok(()) }
     }
 }

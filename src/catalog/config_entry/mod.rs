@@ -21,6 +21,8 @@ mod resolver;
 mod router;
 mod splitter;
 mod tables;
+#[cfg(test)]
+mod tests;
 mod write;
 
 use std::{collections::BTreeMap, fmt};

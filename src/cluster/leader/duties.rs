@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     authority::AuthorityTask,
+    config_entries::EntriesTask,
     expiry_task::ExpiryTask,
     from_primary::FromPrimary,
     mass_failure::MassFailure,
@@ -42,12 +43,14 @@ pub struct Duties {
     pub voters: VotersTask,
     /// Settings of access control. `None` if it is disabled.
     acls: Option<AclSettings>,
-    /// Copies the tables of the primary datacenter. `None` in that datacenter, and if access control is disabled.
+    /// Copies the ACLs of the primary datacenter. `None` in that datacenter, and if access control is disabled.
     pub from_primary: Option<FromPrimary>,
     /// Maintains the certificate authority. Empty while the service mesh is disabled.
     pub authority: Arc<OnceLock<AuthorityTask>>,
     /// The configured range of the virtual addresses, if there is one. Empty while the service mesh is disabled.
     pub virtual_range: Arc<OnceLock<Option<VirtualRange>>>,
+    /// Writes or copies config entries. Empty while the service mesh is disabled.
+    pub entries: Arc<OnceLock<EntriesTask>>,
 }
 
 /// Role of this server.
@@ -64,6 +67,8 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 const ACLS_WAIT: Duration = Duration::from_secs(5);
 /// How long a new datacenter waits for its certificate authority before it counts as ready.
 const AUTHORITY_WAIT: Duration = Duration::from_secs(2);
+/// How long a new leader waits for the config entries of its configuration before it counts as ready.
+const ENTRIES_WAIT: Duration = Duration::from_secs(2);
 
 impl From<&Leadership> for Role {
     fn from(leadership: &Leadership) -> Role {
@@ -92,6 +97,7 @@ impl Duties {
             from_primary: None,
             authority: Arc::default(),
             virtual_range: Arc::default(),
+            entries: Arc::default(),
         }
     }
 
@@ -178,6 +184,9 @@ impl Duties {
         if let Some(range) = self.virtual_range.get() {
             spawn_until(&mut tasks, ended, store_virtual_range(term.clone(), *range));
         }
+        let (has_entries, entries_written) = oneshot::channel();
+        let entries = self.entries.get().cloned().map(|task| task.run(term.clone(), has_entries));
+        entries.into_iter().for_each(|work| spawn_until(&mut tasks, ended, work));
         let (started, is_started) = oneshot::channel();
         let authority =
             self.authority.get().cloned().map(|task| task.run(raft.clone(), term.clone(), started));
@@ -194,6 +203,7 @@ impl Duties {
             if term.catalog().ca_roots().is_none() {
                 let _created_in_time = timeout(AUTHORITY_WAIT, is_started).await;
             }
+            let _written_in_time = timeout(ENTRIES_WAIT, entries_written).await;
             ready.send_replace(true);
         };
         tokio::join!(ready, tasks.join_all());

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     backoff::Backoff,
-    catalog::{ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Text, Topic},
+    catalog::{ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic},
     cluster::{
         datacenters::known::{Datacenter, Datacenters},
         tokens::{agent::AgentTokens, purpose::TokenPurpose},
@@ -34,7 +34,7 @@ use crate::{
 /// Copies tables of the primary datacenter. Clones share the status, which is that of the ACLs.
 #[derive(Clone)]
 pub struct FromPrimary {
-    /// Name of the tables. [`FromPrimary::run`] creates a copy of this value for each other name.
+    /// Name of the tables. [`FromPrimary::copy_other_tables`] creates a copy of this value for each other name.
     name: &'static str,
     source: Text,
     /// Whether to copy the global tokens, too. Otherwise, only the anonymous one is copied.
@@ -106,17 +106,20 @@ impl FromPrimary {
         self.lock().clone()
     }
 
-    /// Copies all changes until `ended` is cancelled.
+    /// Copies all changes of the ACLs until `ended` is cancelled.
     pub async fn run(self, term: Term, ended: CancellationToken) {
         let (source, with_tokens) = (self.source.clone(), self.with_tokens);
         *self.lock() = AclReplicationStatus { is_running: true, source, with_tokens, ..Default::default() };
-        let of_name = |name| match name {
-            ACLS => self.clone(),
-            _ => FromPrimary { name, status: Arc::default(), ..self.clone() },
-        };
-        let all: Vec<FromPrimary> = Export::names().into_iter().map(of_name).collect();
-        ended.run_until_cancelled(join_all(all.iter().map(|tables| tables.copy_changes(&term)))).await;
+        ended.run_until_cancelled(self.copy_changes(&term)).await;
         self.lock().is_running = false;
+    }
+
+    /// Copies all changes of the other tables, which belong to the service mesh. Never returns.
+    pub async fn copy_other_tables(&self, term: &Term) {
+        let names = Export::names().into_iter().filter(|name| *name != ACLS);
+        let all: Vec<_> =
+            names.map(|name| FromPrimary { name, status: Arc::default(), ..self.clone() }).collect();
+        join_all(all.iter().map(|tables| tables.copy_changes(term))).await;
     }
 
     async fn copy_changes(&self, term: &Term) {
@@ -187,14 +190,15 @@ impl FromPrimary {
     async fn request(&self, since: u64) -> Result<Option<Export>, String> {
         let datacenter = self.datacenter().await;
         let secret = self.tokens.get(TokenPurpose::Replication).0;
-        let tables = match self.name {
-            ACLS if self.with_tokens => "&tokens".into(),
-            ACLS => String::new(),
-            name => format!("&table={name}"),
+        let query = format!("index={since}&wait={}s", WAIT.as_secs());
+        let uri = match self.name {
+            ACLS if self.with_tokens => format!("/v1/internal/acl/export?{query}&tokens"),
+            ACLS => format!("/v1/internal/acl/export?{query}"),
+            name => format!("/v1/internal/export/{name}?{query}"),
         };
         let request = HttpRequest {
             method: "GET".into(),
-            uri: format!("/v1/internal/acl/export?index={since}&wait={}s{tables}", WAIT.as_secs()),
+            uri,
             headers: vec![(TOKEN_HEADER.into(), secret.to_string())],
             datacenter: self.source.clone(),
             ..HttpRequest::default()
@@ -210,7 +214,8 @@ impl FromPrimary {
         match head.status {
             200 => Export::decode(self.name, &body)
                 .map_err(|error| format!("the response is malformed: {error}")),
-            _ if secret.is_empty() => {
+            404 if self.name != ACLS => Err("its servers have an older version".into()),
+            status if secret.is_empty() && (self.name == ACLS || status == 403) => {
                 Err(format!("acl.tokens.replication is not set: {}", String::from_utf8_lossy(&body)))
             }
             _ => Err(String::from_utf8_lossy(&body).into_owned()),
@@ -260,16 +265,7 @@ async fn read(mut pieces: Pieces) -> Result<Vec<u8>, String> {
 /// Writes what differs from the tables with this name in several commands, so that each log entry stays small.
 async fn write(term: &Term, name: &str, export: &Export) -> Result<(), String> {
     let (deleted, records) = export.difference(name, &term.catalog());
-    // A token must never lose a rule that denies something before it has the new one. So records to which the last table
-    // may refer are deleted last.
-    let last = Export::tables(name).next_back().map(|table| table.table);
-    let (first, others): (Vec<_>, Vec<_>) =
-        deleted.into_iter().partition(|key| Some(key.table().table) == last);
-    let delete = |deleted: &[RecordKey]| Command::copy(name, deleted.into(), Vec::new());
-    let mut commands: Vec<Command> = first.chunks(DELETED_MAX).map(delete).collect();
-    commands.extend(batches(records).map(|records| Command::copy(name, Vec::new(), records)));
-    commands.extend(others.chunks(DELETED_MAX).map(delete));
-    for command in commands {
+    for command in commands(name, deleted, records) {
         match propose(term, command).await {
             Ok(applied) if applied.answer == Answer::NotDone => {
                 return Err("an object refers to one that is missing here".into());
@@ -279,6 +275,26 @@ async fn write(term: &Term, name: &str, export: &Export) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+fn commands(name: &str, deleted: Vec<RecordKey>, records: Vec<AnyRecord>) -> Vec<Command> {
+    let mut batches: Vec<_> = batches(records).collect();
+    // Config entries that were written together are copied together, unless they are very large.
+    if name != ACLS && batches.len() == 1 && deleted.len() <= DELETED_MAX {
+        return vec![Command::copy(name, deleted, batches.remove(0))];
+    }
+    // A token must never lose a rule that denies something before it has the new one. So records to which tokens may
+    // refer are deleted last. The same holds for an intention that another one replaces.
+    let (first, others): (Vec<_>, Vec<_>) =
+        deleted.into_iter().partition(|key| key.table().table == Table::AclTokens);
+    let delete = |deleted: &[RecordKey]| Command::copy(name, deleted.into(), Vec::new());
+    let writes = batches.into_iter().map(|records| Command::copy(name, Vec::new(), records));
+    first
+        .chunks(DELETED_MAX)
+        .map(delete)
+        .chain(writes)
+        .chain(others.chunks(DELETED_MAX).map(delete))
+        .collect()
 }
 
 /// Divides objects into batches of about [`ROWS_BYTES_MAX`].

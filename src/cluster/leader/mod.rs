@@ -1,10 +1,11 @@
 //! Duties of the leader: it registers members in the catalog and ends expired sessions, lock delays and tombstones. It
-//! also restores snapshots, and copies the ACLs of the primary datacenter.
+//! also restores snapshots, and copies the ACLs and config entries of the primary datacenter.
 //!
 //! [`Duties`] starts these tasks with each leadership of this server, and stops them when it ends. They write through a
 //! [`Term`].
 
 mod authority;
+mod config_entries;
 mod duties;
 mod expiry;
 mod expiry_task;
@@ -22,6 +23,7 @@ mod voters;
 mod voters_task;
 
 pub(crate) use authority::{Authority, AuthorityTask, IntermediateBody, IntermediateResponse, unix_secs};
+pub use config_entries::EntriesTask;
 pub use duties::Duties;
 pub use from_primary::{AclReplicationStatus, FromPrimary};
 pub use mass_failure::MassFailure;

@@ -38,7 +38,9 @@ use uuid::Uuid;
 use super::{
     datacenters::known::Datacenters,
     identity::Identity,
-    leader::{AclReplicationStatus, Duties, FromPrimary, MassFailure, Member, Suspicion, VotersTask},
+    leader::{
+        AclReplicationStatus, Duties, EntriesTask, FromPrimary, MassFailure, Member, Suspicion, VotersTask,
+    },
     replica::{Feed, permitted_catalogs::PermittedCatalogs},
     router::Router,
     server_member::ServerAddresses,
@@ -46,7 +48,7 @@ use super::{
     tokens::resolver::TokenResolver,
 };
 use crate::{
-    catalog::{Autopilot, NodeCoordinate, Subscribe, Text, Topic, View},
+    catalog::{Autopilot, NodeCoordinate, Subscribe, Text, Topic, View, config_entry::ConfigEntry},
     gossip::{Members, Pool},
     raft::{self, ArchiveForm, Raft},
     rpc::{self, Failure, Lanes, ServerIdentity},
@@ -221,6 +223,18 @@ impl Server {
     /// Sets the settings of autopilot that this server stores as the leader, unless the datacenter has some.
     pub fn configure_autopilot(&self, autopilot: Autopilot) {
         self.duties.voters.configured.get_or_init(|| autopilot);
+    }
+
+    /// Lets this server write these config entries as the leader, or copy those of the primary datacenter.
+    pub(super) fn enable_entries(&self, entries: &[ConfigEntry]) {
+        let (own, primary) = (&self.identity.datacenter, self.tokens.primary_datacenter().clone());
+        self.duties.entries.get_or_init(|| match primary == *own {
+            true => EntriesTask::Bootstrap { datacenter: primary, entries: entries.into() },
+            false => {
+                let (datacenters, tokens) = (self.datacenters.clone(), self.tokens.agent_tokens().clone());
+                EntriesTask::Copy(FromPrimary::new(primary, false, datacenters, tokens))
+            }
+        });
     }
 
     /// Returns how this server copies the ACLs of the primary datacenter. `None` if it never does that.

@@ -1,6 +1,9 @@
 //! Finds out what a token may do: for the requests that this agent handles, and on a server also for other agents.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -32,6 +35,8 @@ pub(crate) struct TokenResolver {
     agent_tokens: AgentTokens,
     /// `None` if access control is disabled.
     acls: Option<Acls>,
+    /// The primary datacenter of the service mesh. It counts only without access control.
+    primary_datacenter: OnceLock<Text>,
     /// The catalog of this server, or the replica of this client agent.
     source: Arc<dyn Subscribe>,
     /// Finds the leader. `None` on a client agent.
@@ -77,7 +82,17 @@ impl TokenResolver {
         });
         let (identity, agent_tokens, rpc) = (identity.clone(), setup.tokens.clone(), rpc.clone());
         let leader_requests = Semaphore::new(LEADER_REQUESTS_MAX);
-        Arc::new(TokenResolver { identity, agent_tokens, acls, source, router, rpc, leader_requests })
+        let primary_datacenter = OnceLock::new();
+        Arc::new(TokenResolver {
+            identity,
+            agent_tokens,
+            acls,
+            primary_datacenter,
+            source,
+            router,
+            rpc,
+            leader_requests,
+        })
     }
 
     pub fn agent_tokens(&self) -> &AgentTokens {
@@ -88,9 +103,14 @@ impl TokenResolver {
         self.acls.as_ref()
     }
 
-    /// Returns the name of the datacenter that owns the policies, roles and global tokens.
+    /// Returns the name of the datacenter that owns the policies, roles, global tokens and config entries.
     pub fn primary_datacenter(&self) -> &Text {
-        self.acls().map_or(&self.identity.datacenter, |acls| &acls.settings().primary_datacenter)
+        let of_mesh = self.primary_datacenter.get().unwrap_or(&self.identity.datacenter);
+        self.acls().map_or(of_mesh, |acls| &acls.settings().primary_datacenter)
+    }
+
+    pub(in crate::cluster) fn set_primary_datacenter(&self, name: Text) {
+        self.primary_datacenter.get_or_init(|| name);
     }
 
     /// Returns what the owner of a secret may do, or how to find it out. `None` if access control is disabled.

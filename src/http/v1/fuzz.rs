@@ -4,14 +4,18 @@ use fastrand::Rng;
 
 use super::{connect_ca, coordinate, definition, intention, operator, query, register, session, txn};
 use crate::{
-    catalog::{Catalog, Command, Coordinate, QueryWrite, Secret, SessionWrite, Source, Text},
+    catalog::{
+        Catalog, Command, Coordinate, QueryWrite, Secret, SessionWrite, Source, Text,
+        config_entry::{ChainOptions, ConfigEntry, EntryChange, EntryWrite},
+    },
     check::{Definition, ServiceDefinition},
     http::{
         proxy::decode_proxy,
         query::{Query, decode_bytes, encode, without_token},
         reply::{Body, HttpError, Reply},
     },
-    syntax::decode::Object,
+    msgpack,
+    syntax::decode::{Object, parse_body},
 };
 
 /// Decodes a body as a registration, a session, a query, a transaction and more. Each decoder must return an error with
@@ -22,7 +26,29 @@ pub fn body(input: &[u8]) -> bool {
     let is_authority = check_outcome(authority).is_some();
     let source = Object::parse(input).map_err(HttpError::from);
     let source = check_outcome(source.and_then(|body| intention::decode_intention(body, "web".into(), "db")));
-    source.is_some() || decode_all(input).contains(&true) || is_acl || is_authority
+    let has_entries = config_entries(input);
+    source.is_some() || decode_all(input).contains(&true) || is_acl || is_authority || has_entries
+}
+
+/// Decodes config entries. A valid one must stay the same when it is stored, and each accepted set must have its
+/// chains.
+fn config_entries(input: &[u8]) -> bool {
+    let Ok(mut entries) = ConfigEntry::parse_file("fuzz", &String::from_utf8_lossy(input)) else {
+        return false;
+    };
+    entries.retain_mut(|entry| entry.normalize().is_ok());
+    for entry in &entries {
+        assert_eq!(msgpack::decode::<ConfigEntry>(&msgpack::encode(entry).unwrap()).as_ref(), Ok(entry));
+        let mut again = ConfigEntry::decode(&parse_body(entry.to_json().as_bytes()).unwrap()).unwrap();
+        assert_eq!(again.normalize(), Ok(()), "a returned entry can be written again");
+    }
+    let (mut catalog, options) =
+        (Catalog::default(), ChainOptions { datacenter: "dc1".into(), ..Default::default() });
+    let changes = entries.iter().cloned().map(EntryChange::put).collect();
+    let _outcome = catalog.apply(Command::ConfigEntries(EntryWrite { datacenter: "dc1".into(), changes }));
+    catalog.assert_consistent();
+    assert!(entries.iter().all(|entry| catalog.chain(&entry.name, &options).is_ok()));
+    !entries.is_empty()
 }
 
 /// Checks that percent-encoding loses nothing, and that the log never shows the token of a query string.

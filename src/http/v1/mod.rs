@@ -7,13 +7,16 @@ mod agent_events;
 mod agent_health;
 mod catalog;
 mod check_copies;
+mod config_entry;
 mod confirm_failed;
 mod connect_ca;
 mod coordinate;
 mod definition;
+mod discovery_chain;
 mod event;
 mod explain;
 mod explain_connection;
+mod export;
 mod failover;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -60,6 +63,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     coordinate::ROUTES,
     event::FIRE_ROUTES,
     explain::ROUTES,
+    export::ROUTES,
     health::ROUTES,
     intention::ROUTES,
     keyring::ROUTES,
@@ -73,5 +77,6 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     status::ROUTES,
     txn::ROUTES,
     confirm_failed::ROUTES,
-    unsupported::CONFIG_ROUTES,
+    config_entry::ROUTES,
+    discovery_chain::ROUTES,
 ];

@@ -34,6 +34,7 @@ func main() {
 		proxies()
 		keys()
 		locks()
+		configEntries()
 		rest()
 	}
 	fmt.Println("done")

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     acl::{Operation, Resource, Right},
-    catalog::{ACLS, Export},
+    catalog::ACLS,
     http::{
         blocking_query::Scope,
         call::Call,
@@ -50,19 +50,9 @@ pub async fn status(call: Call) -> Outcome {
 }
 
 /// Sends policies, roles and, with the parameter `tokens`, global tokens to the leader of another datacenter. The
-/// parameter `index` is the index up to which it has them. The parameter `table` requests other copied tables instead.
+/// parameter `index` is the index up to which it has them.
 pub async fn export(call: Call) -> Outcome {
     let since = call.index()?;
-    if let Some(name) = call.query.get("table") {
-        let name = Export::names().into_iter().find(|known| *known == name && *known != ACLS);
-        let name = name.ok_or_else(|| HttpError::missing("this datacenter has no such table"))?;
-        return read(&call, Scope::Copied(name), |catalog, authorization| {
-            // The other datacenter would delete the records that are left out.
-            Export::tables(name).try_for_each(|table| authorization.check_table(table))?;
-            encoded(&catalog.export(name, since, None))
-        })
-        .await;
-    }
     let wants_tokens = call.query.has("tokens");
     read(&call, Scope::Copied(ACLS), |catalog, authorization| {
         // The tokens contain their secrets.
