@@ -13,9 +13,9 @@ use super::{
     client::{Client, Request, WithServers},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
-    output::{print, print_json},
+    output::{print_json, print_line},
 };
-use crate::{catalog::config_entry::ConfigEntry, net::reason};
+use crate::{catalog::config_entry::ConfigEntry, net::reason, plain_text};
 
 #[derive(Subcommand)]
 pub enum Config {
@@ -136,7 +136,7 @@ async fn write(client: Client, Write { condition, files }: Write) -> Outcome {
     let request = Request::put("/v1/config").with_any("cas", condition.index(entries.len())?).body(body);
     let is_written = client.ok(request).await.context(&format!("Error writing {what}"))?.is_true();
     entries.iter().try_for_each(|entry| match is_written {
-        true => print(format_args!("Config entry written: {}", label(entry))),
+        true => print_line(format_args!("Config entry written: {}", label(entry))),
         false => Err(Failure::new(format!("Config entry not updated: {}", label(entry)))),
     })
 }
@@ -152,7 +152,7 @@ async fn list(client: Client, List { kind, filter }: List) -> Outcome {
     let request = Request::get(format!("/v1/config/{kind}")).with_any("filter", filter);
     let entries: Vec<Listed> =
         client.read(request).await.context(&format!("Error listing config entries for kind {kind:?}"))?;
-    entries.into_iter().try_for_each(|entry| print(entry.name.unwrap_or(entry.kind)))
+    entries.into_iter().try_for_each(|entry| print_line(entry.name.unwrap_or(entry.kind)))
 }
 
 async fn delete(client: Client, Delete { entry, filename, condition }: Delete) -> Outcome {
@@ -182,7 +182,7 @@ async fn delete(client: Client, Delete { entry, filename, condition }: Delete) -
     };
     let response = client.ok(request).await.context(&format!("Error deleting {what}"))?;
     entries.iter().try_for_each(|(kind, name)| match cas.is_none() || response.is_true() {
-        true => print(format_args!("Config entry deleted: {kind}/{name}")),
+        true => print_line(format_args!("Config entry deleted: {kind}/{name}")),
         false => Err(Failure::new(format!("Config entry not deleted: {kind}/{name}"))),
     })
 }
@@ -211,9 +211,9 @@ fn read_files(paths: &[String]) -> Result<Vec<ConfigEntry>, Failure> {
 fn read_file(path: &str) -> io::Result<String> {
     let source: Box<dyn io::Read> =
         if path == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let mut text = String::new();
-    match source.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)? as u64 {
-        0..=FILE_BYTES_MAX => Ok(text),
-        _ => Err(io::Error::other(format!("the file has more than {FILE_BYTES_MAX} bytes"))),
+    let mut bytes = Vec::new();
+    if source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("the file has more than {FILE_BYTES_MAX} bytes")));
     }
+    String::from_utf8(plain_text::normalize(bytes)).map_err(|_| io::Error::other("expected text in UTF-8"))
 }

@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::reader::{Diagnostics, Fields};
+use super::{
+    reader::{Diagnostics, Fields},
+    sources::unwrap_blocks,
+};
 use crate::{
     catalog::{config_entry::ConfigEntry, fold},
     syntax::{Diagnostic, Kind, Member, Value},
@@ -42,7 +45,11 @@ pub fn take(trees: &mut [Vec<Member>], diagnostics: &Diagnostics) -> Option<Vec<
 }
 
 fn read_entry(item: &Value) -> Result<ConfigEntry, Vec<Diagnostic>> {
-    let mut entry = ConfigEntry::decode(item).map_err(|error| error.into_diagnostics(&item.location))?;
+    let mut item = item.clone();
+    if let Kind::Object(members) = &mut item.kind {
+        unwrap_blocks(members);
+    }
+    let mut entry = ConfigEntry::decode(&item).map_err(|error| error.into_diagnostics(&item.location))?;
     match entry.normalize() {
         Ok(()) => Ok(entry),
         Err(error) => {

@@ -212,3 +212,57 @@ fn everything_is_imported_from_consul_and_odd_objects_are_reported() {
         assert!(code == 1 && errors.contains("`lictor import -from ADDRESS -with all`"), "{errors}");
     }
 }
+
+/// This version of Consul has intentions only in their own table, and not as config entries.
+#[test]
+fn config_entries_and_intentions_are_imported_from_consul() {
+    let Some(program) = program() else { return };
+    let (consul, (_server, lictor)) = (Consul::start(&program), datacenter());
+    let route = json!({"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"Service": "api", "RequestTimeout": "3s"}});
+    let subsets = json!({"v1": {"Filter": "Service.Meta.v == 1"}});
+    for entry in [
+        json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}),
+        json!({"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"}),
+        json!({"Kind": "service-resolver", "Name": "web", "Subsets": subsets, "ConnectTimeout": "9s"}),
+        json!({"Kind": "service-resolver", "Name": "api", "Redirect": {"Service": "web", "ServiceSubset": "v1"}}),
+        json!({"Kind": "service-splitter", "Name": "web", "Splits": [{"Weight": 100, "ServiceSubset": "v1"}]}),
+        json!({"Kind": "service-router", "Name": "web", "Routes": [route]}),
+    ] {
+        consul.send("PUT", "/v1/config", &entry);
+    }
+    for (source, action) in [("web", "allow"), ("*", "deny")] {
+        let intention = json!({"SourceName": source, "DestinationName": "db", "Action": action, "Description": "d", "Meta": {"a": "b"}});
+        consul.send("POST", "/v1/connect/intentions", &intention);
+    }
+    let (from, from_token) = (format!("-from={}", consul.http), format!("-from-token={ROOT}"));
+    let import = || run_cli(&lictor, &["import", &from, &from_token, "-with=mesh"]);
+
+    let (output, errors, code) = import();
+    assert_eq!((&*errors, code), ("", 0), "{output}");
+    assert_eq!([row(&output, "config-entries"), row(&output, "intentions")], ["6 6 0 0 0", "2 2 0 0 0"]);
+    for (source, is_allowed) in [("web", true), ("mail", false)] {
+        let check = lictor.get(&format!("/v1/connect/intentions/check?source={source}&destination=db"));
+        assert_eq!(check["Allowed"], is_allowed);
+    }
+    let targets = &lictor.get("/v1/discovery-chain/api")["Chain"]["Targets"];
+    assert_eq!(targets["v1.web.default.default.dc1"]["ConnectTimeout"], "9s");
+
+    // The new resolver of `old` contradicts an entry that only lictor has.
+    lictor.put_ok("/v1/config", r#"{"Kind":"service-defaults","Name":"old","Protocol":"tcp"}"#);
+    for name in ["old", "new"] {
+        consul.send(
+            "PUT",
+            "/v1/config",
+            &json!({"Kind": "service-resolver", "Name": name, "Redirect": {"Service": "web"}}),
+        );
+    }
+    let (output, errors, code) = import();
+    let copied: Vec<&str> = output.lines().filter(|line| line.starts_with("Copying")).collect();
+    assert_eq!(
+        (copied, code),
+        (vec!["Copying config-entries: 2 of 8 are new or changed"], 1),
+        "{output}{errors}"
+    );
+    assert!(errors.contains(r#"cannot copy the service-resolver "old": "#), "{errors}");
+    assert_eq!(lictor.get("/v1/config/service-resolver/new")["Redirect"]["Service"], "web");
+}

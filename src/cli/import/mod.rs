@@ -36,7 +36,7 @@ pub struct Import {
     /// address of a Consul agent, such as http://consul:8500
     #[arg(long, value_name = "ADDRESS")]
     from: Option<String>,
-    /// also copy these objects, separated by commas: keys, acls, queries, or all
+    /// also copy these objects, separated by commas: keys, acls, queries, mesh, or all
     #[arg(long, value_name = "KINDS")]
     with: Option<String>,
     /// keep copying changes until the command is stopped

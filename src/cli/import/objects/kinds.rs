@@ -5,6 +5,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use chrono::{DateTime, SecondsFormat};
 use serde_json::{Value, json};
 
+use super::mesh;
 use crate::cli::{
     client::Request,
     import::{plan::BYTES_MAX, rows::is_empty},
@@ -55,6 +56,8 @@ pub enum Write {
     /// An operation of a transaction, in JSON.
     Operation(String),
     Request(Request),
+    /// A config entry, in JSON.
+    Entry(String),
 }
 
 /// All kinds. Each comes after those to which its objects refer.
@@ -118,8 +121,25 @@ pub const KINDS: &[Kind] = &[
             Some(_) => Ok(put("/v1/query", query, own)),
         },
     },
+    Kind {
+        name: "config-entries",
+        group: MESH,
+        list: || Request::get("/v1/config/"),
+        details: |_| None,
+        parse: mesh::entry,
+        write: mesh::write_entry,
+    },
+    Kind {
+        name: "intentions",
+        group: MESH,
+        list: || Request::get("/v1/connect/intentions"),
+        details: |_| None,
+        parse: mesh::intention,
+        write: mesh::write_intention,
+    },
 ];
 
+const MESH: Option<&str> = Some("mesh");
 const ACLS: Option<&str> = Some("acls");
 /// What Consul returns instead of a secret that the access token does not permit reading.
 const HIDDEN: &str = "<hidden>";
@@ -143,13 +163,13 @@ pub fn select(words: &str) -> Result<Vec<&'static Kind>, String> {
 }
 
 /// Returns a field that is a text. It is empty if the field is missing.
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+pub(super) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
     object[field].as_str().unwrap_or_default()
 }
 
 /// Returns an object without the fields that each side sets itself. Empty fields are left out, too, so that lictor
 /// rejects only those unknown fields that have an effect.
-fn new_object(key: String, label: String, id_field: &str, mut body: Value) -> Object {
+pub(super) fn new_object(key: String, label: String, id_field: &str, mut body: Value) -> Object {
     let id = text(&body, id_field).into();
     if let Some(fields) = body.as_object_mut() {
         let own = [id_field, "Hash", "CreateTime", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];

@@ -2,6 +2,7 @@
 //! another version of it, but never removed. So the copy can be repeated.
 
 mod kinds;
+mod mesh;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -111,6 +112,7 @@ async fn read(kind: &Kind, client: &Client) -> Result<Objects, ClientError> {
         404 if response.body.is_empty() => Vec::new(),
         // Access control is disabled.
         401 if response.text().contains("ACL support disabled") => Vec::new(),
+        500 if response.text().contains("Connect must be enabled") => Vec::new(),
         code => {
             objects.problems.push(ClientError::Status(code, response.text()).to_string());
             Vec::new()
@@ -145,13 +147,18 @@ async fn write(
     report_error: &dyn Fn(&Object, &str),
 ) -> Result<(), ClientError> {
     let mut steps = Steps::new(name, writes.len());
-    let (mut operations, mut requests) = (Vec::new(), Vec::new());
+    let (mut operations, mut requests, mut entries) = (Vec::new(), Vec::new(), Vec::new());
     for (object, write) in writes {
         match write {
             Write::Operation(operation) => operations.push((object, operation)),
             Write::Request(request) => requests.push((object, request)),
+            Write::Entry(entry) => entries.push((object, entry)),
         }
     }
+    mesh::write_entries(client, entries)
+        .await?
+        .iter()
+        .for_each(|(object, error)| report_error(object, error));
     let mut rest = &operations[..];
     while !rest.is_empty() {
         let (batch, after) = rest.split_at(batch_length(rest.iter().map(|(_, it)| std::slice::from_ref(it))));
