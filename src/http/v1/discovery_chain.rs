@@ -48,8 +48,8 @@ async fn chain(mut call: Call) -> Outcome {
     }
     call.require_mesh()?;
     call.name("Missing chain name")?;
-    let decoder = Decoder { source: Source::Body, is_weak: true };
-    let overrides: Overrides = decoder.decode("the body", &call.optional_body()?.0)?;
+    let overrides: Overrides =
+        Decoder { source: Source::Body, is_weak: true }.decode("the body", &call.optional_body()?.0)?;
     overrides.override_connect_timeout.check("OverrideConnectTimeout").map_err(HttpError::bad)?;
     let options = ChainOptions {
         datacenter: call.query.get("compile-dc").map_or_else(|| call.api.datacenter().clone(), Text::from),
