@@ -6,6 +6,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
+#[path = "mesh/entries.rs"]
+mod entries;
 #[path = "mesh/intentions.rs"]
 mod intentions;
 #[path = "mesh/proxy.rs"]
@@ -16,7 +18,8 @@ use support::Outcome;
 
 type Part = fn() -> Outcome<()>;
 
-const PARTS: &[(&str, Part)] = &[("intentions", intentions::run), ("proxy", proxy::run)];
+const PARTS: &[(&str, Part)] =
+    &[("entries", entries::run), ("intentions", intentions::run), ("proxy", proxy::run)];
 
 fn main() -> Outcome<()> {
     let selected = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
