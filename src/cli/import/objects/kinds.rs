@@ -5,11 +5,13 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use chrono::{DateTime, SecondsFormat};
 use serde_json::{Value, json};
 
-use super::mesh;
-use crate::cli::{
-    client::Request,
-    import::{plan::BYTES_MAX, rows::is_empty},
-    kv,
+use crate::{
+    catalog::config_entry::ConfigEntry,
+    cli::{
+        client::Request,
+        import::{plan::BYTES_MAX, rows::is_empty},
+        kv,
+    },
 };
 
 /// A kind of object. Consul and lictor return it in the same form.
@@ -126,19 +128,22 @@ pub const KINDS: &[Kind] = &[
         group: MESH,
         list: || Request::get("/v1/config/"),
         details: |_| None,
-        parse: mesh::entry,
-        write: mesh::write_entry,
+        parse: entry,
+        write: write_entry,
     },
     Kind {
         name: "intentions",
         group: MESH,
         list: || Request::get("/v1/connect/intentions"),
         details: |_| None,
-        parse: mesh::intention,
-        write: mesh::write_intention,
+        parse: intention,
+        write: write_intention,
     },
 ];
 
+/// The kinds of config entries, each after those on which its entries usually depend.
+const ENTRY_ORDER: [&str; 5] =
+    ["proxy-defaults", "service-defaults", "service-resolver", "service-splitter", "service-router"];
 const MESH: Option<&str> = Some("mesh");
 const ACLS: Option<&str> = Some("acls");
 /// What Consul returns instead of a secret that the access token does not permit reading.
@@ -163,13 +168,13 @@ pub fn select(words: &str) -> Result<Vec<&'static Kind>, String> {
 }
 
 /// Returns a field that is a text. It is empty if the field is missing.
-pub(super) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+fn text<'a>(object: &'a Value, field: &str) -> &'a str {
     object[field].as_str().unwrap_or_default()
 }
 
 /// Returns an object without the fields that each side sets itself. Empty fields are left out, too, so that lictor
 /// rejects only those unknown fields that have an effect.
-pub(super) fn new_object(key: String, label: String, id_field: &str, mut body: Value) -> Object {
+fn new_object(key: String, label: String, id_field: &str, mut body: Value) -> Object {
     let id = text(&body, id_field).into();
     if let Some(fields) = body.as_object_mut() {
         let own = [id_field, "Hash", "CreateTime", "CreateIndex", "ModifyIndex", "Namespace", "Partition"];
@@ -290,6 +295,51 @@ fn query(query: Value) -> Option<Object> {
         }
         false => Object { obstacle: has_hidden_token.then_some(HIDDEN_SECRET), ..query },
     })
+}
+
+/// Returns an entry in lictor's form, so that defaults that only one side shows are no difference.
+fn entry(entry: Value) -> Option<Object> {
+    let (kind, name) = (text(&entry, "Kind"), text(&entry, "Name"));
+    let rank = ENTRY_ORDER.iter().position(|known| *known == kind).unwrap_or(ENTRY_ORDER.len());
+    let (key, label) = (format!("{rank} {kind} {name}"), format!("the {kind} {name:?}"));
+    let body = normalized(&entry).ok().and_then(|content| serde_json::from_str(&content).ok());
+    Some(Object { key, label, body: body.unwrap_or(entry), ..Object::default() })
+}
+
+fn write_entry(entry: &Object, _: Option<&Object>) -> Result<Write, String> {
+    normalized(&entry.body).map(Write::Entry)
+}
+
+fn normalized(entry: &Value) -> Result<String, String> {
+    let mut entries = ConfigEntry::parse_file("", &entry.to_string())?;
+    let entry = entries.first_mut().ok_or("it is no entry")?;
+    entry.normalize().map(|()| entry.content())
+}
+
+/// Returns an intention with the fields that decide about connections, and its description. Before version 1.9, Consul
+/// has intentions only in this form, and not as config entries.
+fn intention(intention: Value) -> Option<Object> {
+    let [source, destination, peer] =
+        ["SourceName", "DestinationName", "SourcePeer"].map(|it| text(&intention, it));
+    let label = format!("the intention {source:?} => {destination:?}");
+    let fields = ["SourceName", "DestinationName", "Action", "Permissions", "Description", "JWT"];
+    let body: Value = fields.into_iter().map(|field| (field, intention[field].clone())).collect();
+    let is_default = |field: &str| matches!(text(&intention, field), "" | "default" | "*");
+    let places = ["SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition"];
+    let is_foreign = !peer.is_empty() || !places.into_iter().all(is_default);
+    let key = match is_foreign {
+        true => json!([source, destination, peer, places.map(|field| text(&intention, field))]),
+        false => json!([source, destination]),
+    };
+    let obstacle = is_foreign.then_some(Obstacle::Error("it names a peer, a namespace or a partition"));
+    Some(Object { obstacle, ..new_object(key.to_string(), label, "ID", body) })
+}
+
+fn write_intention(intention: &Object, _: Option<&Object>) -> Result<Write, String> {
+    let [source, destination] = ["SourceName", "DestinationName"].map(|field| text(&intention.body, field));
+    let request =
+        Request::put("/v1/connect/intentions/exact").with("source", source).with("destination", destination);
+    Ok(Write::Request(request.body(intention.body.to_string())))
 }
 
 #[cfg(test)]

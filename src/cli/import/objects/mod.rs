@@ -1,8 +1,8 @@
 //! Copies other objects than nodes and services, such as keys and tokens. An object of lictor is replaced if Consul has
 //! another version of it, but never removed. So the copy can be repeated.
 
+mod entry_sets;
 mod kinds;
-mod mesh;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -155,7 +155,7 @@ async fn write(
             Write::Entry(entry) => entries.push((object, entry)),
         }
     }
-    mesh::write_entries(client, entries)
+    entry_sets::write_entries(client, entries)
         .await?
         .iter()
         .for_each(|(object, error)| report_error(object, error));
