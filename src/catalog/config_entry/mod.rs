@@ -332,11 +332,6 @@ impl Catalog {
         own.filter(|protocol| !protocol.is_empty()).or_else(|| self.proxy_defaults()?.protocol())
     }
 
-    /// Returns whether a service has an entry of any kind.
-    pub(crate) fn has_config_entries(&self, service: &str) -> bool {
-        EntryKind::ALL[2..].iter().any(|kind| self.config_entry(*kind, service).is_some())
-    }
-
     /// Returns whether a service has opted in to DNS responses that obey its resolver and its splitter.
     pub(crate) fn has_dns_rules(&self, service: &str) -> bool {
         let kinds = [EntryKind::ServiceDefaults, EntryKind::Resolver, EntryKind::Splitter];

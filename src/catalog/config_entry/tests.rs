@@ -152,7 +152,7 @@ fn entries_survive_the_log_and_a_snapshot_and_replicas_get_no_intentions() {
         .map(|row| Ok::<_, Mismatch>(msgpack::decode(&msgpack::encode(&row).unwrap()).unwrap()));
     let loaded = Catalog::from_rows(rows).unwrap();
     loaded.assert_consistent();
-    assert!(loaded.rows().eq(catalog.rows()) && loaded.has_config_entries("web"));
+    assert!(loaded.rows().eq(catalog.rows()) && loaded.service_intentions("web").is_some());
 }
 
 /// The maps are trees, so the cost grows a little. A write that looked at all entries would cost 100 times as much.
