@@ -5,8 +5,12 @@ mod traffic;
 
 use std::{
     collections::BTreeSet,
-    io::{ErrorKind, Read, Write},
-    net::{Ipv4Addr, SocketAddr},
+    io::{self, ErrorKind, Read, Write},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
+    os::unix::{
+        fs::PermissionsExt,
+        net::{UnixListener, UnixStream},
+    },
     thread,
 };
 
@@ -169,6 +173,24 @@ fn secured_mesh_obeys_intentions_and_survives_rotation_and_outages() {
     });
     check_denial(&servers[other], near, state);
 
+    // A proxy whose token is deleted would not learn of new intentions.
+    let token = servers[other].put_ok("/v1/acl/token", r#"{"ServiceIdentities":[{"ServiceName":"db"}]}"#);
+    let token: Value = serde_json::from_str(&token).unwrap();
+    let [secret, accessor] = ["SecretID", "AccessorID"].map(|key| token[key].as_str().unwrap());
+    let (own, port) = (db.host.address, start_service(db.host.address, "db-2"));
+    let flags = format!("-service=db -listen={own}:8443 -service-addr={own}:{port} -token={secret}");
+    let second = start_proxy(&db.host, &flags);
+    let proxy = json!({ "DestinationServiceName": "db" });
+    let service = json!({ "Kind": "connect-proxy", "Service": "second", "Port": 8443, "Proxy": proxy });
+    let node = json!({ "Node": "second", "Address": own, "Service": service });
+    servers[other].put_ok("/v1/catalog/register", &node.to_string());
+    let to_second = || open(near).ok().filter(|(_, name)| name == "db-2");
+    let (mut connection, _) = wait_for("a connection to the second proxy", to_second, || second.log());
+    assert_eq!(servers[other].request("DELETE", &format!("/v1/acl/token/{accessor}"), "").0, 200);
+    let ended = connection.read(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(ended, Err(ErrorKind::ConnectionReset), "{}", second.log());
+    drop(second);
+
     // An agent writes what it knows to its disk shortly after a change.
     let is_saved = |member: &Member| {
         let files = std::fs::read_dir(member.host.data.join("mesh")).ok()?.flatten();
@@ -255,6 +277,31 @@ fn proxy_follows_its_registration_and_the_rules_for_traffic() {
         proxy.finish(DEADLINE).success();
     }
     assert_eq!(agent.request("GET", "/v1/agent/service/spare-proxy", "").0, 404);
+}
+
+#[test]
+fn proxy_uses_unix_sockets_and_prepared_queries() {
+    let agent = Agent::start(&["-dev"]);
+    let (service_path, upstream_path) = (agent.folder.join("db.sock"), agent.folder.join("upstream.sock"));
+    let service = UnixListener::bind(&service_path).unwrap();
+    thread::spawn(move || service.incoming().flatten().for_each(|mut stream| drop(stream.write_all(b"db"))));
+    agent.request("POST", "/v1/query", r#"{"Name":"any-db","Service":{"Service":"db","Connect":true}}"#);
+    let upstream = json!({
+        "DestinationType": "prepared_query", "DestinationName": "any-db",
+        "LocalBindSocketPath": upstream_path, "LocalBindSocketMode": "0640",
+    });
+    let sidecar = json!({ "Address": agent.address, "Proxy": { "Upstreams": [upstream] } });
+    let db = json!({ "Name": "db", "SocketPath": service_path, "Connect": { "SidecarService": sidecar } });
+    agent.put_ok("/v1/agent/service/register", &db.to_string());
+    let proxy = start_proxy(&agent, "-sidecar-for=db");
+    let greeting =
+        || io::read_to_string(UnixStream::connect(&upstream_path).ok()?).ok().filter(|text| text == "db");
+    wait_for("a connection through both sockets", greeting, || proxy.log());
+    assert_eq!(std::fs::metadata(&upstream_path).unwrap().permissions().mode() & 0o777, 0o640);
+
+    let mut without_tls = TcpStream::connect((agent.address, 21000)).unwrap();
+    without_tls.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    proxy.wait_for_log("Refused a connection");
 }
 
 #[test]
