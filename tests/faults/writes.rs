@@ -63,7 +63,7 @@ pub fn send_all(api: Api, scope: &str) -> Result<(), String> {
 /// A new route that writes must join the random test, or this list.
 const NOT_SENT: [(&str, &[&str]); 6] = [
     ("they work only once", &["/v1/acl/bootstrap"]),
-    ("they only read", &["/v1/discovery-chain"]),
+    ("they only read", &["/v1/discovery-chain", "/v1/connect/ca"]),
     ("they are faults", &["/v1/snapshot", "/v1/agent/maintenance", "/v1/agent/leave"]),
     (
         "they manage agents and store nothing in the catalog",
@@ -73,7 +73,7 @@ const NOT_SENT: [(&str, &[&str]); 6] = [
         "the datacenter must recover without an operator",
         &["/v1/agent/force-leave", "/v1/operator/raft", "/v1/operator/confirm-failed"],
     ),
-    ("they are not supported", &["/v1/connect", "/v1/agent/connect", "/v1/peering"]),
+    ("they are not supported", &["/v1/peering"]),
 ];
 
 #[test]

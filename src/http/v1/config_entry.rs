@@ -162,15 +162,8 @@ fn check_right(call: &Call, kind: EntryKind, name: &str) -> Result<(), HttpError
 
 /// Applies changes, and returns whether their conditions were met.
 async fn propose(call: &Call, changes: Vec<EntryChange>) -> Result<bool, HttpError> {
-    let (own, primary) = (call.api.datacenter(), call.api.cluster.token_resolver().primary_datacenter());
-    if own != primary {
-        return Err(HttpError::failed(format!(
-            "config entries can be written only in the primary datacenter, which is {primary} for the servers of {own}; \
-             set the same primary_datacenter on all servers"
-        )));
-    }
-    let applied =
-        call.propose(Command::ConfigEntries(EntryWrite { datacenter: own.clone(), changes })).await??;
+    let datacenter = call.require_primary()?;
+    let applied = call.propose(Command::ConfigEntries(EntryWrite { datacenter, changes })).await??;
     Ok(applied.answer == Answer::Done)
 }
 
