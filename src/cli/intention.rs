@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{
-    client::{Client, Request, WithServers},
+    client::{Client, ClientError, Request, WithServers},
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, parse_pair},
     output::{count, print, print_line, table},
@@ -18,7 +18,7 @@ use crate::{
 
 #[derive(Subcommand)]
 pub enum Intentions {
-    /// Says whether a service may connect to another one; exits with code 1 if not, and 2 after an error
+    /// Says whether a service may connect to another one; exits with code 1 if not, and 2 if the request fails
     #[command(after_help = "Example: lictor intention check web db")]
     Check(WithServers<Names>),
     /// Allows or denies connections from one service to another one
@@ -162,8 +162,7 @@ async fn write(client: &Client, body: &Value, may_replace: bool) -> Outcome {
     if source.is_empty() || destination.is_empty() {
         return Err(Failure::new(format!("{failed}: the source and the destination must not be empty")));
     }
-    let former = client.find(named(Request::get(EXACT), source, destination)).await.context(&failed)?;
-    let former: Option<Intention> = former.map(|response| response.read()).transpose().context(&failed)?;
+    let former = read(client, named(Request::get(EXACT), source, destination)).await.context(&failed)?;
     let has_meta = body["Meta"].as_object().is_some_and(|meta| !meta.is_empty());
     // Only the deprecated routes store metadata with one intention.
     let request = match &former {
@@ -247,9 +246,16 @@ async fn find(client: &Client, names: &[String]) -> Result<Intention, Failure> {
             return Err(Failure::usage(&text));
         }
     };
-    let response = client.find(request).await.context("Error reading the intention")?;
-    let response = response.ok_or_else(|| Failure::new(format!("Intention with {name} not found.")))?;
-    response.read().context("Error reading the intention")
+    let found = read(client, request).await.context("Error reading the intention")?;
+    found.ok_or_else(|| Failure::new(format!("Intention with {name} not found.")))
+}
+
+/// Requests one intention. Returns `None` if it does not exist.
+async fn read(client: &Client, request: Request) -> Result<Option<Intention>, ClientError> {
+    match client.read(request).await {
+        Err(ClientError::Status(404, _)) => Ok(None),
+        other => other.map(Some),
+    }
 }
 
 fn named(request: Request, source: &str, destination: &str) -> Request {

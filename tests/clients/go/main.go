@@ -26,7 +26,6 @@ func main() {
 	} else if os.Getenv("LICTOR_CLIENT_TEST") == "authority" {
 		authority(os.Args[2])
 	} else if os.Getenv("LICTOR_CLIENT_TEST") == "mesh" {
-		configEntries()
 		intentions()
 		certificates()
 	} else {

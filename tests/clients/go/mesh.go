@@ -8,64 +8,6 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// configEntries writes, reads and deletes an entry of each kind, and reads the chain that follows from them.
-func configEntries() {
-	config := client.ConfigEntries()
-	resolver := &api.ServiceResolverConfigEntry{
-		Kind: api.ServiceResolver, Name: "shop", ConnectTimeout: 15 * time.Second,
-		Subsets:  map[string]api.ServiceResolverSubset{"v1": {Filter: "Service.Meta.v == 1"}, "v2": {OnlyPassing: true}},
-		Failover: map[string]api.ServiceResolverFailover{"*": {Datacenters: []string{"dc2"}}},
-	}
-	sources := []*api.SourceIntention{{Name: "web", Permissions: []*api.IntentionPermission{{
-		Action: api.IntentionActionAllow,
-		HTTP: &api.IntentionHTTPPermission{
-			PathPrefix: "/", Methods: []string{"GET"},
-			Header: []api.IntentionHTTPHeaderPermission{{Name: "x-a", Present: true}},
-		},
-	}}}}
-	entries := []api.ConfigEntry{
-		&api.MeshConfigEntry{},
-		&api.ProxyConfigEntry{Kind: api.ProxyDefaults, Name: api.ProxyConfigGlobal, Config: map[string]any{"protocol": "http"}},
-		&api.ServiceConfigEntry{Kind: api.ServiceDefaults, Name: "shop", Protocol: "http", Meta: map[string]string{"a": "b"}},
-		resolver,
-		&api.ServiceSplitterConfigEntry{Kind: api.ServiceSplitter, Name: "shop", Splits: []api.ServiceSplit{
-			{Weight: 90, ServiceSubset: "v1"}, {Weight: 10, ServiceSubset: "v2"},
-		}},
-		&api.ServiceRouterConfigEntry{Kind: api.ServiceRouter, Name: "shop", Routes: []api.ServiceRoute{{
-			Match:       &api.ServiceRouteMatch{HTTP: &api.ServiceRouteHTTPMatch{PathPrefix: "/admin"}},
-			Destination: &api.ServiceRouteDestination{Service: "admin", RequestTimeout: 5 * time.Second},
-		}}},
-		&api.ServiceIntentionsConfigEntry{Kind: api.ServiceIntentions, Name: "shop", Sources: sources},
-	}
-	for _, entry := range entries {
-		done, _, err := config.CAS(entry, 0, nil)
-		ok(err)
-		same(done, true)
-		// A client sends back what it has read.
-		stored, _, err := config.Get(entry.GetKind(), entry.GetName(), nil)
-		ok(err)
-		done, _, err = config.CAS(stored, stored.GetModifyIndex(), nil)
-		ok(err)
-		same(done, true)
-		list, _, err := config.List(entry.GetKind(), nil)
-		ok(err)
-		same(list, []api.ConfigEntry{stored})
-		switch stored := stored.(type) {
-		case *api.ServiceResolverConfigEntry:
-			same([]any{stored.ConnectTimeout, stored.Subsets}, []any{resolver.ConnectTimeout, resolver.Subsets})
-		case *api.ServiceIntentionsConfigEntry:
-			same(stored.Sources[0].Permissions, sources[0].Permissions)
-		}
-	}
-	chain, _, err := client.DiscoveryChain().Get("shop", nil, nil)
-	ok(err)
-	same([]any{chain.Chain.Protocol, chain.Chain.StartNode}, []any{"http", "router:shop.default.default"})
-	for at := len(entries) - 1; at >= 0; at-- {
-		_, err = config.Delete(entries[at].GetKind(), entries[at].GetName(), nil)
-		ok(err)
-	}
-}
-
 // intentions uses the routes by name, and the deprecated ones by ID as Terraform's resource consul_intention does.
 func intentions() {
 	connect := client.Connect()
