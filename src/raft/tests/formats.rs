@@ -8,6 +8,7 @@ use std::{
 
 use super::{
     disks::{lead, register_with_check, settings},
+    formats_mesh::mesh_commands,
     *,
 };
 use crate::{
@@ -15,10 +16,14 @@ use crate::{
     catalog::{
         AclWrite, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION, Coordinate, Indexes, KvOp,
         KvVerb, KvWrite, Link, NodeCoordinate, Op, OwnedRight, Policy, Query, QueryWrite, Restore, RoleWrite,
-        Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, Text, TokenWrite,
+        Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Table, Text,
+        TokenWrite,
     },
     test_folder::Folder,
 };
+
+/// Number of times that the commands were written, each time with other names.
+const TURNS: u16 = 12;
 
 /// Files of released versions must stay readable. If the files of the current version are missing, this test
 /// writes them.
@@ -49,6 +54,21 @@ async fn files_of_released_versions_are_readable() {
     assert_eq!((&*role.name, &*fourth.policy(role.links.policies[0]).unwrap().name), ("role", "policy"));
     assert_eq!((token.is_local, token.expires_at), (true, Some(u64::MAX)));
     assert_eq!(&*fourth.binding_rules().next().unwrap().auth_method, "ci");
+
+    let (_, _, fifth) = state_of_version("v5").await;
+    check_rows_of_every_kind(&fifth, &["Acl", "DatacenterId", "Record"]);
+    let mut expected = Catalog::default();
+    for turn in 0..TURNS {
+        for command in [commands_of_every_kind(turn), mesh_commands(turn, &expected)].concat() {
+            expected.apply(command).0.unwrap();
+        }
+    }
+    for table in TABLES.iter().filter(|table| table.version == 5 && table.table != Table::Notes) {
+        let records: Vec<_> = (table.records)(&fifth).collect();
+        assert!(!records.is_empty(), "the files have no record of {}", table.id);
+        assert_eq!(records, (table.records)(&expected).collect::<Vec<_>>());
+    }
+    assert_eq!(fifth.ca_state().unwrap().settings.concurrent_requests_max, 11);
 }
 
 /// Checks that the catalog has rows of every kind: those of version 2, and `newer` ones.
@@ -93,8 +113,8 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
         let raft = lead(Settings { log_bytes_max: 4 << 10, ..settings(&path) }).await;
         raft.set_command_version(COMMAND_VERSION);
         raft.consensus.add_learner(2, learner().into(), false).await.unwrap();
-        for turn in 0..12 {
-            for command in commands_of_every_kind(turn) {
+        for turn in 0..TURNS {
+            for command in [commands_of_every_kind(turn), mesh_commands(turn, &raft.catalog())].concat() {
                 raft.propose(command).await.unwrap().unwrap();
             }
         }
