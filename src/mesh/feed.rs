@@ -266,11 +266,11 @@ impl Feed {
                 content.leaf = Some(Arc::new(leaf));
                 (self.index, self.changed_at) = (now.index, now.instant);
             }
-            Err(MeshError::Unavailable(reason)) if is_complete => {
+            Err(reason @ (MeshError::Unavailable(_) | MeshError::RateLimited)) if is_complete => {
                 let pause = SIGN_RETRY.random_pause(self.renewal.failures, now.random);
                 self.renewal.retry_secs = now.unix_secs + pause.as_secs() as i64;
                 self.renewal.failures = self.renewal.failures.saturating_add(1);
-                self.renewal.error = Some(reason);
+                self.renewal.error = Some(reason.to_string());
             }
             Err(error) => self.end(error),
         }

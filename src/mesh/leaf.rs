@@ -45,6 +45,7 @@ impl Leaf {
         let signed = cluster.sign(&created.request, token, &subject.datacenter).await;
         let signed = signed.map_err(|error| match error {
             SignError::Forbidden(text) => MeshError::Forbidden(text),
+            SignError::RateLimited => MeshError::RateLimited,
             other => MeshError::Unavailable(other.to_string()),
         })?;
         let info = CertificateInfo::parse(&signed.chain).map_err(MeshError::Unavailable)?;

@@ -59,6 +59,9 @@ pub(crate) enum MeshError {
     /// A later attempt may succeed. The agent keeps what it has.
     #[error("{0}")]
     Unavailable(String),
+    /// The leader signs too many certificates. The agent keeps what it has.
+    #[error("Rate limit reached, try again later")]
+    RateLimited,
 }
 
 impl MeshError {

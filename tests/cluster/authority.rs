@@ -187,6 +187,25 @@ fn exported_root_can_start_another_mesh_and_unsupported_provider_starts_none() {
 }
 
 #[test]
+fn own_root_near_its_end_is_reported_until_it_is_replaced() {
+    let agent = Agent::start(&["-dev"]);
+    wait_for_roots(&agent, 1);
+    let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(chrono::Datelike::year(&chrono::Utc::now()) + 2, 1, 1);
+    let root = params.self_signed(&key).unwrap().pem();
+    for (config, is_reported) in
+        [(json!({"RootCert": root, "PrivateKey": key.serialize_pem()}), true), (json!({}), false)]
+    {
+        configure(&agent, config);
+        let status = || run_cli(&agent, &["status"]).0;
+        let is_current =
+            || (status().contains("the configured root is near its end") == is_reported).then_some(());
+        wait_for("the status", is_current, status);
+    }
+}
+
+#[test]
 fn restore_gives_new_servers_the_authority_but_does_not_undo_a_rotation() {
     let (old, new) = (Agent::start(&["-dev"]), Agent::start(&["-dev"]));
     let roots = wait_for_roots(&old, 1);
@@ -242,6 +261,7 @@ fn secondary_datacenter_follows_a_rotation_and_no_key_leaves_the_servers() {
 
     let key = text(&exported["PrivateKey"]).lines().nth(2).unwrap();
     assert!(contains(&north.data, key));
+    south.wait_for_addresses("oak.node.north.consul", 1, false);
     let replica = south.data.join("datacenters/north.snapshot");
     wait_for("a stored replica", || replica.exists().then_some(()), || south.log());
     assert!(!contains(&south.data, key) && !contains(&client.data, "BEGIN PRIVATE KEY"));

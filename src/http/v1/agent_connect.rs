@@ -87,6 +87,7 @@ impl From<MeshError> for HttpError {
             MeshError::Forbidden(text) => HttpError::new(StatusCode::FORBIDDEN, text),
             MeshError::Missing(text) => HttpError::missing(text),
             MeshError::Unavailable(text) => HttpError::failed(text),
+            MeshError::RateLimited => HttpError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
         }
     }
 }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     backoff::Backoff,
-    catalog::{Answer, CaRoots, CaSettings, Secret, Subscribe, Table, Text, Topic},
+    catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic},
     cluster::{datacenters::known::Datacenters, leader::term::Term, tokens::agent::AgentTokens},
     mutex::lock,
     pki::{IntermediateRequest, create_key},
@@ -132,7 +132,7 @@ impl AuthorityTask {
 
     /// Follows the roots of the primary datacenter.
     async fn follow(&self, term: &Term, primary: &Primary) {
-        let (mut index, mut failures) = (0, 0);
+        let (mut index, mut failures, mut unsigned) = (0, 0, None);
         let (mut tokens, mut datacenters) = (primary.tokens.subscribe(), primary.datacenters.changes());
         let mut changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
         loop {
@@ -145,7 +145,9 @@ impl AuthorityTask {
             let is_overdue =
                 stored.exists() && (matches!(roots, Some(Ok(_))) || stored.is_half_over(unix_secs()));
             let result = match roots {
-                Some(Ok((roots, current))) => self.update(term, primary, &roots).await.map(|()| current),
+                Some(Ok((roots, current))) => {
+                    self.update(term, primary, &roots, &mut unsigned).await.map(|()| current)
+                }
                 Some(Err(error)) => Err(error),
                 None => {
                     index = 0;
@@ -168,8 +170,15 @@ impl AuthorityTask {
     }
 
     /// Stores the roots of the primary datacenter, and then requests an intermediate if one is needed. So a new root is
-    /// trusted before it is used, and also if the request fails.
-    async fn update(&self, term: &Term, primary: &Primary, roots: &CaRoots) -> Result<(), String> {
+    /// trusted before it is used, and also if the request fails. `unsigned` keeps the key of a failed request, because
+    /// generating one can take seconds.
+    async fn update(
+        &self,
+        term: &Term,
+        primary: &Primary,
+        roots: &CaRoots,
+        unsigned: &mut Option<(KeyKind, String)>,
+    ) -> Result<(), String> {
         let stored = Authority::of(&term.catalog(), &self.datacenter);
         let mut next = stored.clone();
         next.follow(roots, unix_secs());
@@ -184,13 +193,16 @@ impl AuthorityTask {
             next.configure_secondary(self.first_settings.clone(), unix_secs());
         }
         let kind = next.state.settings.key_kind;
-        let key = spawn_blocking(move || create_key(kind)).await.map_err(|error| error.to_string())??;
+        let key = match unsigned.take().filter(|(former, _)| *former == kind) {
+            Some((_, key)) => key,
+            None => spawn_blocking(move || create_key(kind)).await.map_err(|error| error.to_string())??,
+        };
         let body = IntermediateBody {
             datacenter: self.datacenter.clone(),
             request: IntermediateRequest::create(&key)?,
             leaf_secs: next.state.settings.leaf_secs(),
         };
-        let signed = primary.sign(&body).await?;
+        let signed = primary.sign(&body).await.inspect_err(|_| *unsigned = Some((kind, key.clone())))?;
         next.adopt(&signed.roots, &signed.certificate, Secret(key.into()), unix_secs())?;
         write(term, &stored, next).await
     }
