@@ -72,6 +72,10 @@ pub(crate) fn known(cluster: &Cluster) -> Vec<Problem> {
         let text = format!("the authority of the service mesh cannot get or renew its certificate: {reason}");
         Problem { kind: NOT_RENEWED, node: Text::default(), text }
     }));
+    if server.is_copy_of_entries_forbidden() {
+        let text = "the primary datacenter rejects acl.tokens.replication, so intentions and config entries may be outdated";
+        problems.push(Problem { kind: REPLICA, node: Text::default(), text: text.into() });
+    }
     let doubted = server.unconfirmed().len();
     if doubted > 0 {
         let text = format!(

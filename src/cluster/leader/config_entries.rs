@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 use super::{from_primary::FromPrimary, term::Term, tokens::propose};
 use crate::catalog::{
@@ -18,16 +18,14 @@ pub enum EntriesTask {
 }
 
 impl EntriesTask {
-    /// Runs during one leadership. It drops `started` when clients need not wait for it any longer.
-    pub async fn run(self, term: Term, started: oneshot::Sender<()>) {
+    /// Runs during one leadership. It cancels `has_entries` once the entries have been written or copied.
+    pub async fn run(self, term: Term, has_entries: CancellationToken) {
         match self {
             EntriesTask::Bootstrap { datacenter, entries } => {
-                write_missing(&term, &datacenter, &entries).await
+                write_missing(&term, &datacenter, &entries).await;
+                has_entries.cancel();
             }
-            EntriesTask::Copy(from_primary) => {
-                drop(started);
-                from_primary.copy_other_tables(&term).await;
-            }
+            EntriesTask::Copy(from_primary) => from_primary.copy_other_tables(&term, has_entries).await,
         }
     }
 }

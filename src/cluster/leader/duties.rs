@@ -184,13 +184,20 @@ impl Duties {
         if let Some(range) = self.virtual_range.get() {
             spawn_until(&mut tasks, ended, store_virtual_range(term.clone(), *range));
         }
-        let (has_entries, entries_written) = oneshot::channel();
-        let entries = self.entries.get().cloned().map(|task| task.run(term.clone(), has_entries));
+        let has_entries = CancellationToken::new();
+        let entries = self.entries.get().cloned().map(|task| task.run(term.clone(), has_entries.clone()));
         entries.into_iter().for_each(|work| spawn_until(&mut tasks, ended, work));
         let (started, is_started) = oneshot::channel();
-        let authority =
-            self.authority.get().cloned().map(|task| task.run(raft.clone(), term.clone(), started));
-        authority.into_iter().for_each(|work| spawn_until(&mut tasks, ended, work));
+        if let Some(task) = self.authority.get().cloned() {
+            let (raft, term, has_entries) = (raft.clone(), term.clone(), has_entries.clone());
+            spawn_until(&mut tasks, ended, async move {
+                // Without its first intentions, a datacenter would allow connections that they deny.
+                if term.catalog().ca_roots().is_none() {
+                    has_entries.cancelled().await;
+                }
+                task.run(raft, term, started).await;
+            });
+        }
         let ready = async {
             if is_registered.await.is_err() {
                 return;
@@ -200,10 +207,13 @@ impl Duties {
                 // Clients of a new datacenter need the first token. Servers of an older version can delay it.
                 let _prepared_in_time = timeout(ACLS_WAIT, is_prepared).await;
             }
-            if term.catalog().ca_roots().is_none() {
-                let _created_in_time = timeout(AUTHORITY_WAIT, is_started).await;
+            // Another datacenter does not wait for the primary one.
+            if let Some(EntriesTask::Bootstrap { .. }) = self.entries.get() {
+                let _written_in_time = timeout(ENTRIES_WAIT, has_entries.cancelled()).await;
+                if term.catalog().ca_roots().is_none() {
+                    let _created_in_time = timeout(AUTHORITY_WAIT, is_started).await;
+                }
             }
-            let _written_in_time = timeout(ENTRIES_WAIT, entries_written).await;
             ready.send_replace(true);
         };
         tokio::join!(ready, tasks.join_all());

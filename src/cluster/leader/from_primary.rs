@@ -6,7 +6,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -42,6 +45,10 @@ pub struct FromPrimary {
     datacenters: Arc<Datacenters>,
     tokens: AgentTokens,
     status: Arc<Mutex<AclReplicationStatus>>,
+    /// Cancelled once the intentions have been copied completely.
+    has_intentions: CancellationToken,
+    /// Whether the primary datacenter has rejected the token in its last response.
+    is_forbidden: Arc<AtomicBool>,
 }
 
 /// State of the replication. All times are in nanoseconds since 1970.
@@ -99,11 +106,18 @@ impl FromPrimary {
             datacenters,
             tokens,
             status: Arc::new(Mutex::new(status)),
+            has_intentions: CancellationToken::new(),
+            is_forbidden: Arc::default(),
         }
     }
 
     pub fn status(&self) -> AclReplicationStatus {
         self.lock().clone()
+    }
+
+    /// Returns whether the replication token lacked a right in the last request.
+    pub fn is_forbidden(&self) -> bool {
+        self.is_forbidden.load(Ordering::Relaxed)
     }
 
     /// Copies all changes of the ACLs until `ended` is cancelled.
@@ -114,8 +128,10 @@ impl FromPrimary {
         self.lock().is_running = false;
     }
 
-    /// Copies all changes of the other tables, which belong to the service mesh. Never returns.
-    pub async fn copy_other_tables(&self, term: &Term) {
+    /// Copies all changes of the other tables, which belong to the service mesh. Never returns. It cancels
+    /// `has_intentions` after the first complete copy of the intentions.
+    pub async fn copy_other_tables(mut self, term: &Term, has_intentions: CancellationToken) {
+        self.has_intentions = has_intentions;
         let names = Export::names().into_iter().filter(|name| *name != ACLS);
         let all: Vec<_> =
             names.map(|name| FromPrimary { name, status: Arc::default(), ..self.clone() }).collect();
@@ -171,6 +187,9 @@ impl FromPrimary {
             return Ok(());
         }
         write(term, self.name, &export).await?;
+        if Export::tables(self.name).any(|table| table.table == Table::Intentions) {
+            self.has_intentions.cancel();
+        }
         // A request with index 0 does not wait, but most tables may stay empty forever.
         let index = export.index().max((self.name != ACLS).into());
         *copied = Progress { index, objects: export.keys.into_iter().collect() };
@@ -211,6 +230,7 @@ impl FromPrimary {
         let body = timeout(BODY_TIMEOUT, read(pieces))
             .await
             .unwrap_or_else(|_| Err("the response takes too long".into()))?;
+        self.is_forbidden.store(head.status == 403, Ordering::Relaxed);
         match head.status {
             200 => Export::decode(self.name, &body)
                 .map_err(|error| format!("the response is malformed: {error}")),

@@ -237,6 +237,12 @@ impl Server {
         });
     }
 
+    /// Returns whether this datacenter takes part in the mesh, but may not copy the config entries anymore.
+    pub(super) fn is_copy_of_entries_forbidden(&self) -> bool {
+        matches!(self.duties.entries.get(), Some(EntriesTask::Copy(copy)) if copy.is_forbidden())
+            && self.raft.catalog().ca_roots().is_some()
+    }
+
     /// Returns how this server copies the ACLs of the primary datacenter. `None` if it never does that.
     pub fn acl_replication(&self) -> Option<AclReplicationStatus> {
         self.duties.from_primary.as_ref().map(FromPrimary::status)

@@ -126,12 +126,16 @@ async fn delete(call: &Call, kind: &str, name: &str) -> Outcome {
         return Err(HttpError::missing("Must provide both a kind and name to delete"));
     }
     let cas = cas(call)?;
-    let is_stored = |kind| call.catalog().unfiltered().config_entry(kind, name).is_some();
+    // Only a command shows that this server still leads. It would fail while a server has an older version, but then
+    // there is neither an entry nor an authority.
+    let needs_command = |kind| {
+        let view = call.catalog();
+        view.unfiltered().ca_roots().is_some() || view.unfiltered().config_entry(kind, name).is_some()
+    };
     let is_deleted = match EntryKind::parse(kind) {
-        Ok(kind) if is_stored(kind) => {
+        Ok(kind) if needs_command(kind) => {
             propose(call, vec![EntryChange { cas, ..EntryChange::delete(kind, name) }]).await?
         }
-        // A command would fail while a server has an older version.
         Ok(kind) if call.api.cluster.is_mesh_enabled() => check_right(call, kind, name).map(|()| false)?,
         Ok(_) | Err(KindError::Unsupported { .. }) => {
             call.check(Resource::Mesh, Operation::Write, "").map(|()| false)?
