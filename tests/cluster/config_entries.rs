@@ -141,6 +141,7 @@ fn released_client_agent_keeps_its_replica_while_entries_change() {
     server.register_web();
     for client in [&mut old, &mut new] {
         client.start(&[server.address], &[]);
+        client.wait_for_log("agent running!");
         client.wait_for_web();
     }
     let copies = || server.metric("lictor_replica_complete_copies_total");

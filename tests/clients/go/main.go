@@ -33,7 +33,6 @@ func main() {
 		proxies()
 		keys()
 		locks()
-		configEntries()
 		rest()
 	}
 	fmt.Println("done")
