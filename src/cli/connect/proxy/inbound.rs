@@ -17,13 +17,15 @@ use crate::{
         client::{Client, ClientError, Request, Response},
         failure::Failure,
     },
-    net::{ClientLimiter, ClientLimits, Permit, reason},
+    net::{ClientLimiter, ClientLimits, Permit, reason, tls::HandshakeLog},
 };
 
 struct Listener {
     settings: Inbound,
     shared: Arc<Shared>,
     connections: Limit,
+    /// Log of failed connections. Each listener has its own, because it limits the number of lines.
+    log: HandshakeLog,
 }
 
 /// Publishes the intentions of a service. If the token loses the right to read them, they become unknown, because the
@@ -63,8 +65,9 @@ pub async fn listen(settings: Inbound, shared: Arc<Shared>, on_failure: OnFailur
         Err(failure) => return failure,
     };
     tracing::info!(address = %settings.listen, "Accepting connections from the mesh");
-    let listener = Arc::new(Listener { connections: Limit::new(settings.connections_max), settings, shared });
-    let Shared { workers, log, .. } = &*listener.shared;
+    let (connections, log) = (Limit::new(settings.connections_max), HandshakeLog::default());
+    let listener = Arc::new(Listener { settings, shared, connections, log });
+    let (workers, log) = (&listener.shared.workers, &listener.log);
     // Clients without a certificate must not use up the capacity.
     let (handshakes, max) = (Arc::<ClientLimiter>::default(), workers.connections.max);
     let limits = ClientLimits { all: max / 2, per_client: max / 8 };
@@ -84,7 +87,7 @@ pub async fn listen(settings: Inbound, shared: Arc<Shared>, on_failure: OnFailur
 impl Listener {
     async fn run(self: Arc<Self>, stream: Stream, client: Option<IpAddr>, [handshake, _permit]: [Permit; 2]) {
         if let Err(text) = self.serve(stream, handshake).await {
-            self.shared.log.warn(client, &text);
+            self.log.warn(client, &text);
         }
     }
 

@@ -115,7 +115,6 @@ impl Running<'_> {
                 credentials: credentials.subscribe(),
                 intentions: intentions.subscribe(),
                 workers: self.workers.clone(),
-                log: Default::default(),
             });
             tracing::info!(service, "Proxy started; waiting for its certificate");
             let accepts =

@@ -27,7 +27,7 @@ use crate::{
     },
     mesh::{Upstream, UpstreamTarget},
     mutex::lock,
-    net::{Permit, reason},
+    net::{Permit, reason, tls::HandshakeLog},
 };
 
 struct Listener {
@@ -35,6 +35,8 @@ struct Listener {
     shared: Arc<Shared>,
     upstream: Latest<Upstream>,
     failures: Mutex<Failures>,
+    /// Log of failed connections. Each listener has its own, because it limits the number of lines.
+    log: HandshakeLog,
 }
 
 /// How long a connection waits for the first certificate and the first endpoints of a proxy that has just started.
@@ -58,7 +60,13 @@ pub async fn listen(
     tracing::info!(upstream = settings.name, address = %settings.listen, "Accepting connections for an upstream");
     let (sender, upstream) = watch::channel(None);
     let connections = Limit::new(settings.connections_max);
-    let listener = Arc::new(Listener { settings, shared, upstream, failures: Mutex::default() });
+    let listener = Arc::new(Listener {
+        settings,
+        shared,
+        upstream,
+        failures: Mutex::default(),
+        log: HandshakeLog::default(),
+    });
     let Outbound { name, is_query, datacenter, .. } = &listener.settings;
     let request = |index| {
         Request::get(format!("/v1/agent/connect/upstream/{name}"))
@@ -72,7 +80,7 @@ pub async fn listen(
         Ok(response.index)
     };
     let accept = async {
-        let Shared { workers, log, .. } = &*listener.shared;
+        let (workers, log) = (&listener.shared.workers, &listener.log);
         loop {
             let (stream, _) = acceptor.accept(&workers.runtime).await;
             match connections.acquire().and_then(|own| Ok([own, workers.connections.acquire()?])) {
@@ -95,7 +103,7 @@ impl Listener {
             Err(error) => Err(error),
         };
         if let Err(error) = result {
-            self.shared.log.warn(None, &format!("A connection to {:?} failed: {error}", self.settings.name));
+            self.log.warn(None, &format!("A connection to {:?} failed: {error}", self.settings.name));
         }
     }
 

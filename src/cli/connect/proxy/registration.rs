@@ -41,15 +41,17 @@ const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 const DEREGISTER_LIMIT: Duration = Duration::from_secs(5);
 
 /// Returns the ID and the settings of a registered proxy. Waits for the agent, because both may start at the same time.
+/// An agent that has not found a server yet rejects the token, so that is retried, too.
 ///
 /// # Errors
-/// If the agent has no such proxy, or if the token may not read it.
+/// If the agent has no such proxy.
 pub async fn find(client: &Client, lookup: &Lookup) -> Result<(String, Settings), Failure> {
-    let mut failures = 0;
+    let (mut failures, mut logged) = (0, String::new());
     let found = loop {
         match read(client, lookup).await {
-            Err(error @ (ClientError::Failed(_) | ClientError::Status(429 | 500.., _))) => {
-                if failures == 0 {
+            Err(error @ (ClientError::Failed(_) | ClientError::Status(403 | 429 | 500.., _))) => {
+                if logged != error.to_string() {
+                    logged = error.to_string();
                     tracing::warn!(%error, "Failed to read the registration of the proxy; retrying");
                 }
                 sleep(RETRY.pause(failures)).await;

@@ -9,7 +9,7 @@ use tokio_util::task::TaskTracker;
 use super::credentials::Credentials;
 use crate::{
     catalog::config_entry::IntentionList,
-    net::{ClientLimiter, ClientLimits, Permit, tls::HandshakeLog},
+    net::{ClientLimiter, ClientLimits, Permit},
     task::SpawnBoxed,
 };
 
@@ -20,8 +20,6 @@ pub struct Shared {
     pub credentials: Latest<Credentials>,
     pub intentions: Latest<IntentionList>,
     pub workers: Workers,
-    /// Log of failed connections, which limits the number of its lines.
-    pub log: HandshakeLog,
 }
 
 /// The threads that run the connections.
