@@ -1,6 +1,7 @@
 //! Starts, connects, reloads and stops the parts of an agent: the servers for DNS, HTTP and RPC, the connection to the
 //! datacenter ([`crate::cluster`]), the registrations ([`crate::local`]), and the membership in the gossip pool.
 
+mod auto_encrypt;
 mod certificates;
 mod data_dir;
 mod datacenters;
@@ -182,8 +183,9 @@ impl Agent {
             }
         }
         cluster.admission().follow(membership.pool.admitted());
-        cluster
-            .configure_mesh(MeshSettings { domain: reloadable.dns.domain.as_str().into(), ..settings.mesh });
+        let (domain, signs_agents) =
+            (reloadable.dns.domain.as_str().into(), reloadable.tls.auto_encrypt.allows);
+        cluster.configure_mesh(MeshSettings { domain, signs_agents, ..settings.mesh });
         if let Some(server) = cluster.server() {
             settings.autopilot.into_iter().for_each(|autopilot| server.configure_autopilot(autopilot));
             server.set_joining(!pool.joining.addresses.is_empty());
@@ -285,6 +287,7 @@ impl Agent {
         spawn_until(&mut tasks, &services, zones::watch(settings.zones.clone(), settings.dns.clone()));
         let own_certificate = identity.server.then(|| agent_tls.clone());
         spawn_until(&mut tasks, &services, certificates::watch(shared.tls.clone(), own_certificate));
+        auto_encrypt::start(&shared, &identity, &mut tasks, &services);
         spawn_until(&mut tasks, &services, interfaces::watch(settings.dns.clone()));
         spawn_until(&mut tasks, &services, metrics::close_intervals(shared.clone()));
         if let Some(address) = reloadable.telemetry.statsd {

@@ -23,7 +23,7 @@ use crate::{
     dns, http,
     local::Registrations,
     mesh::Mesh,
-    net::tls::{Loaded, Tls},
+    net::tls::{self, Loaded, Tls},
     rpc,
     telemetry::{Monitor, Telemetry},
 };
@@ -120,6 +120,7 @@ impl Shared {
         let (reloadable, apply_process_settings) = (self.read_config)()?;
         let Reloadable { dns, http, rpc_limits, tls, node_meta, services, checks, local, telemetry, tokens } =
             reloadable;
+        let tls = tls::Settings { auto_encrypt: self.tls.current().settings().auto_encrypt.clone(), ..tls };
         let tls =
             Loaded::load(&tls).map_err(|error| format!("Failed reloading tls configuration: {error}"))?;
         let reloaded = self.registrations.reload(services, checks, local, &node_meta).await;

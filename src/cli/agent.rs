@@ -50,7 +50,7 @@ pub fn run(flags: Flags) -> Outcome {
         dns: &config.agent.dns_addrs,
         http: &config.agent.http_addrs,
         https: &config.agent.https_addrs,
-        has_certificate: config.agent.reloadable.tls.https.identity.is_some(),
+        has_certificate: config.agent.reloadable.tls.has_https_certificate(),
     });
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(error.to_string()))?;

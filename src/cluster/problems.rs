@@ -41,6 +41,10 @@ pub(crate) fn own(cluster: &Cluster) -> Vec<Problem> {
     if cluster.rpc.connector().tls.as_ref().is_some_and(|tls| tls.has_expired_certificate()) {
         problems.push(Problem::of_certificate(node));
     }
+    if let Some(reason) = cluster.rpc.connector().tls.as_ref().and_then(|tls| tls.enrollment_problem()) {
+        let text = format!("auto_encrypt cannot get or renew the certificate of this agent: {reason}");
+        problems.push(Problem { kind: NOT_RENEWED, node: node.clone(), text });
+    }
     if cluster.raft().is_some_and(|raft| raft.is_disk_full()) {
         problems.push(Problem::of_server(node, Fault::DiskFull));
     }

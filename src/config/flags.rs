@@ -26,7 +26,7 @@ pub struct Flags {
     /// configuration as HCL text, which overrides files and other flags; repeatable
     #[arg(long = "hcl", value_name = "TEXT")]
     pub fragments: Vec<String>,
-    /// start without this security setting, such as auto_encrypt; repeatable
+    /// start without this security setting, such as auto_config; repeatable
     #[arg(long = "ignore-security-key", value_name = "KEY")]
     pub ignored_security: Vec<String>,
     #[command(flatten)]

@@ -53,7 +53,7 @@ fn acl_is_harmless(merged: &[Member]) -> bool {
 /// Returns whether the keys for TLS work, and the flag names none that changes the connections between agents. Such
 /// keys take effect in spite of the flag, because agents already serve HTTPS with them.
 fn tls_is_harmless(merged: &[Member], diagnostics: &Diagnostics) -> bool {
-    let trial = Diagnostics::default();
+    let trial = diagnostics.empty_copy();
     let keys = tls::read(&mut Fields::top(merged, &trial));
     if keys.verification_between_agents().iter().any(|path| diagnostics.ignores_security(path)) {
         return false;

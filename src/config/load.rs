@@ -4,7 +4,7 @@
 use std::{fmt, net::SocketAddr};
 
 use super::{
-    Config, Flags, Scripts, addresses, config_entries,
+    Config, Flags, Scripts, addresses, auto_encrypt, config_entries,
     definitions::Definitions,
     expand::{Expander, remove_templates},
     gossip::WAN_IS_OFF,
@@ -155,6 +155,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
         recursor_authorities: recursor_ca_file.map(|file| AuthorityFiles::File(file.into())),
         ..read_tls(config, merged, diagnostics)
     };
+    auto_encrypt::check(&mut top, config);
     watches::check_listener(config, &top);
     let agent = &mut config.agent;
     let keys = "addresses.dns (with ports.dns) and lictor.dns.listen";
@@ -237,7 +238,8 @@ fn check_conflicts(
 /// Ignores `ports.grpc_tls` if there is no certificate for it, and warns about this port. Many configurations contain
 /// it, because Consul's servers need no certificate there.
 fn check_grpc_tls(agent: &mut agent::Settings, merged: &[Member], diagnostics: &Diagnostics) {
-    let has_certificate = agent.reloadable.tls.grpc.identity.is_some();
+    let net::tls::Settings { grpc, auto_encrypt, .. } = &agent.reloadable.tls;
+    let has_certificate = grpc.identity.is_some() || auto_encrypt.requests && auto_encrypt.is_for_grpc;
     if !agent.grpc_tls_addrs.is_empty()
         && let Some(ports) = Fields::top(merged, diagnostics).block("ports")
     {
@@ -255,9 +257,9 @@ fn check_grpc_tls(agent: &mut agent::Settings, merged: &[Member], diagnostics: &
 /// Checks the rules for TLS, and returns its settings. Without a certificate, the port of HTTPS stays closed.
 fn read_tls(config: &mut Config, merged: &[Member], diagnostics: &Diagnostics) -> net::tls::Settings {
     // Invalid values were already reported.
-    let settings =
-        tls::read(&mut Fields::top(merged, &Diagnostics::default())).settings(&config.node_name, diagnostics);
-    if settings.https.identity.is_some() || diagnostics.error_count() > 0 {
+    let settings = tls::read(&mut Fields::top(merged, &diagnostics.empty_copy()))
+        .settings(&config.node_name, diagnostics);
+    if settings.has_https_certificate() || diagnostics.error_count() > 0 {
         return settings;
     }
     let mut top = Fields::top(merged, diagnostics);

@@ -3,6 +3,7 @@
 
 mod acl;
 mod addresses;
+mod auto_encrypt;
 mod autopilot;
 mod config_entries;
 mod connect;
@@ -117,6 +118,7 @@ impl Config {
             ("lictor.mass_failure_guard", old.mass_failure != new.mass_failure),
             ("autopilot", old.autopilot != new.autopilot),
             ("connect, config_entries, primary_datacenter or lictor.virtual_range", old.mesh != new.mesh),
+            ("auto_encrypt", old.reloadable.tls.auto_encrypt != new.reloadable.tls.auto_encrypt),
             ("bootstrap", self.may_bootstrap != other.may_bootstrap),
             ("bootstrap_expect", self.bootstrap_expect != other.bootstrap_expect),
             ("bind_addr", old.rpc.local_address != new.rpc.local_address),

@@ -3,13 +3,13 @@
 use rustls::CipherSuite;
 
 use super::{
+    auto_encrypt,
     reader::{DEFAULT_APPLIES, Diagnostics, Fields},
-    unsupported_keys::unsupported_warning,
 };
 use crate::{
     net::tls::{
-        AuthorityFiles, CipherSuiteError, ConnectionSettings, IdentityFiles, Missing, Settings, Version,
-        parse_cipher_suite,
+        AuthorityFiles, AutoEncrypt, CipherSuiteError, ConnectionSettings, IdentityFiles, Missing, Settings,
+        Version, parse_cipher_suite,
     },
     syntax::SourceLocation,
 };
@@ -23,6 +23,7 @@ pub struct Keys {
     internal_rpc: Block,
     server_name: Option<String>,
     checks: bool,
+    auto_encrypt: AutoEncrypt,
 }
 
 /// The keys of one block in `tls`.
@@ -49,7 +50,7 @@ struct Located<T> {
 
 /// Reads all keys for TLS, and reports invalid values.
 pub fn read(top: &mut Fields) -> Keys {
-    let mut keys = Keys::default();
+    let mut keys = Keys { auto_encrypt: auto_encrypt::read(top), ..Keys::default() };
     if let Some(mut tls) = top.block("tls") {
         for (name, block) in [
             ("defaults", &mut keys.defaults),
@@ -59,6 +60,7 @@ pub fn read(top: &mut Fields) -> Keys {
         ] {
             if let Some(mut fields) = tls.block(name) {
                 *block = read_block(&mut fields, name);
+                keys.auto_encrypt.is_for_grpc |= fields.bool("use_auto_cert") == Some(true);
                 fields.finish();
             }
         }
@@ -80,9 +82,6 @@ fn read_block(fields: &mut Fields, name: &str) -> Block {
     }
     if name != "grpc" && fields.peek("use_auto_cert").is_some() {
         fields.error("use_auto_cert", "use_auto_cert is only valid in the tls.grpc stanza");
-    }
-    if fields.bool("use_auto_cert") == Some(true) {
-        fields.warn("use_auto_cert", unsupported_warning("tls.grpc.use_auto_cert"));
     }
     let mut block = read_common(fields);
     block.cipher_suites = located(fields, "tls_cipher_suites", read_cipher_suites);
@@ -231,14 +230,20 @@ impl Keys {
         self.defaults.check_cipher_suites(diagnostics);
         let [https, grpc, internal_rpc] =
             [&self.https, &self.grpc, &self.internal_rpc].map(|block| block.inherit(&self.defaults));
+        let is_automatic = self.auto_encrypt.requests;
+        let internal_rpc = internal_rpc.settings(is_automatic, diagnostics);
         Settings {
             // HTTPS and gRPC have no outgoing connections, so `verify_outgoing` has no effect on them.
-            https: Block { verify_outgoing: None, ..https }.settings(diagnostics),
-            grpc: Block { verify_outgoing: None, ..grpc }.settings(diagnostics),
-            internal_rpc: internal_rpc.settings(diagnostics),
+            https: Block { verify_outgoing: None, ..https }.settings(is_automatic, diagnostics),
+            grpc: Block { verify_outgoing: None, ..grpc }.settings(is_automatic, diagnostics),
+            internal_rpc: ConnectionSettings {
+                verify_outgoing: internal_rpc.verify_outgoing || is_automatic,
+                ..internal_rpc
+            },
             recursor_authorities: None,
             checks: self.checks,
             server_name: self.server_name.unwrap_or_else(|| node_name.into()),
+            auto_encrypt: self.auto_encrypt,
         }
     }
 }
@@ -283,7 +288,8 @@ impl Block {
         }
     }
 
-    fn settings(&self, diagnostics: &Diagnostics) -> ConnectionSettings {
+    /// `is_automatic` says whether the agent gets a certificate from the servers.
+    fn settings(&self, is_automatic: bool, diagnostics: &Diagnostics) -> ConnectionSettings {
         self.check_cipher_suites(diagnostics);
         let path = |key: &Option<Located<String>>| {
             key.as_ref().map(|key| &key.value).filter(|path| !path.is_empty()).map(Into::into)
@@ -316,7 +322,9 @@ impl Block {
             version_min: self.version_min.as_ref().map(|version| version.value).unwrap_or_default(),
             cipher_suites: self.cipher_suites.as_ref().map(|suites| suites.value.clone()),
         };
-        if let Err(missing) = settings.check() {
+        if let Err(missing) = settings.check()
+            && !(is_automatic && missing == Missing::Certificate)
+        {
             let key = match missing {
                 Missing::AuthorityForOutgoing => {
                     self.verify_server_hostname.as_ref().or(self.verify_outgoing.as_ref())

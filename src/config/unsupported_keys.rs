@@ -38,7 +38,6 @@ pub const TOP_LEVEL: Keys = &[
     ("ae_interval", Fixed),
     ("audit", AnyBlock),
     ("auto_config", AnyBlock),
-    ("auto_encrypt", Block(&[("tls", Bool), ("allow_tls", Bool), ("dns_san", Texts), ("ip_san", Texts)])),
     ("build_date", Fixed),
     ("cache", Block(&[("entry_fetch_max_burst", Int), ("entry_fetch_rate", Float)])),
     ("check_deregister_interval_min", Fixed),
@@ -288,5 +287,5 @@ fn is_security_setting(path: &str, value: &Kind) -> bool {
         Kind::Null => false,
         Kind::Int(_) | Kind::Large(_) | Kind::Float(_) | Kind::Object(_) => true,
     };
-    is_set && matches!(path, "auto_encrypt.tls" | "auto_encrypt.allow_tls" | "auto_config.enabled")
+    is_set && path == "auto_config.enabled"
 }

@@ -123,9 +123,23 @@ impl Acceptor {
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let permission = match tls.check_server(certificate) {
             Ok(()) => Permission::All,
+            Err(_) if certificate.is_none() && !tls.accepts_plain() => Permission::Nothing(
+                "tls: certificate required: the server accepts only agents with a certificate; set auto_encrypt.tls, or cert_file and key_file in tls.internal_rpc".into(),
+            ),
             Err(missing) => Permission::Client(format!("only servers may do this: {missing}").into()),
         };
         Some(Accepted { stream: Either::Right(Box::new(stream.into())), first_byte, permission })
+    }
+
+    /// Checks whether a caller may request a certificate over this connection.
+    pub fn check_enrollment(&self, stream: &Stream) -> Result<(), &'static str> {
+        match stream {
+            Either::Left(_) => Err("certificates are requested only over TLS"),
+            _ if self.tls.as_ref().is_some_and(AgentTls::signs_certificates) => Ok(()),
+            _ => Err(
+                "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint: set auto_encrypt.allow_tls on the servers",
+            ),
+        }
     }
 
     /// Rejects a connection whose client sends frames, because of its permission.

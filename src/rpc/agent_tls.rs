@@ -1,12 +1,13 @@
 //! Certificates for the connections between agents, and the name that those of servers must have.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
+use tokio::time::timeout;
 
 use crate::{
     catalog::Text,
-    net::tls::{Tls, check_name},
+    net::tls::{Tls, check_name, mesh_identity},
 };
 
 /// TLS settings of the connections to the servers of one datacenter.
@@ -17,6 +18,10 @@ pub struct AgentTls {
     domain: Text,
     datacenter: Text,
 }
+
+/// How long a new connection waits for the first automatic certificate. It is shorter than any time limit for
+/// connecting, so that the caller learns the reason.
+const CERTIFICATE_WAIT: Duration = Duration::from_millis(800);
 
 impl AgentTls {
     pub fn new(certificates: Arc<Tls>, domain: &str, datacenter: &Text) -> AgentTls {
@@ -72,13 +77,55 @@ impl AgentTls {
         self.certificates.current().internal_rpc.client.clone()
     }
 
+    /// Returns the configuration for a connection to a server without the certificate of this agent.
+    pub(super) fn anonymous(&self) -> Option<Arc<ClientConfig>> {
+        self.certificates.current().anonymous_client()
+    }
+
+    /// Returns whether this server signs the certificates of client agents.
+    pub(super) fn signs_certificates(&self) -> bool {
+        self.certificates.current().settings().auto_encrypt.allows
+    }
+
+    /// Returns why the last request for the automatic certificate of this agent failed. `None` if it did not.
+    pub(crate) fn enrollment_problem(&self) -> Option<String> {
+        self.certificates.automatic().problem
+    }
+
+    /// Waits a moment if this agent requests its certificate, and has none yet.
+    ///
+    /// # Errors
+    /// Returns why it still has none.
+    pub(super) async fn wait_for_certificate(&self) -> Result<(), String> {
+        let received = async {
+            loop {
+                let (replaced, current) = (self.certificates.replaced(), self.certificates.current());
+                if !current.settings().auto_encrypt.requests || current.internal_rpc.key.is_some() {
+                    return;
+                }
+                replaced.await;
+            }
+        };
+        timeout(CERTIFICATE_WAIT, received).await.map_err(|_| {
+            let reason = self.enrollment_problem().unwrap_or_else(|| "no server has responded".into());
+            format!("auto_encrypt: this agent has no certificate yet: {reason}")
+        })
+    }
+
+    /// Notes that a server has rejected the certificate of this agent, so that an automatic one is replaced.
+    pub(super) fn report_rejection(&self) {
+        self.certificates.rejected.notify_waiters();
+    }
+
     /// Checks that a verified certificate identifies a server of the datacenter.
     ///
     /// # Errors
     /// Returns what is missing.
     pub(super) fn check_server(&self, certificate: Option<&CertificateDer>) -> Result<(), String> {
         match certificate {
-            Some(certificate) => check_name(certificate, &self.server_name()),
+            Some(certificate) => {
+                check_not_of_mesh(certificate).and_then(|()| check_name(certificate, &self.server_name()))
+            }
             None if !self.has_authorities() => {
                 Err("this server cannot verify certificates without ca_file in tls.internal_rpc".into())
             }
@@ -99,6 +146,14 @@ impl AgentTls {
         let checked = self.check_server(key.end_entity_cert().ok());
         checked.map_err(|reason| format!("{}: {reason}", certificate.file.display()))
     }
+}
+
+/// Checks that a certificate is not one of the mesh. Services and client agents can obtain those, so they never identify
+/// a server, even if `ca_file` has their root.
+pub(super) fn check_not_of_mesh(certificate: &CertificateDer) -> Result<(), String> {
+    mesh_identity(certificate).map_or(Ok(()), |identity| {
+        Err(format!("the certificate is that of {identity:?} in the mesh, and identifies no server"))
+    })
 }
 
 impl fmt::Debug for AgentTls {

@@ -12,7 +12,7 @@ use tokio::{io::AsyncReadExt, net::TcpStream};
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
-use super::agent_tls::AgentTls;
+use super::agent_tls::{AgentTls, check_not_of_mesh};
 use crate::{
     net::{
         self,
@@ -47,22 +47,50 @@ pub enum ConnectError {
 /// server accepts its certificate, because handshakes of TLS 1.3 end before that.
 pub const ACCEPTED: u8 = 1;
 
+const CERTIFICATE_REQUIRED: &str = "tls: certificate required";
+
 impl Connector {
     /// Connects to a server. The caller sets the time limit.
     ///
     /// # Errors
     /// Fails also if one side rejects the certificate of the other.
     pub async fn connect(&self, server: SocketAddr) -> Result<Stream, ConnectError> {
+        if let Some(tls) = &self.tls {
+            tls.wait_for_certificate().await.map_err(ConnectError::Tls)?;
+        }
+        self.connect_with(server, self.tls.as_ref().and_then(AgentTls::outgoing)).await
+    }
+
+    /// Connects with TLS, but without a certificate of this agent.
+    pub(super) async fn connect_anonymously(&self, server: SocketAddr) -> Result<Stream, ConnectError> {
+        let config = self.tls.as_ref().and_then(AgentTls::anonymous);
+        let config = config.ok_or_else(|| ConnectError::Tls("tls.internal_rpc has no ca_file".into()))?;
+        self.connect_with(server, Some(config)).await.map_err(|error| match error {
+            ConnectError::Tls(text) if text.starts_with(CERTIFICATE_REQUIRED) => ConnectError::Tls(format!(
+                "the server {server} signs no certificates; set auto_encrypt.allow_tls there"
+            )),
+            error => error,
+        })
+    }
+
+    async fn connect_with(
+        &self,
+        server: SocketAddr,
+        config: Option<Arc<ClientConfig>>,
+    ) -> Result<Stream, ConnectError> {
         let stream = net::connect(self.local_address, server).await?;
         // Otherwise requests could wait for up to a minute if the server disappears without closing the connection.
         net::close_if_peer_dies(&stream)?;
-        let Some((tls, config)) = self.tls.as_ref().and_then(|tls| Some((tls, tls.outgoing()?))) else {
+        let Some((tls, config)) = self.tls.as_ref().zip(config) else {
             return Ok(Either::Left(stream));
         };
         // Boxed, so that waiting requests need no memory for a handshake.
         let stream = Box::pin(start_tls(stream, config, tls.server_name())).await;
         stream.map(|stream| Either::Right(Box::new(stream))).map_err(|error| match error.get_ref() {
             Some(_) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                if is_rejection(&error) {
+                    tls.report_rejection();
+                }
                 ConnectError::Tls(format!("{} (server {server})", describe(&error)))
             }
             _ => ConnectError::Tcp(error),
@@ -78,10 +106,22 @@ async fn start_tls(
 ) -> io::Result<TlsStream<TcpStream>> {
     let name = ServerName::try_from(server_name).map_err(io::Error::other)?;
     let mut stream = TlsConnector::from(config).connect(name, stream).await?;
+    if let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() {
+        check_not_of_mesh(certificate).map_err(io::Error::other)?;
+    }
     match stream.read_u8().await? {
         ACCEPTED => Ok(stream.into()),
         _ => Err(io::Error::other("the server uses another protocol")),
     }
+}
+
+/// Returns whether a server has rejected the certificate of this agent in a way that a new one can repair.
+fn is_rejection(error: &io::Error) -> bool {
+    use AlertDescription::{AccessDenied, CertificateExpired, DecryptError, UnknownCA};
+    matches!(
+        error.get_ref().and_then(|inner| inner.downcast_ref()),
+        Some(Error::AlertReceived(AccessDenied | CertificateExpired | DecryptError | UnknownCA))
+    )
 }
 
 /// Returns the TCP socket of a connection.
@@ -121,7 +161,7 @@ fn describe(error: &io::Error) -> String {
             format!("tls: failed to verify certificate: x509: {}", certificate_error(error))
         }
         Some(Error::AlertReceived(AlertDescription::CertificateRequired)) => {
-            "tls: certificate required: the server accepts only agents with a certificate; set cert_file and key_file in tls.internal_rpc".into()
+            format!("{CERTIFICATE_REQUIRED}: the server accepts only agents with a certificate; set cert_file and key_file in tls.internal_rpc")
         }
         Some(
             Error::AlertReceived(AlertDescription::UnrecognisedName)

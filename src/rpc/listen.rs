@@ -29,7 +29,7 @@ use super::{
     connect::{Stream, serve_on, socket},
     connection::{CONNECTION_WINDOW_BYTES, KEEP_ALIVE, KEEP_ALIVE_WAIT, STREAM_WINDOW_BYTES, Tasks},
     counters::Counters,
-    dispatch,
+    dispatch, enrollment,
     message::Handler,
     raft_connection, replica_connection,
 };
@@ -225,6 +225,17 @@ impl Connection {
     async fn serve_accepted(self, accepted: Accepted, from: IpAddr, deadline: Instant) {
         let (Accepted { stream, first_byte, permission }, shutdown) = (accepted, self.shutdown.clone());
         let is_raft = first_byte == raft_connection::OPENING[0];
+        if first_byte == enrollment::OPENING[0] {
+            let serve = async {
+                if let Err(reason) = self.acceptor.check_enrollment(&stream) {
+                    self.acceptor.reject(stream, from, deadline, reason).await;
+                    return Ok(());
+                }
+                let handler = self.handler.clone();
+                serve_on(&self.workers, stream, |stream| enrollment::serve(stream, handler, deadline)).await
+            };
+            return log_end(shutdown.run_until_cancelled(serve).await.unwrap_or(Ok(())));
+        }
         if !is_raft && first_byte != replica_connection::OPENING[0] {
             let workers = self.workers.clone();
             let serve = |stream| async move {

@@ -5,6 +5,7 @@
 //! call ─> servers (choice) ─> connection (one per server) ═HTTP/2, gRPC, MessagePack═> listen ─> dispatch ─> Handler
 //! Raft ─> lanes (one connection per server and lane) ═frames═> listen ─> raft_connection ─> Handler
 //! call ─> ReplicaStream (one connection per client agent) ═frames═> listen ─> replica_connection ─> Handler
+//! EnrollRequest (one connection per request) ═frames═> listen ─> enrollment ─> Handler
 //! ```
 //!
 //! `connect` opens all of these connections, and `accept` decides what their callers may do.
@@ -22,6 +23,7 @@ mod connect;
 mod connection;
 mod counters;
 mod dispatch;
+mod enrollment;
 mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -41,6 +43,7 @@ pub use call::{Client, Settings};
 pub use call_error::CallError;
 pub use connect::Connector;
 pub use counters::Counters;
+pub(crate) use enrollment::EnrollRequest;
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{

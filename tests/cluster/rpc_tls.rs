@@ -1,5 +1,6 @@
 //! Tests of TLS between agents, with real agents.
 
+mod auto_encrypt;
 mod busy_server;
 
 use std::{

@@ -28,7 +28,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("auth", &["syntax", "acl", "filter", "catalog", "net", "rpc", "cluster"]),
     ("mesh", &["pki", "acl", "filter", "auth", "catalog", "telemetry", "rpc", "cluster", "local"]),
     ("http", &["mesh", "pki", "syntax", "acl", "filter", "auth", "watch", "catalog", "telemetry", "net", "check", "rpc", "dns", "cluster", "local", "msgpack", "publish"]),
-    ("agent", &["mesh", "acl", "catalog", "telemetry", "net", "check", "raft", "rpc", "gossip", "dns", "cluster", "local", "http", "msgpack", "publish"]),
+    ("agent", &["pki", "mesh", "acl", "catalog", "telemetry", "net", "check", "raft", "rpc", "gossip", "dns", "cluster", "local", "http", "msgpack", "publish"]),
     ("config", &["pki", "syntax", "acl", "catalog", "telemetry", "net", "check", "rpc", "gossip", "dns", "cluster", "local", "http", "agent"]),
     ("cli", &["mesh", "pki", "catalog", "telemetry", "net", "check", "raft", "dns", "cluster", "local", "http", "agent", "config"]),
     ("journal.rs", &["atomic_file"]),

@@ -77,6 +77,12 @@ pub fn explain(error: &io::Error) -> String {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "certificate signed by unknown authority: expected one that an authority in ca_file has signed"
         }
+        Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure) => {
+            "the certificate is from the mesh, and only those of this datacenter's client agents are accepted, with auto_encrypt.allow_tls"
+        }
+        Error::AlertReceived(AlertDescription::AccessDenied) => {
+            "the other side does not accept the identity in the certificate that it received"
+        }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the server requires a client certificate, and none was sent"
         }

@@ -1,6 +1,7 @@
 //! TLS for all listeners and connections of this agent: [`Settings`] name the files, and [`Tls`] has the loaded
 //! certificates.
 
+mod automatic;
 mod client;
 mod files;
 mod handshake;
@@ -11,7 +12,7 @@ mod verify;
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
 use arc_swap::ArcSwap;
@@ -19,15 +20,21 @@ use rustls::{
     ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
     client::Resumption,
     crypto::{CryptoProvider, ring},
-    server::{NoServerSessionStorage, WebPkiClientVerifier},
+    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
     version::{TLS12, TLS13},
 };
 use tokio::sync::{Notify, futures::Notified};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::file_watch::{FileStates, FileWatch};
+use crate::{
+    file_watch::{FileStates, FileWatch},
+    mutex::lock,
+};
+use automatic::AgentVerifier;
 
+pub use automatic::AutoEncrypt;
+pub(crate) use automatic::{Automatic, MeshAgents, mesh_identity};
 pub use client::{RecursorClients, TrustedServers, client_config};
 pub(crate) use handshake::explain_unsupported;
 pub use handshake::{HandshakeLog, explain};
@@ -41,9 +48,14 @@ pub use settings::{
 pub struct Tls {
     loaded: ArcSwap<Loaded>,
     replaced: Notify,
+    /// It outlasts reloads. Its lock is held while `loaded` is replaced.
+    automatic: Mutex<Automatic>,
+    /// Notified when a server rejects the automatic certificate.
+    pub(crate) rejected: Notify,
 }
 
 /// A complete set of certificates and keys, and the settings from which it was loaded.
+#[derive(Clone)]
 pub struct Loaded {
     pub https: Connections,
     /// For accepted connections with DNS over TLS. They use the certificate of HTTPS, and admit clients without one.
@@ -58,6 +70,7 @@ pub struct Loaded {
 }
 
 /// What the connections of one kind use.
+#[derive(Clone, Default)]
 pub struct Connections {
     /// For accepted connections. `None` without a certificate.
     pub server: Option<Arc<ServerConfig>>,
@@ -86,14 +99,15 @@ const GRPC_PROTOCOLS: &[&str] = &["h2"];
 const DNS_PROTOCOLS: &[&str] = &["dot"];
 
 /// The programs that connect to a listener.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Callers {
+#[derive(Clone, Copy)]
+enum Callers<'a> {
     /// Clients of this agent. A certificate is requested only if they must have one.
     Clients,
     /// Other agents. A certificate is always requested, so that servers can identify themselves. Sessions are not
     /// resumed, because that would accept certificates that have expired since. It would also save little: the
-    /// connections last long, and after a restart of a server no session is known.
-    Agents,
+    /// connections last long, and after a restart of a server no session is known. The value recognizes
+    /// client agents with an automatic certificate.
+    Agents(Option<&'a MeshAgents>),
 }
 
 impl Tls {
@@ -103,6 +117,24 @@ impl Tls {
     }
 
     pub fn replace(&self, new: Loaded) {
+        self.publish(&lock(&self.automatic), new);
+    }
+
+    pub(crate) fn automatic(&self) -> Automatic {
+        lock(&self.automatic).clone()
+    }
+
+    /// Changes what the authority of the mesh has provided. New connections use it.
+    pub(crate) fn change_automatic(&self, change: impl FnOnce(&mut Automatic)) {
+        let mut automatic = lock(&self.automatic);
+        change(&mut automatic);
+        self.publish(&automatic, Loaded::clone(&self.current()));
+    }
+
+    fn publish(&self, automatic: &Automatic, mut new: Loaded) {
+        if let Err(error) = new.configure(automatic) {
+            tracing::error!(%error, "auto_encrypt: the certificates cannot be used");
+        }
         self.loaded.store(Arc::new(new));
         self.replaced.notify_waiters();
     }
@@ -123,16 +155,20 @@ impl Tls {
         if !watch.must_load(files, &current.files) {
             return Ok(false);
         }
-        let new = Arc::new(Loaded::load(&current.settings)?);
-        // A reload of the configuration may have replaced the set in the meantime. That one is newer.
-        self.loaded.compare_and_swap(&current, new);
+        let new = Loaded::load(&current.settings)?;
+        let automatic = lock(&self.automatic);
+        // A reload of the configuration may have changed the settings in the meantime.
+        if self.current().settings == new.settings {
+            self.publish(&automatic, new);
+        }
         Ok(true)
     }
 }
 
 impl From<Loaded> for Tls {
     fn from(loaded: Loaded) -> Self {
-        Tls { loaded: ArcSwap::from_pointee(loaded), replaced: Notify::new() }
+        let (replaced, rejected) = (Notify::new(), Notify::new());
+        Tls { loaded: ArcSwap::from_pointee(loaded), replaced, automatic: Mutex::default(), rejected }
     }
 }
 
@@ -143,24 +179,57 @@ impl Loaded {
     /// Returns the first file that cannot be used, and why.
     pub fn load(settings: &Settings) -> Result<Loaded, String> {
         let files = files::states(settings);
-        let https = Connections::load(&settings.https, HTTPS_PROTOCOLS, Callers::Clients)?;
-        // Resolvers and other DNS clients have no certificates.
-        let dns = ConnectionSettings { verify_incoming: false, ..settings.https.clone() };
-        let dns = https
-            .key
-            .clone()
-            .map(|key| server_config(&dns, None, key, DNS_PROTOCOLS, Callers::Clients))
-            .transpose();
+        let https = Connections::load(&settings.https)?;
         let authorities = settings.recursor_authorities.as_ref().map(|files| files.read()).transpose()?;
-        Ok(Loaded {
+        let mut loaded = Loaded {
             recursors: Arc::new(RecursorClients::new(authorities.map(Arc::new))),
             https,
-            dns: dns.map_err(describe)?,
-            grpc: Connections::load(&settings.grpc, GRPC_PROTOCOLS, Callers::Clients)?,
-            internal_rpc: Connections::load(&settings.internal_rpc, &[], Callers::Agents)?,
+            dns: None,
+            grpc: Connections::load(&settings.grpc)?,
+            internal_rpc: Connections::load(&settings.internal_rpc)?,
             settings: settings.clone(),
             files,
-        })
+        };
+        loaded.configure(&Automatic::default()).map_err(describe)?;
+        Ok(loaded)
+    }
+
+    /// Creates the configurations of all connections. The automatic certificate serves listeners without one of
+    /// their own, and all connections to servers.
+    fn configure(&mut self, automatic: &Automatic) -> Result<(), rustls::Error> {
+        let Settings { https, grpc, internal_rpc, auto_encrypt, .. } = &self.settings;
+        for (connections, is_automatic) in [
+            (&mut self.https, https.identity.is_none()),
+            (&mut self.grpc, grpc.identity.is_none() && auto_encrypt.is_for_grpc),
+            (&mut self.internal_rpc, true),
+        ] {
+            if auto_encrypt.requests && is_automatic {
+                connections.key.clone_from(&automatic.own);
+            }
+        }
+        self.https.configure(https, HTTPS_PROTOCOLS, Callers::Clients)?;
+        self.grpc.configure(grpc, GRPC_PROTOCOLS, Callers::Clients)?;
+        // An agent that requests its certificate has none yet. `rpc` permits it nothing else.
+        let verify_incoming = internal_rpc.verify_incoming && !auto_encrypt.allows;
+        let agents = Callers::Agents(automatic.agents.as_ref().filter(|_| auto_encrypt.allows));
+        self.internal_rpc.configure(
+            &ConnectionSettings { verify_incoming, ..internal_rpc.clone() },
+            &[],
+            agents,
+        )?;
+        // Resolvers and other DNS clients have no certificates.
+        let dns = self
+            .https
+            .key
+            .clone()
+            .map(|key| server_config(https, None, key, DNS_PROTOCOLS, Callers::Clients));
+        self.dns = dns.transpose()?;
+        Ok(())
+    }
+
+    /// Returns the configuration for a connection to a server on which this agent presents no certificate.
+    pub(crate) fn anonymous_client(&self) -> Option<Arc<ClientConfig>> {
+        outgoing_config(&self.settings.internal_rpc, self.internal_rpc.authorities.clone()?, None).ok()
     }
 
     /// Returns whether the settings name any file.
@@ -183,23 +252,29 @@ impl Loaded {
 }
 
 impl Connections {
-    fn load(
-        settings: &ConnectionSettings,
-        protocols: &[&str],
-        callers: Callers,
-    ) -> Result<Connections, String> {
+    fn load(settings: &ConnectionSettings) -> Result<Connections, String> {
         let authorities = settings.authorities.as_ref().map(|files| files.read()).transpose()?.map(Arc::new);
         let key = settings.identity.as_ref().map(|files| files.read()).transpose()?;
         let certificate = match (&settings.identity, &key) {
             (Some(files), Some(key)) => Some(Certificate::new(&files.certificate, key)?),
             _ => None,
         };
+        Ok(Connections { authorities, key, certificate, ..Connections::default() })
+    }
+
+    fn configure(
+        &mut self,
+        settings: &ConnectionSettings,
+        protocols: &[&str],
+        callers: Callers,
+    ) -> Result<(), rustls::Error> {
+        let Connections { authorities, key, .. } = &*self;
         let server =
             key.clone().map(|key| server_config(settings, authorities.clone(), key, protocols, callers));
         let client = authorities.clone().filter(|_| settings.verify_outgoing);
         let client = client.map(|authorities| outgoing_config(settings, authorities, key.clone()));
-        let (server, client) = (server.transpose().map_err(describe)?, client.transpose().map_err(describe)?);
-        Ok(Connections { server, client, authorities, key, certificate })
+        (self.server, self.client) = (server.transpose()?, client.transpose()?);
+        Ok(())
     }
 }
 
@@ -228,19 +303,25 @@ fn server_config(
     let provider = Arc::new(allowed_suites(settings));
     let builder =
         ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions(settings))?;
-    let builder = match authorities.filter(|_| settings.verify_incoming || callers == Callers::Agents) {
+    let is_for_agents = matches!(callers, Callers::Agents(_));
+    let builder = match authorities.filter(|_| settings.verify_incoming || is_for_agents) {
         Some(authorities) => {
             let mut verifier = WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider);
             if !settings.verify_incoming {
                 verifier = verifier.allow_unauthenticated();
             }
             let standard = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-            builder.with_client_cert_verifier(Arc::new(verify::ClientVerifier { standard, authorities }))
+            let files: Arc<dyn ClientCertVerifier> =
+                Arc::new(verify::ClientVerifier { standard, authorities });
+            builder.with_client_cert_verifier(match callers {
+                Callers::Clients => files,
+                Callers::Agents(mesh) => Arc::new(AgentVerifier { files, mesh: mesh.cloned() }),
+            })
         }
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
-    if callers == Callers::Agents {
+    if is_for_agents {
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
     }
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();

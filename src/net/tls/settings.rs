@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use rustls::CipherSuite;
 
-use super::provider;
+use super::{AutoEncrypt, provider};
 
 /// TLS settings of an agent. A reload can change them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +19,14 @@ pub struct Settings {
     pub checks: bool,
     /// Name that the certificates of checked servers must have if `checks` is true and a check does not set its own.
     pub server_name: String,
+    pub auto_encrypt: AutoEncrypt,
+}
+
+impl Settings {
+    /// Returns whether HTTPS and DNS over TLS have a certificate, or will receive one.
+    pub(crate) fn has_https_certificate(&self) -> bool {
+        self.https.identity.is_some() || self.auto_encrypt.requests
+    }
 }
 
 /// Settings of the connections of one kind.

@@ -16,7 +16,9 @@ use super::{
     *,
 };
 use crate::catalog::Secret;
-use crate::net::tls::{AuthorityFiles, ConnectionSettings, IdentityFiles, Loaded, Tls};
+use crate::net::tls::{
+    AuthorityFiles, AutoEncrypt, ConnectionSettings, IdentityFiles, Loaded, MeshAgents, Tls,
+};
 use tokio::sync::Notify;
 
 /// An authority that signs certificates. Its files are deleted with it.
@@ -42,7 +44,12 @@ impl Authority {
     }
 
     fn identity_until(&self, name: &str, year: i32) -> ConnectionSettings {
+        self.identity_with(name, year, None)
+    }
+
+    fn identity_with(&self, name: &str, year: i32, uri: Option<&str>) -> ConnectionSettings {
         let mut params = CertificateParams::new(vec![name.into()]).unwrap();
+        params.subject_alt_names.extend(uri.map(|uri| rcgen::SanType::URI(uri.try_into().unwrap())));
         params.not_after = date_time_ymd(year, 1, 1);
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -166,6 +173,53 @@ async fn requests_between_servers_need_the_certificate_of_a_server() {
         assert!(memory.take_log().is_empty(), "the handler receives nothing");
     }
     running.stop().await;
+}
+
+/// The mesh has the same root as `ca_file`, and its certificates have the name of a server.
+#[tokio::test]
+async fn certificate_of_the_mesh_never_identifies_a_server() {
+    const AGENTS: &str = "spiffe://1.consul/agent/client/dc/dc1/id/";
+    let (authority, memory) = (Authority::new(), Memory::new());
+    let of_mesh = |uri| authority.identity_with(SERVER, 4000, Some(uri));
+    let auto_encrypt = AutoEncrypt { allows: true, ..AutoEncrypt::default() };
+    let internal_rpc = incoming(authority.identity(SERVER));
+    let settings = crate::net::tls::Settings { internal_rpc, auto_encrypt, ..Default::default() };
+    let tls = Arc::new(Tls::from(Loaded::load(&settings).unwrap()));
+    let root = authority.issuer.der().clone();
+    tls.change_automatic(|automatic| automatic.agents = MeshAgents::new(AGENTS.into(), [root]));
+    // A reload keeps the roots.
+    tls.replace(Loaded::load(&settings).unwrap());
+    let server =
+        Server::bind((HERE, 0).into()).unwrap().with_tls(AgentTls::new(tls, "consul", &"dc1".into()));
+    let running = Running::start_server(server, &memory, Limits::default());
+    let client = |settings| client_with_tls(&[running.address], Some(agent_tls(outgoing(settings))));
+    let (command, token) = (register("web", ""), Secret::default());
+
+    let agent = client(of_mesh("spiffe://1.consul/agent/client/dc/dc1/id/elm"));
+    agent.propose(&command, &token).await.unwrap().unwrap();
+    let error = agent.describe(running.address).await.unwrap_err().to_string();
+    assert!(error.contains("identifies no server"), "{error}");
+    memory.take_log();
+    for uri in [
+        "spiffe://1.consul/ns/default/dc/dc1/svc/web",
+        "spiffe://1.consul/agent/client/dc/dc2/id/elm",
+        "spiffe://2.consul/agent/client/dc/dc1/id/elm",
+    ] {
+        let error = client(of_mesh(uri)).propose(&command, &token).await.unwrap_err().to_string();
+        assert!(error.contains("does not accept the identity"), "{uri}: {error}");
+    }
+    let anonymous = client(authority.trust());
+    let error = anonymous.propose(&command, &token).await.unwrap_err().to_string();
+    assert!(error.contains("certificate required"), "{error}");
+    assert!(matches!(anonymous.replica(ReplicaRequest::default()).await, Err(CallError::Denied(_))));
+    assert!(memory.take_log().is_empty(), "the handler receives nothing");
+    running.stop().await;
+
+    let impostor = start(&memory, of_mesh("spiffe://1.consul/agent/client/dc/dc1/id/elm"), Limits::default());
+    let client = client_with_tls(&[impostor.address], Some(agent_tls(check_name(authority.trust()))));
+    let error = client.propose(&command, &token).await.unwrap_err().to_string();
+    assert!(error.contains("identifies no server"), "{error}");
+    impostor.stop().await;
 }
 
 #[tokio::test]

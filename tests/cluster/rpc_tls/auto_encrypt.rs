@@ -1,0 +1,115 @@
+//! Tests of client agents that get their certificates from the servers.
+
+use std::os::unix::fs::PermissionsExt;
+
+use super::*;
+use crate::support::{piped, require, run, security::ROOT};
+
+const ACLS: &str = r#"acl { enabled = true default_policy = "deny" }"#;
+
+/// Returns the status and the body of a request with the token that has all rights.
+fn as_root(agent: &Agent, method: &str, path: &str, body: &str) -> (u16, String) {
+    agent.request(method, &format!("{path}?token={ROOT}"), body)
+}
+
+fn json_as_root(agent: &Agent, method: &str, path: &str, body: &str) -> serde_json::Value {
+    let response = || as_root(agent, method, path, body);
+    let succeeded = || Some(response()).filter(|(status, _)| *status == 200);
+    serde_json::from_str(&wait_for(path, succeeded, || format!("{:?}", response())).1).unwrap()
+}
+
+/// Returns the certificate that an HTTPS listener presents.
+fn https_certificate(host: &Host) -> String {
+    let address = format!("{}:8501", host.address);
+    let shown = || {
+        let script = r#"openssl s_client -connect "$0" </dev/null 2>/dev/null | openssl x509"#;
+        let output = run(piped("sh").args(["-c", script, &address]));
+        output.is_success().then(|| output.success())
+    };
+    wait_for("a certificate for HTTPS", shown, || host.agent.as_ref().unwrap().log())
+}
+
+#[test]
+fn client_agent_gets_stores_and_replaces_its_certificate() {
+    require!("openssl");
+    let certificates = Certificates::create(&["-server"]);
+    let server = start_server(&format!(
+        r#"{} {ACLS} acl {{ tokens {{ initial_management = "{ROOT}" }} }} auto_encrypt {{ allow_tls = true }}"#,
+        certificates.hcl("dc1-server", VERIFY_ALL)
+    ));
+    let hcl = format!(
+        r#"{} {ACLS} ports {{ https = 8501 }} acl {{ enable_token_persistence = true }}
+        auto_encrypt {{ tls = true dns_san = ["c.example"] ip_san = ["10.0.0.9"] }}"#,
+        certificates.hcl("", "")
+    );
+    let mut host = Host::unsecured("C");
+    let start = |host: &mut Host| {
+        host.kill();
+        host.start(&[server.address], &["-hcl", &hcl]);
+    };
+    let set_token_for = |node: &str, client: &Agent| {
+        let body = format!(r#"{{"NodeIdentities": [{{"NodeName": "{node}", "Datacenter": "dc1"}}]}}"#);
+        let secret = &json_as_root(&server, "PUT", "/v1/acl/token", &body)["SecretID"];
+        let path = "/v1/agent/token/agent?token=recovery";
+        client.put_ok(path, &format!(r#"{{"Token": {secret}}}"#));
+    };
+    host.start(
+        &[server.address],
+        &["-hcl", &hcl, "-hcl", r#"acl { tokens { agent_recovery = "recovery" } }"#],
+    );
+
+    // The agent needs the right to write its node.
+    let client = host.agent.as_ref().unwrap();
+    client.wait_for_log("lacks permission 'node:write'");
+    let (status, body) = as_root(client, "GET", "/v1/catalog/datacenters", "");
+    assert!(status != 200 && body.contains("no certificate yet"), "{status} {body}");
+    set_token_for("C", client);
+    assert_eq!(json_as_root(client, "GET", "/v1/catalog/datacenters", "")[0], "dc1");
+    let first = https_certificate(&host);
+    let described = certificate::describe_pem(first.as_bytes());
+    let roots = server.get("/v1/connect/ca/roots");
+    let uri = format!("URI:spiffe://{}/agent/client/dc/dc1/id/C", roots["TrustDomain"].as_str().unwrap());
+    for expected in
+        ["subject \n", "days 3\n", "DNS:localhost", "DNS:c.example", "IP:127.0.0.1", "IP:10.0.0.9", &uri]
+    {
+        assert!(described.contains(expected), "{expected}: {described}");
+    }
+
+    // After a restart it uses the stored certificate, which stays valid when the root changes.
+    client.wait_for_log("received a certificate");
+    let file = host.data.join("auto-encrypt.pem");
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    let rotation = r#"{"Provider": "consul", "Config": {"PrivateKeyType": "ec", "PrivateKeyBits": 384}}"#;
+    assert_eq!(as_root(&server, "PUT", "/v1/connect/ca/configuration", rotation).0, 200);
+    start(&mut host);
+    json_as_root(host.agent.as_ref().unwrap(), "GET", "/v1/catalog/datacenters", "");
+    assert_eq!(https_certificate(&host), first);
+
+    // The servers reject the leaf of a service, and the agent replaces it.
+    let leaf = json_as_root(&server, "GET", "/v1/agent/connect/ca/leaf/web", "");
+    let [key, chain] = ["PrivateKeyPEM", "CertPEM"].map(|name| leaf[name].as_str().unwrap());
+    let stored = fs::read_to_string(&file).unwrap();
+    fs::write(&file, format!("{}\n{key}{chain}", stored.lines().next().unwrap())).unwrap();
+    start(&mut host);
+    server.wait_for_log("only those of this datacenter's client agents are accepted");
+    json_as_root(host.agent.as_ref().unwrap(), "GET", "/v1/catalog/datacenters", "");
+    let second = https_certificate(&host);
+    assert!(second != first && certificate::describe_pem(second.as_bytes()).contains(&uri), "{second}");
+}
+
+#[test]
+fn other_agents_get_no_certificate_and_no_response() {
+    let certificates = Certificates::create(&["-server"]);
+    let secured = certificates.hcl("dc1-server", VERIFY_ALL);
+    let automatic = |more| format!("{} auto_encrypt {{ tls = true {more} }}", certificates.hcl("", ""));
+    let server = start_server(&format!("{secured} auto_encrypt {{ allow_tls = true }}"));
+    let anonymous = start_client(&server, "yew", &certificates.hcl("", VERIFY_NAME));
+    let impostor = start_client(&server, "ash", &automatic(r#"dns_san = ["*.DC1.consul"]"#));
+    let other_server = start_server(&secured);
+    let unwanted = start_client(&other_server, "elm", &automatic(""));
+    wait_for_response(&anonymous, 500, "tls: certificate required");
+    wait_for_response(&impostor, 500, "*.DC1.consul");
+    wait_for_response(&unwanted, 500, "set auto_encrypt.allow_tls there");
+    let problems = unwanted.request("GET", "/v1/agent/metrics?format=prometheus", "").1;
+    assert!(problems.contains(r#"lictor_problems{kind="certificate_not_renewed"} 1"#), "{problems}");
+}
