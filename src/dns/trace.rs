@@ -263,6 +263,9 @@ impl Trace {
             Some(0) if has(InstanceResult::Hidden) => {
                 format!("the token for DNS may not read {target}, so it is skipped")
             }
+            Some(0) if found.as_ref().is_some_and(|it| it.may_have_unreadable) => {
+                format!("your token may not read the instances of {target}")
+            }
             Some(0) => format!("{target} has no healthy instance, so it is skipped"),
             Some(count) => {
                 let plural = if count == 1 { "" } else { "s" };

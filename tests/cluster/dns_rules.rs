@@ -132,6 +132,11 @@ fn explanation_names_what_prevents_a_connection() {
     check(&["the sidecar web-proxy on fir has no upstream db", "the default policy denies it"], 1);
     sidecar("web", "db", 20_000);
     intention("web", "allow");
+    check(&["this agent has no certificate for db"], 1);
+    for service in ["web", "db"] {
+        let leaf = || client.request("GET", &format!("/v1/agent/connect/ca/leaf/{service}"), "");
+        wait_for("a leaf", || (leaf().0 == 200).then_some(()), || leaf().1);
+    }
     let certificate = "the certificate of db on this agent is valid";
     check(&["web can connect to db.", "the intention web => db allows", certificate], 0);
     put(&client, "/v1/agent/check/fail/service:db-proxy?note=refused", &json!(null));

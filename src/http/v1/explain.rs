@@ -174,7 +174,9 @@ fn add_notes(call: &Call, explanation: &mut Explanation) {
         }
         _ => {}
     }
-    let is_missing = explanation.has_reasons && explanation.instances_total == 0;
+    // The explanation of a connection says more precisely what is missing.
+    let is_missing =
+        explanation.has_reasons && explanation.instances_total == 0 && call.query.get("from").is_none();
     if !explanation.service.is_empty() && is_missing && !explanation.response.is_successful() {
         let is_filtered = call.authorization.as_ref().is_some_and(|caller| caller.is_filtered());
         let service = &explanation.service;

@@ -83,7 +83,7 @@ pub fn add_own_state(call: &Call, connection: &mut ExplainedConnection) {
             (None, None) if is_registered(name) => (
                 Problem,
                 format!(
-                    "this agent has no certificate for {name}; its token needs service:write, and a server must sign it"
+                    "this agent has no certificate for {name}; its proxy is not running, its token lacks service:write, or no server signs"
                 ),
             ),
             (None, None) => continue,
