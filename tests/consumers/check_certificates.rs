@@ -61,6 +61,7 @@ fn checks_accept_what_go_accepts_or_name_the_cause() {
         ("rsa1024", "", ok, "an RSA key with 1024 bits"),
         ("rsa1024", "-tls1_2", ok, "an RSA key with 1024 bits"),
         ("p521", "", ok, "the curve P-521"),
+        ("p521", "-tls1_2", ok, "the curve P-521"),
         ("critical", "", ok, "unknown extension 1.2.3.4"),
         ("self", "-tls1_1", "no version of TLS", "no version of TLS"),
         ("self", "-tls1_2 -cipher ECDHE-ECDSA-AES128-SHA", "with CBC", "with CBC"),

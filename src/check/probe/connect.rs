@@ -2,12 +2,12 @@
 
 use std::{
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
     time::Duration,
 };
 
 use nix::net::if_::if_nametoindex;
-use rustls::{InvalidMessage, pki_types::ServerName};
+use rustls::{AlertDescription, Error, InvalidMessage, pki_types::ServerName};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
@@ -42,19 +42,24 @@ pub async fn lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
 }
 
 /// Tries all addresses of the host in turn. Each gets an equal part of the time limit, so that one without a
-/// response does not use it up.
-pub async fn tcp(host: &str, port: u16, limit: Duration) -> Result<TcpStream, String> {
+/// response does not use it up. The error is that of the first address, because this host may have no route to the others.
+async fn tcp(host: &str, port: u16, limit: Duration) -> Result<TcpStream, String> {
     let addresses = lookup(host, port).await.map_err(|error| format!("dial tcp: {error}"))?;
     let share = limit / u32::try_from(addresses.len()).unwrap_or(u32::MAX);
-    let mut last = String::new();
+    let mut first_error = None;
     for address in addresses {
-        match timeout(share, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => last = format!("dial tcp {address}: {}", error_cause(&error)),
-            Err(_) => last = format!("dial tcp {address}: i/o timeout"),
-        }
+        let cause = match timeout(share, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => {
+                // Several small writes follow. If the option cannot be set, they are only slower.
+                let _ignored = stream.set_nodelay(true);
+                return Ok(stream);
+            }
+            Ok(Err(error)) => error_cause(&error),
+            Err(_) => "i/o timeout".into(),
+        };
+        first_error.get_or_insert_with(|| format!("dial tcp {address}: {cause}"));
     }
-    Err(last)
+    Err(first_error.unwrap_or_default())
 }
 
 /// Connects, and performs the TLS handshake if the check uses TLS.
@@ -65,34 +70,32 @@ pub async fn open(
     limit: Duration,
 ) -> Result<Stream, String> {
     let stream = tcp(host, port, limit).await?;
-    // Several small writes follow. If the option cannot be set, they are only slower.
-    let _ignored = stream.set_nodelay(true);
-    match tls {
-        Some(tls) => Ok(Either::Right(Box::new(tls_handshake(stream, host, tls, (trust, protocol)).await?))),
-        None => Ok(Either::Left(stream)),
-    }
-}
-
-pub async fn tls_handshake(
-    stream: TcpStream,
-    host: &str,
-    tls: &Tls,
-    (trust, protocol): (&Trust, Protocol),
-) -> Result<TlsStream<TcpStream>, String> {
+    let Some(tls) = tls else { return Ok(Either::Left(stream)) };
     let (config, name) = trust.client(tls, host, protocol);
     let name = match ServerName::try_from(name.clone()) {
         Ok(name) => name,
         // The name is not verified. An address in its place means that none is sent.
-        Err(_) if tls.skip_verify => std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED).into(),
+        Err(_) if tls.skip_verify => IpAddr::from(Ipv4Addr::UNSPECIFIED).into(),
         Err(error) => return Err(format!("tls: {error}: {name}")),
     };
-    TlsConnector::from(config).connect(name, stream).await.map_err(|error| display_tls_error(&error))
+    let mut connected = TlsConnector::from(config).connect(name.clone(), stream).await;
+    let is_refused = |error: &io::Error| {
+        tls_error(error) == Some(&Error::AlertReceived(AlertDescription::HandshakeFailure))
+    };
+    if tls.skip_verify && connected.as_ref().is_err_and(is_refused) {
+        let connector = TlsConnector::from(trust.client_for_p521(protocol));
+        connected = connector.connect(name, tcp(host, port, limit).await?).await.or(connected);
+    }
+    connected.map(|stream| Either::Right(Box::new(stream))).map_err(|error| display_tls_error(&error))
+}
+
+fn tls_error(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
 }
 
 fn display_tls_error(error: &io::Error) -> String {
-    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    match inner {
-        Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
+    match tls_error(error) {
+        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "tls: first record does not look like a TLS handshake".into()
         }
         Some(inner) => format!("tls: {}", explain_unsupported(inner).unwrap_or_else(|| inner.to_string())),

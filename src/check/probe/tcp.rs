@@ -19,8 +19,6 @@ pub async fn run_probe(address: &str, tls: Option<&Tls>, trust: &Trust, limit: D
 }
 
 async fn connect(address: &str, tls: Option<&Tls>, trust: &Trust, limit: Duration) -> Result<(), String> {
-    let (host, port) = target::split(address, "tcp").map_err(|error| format!("dial tcp: {error}"))?;
-    let stream = connect::tcp(host, port, limit).await?;
-    let Some(tls) = tls else { return Ok(()) };
-    connect::tls_handshake(stream, host, tls, (trust, Protocol::Any)).await.map(drop)
+    let target = target::split(address, "tcp").map_err(|error| format!("dial tcp: {error}"))?;
+    connect::open(target, tls, (trust, Protocol::Any), limit).await.map(drop)
 }

@@ -2,7 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use rustls::{ClientConfig, DEFAULT_VERSIONS, client::Resumption};
+use rustls::{
+    ClientConfig, DEFAULT_VERSIONS, Error, NamedGroup,
+    client::Resumption,
+    crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup},
+};
 
 use crate::{
     check::Tls,
@@ -49,12 +53,37 @@ impl Trust {
             let name = own_name.unwrap_or(&agent.settings().server_name).clone();
             let connections = &agent.internal_rpc;
             let trusted = connections.authorities.clone().map_or(self.trusted.clone(), TrustedServers::Of);
-            let config = build(trusted, connections.key.clone(), tls.skip_verify, protocol);
+            let config = build(trusted, connections.key.clone(), tls.skip_verify, protocol, provider());
             return (Arc::new(config), name);
         }
         let at = usize::from(tls.skip_verify) + 2 * usize::from(protocol == Protocol::Http2);
-        let build = || Arc::new(build(self.trusted.clone(), None, tls.skip_verify, protocol));
+        let build = || Arc::new(build(self.trusted.clone(), None, tls.skip_verify, protocol, provider()));
         (self.clients[at].get_or_init(build).clone(), own_name.map_or(host, |name| name).into())
+    }
+
+    /// Returns a configuration without verification that also names the curve P-521. With TLS 1.2, a server whose key
+    /// has this curve refuses other clients. It serves only for a second attempt, because servers might choose the curve
+    /// for the key exchange, which ring cannot do.
+    pub(super) fn client_for_p521(&self, protocol: Protocol) -> Arc<ClientConfig> {
+        let agent = self.agent.get().map(|agent| agent.current()).filter(|agent| agent.settings().checks);
+        let mut provider = CryptoProvider::clone(&provider());
+        provider.kx_groups.push(&P521);
+        let key = agent.and_then(|agent| agent.internal_rpc.key.clone());
+        Arc::new(build(TrustedServers::All, key, true, protocol, provider.into()))
+    }
+}
+
+/// The curve P-521 in the list of a client's curves. A key exchange with it fails.
+#[derive(Debug)]
+struct P521;
+
+impl SupportedKxGroup for P521 {
+    fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
+        Err(Error::General("a key exchange with the curve P-521 is not supported".into()))
+    }
+
+    fn name(&self) -> NamedGroup {
+        NamedGroup::secp521r1
     }
 }
 
@@ -63,9 +92,10 @@ fn build(
     key: Option<Arc<rustls::sign::CertifiedKey>>,
     skip_verify: bool,
     protocol: Protocol,
+    provider: Arc<CryptoProvider>,
 ) -> ClientConfig {
     let trusted = if skip_verify { TrustedServers::All } else { trusted };
-    let mut config = client_config(trusted, key, provider(), DEFAULT_VERSIONS)
+    let mut config = client_config(trusted, key, provider, DEFAULT_VERSIONS)
         .expect("ring has suites for the versions that rustls speaks");
     // Each run needs a full handshake, because a resumed session would not show that the certificate has expired.
     config.resumption = Resumption::disabled();

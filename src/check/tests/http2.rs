@@ -228,3 +228,12 @@ async fn http2_ping_check_passes_if_the_target_responds() {
     let spec = CheckSpec { timeout: timeout_of(50), ..h2ping(silent.local_addr().unwrap(), Some(false)) };
     assert_eq!(run_probe(spec).await, ('c', "HTTP2 ping failed: context deadline exceeded".into()));
 }
+
+#[tokio::test]
+async fn target_without_a_host_is_this_host() {
+    let (address, _served) = serve(serving(SERVING), false, 2).await;
+    let target = format!(":{}", address.port());
+    assert_eq!(run_probe(grpc(target.clone())).await, ('p', format!("gRPC check {target}: success")));
+    let ping = CheckSpec { h2ping: Some(target), ..h2ping(address, Some(false)) };
+    assert_eq!(run_probe(ping).await, ('p', "HTTP2 ping was successful".into()));
+}
