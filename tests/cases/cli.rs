@@ -294,8 +294,8 @@ fn events_are_printed_until_an_interrupt() {
     );
     events.wait_for_log("passing   web was registered on test-1");
     put("/v1/agent/check/fail/service:web?note=queue%1Bis+full", "");
-    // Control characters are replaced by spaces.
-    events.wait_for_log("critical  check 'alive' of web is critical: queue is full");
+    // Control characters are escaped.
+    events.wait_for_log("critical  check 'alive' of web is critical: queue\\u001bis full");
     put("/v1/agent/reload", "");
     events.wait_for_log("passing   the configuration was reloaded");
     events.signal("INT");
