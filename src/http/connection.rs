@@ -10,11 +10,11 @@ use std::{
     },
 };
 
-use futures_util::future::{BoxFuture, Either, FutureExt};
+use futures_util::future::{BoxFuture, Either};
 use hyper::{
     Request, Response, StatusCode, Uri,
-    body::Incoming,
-    header::{CONNECTION, HOST, HeaderValue},
+    body::{Body as _, Incoming},
+    header::{CONNECTION, EXPECT, HOST, HeaderValue},
     server::conn::http1,
     service::service_fn,
 };
@@ -55,6 +55,8 @@ pub struct Connection {
 
 /// The smallest header buffer that hyper accepts.
 const HEADER_BYTES_MIN: usize = 8192;
+/// Maximum size of an unread body that is discarded before the response. After a larger one the connection is closed.
+const SMALL_BODY_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of requests that an HTTP/2 connection can have at the same time. Clients wait before they send more.
 const STREAMS_MAX: u32 = 100;
 
@@ -70,15 +72,26 @@ impl Connection {
         // Whether the last request was answered before the end of its body.
         let has_unread_body = &AtomicBool::new(false);
         let respond = service_fn(move |request: Request<Incoming>| {
+            let waits_to_send = request.headers().contains_key(EXPECT);
             let (request, body) = SharedBody::share(request);
-            respond_to(request, &router, dns.as_ref(), from).map(move |mut response| {
-                let is_unread = body.take_unread().is_some();
+            let response = respond_to(request, &router, dns.as_ref(), from);
+            async move {
+                let mut response = response.await;
+                let mut is_unread = false;
+                if let Some(rest) = body.take_unread() {
+                    // Reading a small body costs less than a new connection.
+                    let is_small =
+                        rest.size_hint().exact().is_some_and(|bytes| bytes <= SMALL_BODY_BYTES_MAX);
+                    let stays_open =
+                        is_small && !waits_to_send && !response.headers().contains_key(CONNECTION);
+                    is_unread = !(stays_open && Box::pin(discard_body(rest)).await);
+                }
                 has_unread_body.store(is_unread, Relaxed);
                 if is_unread {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 Ok::<_, Infallible>(response)
-            })
+            }
         });
         let mut connection = http.serve_connection(TokioIo::new(stream), respond);
         // Other errors than an invalid request are ignored, because a client may close its connection at any time.

@@ -79,12 +79,14 @@ impl Body for SharedBody {
     }
 }
 
-/// Discards a body until it ends or a limit is reached.
-pub async fn discard_body(mut body: Incoming) {
+/// Discards a body until it ends or a limit is reached. Returns whether it has ended.
+pub async fn discard_body(mut body: Incoming) -> bool {
     let mut budget = Budget::new();
-    while let Ok(Some(Ok(frame))) = timeout_at(budget.next_deadline(), body.frame()).await {
-        if !budget.spend(frame.data_ref().map_or(0, Bytes::len)) {
-            return;
+    loop {
+        match timeout_at(budget.next_deadline(), body.frame()).await {
+            Ok(Some(Ok(frame))) if budget.spend(frame.data_ref().map_or(0, Bytes::len)) => {}
+            Ok(None) => return true,
+            _ => return false,
         }
     }
 }

@@ -24,6 +24,19 @@ async fn clients_without_write_access_can_read() {
 }
 
 #[tokio::test]
+async fn connection_stays_open_after_an_error_before_a_small_body() {
+    let api = Running::start(Settings::default()).await;
+    let mut stream = connect(api.addr).await;
+    for (bytes, connection) in [(50_000, None), (10, None), (100_000, Some("close"))] {
+        let head = format!("PUT /v1/unknown HTTP/1.1\r\nHost: a\r\nContent-Length: {bytes}\r\n\r\n");
+        stream.write_all((head + &"x".repeat(bytes)).as_bytes()).await.unwrap();
+        let answer = Answer::read(&mut stream).await;
+        assert_eq!((answer.status, answer.header("connection")), (404, connection), "{bytes} bytes");
+    }
+    api.stop().await;
+}
+
+#[tokio::test]
 async fn blocked_paths_return_403() {
     let blocked = vec!["/v1/catalog/node".to_string(), "/v1/status/".to_string()];
     let api = Running::start(Settings { blocked, ..Settings::default() }).await;
