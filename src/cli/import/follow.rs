@@ -284,6 +284,10 @@ impl<'a> Follower<'a> {
             List::Nodes => self.nodes = Some(read(index, response)?),
             List::Service(name) => {
                 let mut instances: ListResponse<Vec<Instance>> = read(index, response)?;
+                // This response may come before those for the other lists, and must not remove the copies.
+                if index < before && instances.value.is_empty() {
+                    return Ok(Some(Event { is_reset: true, ..Event::default() }));
+                }
                 let is_invalid = |instance: &mut Instance| self.skips_services && instance.fault().is_some();
                 let invalid: Vec<Instance> = instances.value.extract_if(.., is_invalid).collect();
                 self.invalid_counts.insert(name.clone(), invalid.len());
@@ -362,6 +366,16 @@ mod tests {
             follower.store(&list, &response(index + 1, false, &body)).unwrap();
         }
         assert!(!follower.is_filtered());
+    }
+
+    #[test]
+    fn service_that_is_gone_at_a_lower_index_shows_a_lost_state() {
+        let client = client();
+        let (mut follower, web) = (Follower::new(&client, true), List::Service("web".into()));
+        for (index, is_reset) in [(9, false), (10, false), (2, true)] {
+            let event = follower.store(&web, &response(index, false, &json!([]))).unwrap();
+            assert_eq!(event, Some(Event { is_reset, ..Event::default() }), "{index}");
+        }
     }
 
     #[test]
