@@ -26,7 +26,7 @@ use crate::{
         View, fold,
     },
     publish::Published,
-    raft::{ProposeError, Raft},
+    raft::{ArchiveForm, ProposeError, Raft},
     rpc::{self, CallError, Failure, ReplicaParts, ReplicaRequest, TokenRequest, TokenResponse},
     telemetry::Metric,
 };
@@ -90,7 +90,7 @@ impl Cluster {
     pub fn renew_session(&self, id: Uuid) -> Result<(), Failure> { self.require_server()?.renew_session(id) }
     pub fn unconfirmed(&self) -> Vec<Text> { self.server().map_or(vec![], |server| server.unconfirmed()) }
     pub fn confirm_failed(&self, node: Option<&str>) -> usize { self.server().map_or(0, |it| it.confirm_failed(node)) }
-    pub fn save(&self) -> Result<Archive, Failure> { self.require_server()?.save(crate::raft::ArchiveForm::Plain) }
+    pub fn save(&self) -> Result<Archive, Failure> { self.require_server()?.save(ArchiveForm::Plain) }
     pub async fn restore(&self, pieces: Pieces, bytes_max: u64) -> Result<(), Failure> {
         self.require_server()?.restore(pieces, bytes_max).await
     }

@@ -48,6 +48,7 @@ pub use tokens::{
 };
 pub use write_error::{WriteError, affects_all_calls};
 
+pub(crate) use crate::raft::ArchiveForm;
 pub(crate) use client::ClientAgent;
 pub(crate) use clock::now;
 pub(crate) use server::{Server, health::HealthSummary};

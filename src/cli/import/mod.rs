@@ -7,6 +7,7 @@ mod objects;
 mod plan;
 mod progress;
 mod rows;
+mod steps;
 #[cfg(test)]
 mod tests;
 mod write;

@@ -28,22 +28,12 @@ pub struct Progress {
     pub rejected: BTreeMap<String, String>,
 }
 
-/// Reports each tenth of a long series of writes.
-pub struct Steps {
-    /// What is written, in the plural.
-    name: &'static str,
-    done: usize,
-    all: usize,
-}
-
 /// Time until the next comparison if lictor had newer data, or if a node had too many changes for one transaction.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// Time until the next attempt after an error.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Maximum number of names in a line.
 const NAMES_MAX: usize = 5;
-/// Minimum number of writes whose progress is reported.
-const STEPS_MIN: usize = 1000;
 
 impl Progress {
     pub fn new(address: String, datacenter: String, follows: bool) -> Progress {
@@ -166,20 +156,6 @@ impl Progress {
             "[WARN] import: Consul has suddenly lost {missing}. Their copies stay, because it may get them back. If they are really gone, run `lictor import -from {} -remove-missing`",
             self.address
         ));
-    }
-}
-
-impl Steps {
-    pub fn new(name: &'static str, all: usize) -> Steps {
-        Steps { name, done: 0, all }
-    }
-
-    pub fn add(&mut self, more: usize) {
-        let (Steps { name, done: before, all }, done) = (&*self, self.done + more);
-        if *all >= STEPS_MIN && done * 10 / all > before * 10 / all {
-            report(format_args!("Writing {name}: {done} of {all}"));
-        }
-        self.done = done;
     }
 }
 

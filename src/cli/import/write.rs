@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::{
     plan::{BYTES_MAX, NodeChange, OPERATIONS_MAX},
-    progress::Steps,
+    steps::Steps,
 };
 use crate::cli::client::{Client, ClientError, Request};
 

@@ -5,13 +5,12 @@ use tokio::sync::mpsc;
 
 use crate::{
     acl::Resource,
-    cluster::Repeat,
+    cluster::{ArchiveForm, Repeat},
     http::{
         call::Call,
         reply::{Body, HttpError, Outcome, Reply},
         route::{BodyRule, Enterprise, Requirement::Write, Route},
     },
-    raft::ArchiveForm,
 };
 
 /// Both methods need the highest right, because an archive contains all secrets.

@@ -11,8 +11,9 @@ use serde_json::Value;
 use self::kinds::{Object, Obstacle, Write};
 use super::{
     comparison::Counts,
-    progress::{Steps, warn},
+    progress::warn,
     rows::is_equal,
+    steps::Steps,
     write::{batch_length, commit},
 };
 use crate::cli::{
