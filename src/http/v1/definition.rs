@@ -3,7 +3,7 @@
 
 use super::register::ServiceBody;
 use crate::{
-    catalog::{Secret, Service, check_mesh},
+    catalog::{Secret, Service, Status, check_mesh},
     check::{CheckKeys, CheckSpec, Definition, DurationText, Invalid, ServiceDefinition, ServiceSpec},
     http::reply::HttpError,
     syntax::decode::{Ignored, Malformed, Object, keys},
@@ -71,7 +71,10 @@ pub fn check(body: Object, token: Secret) -> Result<Definition, HttpError> {
 }
 
 fn has_known_status(check: &CheckSpec) -> bool {
-    matches!(check.status.as_deref(), None | Some("" | "passing" | "warning" | "critical"))
+    check
+        .status
+        .as_deref()
+        .is_none_or(|text| text.is_empty() || !matches!(Status::of_input(text), Status::Other(_)))
 }
 
 /// Returns Consul's text for the HTTP API. It differs from the one for configuration files.
