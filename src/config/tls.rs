@@ -4,7 +4,7 @@ use rustls::CipherSuite;
 
 use super::{
     reader::{DEFAULT_APPLIES, Diagnostics, Fields},
-    unsupported_keys::unsupported_warning,
+    unsupported_keys::{unsupported_warning, warn_of_ignored},
 };
 use crate::{
     net::tls::{
@@ -229,8 +229,9 @@ impl Keys {
     /// Checks the rules that involve several keys, and returns the settings.
     pub fn settings(self, node_name: &str, diagnostics: &Diagnostics) -> Settings {
         self.defaults.check_cipher_suites(diagnostics);
-        let [https, grpc, internal_rpc] =
+        let [https, grpc, mut internal_rpc] =
             [&self.https, &self.grpc, &self.internal_rpc].map(|block| block.inherit(&self.defaults));
+        internal_rpc.remove_ignored(diagnostics);
         Settings {
             // HTTPS and gRPC have no outgoing connections, so `verify_outgoing` has no effect on them.
             https: Block { verify_outgoing: None, ..https }.settings(diagnostics),
@@ -280,6 +281,20 @@ impl Block {
             let text =
                 format!("{}: TLS 1.3 cipher suites are not configurable; the key is ignored", suites.path);
             diagnostics.warn(suites.location.clone(), text);
+        }
+    }
+
+    /// Removes the keys that `tls.internal_rpc` has inherited, if the operator ignores them for this block.
+    fn remove_ignored(&mut self, diagnostics: &Diagnostics) {
+        for (key, setting) in [
+            ("verify_incoming", &mut self.verify_incoming),
+            ("verify_outgoing", &mut self.verify_outgoing),
+            ("verify_server_hostname", &mut self.verify_server_hostname),
+        ] {
+            let path = format!("tls.internal_rpc.{key}");
+            if let Some(ignored) = setting.take_if(|it| it.value && diagnostics.ignores_security(&path)) {
+                warn_of_ignored(diagnostics, &path, ignored.location);
+            }
         }
     }
 
