@@ -5,7 +5,7 @@
 
 use std::{
     cmp::Ordering,
-    net::{IpAddr, Ipv6Addr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::Arc,
 };
 
@@ -95,8 +95,19 @@ impl PartialEq for AddressEntry {
 
 impl Eq for AddressEntry {}
 
+/// Returns the IP address in a registered address. Scripts often leave white space, brackets, a port or the length of
+/// the network there. Such a text is never a host name.
+pub(crate) fn registered_ip(text: &str) -> Option<IpAddr> {
+    let text = text.trim_ascii();
+    let bare = match text.split_once('/') {
+        Some((address, length)) if length.parse::<u8>().is_ok() => address,
+        _ => text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text),
+    };
+    bare.parse().ok().or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip()))
+}
+
 fn parse(text: &str) -> Option<Ipv6Addr> {
-    text.trim_ascii().parse().ok().map(to_ipv6)
+    registered_ip(text).map(to_ipv6)
 }
 
 fn to_ipv6(address: IpAddr) -> Ipv6Addr {

@@ -67,6 +67,7 @@ pub use acl::{
     Authorizers, BindingRule, Bootstrap, CloneToken, Denied, Link, Links, Need, NodeIdentity, OwnedRight,
     Policy, ReadScope, Role, RoleWrite, Secret, ServiceIdentity, Token, TokenError, TokenWrite,
 };
+pub(crate) use address_index::registered_ip;
 pub use apply::{
     Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, Refusal, Register, Reply,
     SERF_HEALTH, Tables, Target, Topic,

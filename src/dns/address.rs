@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::wire::name_of;
-use crate::catalog::{Health, Instance, Node, Service, Text, Weights};
+use crate::catalog::{Health, Instance, Node, Service, Text, Weights, registered_ip};
 
 /// A registered address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -221,9 +221,9 @@ fn target(text: &str) -> Option<Target> {
     if text.is_empty() {
         return None;
     }
-    Some(match text.parse::<IpAddr>() {
-        Ok(ip) => Target::Ip(ip.to_canonical()),
-        Err(_) => name_of(text).map_or(Target::Invalid, Target::Host),
+    Some(match registered_ip(text) {
+        Some(ip) => Target::Ip(ip.to_canonical()),
+        None => name_of(text).map_or(Target::Invalid, Target::Host),
     })
 }
 
