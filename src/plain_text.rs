@@ -6,23 +6,46 @@ use std::{
     path::Path,
 };
 
+/// Maximum size of a file with certificates, a token or rules. A larger one is an error.
+const SMALL_BYTES_MAX: u64 = 16 << 20;
+
 /// Returns the bytes of a regular file. Others, such as pipes, may never end.
 ///
 /// # Errors
 /// The kind is [`ErrorKind::FileTooLarge`] if the file has more than `bytes_max` bytes.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let too_large =
-        || io::Error::new(ErrorKind::FileTooLarge, format!("the file has more than {bytes_max} bytes"));
     let found = fs::metadata(path)?;
     if !found.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
     if found.len() > bytes_max {
-        return Err(too_large());
+        return Err(too_large(bytes_max));
     }
+    read_limited(&mut fs::File::open(path)?, bytes_max)
+}
+
+/// Returns the normalized text of a file with certificates, a token or rules. The file may be a pipe.
+///
+/// # Errors
+/// The kind is [`ErrorKind::FileTooLarge`] beyond [`SMALL_BYTES_MAX`].
+pub(crate) fn read_small(path: &Path) -> io::Result<Vec<u8>> {
+    read_limited(&mut fs::File::open(path)?, SMALL_BYTES_MAX).map(normalize)
+}
+
+/// Works like [`read_small`] for any source, and requires valid text.
+pub(crate) fn read_small_text(from: &mut dyn Read) -> io::Result<String> {
+    let text = String::from_utf8(normalize(read_limited(from, SMALL_BYTES_MAX)?));
+    text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the text is neither UTF-8 nor UTF-16"))
+}
+
+fn read_limited(from: &mut dyn Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    fs::File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > bytes_max { Err(too_large()) } else { Ok(bytes) }
+    from.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > bytes_max { Err(too_large(bytes_max)) } else { Ok(bytes) }
+}
+
+fn too_large(bytes_max: u64) -> io::Error {
+    io::Error::new(ErrorKind::FileTooLarge, format!("the file has more than {bytes_max} bytes"))
 }
 
 /// Returns a text without a byte order mark, in UTF-8 instead of UTF-16, and with LF instead of CR as its line end. Other

@@ -13,6 +13,7 @@ use crate::{
         flags::is_set,
     },
     net::reason,
+    plain_text::read_small_text,
 };
 
 /// Flags that select a policy or a role.
@@ -96,7 +97,7 @@ pub async fn id_of(
 pub fn text_or_file(flag: &str, value: &str) -> Result<String, Failure> {
     let failed = |error: std::io::Error| Failure::new(format!("Error loading {flag}: {}", reason(&error)));
     match value.strip_prefix('@') {
-        Some(path) => fs::read_to_string(path).map_err(failed),
+        Some(path) => read_file(path).map_err(failed),
         None if value == "-" => read_input().map_err(failed),
         None => Ok(value.into()),
     }
@@ -104,11 +105,15 @@ pub fn text_or_file(flag: &str, value: &str) -> Result<String, Failure> {
 
 /// Reads a secret from a file, or from standard input for `-`.
 pub fn read_secret(path: &str) -> Result<String, Failure> {
-    let read = if path == "-" { read_input() } else { fs::read_to_string(path) };
+    let read = if path == "-" { read_input() } else { read_file(path) };
     let failed = |error: std::io::Error| Failure::new(format!("Error reading {path}: {}", reason(&error)));
     read.map(|text| text.trim().to_string()).map_err(failed)
 }
 
 fn read_input() -> std::io::Result<String> {
-    std::io::read_to_string(std::io::stdin())
+    read_small_text(&mut std::io::stdin())
+}
+
+fn read_file(path: &str) -> std::io::Result<String> {
+    read_small_text(&mut fs::File::open(path)?)
 }

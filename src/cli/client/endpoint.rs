@@ -4,7 +4,7 @@ use std::{fmt::Display, fs, path::PathBuf};
 
 use url::Url;
 
-use crate::{cli::output::print_error, config::parse_bool, net::reason};
+use crate::{cli::output::print_error, config::parse_bool, net::reason, plain_text::read_small_text};
 
 #[derive(Debug, PartialEq)]
 pub enum Endpoint {
@@ -24,7 +24,8 @@ pub fn token(
 ) -> Result<Option<String>, String> {
     let read = |path: String| {
         let failed = |error| format!("Error loading token file {path} : open {path}: {}", reason(&error));
-        fs::read_to_string(&path).map(|token| token.trim().to_string()).map_err(failed)
+        let text = fs::File::open(&path).and_then(|mut file| read_small_text(&mut file));
+        text.map(|token| token.trim().to_string()).map_err(failed)
     };
     match (file_flag, token_flag) {
         (Some(path), _) => read(path).map(Some),

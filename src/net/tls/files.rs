@@ -21,6 +21,7 @@ use super::{
 use crate::{
     file_watch::{FileStates, file_states},
     net::reason,
+    plain_text::read_small,
 };
 
 impl AuthorityFiles {
@@ -29,7 +30,7 @@ impl AuthorityFiles {
         let mut authorities = RootCertStore::empty();
         for path in self.files()? {
             let file = path.display();
-            let pem = fs::read(&path)
+            let pem = read_small(&path)
                 .map_err(|error| format!("Error loading from {file}: open {file}: {}", reason(&error)))?;
             let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
             let invalid = |text: &str| format!("failed to parse PEM in {file}: {text}");
@@ -83,7 +84,7 @@ impl IdentityFiles {
         let invalid = |reason: String| format!("Failed to load cert/key pair: {reason}");
         let (certificate, key) = (self.certificate.display(), self.key.display());
         let read = |file: &Path| {
-            fs::read(file).map_err(|error| invalid(format!("open {}: {}", file.display(), reason(&error))))
+            read_small(file).map_err(|error| invalid(format!("open {}: {}", file.display(), reason(&error))))
         };
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(&self.certificate)?).collect();
         let chain = chain.map_err(|_| invalid(format!("{certificate}: the PEM data is invalid")))?;
