@@ -67,11 +67,14 @@ impl Expander {
                     }
                     let text = format!("{path}: the template {text:?} finds no address on this host");
                     // Without this key, the agent would listen on all addresses.
-                    match path == "bind_addr" && !self.is_for_any_host {
-                        true => {
+                    match path {
+                        "bind_addr" if self.is_for_any_host => {
+                            diagnostics.warn(location, format!("{text}, so an agent would not start here"))
+                        }
+                        "bind_addr" => {
                             diagnostics.error(location, format!("{text}, which has {}", self.describe_host()))
                         }
-                        false => diagnostics.warn(location, format!("{text}, and is ignored")),
+                        _ => diagnostics.warn(location, format!("{text}, and is ignored")),
                     }
                     None
                 });

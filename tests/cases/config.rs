@@ -87,7 +87,7 @@ fn missing_interface_of_bind_addr_stops_an_agent_but_not_validate() {
     let fault = config::load(&flags).unwrap_err().to_string();
     assert!(fault.contains("finds no address on this host, which has 127.0.0.1/8 on lo"), "{fault}");
     let config = config::load(&config::Flags { validate: true, ..flags }).unwrap();
-    assert!(config.warnings.iter().any(|warning| warning.contains("finds no address")));
+    assert!(config.warnings.iter().any(|warning| warning.contains("so an agent would not start here")));
 }
 
 /// This is not in a data file, because the addresses of `localhost` depend on the machine.
