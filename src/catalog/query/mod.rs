@@ -179,6 +179,10 @@ impl Record for Query {
     }
 
     fn check(&self, catalog: &Catalog) -> Result<(), Mismatch> {
+        let holder = self.name_key().and_then(|key| catalog.query_by_name(&key));
+        if let Some(other) = holder.filter(|other| other.id != self.id) {
+            return Err(Mismatch::Record(format!("the queries {} and {} have one name", other.id, self.id)));
+        }
         let is_missing = self.session.is_some_and(|session| catalog.session(session).is_none());
         if is_missing { Err(Mismatch::NoSessionOf(self.id)) } else { Ok(()) }
     }
