@@ -8,6 +8,8 @@ use std::{
 
 /// Maximum size of a file with certificates, a token or rules. A larger one is an error.
 const SMALL_BYTES_MAX: u64 = 16 << 20;
+/// Maximum size of the values, keys or snapshot that a command sends. A server restores no larger catalog.
+const DATA_BYTES_MAX: u64 = 1 << 30;
 
 /// Returns the bytes of a regular file. Others, such as pipes, may never end.
 ///
@@ -36,6 +38,23 @@ pub(crate) fn read_small(path: &Path) -> io::Result<Vec<u8>> {
 pub(crate) fn read_small_text(from: &mut dyn Read) -> io::Result<String> {
     let text = String::from_utf8(normalize(read_limited(from, SMALL_BYTES_MAX)?));
     text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the text is neither UTF-8 nor UTF-16"))
+}
+
+/// Returns the exact bytes that a command sends.
+///
+/// # Errors
+/// The kind is [`ErrorKind::FileTooLarge`] beyond [`DATA_BYTES_MAX`].
+pub(crate) fn read_data(from: &mut dyn Read) -> io::Result<Vec<u8>> {
+    read_limited(from, DATA_BYTES_MAX)
+}
+
+/// Works like [`read_data`] for a file, which may be a pipe.
+pub(crate) fn read_data_file(path: &Path) -> io::Result<Vec<u8>> {
+    if fs::metadata(path)?.is_file() {
+        read(path, DATA_BYTES_MAX)
+    } else {
+        read_data(&mut fs::File::open(path)?)
+    }
 }
 
 fn read_limited(from: &mut dyn Read, bytes_max: u64) -> io::Result<Vec<u8>> {
@@ -83,6 +102,15 @@ fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn data_file_beyond_the_limit_is_refused_without_reading_it() {
+        let folder = crate::test_folder::Folder::new();
+        let path = folder.0.join("sparse");
+        fs::File::create(&path).unwrap().set_len(DATA_BYTES_MAX + 1).unwrap();
+        assert_eq!(read_data_file(&path).unwrap_err().kind(), ErrorKind::FileTooLarge);
+        assert_eq!(read_data_file("/dev/null".as_ref()).unwrap(), b"");
+    }
 
     #[test]
     fn encodings_and_line_ends_give_the_same_text() {

@@ -22,6 +22,7 @@ use crate::{
     atomic_file::create_private,
     cluster::COMPATIBLE_VERSION,
     net::reason,
+    plain_text::read_data_file,
     raft::{ArchiveHead, ArchiveSummary, inspect_archive},
 };
 
@@ -129,7 +130,7 @@ fn verify(file: &Path) -> Result<ArchiveSummary, String> {
 
 pub async fn restore(client: Client, file: SnapshotFile) -> Outcome {
     let file = file.path()?;
-    let read = fs::read(&file).map_err(|error| format!("open {}: {}", file.display(), reason(&error)));
+    let read = read_data_file(&file).map_err(|error| format!("open {}: {}", file.display(), reason(&error)));
     let body = read.context("Error opening snapshot file")?;
     let request = Request::put("/v1/snapshot")
         .body(body)

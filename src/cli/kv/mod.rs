@@ -2,10 +2,7 @@
 
 pub mod transfer;
 
-use std::{
-    fs,
-    io::{self, Read},
-};
+use std::io;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
@@ -17,7 +14,7 @@ use super::{
     flags::is_set,
     output::{print, print_bytes, print_exact},
 };
-use crate::net::reason;
+use crate::{net::reason, plain_text};
 
 #[derive(Args)]
 pub struct Get {
@@ -236,14 +233,12 @@ fn without_colon(failure: Failure) -> Failure {
 /// the argument itself.
 fn read_data(word: &str) -> Result<Vec<u8>, String> {
     if word == "-" {
-        let mut data = Vec::new();
-        let read = io::stdin().lock().read_to_end(&mut data);
-        return read.map(|_| data).map_err(|error| format!("Failed to read stdin: {}", reason(&error)));
+        let read = plain_text::read_data(&mut io::stdin());
+        return read.map_err(|error| format!("Failed to read stdin: {}", reason(&error)));
     }
     match word.strip_prefix('@') {
-        Some(path) => {
-            fs::read(path).map_err(|error| format!("Failed to read file: open {path}: {}", reason(&error)))
-        }
+        Some(path) => plain_text::read_data_file(path.as_ref())
+            .map_err(|error| format!("Failed to read file: open {path}: {}", reason(&error))),
         None => Ok(word.as_bytes().to_vec()),
     }
 }
