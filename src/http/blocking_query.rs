@@ -154,7 +154,7 @@ const READY_INDEX: u64 = 2;
 
 impl BlockingQuery {
     async fn respond(&mut self, answer: Answer<'_>) -> Outcome {
-        if self.options.index == READY_INDEX && self.is_list_hidden() {
+        if self.options.index >= READY_INDEX && self.is_list_hidden() {
             self.options.index = self.scope.index(&self.catalog()).max(READY_INDEX);
         }
         let known = self.known_digest(answer);

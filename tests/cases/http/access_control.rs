@@ -315,9 +315,12 @@ async fn hidden_list_has_the_constant_index_2() {
     ask(addr, "PUT", "/v1/catalog/register", &root, r#"{"Node":"oak","Address":"10.0.0.1"}"#).await;
     assert!(index(&ask(addr, "GET", "/v1/catalog/nodes", &root, "").await) > 2);
     assert_eq!(index(&ask(addr, "GET", "/v1/catalog/nodes", "", "").await), 2);
+    ask(addr, "PUT", "/v1/catalog/register", &root, r#"{"Node":"elm","Address":"10.0.0.2"}"#).await;
     let pending = wait_for_with(&secured.api, "/v1/catalog/nodes", 2, "").await;
+    // An index below that of the hidden nodes waits, too.
+    let guessed = wait_for_with(&secured.api, "/v1/catalog/nodes", 3, "").await;
     secured.api.stop().await;
-    assert_eq!(index(&response_of(pending).await), 2);
+    assert_eq!([index(&response_of(pending).await), index(&response_of(guessed).await)], [2, 2]);
 }
 
 /// Rights are checked again after a wait, so a caller that has lost them receives no new data.
