@@ -182,6 +182,9 @@ fn write_key(entry: &Object, own: Option<&Object>) -> Result<Write, String> {
     if own.is_some_and(|own| !own.id.is_empty()) {
         return Err("a session in lictor has locked it".into());
     }
+    if entry.key.contains(char::REPLACEMENT_CHARACTER) {
+        return Err("its name is not UTF-8, so Consul does not list it as it is".into());
+    }
     let value = text(&entry.body, "Value");
     if value.len() <= BYTES_MAX {
         let mut operation = entry.body.clone();
@@ -284,6 +287,13 @@ mod tests {
         assert_eq!(names("acls"), Ok(vec!["policies", "roles", "auth-methods", "binding-rules", "tokens"]));
         assert_eq!(names("all,keys").unwrap().len(), KINDS.len());
         assert!(names("key").unwrap_err().starts_with("-with has the word \"key\"; expected all, acls, "));
+    }
+
+    #[test]
+    fn key_whose_name_is_not_utf8_is_reported() {
+        let write = |name| write_key(&key(json!({"Key": name, "Value": ""})).unwrap(), None).map(drop);
+        assert_eq!(write("müller"), Ok(()));
+        assert!(write("m\u{FFFD}ller").unwrap_err().contains("not UTF-8"));
     }
 
     #[test]
