@@ -9,6 +9,7 @@ use super::{
 use crate::{
     agent::{JoinAddress, ParseJoinAddressError, PoolSettings},
     gossip::Timing,
+    syntax::Kind,
 };
 
 /// Intervals and timeouts in dev mode, where an agent is alone or shares the host with a few others.
@@ -110,16 +111,31 @@ fn read_timing(top: &mut Fields, keys: &Keys, timing: &mut Timing) {
         ("probe_timeout", &mut timing.probe_timeout),
     ] {
         match block.duration(key) {
+            Some(Duration::ZERO) => warn_of_zero(&block, key),
             Some(duration) if duration < Duration::from_millis(1) => {
                 block.error(key, format!("{} is too short; expected at least 1ms", block.path(key)));
             }
             duration => *setting = duration.unwrap_or(*setting),
         }
     }
-    timing.gossip_nodes = block.between("gossip_nodes", 1..=100).unwrap_or(timing.gossip_nodes);
-    timing.retransmit_mult = block.between("retransmit_mult", 1..=100).unwrap_or(timing.retransmit_mult);
-    timing.suspicion_mult = block.between("suspicion_mult", 1..=100).unwrap_or(timing.suspicion_mult);
+    timing.gossip_nodes = read_factor(&mut block, "gossip_nodes").unwrap_or(timing.gossip_nodes);
+    timing.retransmit_mult = read_factor(&mut block, "retransmit_mult").unwrap_or(timing.retransmit_mult);
+    timing.suspicion_mult = read_factor(&mut block, "suspicion_mult").unwrap_or(timing.suspicion_mult);
     block.finish();
+}
+
+fn read_factor<T: TryFrom<i64>>(block: &mut Fields, key: &str) -> Option<T> {
+    if block.peek(key).is_some_and(|value| value.kind == Kind::Int(0)) {
+        block.take(key);
+        warn_of_zero(block, key);
+        return None;
+    }
+    block.between(key, 1..=100)
+}
+
+/// Generated files have zeros for the keys that nobody has set.
+fn warn_of_zero(block: &Fields, key: &str) {
+    block.warn(key, format!("{} is 0; {DEFAULT_APPLIES}", block.path(key)));
 }
 
 fn read_join_addresses(top: &mut Fields, keys: &Keys) -> Vec<JoinAddress> {
