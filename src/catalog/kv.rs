@@ -160,12 +160,16 @@ fn with_prefix<'a, V: Clone>(
 }
 
 impl Kv {
-    /// Inserts an entry from a snapshot.
+    /// Inserts an entry from a snapshot. It replaces an earlier one with the same key.
     pub fn restore(&mut self, entry: Arc<Entry>) {
+        if let Some(former) = self.entries.insert(entry.key.clone(), entry.clone())
+            && let Some(session) = former.session
+        {
+            self.locked_keys.remove(&(session, entry.key.clone()));
+        }
         if let Some(session) = entry.session {
             self.locked_keys.insert((session, entry.key.clone()));
         }
-        self.entries.insert(entry.key.clone(), entry);
     }
 
     pub fn restore_tombstone(&mut self, key: Blob, index: u64) {

@@ -454,6 +454,10 @@ impl Building {
         self.catalog.words.check(&mut check, &models);
         alike(&mut check.node, [&node.name]);
         if let Some(service) = service {
+            // The check belongs to the service in whose row it is.
+            if !check.service_id.eq_ignore_ascii_case(&service.id) {
+                check.service_id = service.id.clone();
+            }
             alike(&mut check.service_id, [&service.id]);
             alike(&mut check.service_name, [&service.name]);
             alike(&mut check.service_tags, [&service.tags]);

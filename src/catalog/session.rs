@@ -125,6 +125,7 @@ impl Catalog {
 
 impl Sessions {
     pub fn insert(&mut self, session: Arc<Session>) {
+        self.remove(session.id);
         self.by_node.insert((fold_key(&session.node), session.id));
         self.by_check.extend(session.check_keys());
         self.rows.insert(session.id, session);
