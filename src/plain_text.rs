@@ -6,23 +6,65 @@ use std::{
     path::Path,
 };
 
+/// Maximum size of a file with certificates, a token or rules. A larger one is an error.
+const SMALL_BYTES_MAX: u64 = 16 << 20;
+/// Maximum size of the values, keys or snapshot that a command sends. A server restores no larger catalog.
+const DATA_BYTES_MAX: u64 = 1 << 30;
+
 /// Returns the bytes of a regular file. Others, such as pipes, may never end.
 ///
 /// # Errors
 /// The kind is [`ErrorKind::FileTooLarge`] if the file has more than `bytes_max` bytes.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let too_large =
-        || io::Error::new(ErrorKind::FileTooLarge, format!("the file has more than {bytes_max} bytes"));
     let found = fs::metadata(path)?;
     if !found.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
     if found.len() > bytes_max {
-        return Err(too_large());
+        return Err(too_large(bytes_max));
     }
+    read_limited(&mut fs::File::open(path)?, bytes_max)
+}
+
+/// Returns the normalized text of a file with certificates, a token or rules. The file may be a pipe.
+///
+/// # Errors
+/// The kind is [`ErrorKind::FileTooLarge`] beyond [`SMALL_BYTES_MAX`].
+pub(crate) fn read_small(path: &Path) -> io::Result<Vec<u8>> {
+    read_limited(&mut fs::File::open(path)?, SMALL_BYTES_MAX).map(normalize)
+}
+
+/// Works like [`read_small`] for any source, and requires valid text.
+pub(crate) fn read_small_text(from: &mut dyn Read) -> io::Result<String> {
+    let text = String::from_utf8(normalize(read_limited(from, SMALL_BYTES_MAX)?));
+    text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the text is neither UTF-8 nor UTF-16"))
+}
+
+/// Returns the exact bytes that a command sends.
+///
+/// # Errors
+/// The kind is [`ErrorKind::FileTooLarge`] beyond [`DATA_BYTES_MAX`].
+pub(crate) fn read_data(from: &mut dyn Read) -> io::Result<Vec<u8>> {
+    read_limited(from, DATA_BYTES_MAX)
+}
+
+/// Works like [`read_data`] for a file, which may be a pipe.
+pub(crate) fn read_data_file(path: &Path) -> io::Result<Vec<u8>> {
+    if fs::metadata(path)?.is_file() {
+        read(path, DATA_BYTES_MAX)
+    } else {
+        read_data(&mut fs::File::open(path)?)
+    }
+}
+
+fn read_limited(from: &mut dyn Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    fs::File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > bytes_max { Err(too_large()) } else { Ok(bytes) }
+    from.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > bytes_max { Err(too_large(bytes_max)) } else { Ok(bytes) }
+}
+
+fn too_large(bytes_max: u64) -> io::Error {
+    io::Error::new(ErrorKind::FileTooLarge, format!("the file has more than {bytes_max} bytes"))
 }
 
 /// Returns a text without a byte order mark, in UTF-8 instead of UTF-16, and with LF instead of CR as its line end. Other
@@ -60,6 +102,15 @@ fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn data_file_beyond_the_limit_is_refused_without_reading_it() {
+        let folder = crate::test_folder::Folder::new();
+        let path = folder.0.join("sparse");
+        fs::File::create(&path).unwrap().set_len(DATA_BYTES_MAX + 1).unwrap();
+        assert_eq!(read_data_file(&path).unwrap_err().kind(), ErrorKind::FileTooLarge);
+        assert_eq!(read_data_file("/dev/null".as_ref()).unwrap(), b"");
+    }
 
     #[test]
     fn encodings_and_line_ends_give_the_same_text() {
