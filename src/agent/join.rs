@@ -152,7 +152,7 @@ async fn lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     found.map_err(|error| format!("lookup {host}: {error}"))
 }
 
-/// Returns the addresses that a command prints. Other words are skipped, such as the `None` of a host that starts.
+/// Returns the addresses that a command prints. Other words are skipped, such as `None` for a host without an address.
 async fn addresses_of_command(line: &str, default_port: u16) -> Result<Vec<SocketAddr>, String> {
     let output = join_command::run(line).await?;
     let words = output.split(|letter: char| letter.is_whitespace() || letter == ',');

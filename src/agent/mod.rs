@@ -80,7 +80,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// for one in memory.
 const LOG_BYTES_MAX: [usize; 2] = [16 << 20, 1 << 20];
 
-/// Reason why a server stops that would serve a protected catalog without protection.
+/// Error with which a server stops if it ignores the block `acl` and its catalog has tokens.
 const TOKENS_REFUSED: &str = "the catalog has access tokens, but -ignore-security-key disables access control on this server: it stops, so that it does not serve the catalog to every client; remove the flag";
 
 /// How long a server collects network coordinates before it writes them together.

@@ -133,7 +133,7 @@ fn read_factor<T: TryFrom<i64>>(block: &mut Fields, key: &str) -> Option<T> {
     block.between(key, 1..=100)
 }
 
-/// Generated files have zeros for the keys that nobody has set.
+/// Warns that the default replaces a 0. Generated files often have 0 for unset keys.
 fn warn_of_zero(block: &Fields, key: &str) {
     block.warn(key, format!("{} is 0; {DEFAULT_APPLIES}", block.path(key)));
 }

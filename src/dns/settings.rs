@@ -51,7 +51,7 @@ pub struct Settings {
     /// Zone files, and directories that contain them.
     #[serde(skip)]
     pub zones: Vec<PathBuf>,
-    /// Further zone files, each after the name of its zone.
+    /// Further zone files, as pairs of the zone's name and the path.
     #[serde(skip)]
     pub zone_files: Vec<(String, PathBuf)>,
     /// Whether UDP packets are received and sent in batches, with one thread per core. This works only on

@@ -39,7 +39,7 @@ pub enum Source {
 pub struct Local {
     services: OrdMap<Key, LocalService>,
     checks: OrdMap<Key, LocalCheck>,
-    /// The ID of each check after that of its service, which is empty for checks of the node.
+    /// Pairs of service ID and check ID. The service ID is empty for checks of the node.
     checks_by_service: OrdSet<(Key, Key)>,
     /// The checks that have an `output_due`, by that time.
     outputs_due: OrdSet<(Instant, Key)>,

@@ -48,7 +48,7 @@ const GROUPS_MAX: usize = 64;
 /// Maximum number of steps for the classes in a request. It allows four classes of all characters that ignore case, or
 /// 500 classes such as `\pL`.
 const STEPS_MAX: u64 = 5_000_000;
-/// Steps to copy and sort the ranges of a class such as `\pL`.
+/// Number of steps to copy and sort the ranges of a class such as `\pL`.
 const TABLE_STEPS: u64 = 10_000;
 /// Number of ranges in the largest predefined class, rounded up.
 const TABLE_RANGES: u64 = 800;

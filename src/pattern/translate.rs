@@ -193,7 +193,7 @@ impl<'a> Translator<'a> {
         self.copy_until(self.rest.split_once('}').map_or("", |(_, rest)| rest));
     }
 
-    /// Copies the input before `rest`, which is an end of it.
+    /// Copies the input before `rest`, which is a suffix of the input.
     fn copy_until(&mut self, rest: &'a str) {
         self.output.push_str(&self.rest[..self.rest.len() - rest.len()]);
         self.rest = rest;

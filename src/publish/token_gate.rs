@@ -1,4 +1,4 @@
-//! Keeps catalogs with tokens from the readers of a server that ignores the settings of access control.
+//! Prevents a server that ignores the settings of access control from publishing a catalog with tokens.
 
 use std::sync::{Arc, Mutex};
 

@@ -16,7 +16,7 @@ pub struct Range {
     step: u32,
 }
 
-/// A text in which `$` stands for the counter.
+/// A text in which each `$` is replaced by the value of the counter.
 pub struct Template(Vec<Piece>);
 
 enum Piece {

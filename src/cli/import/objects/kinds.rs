@@ -31,9 +31,9 @@ pub struct Kind {
 /// An object of Consul or lictor.
 #[derive(Debug, Default)]
 pub struct Object {
-    /// What an object and its copy have in common. It may be a secret.
+    /// Identifies the object in both Consul and lictor. It may be a secret.
     pub key: String,
-    /// What names the object in messages.
+    /// Name of the object in messages.
     pub label: String,
     /// ID of the object on its own side. For a key, the session that has locked it.
     pub id: String,
