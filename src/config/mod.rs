@@ -3,6 +3,7 @@
 
 mod acl;
 mod addresses;
+mod authority;
 mod auto_encrypt;
 mod autopilot;
 mod config_entries;

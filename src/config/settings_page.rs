@@ -9,7 +9,7 @@ use crate::syntax::{Kind, hcl};
 /// These keys only work together with files, so that the test cannot change them.
 const NEED_FILES: [&str; 2] = ["dns.tls.listen", "dns.tls.recursor_ca_file"];
 /// Values for keys whose type is a text or a list. Each key accepts one of them.
-const TEXTS: [&str; 4] = ["127.0.0.1:9053", "10.0.0.0/8", "south", "/"];
+const TEXTS: [&str; 5] = ["127.0.0.1:9053", "10.0.0.0/8", "south", "/", "datacenter"];
 
 #[test]
 fn page_describes_all_keys_as_they_are() {

@@ -23,6 +23,7 @@ impl AnswerContext<'_> {
     pub fn answer(&self, lookup: &Lookup, random: &mut fastrand::Rng) -> Answer {
         match lookup {
             Lookup::Apex => self.apex(random),
+            Lookup::Parent if self.is_datacenter_apex() => self.apex(random),
             Lookup::Parent => self.no_data(),
             Lookup::NameServer => self.servers(random),
             Lookup::Service { service, tag } => self.service(service, tag.as_ref(), random),
@@ -224,11 +225,14 @@ impl AnswerContext<'_> {
 
     /// Returns the NS records of the zone, and the addresses of the name servers.
     fn name_servers(&self, random: &mut fastrand::Rng) -> (Vec<Record>, Vec<Record>) {
+        if !self.settings.authority.name_servers.is_empty() {
+            return (self.configured_name_servers(), Vec::new());
+        }
         let ttl_secs = self.node_ttl_secs();
         let (mut servers, mut glue) = (Vec::new(), Vec::new());
         for node in self.healthy_servers(random) {
             let Some((target, addresses)) = self.name_server(node) else { continue };
-            let server = Record { owner: Owner::Zone, ttl_secs, data: Data::Ns(target.clone()) };
+            let server = Record { owner: self.apex_name(), ttl_secs, data: Data::Ns(target.clone()) };
             if !servers.contains(&server) {
                 let record = |ip| Record { owner: target.clone(), ttl_secs, data: Data::Address(ip) };
                 glue.extend(addresses.into_iter().map(record));

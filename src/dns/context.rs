@@ -62,7 +62,7 @@ pub struct AnswerContext<'a> {
 
 /// TTL of negative responses unless `soa.min_ttl` is set. A longer one would delay the discovery of new
 /// services behind a cache.
-const NEGATIVE_TTL_SECS: u32 = 1;
+pub const NEGATIVE_TTL_SECS: u32 = 1;
 pub const NONE_HEALTHY: Ede = Ede { code: 0, text: "the service has no healthy instances" };
 
 impl<'a> AnswerContext<'a> {
@@ -246,11 +246,6 @@ impl AnswerContext<'_> {
     /// not healthy. A name with traffic rules exists even without instances.
     pub fn none_healthy(&self, any: bool) -> Answer {
         Answer { ede: (any || self.target.is_some()).then_some(NONE_HEALTHY), ..self.no_such_name() }
-    }
-
-    /// Returns the SOA record of the queried domain.
-    pub fn soa(&self) -> Record {
-        self.soa_of_zone(Owner::Zone, Owner::Zone)
     }
 
     /// Returns the SOA record of a zone. The names of its name server and mailbox are in the domain

@@ -11,6 +11,7 @@
 //! responder        one query -> one response
 //! trace, suggestions     how a response was built, for explanations
 //! from_zone, answer, reverse, prepared, chase     the records of a response
+//! apex, authority        the zone that is delegated to this agent, with its SOA and NS records
 //! failed_hosts, former   what responses contain while the servers are down, or have lost their data
 //! service_query, fast/            responses for large services, from precomputed tables
 //! zones/           zone files
@@ -21,6 +22,8 @@
 
 mod address;
 mod answer;
+mod apex;
+mod authority;
 mod by_rules;
 mod chase;
 mod context;
@@ -57,6 +60,8 @@ mod txt;
 mod wire;
 mod zones;
 
+pub(crate) use address::is_host_name;
+pub use authority::Authority;
 pub use datacenters::{Datacenter, Datacenters, UnknownDatacenters};
 pub(crate) use explain::{Condition, ConditionStatus};
 pub use explain::{

@@ -243,7 +243,8 @@ impl Responder {
             return refuse(out, Rcode::BadVers, 0, None);
         }
         let name = Name::new(query.name);
-        let is_ours = |depth: &usize| *depth > 0 || !limits.is_for_parent(query);
+        let is_ours =
+            |depth: &usize| !limits.is_for_parent(query) || settings.authority.zone_depth(&name, *depth) > 0;
         let Some(depth) = self.zones.split(&name).filter(is_ours) else {
             return self.answer_outside(view, query, &name, &limits, out);
         };

@@ -11,7 +11,7 @@ use hyper::Uri;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
-use super::address::AddressKind;
+use super::{address::AddressKind, authority::Authority};
 use crate::{catalog::Network, net::ClientLimits};
 
 /// Settings for responses and listeners. All of them can be reloaded except the domains, the datacenter and
@@ -42,6 +42,8 @@ pub struct Settings {
     pub disable_compression: bool,
     pub node_meta_txt: bool,
     pub soa: Soa,
+    #[serde(skip_serializing_if = "Authority::is_default")]
+    pub authority: Authority,
     /// Maximum size of a UDP response to a loopback address. The client's limit applies, too.
     pub udp_bytes_max_loopback: u16,
     /// Maximum size of a UDP response to a private address.
@@ -139,6 +141,7 @@ impl Default for Settings {
             disable_compression: false,
             node_meta_txt: true,
             soa: Soa::default(),
+            authority: Authority::default(),
             udp_bytes_max_loopback: 8192,
             udp_bytes_max_private: 8192,
             udp_bytes_max: 1232,
