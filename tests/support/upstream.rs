@@ -194,7 +194,7 @@ fn record(words: &[String]) -> Record {
         ("CNAME", [target]) => RData::CNAME(rdata::CNAME(name(target))),
         ("PTR", [target]) => RData::PTR(rdata::PTR(name(target))),
         ("MX", [preference, host]) => RData::MX(rdata::MX::new(preference.parse().unwrap(), name(host))),
-        ("TXT", [text]) => RData::TXT(rdata::TXT::new(vec![text.clone()])),
+        ("TXT", [text]) => RData::TXT(rdata::TXT::try_new([text.as_bytes()].into_iter()).unwrap()),
         ("SOA", [server, mail, minimum]) => {
             RData::SOA(rdata::SOA::new(name(server), name(mail), 1, 2, 3, 4, minimum.parse().unwrap()))
         }
