@@ -12,7 +12,7 @@ use crate::{
     rpc::{
         self, Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse, HttpRequest,
         HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest,
-        ServerIdentity, SignRequest, SignResponse, TokenRequest, TokenResponse,
+        ServerIdentity, SignRequest, SignResponse, StreamList, TokenRequest, TokenResponse,
     },
 };
 
@@ -99,6 +99,10 @@ impl rpc::Handler for RpcHandler {
     fn sign(self: Arc<Self>, request: SignRequest) -> Pending<Result<SignResponse, Failure>> {
         let sender = if request.forwarded { Sender::Server } else { Sender::ClientAgent };
         Box::pin(async move { self.server.sign(sender, request).await })
+    }
+
+    fn proxy_streams(&self, known: uuid::Uuid) -> StreamList {
+        self.server.proxy_streams().list(known)
     }
 
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {

@@ -54,6 +54,7 @@ mod replica;
 mod restore;
 mod rows;
 mod session;
+mod stream_check;
 mod subscribe;
 mod table;
 mod txn;

@@ -31,7 +31,7 @@ use super::{
     message::{
         Body, CoordinateRequest, Description, DnsRequest, DnsResponse, Empty, Failure, FollowRequest,
         FollowResponse, HttpRequest, HttpResponse, NodeRequest, Pending, Pieces, ProposeRequest,
-        ProposeResponse, ServerIdentity, SignRequest, SignResponse, TokenRequest, TokenResponse,
+        ProposeResponse, ServerIdentity, SignRequest, SignResponse, StreamList, TokenRequest, TokenResponse,
     },
     replica::ReplicaRequest,
     replica_connection::ReplicaStream,
@@ -372,6 +372,17 @@ impl Client {
     /// Asks the server at this address for its identity and state.
     pub async fn describe(&self, address: SocketAddr) -> Result<Description, CallError> {
         self.at(address).unary(dispatch::DESCRIBE, Kind::Read, PEER_WAIT, &Empty {}).await
+    }
+
+    /// Asks the server at this address for the proxies that have a stream to it. `version` is that of its last list.
+    pub(crate) async fn proxy_streams(
+        &self,
+        address: SocketAddr,
+        version: uuid::Uuid,
+    ) -> Result<StreamList, CallError> {
+        self.at(address)
+            .unary(dispatch::STREAMS, Kind::Read, PEER_WAIT, &StreamList { version, proxies: None })
+            .await
     }
 
     /// Asks the server at this address to take part in a new datacenter that this server creates.

@@ -24,7 +24,7 @@ use super::{
     codec::{Encoded, MESSAGE_BYTES_MAX, decode, encode},
     message::{
         CoordinateRequest, Empty, Failure, Handler, NodeRequest, Pending, ProposeRequest, ProposeResponse,
-        ServerIdentity,
+        ServerIdentity, StreamList,
     },
     rows::{NodeResponse, Rows},
 };
@@ -39,6 +39,7 @@ pub const COORDINATE: &str = "/lictor.agents.v1/Coordinate";
 pub const TOKEN: &str = "/lictor.agents.v1/Token";
 pub const SIGN: &str = "/lictor.agents.v1/Sign";
 pub const DESCRIBE: &str = "/lictor.agents.v1/Describe";
+pub const STREAMS: &str = "/lictor.agents.v1/ProxyStreams";
 pub const FOLLOW: &str = "/lictor.agents.v1/FollowBootstrap";
 
 /// A response of several messages. It is a type of its own because tonic needs one without lifetimes.
@@ -60,7 +61,7 @@ pub fn answer(
     permission: &Permission,
     request: Request<Incoming>,
 ) -> Pending<Response<Body>> {
-    if let Err(reason) = permission.check(matches!(request.uri().path(), DESCRIBE | FOLLOW)) {
+    if let Err(reason) = permission.check(matches!(request.uri().path(), DESCRIBE | FOLLOW | STREAMS)) {
         return Box::pin(std::future::ready(Status::permission_denied(reason).into_http()));
     }
     // Servers of other datacenters may ask who this server is, so that both can report the mistake.
@@ -94,6 +95,9 @@ pub fn answer(
         SIGN => unary(request, move |request| handler.clone().sign(request)),
         DESCRIBE => unary(request, move |Empty {}| handler.clone().describe()),
         FOLLOW => unary(request, move |request| handler.clone().follow(request)),
+        STREAMS => unary(request, move |known: StreamList| {
+            Box::pin(std::future::ready(Ok(handler.proxy_streams(known.version))))
+        }),
         NODE => {
             let method: Method<Bytes, Parts> =
                 Method(Box::new(move |request| Box::pin(node(handler.clone(), request))));

@@ -52,6 +52,11 @@ pub trait Handler: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(Failure::Other("this server signs no certificates".into()))))
     }
 
+    /// Returns the proxies that have a stream to this server, unless the list has the version `known`.
+    fn proxy_streams(&self, _known: Uuid) -> StreamList {
+        StreamList::default()
+    }
+
     /// Sends a replica, and then its changes, until the receiver is dropped.
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure>;
 
@@ -216,6 +221,15 @@ pub struct Description {
     pub are_servers_healthy: bool,
     /// Number of servers that can fail while writes remain possible. 0 unless it leads.
     pub failure_tolerance: usize,
+}
+
+/// The proxies that have an xDS stream to a server. A request contains only the version that the leader has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StreamList {
+    pub version: Uuid,
+    /// A digest of the node and the ID of each proxy. `None` if the version is that of the request.
+    pub proxies: Option<Vec<Uuid>>,
 }
 
 /// Asks a server to take part in a new datacenter.

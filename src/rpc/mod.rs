@@ -41,6 +41,7 @@ mod tests;
 pub use agent_tls::AgentTls;
 pub use call::{Client, Settings};
 pub use call_error::CallError;
+pub(crate) use codec::Encoded;
 pub use connect::Connector;
 pub use counters::Counters;
 pub(crate) use enrollment::EnrollRequest;
@@ -49,7 +50,7 @@ pub use listen::{BindError, Limits, Server};
 pub use message::{
     Body, Description, DnsRequest, DnsResponse, FailoverQuery, Failure, FollowRequest, FollowResponse,
     Handler, HttpRequest, HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ServerIdentity,
-    SignRequest, SignResponse, Signed, TokenRequest, TokenResponse,
+    SignRequest, SignResponse, Signed, StreamList, TokenRequest, TokenResponse,
 };
 pub(crate) use replica::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL};
 pub use replica::{ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows, unpack_rows};

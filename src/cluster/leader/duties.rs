@@ -22,6 +22,7 @@ use super::{
     member_reconciler::Suspicion,
     member_sync::MemberSync,
     restore::give_up,
+    stream_checks_task::StreamChecksTask,
     term::Term,
     tokens::{delete_expired_tokens, prepare_acls},
     virtual_range::store_virtual_range,
@@ -29,7 +30,7 @@ use super::{
 };
 use crate::{
     catalog::{ANONYMOUS, Subscribe, VirtualRange},
-    cluster::tokens::acls::AclSettings,
+    cluster::{proxy_streams::ProxyStreams, tokens::acls::AclSettings},
     gossip::Members,
     raft::{Leadership, Raft},
     task::{SpawnBoxed, spawn_until},
@@ -41,6 +42,7 @@ pub struct Duties {
     pub member_sync: MemberSync,
     pub expiry: ExpiryTask,
     pub voters: VotersTask,
+    pub stream_checks: StreamChecksTask,
     /// Settings of access control. `None` if it is disabled.
     acls: Option<AclSettings>,
     /// Copies the ACLs of the primary datacenter. `None` in that datacenter, and if access control is disabled.
@@ -89,8 +91,10 @@ impl Duties {
         acls: Option<AclSettings>,
     ) -> Duties {
         let member_sync = MemberSync::new(own, mass_failure, suspicion, voters.pool.clone());
+        let (node_id, datacenter, rpc) = (voters.node_id, voters.datacenter.clone(), voters.rpc.clone());
         Duties {
             member_sync,
+            stream_checks: StreamChecksTask { node_id, datacenter, rpc, own: ProxyStreams::default() },
             expiry: ExpiryTask::default(),
             voters,
             acls,
@@ -183,6 +187,13 @@ impl Duties {
         spawn_until(&mut tasks, ended, async move { give_up(&own_term).await });
         if let Some(range) = self.virtual_range.get() {
             spawn_until(&mut tasks, ended, store_virtual_range(term.clone(), *range));
+        }
+        if self.authority.get().is_some() {
+            spawn_until(
+                &mut tasks,
+                ended,
+                self.stream_checks.clone().run(raft.clone(), term.clone(), members.clone()),
+            );
         }
         let has_entries = CancellationToken::new();
         let entries = self.entries.get().cloned().map(|task| task.run(term.clone(), has_entries.clone()));

@@ -16,6 +16,8 @@ mod member_reconciler;
 mod member_sync;
 mod reconcile;
 mod restore;
+mod stream_checks;
+mod stream_checks_task;
 mod term;
 mod tokens;
 mod virtual_range;

@@ -189,6 +189,11 @@ impl Server {
         &self.raft
     }
 
+    /// Returns the proxies without an agent that have a stream to this server.
+    pub fn proxy_streams(&self) -> &super::proxy_streams::ProxyStreams {
+        &self.duties.stream_checks.own
+    }
+
     pub fn datacenters(&self) -> &Datacenters {
         &self.datacenters
     }
