@@ -26,6 +26,8 @@ impl Shared {
             urls.collect::<Vec<_>>()
         };
         let port = |addresses: &[SocketAddr]| addresses.first().map_or(DISABLED, |first| first.port().into());
+        let mut grpc_urls = urls(&["tcp"], &self.addresses.grpc);
+        grpc_urls.extend(self.addresses.grpc_sockets.iter().map(|path| format!("unix://{}", path.display())));
         let acls = self.cluster.acls().map(Acls::settings);
         let token_ttl =
             acls.map(|acls| format_duration(acls.token_ttl.as_nanos().try_into().unwrap_or(i64::MAX)));
@@ -55,8 +57,8 @@ impl Shared {
             "DNSPort": port(&self.addresses.dns),
             "Datacenter": *identity.datacenter,
             "EnableDebug": false,
-            "GRPCAddrs": [],
-            "GRPCPort": DISABLED,
+            "GRPCAddrs": grpc_urls,
+            "GRPCPort": port(&self.addresses.grpc),
             "GRPCTLSAddrs": urls(&["tcp"], &self.addresses.grpc_tls),
             "GRPCTLSPort": port(&self.addresses.grpc_tls),
             "HTTPAddrs": urls(&["tcp"], &self.addresses.http),

@@ -11,6 +11,7 @@ mod failed_hosts;
 mod forward;
 mod freshness;
 mod gossip_metrics;
+mod grpc_ports;
 mod history;
 mod host;
 mod http_api;
@@ -100,21 +101,25 @@ impl Agent {
         resources: Resources,
         read_config: ReadConfig,
     ) -> Result<Agent, String> {
-        let listeners = Listeners::bind(
+        let mut listeners = Listeners::bind(
             &settings.reloadable.dns,
             resources.activation,
             &settings,
             &resources.tls,
             identity.server.then_some((settings.rpc.local_address, identity.server_port).into()),
         )?;
+        grpc_ports::bind_optional(&mut listeners.grpc, &settings, &identity);
         let Settings { mut reloadable, mut rpc, mut pool, mut wan_pool, encryption, .. } = settings;
         let agent_tls =
             rpc::AgentTls::new(resources.tls.clone(), &reloadable.dns.domain, &identity.datacenter);
         rpc.tls = Some(agent_tls.clone());
         if identity.server {
             let use_tls = agent_tls.has_authorities().then(|| ("use_tls".into(), "1".into()));
-            let grpc_port = settings.grpc_tls_addrs.first().map(|address| address.port().to_string());
-            let grpc_port = grpc_port.map(|port| ("grpc_tls_port".into(), port.into()));
+            let grpc =
+                [("grpc_port", listeners.grpc.plain_addrs()), ("grpc_tls_port", listeners.grpc.tls_addrs())];
+            let grpc_port = grpc
+                .into_iter()
+                .filter_map(|(tag, addrs)| Some((tag.into(), addrs.first()?.port().to_string().into())));
             let acls = settings.acls.as_ref().map(|_| ("acls".into(), "1".into()));
             pool.server_tags = use_tls.into_iter().chain(grpc_port).chain(acls).collect();
             wan_pool.server_tags = pool.server_tags.clone();
@@ -228,7 +233,9 @@ impl Agent {
                 dns: listeners.dns.addrs().to_vec(),
                 http: listeners.http.addrs().to_vec(),
                 https: listeners.http.https_addrs().to_vec(),
-                grpc_tls: settings.grpc_tls_addrs,
+                grpc: listeners.grpc.plain_addrs().to_vec(),
+                grpc_sockets: settings.grpc_sockets.into_iter().map(|socket| socket.path).collect(),
+                grpc_tls: listeners.grpc.tls_addrs().to_vec(),
                 gossip: pool.bind,
                 rpc: rpc_address,
             },
@@ -298,14 +305,15 @@ impl Agent {
             let node = reloadable.telemetry.with_node.then(|| identity.node_name.to_string());
             tasks.spawn_boxed(server.send(node, shared.metrics.telemetry.follow(), services.clone()));
         }
-        let (grpc, stop) = (listeners.grpc, services.clone());
-        tasks.spawn_boxed(async move {
-            if let Err(error) = grpc.run(stop).await {
-                tracing::error!(%error, "the server for gRPC failed");
-            }
-        });
         let rpc_listener = listeners.rpc.map(|server| server.with_tls(agent_tls));
-        shared.serve_api(listeners.http, rpc_listener, dns_handler, https_dns, &mut tasks, &services);
+        shared.serve_api(
+            (listeners.http, listeners.grpc),
+            rpc_listener,
+            dns_handler,
+            https_dns,
+            &mut tasks,
+            &services,
+        );
         stop_on_error.disarm();
         Ok(Agent { shared, tasks, storage_thread, cluster_tasks, services, _data_dir: resources.data_dir })
     }
@@ -435,9 +443,10 @@ impl Listeners {
         let transports = dns::TransportSettings::new(settings);
         let dns = dns::Server::bind_with_sockets(&listeners.addrs, activation.dns, &transports)
             .and_then(|server| server.with_tls(&addresses.dns_tls_addrs, tls.clone()));
+        let grpc_addrs = if addresses.is_grpc_tls_default { &[] } else { &addresses.grpc_tls_addrs[..] };
         let http = http::Server::bind_with_inherited(&http_addrs, activation.http)
             .and_then(|server| server.with_https(&https_addrs, activation.https, tls.clone()))
-            .and_then(|server| Ok((server, http::GrpcServer::bind(&addresses.grpc_tls_addrs, tls.clone())?)))
+            .and_then(|server| Ok((server, http::GrpcServer::bind(grpc_addrs, tls.clone())?)))
             .map_err(|error| format!("{error}{}", port_conflict::explain(&error.source, "TCP", error.addr)));
         let dns = dns.map_err(|error| {
             format!("{error}{}", port_conflict::explain(&error.source, error.protocol, error.addr))
@@ -518,10 +527,10 @@ impl Shared {
         (handler, Arc::new(https_queries))
     }
 
-    /// Starts to answer HTTP requests, and on a server also requests of other agents.
+    /// Starts to answer HTTP requests and gRPC calls, and on a server also requests of other agents.
     fn serve_api(
         self: &Arc<Self>,
-        http: http::Server,
+        (http, grpc): (http::Server, http::GrpcServer),
         rpc: Option<rpc::Server>,
         dns_handler: dns::ForwardHandler,
         https_dns: Arc<dns::HttpsQueries>,
@@ -552,6 +561,12 @@ impl Shared {
                 }
             });
         }
+        let grpc = grpc.with_api(api.clone(), &http).run(stop.clone());
+        tasks.spawn_boxed(async move {
+            if let Err(error) = grpc.await {
+                tracing::error!(%error, "the server for gRPC failed");
+            }
+        });
         tasks.spawn_boxed(async move {
             if let Err(error) = http.run(api).await {
                 tracing::error!(%error, "the HTTP server failed");

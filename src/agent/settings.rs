@@ -44,8 +44,13 @@ pub struct Settings {
     pub http_addrs: Vec<SocketAddr>,
     /// Addresses of the HTTP API over TLS.
     pub https_addrs: Vec<SocketAddr>,
+    /// Addresses for gRPC without TLS. The agent also starts if it cannot bind them.
+    pub grpc_addrs: Vec<SocketAddr>,
+    pub grpc_sockets: Vec<http::UnixSocket>,
     /// Addresses for gRPC over TLS.
     pub grpc_tls_addrs: Vec<SocketAddr>,
+    /// Whether `ports.grpc_tls` is not set. The agent then also starts if it cannot bind that port.
+    pub is_grpc_tls_default: bool,
     pub http_sockets: Vec<http::UnixSocket>,
     /// Ports that are assigned to sidecars without a port. `None` if each needs a port of its own.
     pub sidecar_ports: Option<std::ops::RangeInclusive<u16>>,

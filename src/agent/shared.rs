@@ -73,6 +73,8 @@ pub struct Addresses {
     pub dns: Vec<SocketAddr>,
     pub http: Vec<SocketAddr>,
     pub https: Vec<SocketAddr>,
+    pub grpc: Vec<SocketAddr>,
+    pub grpc_sockets: Vec<PathBuf>,
     pub grpc_tls: Vec<SocketAddr>,
     pub gossip: IpAddr,
     pub rpc: IpAddr,

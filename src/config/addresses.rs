@@ -16,7 +16,7 @@ pub fn parse_list(fields: &Fields, key: &str, text: &str) -> Option<Vec<IpAddr>>
         bare.unwrap_or(word).parse().ok().or_else(|| {
             let text = match word.starts_with("unix:") {
                 true => {
-                    format!("{path}: only addresses.http can be a Unix socket; expected an IP address, found {word:?}")
+                    format!("{path}: only addresses.http and addresses.grpc can be a Unix socket; expected an IP address, found {word:?}")
                 }
                 false => format!("{path}: invalid ip address: {word}; expected an IP address"),
             };

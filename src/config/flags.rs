@@ -127,6 +127,13 @@ const ADDRESSES: &[KeyFlag] = &[
     ("dns-port", Int, "ports.dns", "DNS port (default 8600); -1 disables DNS"),
     ("http-port", Int, "ports.http", "HTTP port (default 8500); -1 disables HTTP"),
     ("https-port", Int, "ports.https", "HTTPS port (default: no HTTPS); needs a certificate"),
+    ("grpc-port", Int, "ports.grpc", "gRPC port for Envoy (default: none, 8502 with -dev)"),
+    (
+        "grpc-tls-port",
+        Int,
+        "ports.grpc_tls",
+        "port for gRPC over TLS (default on servers: 8503); needs a certificate",
+    ),
     ("server-port", Int, "ports.server", "port for requests between agents (default 8300)"),
     ("serf-lan-port", Int, "ports.serf_lan", "gossip port (default 8301)"),
     (
@@ -195,13 +202,6 @@ const LOGS: &[KeyFlag] = &[
 
 const COMPATIBILITY: &[KeyFlag] = &[
     ("disable-host-node-id", Bool, "disable_host_node_id", IGNORED),
-    ("grpc-port", Int, "ports.grpc", IGNORED),
-    (
-        "grpc-tls-port",
-        Int,
-        "ports.grpc_tls",
-        "port for gRPC over TLS; all calls fail until lictor has a service mesh",
-    ),
     ("primary-gateway", List, "primary_gateways", IGNORED),
     ("protocol", Int, "protocol", IGNORED),
     ("raft-protocol", Int, "raft_protocol", IGNORED),

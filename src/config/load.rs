@@ -8,7 +8,7 @@ use super::{
     definitions::Definitions,
     expand::{Expander, remove_templates},
     gossip::WAN_IS_OFF,
-    ignored_keys, interfaces,
+    grpc, ignored_keys, interfaces,
     reader::{Diagnostics, Fields, LocatedText},
     recursors, settings, sources, tls, watches,
 };
@@ -172,7 +172,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     for (at, later) in listeners.iter().enumerate() {
         listeners[..at].iter().for_each(|earlier| check_conflicts(*later, *earlier, diagnostics));
     }
-    check_grpc_tls(&mut config.agent, merged, diagnostics);
+    grpc::check_certificate(&mut config.agent, merged, diagnostics);
     let internal_rpc = &config.agent.reloadable.tls.internal_rpc;
     if config.server && !config.may_bootstrap && internal_rpc.verify_incoming && !internal_rpc.verify_outgoing
     {
@@ -232,25 +232,6 @@ fn check_conflicts(
                 format!("{protocol} address {addr} already configured for {other_protocol}{covered_by}");
             diagnostics.error(SourceLocation::default(), text);
         }
-    }
-}
-
-/// Ignores `ports.grpc_tls` if there is no certificate for it, and warns about this port. Many configurations contain
-/// it, because Consul's servers need no certificate there.
-fn check_grpc_tls(agent: &mut agent::Settings, merged: &[Member], diagnostics: &Diagnostics) {
-    let net::tls::Settings { grpc, auto_encrypt, .. } = &agent.reloadable.tls;
-    let has_certificate = grpc.identity.is_some() || auto_encrypt.requests && auto_encrypt.is_for_grpc;
-    if !agent.grpc_tls_addrs.is_empty()
-        && let Some(ports) = Fields::top(merged, diagnostics).block("ports")
-    {
-        let text = match has_certificate {
-            true => "ports.grpc_tls: all calls fail, because lictor has no service mesh yet",
-            false => "ports.grpc_tls is ignored: it needs tls.grpc.cert_file and tls.grpc.key_file",
-        };
-        ports.warn("grpc_tls", text);
-    }
-    if !has_certificate {
-        agent.grpc_tls_addrs.clear();
     }
 }
 

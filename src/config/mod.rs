@@ -17,6 +17,7 @@ mod flags;
 pub mod fuzz;
 mod go_flags;
 mod gossip;
+mod grpc;
 mod ignored_keys;
 mod interfaces;
 mod load;
@@ -136,6 +137,7 @@ impl Config {
             ("lictor.dns.tls.listen", old.dns_tls_addrs != new.dns_tls_addrs),
             ("ports.http", old.http_addrs != new.http_addrs),
             ("ports.https", old.https_addrs != new.https_addrs),
+            ("ports.grpc", old.grpc_addrs != new.grpc_addrs || old.grpc_sockets != new.grpc_sockets),
             ("ports.grpc_tls", old.grpc_tls_addrs != new.grpc_tls_addrs),
             ("ports.sidecar_min_port or ports.sidecar_max_port", old.sidecar_ports != new.sidecar_ports),
             ("ports.server", self.server_port != other.server_port),

@@ -11,12 +11,13 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    Config, Flags, Scripts, acl, addresses, autopilot, connect, definitions, encryption, gossip, log, page,
+    Config, Flags, Scripts, acl, addresses, autopilot, connect, definitions, encryption, gossip, grpc, log,
+    page,
     reader::{Diagnostics, Fields, is_datacenter_name},
     recursors, rpc,
     sources::display_io_error,
     telemetry, tls,
-    unsupported_keys::{ADDRESSES, DNS_CONFIG, LIMITS, TOP_LEVEL, take_unsupported, unsupported_warning},
+    unsupported_keys::{DNS_CONFIG, LIMITS, TOP_LEVEL, take_unsupported, unsupported_warning},
     watches,
 };
 use crate::{
@@ -55,7 +56,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
     let bind = top.text("bind_addr").and_then(|text| addresses::parse_one(&top, "bind_addr", &text));
     let bind = bind.unwrap_or(default_bind.into());
     let advertise = addresses::read_advertised(&mut top, "advertise_addr").unwrap_or(bind);
-    let ports = read_ports(&mut top);
+    let ports = read_ports(&mut top, grpc::Port::defaults(dev, server));
     let scripts = read_scripts(&mut top);
     // This only validates the recursors. `load` resolves their names.
     recursors::read(&mut top);
@@ -89,7 +90,10 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         dns_tls_addrs: Vec::new(),
         http_addrs: Vec::new(),
         https_addrs: Vec::new(),
+        grpc_addrs: Vec::new(),
+        grpc_sockets: Vec::new(),
         grpc_tls_addrs: Vec::new(),
+        is_grpc_tls_default: matches!(ports.grpc_tls, grpc::Port::Default(_)),
         http_sockets: Vec::new(),
         sidecar_ports: ports.sidecars.clone(),
         in_memory: dev,
@@ -191,19 +195,21 @@ struct Ports {
     dns: Option<u16>,
     http: Option<u16>,
     https: Option<u16>,
-    grpc_tls: Option<u16>,
+    grpc: grpc::Port,
+    grpc_tls: grpc::Port,
     server: u16,
     serf_lan: u16,
     serf_wan: Option<u16>,
     sidecars: Option<std::ops::RangeInclusive<u16>>,
 }
 
-fn read_ports(top: &mut Fields) -> Ports {
+fn read_ports(top: &mut Fields, [grpc, grpc_tls]: [grpc::Port; 2]) -> Ports {
     let mut ports = Ports {
         dns: Some(8600),
         http: Some(8500),
         https: None,
-        grpc_tls: None,
+        grpc,
+        grpc_tls,
         server: 8300,
         serf_lan: 8301,
         serf_wan: Some(8302),
@@ -214,16 +220,18 @@ fn read_ports(top: &mut Fields) -> Ports {
         ("dns", &mut ports.dns),
         ("http", &mut ports.http),
         ("https", &mut ports.https),
-        ("grpc_tls", &mut ports.grpc_tls),
         ("serf_wan", &mut ports.serf_wan),
     ] {
         *port = read_port(&mut block, key).unwrap_or(*port);
+    }
+    for (key, port) in [("grpc", &mut ports.grpc), ("grpc_tls", &mut ports.grpc_tls)] {
+        *port = read_port(&mut block, key).map_or(*port, grpc::Port::Set);
     }
     ports.server = block.between("server", 1..=65535).unwrap_or(ports.server);
     ports.serf_lan = block.between("serf_lan", 1..=65535).unwrap_or(ports.serf_lan);
     let bounds = ["sidecar_min_port", "sidecar_max_port"].map(|key| read_port(&mut block, key));
     ports.sidecars = definitions::sidecar_ports(&block, bounds);
-    for key in ["grpc", "expose_min_port", "expose_max_port"] {
+    for key in ["expose_min_port", "expose_max_port"] {
         if read_port(&mut block, key).flatten().is_some() {
             block.warn(key, unsupported_warning(&format!("ports.{key}")));
         }
@@ -251,7 +259,9 @@ fn read_client_addresses(top: &mut Fields, ports: &Ports, agent: &mut agent::Set
         addresses::parse_list(fields, key, &text).filter(|found| !found.is_empty())
     };
     let client = list(top, "client_addr").unwrap_or(vec![Ipv4Addr::LOCALHOST.into()]);
-    let (mut dns, mut http, mut https, mut grpc_tls) = (None, None, None, None);
+    let (mut dns, mut http, mut https, mut grpc, mut grpc_tls) = (None, None, None, None, None);
+    let [grpc_port, grpc_tls_port] =
+        [ports.grpc, ports.grpc_tls].map(|port| port.number(agent.mesh.is_enabled));
     let socket = read_unix_sockets(top);
     if let Some(mut block) = top.block("addresses") {
         dns = list(&mut block, "dns");
@@ -272,7 +282,11 @@ fn read_client_addresses(top: &mut Fields, ports: &Ports, agent: &mut agent::Set
             let sockets = sockets.into_iter().map(|path| http::UnixSocket { path, ..socket.clone() });
             agent.http_sockets = sockets.collect();
         }
-        take_unsupported(&mut block, ADDRESSES);
+        if let Some(grpc::Addresses { ips, sockets }) = grpc::read_addresses(&mut block) {
+            grpc = Some(ips);
+            let sockets = sockets.into_iter().filter(|_| grpc_port.is_some());
+            agent.grpc_sockets = sockets.map(|path| http::UnixSocket { path, ..socket.clone() }).collect();
+        }
         block.finish();
     }
     let socket_addrs = |addresses: Option<Vec<IpAddr>>, port: Option<u16>| -> Vec<SocketAddr> {
@@ -282,7 +296,8 @@ fn read_client_addresses(top: &mut Fields, ports: &Ports, agent: &mut agent::Set
     agent.dns_addrs = socket_addrs(dns, ports.dns);
     agent.http_addrs = socket_addrs(http, ports.http);
     agent.https_addrs = socket_addrs(https, ports.https);
-    agent.grpc_tls_addrs = socket_addrs(grpc_tls, ports.grpc_tls);
+    agent.grpc_addrs = socket_addrs(grpc, grpc_port);
+    agent.grpc_tls_addrs = socket_addrs(grpc_tls, grpc_tls_port);
 }
 
 fn read_output_max(top: &mut Fields) -> Option<usize> {

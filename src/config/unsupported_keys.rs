@@ -128,9 +128,6 @@ pub const UI_CONFIG: Keys = &[
     ("metrics_proxy", AnyBlock),
 ];
 
-/// Unsupported keys in the block `addresses`.
-pub const ADDRESSES: Keys = &[("grpc", TEXT)];
-
 /// Deprecated keys and the keys that replace them in Consul. lictor supports neither of them yet.
 const DEPRECATED: &[(&str, &str)] = &[("raft_boltdb", "raft_logstore.boltdb")];
 

@@ -209,17 +209,17 @@ fn with_host(mut request: Request<Incoming>) -> Request<Incoming> {
 
 /// The tasks of one HTTP/2 connection, one for each request.
 #[derive(Clone, Default)]
-struct Tasks(Arc<Mutex<JoinSet<()>>>);
+pub(super) struct Tasks(Arc<Mutex<JoinSet<()>>>);
 
 impl Tasks {
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
+    pub fn spawn(&self, task: BoxFuture<'static, ()>) {
         let mut tasks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
 
     /// Ends all tasks.
-    async fn stop(self) {
+    pub async fn stop(self) {
         let mut tasks = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.shutdown().await;
     }

@@ -3,6 +3,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Deserialize;
 use tokio::time::interval;
@@ -11,7 +12,7 @@ use url::form_urlencoded::{Serializer, byte_serialize};
 
 use super::{
     agent::Pending,
-    call::Api,
+    call::{Api, Call},
     new_call::call_again,
     relay,
     reply::{Body, ERROR_PREFIX, HttpError, Reply},
@@ -157,7 +158,6 @@ fn query_uri(subject: &Subject, known: Option<Known>) -> String {
 
 /// Sends a GET request to the route with the path `route`, and returns the body of its response.
 async fn get(api: &Arc<Api>, route: &str, uri: String, token: &Secret) -> Result<Vec<u8>, HttpError> {
-    let Found::Route(route, _) = find(route) else { unreachable!("{route} is a route") };
     let request = HttpRequest {
         method: "GET".into(),
         uri,
@@ -167,7 +167,18 @@ async fn get(api: &Arc<Api>, route: &str, uri: String, token: &Secret) -> Result
         wan_addresses_for: api.datacenter().clone(),
         ..HttpRequest::default()
     };
-    let call = call_again(api, route, &request)?;
+    send(api, route, request, Bytes::new()).await
+}
+
+/// Sends a request to the route with the path `route`, and returns the body of its response.
+pub(super) async fn send(
+    api: &Arc<Api>,
+    route: &str,
+    request: HttpRequest,
+    body: Bytes,
+) -> Result<Vec<u8>, HttpError> {
+    let Found::Route(route, _) = find(route) else { unreachable!("{route} is a route") };
+    let call = Call { body, ..call_again(api, route, &request)? };
     let Reply { status, body, .. } = relay::handle(route, call, Sender::Client, || request).await?;
     let body = collect(body).await?;
     if status == StatusCode::OK {

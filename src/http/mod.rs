@@ -11,6 +11,7 @@
 //! - `blocking_query`, `empty_prefix`: wait for changes of the catalog
 //! - `encode`, `instance_list`, `reply`: JSON, cached JSON and status codes
 //! - `dns_query`: DNS over HTTPS
+//! - `grpc`: the gRPC ports
 //! - `page`: the web page
 //! - `datacenter`: finds out which datacenter must answer a request
 //! - `plan`, `relay`: decide which server must answer a request, and send it there

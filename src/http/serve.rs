@@ -54,7 +54,7 @@ pub struct Server {
     protocol.to_uppercase(), protocol.replace('-', "_")
 )]
 pub struct BindError {
-    /// `http`, `https` or `grpc-tls`.
+    /// `http`, `https`, `grpc` or `grpc-tls`.
     pub protocol: &'static str,
     pub addr: SocketAddr,
     pub source: io::Error,
@@ -135,6 +135,10 @@ impl Server {
     /// Returns the counters. They stay valid after the server has stopped.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.counters
+    }
+
+    pub(super) fn rate_limiter(&self) -> &Arc<RateLimiter> {
+        &self.rate_limiter
     }
 
     /// Returns a handler for requests that other agents forward. It shares the rate limits and counters of this server.

@@ -179,7 +179,7 @@ impl Server {
                     "this connection may request only the certificate of a client agent".into(),
                 ));
             }
-            SpiffeId::Agent { .. } if !signing.settings.signs_agents => {
+            SpiffeId::Agent { .. } if request.only_agent && !signing.settings.signs_agents => {
                 return Err(Failure::Other(
                     "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint".into(),
                 ));

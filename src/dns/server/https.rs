@@ -138,7 +138,7 @@ impl HttpsQueries {
 
     /// Returns the response to a message. `None` if it is not a query. The response is empty if the agent stops or the
     /// time limit passes before there is one.
-    async fn respond(&self, message: &[u8], client: &Client) -> Option<Vec<u8>> {
+    pub(crate) async fn respond(&self, message: &[u8], client: &Client) -> Option<Vec<u8>> {
         let mut response = Vec::new();
         match self.answer_now(message, client, &mut response) {
             Attempt::NoResponse => return None,

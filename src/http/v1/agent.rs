@@ -232,8 +232,23 @@ async fn describe(call: Call) -> Outcome {
                 }
             });
             json.key("Meta").object(|json| meta.iter().for_each(|(key, value)| json.key(key).text(value)));
+            xds(json, &about.debug_config);
         });
     }))
+}
+
+/// Writes the gRPC ports, if one is open, and the version of Envoy that the tests use. Nomad starts that version.
+fn xds(json: &mut Json, debug_config: &serde_json::Value) {
+    let [plain, tls] = ["GRPCPort", "GRPCTLSPort"].map(|key| debug_config[key].as_i64().unwrap_or(-1));
+    let Some(port) = [tls, plain].into_iter().find(|port| *port > 0) else { return };
+    json.key("xDS").object(|json| {
+        json.key("SupportedProxies").object(|json| json.key("envoy").list(|json| json.text("1.36.2")));
+        json.key("Port").number(port);
+        json.key("Ports").object(|json| {
+            json.key("Plaintext").number(plain);
+            json.key("TLS").number(tls);
+        });
+    });
 }
 
 async fn host(call: Call) -> Outcome {

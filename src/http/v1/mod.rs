@@ -11,6 +11,7 @@ mod config_entry;
 mod confirm_failed;
 mod connect_ca;
 mod coordinate;
+pub(super) mod dataplane;
 mod definition;
 mod discovery_chain;
 mod event;
@@ -61,6 +62,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     catalog::ROUTES,
     connect_ca::ROUTES,
     coordinate::ROUTES,
+    dataplane::ROUTES,
     event::FIRE_ROUTES,
     explain::ROUTES,
     export::ROUTES,

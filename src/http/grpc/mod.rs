@@ -1,0 +1,22 @@
+//! The gRPC ports, at which Envoy and `consul-dataplane` reach an agent. They share the tokens, access rules and limits
+//! of the HTTP API.
+//!
+//! - `listen`, `connection`: sockets, TLS, and the limits of connections
+//! - `router`, `method`, `call`: the table of methods with their rights; access rules, tokens and statuses
+//! - `messages`: the messages in Protocol Buffers
+//! - `acl`, `ads`, `authority`, `dataplane`, `dns`, `servers`: one service each
+
+mod acl;
+mod ads;
+mod authority;
+mod call;
+mod connection;
+mod dataplane;
+mod dns;
+mod listen;
+mod messages;
+mod method;
+mod router;
+mod servers;
+
+pub use listen::GrpcServer;
