@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Catalog, Key, Mismatch, fold, fold_key,
     record::Text,
-    table::{Distribution, Reader, Record, RecordKey},
+    table::{Distribution, Reader, Record, RecordKey, Stored},
     write::Write,
 };
 use crate::acl::{Operation, Resource, Right};
@@ -36,6 +36,18 @@ pub struct NodeCoordinate {
     pub segment: Text,
     pub coordinate: Coordinate,
 }
+
+/// Copy of a [`NodeCoordinate`] whose numbers are stored in place, so that many of them can be compared quickly.
+pub(crate) struct Position {
+    /// `None` for the default segment.
+    segment: Option<Text>,
+    vec: [f64; Coordinate::DIMENSIONS],
+    height: f64,
+    adjustment: f64,
+}
+
+/// The coordinates of a catalog, for data that is valid until one of them changes.
+pub(crate) struct CoordinatesVersion(Stored<NodeCoordinate>);
 
 impl Record for NodeCoordinate {
     /// Lower-cased node name, and segment.
@@ -92,12 +104,36 @@ impl Coordinate {
         if self.vec.len() != other.vec.len() {
             return f64::INFINITY;
         }
-        let distance =
-            self.vec.iter().zip(other.vec.iter()).map(|(a, b)| (a - b) * (a - b)).sum::<f64>().sqrt();
-        let raw = distance + self.height + other.height;
-        let adjusted = raw + self.adjustment + other.adjustment;
-        if adjusted > 0.0 { adjusted } else { raw }
+        round_trip([&self.vec, &other.vec], [self.height, other.height], [self.adjustment, other.adjustment])
     }
+}
+
+impl Position {
+    /// Returns the estimated round-trip time between two nodes, as [`Catalog::sort_by_distance`] computes it.
+    #[inline]
+    pub(crate) fn distance(from: &[Position], to: &[Position]) -> f64 {
+        let between = |to: &Position| {
+            let own = from.iter().find(|own| own.segment == to.segment)?;
+            Some(round_trip([&own.vec, &to.vec], [own.height, to.height], [own.adjustment, to.adjustment]))
+        };
+        to.iter().find_map(between).unwrap_or(f64::INFINITY)
+    }
+}
+
+impl CoordinatesVersion {
+    /// Returns whether a catalog has these coordinates.
+    pub(crate) fn is_of(&self, catalog: &Catalog) -> bool {
+        self.0.ptr_eq(&catalog.coordinates)
+    }
+}
+
+/// Returns the estimated round-trip time between two coordinates with the same number of dimensions, in seconds.
+#[inline]
+fn round_trip([from, to]: [&[f64]; 2], heights: [f64; 2], adjustments: [f64; 2]) -> f64 {
+    let distance = from.iter().zip(to).map(|(a, b)| (a - b) * (a - b)).sum::<f64>().sqrt();
+    let raw = distance + heights[0] + heights[1];
+    let adjusted = raw + adjustments[0] + adjustments[1];
+    if adjusted > 0.0 { adjusted } else { raw }
 }
 
 impl Catalog {
@@ -114,6 +150,19 @@ impl Catalog {
             .range(from..)
             .take_while(move |((owner, _), _)| *owner == node)
             .map(|(_, coordinate)| coordinate)
+    }
+
+    /// Returns the valid coordinates of one node, sorted by segment. `node` must be lower-cased.
+    pub(crate) fn positions_of(&self, node: &str) -> impl Iterator<Item = Position> {
+        self.coordinates_of(node).filter(|stored| stored.coordinate.is_valid()).filter_map(|stored| {
+            let Coordinate { vec, height, adjustment, .. } = &stored.coordinate;
+            let segment = (!stored.segment.is_empty()).then(|| stored.segment.clone());
+            Some(Position { segment, vec: *vec.first_chunk()?, height: *height, adjustment: *adjustment })
+        })
+    }
+
+    pub(crate) fn coordinates_version(&self) -> CoordinatesVersion {
+        CoordinatesVersion(self.coordinates.clone())
     }
 
     /// Sorts items by the estimated round-trip time between the node `from` and the node of each item. Items

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ahash::AHashMap;
 use uuid::Uuid;
 
-use super::{Health, Instance, Key, Node, ServiceEntry, fold, group::fold_cmp};
+use super::{Health, Instance, Key, Node, ServiceEntry, fold};
 
 /// The members that have failed or left: their names in lower case, and their node IDs. Clones share their data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl FailedHosts {
     /// the original. `None` if nothing would change.
     pub(crate) fn mark(&self, service: &ServiceEntry) -> Option<ServiceEntry> {
         let mut instances: Vec<&Arc<Instance>> = match self.0.len() < service.health_counts().total() {
-            true => self.0.keys().flat_map(|name| on_node(service, name)).collect(),
+            true => self.0.keys().flat_map(|name| service.on_node(name)).collect(),
             false => service.instances().collect(),
         };
         instances.retain(|instance| instance.health != Health::Critical && self.contains(&instance.node));
@@ -48,13 +48,4 @@ impl FromIterator<(Key, Option<Uuid>)> for FailedHosts {
     fn from_iter<I: IntoIterator<Item = (Key, Option<Uuid>)>>(hosts: I) -> Self {
         FailedHosts(Arc::new(hosts.into_iter().collect()))
     }
-}
-
-/// Returns the instances of a service on one node.
-fn on_node<'a>(service: &'a ServiceEntry, node: &str) -> impl Iterator<Item = &'a Arc<Instance>> {
-    let is_before = move |instance: &Arc<Instance>| fold_cmp(&instance.node.name, node).is_lt();
-    let first = service.chunks().partition_point(|chunk| chunk.instances().last().is_some_and(is_before));
-    let chunks = service.chunks()[first..].iter().map(|chunk| chunk.instances());
-    let rest = chunks.flat_map(move |instances| &instances[instances.partition_point(is_before)..]);
-    rest.take_while(move |instance| instance.node.name.eq_ignore_ascii_case(node))
 }

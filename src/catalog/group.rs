@@ -76,7 +76,7 @@ impl ServiceEntry {
         ServiceEntry { key, name, index, chunks, health_counts, dns: Slot::new() }
     }
 
-    /// Returns a copy with other chunks, which are in the order of their instances. See [`Chunk::select`].
+    /// Returns a copy with other chunks, which are in the order of their instances.
     pub(crate) fn with_chunks(
         &self,
         parts: impl Iterator<Item = (Arc<Chunk>, HealthCounts)>,
@@ -90,6 +90,11 @@ impl ServiceEntry {
             copy.health_counts.critical += critical;
         }
         copy
+    }
+
+    /// Returns a copy with other instances, which are sorted.
+    pub(crate) fn with_instances(&self, instances: Vec<Arc<Instance>>) -> ServiceEntry {
+        ServiceEntry::of(self.key.clone(), self.name.clone(), self.index, instances)
     }
 
     /// Returns the name as spelled in the first registration.
@@ -250,17 +255,6 @@ impl Chunk {
         &self.instances
     }
 
-    /// Returns a chunk with some of the instances, and their number by health. `None` if there are none.
-    pub(crate) fn select(
-        &self,
-        is_selected: &dyn Fn(&Instance) -> bool,
-    ) -> Option<(Arc<Chunk>, HealthCounts)> {
-        let instances: Vec<Arc<Instance>> =
-            self.instances.iter().filter(|it| is_selected(it)).cloned().collect();
-        let counts = instances.iter().map(|instance| instance.health).collect();
-        (!instances.is_empty()).then(|| (Arc::new(Chunk::new(instances)), counts))
-    }
-
     fn tags(&self) -> &[Text] {
         self.tags.get_or_init(|| {
             // Neighboring instances usually share one list of tags.
@@ -281,7 +275,8 @@ impl Chunk {
         &self.http
     }
 
-    fn new(instances: Vec<Arc<Instance>>) -> Self {
+    /// Creates a chunk from sorted instances. There must be at least one, and not more than in another chunk.
+    pub(crate) fn new(instances: Vec<Arc<Instance>>) -> Self {
         Chunk { instances, tags: OnceLock::new(), dns: Slot::new(), http: Slot::new() }
     }
 

@@ -34,6 +34,7 @@ impl Interner {
     /// methods do the same for services and checks.
     pub fn node(&mut self, node: &mut Node, similar: &[&Node]) {
         self.text(&mut node.datacenter);
+        alike(&mut node.locality, similar.iter().map(|other| &other.locality));
         alike(&mut node.address, similar.iter().map(|other| &other.address));
         if !alike(&mut node.meta, similar.iter().map(|other| &other.meta)) {
             self.map(&mut node.meta, Interner::text);

@@ -39,6 +39,7 @@ mod former;
 mod group;
 mod intern;
 mod kv;
+mod locality;
 mod map;
 mod meta;
 mod named_nodes;
@@ -84,6 +85,7 @@ pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa}
 pub(crate) use config_entry::{DnsRoute, DnsSplit};
 pub use config_entry::{DnsTarget, EntryWrite};
 pub use coordinate::{Coordinate, NodeCoordinate};
+pub(crate) use coordinate::{CoordinatesVersion, Position};
 pub(crate) use digest::Digester;
 pub use failed_hosts::FailedHosts;
 pub(crate) use filter_fields::{CatalogService, HealthCheck, HealthService, NodeRecord, ServiceRecord};

@@ -24,7 +24,7 @@ impl AnswerContext<'_> {
         match lookup {
             Lookup::Apex => self.apex(random),
             Lookup::Parent if self.is_datacenter_apex() => self.apex(random),
-            Lookup::Parent => self.no_data(),
+            Lookup::Parent => Answer { ede: Some(name_is_incomplete(self.name.label(0))), ..self.no_data() },
             Lookup::NameServer => self.servers(random),
             Lookup::Service { service, tag } => self.service(service, tag.as_ref(), random),
             Lookup::Connect(service) => self.connect(service, random),
@@ -57,7 +57,9 @@ impl AnswerContext<'_> {
             return if service.is_protocol(self.name) { self.no_data() } else { self.no_such_name() };
         };
         let tag = tag.map(|tag| self.text(tag));
-        let (mut healthy, has_unhealthy) = self.select(entry, &wanted_tags(entry, tag.as_deref()));
+        let tags = wanted_tags(entry, tag.as_deref());
+        let (mut healthy, has_unhealthy) = self.select(entry, &tags);
+        self.keep_preferred(service, entry, &|it| tags.iter().all(|tag| it.has_tag(tag)), &mut healthy);
         if healthy.is_empty() && !has_unhealthy && tag.is_some_and(|tag| is_parent_of_tag(entry, &tag)) {
             return self.no_data();
         }
@@ -75,6 +77,7 @@ impl AnswerContext<'_> {
         let mut healthy: Vec<&Instance> =
             entry.instances().map(|it| &**it).filter(|it| self.is_healthy(it) && is_member(it)).collect();
         self.leave_out_failed(&mut healthy);
+        self.keep_preferred(service, entry, &is_member, &mut healthy);
         if healthy.is_empty() {
             return self.none_healthy(true);
         }
@@ -101,6 +104,21 @@ impl AnswerContext<'_> {
         (healthy, has_unhealthy)
     }
 
+    /// Removes the instances outside the area that `prefer` selects. `is_match` returns whether the queried name refers to
+    /// an instance of `entry`.
+    fn keep_preferred(
+        &self,
+        service: &NamePart,
+        entry: &ServiceEntry,
+        is_match: &dyn Fn(&Instance) -> bool,
+        healthy: &mut Vec<&Instance>,
+    ) {
+        let matching: Vec<&Instance> = entry.instances().map(|it| &**it).filter(|it| is_match(it)).collect();
+        if let Some(area) = self.choose_area(&self.text(service), &matching).area() {
+            healthy.retain(|instance| area.contains(instance));
+        }
+    }
+
     /// Returns why a response cannot contain an instance of the queried service. `None` if it can.
     pub fn exclusion(&self, instance: &Instance, tags: &[Text]) -> Option<Exclusion> {
         let missing = tags.iter().find(|tag| !instance.has_tag(tag));
@@ -115,6 +133,7 @@ impl AnswerContext<'_> {
             return self.no_such_name();
         };
         let (mut healthy, has_unhealthy) = self.select(entry, &[]);
+        self.keep_preferred(service, entry, &|_| true, &mut healthy);
         if healthy.is_empty() {
             return self.none_healthy(has_unhealthy);
         }
@@ -272,6 +291,20 @@ impl AnswerContext<'_> {
         nodes.truncate(NAME_SERVERS_MAX);
         nodes
     }
+}
+
+/// Returns the extended error for a name that only has names below it. It shows their form. `label` is the first one of
+/// the name.
+fn name_is_incomplete(label: &[u8]) -> Ede {
+    let text = match label {
+        b"node" => "the name is incomplete; expected NODE.node[.DATACENTER].DOMAIN",
+        b"query" => "the name is incomplete; expected QUERY.query[.DATACENTER].DOMAIN",
+        b"connect" => "the name is incomplete; expected SERVICE.connect[.DATACENTER].DOMAIN",
+        b"virtual" => "the name is incomplete; expected SERVICE.virtual.DOMAIN",
+        b"addr" => "the name is incomplete; expected HEX-ADDRESS.addr[.DATACENTER].DOMAIN",
+        _ => "the name is incomplete; expected [TAG.]SERVICE.service[.DATACENTER].DOMAIN",
+    };
+    Ede { code: 0, text }
 }
 
 /// Returns the tags that instances must have for the tag in a queried name. `v1.2` is one tag if any instance has it.

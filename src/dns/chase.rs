@@ -5,7 +5,7 @@
 //! files are kept.
 
 use super::{
-    context::{AnswerContext, secs},
+    context::AnswerContext,
     datacenters::Datacenter,
     fast,
     freshness::CatalogState,
@@ -37,7 +37,7 @@ impl AnswerContext<'_> {
     /// Adds the records of hosts whose names are in zones of this agent. Other hosts stay in
     /// `answer.unresolved`.
     pub(super) fn resolve_own_hosts(&self, answer: &mut Answer, random: &mut fastrand::Rng) {
-        let (mut next, mut others) = (0, Vec::new());
+        let (mut next, mut others, mut missing) = (0, Vec::new(), None);
         while let Some(host) = answer.unresolved.get(next).cloned() {
             next += 1;
             let (qtype, instances_max) = match host.srv {
@@ -61,6 +61,10 @@ impl AnswerContext<'_> {
             if host.srv.is_none() && answer.items.len() >= self.items_max {
                 return answer.unresolved.clear();
             }
+            missing = missing.or((rcode == Some(Rcode::NxDomain)).then_some(host));
+        }
+        if let Some(host) = missing.filter(|_| others.is_empty()) {
+            answer.add_alias(&host);
         }
         answer.unresolved = others;
     }
@@ -127,24 +131,24 @@ impl AnswerContext<'_> {
 
     /// Returns the response for a name in the catalog. Of a service, it has about `instances_max` instances.
     fn draw(&self, lookup: &Lookup, instances_max: usize, random: &mut fastrand::Rng) -> Answer {
-        let mut texts = Default::default();
+        let (kind, mut texts) = (fast::Kind::new(self.qtype), <[String; 2]>::default());
+        if let Lookup::Query(part) = lookup
+            && let Ok(query) = self.find_query(part, &mut texts[0])
+        {
+            let drawn = self.draw_for_query(&query, |service, wanted| {
+                fast::draw(service, wanted, kind, self.addresses, instances_max, random)
+            });
+            return drawn.unwrap_or_else(|| self.no_data());
+        }
         let service = self.find_service(lookup, &mut texts);
         let subset = self.subset(service);
         let Some(service) = subset.as_deref().or(service) else { return self.answer(lookup, random) };
-        let (kind, marked) = (fast::Kind::new(self.qtype), self.mark_failed(Some(service)));
-        let draw = |service| {
-            fast::draw(
-                service,
-                &texts[1],
-                kind,
-                self.addresses,
-                self.is_only_passing(),
-                instances_max,
-                random,
-            )
-        };
-        let drawn = self.draw_living(service, marked.as_ref(), draw);
-        self.drawn_answer(drawn, secs(self.settings.service_ttl.for_service(&texts[0])))
+        let marked = self.mark_failed(Some(service));
+        let preferred = self.preferred(Some(service), marked.as_ref(), &texts);
+        let (service, marked) = preferred.as_deref().map_or((service, marked.as_ref()), |near| (near, None));
+        let wanted = self.wanted(&texts[0], &texts[1]);
+        let draw = |service| fast::draw(service, &wanted, kind, self.addresses, instances_max, random);
+        self.drawn_answer(self.draw_living(service, marked, draw), wanted.ttl_secs)
     }
 
     /// Returns the response of the first target that has a healthy instance. Other datacenters need a replica.

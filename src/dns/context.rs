@@ -94,7 +94,20 @@ impl<'a> AnswerContext<'a> {
     #[inline]
     pub fn subset(&self, service: Option<&ServiceEntry>) -> Option<fast::Selected<ServiceEntry>> {
         let target = self.target.filter(|target| !target.filter.is_empty())?;
-        Some(fast::subset(service?, target))
+        Some(fast::subset(service?, fast::Selection::Target(target)))
+    }
+
+    /// Returns what the name of a service asks of its instances. Both texts are in lower case.
+    #[inline]
+    pub fn wanted<'q>(&self, service: &str, tag: &'q str) -> fast::Wanted<'q> {
+        let ttl_secs = secs(self.settings.service_ttl.for_service(service));
+        fast::Wanted { tag, only_passing: self.is_only_passing(), ttl_secs, origin: None }
+    }
+
+    /// Returns the node of the agent that the client has asked. Empty if `catalog` is that of another datacenter, where
+    /// another node may have the same name.
+    pub fn agent_node(&self) -> &'a str {
+        if self.is_in_own_datacenter() { &self.settings.node } else { "" }
     }
 
     /// Returns whether instances with a warning are left out.

@@ -7,12 +7,13 @@ use super::{
     context::AnswerContext,
     datacenters::{Datacenter, UnknownDatacenters},
     freshness::CatalogState,
-    message::{AA, Ede, Rcode},
-    name::{DatacenterLabels, DatacenterPosition, Lookup, Name},
+    message::{AA, Ede, Parsed, Rcode},
+    name::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart},
     request::{FailoverQuery, ResponseLimits, View, WaitsFor},
     responder::{CatalogQuery, Forwarding, Responder},
-    response_writer::put_refusal,
+    response_writer::{ResponseWriter, put_refusal},
     settings::Settings,
+    wire,
 };
 use crate::catalog::{Query, Text};
 
@@ -43,6 +44,17 @@ impl Failover {
         let datacenters = settings.failover.iter().map(|name| name.as_str().into()).collect();
         is_plain.then_some(Failover { datacenters, query: None })
     }
+
+    /// Returns the failover of a prepared query. `others` has all datacenters except that of the query, the nearest first.
+    fn of_query(mut query: Arc<Query>, others: &[Text]) -> Option<Failover> {
+        if query.service.failover == Default::default() {
+            return None;
+        }
+        // Only the datacenter of the query knows the node from which distances are measured.
+        Arc::make_mut(&mut query).service.near = Text::default();
+        let datacenters = query.service.failover.order(others).into_iter().cloned().collect();
+        Some(Failover { datacenters, query: Some(query) })
+    }
 }
 
 impl Responder {
@@ -56,9 +68,21 @@ impl Responder {
         out: &mut Vec<u8>,
     ) -> Option<WaitsFor> {
         let CatalogQuery { query, name, depth, .. } = *catalog_query;
+        if view.prepared_query.is_some() {
+            // This is the failover of a prepared query. The name contains the datacenter that has the query.
+            let labels = DatacenterLabels::new(&String::from_utf8_lossy(name.label(position.label)));
+            if let lookup @ Lookup::Query(_) = labels.parse(name, depth) {
+                return self.answer_from_catalog(view, None, catalog_query, &lookup, limits, out);
+            }
+        }
         if let Some(other) = view.datacenters.find(name.label(position.label)) {
             let lookup = other.labels.parse(name, depth);
-            return self.answer_from_other(view, other, catalog_query, &lookup, limits, out);
+            return match (self.answer_from_other(view, other, catalog_query, &lookup, limits, out), &lookup) {
+                (None, Lookup::Query(part)) if has_code(out, Rcode::NxDomain) => {
+                    self.fail_over_from_other(view, other, catalog_query, part, limits, out)
+                }
+                (waits_for, _) => waits_for,
+            };
         }
         let lookup = match view.datacenters.unknown() {
             _ if !position.is_certain => Lookup::Unknown,
@@ -98,6 +122,37 @@ impl Responder {
         self.answer_from_catalog(&view, Some(other), catalog_query, lookup, limits, out)
     }
 
+    /// Runs the failover of a prepared query of the datacenter `other`, whose replica has no healthy instance for it.
+    #[cold]
+    fn fail_over_from_other(
+        &mut self,
+        view: &View,
+        other: &Datacenter,
+        catalog_query: &CatalogQuery,
+        part: &NamePart,
+        limits: &mut ResponseLimits,
+        out: &mut Vec<u8>,
+    ) -> Option<WaitsFor> {
+        let mut name = String::new();
+        catalog_query.name.write_text(part, &mut name);
+        let mut query = other.catalog.load().as_deref()?.find_query(&name).ok()?;
+        let is_reachable = !matches!(self.forwarding, Forwarding::Failed(_))
+            && other.freshness.get() == CatalogState::Current;
+        // Only its servers know which datacenters are nearest to it. An explanation lists what this agent knows.
+        if query.service.failover.nearest > 0 && is_reachable && self.trace.is_none() {
+            out.clear();
+            let datacenter = (self.forwarding == Forwarding::OtherDatacenters).then(|| other.name().into());
+            let (zone_at, answers_max) = (catalog_query.zone_at(), limits.answers_max);
+            return Some(WaitsFor::Catalog { datacenter, zone_at, answers_max });
+        }
+        // A replica does not have the token, so the rights for DNS apply.
+        Arc::make_mut(&mut query).token = Text::default();
+        let rest = view.datacenters.by_distance().iter().filter(|it| ***it != *other.name()).cloned();
+        let others: Vec<Text> = [self.zones.own.name().into()].into_iter().chain(rest).collect();
+        let failover = Failover::of_query(query, &others)?;
+        self.fail_over(view, failover, catalog_query, &Lookup::Query(part.clone()), limits, out)
+    }
+
     /// Searches other datacenters, because no instance here is healthy. `out` has the response that says so. It stays
     /// there if they have no healthy instance either.
     pub(super) fn fail_over(
@@ -110,7 +165,7 @@ impl Responder {
         out: &mut Vec<u8>,
     ) -> Option<WaitsFor> {
         let (zone_at, answers_max) = (catalog_query.zone_at(), limits.answers_max);
-        let (otherwise, query) = (mem::take(out), failover.query.clone());
+        let (mut otherwise, query) = (mem::take(out), failover.query.clone());
         let name_is_missing = mem::take(&mut self.name_is_missing);
         let is_client_agent = self.forwarding == Forwarding::All;
         let ask_server = Some(WaitsFor::Catalog { datacenter: None, zone_at, answers_max });
@@ -124,18 +179,36 @@ impl Responder {
             view.datacenters.get(name).is_some_and(|other| other.freshness.get() == CatalogState::Stale)
         };
         failover.datacenters.sort_by_key(is_stale);
+        // A prepared query of another datacenter may fail over to this one.
+        let own = self.zones.own.name();
+        let own_at = failover.datacenters.iter().position(|name| query.is_some() && **name == *own);
+        // The client may be in the next datacenter, and only a server there knows that it needs no WAN addresses.
+        let skips_replicas = view.settings.is_client_elsewhere && view.settings.wan_addresses;
         for at in 0..failover.datacenters.len() {
-            let Some(other) = view.datacenters.get(&failover.datacenters[at]) else {
-                if is_client_agent {
-                    return ask_server;
+            let name = &failover.datacenters[at];
+            let waits_for = match view.datacenters.get(name) {
+                _ if own_at == Some(at) => {
+                    self.answer_from_catalog(view, None, catalog_query, lookup, limits, out)
                 }
-                continue;
+                Some(_) if skips_replicas => {
+                    Some(WaitsFor::Catalog { datacenter: Some(name.clone()), zone_at, answers_max })
+                }
+                Some(other) => self.answer_from_other(view, other, catalog_query, lookup, limits, out),
+                None if is_client_agent => return ask_server,
+                None => continue,
             };
-            match self.answer_from_other(view, other, catalog_query, lookup, limits, out) {
-                None if out.get(3).is_some_and(|flags| flags & 0xf == Rcode::NoError as u8) => return None,
+            match waits_for {
+                None if has_code(out, Rcode::NoError) => return None,
                 None => out.clear(),
                 Some(WaitsFor::Catalog { datacenter: Some(_), .. }) => {
-                    let datacenters = failover.datacenters.split_off(at);
+                    let mut datacenters = failover.datacenters.split_off(at);
+                    if let Some(own_at) = own_at.and_then(|own_at| own_at.checked_sub(at)) {
+                        datacenters.remove(own_at);
+                        if let Some(response) = self.response_from_own(view, catalog_query, lookup, limits) {
+                            datacenters.truncate(own_at);
+                            otherwise = response;
+                        }
+                    }
                     let query = failover.query;
                     let failover = FailoverQuery {
                         datacenters,
@@ -153,6 +226,26 @@ impl Responder {
         self.name_is_missing = name_is_missing;
         None
     }
+
+    /// Returns the response from this datacenter, if it has a healthy instance. Recursors are not asked for host names,
+    /// because the query must wait for the datacenters before this one.
+    fn response_from_own(
+        &mut self,
+        view: &View,
+        catalog_query: &CatalogQuery,
+        lookup: &Lookup,
+        limits: &mut ResponseLimits,
+    ) -> Option<Vec<u8>> {
+        let mut response = Vec::new();
+        if let Some(WaitsFor::Hosts { mut answer, zone_at, .. }) =
+            self.answer_from_catalog(view, None, catalog_query, lookup, limits, &mut response)
+        {
+            answer.resolve(vec![]);
+            let (query, settings) = (catalog_query.query, view.settings);
+            ResponseWriter { query, settings, limits, zone_at, answer: &answer }.write(&mut response);
+        }
+        has_code(&response, Rcode::NoError).then_some(response)
+    }
 }
 
 impl AnswerContext<'_> {
@@ -162,18 +255,23 @@ impl AnswerContext<'_> {
             Lookup::Service { .. } if self.target.is_none() => {
                 Failover::of_settings(self.settings, self.name, depth, self.datacenter)
             }
-            Lookup::Query(part) if view.prepared_query.is_none() => {
-                let mut query = self.catalog.find_query(&self.text(part)).ok()?;
-                if query.service.failover == Default::default() {
-                    return None;
-                }
-                // Only this datacenter knows the node from which distances are measured.
-                Arc::make_mut(&mut query).service.near = Text::default();
-                let names = view.datacenters.by_distance();
-                let datacenters = query.service.failover.order(names).into_iter().cloned().collect();
-                Some(Failover { datacenters, query: Some(query) })
-            }
+            Lookup::Query(part) if view.prepared_query.is_none() => Failover::of_query(
+                self.catalog.find_query(&self.text(part)).ok()?,
+                view.datacenters.by_distance(),
+            ),
             _ => None,
         }
     }
+}
+
+/// Returns whether a packet asks for a prepared query of the datacenter in `settings`.
+pub(super) fn is_for_prepared_query(packet: &[u8], settings: &Settings) -> bool {
+    let Parsed::Query(query) = wire::parse(packet) else { return false };
+    let (zones, name) = (CatalogZones::new(settings), Name::new(query.name));
+    zones.split(&name).is_some_and(|depth| matches!(zones.own.parse(&name, depth), Lookup::Query(_)))
+}
+
+/// Returns whether a message is a response with this code.
+fn has_code(message: &[u8], code: Rcode) -> bool {
+    message.get(3).is_some_and(|flags| flags & 0xf == code as u8)
 }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
+    elsewhere::is_for_prepared_query,
     freshness::CatalogState,
     message::{Ede, Rcode},
     record::Answer,
@@ -183,7 +184,7 @@ impl ForwardHandler {
     /// still being rebuilt. Another server can answer then.
     ///
     /// A query of a client agent may be for a name in another datacenter. It is forwarded at most once more: a query
-    /// from another datacenter is answered here.
+    /// from another datacenter is answered here. Only the failover of a prepared query leads to a third datacenter.
     ///
     /// With access control, the response has only what the token of the query may read.
     ///
@@ -290,7 +291,8 @@ impl ForwardHandler {
             rights,
             ..published
         };
-        if !query.datacenter.is_empty() {
+        let may_fail_over = || prepared_query.is_none() && is_for_prepared_query(&query.packet, settings);
+        if !query.datacenter.is_empty() && !may_fail_over() {
             view = view.without_other_datacenters();
         }
         let transport = if query.tcp { Transport::Tcp } else { Transport::Udp };

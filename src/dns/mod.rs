@@ -13,6 +13,7 @@
 //! from_zone, answer, reverse, prepared, chase     the records of a response
 //! apex, authority        the zone that is delegated to this agent, with its SOA and NS records
 //! failed_hosts, former   what responses contain while the servers are down, or have lost their data
+//! prefer, area     the instances near the agent
 //! service_query, fast/            responses for large services, from precomputed tables
 //! zones/           zone files
 //! recursor/        recursors: choice, queries, cache
@@ -23,6 +24,7 @@
 mod address;
 mod answer;
 mod apex;
+mod area;
 mod authority;
 mod by_rules;
 mod chase;
@@ -39,6 +41,7 @@ mod from_zone;
 mod message;
 mod name;
 mod padding;
+mod prefer;
 mod prepared;
 mod query_log;
 mod query_stats;
@@ -61,9 +64,10 @@ mod wire;
 mod zones;
 
 pub(crate) use address::is_host_name;
+pub use area::{Level, Prefer};
 pub use authority::Authority;
 pub use datacenters::{Datacenter, Datacenters, UnknownDatacenters};
-pub(crate) use explain::{Condition, ConditionStatus};
+pub(crate) use explain::{Condition, ConditionStatus, Viewpoint};
 pub use explain::{
     ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation, ExtendedError,
     Response, ResponseRecord, explain,

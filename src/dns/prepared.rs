@@ -1,49 +1,51 @@
 //! Answers DNS queries for the names of prepared queries.
 
-use std::sync::Arc;
+use std::borrow::Cow;
 
 use super::{
     context::{AnswerContext, secs, shuffle_by_weight},
+    fast,
     message::{Ede, Rcode},
     name::NamePart,
     record::Answer,
     request::Rights,
+    service_query::ServiceQuery,
 };
-use crate::catalog::{Caller, Instance, Query, QueryNotFound, SERF_HEALTH, Secret, Source, fold};
+use crate::catalog::{Caller, Instance, Query, QueryNotFound, SERF_HEALTH, ServiceEntry, Source, fold};
 
 const TEMPLATE_BY_ID: Ede = Ede { code: 0, text: "a query template can only be executed by name, not by ID" };
 
-impl AnswerContext<'_> {
-    /// Returns whether this catalog is sufficient to execute a prepared query. A replica lacks the prepared queries
+impl<'a> AnswerContext<'a> {
+    /// Returns the prepared query for a name. `text` is a buffer.
+    pub(super) fn find_query(
+        &self,
+        part: &NamePart,
+        text: &mut String,
+    ) -> Result<Cow<'a, Query>, QueryNotFound> {
+        if let Some(query) = self.prepared_query {
+            return Ok(Cow::Borrowed(query));
+        }
+        self.name.write_text(part, text);
+        self.catalog.borrow_query(text)
+    }
+
+    /// Returns whether this catalog is sufficient to execute the prepared query with a name.
+    pub(super) fn has_query(&self, part: &NamePart) -> bool {
+        self.is_right_query(self.find_query(part, &mut String::new()).ok().as_deref())
+    }
+
+    /// Returns whether a server would find the same prepared query, or none either. A replica lacks the prepared queries
     /// that its token may not read. A matching template is not sufficient, because one with a longer name may be
     /// missing.
-    pub(super) fn has_query(&self, part: &NamePart) -> bool {
+    pub(super) fn is_right_query(&self, found: Option<&Query>) -> bool {
         let has_all = !self.is_replica || self.rights == Rights::Unlimited;
-        has_all || self.prepared_query.is_some() || self.catalog.has_query(&self.text(part))
+        has_all || self.prepared_query.is_some() || found.is_some_and(|query| !query.is_template())
     }
 
-    /// Returns whether a prepared query exists and sorts instances by their distance.
-    pub(super) fn is_query_by_distance(&self, part: &NamePart) -> bool {
-        self.catalog.find_query(&self.text(part)).is_ok_and(|query| !query.service.near.is_empty())
-    }
-
-    /// Returns the token with which a prepared query runs. `None` if it has none.
-    pub(super) fn token_of_query(&self, part: &NamePart) -> Option<Secret> {
-        let token = match self.prepared_query {
-            Some(query) => query.token.clone(),
-            None => self.catalog.find_query(&self.text(part)).ok()?.token.clone(),
-        };
-        Some(Secret(token)).filter(|token| !token.0.is_empty())
-    }
-
-    /// Returns the instances that a prepared query finds. They are in random order, unless the query sorts
-    /// them by distance.
+    /// Returns the instances that a prepared query finds, without precomputed tables. They are in random order, unless
+    /// the query sorts them by distance.
     pub(super) fn query(&self, part: &NamePart, random: &mut fastrand::Rng) -> Answer {
-        let found = match self.prepared_query {
-            Some(query) => Ok(Arc::new(query.clone())),
-            None => self.catalog.find_query(&self.text(part)),
-        };
-        let query = match found {
+        let query = match self.find_query(part, &mut String::new()) {
             Ok(query) => query,
             // `_tcp.query` is the parent of `_geo-pay._tcp.query` and therefore exists (RFC 8020).
             Err(QueryNotFound::Unknown) if part.labels.len() == 1 && self.name.label(0).starts_with(b"_") => {
@@ -58,9 +60,7 @@ impl AnswerContext<'_> {
                 };
             }
         };
-        // A node of another datacenter may have the name of this agent's node.
-        let node = if self.is_in_own_datacenter() { &self.settings.node } else { "" };
-        let caller = Caller { node: node.into(), address: self.source, ..Caller::default() };
+        let caller = Caller { node: self.agent_node().into(), address: self.source, ..Caller::default() };
         let source = Source { caller, near: "" };
         let mut found = self.catalog.execute(&query, &source, random);
         if !ignores_failed_hosts(&query) {
@@ -70,11 +70,63 @@ impl AnswerContext<'_> {
             return self.none_healthy(found.has_unhealthy);
         }
         let mut instances: Vec<&Instance> = found.instances.iter().map(|instance| &**instance).collect();
-        if !found.is_by_distance {
-            shuffle_by_weight(&mut instances, random);
+        match self.origin(&query) {
+            Some(origin) => instances.sort_by_key(|it| !it.node.name.eq_ignore_ascii_case(origin.node)),
+            None => shuffle_by_weight(&mut instances, random),
         }
+        self.instances_answer(&instances, false, self.query_ttl_secs(&query))
+    }
+
+    /// Calls `draw` with the instances that match a prepared query. Returns the response, unless `draw` has written it.
+    pub(super) fn draw_for_query(
+        &self,
+        query: &Query,
+        mut draw: impl for<'s> FnMut(&'s ServiceEntry, &fast::Wanted) -> fast::Outcome<'s>,
+    ) -> Option<Answer> {
+        let conditions = &query.service;
+        let Some(service) = self.catalog.service_by(conditions.access(), &fold(&conditions.service)) else {
+            return Some(self.none_healthy(false));
+        };
+        let subset =
+            (!conditions.selects_all()).then(|| fast::subset(service, fast::Selection::Query(conditions)));
+        let service: &ServiceEntry = subset.as_deref().unwrap_or(service);
+        let marked = self.mark_failed(Some(service).filter(|_| !ignores_failed_hosts(query)));
+        let (only_passing, ttl_secs) = (conditions.only_passing, self.query_ttl_secs(query));
+        let wanted = fast::Wanted { tag: "", only_passing, ttl_secs, origin: self.origin(query) };
+        match self.draw_living(service, marked.as_ref(), |service| draw(service, &wanted)) {
+            fast::Outcome::Written { .. } => None,
+            outcome => Some(self.drawn_answer(outcome, ttl_secs)),
+        }
+    }
+
+    /// Returns the node by whose distance a prepared query sorts its instances.
+    fn origin<'q>(&'q self, query: &'q Query) -> Option<fast::Origin<'q>> {
+        let node = self.catalog.near_node(&query.service.near, self.agent_node(), self.source)?;
+        Some(fast::Origin { catalog: self.catalog, node })
+    }
+
+    fn query_ttl_secs(&self, query: &Query) -> u32 {
         let service_ttl = || secs(self.settings.service_ttl.for_service(&fold(&query.service.service)));
-        self.instances_answer(&instances, false, query.ttl_secs.unwrap_or_else(service_ttl))
+        query.ttl_secs.unwrap_or_else(service_ttl)
+    }
+}
+
+impl ServiceQuery<'_, '_> {
+    /// Writes the whole response for a prepared query to `out` from precomputed records. If that is not possible,
+    /// returns the records of the response.
+    pub(super) fn write_prepared(
+        &self,
+        prepared: &Query,
+        writer: &mut fast::Writer,
+        random: &mut fastrand::Rng,
+        out: &mut Vec<u8>,
+    ) -> Option<Answer> {
+        let mut limits = *self.limits;
+        limits.scope_to_subnet();
+        let scoped = ServiceQuery { limits: &limits, ..*self };
+        self.context.draw_for_query(prepared, |service, wanted| {
+            scoped.write_wanted(service, wanted, writer, random, out)
+        })
     }
 }
 

@@ -159,9 +159,15 @@ impl Answer {
         let hosts = mem::take(&mut self.unresolved);
         found.resize_with(hosts.len(), HostRecords::default);
         hosts.iter().zip(found).for_each(|(host, found)| self.add_host_records(host, found));
-        if let (true, Some(UnresolvedHost { name, owner: Some(owner), .. })) = (self.is_alias, hosts.first())
-        {
-            let data = Data::Cname(Owner::Elsewhere(name.clone()));
+        if let Some(host) = hosts.first() {
+            self.add_alias(host);
+        }
+    }
+
+    /// Adds a CNAME to a host that cannot be resolved, unless the name has an IP address or a host that exists.
+    pub fn add_alias(&mut self, host: &UnresolvedHost) {
+        if let (true, Some(owner)) = (self.is_alias, &host.owner) {
+            let data = Data::Cname(Owner::Elsewhere(host.name.clone()));
             self.items.push(Item::new(Record { owner: owner.clone(), ttl_secs: 0, data }));
             self.authority.clear();
         }

@@ -32,7 +32,10 @@ use super::{
     wire,
     zones::Served,
 };
-use crate::{catalog::Catalog, telemetry::Counter};
+use crate::{
+    catalog::{Catalog, Secret},
+    telemetry::Counter,
+};
 
 /// Answers queries. Each thread has its own, because it contains a random number generator and reused
 /// buffers.
@@ -303,7 +306,9 @@ impl Responder {
             }
         }
         let answers_max = match settings.a_record_limit {
-            limit @ 1.. if lookup.is_of_service() && query.qtype != kind::SRV => {
+            limit @ 1..
+                if lookup.is_of_service() && matches!(query.qtype, kind::A | kind::AAAA | kind::ANY) =>
+            {
                 limits.answers_max.min(limit)
             }
             _ => limits.answers_max,
@@ -360,33 +365,34 @@ impl Responder {
         if let Some(trace) = &mut self.trace {
             trace.add_instances(&context, lookup);
         }
-        if matches!(lookup, Lookup::Query(part) if !context.has_query(part)) {
-            // Only a server knows whether the query exists.
-            if forwards {
+        let mut prepared = None;
+        if let Lookup::Query(part) = lookup {
+            prepared = context.find_query(part, &mut self.texts[0]).ok();
+            if !context.is_right_query(prepared.as_deref()) {
+                // Only a server knows whether the query exists.
+                if forwards {
+                    return forwarded();
+                }
+                put_refusal(out, query, limits, Rcode::ServFail, AA, Some(ede));
+                return None;
+            }
+            let asks_server = forwards && view.state == CatalogState::Current;
+            if let Some(prepared) = prepared.as_deref().filter(|it| !it.token.is_empty())
+                && view.has_other_rights_than_queries()
+            {
+                // Only servers know the token and its rights.
+                if asks_server {
+                    return forwarded();
+                }
+                if self.forwarding == Forwarding::OtherDatacenters && other.is_none() {
+                    return Some(WaitsFor::QueryToken(Secret(prepared.token.clone())));
+                }
+            }
+            let is_by_distance = prepared.as_deref().is_some_and(|it| !it.service.near.is_empty());
+            if asks_server && is_by_distance && view.prepared_query.is_none() {
+                // Replicas do not have the network coordinates of nodes.
                 return forwarded();
             }
-            put_refusal(out, query, limits, Rcode::ServFail, AA, Some(ede));
-            return None;
-        }
-        if let Lookup::Query(part) = lookup
-            && view.has_other_rights_than_queries()
-            && let Some(token) = context.token_of_query(part)
-        {
-            // Only servers know the token and its rights.
-            if forwards && view.state == CatalogState::Current {
-                return forwarded();
-            }
-            if self.forwarding == Forwarding::OtherDatacenters && other.is_none() {
-                return Some(WaitsFor::QueryToken(token));
-            }
-        }
-        if forwards
-            && view.state == CatalogState::Current
-            && view.prepared_query.is_none()
-            && matches!(lookup, Lookup::Query(part) if context.is_query_by_distance(part))
-        {
-            // Replicas do not have the network coordinates of nodes.
-            return forwarded();
         }
         let service_query =
             ServiceQuery { context: &context, query, limits, zone_at, stale: view.is_stale() };
@@ -394,14 +400,22 @@ impl Responder {
         let subset = context.subset(service);
         let service = subset.as_deref().or(service);
         let marked = context.mark_failed(service);
+        let preferred = context.preferred(service, marked.as_ref(), &self.texts);
+        let (service, marked) =
+            preferred.as_deref().map_or((service, marked.as_ref()), |near| (Some(near), None));
         let write =
             |service| service_query.write(service, &self.texts, &mut self.writer, &mut self.random, out);
-        let mut answer = match service.map(|service| context.draw_living(service, marked.as_ref(), write)) {
+        let mut answer = match service.map(|service| context.draw_living(service, marked, write)) {
             Some(fast::Outcome::Written { .. }) => return None,
             Some(outcome) => {
                 context.drawn_answer(outcome, secs(settings.service_ttl.for_service(&self.texts[0])))
             }
-            None => context.answer(lookup, &mut self.random),
+            None => match prepared.as_deref().filter(|_| self.fast) {
+                Some(prepared) => {
+                    service_query.write_prepared(prepared, &mut self.writer, &mut self.random, out)?
+                }
+                None => context.answer(lookup, &mut self.random),
+            },
         };
         self.name_is_missing = answer.rcode == Some(Rcode::NxDomain) && !context.has(lookup, &answer);
         context.resolve_own_hosts(&mut answer, &mut self.random);

@@ -1,7 +1,7 @@
 //! Writes responses for services from precomputed tables.
 
 use super::{
-    context::{AnswerContext, secs},
+    context::AnswerContext,
     fast,
     message::{AA, QUESTION_AT, Query, Rcode, TC},
     request::{ResponseLimits, STALE, STALE_TTL_SECS},
@@ -34,6 +34,19 @@ impl<'a> ServiceQuery<'a, '_> {
         random: &mut fastrand::Rng,
         out: &mut Vec<u8>,
     ) -> fast::Outcome<'a> {
+        self.write_wanted(service, &self.context.wanted(name, tag), writer, random, out)
+    }
+
+    /// Does the same as [`ServiceQuery::write`] for the name of a service or of a prepared query.
+    #[inline]
+    pub fn write_wanted<'s>(
+        &self,
+        service: &'s ServiceEntry,
+        wanted: &fast::Wanted,
+        writer: &mut fast::Writer,
+        random: &mut fastrand::Rng,
+        out: &mut Vec<u8>,
+    ) -> fast::Outcome<'s> {
         let ServiceQuery { context, query, limits, zone_at, stale } = *self;
         let settings = context.settings;
         let kind = fast::Kind::new(query.qtype);
@@ -47,13 +60,14 @@ impl<'a> ServiceQuery<'a, '_> {
         put_question(out, query, limits, Rcode::NoError, AA);
         let request = fast::Request {
             service,
-            tag: (!tag.is_empty()).then_some(&**tag),
+            tag: (!wanted.tag.is_empty()).then_some(wanted.tag),
+            origin: wanted.origin.as_ref(),
             kind,
             addresses: context.addresses,
-            only_passing: context.is_only_passing(),
+            only_passing: wanted.only_passing,
             answers_max: limits.answers_max.min(records_max),
             bytes_max: limits.bytes_max - opt_bytes,
-            ttl_secs: secs(settings.service_ttl.for_service(name)).min(ttl_max),
+            ttl_secs: wanted.ttl_secs.min(ttl_max),
             zone: &query.name[zone_at - QUESTION_AT..],
             zone_at,
             node_tail: &context.datacenter.node_tail,

@@ -11,8 +11,11 @@ use hyper::Uri;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
-use super::{address::AddressKind, authority::Authority};
-use crate::{catalog::Network, net::ClientLimits};
+use super::{address::AddressKind, area::Prefer, authority::Authority};
+use crate::{
+    catalog::{Locality, Network},
+    net::ClientLimits,
+};
 
 /// Settings for responses and listeners. All of them can be reloaded except the domains, the datacenter and
 /// `udp_batch`.
@@ -30,6 +33,12 @@ pub struct Settings {
     pub datacenter: String,
     /// Name of this agent's node.
     pub node: String,
+    /// Region and zone of this agent's node.
+    #[serde(skip_serializing_if = "Locality::is_empty")]
+    pub locality: Locality,
+    /// The services whose responses are limited to instances near this agent.
+    #[serde(skip_serializing_if = "Prefer::is_empty")]
+    pub prefer: Prefer,
     pub node_ttl: Duration,
     pub service_ttl: ServiceTtl,
     pub only_passing: bool,
@@ -132,6 +141,8 @@ impl Default for Settings {
             alt_domain: None,
             datacenter: "dc1".into(),
             node: String::new(),
+            locality: Locality::default(),
+            prefer: Prefer::default(),
             node_ttl: Duration::ZERO,
             service_ttl: ServiceTtl::default(),
             only_passing: false,

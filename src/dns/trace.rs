@@ -50,6 +50,8 @@ pub struct Finding {
     pub target: Option<DnsTarget>,
     /// The steps of the traffic rules of the name. Each of their targets has a finding after this one.
     pub steps: Vec<String>,
+    /// The level that `prefer` selects and the reason, in words. `None` if it does not apply.
+    pub preference: Option<String>,
     /// Empty if nothing is known about the instances.
     pub instances: Vec<(Arc<Instance>, InstanceResult)>,
     /// Whether `instances` is complete, because the catalog of the datacenter was available.
@@ -99,6 +101,8 @@ pub enum InstanceResult {
     Hidden,
     /// The instance is in no subset to which the traffic rules lead.
     OutsideSubsets,
+    /// The instance is not in the area to which `prefer` limits the response, such as `the zone eu-1a`.
+    OutsideArea(Text),
 }
 
 /// Data of a record that identify an instance.
@@ -143,6 +147,7 @@ impl Trace {
             query: None,
             target: None,
             steps: Vec::new(),
+            preference: None,
             instances: Vec::new(),
             has_reasons: false,
             has_unreadable: false,
@@ -204,12 +209,34 @@ impl Trace {
                 .hosts
                 .extend(address::of_instance(instance, context.query_labels(), context.addresses).host);
         }
+        let mut area = None;
+        if let Lookup::Service { service, .. } | Lookup::Connect(service) = lookup {
+            let matching = instances.iter().filter(|(it, exclusion)| {
+                matches!(exclusion, None | Some(Exclusion::Unhealthy)) && is_known(reader, context, it)
+            });
+            let matching: Vec<&Instance> = matching.map(|(instance, _)| &**instance).collect();
+            let choice = context.choose_area(&context.text(service), &matching);
+            // The reason has the numbers of instances.
+            let readable = matching.iter().filter(|it| is_valid && reader.has_instance(it)).count();
+            finding.preference = choice.describe(readable == matching.len()).filter(|_| readable > 0);
+            area = choice.area().map(|area| (area, Text::from(area.to_string())));
+        }
         for (instance, exclusion) in instances {
             let result = match exclusion {
                 None if uses_gossip && !keeps_failed && context.is_on_failed_host(&instance) => {
                     InstanceResult::HostFailed
                 }
                 exclusion => self.result(reader, context, &instance, exclusion),
+            };
+            let is_usable = matches!(
+                result,
+                InstanceResult::NotChosen | InstanceResult::NoRecord | InstanceResult::HostNotUsed
+            );
+            let result = match &area {
+                Some((area, name)) if is_usable && !area.contains(&instance) => {
+                    InstanceResult::OutsideArea(name.clone())
+                }
+                _ => result,
             };
             if is_valid && reader.has_instance(&instance) {
                 found.push((instance, result));
@@ -351,8 +378,7 @@ fn candidates(
         },
         (Lookup::Connect(service), _) => (Access::Mesh, context.text(service), None),
         (Lookup::Query(_), Some(query)) => {
-            let access = if query.service.connect { Access::Mesh } else { Access::Direct };
-            (access, fold(&query.service.service).into_owned(), None)
+            (query.service.access(), fold(&query.service.service).into_owned(), None)
         }
         _ => return Vec::new(),
     };

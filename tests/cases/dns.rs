@@ -9,6 +9,7 @@
 //! fleet, services
 //! query 1 geo-pay pay ttl=15                         prepared query with this ID; `regexp=` makes it a
 //! template
+//! node ash 10.1.0.11 at:eu/a                         region and zone; `at=eu/a` for a service, `set locality eu/a`
 //! coordinate ash 0.5                                 network coordinate of a node, in seconds
 //! in dc2 node wan1 10.2.0.21                         any of these lines for the catalog of another datacenter
 //! entry {"Kind":…,DNS}                               config entry in JSON; `DNS` is the opt-in to traffic rules
@@ -26,12 +27,20 @@
 //! ecs 00011400 0a01f0                                client subnet: family, prefix, scope, address
 //! ede 20                                             extended error
 //! why ash pay answered                               why the service `pay` on the node ash is in the response or not
+//! why note prefer selects the level zone…            a note of the explanation
 //! ```
 
 mod explanations;
 mod rules;
 
-use std::{collections::BTreeMap, fs, mem, net::IpAddr, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs, mem,
+    net::IpAddr,
+    pin::Pin,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use hickory_proto::{
@@ -40,12 +49,12 @@ use hickory_proto::{
 };
 use lictor::{
     catalog::{
-        Catalog, Check, Command, Coordinate, EntryWrite, Map, Node, NodeCoordinate, Proxy,
+        Catalog, Check, Command, Coordinate, EntryWrite, Locality, Map, Node, NodeCoordinate, Proxy,
         Query as PreparedQuery, QueryWrite, Register, Secret, Service, ServiceAddress, Target, Text, Weights,
     },
     dns::{
         AnswerError, CatalogState, Client, Datacenter, Datacenters, ForwardError, ForwardHandler,
-        ForwardedQuery, ForwardedResponse, Forwarder, Forwarding, Freshness, Outcome, PendingCatalog,
+        ForwardedQuery, ForwardedResponse, Forwarder, Forwarding, Freshness, Level, Outcome, PendingCatalog,
         Published, Responder, Rights, Server, ServiceTtl, Settings, StaticZones, Strategy, TokenCatalogs,
         Transport, TransportSettings, UnknownDatacenters, View, ZoneFiles,
     },
@@ -290,6 +299,7 @@ impl Case {
             match kind {
                 "tag" => tags.push((key, Text::from(value))),
                 "meta" => meta.push((key, Text::from(spaced(value).as_str()))),
+                "at" => node.locality = Some(locality(pair).into()),
                 "id" => node.id = Some(pair.parse().unwrap()),
                 _ => panic!("{word}"),
             }
@@ -309,6 +319,7 @@ impl Case {
                 "port" => service.port = value.parse().unwrap(),
                 "address" => service.address = value.into(),
                 "tags" => service.tags = value.split(',').map(Text::from).collect(),
+                "at" => service.locality = Some(locality(value).into()),
                 "kind" => service.kind = value.into(),
                 "destination" => {
                     let proxy = Proxy { destination: value.into(), ..Proxy::default() };
@@ -345,6 +356,9 @@ impl Case {
                 "token" => query.token = value.into(),
                 "tags" => query.service.tags = Some(value.split(',').map(Text::from).collect()),
                 "only_passing" => query.service.only_passing = value == "true",
+                "ignore" => query.service.ignore_checks = Some(value.split(',').map(Text::from).collect()),
+                "rack" => query.service.node_meta = Some([("rack", Text::from(value))].into_iter().collect()),
+                "connect" => query.service.connect = value == "true",
                 "nearest" => query.service.failover.nearest = value.parse().unwrap(),
                 "failover" => {
                     let names = value.split(',').map(Text::from).collect();
@@ -387,6 +401,12 @@ impl Case {
             "udp_answer_limit" => settings.udp_answer_limit = value.parse().unwrap(),
             "a_record_limit" => settings.a_record_limit = value.parse().unwrap(),
             "node" => settings.node = value.into(),
+            "locality" => settings.locality = locality(value),
+            "prefer" => {
+                let pairs = value.split(',').map(|pair| pair.split_once('=').unwrap());
+                settings.prefer =
+                    pairs.map(|(key, level)| (key.to_string(), Level::from_name(level).unwrap())).collect();
+            }
             "alt_domain" => settings.alt_domain = Some(format!("{value}.")),
             "domain" => settings.domain = format!("{value}."),
             "node_ttl" => settings.node_ttl = secs(value),
@@ -412,6 +432,12 @@ impl Case {
             _ => panic!("no such setting: {key}"),
         }
     }
+}
+
+/// Parses `REGION/ZONE`.
+fn locality(text: &str) -> Locality {
+    let (region, zone) = text.split_once('/').expect("region/zone");
+    Locality { region: region.into(), zone: zone.into() }
 }
 
 /// Replaces `~` by a space, because lines are split at spaces.
@@ -672,19 +698,38 @@ impl Forwarder for NoServer {
     }
 }
 
-/// Forwards queries to servers of the datacenters `dc2` and `dc3`, which are in the same process.
+/// The datacenter of the cases, and the others. Each server finds the earlier ones nearer.
+const DATACENTERS: [&str; 3] = ["dc1", "dc2", "dc3"];
+
+/// Forwards queries to servers of the [`DATACENTERS`], which are in the same process and have no replicas.
 struct DatacenterForwarder(BTreeMap<String, (Published, Arc<ForwardHandler>)>);
 
+/// The forwarder of these servers themselves.
+struct Between(Weak<DatacenterForwarder>);
+
 impl DatacenterForwarder {
-    fn new() -> Self {
-        let server = |name: &str| {
-            let settings = Settings { datacenter: name.into(), ..Settings::default() };
-            let settings = Arc::new(ArcSwap::from_pointee(settings));
-            let published = Published { settings, ..Published::default() };
-            let handler = Arc::new(ForwardHandler::new(published.clone(), Arc::new(NoServer)));
-            (name.to_string(), (published, handler))
-        };
-        DatacenterForwarder(["dc2", "dc3"].map(server).into())
+    fn new() -> Arc<Self> {
+        Arc::new_cyclic(|all| {
+            let server = |name: &str| {
+                let settings = Settings { datacenter: name.into(), ..Settings::default() };
+                let settings = Arc::new(ArcSwap::from_pointee(settings));
+                let others = DATACENTERS.iter().filter(|other| **other != name);
+                let others = others.map(|other| Arc::new(Datacenter::new(other)));
+                let datacenters =
+                    Arc::new(ArcSwap::from_pointee(Datacenters::new(others, UnknownDatacenters::Missing)));
+                let published = Published { settings, datacenters, ..Published::default() };
+                let handler =
+                    Arc::new(ForwardHandler::new(published.clone(), Arc::new(Between(all.clone()))));
+                (name.to_string(), (published, handler))
+            };
+            DatacenterForwarder(DATACENTERS.map(server).into())
+        })
+    }
+}
+
+impl Forwarder for Between {
+    fn ask(&self, query: ForwardedQuery) -> ForwardResult {
+        self.0.upgrade().expect("the servers are running").ask(query)
     }
 }
 
@@ -729,11 +774,11 @@ impl Servers {
             tasks.spawn(async move { server.run(published, stop).await.unwrap() });
             addr
         };
-        let others = Arc::new(DatacenterForwarder::new());
+        let others = DatacenterForwarder::new();
         let with_others = |server: Server| server.with_datacenter_forwarder(others.clone());
         let (batch, plain) = (bind(true, &published, &with_others), bind(false, &published, &with_others));
         let without_replicas = |unknown| {
-            let datacenters = others.0.keys().map(|name| Arc::new(Datacenter::new(name)));
+            let datacenters = DATACENTERS[1..].iter().map(|name| Arc::new(Datacenter::new(name)));
             Arc::new(ArcSwap::from_pointee(Datacenters::new(datacenters, unknown)))
         };
         let alone = Published {
@@ -796,7 +841,8 @@ impl Servers {
         self.published.zones.store(Arc::new(zones.clone()));
         self.published.datacenters.store(Arc::new(datacenters));
         for (name, (published, _)) in &self.others.0 {
-            let catalog = case.others.get(name).cloned().unwrap_or_default();
+            let catalog = if name == "dc1" { Some(catalog) } else { case.others.get(name) };
+            let catalog = catalog.cloned().unwrap_or_default();
             published.catalog.store(Some(Arc::new(catalog)));
         }
         let of_zones = case.file.ends_with("/zones.txt");

@@ -62,8 +62,7 @@ impl Catalog {
         may_read: impl Fn(&Instance) -> bool,
     ) -> QueryResult {
         let wanted = &query.service;
-        let access = if wanted.connect { Access::Mesh } else { Access::Direct };
-        let service_entry = self.service_by(access, &fold(&wanted.service));
+        let service_entry = self.service_by(wanted.access(), &fold(&wanted.service));
         let all = service_entry.into_iter().flat_map(|service_entry| service_entry.instances());
         let (mut instances, mut has_unhealthy) = (Vec::new(), false);
         for instance in all.filter(|instance| may_read(instance)) {
@@ -74,8 +73,9 @@ impl Catalog {
             }
         }
         random.shuffle(&mut instances);
-        let near = self.near(wanted, source);
-        if let Some(near) = &near {
+        let near = if source.near.is_empty() { &*wanted.near } else { source.near };
+        let near = self.near_node(near, &source.caller.node, source.caller.address);
+        if let Some(near) = near {
             self.sort_by_distance(near, &mut instances, |instance| &instance.node.name);
             let is_it = |instance: &Arc<Instance>| instance.node.name.eq_ignore_ascii_case(near);
             if let Some(at) = instances.iter().take(NEAR_POSITIONS).position(is_it) {
@@ -85,14 +85,19 @@ impl Catalog {
         QueryResult { instances, is_by_distance: near.is_some(), has_unhealthy }
     }
 
-    /// Returns the name of the node by whose distance the instances are sorted.
-    fn near(&self, wanted: &ServiceQuery, source: &Source) -> Option<String> {
-        let near = if source.near.is_empty() { &*wanted.near } else { source.near };
+    /// Returns the name of the node by whose distance instances are sorted. `near` is the setting of a query, `agent` the
+    /// node whose agent received the request, and `address` that of the client.
+    pub(crate) fn near_node<'a>(
+        &'a self,
+        near: &'a str,
+        agent: &'a str,
+        address: Option<IpAddr>,
+    ) -> Option<&'a str> {
         match near {
             "" => None,
-            "_agent" => Some(source.caller.node.to_string()),
-            "_ip" => self.node_at(source.caller.address?).map(String::from),
-            node => Some(node.into()),
+            "_agent" => Some(agent),
+            "_ip" => self.node_at(address?),
+            node => Some(node),
         }
     }
 
@@ -104,6 +109,39 @@ impl Catalog {
 }
 
 impl ServiceQuery {
+    /// Returns how clients connect to the instances.
+    pub(crate) fn access(&self) -> Access {
+        if self.connect { Access::Mesh } else { Access::Direct }
+    }
+
+    /// Returns whether all instances of the service match, and all of their checks count.
+    pub(crate) fn selects_all(&self) -> bool {
+        [&self.tags, &self.ignore_checks].iter().all(|list| list.as_ref().is_none_or(|list| list.is_empty()))
+            && [&self.node_meta, &self.service_meta].iter().all(|map| map.as_ref().is_none_or(Map::is_empty))
+            && self.peer.is_empty()
+    }
+
+    /// Returns whether the same instances of a service match both queries, and the same checks count.
+    pub(crate) fn selects_same(&self, other: &ServiceQuery) -> bool {
+        let ServiceQuery {
+            tags,
+            node_meta,
+            service_meta,
+            ignore_checks,
+            peer,
+            service: _,
+            failover: _,
+            only_passing: _,
+            near: _,
+            connect: _,
+        } = self;
+        *tags == other.tags
+            && *node_meta == other.node_meta
+            && *service_meta == other.service_meta
+            && *ignore_checks == other.ignore_checks
+            && peer.is_empty() == other.peer.is_empty()
+    }
+
     /// Returns why an instance of the service is not in the result. `None` if it is.
     pub fn exclusion(&self, instance: &Instance) -> Option<Exclusion> {
         let tags = self.tags.iter().flat_map(|tags| tags.iter());
@@ -125,7 +163,7 @@ impl ServiceQuery {
     }
 
     /// Returns the health of an instance without the checks that the query ignores.
-    fn health(&self, instance: &Instance) -> Health {
+    pub(crate) fn health(&self, instance: &Instance) -> Health {
         let Some(ignored) = &self.ignore_checks else { return instance.health };
         let counted = instance.all_checks().filter(|check| !ignored.contains(&check.id));
         counted.map(|check| check.status.health()).max().unwrap_or(Health::Passing)

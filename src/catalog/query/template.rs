@@ -4,7 +4,7 @@
 //! contain variables such as `${name.full}`, which are replaced by parts of the name. They are validated
 //! before they are stored. If a stored text is invalid nevertheless, it is used unchanged.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use uuid::Uuid;
 
@@ -40,22 +40,31 @@ impl Catalog {
     /// # Errors
     /// If no query matches, or the ID is that of a template.
     pub fn find_query(&self, name_or_id: &str) -> Result<Arc<Query>, QueryNotFound> {
+        let query = self.stored_query(name_or_id)?;
+        Ok(if query.is_template() { Arc::new(query.expand(name_or_id)) } else { query.clone() })
+    }
+
+    /// Returns the same as [`Catalog::find_query`], without a write to memory that other threads share.
+    pub(crate) fn borrow_query(&self, name_or_id: &str) -> Result<Cow<'_, Query>, QueryNotFound> {
+        let query = self.stored_query(name_or_id)?;
+        Ok(if query.is_template() { Cow::Owned(query.expand(name_or_id)) } else { Cow::Borrowed(&**query) })
+    }
+
+    /// Returns the query with this name or ID, or the template for this name.
+    fn stored_query(&self, name_or_id: &str) -> Result<&Arc<Query>, QueryNotFound> {
         let id = Some(name_or_id).filter(|name_or_id| name_or_id.len() == uuid::fmt::Hyphenated::LENGTH);
         if let Some(query) = id.and_then(|id| self.query(Uuid::try_parse(id).ok()?)) {
-            return if query.is_template() { Err(QueryNotFound::TemplateById) } else { Ok(query.clone()) };
+            return if query.is_template() { Err(QueryNotFound::TemplateById) } else { Ok(query) };
         }
         let name = fold(name_or_id);
         // The empty name belongs to the template for all names, which cannot match as a whole name.
         let whole = (!name.is_empty()).then(|| self.query_by_name(&name)).flatten();
-        let Some(query) = whole.or_else(|| self.template_of(&name)) else {
-            return Err(QueryNotFound::Unknown);
-        };
-        Ok(if query.is_template() { Arc::new(query.expand(name_or_id)) } else { query.clone() })
+        whole.or_else(|| self.template_of(&name)).ok_or(QueryNotFound::Unknown)
     }
 
     /// Returns whether a query, which is not a template, has exactly this name or ID.
     pub fn has_query(&self, name_or_id: &str) -> bool {
-        self.find_query(name_or_id).is_ok_and(|query| !query.is_template())
+        self.stored_query(name_or_id).is_ok_and(|query| !query.is_template())
     }
 
     fn template_of(&self, name: &str) -> Option<&Arc<Query>> {

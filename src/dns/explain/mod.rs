@@ -10,6 +10,7 @@ mod indirect;
 mod query;
 mod reason;
 mod response;
+mod viewpoint;
 
 use std::ptr;
 
@@ -36,6 +37,7 @@ pub(crate) use connection::{Condition, ConditionStatus};
 pub use explanation::{ExplainedCheck, ExplainedInstance, Explanation};
 pub use query::ExplainedQuery;
 pub use response::{ExtendedError, Response, ResponseRecord};
+pub(crate) use viewpoint::Viewpoint;
 
 /// Maximum number of instances in an explanation.
 const INSTANCES_MAX: usize = 200;
@@ -105,6 +107,10 @@ pub fn explain(
     {
         explanation.notes.push(failover_note(&own.datacenter, &other.datacenter));
     }
+    explanation.notes.extend(findings.iter().filter_map(|finding| {
+        let target = finding.target.as_ref().map_or(String::new(), |target| format!("for {target}, "));
+        Some(target + finding.preference.as_ref()?)
+    }));
     if findings.iter().any(|finding| finding.has_only_failed_hosts) {
         explanation.notes.push(ONLY_FAILED_HOSTS.into());
     }
@@ -253,7 +259,7 @@ fn rank(result: &InstanceResult) -> usize {
         InstanceResult::Excluded(Exclusion::Unhealthy) | InstanceResult::HostFailed => 0,
         InstanceResult::Hidden => 1,
         InstanceResult::NoRecord | InstanceResult::HostNotUsed | InstanceResult::HostNotResolved => 2,
-        InstanceResult::Excluded(_) | InstanceResult::OutsideSubsets => 3,
+        InstanceResult::Excluded(_) | InstanceResult::OutsideSubsets | InstanceResult::OutsideArea(_) => 3,
         InstanceResult::NotChosen => 4,
         InstanceResult::Answered => 5,
     }

@@ -52,6 +52,7 @@ impl ReasonContext<'_> {
                 "this response comes from another target of the traffic rules".into()
             }
             InstanceResult::OutsideSubsets => "it is in no subset to which this name leads".into(),
+            InstanceResult::OutsideArea(area) => format!("prefer limits the response to {area}"),
             InstanceResult::NotChosen => self.not_chosen(),
             InstanceResult::NoRecord => match self.qtype {
                 kind::A => format!("it has no IPv4 address, only {address:?}"),

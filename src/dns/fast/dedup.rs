@@ -2,6 +2,8 @@
 //!
 //! Longer values are hashed to 64 bits. If two of them collide, a response lacks one record.
 
+use std::net::Ipv6Addr;
+
 pub struct Seen {
     /// For each slot the query that wrote it, and its key.
     slots: Vec<(u32, u64)>,
@@ -54,6 +56,11 @@ impl Seen {
             self.insert(key);
         }
     }
+}
+
+pub fn key_of_v6(address: Ipv6Addr) -> u64 {
+    let bits = u128::from(address);
+    mixed((bits >> 64) as u64) ^ bits as u64
 }
 
 /// Distributes differences in a few bits over all bits.

@@ -6,8 +6,11 @@
 //! response from them. Tests check that both ways give the same response. Candidates are the instances or
 //! addresses that a response may contain.
 
+mod count;
 mod dedup;
 mod marked;
+mod nearest;
+mod ranking;
 mod sampling;
 mod subsets;
 mod table;
@@ -17,15 +20,19 @@ mod tests;
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     ptr,
+    sync::Arc,
 };
 
 use ahash::AHashSet;
 
-use dedup::{Seen, mixed};
+pub use count::Counter;
+use dedup::{Seen, key_of_v6};
 pub use marked::Marked;
+use ranking::Layout;
+pub use ranking::Origin;
 pub use sampling::sort_key;
 use sampling::{Candidate, Sampler, Weights};
-pub use subsets::Selected;
+pub use subsets::{Selected, Selection};
 use table::{ChunkData, Lists, Record, ServiceData, Source, Table, Tagged, Whole};
 
 use super::{
@@ -36,13 +43,25 @@ use super::{
     record_writer::PRIORITY,
     txt, wire,
 };
-use crate::catalog::{Chunk, DnsTarget, FailedHosts, Instance, ServiceEntry};
+use crate::catalog::{Chunk, FailedHosts, Instance, ServiceEntry};
+
+/// What a queried name asks of the instances of a service.
+pub struct Wanted<'q> {
+    /// Tag that the instances must have, in lower case. Empty if there is none.
+    pub tag: &'q str,
+    pub only_passing: bool,
+    pub ttl_secs: u32,
+    /// See [`Request::origin`].
+    pub origin: Option<Origin<'q>>,
+}
 
 /// A query for a service, and the limits of its response.
 pub struct Request<'a, 'q> {
     pub service: &'a ServiceEntry,
     /// Tag that the instances must have, in lower case.
     pub tag: Option<&'q str>,
+    /// Set if the instances nearest to a node come first, whatever their weights. `tag` must be `None` then.
+    pub origin: Option<&'q Origin<'q>>,
     pub kind: Kind,
     pub addresses: AddressKind,
     pub only_passing: bool,
@@ -125,6 +144,8 @@ enum Candidates<'a> {
     Listed(&'a Lists),
     /// Candidates among the instances that have all of several tags.
     Tagged(Box<Tagged>),
+    /// Candidates of the whole service, for an order by distance. Only this [`Part`] is drawn from, which is the last.
+    Nearest(&'a ServiceEntry, Arc<Layout>, AddressKind),
 }
 
 /// Candidates from which the records of one response are drawn.
@@ -159,7 +180,7 @@ impl Writer {
         out: &mut Vec<u8>,
         random: &mut fastrand::Rng,
     ) -> Outcome<'a> {
-        let (parts, any) = request.parts();
+        let (mut parts, any) = request.parts();
         if parts.iter().all(|part| part.healthy(request.only_passing) == 0) {
             let is_parent = |tag| parts.iter().any(|part| part.table.is_parent_of_tag(part.chunk, tag));
             return match request.tag {
@@ -168,6 +189,9 @@ impl Writer {
             };
         }
         let Some(source) = self.choose_source(request, &parts) else { return Outcome::NoData };
+        if let Some(origin) = request.origin {
+            self.start_nearest(request, origin, source, &mut parts, random);
+        }
         let pool = &Pool { request, parts: &parts, source };
         match source {
             _ if !request.compress && request.kind != Kind::Srv => {
@@ -339,11 +363,40 @@ impl Writer {
     fn start(&mut self, pool: &Pool, record_bytes: usize, question_end: usize) -> bool {
         let request = pool.request;
         let space = request.bytes_max.saturating_sub(question_end) / record_bytes;
-        self.sampler.start(space.min(request.answers_max), pool.weights());
+        if request.origin.is_none() {
+            self.sampler.start(space.min(request.answers_max), pool.weights());
+        }
         self.seen.clear();
         // The lists of one chunk contain each address only once.
         let listed_once = matches!(pool.parts, [Part { candidates: Candidates::Listed(_), .. }]);
         self.sampler.repeats() || !listed_once || pool.source == Source::Instances
+    }
+
+    /// Starts an order by distance, and adds the part with its candidates. Those without a known distance come last.
+    fn start_nearest<'a>(
+        &mut self,
+        request: &Request<'a, '_>,
+        origin: &Origin,
+        source: Source,
+        parts: &mut Vec<Part<'a>>,
+        random: &mut fastrand::Rng,
+    ) {
+        let Request { service, addresses, only_passing, .. } = *request;
+        let layout = nearest::layout(service, origin.catalog, source, addresses, only_passing);
+        let space = request.bytes_max / (HEAD_BYTES + ADDRESS_V4_BYTES) + 1;
+        let wanted = match source {
+            Source::V4 | Source::V6 if request.compress => space.min(request.answers_max),
+            Source::Hosts => HOSTS_MAX,
+            _ => space,
+        };
+        self.sampler.clear();
+        parts.iter().for_each(|_| self.sampler.push(0, None));
+        self.sampler.push(layout.places.len(), Some(1));
+        layout.with_ranking(origin, wanted, |ranking| {
+            self.sampler.start_with(&ranking.order, &ranking.ties, ranking.has_all, wanted, random);
+        });
+        let (chunk, table) = (parts[0].chunk, parts[0].table);
+        parts.push(Part { chunk, table, candidates: Candidates::Nearest(service, layout, addresses) });
     }
 }
 
@@ -352,29 +405,28 @@ pub fn mark_failed(service: &ServiceEntry, hosts: &FailedHosts) -> Marked {
     Marked::load(&ServiceData::of(service).marked, service, hosts)
 }
 
-/// Returns the copy of a service that has only the instances of a target.
+/// Returns the copy of a service that has only some of its instances.
 #[inline]
-pub fn subset(service: &ServiceEntry, target: &DnsTarget) -> Selected<ServiceEntry> {
-    let copies = ServiceData::of(service).subsets.get_or_init(Default::default);
-    copies.subset(service, target, |chunk| ChunkData::of(chunk).subsets.get_or_init(Default::default))
+pub fn subset(service: &ServiceEntry, selection: Selection) -> Selected<ServiceEntry> {
+    ServiceData::of(service).subsets.subset(service, selection, |chunk| &ChunkData::of(chunk).subsets)
 }
 
 /// Draws about `instances_max` instances of a service. `context` builds the response from them.
 pub fn draw<'a>(
     service: &'a ServiceEntry,
-    tag: &str,
+    wanted: &Wanted,
     kind: Kind,
     addresses: AddressKind,
-    only_passing: bool,
     instances_max: usize,
     random: &mut fastrand::Rng,
 ) -> Outcome<'a> {
     let request = Request {
         service,
-        tag: (!tag.is_empty()).then_some(tag),
+        tag: (!wanted.tag.is_empty()).then_some(wanted.tag),
+        origin: wanted.origin.as_ref(),
         kind,
         addresses,
-        only_passing,
+        only_passing: wanted.only_passing,
         answers_max: usize::MAX,
         bytes_max: instances_max * (HEAD_BYTES + ADDRESS_V4_BYTES),
         ttl_secs: 0,
@@ -413,7 +465,7 @@ impl<'a> Request<'a, '_> {
         if let Some(tag) = self.tag.filter(|tag| !any && labels_of(tag).nth(1).is_some()) {
             for part in &mut parts {
                 if let Some(tagged) = part.table.tagged(part.chunk, labels_of(tag), self.only_passing) {
-                    any |= tagged.any;
+                    any |= tagged.total > 0;
                     part.candidates = Candidates::Tagged(Box::new(tagged));
                 }
             }
@@ -449,7 +501,7 @@ impl<'a> Part<'a> {
     /// Returns the number of healthy instances, whether or not they have addresses of the queried type.
     fn healthy(&self, only_passing: bool) -> usize {
         match &self.candidates {
-            Candidates::None => 0,
+            Candidates::None | Candidates::Nearest(..) => 0,
             Candidates::Whole(_, whole) => whole.healthy,
             Candidates::Listed(lists) => lists.count(only_passing),
             Candidates::Tagged(tagged) => tagged.healthy.count(),
@@ -459,7 +511,8 @@ impl<'a> Part<'a> {
     /// Returns the number of candidates for a source.
     fn count(&self, source: Source, only_passing: bool) -> usize {
         match &self.candidates {
-            Candidates::None => 0,
+            // The other parts have the same instances as `Nearest`.
+            Candidates::None | Candidates::Nearest(..) => 0,
             Candidates::Whole(_, whole) => match source {
                 Source::V4 => whole.v4.len(),
                 Source::V6 => whole.v6.len(),
@@ -481,12 +534,14 @@ impl<'a> Part<'a> {
             Candidates::Whole(_, whole) => Some(whole.weight),
             Candidates::Listed(lists) => lists.equal_weight(only_passing),
             Candidates::None | Candidates::Tagged(_) => self.table.equal_weight(only_passing),
+            Candidates::Nearest(..) => Some(1),
         }
     }
 
     fn weights(&self, source: Source, only_passing: bool) -> Weights<'_> {
         match &self.candidates {
             Candidates::None => Weights::Equal(0),
+            Candidates::Nearest(..) => Weights::Equal(1),
             Candidates::Whole(_, whole) => Weights::Equal(whole.weight),
             Candidates::Tagged(tagged) => match self.equal_weight(only_passing) {
                 Some(weight) => Weights::Equal(weight),
@@ -507,6 +562,7 @@ impl<'a> Part<'a> {
         match &self.candidates {
             Candidates::Whole(_, whole) => whole.v4[at as usize],
             Candidates::Listed(lists) => lists.v4.get(only_passing)[at as usize].0,
+            Candidates::Nearest(_, layout, _) => layout.places[at as usize].v4.expect("candidates have one"),
             _ => self.find(Source::V4, at, only_passing).record.v4.expect("candidates have one"),
         }
     }
@@ -515,6 +571,7 @@ impl<'a> Part<'a> {
         match &self.candidates {
             Candidates::Whole(_, whole) => whole.v6[at as usize],
             Candidates::Listed(lists) => lists.v6.get(only_passing)[at as usize].0,
+            Candidates::Nearest(_, layout, _) => layout.places[at as usize].v6.expect("candidates have one"),
             _ => self.find(Source::V6, at, only_passing).record.v6.expect("candidates have one"),
         }
     }
@@ -529,6 +586,12 @@ impl<'a> Part<'a> {
                 chunk = &service.chunks()[number as usize];
                 table = Table::for_chunk(chunk, whole.addresses);
                 position
+            }
+            Candidates::Nearest(service, layout, addresses) => {
+                let place = &layout.places[at as usize];
+                chunk = &service.chunks()[place.chunk as usize];
+                table = Table::for_chunk(chunk, *addresses);
+                place.position
             }
             Candidates::Tagged(tagged) => tagged.subset(source).nth(at),
             Candidates::Listed(lists) => match source {
@@ -684,9 +747,4 @@ fn put_address_label(out: &mut Vec<u8>, address: IpAddr) {
         IpAddr::V4(address) => put(&address.octets()),
         IpAddr::V6(address) => put(&address.octets()),
     }
-}
-
-fn key_of_v6(address: Ipv6Addr) -> u64 {
-    let bits = u128::from(address);
-    mixed((bits >> 64) as u64) ^ bits as u64
 }

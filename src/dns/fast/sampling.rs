@@ -4,6 +4,8 @@
 //! Without weights every order is equally likely. With weights each draw picks among the remaining candidates
 //! in proportion to their weights; candidates of weight 0 come last.
 
+use std::ops::Range;
+
 /// One candidate: a chunk, and a position in the chunk's list of candidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
@@ -44,6 +46,8 @@ enum State {
     Shuffling { next: usize },
     /// `keyed` is in order up to `sorted`.
     Sorting { next: usize, sorted: usize },
+    /// Returns `order` as it is, and then continues with `Replacing`. `draws` is `None` if `order` has all candidates.
+    Listing { next: usize, draws: Option<usize> },
 }
 
 impl Default for State {
@@ -96,9 +100,39 @@ impl Sampler {
         self.state = State::Replacing { draws: if draw_few && sum > 0 { draws_max } else { 0 } };
     }
 
+    /// Starts an order that begins with the candidates `first` of the last chunk. Those in each range of `ties` are
+    /// shuffled. Unless `has_all` is set, all candidates follow in random order, so `next` may return one twice. All
+    /// weights must be equal.
+    pub fn start_with(
+        &mut self,
+        first: &[u32],
+        ties: &[Range<u32>],
+        has_all: bool,
+        wanted: usize,
+        random: &mut fastrand::Rng,
+    ) {
+        let chunk = self.counts.len() as u32 - 1;
+        let ties = ties.iter().map(|tie| tie.start as usize..tie.end as usize);
+        let ties = ties.take_while(|tie| tie.start < wanted);
+        let end = ties.clone().fold(wanted.min(first.len()), |end, tie| end.max(tie.end));
+        self.order.clear();
+        self.order.extend(first[..end].iter().map(|at| Candidate { chunk, at: *at }));
+        for tie in ties {
+            (tie.start..tie.end.min(wanted)).for_each(|at| self.order.swap(at, random.usize(at..tie.end)));
+        }
+        self.sums.clear();
+        self.sums.resize(chunk as usize, 0);
+        self.sums.push(self.total as u64);
+        let draws = if 2 * wanted < self.total { self.total } else { 0 };
+        self.state = match end {
+            0 => State::Replacing { draws },
+            _ => State::Listing { next: 0, draws: (!has_all || end < first.len()).then_some(draws) },
+        };
+    }
+
     /// Returns whether `next` may return a candidate twice. The caller must skip it then.
     pub fn repeats(&self) -> bool {
-        matches!(self.state, State::Replacing { .. })
+        matches!(self.state, State::Replacing { .. } | State::Listing { .. })
     }
 
     /// Returns the next candidate in the random order, or `None` after the last one. `weights` must return
@@ -136,6 +170,14 @@ impl Sampler {
                 *next += 1;
                 self.keyed.get(*next - 1).map(|(_, candidate)| *candidate)
             }
+            State::Listing { next, draws } => {
+                let candidate = *self.order.get(*next)?;
+                *next += 1;
+                if let Some(draws) = draws.filter(|_| *next == self.order.len()) {
+                    self.state = State::Replacing { draws };
+                }
+                Some(candidate)
+            }
         }
     }
 
@@ -170,10 +212,10 @@ impl Sampler {
 
 /// Sorts the smallest keys after the first `sorted` ones, because few responses need all of them. Returns how
 /// many are sorted then.
-fn sort_some(keyed: &mut [(f64, Candidate)], sorted: usize) -> usize {
+pub fn sort_some<T>(keyed: &mut [(f64, T)], sorted: usize) -> usize {
     const SORTED_MIN: usize = 128;
     let end = keyed.len().min((2 * sorted).max(SORTED_MIN));
-    let (rest, by_key) = (&mut keyed[sorted..], |a: &(f64, _), b: &(f64, _)| a.0.total_cmp(&b.0));
+    let (rest, by_key) = (&mut keyed[sorted..], |a: &(f64, T), b: &(f64, T)| a.0.total_cmp(&b.0));
     if end - sorted < rest.len() {
         rest.select_nth_unstable_by(end - sorted, by_key);
     }

@@ -13,12 +13,14 @@ use std::{
 };
 
 use ahash::{AHashMap, AHashSet};
+use arc_swap::ArcSwapOption;
 
 use super::{
-    dedup::mixed,
+    dedup::{key_of_v6, mixed},
     marked::MarkedSlot,
+    ranking::Layout,
     sampling::Weights,
-    subsets::{ByFilter, ChunkPart},
+    subsets::{BySelection, ChunkPart},
 };
 use crate::{
     catalog::{Chunk, Health, Instance, ServiceEntry, Text, fold},
@@ -71,8 +73,8 @@ struct TagRow {
 /// The instances of a chunk that have all of several tags. `v4`, `v6` and `hosts` are the healthy ones with
 /// an IPv4 address, an IPv6 address or a host name.
 pub struct Tagged {
-    /// Whether there are such instances, healthy or not.
-    pub any: bool,
+    /// Number of such instances, healthy or not.
+    pub total: usize,
     /// All healthy instances with these tags.
     pub healthy: Subset,
     v4: Subset,
@@ -113,6 +115,8 @@ pub struct Record {
 
 /// Candidates for each kind of response. They come from all instances of a chunk, or from those with one tag.
 pub struct Lists {
+    /// Number of instances, healthy or not.
+    pub total: u16,
     /// Number of passing instances, whether or not they have an address.
     passing: u16,
     /// Number of instances that are not critical.
@@ -159,15 +163,19 @@ pub struct ServiceData {
     /// `Whole` for all instances that are not critical, and for the passing ones. The second two have WAN addresses.
     wholes: [OnceLock<Option<Whole>>; 4],
     pub marked: MarkedSlot,
-    pub subsets: OnceLock<ByFilter<ServiceEntry>>,
+    pub subsets: BySelection<ServiceEntry>,
+    pub layouts: OnceLock<Box<Layouts>>,
 }
+
+/// Layouts by their source, by the kind of their addresses, and by whether only passing instances count.
+type Layouts = [[[ArcSwapOption<Layout>; 2]; 2]; 4];
 
 /// Data that is computed from the instances of a chunk.
 #[derive(Default)]
 pub struct ChunkData {
     /// One table with LAN addresses, and one with WAN addresses.
     tables: [OnceLock<Table>; 2],
-    pub subsets: OnceLock<ByFilter<ChunkPart>>,
+    pub subsets: BySelection<ChunkPart>,
 }
 
 impl ChunkData {
@@ -271,7 +279,7 @@ impl Table {
         let healthy = all.and(&own.healthy[usize::from(only_passing)]);
         let subset = |positions| Subset { positions, sums: OnceCell::new() };
         Some(Tagged {
-            any: all.count() > 0,
+            total: all.count(),
             v4: subset(healthy.and(&own.v4)),
             v6: subset(healthy.and(&own.v6)),
             hosts: subset(healthy.and(&own.hosts)),
@@ -469,15 +477,26 @@ impl Record {
         match self.target {
             None => self.node as u64,
             Some(IpAddr::V4(address)) => 1 << 63 | u64::from(u32::from(address)),
-            Some(IpAddr::V6(address)) => {
-                mixed((u128::from(address) >> 64) as u64) ^ u128::from(address) as u64
-            }
+            Some(IpAddr::V6(address)) => key_of_v6(address),
         }
     }
 
     /// Returns a number that identifies the SRV target and the port.
     pub fn key(&self) -> u64 {
         mixed(self.target_key()) ^ u64::from(self.port)
+    }
+
+    /// Returns a number that identifies the data of this source. `None` if the instance has no such data.
+    pub fn key_for(&self, source: Source) -> Option<u64> {
+        let (v4, v6) = (self.v4.map(|address| u64::from(u32::from(address))), self.v6.map(key_of_v6));
+        match source {
+            Source::V4 => v4,
+            Source::V6 => v6,
+            Source::Instances => {
+                Some([v4, v6].into_iter().flatten().fold(self.key(), |key, ip| mixed(key) ^ ip))
+            }
+            Source::Hosts => self.has_host.then(|| self.key()),
+        }
     }
 }
 
@@ -486,6 +505,7 @@ impl Lists {
     fn new(instances: &[Arc<Instance>], records: &[Record], mut positions: Vec<u16>) -> Lists {
         let health = |position: u16| instances[position as usize].health;
         let record = |position: u16| &records[position as usize];
+        let total = positions.len() as u16;
         positions.retain(|position| health(*position) != Health::Critical);
         // The first of several instances with the same record represents them: prefer one with a weight.
         positions
@@ -503,6 +523,7 @@ impl Lists {
             |position: u16| Some((record(position).key(), record(position).v4, record(position).v6));
         let host = |position: u16| record(position).has_host.then_some(position);
         Lists {
+            total,
             passing: passing as u16,
             healthy: positions.len() as u16,
             v4: List::new(&healthy, |position| record(position).v4, |position, address| (address, position)),

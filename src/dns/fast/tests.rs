@@ -1,6 +1,7 @@
 //! Tests of responses for large services: which instances they contain, and how many instances are read for
 //! them.
 
+mod near;
 mod outages;
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};

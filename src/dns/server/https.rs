@@ -15,7 +15,7 @@ use super::deferred::DeferredQueries;
 use crate::{
     catalog,
     dns::{
-        explain::{ExplainedQuery, Explanation, explain, subject},
+        explain::{ExplainedQuery, Explanation, Viewpoint, explain, subject},
         forward::NO_SERVER,
         freshness::CatalogState,
         message::Parsed,
@@ -108,6 +108,21 @@ impl HttpsQueries {
     /// Answers a query, unless it has a response already, and explains the response. `reader` returns the current
     /// catalog as the reader of the explanation may read it.
     pub async fn explain(&self, query: ExplainedQuery, reader: impl Fn() -> catalog::View) -> Explanation {
+        self.explain_from(None, query, reader).await
+    }
+
+    /// Returns what a server needs to explain a response of this agent for a service.
+    pub(crate) fn viewpoint(&self, service: &str) -> Viewpoint {
+        Viewpoint::new(&self.published.settings.load(), service)
+    }
+
+    /// Does the same as [`HttpsQueries::explain`]. `viewpoint` is set if another agent has sent the response.
+    pub(crate) async fn explain_from(
+        &self,
+        viewpoint: Option<Viewpoint>,
+        query: ExplainedQuery,
+        reader: impl Fn() -> catalog::View,
+    ) -> Explanation {
         let (query, mut attempts_left) = (Arc::new(query), ATTEMPTS_MAX);
         loop {
             let before = self.published.catalog.load_full();
@@ -130,6 +145,8 @@ impl HttpsQueries {
                 let _permit = permit;
                 let snapshot = published.load();
                 let view = View { catalog: after.as_deref(), ..snapshot.view() };
+                let settings = viewpoint.map(|viewpoint| viewpoint.apply(view.settings));
+                let view = View { settings: settings.as_ref().unwrap_or(view.settings), ..view };
                 explain_response(&view, forwarding, &reader, &query, &response)
             });
             return explained.await.expect("explanations do not panic");

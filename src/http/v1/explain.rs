@@ -17,7 +17,7 @@ use crate::{
     catalog::{Service, Text, fold},
     dns::{
         ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
-        Subject,
+        Subject, Viewpoint,
     },
     http::{
         call::Call,
@@ -25,6 +25,7 @@ use crate::{
         rights::FILTERED,
         route::{AnsweredBy, Requirement::Objects, Route},
     },
+    msgpack,
     net::reachable_address,
     rpc::{self, HttpRequest},
 };
@@ -43,7 +44,8 @@ async fn explain(call: Call) -> Outcome {
     let subject = call.api.dns.subject(&query);
     let from = read_source(&call, subject.as_ref())?;
     check_rights(&call, subject)?;
-    let mut explanation = call.api.dns.explain(query, || call.catalog()).await;
+    let viewpoint = query.response.is_some().then(|| read_viewpoint(&call)).transpose()?;
+    let mut explanation = call.api.dns.explain_from(viewpoint, query, || call.catalog()).await;
     add_registrations(&call, &mut explanation);
     add_own_outputs(&call, &mut explanation);
     let mut is_filtered = false;
@@ -101,6 +103,14 @@ fn read_query(call: &Call, domain: &str) -> Result<(ExplainedQuery, Option<Strin
     let record_type = call.query.get("type").unwrap_or("A");
     let query = ExplainedQuery::new(completed.as_deref().unwrap_or(name), record_type, client);
     Ok((query.map_err(HttpError::bad)?, completed))
+}
+
+/// Returns the viewpoint of the agent that has sent the parameter `response`. Older agents send none.
+fn read_viewpoint(call: &Call) -> Result<Viewpoint, HttpError> {
+    let Some(encoded) = call.query.get("viewpoint") else { return Ok(Viewpoint::default()) };
+    let viewpoint = URL_SAFE_NO_PAD.decode(encoded).ok().and_then(|bytes| msgpack::decode(&bytes).ok());
+    let invalid = "the parameter viewpoint is invalid; expected MessagePack in base64url without padding";
+    viewpoint.ok_or_else(|| HttpError::bad(invalid))
 }
 
 /// Returns the service in the parameter `from`, which wants to connect to the service of the queried name.
@@ -304,10 +314,15 @@ async fn request_explanation(
     parameters: &str,
 ) -> Result<(Explanation, bool), String> {
     let cluster = &call.api.cluster;
+    let viewpoint = match call.query.get("response") {
+        Some(_) => read_viewpoint(call).unwrap_or_default(),
+        None => call.api.dns.viewpoint(&explanation.service),
+    };
+    let viewpoint = URL_SAFE_NO_PAD.encode(msgpack::encode(&viewpoint).map_err(|error| error.to_string())?);
     let request = HttpRequest {
         method: "GET".into(),
         uri: format!(
-            "/v1/agent/explain?response={}{parameters}",
+            "/v1/agent/explain?response={}&viewpoint={viewpoint}{parameters}",
             URL_SAFE_NO_PAD.encode(&explanation.message)
         ),
         headers: call.token_headers(),

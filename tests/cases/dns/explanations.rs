@@ -97,6 +97,12 @@ impl Count {
         }
         for reason in reasons {
             self.reasons += 1;
+            if let Some(note) = reason.strip_prefix("why note ") {
+                if !explanation.notes.iter().any(|it| it == note) {
+                    return fault(&format!("the notes are {:?}", explanation.notes));
+                }
+                continue;
+            }
             let [_, node, id, reason] = reason.splitn(4, ' ').collect::<Vec<_>>()[..] else {
                 panic!("expected `why NODE SERVICE REASON`: {reason}");
             };
