@@ -227,6 +227,7 @@ impl Agent {
         let (registrations, storage_files) =
             Registrations::open(cluster.clone(), local, data_dir, runner, reloadable.local)?;
         registrations.advertise(settings.tagged_addresses);
+        registrations.set_locality(&reloadable.dns.locality);
         let shared = Arc::new(Shared {
             settings: LiveSettings::new(&reloadable),
             addresses: Addresses {

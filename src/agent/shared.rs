@@ -128,6 +128,7 @@ impl Shared {
         let reloaded = self.registrations.reload(services, checks, local, &node_meta).await;
         reloaded.map_err(|error| error.to_string())?;
         apply_process_settings()?;
+        self.registrations.set_locality(&dns.locality);
         self.tls.replace(tls);
         self.cluster.tokens().configure(tokens).await;
         self.settings.replace(dns, http, rpc_limits).await;

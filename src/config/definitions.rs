@@ -148,9 +148,7 @@ fn read_service(
     let checks = checks.into_iter().filter_map(read_check).collect();
     let (mut name, token) = (fields.text("name"), read_token(&mut fields));
     let path = fields.path.clone();
-    if fields.take("locality").is_some() {
-        fields.warn("locality", format!("{path}.locality is accepted and has no effect"));
-    }
+    let locality = super::locality::read(&mut fields);
     let (connect_native, sidecar) = read_connect(&mut fields);
     let mut keys = fields.decode_rest::<ServiceKeys>();
     if let Some(Err(error)) = parent.map(|parent| keys.complete_sidecar(&mut name, sidecar.is_some(), parent))
@@ -191,6 +189,7 @@ fn read_service(
     };
     (definition.service.proxy, definition.service.connect_native) =
         (proxy.and_then(stored_proxy), connect_native);
+    definition.service.locality = (!locality.is_empty()).then(|| locality.into());
     // The service of a sidecar checks it.
     let mut checked = if parent.is_none() { check_mesh(&definition.service) } else { Ok(()) };
     if let Some(sidecar) = sidecar.filter(|_| checked.is_ok()) {

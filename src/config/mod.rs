@@ -21,6 +21,7 @@ mod grpc;
 mod ignored_keys;
 mod interfaces;
 mod load;
+mod locality;
 mod log;
 mod page;
 mod reader;

@@ -311,6 +311,7 @@ fn read_output_max(top: &mut Fields) -> Option<usize> {
 fn read_dns(top: &mut Fields, node_name: &str, datacenter: &str) -> dns::Settings {
     let mut dns =
         dns::Settings { node: node_name.into(), datacenter: datacenter.into(), ..Default::default() };
+    dns.locality = super::locality::read(top);
     dns.domain = top.non_empty_text("domain").map_or(dns.domain, normalized_domain);
     dns.alt_domain = top.non_empty_text("alt_domain").map(normalized_domain);
     let Some(mut block) = top.block("dns_config") else { return dns };
@@ -517,6 +518,7 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
             *setting = block.count(key, u32::MAX).unwrap_or(*setting);
         }
         dns.failover = read_failover(&mut block);
+        dns.prefer = super::locality::read_prefer(&mut block, &dns.locality);
         // `load` checks that the fallback is not this agent itself.
         dns.fallback =
             recursors::read_fallback(&mut block).into_iter().map(|(addr, _)| addr.into()).collect();

@@ -50,7 +50,7 @@ fn changed(key: &str, type_name: &str, default: Option<&str>, unchanged: &Config
         "size" => vec!["\"1KiB\"".into()],
         "duration" => vec!["\"1h\"".into()],
         "list" => TEXTS.map(|text| format!("[{text:?}]")).into(),
-        "map" => vec![r#"{ name = "Cargo.toml" }"#.into()],
+        "map" => vec![r#"{ name = "Cargo.toml" }"#.into(), r#"{ name = "node" }"#.into()],
         _ => TEXTS.map(|text| format!("{text:?}")).into(),
     };
     let mut configs = values.iter().filter_map(|value| try_load(key, value).ok());

@@ -52,7 +52,6 @@ pub const TOP_LEVEL: Keys = &[
     ("enable_debug", Bool),
     ("experiments", Texts),
     ("license_path", TEXT),
-    ("locality", AnyBlock),
     ("non_voting_server", Bool),
     ("partition", TEXT),
     ("peering", Block(&[("enabled", Bool), ("test_allow_peer_registrations", Bool)])),

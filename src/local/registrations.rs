@@ -12,7 +12,7 @@ use std::{
     },
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
@@ -25,7 +25,7 @@ use super::{
     state::{ChangeError, LocalState, Settings},
 };
 use crate::{
-    catalog::{Check, Map, Node, Secret, Service, Status, Text, fold},
+    catalog::{Check, Locality, Map, Node, Secret, Service, Status, Text, fold},
     check::{Definition, Runner, ServiceDefinition},
     cluster::{COMPATIBLE_VERSION, Cluster, Identity, now},
     telemetry::{Counter, Metric},
@@ -37,6 +37,7 @@ pub struct Registrations {
     /// Saves registrations. `None` without a data directory.
     pub(super) store: Option<StoreHandle>,
     node_meta: ArcSwap<Map<Text>>,
+    locality: ArcSwapOption<Locality>,
     /// Configured addresses of the node by their tags. They replace those that follow from its identity.
     tagged_addresses: ArcSwap<Vec<(&'static str, IpAddr)>>,
     /// Number of local changes that have been written to the catalog, or whose write has failed.
@@ -72,6 +73,7 @@ impl Registrations {
             state: Arc::new(LocalState::new(local, runner, settings)),
             store: store.is_some().then_some(store_handle),
             node_meta: ArcSwap::default(),
+            locality: ArcSwapOption::default(),
             tagged_addresses: ArcSwap::default(),
             synced_changes: watch::channel(0).0,
             written_index: AtomicU64::default(),
@@ -114,6 +116,12 @@ impl Registrations {
         self.state.changes.send_modify(|count| *count += 1);
     }
 
+    /// Sets the region and the zone of the node.
+    pub(crate) fn set_locality(&self, locality: &Locality) {
+        self.locality.store((!locality.is_empty()).then(|| Arc::new(locality.clone())));
+        self.state.changes.send_modify(|count| *count += 1);
+    }
+
     /// Sets further addresses of the node, by tags such as `lan_ipv6`.
     pub(crate) fn advertise(&self, tagged: Vec<(&'static str, IpAddr)>) {
         self.tagged_addresses.store(Arc::new(tagged));
@@ -141,6 +149,7 @@ impl Registrations {
                 tagged.into_iter().map(|(key, ip)| (key, Text::from(ip.to_string()))).collect(),
             ),
             meta: Some(Map::clone(&self.node_meta.load())),
+            locality: self.locality.load_full(),
             ..Node::default()
         }
     }

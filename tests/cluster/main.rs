@@ -21,6 +21,7 @@ mod mesh_proxy;
 mod mesh_state;
 mod metrics;
 mod monitor;
+mod near;
 mod process;
 mod remote_requests;
 mod replica;
