@@ -3,12 +3,16 @@
 //!
 //! ```text
 //! cargo bench --bench dns -- --micro [CALLS]   microseconds for each response, in process
+//! dns --near [CALLS]                           prepared queries and `prefer`, relative to the name of the service
 //! dns data DIR                                 writes the queries, and the same records as a zone
 //! dns serve PORT none|elsewhere|inside         answers all cases on one thread while services are registered
 //! dns floor PORT                               sends prepared responses: the cost of the system calls alone
 //! ```
 
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock and keeps a pace")]
+
+#[path = "dns/near.rs"]
+mod near;
 
 use std::{
     env,
@@ -136,12 +140,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] | ["--micro"] => micro(200_000),
         ["--micro", calls] => micro(calls.parse()?),
+        ["--near"] => near::run(100_000),
+        ["--near", calls] => near::run(calls.parse()?),
         ["data", dir] => data(Path::new(dir))?,
         ["serve", port, churn] => serve(port.parse()?, churn)?,
         ["floor", port] => floor(port.parse()?)?,
         _ => {
             return Err(
-                "dns [--micro [CALLS] | data DIR | serve PORT none|elsewhere|inside | floor PORT]".into()
+                "dns [--micro [CALLS] | --near [CALLS] | data DIR | serve PORT none|elsewhere|inside | floor PORT]".into()
             );
         }
     }
