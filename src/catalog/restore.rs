@@ -94,6 +94,7 @@ impl Catalog {
         }
         let all = pieces.iter().flat_map(|piece| piece.iter().cloned()).map(Ok::<Row, Mismatch>);
         let mut restored = Catalog::from_rows(all).map_err(|fault| Refusal::NoCatalog(fault.to_string()))?;
+        restored.keep_config_entries(self)?;
         let (index, datacenter_id) = (restored.index.max(self.index + 1), self.datacenter_id);
         restored.restore_ca(self, index);
         // An archive without tokens must not remove the existing ones, because any client could then bootstrap the ACLs

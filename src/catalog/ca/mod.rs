@@ -9,7 +9,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Catalog, Mismatch, Refusal, Secret, Table, Text,
+    Answer, Catalog, Command, Mismatch, Refusal, Secret, Table, Text,
+    config_entry::ConfigEntry,
     table::{Distribution, Reader, Record, Stored, indexes_in_fields},
     write::Write,
 };
@@ -114,6 +115,20 @@ impl Catalog {
         self.table_index(Table::CaState)
     }
 
+    /// Gives a restored catalog the config entries of `current`, if the snapshot is not their source: in a secondary
+    /// datacenter, and if the snapshot is from before the mesh. The certificates of running services stay valid then, and
+    /// must not outlast the intentions that restrict them.
+    pub(super) fn keep_config_entries(&mut self, current: &Catalog) -> Result<(), Refusal> {
+        let is_kept = |own: &Arc<CaState>| own.intermediate.is_some() || self.ca_state().is_none();
+        let export = current
+            .ca_state()
+            .filter(|own| is_kept(own))
+            .and_then(|_| current.export(ConfigEntry::NAME, 0, None));
+        let Some(export) = export else { return Ok(()) };
+        let (deleted, records) = export.difference(ConfigEntry::NAME, self);
+        self.apply(Command::Records { deleted, records }).0.map(drop)
+    }
+
     /// Chooses the authority of a catalog that is restored at `index` and replaces `current`.
     ///
     /// Running services have certificates of the current authority. So it stays if the snapshot has none, or an older
@@ -124,10 +139,9 @@ impl Catalog {
             (_, None) => true,
             (None, Some(_)) => false,
             (Some(own), Some(restored)) => {
-                current.trust_domain() == self.trust_domain()
-                    && (own.intermediate.is_some()
-                        || own.datacenter != restored.datacenter
-                        || own.revision >= restored.revision)
+                own.intermediate.is_some()
+                    || current.trust_domain() == self.trust_domain()
+                        && (own.datacenter != restored.datacenter || own.revision >= restored.revision)
             }
         };
         if is_kept {

@@ -2,7 +2,9 @@
 
 use super::Authority;
 use crate::{
-    catalog::{Answer, CaSettings, Catalog, Command, KeyKind, Restore, Row, Secret, Table},
+    catalog::{
+        Answer, CaSettings, Catalog, Command, KeyKind, Restore, Row, Secret, Table, config_entry::EntryWrite,
+    },
     pki::{
         CertificateInfo, IntermediateRequest, LeafRequest, Signer, SpiffeId, create_key, create_request,
         verify_chain,
@@ -89,6 +91,19 @@ impl Datacenter {
 
     fn root_count(&self) -> usize {
         self.authority().roots.roots.len()
+    }
+
+    /// Writes the intention from `web` to a destination.
+    fn set_intention(&mut self, destination: &str, action: &str) {
+        let sources = format!(r#"[{{"Name": "web", "Action": "{action}"}}]"#);
+        let entry =
+            format!(r#"{{"Kind": "service-intentions", "Name": "{destination}", "Sources": {sources}}}"#);
+        self.catalog.apply(Command::ConfigEntries(EntryWrite::parse(self.name, &entry).unwrap())).0.unwrap();
+    }
+
+    fn intentions(&self) -> Vec<String> {
+        let all = self.catalog.all_intentions(&|_| true);
+        all.iter().map(|it| format!("{} {}", it.destination_name, it.action.as_str())).collect()
     }
 
     fn restore(&mut self, snapshot: &Catalog) {
@@ -268,6 +283,22 @@ fn outdated_change_is_not_written() {
 }
 
 #[test]
+fn restore_replaces_intentions_only_in_the_primary_datacenter_by_those_of_a_mesh() {
+    let (mut north, mut south) = (Datacenter::primary(), Datacenter::new("south"));
+    south.follow(&mut north, START);
+    for (mut datacenter, expected) in [(north, &["cache allow", "db allow"][..]), (south, &["db deny"])] {
+        datacenter.set_intention("db", "deny");
+        datacenter.restore(&Catalog::default());
+        assert_eq!(datacenter.intentions(), ["db deny"], "the snapshot is from before the mesh");
+
+        let mut earlier = Datacenter { name: datacenter.name, catalog: datacenter.catalog.clone() };
+        ["cache", "db"].into_iter().for_each(|destination| earlier.set_intention(destination, "allow"));
+        datacenter.restore(&earlier.catalog);
+        assert_eq!(datacenter.intentions(), expected);
+    }
+}
+
+#[test]
 fn restore_replaces_the_authority_only_by_a_newer_or_a_foreign_one() {
     let (mut north, mut south) = (Datacenter::primary(), Datacenter::new("south"));
     let first = north.catalog.clone();
@@ -278,8 +309,10 @@ fn restore_replaces_the_authority_only_by_a_newer_or_a_foreign_one() {
         north.restore(snapshot);
         assert_eq!(north.authority(), current);
     }
-    south.restore(&north.catalog);
-    assert_eq!(south.authority(), own);
+    for snapshot in [&north.catalog, &Datacenter::primary().catalog] {
+        south.restore(snapshot);
+        assert_eq!(south.authority(), own);
+    }
 
     let mut rebuilt = Datacenter::primary();
     for snapshot in [&first, &north.catalog] {
