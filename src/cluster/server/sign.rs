@@ -188,6 +188,12 @@ impl Server {
             SpiffeId::Agent { node, .. } => (Resource::Node, node.as_str()),
         };
         if let Some(authorization) = self.tokens.authorize(&request.token, TokenScope::Catalog).await? {
+            // A certificate outlasts the outage and cannot be revoked, so `acl.down_policy` grants none. This is not a
+            // rejection of the token either, after which its agent would delete the leaf that it has.
+            if authorization.is_unchecked() {
+                let text = "the primary datacenter does not respond, so the token cannot be checked";
+                return Err(Failure::Other(text.into()));
+            }
             authorization.check(&Right::new(resource, Operation::Write, name))?;
         }
         // Only permitted requests count, so that others cannot use up the limit.
