@@ -10,6 +10,7 @@ impl Cluster {
     /// Sets the settings of the service mesh, which is disabled until then. Call this once, before [`Cluster::start`].
     pub fn configure_mesh(&self, settings: MeshSettings) {
         self.is_mesh_enabled.get_or_init(|| settings.is_enabled);
+        self.ignores_central_config.get_or_init(|| settings.ignores_central_config);
         if settings.is_enabled && !settings.primary_datacenter.is_empty() {
             self.resolver.set_primary_datacenter(settings.primary_datacenter.clone());
         }
@@ -21,6 +22,11 @@ impl Cluster {
 
     pub fn is_mesh_enabled(&self) -> bool {
         self.is_mesh_enabled.get() == Some(&true)
+    }
+
+    /// Returns whether the proxies that are registered at this agent get the defaults of the config entries.
+    pub(crate) fn merges_central_config(&self) -> bool {
+        self.ignores_central_config.get() != Some(&true)
     }
 
     /// Has the leader of a datacenter sign a request in PEM. An empty `datacenter` means that of this agent. The token

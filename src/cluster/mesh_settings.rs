@@ -7,6 +7,8 @@ pub struct MeshSettings {
     pub is_enabled: bool,
     /// Whether client agents can get certificates from the authority.
     pub signs_agents: bool,
+    /// Whether the proxies of this agent get no defaults from config entries.
+    pub ignores_central_config: bool,
     /// The domain in the names of servers, `server.DATACENTER.DOMAIN`. The authority never signs such names.
     pub domain: Text,
     /// The settings with which a new authority starts. Later, only its API changes them.

@@ -108,6 +108,7 @@ impl Cluster {
             datacenters,
             datacenter_replicas: Mutex::new(Some(others)),
             is_mesh_enabled: Default::default(),
+            ignores_central_config: Default::default(),
             ignored_keys: Mutex::default(),
         };
         Ok((Arc::new(cluster), ClusterTasks { raft: raft_task, rpc, stop }))

@@ -35,6 +35,7 @@ pub struct Cluster {
     /// Replicas of the other datacenters. `None` after the start, because a task owns them then.
     pub(super) datacenter_replicas: Mutex<Option<DatacenterReplicas>>,
     pub(super) is_mesh_enabled: OnceLock<bool>,
+    pub(super) ignores_central_config: OnceLock<bool>,
     /// Security settings that the operator ignores.
     pub(super) ignored_keys: Mutex<Vec<String>>,
 }

@@ -105,6 +105,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         autopilot: autopilot::read(&mut top),
         mesh: MeshSettings {
             primary_datacenter: access_control.primary_datacenter,
+            ignores_central_config: top.bool("enable_central_service_config") == Some(false),
             ..connect::read(&mut top)
         },
         mass_failure: MassFailure::default(),

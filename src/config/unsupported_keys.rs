@@ -48,7 +48,6 @@ pub const TOP_LEVEL: Keys = &[
     ("disable_remote_exec", Bool),
     ("disable_update_check", Bool),
     ("discovery_max_stale", DURATION),
-    ("enable_central_service_config", Bool),
     ("enable_debug", Bool),
     ("experiments", Texts),
     ("license_path", TEXT),

@@ -89,7 +89,8 @@ async fn service(mut call: Call) -> Outcome {
         }
         let source = call.api.cluster.read_source();
         let defaults_changed = source.subscribe(central_config::topics(&service));
-        let service = central_config::with_defaults(&source.catalog(), &service).unwrap_or(service);
+        let merge = || central_config::with_defaults(&source.catalog(), &service);
+        let service = call.api.cluster.merges_central_config().then(merge).flatten().unwrap_or(service);
         let hash = content_hash(&service);
         if known_hash.as_deref() != Some(hash.as_str()) {
             break (service, hash);
