@@ -39,6 +39,9 @@ struct SyncState {
     own_writes: OwnWrites,
     /// Time of the last log message about a failed request.
     logged: Option<Instant>,
+    /// Whether the last comparison has reached no server. The next one is then a full one, because a changed check may
+    /// belong to a service that was not written.
+    was_cut_off: bool,
 }
 
 impl SyncState {
@@ -60,6 +63,9 @@ impl Registrations {
     async fn sync(&self, mut scope: Scope, sync: &mut SyncState) -> Outcome {
         let (mut outcome, mut servers_reachable) = (Outcome::Written, true);
         let (raft, client) = (self.cluster.raft(), self.cluster.client());
+        if sync.was_cut_off {
+            scope = Scope::Everything;
+        }
         if scope == Scope::Everything
             && let Some(client) = client
             && let Err(error) = client.refresh_own_node().await
@@ -148,6 +154,7 @@ impl Registrations {
                 }
             }
         }
+        sync.was_cut_off = !servers_reachable;
         let Some(client) = client else { return outcome };
         if !refused.is_empty() {
             let accepted = writes.into_iter().filter(|write| !refused.contains(&write.item()));

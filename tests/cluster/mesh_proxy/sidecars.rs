@@ -1,9 +1,14 @@
 //! Tests of the registration of sidecars, and of the names under which they are found.
 
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+};
+
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 use serde_json::{Value, json};
 
-use crate::support::{Agent, ask};
+use crate::support::{Agent, SetOnDrop, ask, host::Host, wait_for};
 
 /// Asserts that a response has these values. Its objects may have more keys.
 #[track_caller]
@@ -110,4 +115,42 @@ fn sidecars_are_registered_found_and_removed() {
         ["web", "later", "next"].map(|name| virtual_address(name, RecordType::A)),
         ["", "", "A 240.0.0.5"]
     );
+}
+
+#[test]
+fn agent_can_keep_central_defaults_out_of_its_proxies() {
+    let agent = Agent::start(&["-dev", "-hcl=enable_central_service_config = false"]);
+    agent.put_ok("/v1/config", r#"{"Kind":"service-defaults","Name":"db","Protocol":"http"}"#);
+    let db = json!({ "Name": "db", "Address": agent.address, "Connect": { "SidecarService": {} } });
+    agent.put_ok("/v1/agent/service/register", &db.to_string());
+    let own = agent.get("/v1/agent/service/db-sidecar-proxy");
+    assert_eq!(own["Proxy"]["Config"]["protocol"], Value::Null);
+    let merged = agent.get("/v1/health/connect/db?merge-central-config");
+    assert_eq!(merged[0]["Service"]["Proxy"]["Config"]["protocol"], "http");
+    assert!(!agent.log().contains("enable_central_service_config"), "{}", agent.log());
+}
+
+/// The checks of a sidecar have their first results before the agent has found a server.
+#[test]
+fn agent_that_starts_before_the_servers_writes_no_check_before_its_service() {
+    let [mut server, mut client] = ["oak", "fir"].map(Host::new);
+    server.start(&[], &["-server", "-bootstrap-expect=1"]);
+    server.wait_for_log("agent running!");
+    server.wait_for_write("ready");
+    client.start(&[], &[r#"-hcl=service { name = "db", check { id = "beat", ttl = "1h" } }"#]);
+    client.wait_for_log("failed to read this node from a server");
+    let is_stopped = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _stop = SetOnDrop(&is_stopped);
+        scope.spawn(|| {
+            let states = ["pass", "warn"].into_iter().cycle();
+            for state in states.take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
+                client.request("PUT", &format!("/v1/agent/check/{state}/beat"), "");
+            }
+        });
+        server.put_ok(&format!("/v1/agent/join/{}", client.address), "");
+        let is_written = || (server.get("/v1/catalog/service/db") != json!([])).then_some(());
+        wait_for("the service", is_written, || client.log());
+    });
+    assert!(!client.log().contains("the catalog rejected"), "{}", client.log());
 }
