@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{leader::Fault, state::Cluster};
+use super::{
+    leader::{CopyState, Fault},
+    state::Cluster,
+};
 use crate::{catalog::Text, mutex::lock, telemetry::Metric};
 
 /// A fault that needs the attention of an operator.
@@ -76,10 +79,17 @@ pub(crate) fn known(cluster: &Cluster) -> Vec<Problem> {
         let text = format!("the authority of the service mesh cannot get or renew its certificate: {reason}");
         Problem { kind: NOT_RENEWED, node: Text::default(), text }
     }));
-    if server.is_copy_of_entries_forbidden() {
-        let text = "the primary datacenter rejects acl.tokens.replication, so intentions and config entries may be outdated";
-        problems.push(Problem { kind: REPLICA, node: Text::default(), text: text.into() });
-    }
+    let cause = match server.copy_of_entries() {
+        Some(CopyState::Forbidden) => Some("the primary datacenter rejects acl.tokens.replication"),
+        Some(CopyState::Failed) => {
+            Some("the leader cannot copy from the primary datacenter (its log says why)")
+        }
+        Some(CopyState::Pending | CopyState::Current) | None => None,
+    };
+    problems.extend(cause.map(|cause| {
+        let text = format!("{cause}, so intentions and config entries may be outdated");
+        Problem { kind: REPLICA, node: Text::default(), text }
+    }));
     let doubted = server.unconfirmed().len();
     if doubted > 0 {
         let text = format!(

@@ -114,6 +114,8 @@ fn read(
     Ok(match subject.kind {
         Kind::Roots | Kind::Leaf => Value::Roots(roots()?.clone()),
         Kind::Intentions => {
+            // A datacenter gets its authority after its first intentions. Until then, an empty list means nothing.
+            roots()?;
             let intentions = catalog.intentions_to(&subject.name);
             Value::Intentions(Arc::new(IntentionList::new(allows_by_default(cluster), intentions)))
         }

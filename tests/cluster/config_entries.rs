@@ -3,7 +3,7 @@
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
-use crate::support::{Agent, host::Host, released_program, security::ROOT, try_request, wait_for};
+use crate::support::{Agent, host::Host, released_program, try_request, wait_for};
 
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
 const METRICS: &str = r#"-hcl=telemetry { prometheus_retention_time = "60s" disable_hostname = true }"#;
@@ -78,40 +78,6 @@ fn check_two_datacenters(host: fn(&'static str) -> Host) {
     wait_for_entries(&client, &[&changed[..], &["service-splitter/web"]].concat());
     let protocol = &client.get("/v1/config/proxy-defaults/global")["Config"]["protocol"];
     assert_eq!(protocol, "grpc", "a new leader writes only the entries that are missing");
-}
-
-#[test]
-fn datacenter_signs_nothing_until_it_has_the_intentions() {
-    const NARROW: &str = "0b1f6e0c-52a7-4a39-8d0e-7c5f1a2b3c4d";
-    let [mut north, mut south] = ["oak", "elm"].map(Host::new);
-    south.primary = Some("north");
-    north.start(&[], &[&SERVER[..], &["-datacenter=north", BOOTSTRAP]].concat());
-    north.wait_for_log("agent running!");
-    north.wait_for_write("ready");
-    north.put_ok(
-        "/v1/acl/policy",
-        &json!({"Name": "p", "Rules": r#"acl = "write" operator = "write""#}).to_string(),
-    );
-    north.put_ok("/v1/acl/token", &json!({"SecretID": NARROW, "Policies": [{"Name": "p"}]}).to_string());
-    let join = format!("-retry-join-wan={}", north.address);
-    let token = format!("-hcl=acl {{ tokens {{ replication = {NARROW:?} }} }}");
-    south.start(
-        &[],
-        &[&SERVER[..], &["-datacenter=south", &*join, "-retry-interval-wan=1s", &*token]].concat(),
-    );
-    south.wait_for_log("lacks permission 'service:read'");
-    south.wait_for_write("ready");
-    let has_leaf = || south.request("GET", "/v1/agent/connect/ca/leaf/web", "").0 == 200;
-    assert_eq!(south.request("GET", "/v1/connect/ca/roots", "").0, 500);
-
-    let set_token =
-        |secret: &str| south.put_ok("/v1/agent/token/replication", &json!({"Token": secret}).to_string());
-    set_token(ROOT);
-    wait_for("a leaf", || has_leaf().then_some(()), || south.log());
-    assert_eq!(south.get("/v1/config/service-intentions/*")["Sources"][0]["Action"], "deny");
-    set_token(NARROW);
-    let problems = || south.get("/v1/operator/problems").to_string();
-    wait_for("a problem", || problems().contains("intentions and config entries").then_some(()), problems);
 }
 
 #[test]

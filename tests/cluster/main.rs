@@ -18,6 +18,7 @@ mod explain;
 mod import;
 mod members;
 mod mesh_proxy;
+mod mesh_secondary;
 mod mesh_state;
 mod metrics;
 mod monitor;

@@ -18,14 +18,14 @@ pub enum EntriesTask {
 }
 
 impl EntriesTask {
-    /// Runs during one leadership. It cancels `has_entries` once the entries have been written or copied.
+    /// Runs during one leadership. It cancels `has_entries` once the entries of the configuration are written.
     pub async fn run(self, term: Term, has_entries: CancellationToken) {
         match self {
             EntriesTask::Bootstrap { datacenter, entries } => {
                 write_missing(&term, &datacenter, &entries).await;
                 has_entries.cancel();
             }
-            EntriesTask::Copy(from_primary) => from_primary.copy_other_tables(&term, has_entries).await,
+            EntriesTask::Copy(from_primary) => from_primary.copy_other_tables(&term).await,
         }
     }
 }

@@ -196,6 +196,10 @@ impl Duties {
             );
         }
         let has_entries = CancellationToken::new();
+        let copy = match self.entries.get() {
+            Some(EntriesTask::Copy(from_primary)) => Some(from_primary.reset_copy_state()),
+            _ => None,
+        };
         let entries = self.entries.get().cloned().map(|task| task.run(term.clone(), has_entries.clone()));
         entries.into_iter().for_each(|work| spawn_until(&mut tasks, ended, work));
         let (started, is_started) = oneshot::channel();
@@ -203,10 +207,10 @@ impl Duties {
             let (raft, term, has_entries) = (raft.clone(), term.clone(), has_entries.clone());
             spawn_until(&mut tasks, ended, async move {
                 // Without its first intentions, a datacenter would allow connections that they deny.
-                if term.catalog().ca_roots().is_none() {
+                if copy.is_none() && term.catalog().ca_roots().is_none() {
                     has_entries.cancelled().await;
                 }
-                task.run(raft, term, started).await;
+                task.run(raft, term, started, copy).await;
             });
         }
         let ready = async {

@@ -6,16 +6,16 @@
 
 use std::{
     collections::HashMap,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 
@@ -45,10 +45,19 @@ pub struct FromPrimary {
     datacenters: Arc<Datacenters>,
     tokens: AgentTokens,
     status: Arc<Mutex<AclReplicationStatus>>,
-    /// Cancelled once the intentions have been copied completely.
-    has_intentions: CancellationToken,
-    /// Whether the primary datacenter has rejected the token in its last response.
-    is_forbidden: Arc<AtomicBool>,
+    intentions: watch::Sender<CopyState>,
+}
+
+/// Whether this datacenter has the intentions and the other config entries of the primary one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyState {
+    /// No response has arrived during this leadership, or the last one is not written yet.
+    Pending,
+    Current,
+    /// The primary datacenter has rejected the token since the last copy.
+    Forbidden,
+    /// The last attempt has failed for another reason.
+    Failed,
 }
 
 /// State of the replication. All times are in nanoseconds since 1970.
@@ -106,8 +115,7 @@ impl FromPrimary {
             datacenters,
             tokens,
             status: Arc::new(Mutex::new(status)),
-            has_intentions: CancellationToken::new(),
-            is_forbidden: Arc::default(),
+            intentions: watch::Sender::new(CopyState::Pending),
         }
     }
 
@@ -115,9 +123,14 @@ impl FromPrimary {
         self.lock().clone()
     }
 
-    /// Returns whether the replication token lacked a right in the last request.
-    pub fn is_forbidden(&self) -> bool {
-        self.is_forbidden.load(Ordering::Relaxed)
+    pub fn copy_state(&self) -> CopyState {
+        *self.intentions.borrow()
+    }
+
+    /// Forgets the state of an earlier leadership, and returns the changes of the state.
+    pub fn reset_copy_state(&self) -> watch::Receiver<CopyState> {
+        self.intentions.send_replace(CopyState::Pending);
+        self.intentions.subscribe()
     }
 
     /// Copies all changes of the ACLs until `ended` is cancelled.
@@ -128,10 +141,8 @@ impl FromPrimary {
         self.lock().is_running = false;
     }
 
-    /// Copies all changes of the other tables, which belong to the service mesh. Never returns. It cancels
-    /// `has_intentions` after the first complete copy of the intentions.
-    pub async fn copy_other_tables(mut self, term: &Term, has_intentions: CancellationToken) {
-        self.has_intentions = has_intentions;
+    /// Copies all changes of the other tables, which belong to the service mesh. Never returns.
+    pub async fn copy_other_tables(self, term: &Term) {
         let names = Export::names().into_iter().filter(|name| *name != ACLS);
         let all: Vec<_> =
             names.map(|name| FromPrimary { name, status: Arc::default(), ..self.clone() }).collect();
@@ -178,18 +189,18 @@ impl FromPrimary {
     /// Waits for a change in the primary datacenter, and writes it to the catalog.
     async fn copy_next(&self, term: &Term, copied: &mut Progress) -> Result<(), String> {
         let Some(export) = self.request(copied.index).await? else {
+            self.set_copy_state(CopyState::Current);
             self.lock().last_success = Some(now());
             return Ok(());
         };
+        self.set_copy_state(CopyState::Pending);
         if !export.is_complete(&copied.objects) {
             // Objects have changed without a higher index, because the catalog there was restored from an archive.
             *copied = Progress::default();
             return Ok(());
         }
         write(term, self.name, &export).await?;
-        if Export::tables(self.name).any(|table| table.table == Table::Intentions) {
-            self.has_intentions.cancel();
-        }
+        self.set_copy_state(CopyState::Current);
         // A request with index 0 does not wait, but most tables may stay empty forever.
         let index = export.index().max((self.name != ACLS).into());
         *copied = Progress { index, objects: export.keys.into_iter().collect() };
@@ -230,7 +241,9 @@ impl FromPrimary {
         let body = timeout(BODY_TIMEOUT, read(pieces))
             .await
             .unwrap_or_else(|_| Err("the response takes too long".into()))?;
-        self.is_forbidden.store(head.status == 403, Ordering::Relaxed);
+        if head.status == 403 {
+            self.set_copy_state(CopyState::Forbidden);
+        }
         match head.status {
             200 => Export::decode(self.name, &body)
                 .map_err(|error| format!("the response is malformed: {error}")),
@@ -264,6 +277,16 @@ impl FromPrimary {
             tracing::warn!("{text}");
         }
         status.last_error = Some((now(), text));
+        if self.copy_state() != CopyState::Forbidden {
+            self.set_copy_state(CopyState::Failed);
+        }
+    }
+
+    /// Records the state, if these tables contain the intentions.
+    fn set_copy_state(&self, state: CopyState) {
+        if Export::tables(self.name).any(|table| table.table == Table::Intentions) {
+            self.intentions.send_replace(state);
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, AclReplicationStatus> {

@@ -39,7 +39,8 @@ use super::{
     datacenters::known::Datacenters,
     identity::Identity,
     leader::{
-        AclReplicationStatus, Duties, EntriesTask, FromPrimary, MassFailure, Member, Suspicion, VotersTask,
+        AclReplicationStatus, CopyState, Duties, EntriesTask, FromPrimary, MassFailure, Member, Suspicion,
+        VotersTask,
     },
     replica::{Feed, permitted_catalogs::PermittedCatalogs},
     router::Router,
@@ -242,10 +243,11 @@ impl Server {
         });
     }
 
-    /// Returns whether this datacenter takes part in the mesh, but may not copy the config entries anymore.
-    pub(super) fn is_copy_of_entries_forbidden(&self) -> bool {
-        matches!(self.duties.entries.get(), Some(EntriesTask::Copy(copy)) if copy.is_forbidden())
-            && self.raft.catalog().ca_roots().is_some()
+    /// Returns whether this leader has the config entries of the primary datacenter. `None` in that datacenter, and in
+    /// one that does not take part in the mesh.
+    pub(super) fn copy_of_entries(&self) -> Option<CopyState> {
+        let EntriesTask::Copy(copy) = self.duties.entries.get()? else { return None };
+        self.raft.catalog().ca_roots().map(|_| copy.copy_state())
     }
 
     /// Returns how this server copies the ACLs of the primary datacenter. `None` if it never does that.

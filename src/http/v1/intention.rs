@@ -117,6 +117,7 @@ async fn check(call: Call) -> Outcome {
     }
     call.check(Resource::Service, Operation::Read, &*source)
         .or_else(|_| call.check(Resource::Service, Operation::Read, &*destination))?;
+    require_copy(&call)?;
     let view = call.current_catalog()?;
     let pairs =
         [&*destination, WILDCARD].map(|destination| [(&*source, destination), (WILDCARD, destination)]);
@@ -154,6 +155,7 @@ async fn matching(call: Call) -> Outcome {
         rights.try_for_each(|right| authorization.check(&right)).map_err(HttpError::from)
     };
     may_read(&call.catalog())?;
+    require_copy(&call)?;
     let destinations = names.iter().map(|(_, name)| &**name).chain([WILDCARD]);
     let topics = match is_by_source {
         true => vec![Table::Intentions.topic()],
@@ -173,6 +175,15 @@ async fn matching(call: Call) -> Outcome {
         Reply::json(|json| json.raw(&to_json(&lists.collect::<BTreeMap<_, _>>())))
     };
     call.read_plain(Scope::config_entries(topics), respond).await
+}
+
+/// Fails in a secondary datacenter that has not joined the mesh, because it may lack intentions that deny.
+fn require_copy(call: &Call) -> Result<(), HttpError> {
+    let is_secondary = call.api.datacenter() != call.api.cluster.token_resolver().primary_datacenter();
+    match is_secondary && call.catalog().unfiltered().ca_roots().is_none() {
+        true => Err(call.api.cluster.require_server()?.missing_authority().into()),
+        false => Ok(()),
+    }
 }
 
 /// Handles the deprecated route that creates an intention with an ID.

@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::oneshot, time::sleep};
+use tokio::{
+    sync::{oneshot, watch},
+    time::{sleep, timeout},
+};
 
 use super::{
     change::Authority,
@@ -14,7 +17,11 @@ use super::{
 use crate::{
     backoff::Backoff,
     catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic},
-    cluster::{datacenters::known::Datacenters, leader::term::Term, tokens::agent::AgentTokens},
+    cluster::{
+        datacenters::known::Datacenters,
+        leader::{CopyState, term::Term},
+        tokens::agent::AgentTokens,
+    },
     mutex::lock,
     pki::{IntermediateRequest, create_key},
     raft::Raft,
@@ -50,6 +57,8 @@ const RETRY: Backoff = Backoff::doubling(Duration::from_millis(250), Duration::f
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum time between two requests for the roots of the primary datacenter.
 const REQUEST_PAUSE: Duration = Duration::from_millis(100);
+/// How long a datacenter that joins a mesh waits for its intentions. It then reports an error, and tries again.
+const COPY_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns the current time in seconds since 1970.
 pub(crate) fn unix_secs() -> i64 {
@@ -79,7 +88,14 @@ impl AuthorityTask {
     }
 
     /// Runs until it is dropped. Drops `started` once it has created the authority, or cannot do that by itself.
-    pub async fn run(self, raft: Raft, term: Term, started: oneshot::Sender<()>) {
+    /// `copy` is `None` in the primary datacenter.
+    pub async fn run(
+        self,
+        raft: Raft,
+        term: Term,
+        started: oneshot::Sender<()>,
+        copy: Option<watch::Receiver<CopyState>>,
+    ) {
         let mut started = self.primary.is_none().then_some(started);
         *lock(&self.error) = None;
         let mut attempts = 0;
@@ -89,8 +105,8 @@ impl AuthorityTask {
             attempts = attempts.saturating_add(1);
         }
         let mut failures = 0;
-        match &self.primary {
-            Some(primary) => self.follow(&term, primary).await,
+        match self.primary.as_ref().zip(copy) {
+            Some((primary, copy)) => self.follow(&term, primary, copy).await,
             None => loop {
                 let changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
                 let result = self.maintain(&term).await;
@@ -131,7 +147,7 @@ impl AuthorityTask {
     }
 
     /// Follows the roots of the primary datacenter.
-    async fn follow(&self, term: &Term, primary: &Primary) {
+    async fn follow(&self, term: &Term, primary: &Primary, mut copy: watch::Receiver<CopyState>) {
         let (mut index, mut failures, mut unsigned) = (0, 0, None);
         let (mut tokens, mut datacenters) = (primary.tokens.subscribe(), primary.datacenters.changes());
         let mut changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
@@ -145,6 +161,12 @@ impl AuthorityTask {
             let is_overdue =
                 stored.exists() && (matches!(roots, Some(Ok(_))) || stored.is_half_over(unix_secs()));
             let result = match roots {
+                // The services of that mesh could connect to all services here, whatever their intentions say.
+                Some(Ok((roots, _)))
+                    if roots.trust_domain != stored.roots.trust_domain && !is_copied(&mut copy).await =>
+                {
+                    Err("its intentions have not been copied yet".into())
+                }
                 Some(Ok((roots, current))) => {
                     self.update(term, primary, &roots, &mut unsigned).await.map(|()| current)
                 }
@@ -158,11 +180,12 @@ impl AuthorityTask {
             let result =
                 result.map(drop).map_err(|error| format!("primary datacenter {}: {error}", primary.name));
             if let Some(pause) = self.report(result, is_overdue, &mut failures) {
-                // `primary` owns the senders, so these cannot fail.
+                // The duties of the leader own the senders, so these cannot fail.
                 tokio::select! {
                     () = sleep(pause) => {}
                     _ = tokens.changed() => {}
                     _ = datacenters.changed() => {}
+                    _ = copy.changed() => {}
                 }
             }
             sleep(REQUEST_PAUSE).await;
@@ -223,6 +246,12 @@ impl AuthorityTask {
         (*last, *failures) = (Some(AuthorityError { text: error, is_overdue }), failures.saturating_add(1));
         Some(RETRY.pause(*failures - 1))
     }
+}
+
+/// Waits a moment until the intentions of the primary datacenter are here, and returns whether they are.
+async fn is_copied(copy: &mut watch::Receiver<CopyState>) -> bool {
+    let copied = async { copy.wait_for(|state| *state == CopyState::Current).await.is_ok() };
+    timeout(COPY_WAIT, copied).await == Ok(true)
 }
 
 /// Writes the next version if it differs. If another one was written first, that write wakes the task again.

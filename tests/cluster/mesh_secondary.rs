@@ -1,0 +1,119 @@
+//! Tests that a secondary datacenter admits nothing to the mesh that the primary one would refuse.
+
+use serde_json::{Value, json};
+
+use crate::support::{Agent, host::Host, run_cli, security::ROOT, wait_for};
+
+const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
+const NORTH: [&str; 4] = [
+    SERVER[0],
+    SERVER[1],
+    "-datacenter=north",
+    r#"-hcl=config_entries { bootstrap { kind = "service-intentions", name = "db", sources { name = "web", action = "deny" } } }"#,
+];
+const ROOTS: &str = "/v1/connect/ca/roots";
+const INTENTIONS: &str = "/v1/agent/connect/intentions/db";
+/// A replication token that may read all intentions but those of `db`.
+const NARROW: &str = "0b1f6e0c-52a7-4a39-8d0e-7c5f1a2b3c4d";
+
+fn start_north() -> Host {
+    let mut north = Host::new("oak");
+    north.start(&[], &NORTH);
+    north.wait_for_log("agent running!");
+    north.wait_for_write("ready");
+    north
+}
+
+fn start_secondary(south: &mut Host, north: &Host, hcl: &str) {
+    south.primary = Some("north");
+    let join = format!("-retry-join-wan={}", north.address);
+    south.start(
+        &[],
+        &[&SERVER[..], &["-datacenter=south", &join, "-retry-interval-wan=1s", "-hcl", hcl]].concat(),
+    );
+    south.wait_for_log("agent running!");
+}
+
+/// Returns the trust domain of an agent's datacenter, or null.
+fn trust_domain(agent: &Agent) -> Value {
+    serde_json::from_str::<Value>(&agent.request("GET", ROOTS, "").1).unwrap_or_default()["TrustDomain"]
+        .clone()
+}
+
+fn wait_until_joined(south: &Agent, north: &Agent) {
+    let domain = north.get(ROOTS)["TrustDomain"].clone();
+    wait_for("the trust domain", || (trust_domain(south) == domain).then_some(()), || south.log());
+    assert_eq!(south.get(INTENTIONS)["Intentions"][0]["Action"], "deny");
+}
+
+fn wait_for_status(agent: &Agent, text: &str, is_shown: bool) {
+    let status = || run_cli(agent, &["status"]).0;
+    let is_expected =
+        || Some(status()).filter(|it| it.contains("Datacenter") && it.contains(text) == is_shown);
+    wait_for("the status", is_expected, || status() + &agent.log());
+}
+
+#[test]
+fn new_datacenter_joins_the_mesh_only_with_all_intentions() {
+    check_joining(false);
+}
+
+#[test]
+fn datacenter_with_a_mesh_of_its_own_joins_only_with_all_intentions() {
+    check_joining(true);
+}
+
+fn check_joining(has_own_mesh: bool) {
+    let (north, mut south) = (start_north(), Host::new("elm"));
+    let rules = r#"acl = "write" operator = "write" service_prefix "" { policy = "read" }
+        service "db" { policy = "read" intentions = "deny" }"#;
+    north.put_ok("/v1/acl/policy", &json!({"Name": "p", "Rules": rules}).to_string());
+    north.put_ok("/v1/acl/token", &json!({"SecretID": NARROW, "Policies": [{"Name": "p"}]}).to_string());
+    let mut own = Value::Null;
+    if has_own_mesh {
+        south.start(&[], &[&SERVER[..], &["-datacenter=south"]].concat());
+        south.wait_for_log("agent running!");
+        own =
+            wait_for("an authority", || Some(trust_domain(&south)).filter(Value::is_string), || south.log());
+        south.kill();
+    }
+    start_secondary(&mut south, &north, &format!("acl {{ tokens {{ replication = {NARROW:?} }} }}"));
+    south.wait_for_log("lacks permission 'intention:read'");
+    south.wait_for_log("its intentions have not been copied yet");
+    south.wait_for_write("ready");
+    assert_eq!(trust_domain(&south), own);
+    for path in [
+        INTENTIONS,
+        "/v1/agent/connect/ca/leaf/db",
+        "/v1/connect/intentions/check?source=web&destination=db",
+        "/v1/connect/intentions/match?by=destination&name=db",
+    ] {
+        let (status, text) = south.request("GET", path, "");
+        assert_eq!(status, if has_own_mesh { 200 } else { 500 }, "{path}: {text}");
+    }
+
+    let set_token =
+        |secret: &str| south.put_ok("/v1/agent/token/replication", &json!({"Token": secret}).to_string());
+    set_token(ROOT);
+    wait_until_joined(&south, &north);
+    set_token(NARROW);
+    wait_for_status(&south, "rejects acl.tokens.replication", true);
+}
+
+#[test]
+fn datacenter_without_the_primary_one_reports_it_and_signs_for_no_unknown_token() {
+    const PROBLEM: &str = "cannot copy from the primary datacenter";
+    let (mut north, mut south) = (start_north(), Host::new("elm"));
+    let hcl = r#"acl { enable_token_replication = false, down_policy = "allow" }"#;
+    start_secondary(&mut south, &north, hcl);
+    wait_until_joined(&south, &north);
+    wait_for_status(&south, PROBLEM, false);
+
+    north.kill();
+    wait_for_status(&south, PROBLEM, true);
+    let (status, text) = south.request("GET", "/v1/agent/connect/ca/leaf/web?token=made-up", "");
+    assert!(status == 500 && text.contains("the token cannot be checked"), "{status} {text}");
+
+    north.start(&[], &NORTH);
+    wait_for_status(&south, PROBLEM, false);
+}
