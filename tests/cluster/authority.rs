@@ -4,6 +4,7 @@
 use std::{fs, io::Read, path::Path};
 
 use serde_json::{Value, json};
+use x509_parser::{extensions::ParsedExtension, pem::parse_x509_pem};
 
 use crate::support::{
     Agent, DEADLINE, LICTOR,
@@ -46,6 +47,28 @@ fn contains(path: &Path, wanted: &str) -> bool {
     [stored, unpacked].iter().any(|bytes| String::from_utf8_lossy(bytes).contains(wanted))
 }
 
+/// Checks that a leaf of `web` has the properties that Consul gives it.
+fn check_leaf(pem: &str, root: &Value, domain: &str) {
+    let expected = [
+        "subject \n",
+        "days 3\nauthority false\nkey 256 bits\n",
+        "usage Digital Signature, Key Encipherment, Data Encipherment, Key Agreement\n",
+        "server, client Some((true, true))\n",
+        &format!("names [\"URI:spiffe://{domain}/ns/default/dc/dc1/svc/web\"]\n"),
+    ];
+    let described = describe_pem(pem.as_bytes());
+    assert!(expected.iter().all(|line| described.contains(line)), "{described}");
+    assert_eq!(pem.matches("BEGIN CERTIFICATE").count(), 1);
+    let (_, block) = parse_x509_pem(pem.as_bytes()).unwrap();
+    let leaf = block.parse_x509().unwrap();
+    assert!(leaf.subject_alternative_name().unwrap().unwrap().critical, "the subject is empty");
+    let signer = leaf.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(id) => Some(format!("{:x}", id.key_identifier.as_ref()?)),
+        _ => None,
+    });
+    assert_eq!(json!(signer), root["SigningKeyID"]);
+}
+
 #[test]
 fn new_datacenter_has_a_root_that_settings_can_replace() {
     let agent = Agent::start(&["-dev"]);
@@ -80,7 +103,7 @@ fn new_datacenter_has_a_root_that_settings_can_replace() {
 
     // Neither a leaf nor equal settings are a write.
     let settings = agent.get(SETTINGS);
-    assert!(describe_pem(leaf(&agent, "web").as_bytes()).contains("days 3\n"));
+    check_leaf(&leaf(&agent, "web"), root, domain);
     agent.put_ok(SETTINGS, &settings.to_string());
     assert_eq!(agent.get(SETTINGS), settings);
 

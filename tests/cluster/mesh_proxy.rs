@@ -1,5 +1,6 @@
 //! Tests of sidecars and the built-in proxy, with real agents and real traffic.
 
+mod peers;
 mod sidecars;
 mod traffic;
 

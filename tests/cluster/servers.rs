@@ -3,7 +3,7 @@
 use std::{
     fs,
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
@@ -19,7 +19,7 @@ use crate::support::{
         Host, NAMES, ONE_OF_THREE, addresses, check_failover, create_datacenter, lead_where_requests_arrive,
         leader, three_servers, time_until, vote_after_one_second,
     },
-    released_program, run_cli, run_with_input, skip, try_ask, try_request, wait_for,
+    released_program, run_cli, run_with_input, shifted_clock, try_ask, try_request, wait_for,
 };
 
 #[test]
@@ -378,28 +378,13 @@ fn check_rolling_restart(program: &Path) {
     hosts.iter().for_each(|host| host.wait_for_keys(&keys));
 }
 
-/// Returns the library of the program faketime, which changes the time that another program sees.
-fn faketime_library() -> Option<PathBuf> {
-    let folders = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok);
-    folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1")).find(|library| library.exists())
-}
-
 #[test]
 fn clock_of_the_leader_can_jump_by_an_hour() {
-    let Some(library) = faketime_library() else {
-        return skip("faketime is not installed; see .ci/install");
-    };
     let folder = Folder::new();
     let mut hosts = NAMES.map(Host::new);
     for host in &mut hosts {
-        let offset = folder.join(host.name);
-        fs::write(&offset, "+0").unwrap();
-        host.environment = vec![
-            ("LD_PRELOAD", library.clone()),
-            ("FAKETIME_TIMESTAMP_FILE", offset),
-            ("FAKETIME_NO_CACHE", "1".into()),
-            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
-        ];
+        let Some(environment) = shifted_clock(folder.join(host.name)) else { return };
+        host.environment = environment;
     }
     create_datacenter(&mut hosts);
     let leader = leader(&hosts, &hosts[0]);

@@ -1,11 +1,12 @@
-//! A certificate authority for tests of encrypted DNS.
+//! A certificate authority for tests with TLS.
 
 #![allow(dead_code, reason = "each program uses its own part")]
 
 use std::{fs, path::Path};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, SanType,
+    date_time_ymd,
 };
 use rustls::{
     ServerConfig,
@@ -34,7 +35,11 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Returns a certificate for these names and IP addresses.
+    pub fn key_pem(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
+    /// Returns a certificate for these names, IP addresses and URIs.
     pub fn issue(&self, names: &[&str]) -> Issued {
         self.sign(params("Test server", names))
     }
@@ -77,8 +82,10 @@ impl Issued {
 }
 
 fn params(subject: &str, names: &[&str]) -> CertificateParams {
-    let names: Vec<String> = names.iter().map(|name| name.to_string()).collect();
+    let (uris, names): (Vec<String>, Vec<String>) =
+        names.iter().map(|name| name.to_string()).partition(|name| name.contains("://"));
     let mut params = CertificateParams::new(names).unwrap();
+    params.subject_alt_names.extend(uris.into_iter().map(|uri| SanType::URI(uri.try_into().unwrap())));
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, subject);
     params

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
-use crate::support::{piped, require, run, security::ROOT};
+use crate::support::{piped, require, run, security::ROOT, shifted_clock};
 
 const ACLS: &str = r#"acl { enabled = true default_policy = "deny" }"#;
 
@@ -95,6 +95,46 @@ fn client_agent_gets_stores_and_replaces_its_certificate() {
     json_as_root(host.agent.as_ref().unwrap(), "GET", "/v1/catalog/datacenters", "");
     let second = https_certificate(&host);
     assert!(second != first && certificate::describe_pem(second.as_bytes()).contains(&uri), "{second}");
+}
+
+#[test]
+fn certificates_of_an_agent_and_its_services_are_renewed_by_their_age() {
+    let certificates = Certificates::create(&["-server"]);
+    let [mut server, mut client] = ["oak", "fir"].map(Host::unsecured);
+    let offset = server.data.join("offset");
+    let Some(environment) = shifted_clock(offset.clone()) else { return };
+    (server.environment, client.environment) = (environment.clone(), environment);
+    let hcl = format!("{} auto_encrypt {{ allow_tls = true }}", certificates.hcl("dc1-server", VERIFY_ALL));
+    server.start(&[], &["-server", "-bootstrap-expect=1", "-hcl", &hcl]);
+    let hcl = format!("{} auto_encrypt {{ tls = true }}", certificates.hcl("", ""));
+    let boot = |client: &mut Host, time: &str| {
+        client.kill();
+        fs::write(&offset, time).unwrap();
+        client.start(&[server.address], &["-hcl", &hcl]);
+        client.wait_for_log("agent running!");
+        json_as_root(client, "GET", "/v1/catalog/datacenters", "");
+    };
+    let own = |client: &Host| fs::read(client.data.join("auto-encrypt.pem")).unwrap();
+    let leaf = |client: &Host| {
+        json_as_root(client, "GET", "/v1/agent/connect/ca/leaf/web", "")["SerialNumber"].clone()
+    };
+    server.wait_for_log("agent running!");
+    boot(&mut client, "+0");
+    client.wait_for_log("received a certificate");
+    let first = (own(&client), leaf(&client));
+    let is_stored = || {
+        let mut names = fs::read_dir(client.data.join("mesh")).ok()?.flatten().map(|file| file.file_name());
+        names.find(|name| name.to_str().is_some_and(|name| name.starts_with("leaf") && !name.contains('.')))
+    };
+    wait_for("the stored leaf", is_stored, || client.log());
+
+    // Certificates are valid for 72 h, and are due after 60 to 90 % of that.
+    boot(&mut client, "+42h");
+    assert_eq!((own(&client), leaf(&client)), first);
+    boot(&mut client, "+66h");
+    client.wait_for_log("received a certificate");
+    assert_ne!(own(&client), first.0);
+    wait_for("a new leaf", || (leaf(&client) != first.1).then_some(()), || client.log());
 }
 
 #[test]
