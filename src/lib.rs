@@ -15,6 +15,7 @@
 //! - [`config`]: reads files and flags into one validated configuration
 //! - [`agent`]: starts, reloads and stops the other modules; membership in the gossip pool
 //! - [`http`]: HTTP API under `/v1/`
+//! - `xds`: configures Envoy
 //! - `mesh`: roots, leaves, intentions and upstreams that this agent follows and stores
 //! - `watch`: waits for changes of the catalog on behalf of a client
 //! - `auth`: rights of requests; logins with JWTs
@@ -83,6 +84,7 @@ pub mod telemetry;
 mod test_folder;
 mod threads;
 mod watch;
+mod xds;
 
 #[cfg(any(test, fuzzing))]
 pub use auth::fuzz as auth_fuzz;

@@ -97,8 +97,8 @@ pub use meta::{InvalidMeta, check_meta};
 pub use network::{Network, ParseNetworkError};
 pub use overview::{ListPart, ListRange, Overview};
 pub use permitted::PermittedCatalog;
-pub(crate) use proxy::ProxySettings;
 pub use proxy::{InvalidMesh, Proxy, check_mesh};
+pub(crate) use proxy::{ProxySettings, Upstream as ProxyUpstream};
 pub use query::{
     Exclusion, Failover, FailoverTarget, InvalidTemplate, Query, QueryNotFound, QueryResult, QueryWrite,
     ServiceQuery, Source, Template,

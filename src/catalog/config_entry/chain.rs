@@ -87,6 +87,8 @@ pub(crate) struct Target {
     pub mesh_gateway: Text,
     /// If it is not empty, the service is outside of the mesh and has this name in TLS.
     pub external_sni: Text,
+    /// The protocol of the service, or the one of the options. Behind a router, it may differ from that of the chain.
+    pub protocol: Text,
 }
 
 /// Reason why entries contradict each other. Most texts equal Consul's.
@@ -439,6 +441,10 @@ impl<'a> Compiler<'a> {
         target.mesh_gateway =
             self.overridden(gateway.cloned().unwrap_or_default(), &self.options.mesh_gateway);
         target.external_sni = defaults.map(|defaults| defaults.external_sni.clone()).unwrap_or_default();
+        target.protocol = match &*self.options.protocol {
+            option if !option.is_empty() && option != self.protocol => option.into(),
+            _ => self.catalog.protocol(&target.service).into(),
+        };
         Ok(target)
     }
 

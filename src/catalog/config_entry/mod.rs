@@ -37,15 +37,15 @@ pub(crate) use codec::to_json;
 pub(crate) use defaults::{MeshGateway, ProxyDefaults, ServiceDefaults};
 pub use dns_rules::DnsTarget;
 pub(crate) use dns_rules::{DnsRoute, DnsSplit, describe};
-pub(crate) use fields::Span;
+pub(crate) use fields::{HeaderChanges, Span};
 pub use intentions::IntentionWrite;
 pub(crate) use intentions::{
-    Action, Intention, IntentionList, IntentionSource, Permission, ServiceIntentions, SourceChange, WILDCARD,
-    check_intention_name,
+    Action, HeaderCondition, Intention, IntentionList, IntentionSource, Permission, RequestMatch,
+    ServiceIntentions, SourceChange, WILDCARD, check_intention_name,
 };
 pub(crate) use mesh::Mesh;
-pub(crate) use resolver::Resolver;
-pub(crate) use router::Router;
+pub(crate) use resolver::{HashPolicy, LoadBalancer, Resolver};
+pub(crate) use router::{HttpMatch, Route, RouteDestination, Router};
 pub(crate) use splitter::Splitter;
 pub(crate) use tables::IntentionsEntry;
 pub(crate) use write::EntryChange;

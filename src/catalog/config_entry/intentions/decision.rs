@@ -139,6 +139,14 @@ impl IntentionList {
         self.default_allow = false;
     }
 
+    /// Returns the intentions that decide for a source with a name. All other sources are treated like the wildcard.
+    pub fn deciding(&self) -> impl Iterator<Item = &Intention> {
+        self.intentions.iter().filter(|it| {
+            let first = self.decide(&it.source_name).intention;
+            &*it.source_name != WILDCARD && first.is_some_and(|first| std::ptr::eq(first, *it))
+        })
+    }
+
     /// Decides whether the service `source` may connect. The time does not depend on the number of intentions.
     ///
     /// An intention with permissions denies, because a connection has no request that could match them.
