@@ -155,6 +155,11 @@ pub enum ClientError {
 }
 
 impl<T: Args> WithAgent<T> {
+    /// Returns the flags for TLS, for a command that passes them to another program.
+    pub fn tls_flags(&self) -> TlsFlags {
+        self.agent.tls.clone()
+    }
+
     /// Runs the command with a client for the agent.
     pub fn run(self, command: impl AsyncFnOnce(Client, T) -> Outcome) -> Outcome {
         let WithAgent { arguments, agent } = self;
@@ -317,6 +322,16 @@ impl Client {
     /// Returns the URL of the agent, for messages.
     pub fn address(&self) -> &str {
         &self.base
+    }
+
+    /// Returns the host of the agent. `None` for a Unix socket.
+    pub fn host(&self) -> Option<&str> {
+        if let Endpoint::Tcp(host, _) | Endpoint::Tls(host, _) = &self.endpoint { Some(host) } else { None }
+    }
+
+    /// Returns the access token, which may be empty.
+    pub fn token(&self) -> &str {
+        self.token.as_ref().and_then(|token| token.to_str().ok()).unwrap_or_default()
     }
 
     /// Sends a request and returns the response, whatever its status code is.

@@ -14,7 +14,7 @@ use crate::{
     net::tls::{AuthorityFiles, IdentityFiles, TrustedServers, client_config, provider},
 };
 
-#[derive(Args, Default)]
+#[derive(Args, Clone, Default)]
 #[command(next_help_heading = "Connection to the agent")]
 pub struct TlsFlags {
     /// file with the certificate authorities that sign the agent's certificate (default $CONSUL_CACERT, or those of the

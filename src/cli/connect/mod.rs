@@ -1,6 +1,7 @@
 //! `lictor connect`: the commands of the service mesh.
 
 mod ca;
+mod envoy;
 mod proxy;
 
 use clap::Subcommand;
@@ -15,6 +16,9 @@ pub enum Connect {
     /// Manages the certificate authority of the service mesh
     #[command(subcommand)]
     Ca(Ca),
+    /// Starts Envoy as the sidecar of a service
+    #[command(after_help = "Example: lictor connect envoy -sidecar-for web -- --log-level debug")]
+    Envoy(WithAgent<envoy::Envoy>),
     /// Runs the built-in proxy, which connects a service with others over mutual TLS
     #[command(after_help = "Example: lictor connect proxy -sidecar-for web")]
     Proxy(WithAgent<proxy::Proxy>),
@@ -38,6 +42,10 @@ impl Connect {
             Connect::Ca(Ca::Export(command)) => command.run(ca::export),
             Connect::Ca(Ca::GetConfig(command)) => command.run(ca::get_config),
             Connect::Ca(Ca::SetConfig(command)) => command.run(ca::set_config),
+            Connect::Envoy(command) => {
+                let tls = command.tls_flags();
+                command.run(async |client, flags| envoy::envoy(client, flags, tls).await)
+            }
             Connect::Proxy(command) => command.run(proxy::proxy),
         }
     }

@@ -29,7 +29,10 @@ use std::{
 use futures_util::future::LocalBoxFuture;
 use tokio::{sync::watch, time::timeout};
 
-pub use self::flags::Proxy;
+pub use self::{
+    flags::Proxy,
+    registration::{Lookup, find_registration, only_match},
+};
 use self::{
     flags::Source,
     registration::Registration,

@@ -46,10 +46,21 @@ const DEREGISTER_LIMIT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If the agent has no such proxy.
 pub async fn find(client: &Client, lookup: &Lookup) -> Result<(String, Settings), Failure> {
+    let (id, response) = find_registration(client, lookup, true).await?;
+    let settings = Settings::parse(&response.body).context(&format!("The service {id:?} is not a proxy"))?;
+    Ok((id, settings))
+}
+
+/// Like [`find`], but returns the response of the agent. It waits for the agent only if `waits` is set.
+pub async fn find_registration(
+    client: &Client,
+    lookup: &Lookup,
+    waits: bool,
+) -> Result<(String, Response), Failure> {
     let (mut failures, mut logged) = (0, String::new());
     let found = loop {
         match read(client, lookup).await {
-            Err(error @ (ClientError::Failed(_) | ClientError::Status(403 | 429 | 500.., _))) => {
+            Err(error @ (ClientError::Failed(_) | ClientError::Status(403 | 429 | 500.., _))) if waits => {
                 if logged != error.to_string() {
                     logged = error.to_string();
                     tracing::warn!(%error, "Failed to read the registration of the proxy; retrying");
@@ -60,21 +71,23 @@ pub async fn find(client: &Client, lookup: &Lookup) -> Result<(String, Settings)
             result => break result.context("Error reading the registration of the proxy")?,
         }
     };
-    let (id, response) = match (lookup, &found[..]) {
-        (_, [one]) => one,
-        (Lookup::Proxy(id), _) => return Err(Failure::new(format!("No proxy registered with the ID {id}"))),
-        (Lookup::SidecarFor(id), []) => {
-            return Err(Failure::new(format!("No sidecar proxy registered for {id}")));
+    only_match(lookup, found)
+}
+
+/// Returns the one registration that a lookup has found, with its ID.
+///
+/// # Errors
+/// If there are none or several.
+pub fn only_match<T>(lookup: &Lookup, mut found: Vec<(String, T)>) -> Result<(String, T), Failure> {
+    Err(Failure::new(match (lookup, found.len()) {
+        (_, 1) => return Ok(found.remove(0)),
+        (Lookup::Proxy(id), _) => format!("No proxy registered with the ID {id}"),
+        (Lookup::SidecarFor(id), 0) => format!("No sidecar proxy registered for {id}"),
+        (Lookup::SidecarFor(id), _) => {
+            let ids = found.iter().map(|(id, _)| &**id).collect::<Vec<_>>().join(", ");
+            format!("More than one sidecar proxy registered for {id}; use -proxy-id with one of: {ids}")
         }
-        (Lookup::SidecarFor(id), several) => {
-            let ids = several.iter().map(|(id, _)| &**id).collect::<Vec<_>>().join(", ");
-            let text =
-                format!("More than one sidecar proxy registered for {id}; use -proxy-id with one of: {ids}");
-            return Err(Failure::new(text));
-        }
-    };
-    let settings = Settings::parse(&response.body).context(&format!("The service {id:?} is not a proxy"))?;
-    Ok((id.clone(), settings))
+    }))
 }
 
 /// Returns the registrations that match, each with its ID.

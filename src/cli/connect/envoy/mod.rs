@@ -1,0 +1,72 @@
+//! `lictor connect envoy`: writes the configuration with which Envoy finds its agent, and starts Envoy with it.
+
+mod bootstrap;
+mod flags;
+mod grpc;
+mod registration;
+
+use std::{fs::File, io, os::unix::process::CommandExt, process::Command};
+
+pub use self::flags::Envoy;
+use self::{bootstrap::Bootstrap, grpc::Grpc};
+use crate::{
+    cli::{
+        agent::raise_open_files_limit,
+        client::{Client, TlsFlags},
+        failure::{Failure, Outcome, ResultExt},
+        output::{print_error, print_exact},
+    },
+    net::reason,
+    xds,
+};
+
+/// Options of Envoy that show that the user wants its hot restart. Otherwise that is turned off, so that several Envoys
+/// can run on a host.
+const HOT_RESTART_OPTIONS: [&str; 5] = [
+    "--base-id",
+    "--disable-hot-restart",
+    "--parent-shutdown-time-s",
+    "--restart-epoch",
+    "--use-dynamic-base-id",
+];
+
+pub async fn envoy(client: Client, flags: Envoy, tls: TlsFlags) -> Outcome {
+    let lookup = flags.lookup().map_err(Failure::new)?;
+    let admin = bootstrap::bind_address("-admin-bind", &flags.admin_bind).map_err(Failure::new)?;
+    let proxy = registration::find(&client, &lookup, &flags).await?;
+    let grpc = Grpc::new(&client, &flags, tls).await.map_err(Failure::new)?;
+    let bootstrap = Bootstrap { proxy: &proxy, grpc: &grpc, admin, token: client.token(), flags: &flags };
+    for warning in xds::unsupported(&proxy.settings).into_iter().chain(bootstrap.unsupported()) {
+        print_error(format!("Warning: {warning}"));
+    }
+    let text = format!("{:#}", bootstrap.json().map_err(Failure::new)?);
+    if flags.bootstrap {
+        return print_exact(text);
+    }
+    let mut command = Command::new(&flags.envoy_binary);
+    // The configuration has the token, so it must be neither in an argument nor on a disk.
+    command.stdin(memory_file(&text).context("Error passing the configuration to Envoy")?);
+    command.args(["--config-path", "/dev/fd/0"]).args(&flags.envoy_options);
+    if !flags.envoy_options.iter().any(|option| HOT_RESTART_OPTIONS.iter().any(|it| option.starts_with(it))) {
+        command.arg("--disable-hot-restart");
+    }
+    raise_open_files_limit();
+    let error = reason(&command.exec());
+    Err(Failure::new(format!(
+        "Cannot start {:?}: {error}; install Envoy, or name its file with -envoy-binary",
+        flags.envoy_binary
+    )))
+}
+
+#[cfg(target_os = "linux")]
+fn memory_file(text: &str) -> io::Result<File> {
+    use nix::sys::memfd::{MFdFlags, memfd_create};
+    let mut file = File::from(memfd_create("envoy-bootstrap", MFdFlags::MFD_CLOEXEC)?);
+    io::Write::write_all(&mut file, text.as_bytes())?;
+    Ok(file)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn memory_file(_: &str) -> io::Result<File> {
+    Err(io::Error::other("this works only on Linux; use -bootstrap, and start Envoy with its output"))
+}
