@@ -9,6 +9,7 @@ pub mod authority;
 pub mod browser;
 pub mod certificate;
 mod dns;
+mod envoy;
 mod example;
 mod folder;
 pub mod host;
@@ -22,5 +23,5 @@ pub mod upstream;
 mod wait;
 
 pub use self::{
-    address::*, agent::*, dns::*, example::*, folder::*, http::*, process::*, require::*, wait::*,
+    address::*, agent::*, dns::*, envoy::*, example::*, folder::*, http::*, process::*, require::*, wait::*,
 };
