@@ -49,8 +49,10 @@ pub fn prepare(path: &Path, bytes: &[u8]) -> Result<(), String> {
 /// Creates a file, or empties it, so that only this user can read what is written to it.
 pub fn create_private(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    // The mode above applies only to a new file.
-    file.set_permissions(Permissions::from_mode(0o600))?;
+    // The mode above applies only to a new file. A pipe or a device such as `/dev/null` must keep its mode.
+    if file.metadata()?.is_file() {
+        file.set_permissions(Permissions::from_mode(0o600))?;
+    }
     Ok(file)
 }
 
@@ -104,4 +106,28 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.push(".");
     name.push(suffix);
     name.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::{sys::stat::Mode, unistd::mkfifo};
+
+    use super::*;
+
+    #[test]
+    fn private_output_changes_the_mode_only_of_a_regular_file() {
+        let folder = std::env::temp_dir().join(format!("lictor-private-{}", uuid::Uuid::new_v4()));
+        fs::create_dir(&folder).unwrap();
+        let (file, pipe) = (folder.join("file"), folder.join("pipe"));
+        fs::write(&file, "old").unwrap();
+        mkfifo(&pipe, Mode::empty()).unwrap();
+        for (path, expected) in [(&file, 0o600), (&pipe, 0o666)] {
+            fs::set_permissions(path, Permissions::from_mode(0o666)).unwrap();
+            // Opening a pipe waits until it has a reader.
+            let _reader = OpenOptions::new().read(true).write(true).open(path).unwrap();
+            let mode = create_private(path).unwrap().metadata().unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, expected, "{path:?}");
+        }
+        fs::remove_dir_all(folder).unwrap();
+    }
 }
