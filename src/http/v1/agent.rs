@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::OptionFuture;
 use hyper::StatusCode;
 
 use super::definition;
@@ -88,7 +89,8 @@ async fn service(mut call: Call) -> Outcome {
             return Err(denied);
         }
         let source = call.api.cluster.read_source();
-        let defaults_changed = source.subscribe(central_config::topics(&service));
+        let topics = central_config::topics(&service);
+        let defaults_changed = OptionFuture::from((!topics.is_empty()).then(|| source.subscribe(topics)));
         let merge = || central_config::with_defaults(&source.catalog(), &service);
         let service = call.api.cluster.merges_central_config().then(merge).flatten().unwrap_or(service);
         let hash = content_hash(&service);
@@ -97,7 +99,7 @@ async fn service(mut call: Call) -> Outcome {
         }
         tokio::select! {
             _ = changes.changed() => {}
-            _ = defaults_changed => {}
+            Some(_) = defaults_changed => {}
             () = &mut timeout => break (service, hash),
             () = call.api.stop.cancelled() => break (service, hash),
         }
