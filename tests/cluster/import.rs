@@ -274,7 +274,9 @@ fn responses_of_consul_are_copied_completely() {
     assert_eq!(without_indexes(instances[0]["Node"].clone()), node);
     assert_eq!(without_indexes(instances[0]["Service"].clone()), of_consul(SERVICE));
     let proxies = agent.get("/v1/health/service/orders-proxy");
-    assert_eq!(without_indexes(proxies[0]["Service"].clone()), of_consul(PROXY));
+    let mut proxy = of_consul(PROXY);
+    proxy["TaggedAddresses"]["consul-virtual"] = json!({"Address": "240.0.0.1", "Port": 21000});
+    assert_eq!(without_indexes(proxies[0]["Service"].clone()), proxy);
     let checks = instances[0]["Checks"].as_array().unwrap();
     let fields = ["CheckID", "Status", "Output", "ServiceName", "Type"];
     let checks: Vec<Vec<&str>> =

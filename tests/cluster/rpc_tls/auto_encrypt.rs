@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use super::*;
 use crate::support::{piped, require, run, security::ROOT, shifted_clock};
 
-const ACLS: &str = r#"acl { enabled = true default_policy = "deny" }"#;
+const ACLS: &str = r#"enabled = true default_policy = "deny""#;
 
 /// Returns the status and the body of a request with the token that has all rights.
 fn as_root(agent: &Agent, method: &str, path: &str, body: &str) -> (u16, String) {
@@ -34,11 +34,11 @@ fn client_agent_gets_stores_and_replaces_its_certificate() {
     require!("openssl");
     let certificates = Certificates::create(&["-server"]);
     let server = start_server(&format!(
-        r#"{} {ACLS} acl {{ tokens {{ initial_management = "{ROOT}" }} }} auto_encrypt {{ allow_tls = true }}"#,
+        r#"{} acl {{ {ACLS} tokens {{ initial_management = "{ROOT}" }} }} auto_encrypt {{ allow_tls = true }}"#,
         certificates.hcl("dc1-server", VERIFY_ALL)
     ));
     let hcl = format!(
-        r#"{} {ACLS} ports {{ https = 8501 }} acl {{ enable_token_persistence = true }}
+        r#"{} ports {{ https = 8501 }} acl {{ {ACLS} enable_token_persistence = true }}
         auto_encrypt {{ tls = true dns_san = ["c.example"] ip_san = ["10.0.0.9"] }}"#,
         certificates.hcl("", "")
     );
