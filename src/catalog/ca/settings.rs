@@ -1,6 +1,7 @@
 //! The settings of the certificate authority: `Config` in its API, and `ca_config` in configuration files.
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::{
     catalog::{Secret, Text},
@@ -27,6 +28,9 @@ pub struct CaSettings {
     /// Whether a new root gets no bridge from the former one. It is not stored, so that it affects only one rotation.
     #[serde(skip)]
     pub skips_bridge: bool,
+    /// The first label of the trust domain, if it must not be random. It is not stored, because the roots have it.
+    #[serde(skip)]
+    pub cluster_id: Option<Uuid>,
 }
 
 /// The algorithm of a key, with its size in bits.
@@ -36,9 +40,10 @@ pub enum KeyKind {
     Rsa(u16),
 }
 
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
     "CSRMaxConcurrent",
     "CSRMaxPerSecond",
+    "ClusterID",
     "IntermediateCertTTL",
     "LeafCertTTL",
     "PrivateKey",
@@ -67,6 +72,7 @@ impl Default for CaSettings {
             requests_per_second_max: 50.0,
             concurrent_requests_max: 0,
             skips_bridge: false,
+            cluster_id: None,
         }
     }
 }
@@ -99,6 +105,7 @@ impl CaSettings {
                 "PrivateKeyBits" => bits = number(value).map_err(invalid)? as u16,
                 "PrivateKey" => settings.private_key = Secret(text(value).map_err(invalid)?.into()),
                 "RootCert" => settings.root_cert = text(value).map_err(invalid)?.into(),
+                "ClusterID" => settings.cluster_id = Some(uuid(value).map_err(invalid)?),
                 "CSRMaxPerSecond" => settings.requests_per_second_max = number(value).map_err(invalid)?,
                 "CSRMaxConcurrent" => {
                     settings.concurrent_requests_max = number(value).map_err(invalid)? as u32
@@ -188,6 +195,10 @@ fn duration(value: &Value) -> Result<DurationText, String> {
         Kind::Int(nanos) => Ok(DurationText { nanos, text: format_duration(nanos) }),
         _ => parse_duration(text(value)?),
     }
+}
+
+fn uuid(value: &Value) -> Result<Uuid, String> {
+    text(value)?.parse().map_err(|_| format!("found {:?}; expected a UUID", value.display_short()))
 }
 
 fn number(value: &Value) -> Result<f64, String> {

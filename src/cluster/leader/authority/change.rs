@@ -68,6 +68,7 @@ impl Authority {
     pub fn configure(&mut self, mut settings: CaSettings, now: i64) -> Result<(), String> {
         let key = std::mem::take(&mut settings.private_key).0;
         let needs_bridge = !std::mem::take(&mut settings.skips_bridge);
+        self.choose_trust_domain(settings.cluster_id.take())?;
         let current = if self.has_root_key() { Some(self.signer()?) } else { None };
         let is_current_key = match &current {
             Some(current) => key.is_empty() || is_key_of(&key, &current.certificate)?,
@@ -105,6 +106,7 @@ impl Authority {
                 root_cert: Text::default(),
                 private_key: Secret::default(),
                 skips_bridge: false,
+                cluster_id: None,
                 ..settings
             },
             now,
@@ -236,11 +238,20 @@ impl Authority {
         self.state.settings = settings;
     }
 
+    /// Sets the trust domain of a new authority. Fails if an existing one has another ID.
+    fn choose_trust_domain(&mut self, id: Option<Uuid>) -> Result<(), String> {
+        let (wanted, current) =
+            (format!("{}.consul", id.unwrap_or_else(Uuid::new_v4)), &self.roots.trust_domain);
+        if current.is_empty() {
+            self.roots.trust_domain = wanted.into();
+        } else if id.is_some() && **current != wanted {
+            return Err(format!("ClusterID cannot change the trust domain from {current} to {wanted}"));
+        }
+        Ok(())
+    }
+
     /// Creates a root by the settings, and makes it the active one.
     fn rotate(&mut self, own_key: Option<Text>, needs_bridge: bool, now: i64) -> Result<(), String> {
-        if self.roots.trust_domain.is_empty() {
-            self.roots.trust_domain = format!("{}.consul", Uuid::new_v4()).into();
-        }
         let (settings, trust_domain) = (&self.state.settings, &*self.roots.trust_domain);
         let is_own_key = own_key.is_some();
         let key = own_key.map_or_else(|| create_key(settings.key_kind).map(Text::from), Ok)?;

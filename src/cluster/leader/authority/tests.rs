@@ -323,3 +323,16 @@ fn restore_replaces_the_authority_only_by_a_newer_or_a_foreign_one() {
         verify_chain(&rebuilt.leaf(START), &north.trusted(), START).unwrap();
     }
 }
+
+#[test]
+fn cluster_id_names_the_trust_domain_and_cannot_change() {
+    let settings = |id: &str| format!(r#"{{"cluster_id": "{id}1111111-2222-3333-4444-555555555555"}}"#);
+    let mut north = Datacenter::new("north");
+    for same in [settings("A"), settings("a"), "{}".into()] {
+        north.configure(&same, START).unwrap();
+        assert_eq!(&*north.authority().roots.trust_domain, "a1111111-2222-3333-4444-555555555555.consul");
+    }
+    assert_eq!(north.authority().roots.roots.len(), 1);
+    assert!(north.configure(&settings("b"), START).unwrap_err().contains("cannot change the trust domain"));
+    assert!(north.configure(&settings("x"), START).unwrap_err().contains("expected a UUID"));
+}
