@@ -28,6 +28,7 @@ mod settings;
 mod shared;
 mod socket_activation;
 mod stats;
+mod transfers;
 mod wan;
 mod zones;
 
@@ -507,7 +508,18 @@ impl Shared {
             rights: if has_acls { dns::Rights::OwnToken } else { dns::Rights::Unlimited },
             token_catalogs,
             failed_hosts: Arc::default(),
+            primary: Arc::new(dns::Primary::new(self.cluster.published())),
         };
+        if let Some(own) = self.cluster.server() {
+            let marker = transfers::Marker {
+                cluster: self.cluster.clone(),
+                server: own.clone(),
+                settings: self.settings.dns.clone(),
+                primary: published.primary.clone(),
+                listeners: self.addresses.dns.iter().map(SocketAddr::ip).collect(),
+            };
+            spawn_until(tasks, stop, marker.run());
+        }
         let members = self.cluster.members();
         spawn_until(tasks, stop, failed_hosts::publish(members, published.failed_hosts.clone()));
         let datacenters = published.datacenters.clone();

@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use crate::{
     acl::{Operation, Resource, Right},
-    catalog::{Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text, View},
+    catalog::{Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text, View, ZoneWrite},
     cluster::{Cluster, Sender, Server, TokenScope},
     dns::{self, ForwardedQuery},
     http::ForwardHandler,
@@ -42,6 +42,7 @@ impl rpc::Handler for RpcHandler {
             Some(command @ (Command::Register(_) | Command::Deregister { .. })) => (command, Some(token)),
             // A server has checked the right to each of these coordinates when it received them.
             Some(command @ Command::Coordinates(_)) => (command, Some(token).filter(|_| !is_from_server)),
+            Some(command @ Command::Zone(ZoneWrite::RequestMark)) if is_from_server => (command, None),
             _ => {
                 let text = "Propose: only registrations and coordinates are accepted";
                 return Box::pin(std::future::ready(Err(Failure::Other(text.into()))));

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::{
     AclRefusal, AclWrite, Blob, Catalog, Key, KvWrite, NodeCoordinate, NodeEntry, Op, OpError, OpResult,
-    OwnedRight, QueryWrite, SessionWrite, SetAutopilot, SetCa, VirtualRange, check_meta,
+    OwnedRight, QueryWrite, SessionWrite, SetAutopilot, SetCa, VirtualRange, ZoneWrite, check_meta,
     config_entry::{EntryWrite, IntentionWrite},
     fold, fold_key,
     record::{Check, Node, Service, Status, Text},
@@ -71,6 +71,7 @@ pub enum Command {
     SetCa(Box<SetCa>),
     ConfigEntries(EntryWrite),
     Intention(IntentionWrite),
+    Zone(ZoneWrite),
 }
 
 /// Writes a node, then a service on it, then checks. If one of them is rejected, nothing changes.
@@ -245,6 +246,8 @@ pub enum Topic {
     Table(Table),
     /// One record of such a table.
     Record(RecordKey),
+    /// The versions of the DNS zone.
+    ZoneVersions,
 }
 
 /// What one applied command changed. `topics` is empty if the command changed nothing.
@@ -283,7 +286,7 @@ impl Command {
             Command::Acl(_) => 4,
             Command::SetCa(_) => 5,
             Command::ConfigEntries(_) | Command::Intention(_) => 5,
-            Command::SetVirtualRange(_) => 5,
+            Command::SetVirtualRange(_) | Command::Zone(_) => 5,
             Command::Permitted { command, .. } => command.version().max(4),
             Command::Records { deleted, records } => {
                 let keys = deleted.iter().cloned().chain(records.iter().map(AnyRecord::key));
@@ -334,6 +337,10 @@ impl Catalog {
             Command::SetDatacenterId(id) => {
                 let (answer, changes) = self.set_datacenter_id(id);
                 (Ok(Applied::new(&changes, answer)), changes)
+            }
+            Command::Zone(write) => {
+                let changes = self.write_zone(write);
+                (Ok(Applied::new(&changes, Answer::Done)), changes)
             }
             Command::Permitted { command, rights } => match self.is_permitted(&command, &rights) {
                 true => self.apply(*command),
@@ -499,6 +506,7 @@ impl Write<'_> {
             Command::Permitted { .. } => unreachable!("the inner command is applied"),
             Command::Restore(_) => unreachable!("a restore replaces the whole catalog"),
             Command::SetDatacenterId(_) => unreachable!("the datacenter ID does not raise the index"),
+            Command::Zone(_) => unreachable!("versions of the zone do not raise the index"),
         }
         Ok(Answer::Done)
     }

@@ -63,6 +63,7 @@ mod view;
 mod virtual_ip;
 mod write;
 mod write_checks;
+mod zone_versions;
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -115,6 +116,8 @@ pub use txn::{KvOp, Op, OpError, OpResult, RowVerb};
 pub use view::{Caller, View};
 pub(crate) use virtual_ip::VIRTUAL_TAG;
 pub use virtual_ip::VirtualRange;
+pub(crate) use zone_versions::{ReadFilter, ZoneVersion, is_newer_serial};
+pub use zone_versions::{ReadRules, ZoneSerial, ZoneSettings, ZoneWrite};
 
 use address_index::AddressEntry;
 use check_owners::CheckOwners;
@@ -157,6 +160,8 @@ pub struct Catalog {
     virtual_addresses: Stored<virtual_ip::VirtualAddress>,
     #[cfg(test)]
     notes: Stored<note::Note>,
+    /// Versions of the DNS zone. `None` until the first one is marked.
+    zone_versions: Option<Arc<zone_versions::ZoneVersions>>,
     /// Rows received so far in a restore that will replace this catalog.
     staging: Option<Arc<restore::Staging>>,
     /// Version of the catalog. Each command that changes something adds 1.

@@ -192,7 +192,7 @@ impl Topic {
             Nodes | Services | Checks | Node(_) | ServiceGone | NodeGone | Kv(_) | KvTree(_) | Tombstones
             | LockDelays | Sessions | Session(_) | NodeSessions(_) | Coordinates | Coordinate(_) | Queries
             | Query(_) | Autopilot | Acl(_) | AclObject(_) | Everything | Restoring | DatacenterId | Table(_)
-            | Record(_) => None,
+            | Record(_) | ZoneVersions => None,
         }
     }
 }

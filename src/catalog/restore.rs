@@ -97,6 +97,8 @@ impl Catalog {
         restored.keep_config_entries(self)?;
         let (index, datacenter_id) = (restored.index.max(self.index + 1), self.datacenter_id);
         restored.restore_ca(self, index);
+        // Secondary DNS servers would ignore the lower serial of the archive.
+        restored.zone_versions = self.zone_versions.take();
         // An archive without tokens must not remove the existing ones, because any client could then bootstrap the ACLs
         // again.
         let has_tokens = restored.acl_reset_index().is_some();

@@ -51,6 +51,7 @@ pub enum Row {
     Acl(AclRow),
     /// A record of a table that was added after version 4.
     Record(AnyRecord),
+    ZoneSerial(super::ZoneSerial),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -197,7 +198,8 @@ impl Catalog {
     /// Returns the rows that belong to no table.
     fn single_rows(&self) -> impl Iterator<Item = Row> {
         let bootstrapped = self.acls.bootstrapped.map(|index| Row::Acl(AclRow::Bootstrapped(index)));
-        bootstrapped.into_iter().chain(self.datacenter_id.map(Row::DatacenterId))
+        let zone_serial = self.zone_versions.as_ref().map(|versions| Row::ZoneSerial(versions.last));
+        bootstrapped.into_iter().chain(self.datacenter_id.map(Row::DatacenterId)).chain(zone_serial)
     }
 
     /// Returns the rows of the catalog. They share memory with it.
@@ -260,6 +262,7 @@ impl Row {
             | Row::MoreServices(_) => 2,
             Row::Staged { rows, .. } => rows.iter().map(Row::command_version).max().unwrap_or(2),
             Row::DatacenterId(_) => 3,
+            Row::ZoneSerial(_) => 5,
             Row::Acl(AclRow::Bootstrapped(_)) => 4,
             Row::Coordinate(_) | Row::Query(_) | Row::Autopilot(_) | Row::Acl(_) | Row::Record(_) => {
                 self.record().expect("these rows have records").key().table().version
@@ -342,6 +345,7 @@ impl Building {
             Row::LockDelay { key, delay } => self.catalog.kv.restore_delay(key, delay),
             Row::MoreServices(services) => self.add_services(services)?,
             Row::Staged { id, rows } => self.add_staged(id, rows),
+            Row::ZoneSerial(last) => self.catalog.zone_versions = Some(Arc::new(last.into())),
             Row::DatacenterId(id) => self.catalog.datacenter_id = Some(id),
             Row::Acl(AclRow::Bootstrapped(index)) => self.catalog.acls.bootstrapped = Some(index),
             Row::Coordinate(_) | Row::Query(_) | Row::Autopilot(_) | Row::Acl(_) | Row::Record(_) => {

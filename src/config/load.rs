@@ -156,6 +156,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
         ..read_tls(config, merged, diagnostics)
     };
     auto_encrypt::check(&mut top, config);
+    super::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
     watches::check_listener(config, &top);
     let agent = &mut config.agent;
     let keys = "addresses.dns (with ports.dns) and lictor.dns.listen";

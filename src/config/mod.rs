@@ -34,6 +34,7 @@ mod sources;
 mod telemetry;
 mod template;
 mod tls;
+mod transfer;
 mod unsupported_keys;
 mod watches;
 mod zone_files;

@@ -7,7 +7,14 @@ use super::{Config, load, parse_flags, reader::Diagnostics, settings};
 use crate::syntax::{Kind, hcl};
 
 /// These keys only work together with files, so that the test cannot change them.
-const NEED_FILES: [&str; 2] = ["dns.tls.listen", "dns.tls.recursor_ca_file"];
+const NEED_FILES: &[&str] = &[
+    "dns.tls.listen",
+    "dns.tls.recursor_ca_file",
+    "dns.transfer.key_file",
+    "dns.transfer.from",
+    "dns.transfer.notify",
+    "dns.transfer.records_max",
+];
 /// Values for keys whose type is a text or a list. Each key accepts one of them.
 const TEXTS: [&str; 5] = ["127.0.0.1:9053", "10.0.0.0/8", "south", "/", "datacenter"];
 

@@ -326,6 +326,7 @@ impl ForwardHandler {
                 WaitsFor::Recursors
                 | WaitsFor::Catalog { .. }
                 | WaitsFor::ReverseName
+                | WaitsFor::Tsig
                 | WaitsFor::Fallback { .. } => ForwardedResponse::default(),
             },
             Outcome::Answered => {

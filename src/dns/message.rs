@@ -39,10 +39,10 @@ pub mod kind {
     pub const SRV: u16 = 33;
     pub const OPT: u16 = 41;
     pub const DS: u16 = 43;
-    const IXFR: u16 = 251;
-    const AXFR: u16 = 252;
+    pub const IXFR: u16 = 251;
+    pub const AXFR: u16 = 252;
     pub const ANY: u16 = 255;
-    /// Zone transfers, which no zone supports.
+    /// Zone transfers. Only the selected zone of the catalog supports them.
     pub const TRANSFERS: [u16; 2] = [IXFR, AXFR];
     /// OPT, TKEY, TSIG, IXFR and AXFR concern one connection between two hosts and are never forwarded.
     pub const NEVER_FORWARDED: [u16; 5] = [OPT, 249, 250, IXFR, AXFR];
@@ -70,6 +70,8 @@ pub enum Rcode {
     Refused = 5,
     /// The target of a DNAME record is longer than a name may be (RFC 6672 §2.2).
     YxDomain = 6,
+    /// The TSIG signature of the query is not accepted (RFC 8945 §5.2).
+    NotAuth = 9,
     BadVers = 16,
 }
 

@@ -15,6 +15,7 @@
 //! failed_hosts, former   what responses contain while the servers are down, or have lost their data
 //! prefer, area     the instances near the agent
 //! service_query, fast/            responses for large services, from precomputed tables
+//! transfer/        zone transfers to secondary DNS servers
 //! zones/           zone files
 //! recursor/        recursors: choice, queries, cache
 //! padding          hides the size of encrypted messages
@@ -59,6 +60,7 @@ mod service_query;
 mod settings;
 mod suggestions;
 mod trace;
+mod transfer;
 mod txt;
 mod wire;
 mod zones;
@@ -88,6 +90,10 @@ pub use settings::{
     Protocol as RecursorProtocol, Recursion, Recursor, ServiceTtl, Settings, Soa, Strategy, is_private,
 };
 pub use trace::Subject;
+#[cfg(any(test, fuzzing))]
+pub use transfer::fuzz as transfer_fuzz;
+pub(crate) use transfer::{key::TsigKey, notify::Notifier};
+pub use transfer::{primary::Primary, settings::TransferSettings};
 pub(crate) use zones::parse_origin;
 pub use zones::{LoadEvent as ZoneLoadEvent, StaticZones, ZoneFiles};
 #[cfg(any(test, fuzzing))]

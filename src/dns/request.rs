@@ -18,6 +18,7 @@ use super::{
     query_stats::{Counters, QueryKind, QueryTransport},
     record::Answer,
     settings::{Recursion, Settings, is_private},
+    transfer::primary::Primary,
     wire,
     zones::StaticZones,
 };
@@ -54,6 +55,8 @@ pub struct Published {
     pub token_catalogs: Option<Arc<dyn TokenCatalogs>>,
     /// See [`View::failed_hosts`].
     pub failed_hosts: Arc<ArcSwap<FailedHosts>>,
+    /// The source of zone transfers. It has no versions on a client agent.
+    pub primary: Arc<Primary>,
 }
 
 /// The rights that determine the content of a catalog.
@@ -295,6 +298,8 @@ pub enum WaitsFor {
     /// The response of a server to a query for a reverse name. Static zones and recursors are used if it has
     /// no PTR record.
     ReverseName,
+    /// The check of its TSIG signature, or the version of the zone that secondary DNS servers transfer.
+    Tsig,
 }
 
 /// A query that other datacenters answer, because no instance here is healthy.
@@ -364,6 +369,7 @@ impl DeferredQuery {
             WaitsFor::Catalog { .. }
             | WaitsFor::QueryToken(_)
             | WaitsFor::Failover { .. }
+            | WaitsFor::Tsig
             | WaitsFor::ReverseName => FORWARD_TIMEOUT + recursion.total_timeout(),
         }
     }

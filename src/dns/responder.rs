@@ -29,6 +29,7 @@ use super::{
     service_query::ServiceQuery,
     settings::Settings,
     trace::Trace,
+    transfer::query::is_wanted,
     wire,
     zones::Served,
 };
@@ -189,7 +190,15 @@ impl Responder {
             Parsed::Malformed(question) => put_header_response(out, packet, 0, Rcode::FormErr, question),
             Parsed::Query(query) => {
                 qtype = query.qtype;
-                let waits_for = self.answer(view, client, &query, out);
+                // Only a responder that logs has received the packet from the client itself.
+                let is_tsig =
+                    view.settings.transfer.is_some() && self.logs && is_wanted(packet, &query, view.settings);
+                let waits_for = if is_tsig {
+                    self.query_kind = QueryKind::Zone;
+                    Some(WaitsFor::Tsig)
+                } else {
+                    self.answer(view, client, &query, out)
+                };
                 match waits_for.or_else(|| self.fall_back(view.settings, out)) {
                     None => {}
                     Some(_) if packet.len() > DeferredQuery::PACKET_BYTES_MAX => {

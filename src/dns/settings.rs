@@ -4,6 +4,7 @@ use std::{
     fmt,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 
@@ -11,7 +12,7 @@ use hyper::Uri;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
-use super::{address::AddressKind, area::Prefer, authority::Authority};
+use super::{address::AddressKind, area::Prefer, authority::Authority, transfer::settings::TransferSettings};
 use crate::{
     catalog::{Locality, Network},
     net::ClientLimits,
@@ -53,6 +54,9 @@ pub struct Settings {
     pub soa: Soa,
     #[serde(skip_serializing_if = "Authority::is_default")]
     pub authority: Authority,
+    /// Settings of zone transfers. `None` if they are off.
+    #[serde(skip)]
+    pub transfer: Option<Arc<TransferSettings>>,
     /// Maximum size of a UDP response to a loopback address. The client's limit applies, too.
     pub udp_bytes_max_loopback: u16,
     /// Maximum size of a UDP response to a private address.
@@ -153,6 +157,7 @@ impl Default for Settings {
             node_meta_txt: true,
             soa: Soa::default(),
             authority: Authority::default(),
+            transfer: None,
             udp_bytes_max_loopback: 8192,
             udp_bytes_max_private: 8192,
             udp_bytes_max: 1232,

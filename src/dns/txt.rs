@@ -26,7 +26,7 @@ fn put_strings(out: &mut Vec<u8>, key: &str, value: &str) {
 
 /// Returns the text of a TXT record. A key that starts with `rfc1035-` is left out. Otherwise `=` and spaces
 /// around the key are escaped with a backquote, and backquotes are doubled (RFC 1464).
-fn text_of(key: &str, value: &str) -> String {
+pub fn text_of(key: &str, value: &str) -> String {
     if key.get(..8).is_some_and(|prefix| prefix.eq_ignore_ascii_case("rfc1035-")) {
         return value.to_string();
     }

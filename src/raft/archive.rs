@@ -192,7 +192,7 @@ fn table_sizes(row: &Row) -> Vec<(&'static str, usize, usize)> {
         }
         Row::Acl(_) => vec![(ACLS, 1, bytes_of(row))],
         Row::Indexes(_) | Row::Group { .. } => vec![("Indexes", 1, bytes_of(row))],
-        Row::DatacenterId(_) => vec![],
+        Row::DatacenterId(_) | Row::ZoneSerial(_) => vec![],
         // An archive never contains an unfinished restore.
         Row::Staged { .. } => vec![],
     }

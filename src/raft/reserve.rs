@@ -79,6 +79,7 @@ pub(super) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
         | Command::Session(SessionWrite::Destroy(_))
         | Command::EndLockDelays(_)
         | Command::ForgetTombstones { .. }
+        | Command::Zone(_)
         | Command::Query(QueryWrite::Delete(_))
         | Command::Restore(Restore::GiveUp)
         | Command::Acl(

@@ -190,6 +190,11 @@ impl Authorization {
         self.allowing_rules(resource).map(|(name, _)| name).collect()
     }
 
+    /// Returns the rules that decide which objects of a resource the caller may read, see [`Authorizer::read_rules`].
+    pub(crate) fn read_rules(&self, resource: Resource) -> Vec<(&str, Match, bool)> {
+        self.authorizer.read_rules(resource)
+    }
+
     /// Returns the rules that permit reading objects of a resource.
     fn allowing_rules(&self, resource: Resource) -> impl Iterator<Item = (&str, Match)> {
         let rules = self.authorizer.read_rules(resource);

@@ -104,6 +104,7 @@ impl Catalog {
             | Command::Restore(_)
             | Command::SetDatacenterId(_)
             | Command::SetVirtualRange(_)
+            | Command::Zone(_)
             | Command::Acl(_) => vec![OwnedRight::new(Resource::Acl, Operation::Write, "")],
         };
         needs.into_iter().map(Need::one).collect()

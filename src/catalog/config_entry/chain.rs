@@ -190,14 +190,19 @@ impl Catalog {
 
     /// Compiles the splitter and the resolvers for the DNS name of a service or of a subset. Routers do not apply. The
     /// datacenter of a target is empty unless an entry names it.
-    pub(super) fn next_for_dns(&self, service: &Text, subset: Text) -> Result<Next, ChainError> {
+    pub(super) fn next_for_dns(
+        &self,
+        service: &Text,
+        subset: Text,
+        uses_splitters: bool,
+    ) -> Result<Next, ChainError> {
         let mut compiler = Compiler {
             catalog: self,
             options: &ChainOptions::default(),
             service: service.clone(),
             protocol: "",
             has_router: false,
-            uses_splitters: true,
+            uses_splitters,
             is_for_dns: true,
             is_customized: false,
             services: BTreeSet::new(),

@@ -119,6 +119,27 @@ impl Catalog {
         }
     }
 
+    /// Returns the services that have opted in, in lower case. One may occur twice.
+    pub(crate) fn dns_services(&self) -> impl Iterator<Item = &Key> {
+        self.config_entries.lookups.dns.names.iter().map(|(name, _)| name)
+    }
+
+    /// Returns the targets of a service's names if splitters and failover do not apply: that of the plain name with the
+    /// empty text, and that of each subset with its name. There are none unless the service has opted in.
+    pub(crate) fn dns_targets_without_splits(&self, service: &Key) -> Vec<(Text, DnsTarget)> {
+        if self.config_entries.lookups.dns.get(service.as_bytes()).is_none() {
+            return Vec::new();
+        }
+        let subsets = self.service_resolver(service).into_iter().flat_map(|it| it.subsets.keys().cloned());
+        let with_target = |subset: Text| {
+            let next = self.next_for_dns(service, subset.clone(), false).ok();
+            let target =
+                next.and_then(|next| next.splits().first().map(|(_, it)| self.dns_target(&it.target)));
+            (subset, target.unwrap_or_default())
+        };
+        [Text::default()].into_iter().chain(subsets).map(with_target).collect()
+    }
+
     fn route_of_subset<'a>(&self, routes: &'a ServiceRoutes, subset: &[u8]) -> Option<&'a DnsRoute> {
         let subsets = routes.subsets.get_or_init(|| {
             let names = self.service_resolver(&routes.service).into_iter().flat_map(|it| it.subsets.keys());
@@ -131,7 +152,7 @@ impl Catalog {
 
     #[cold]
     fn compile_route(&self, service: &Key, subset: Text) -> DnsRoute {
-        let next = self.next_for_dns(service, subset.clone());
+        let next = self.next_for_dns(service, subset.clone(), true);
         let split = |(weight, resolution): (Weight, &Resolution)| DnsSplit {
             weight: weight.0,
             target: self.dns_target(&resolution.target),
@@ -162,7 +183,7 @@ impl Catalog {
     /// left out.
     pub(crate) fn dns_steps(&self, route: &DnsRoute, reader: &View) -> Vec<String> {
         let mut steps = Steps { catalog: self, reader, texts: Vec::new() };
-        match self.next_for_dns(&route.service, route.subset.clone()) {
+        match self.next_for_dns(&route.service, route.subset.clone(), true) {
             Ok(_) => steps.add_next(&route.service, &route.subset, true),
             Err(error) => steps.add_error(&route.service, &error),
         }

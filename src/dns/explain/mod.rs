@@ -283,6 +283,7 @@ fn source(outcome: &Outcome, query_kind: QueryKind, forwarding: Forwarding, find
                 "the servers in lictor.dns.fallback, because the catalog lacks this name".into()
             }
             WaitsFor::ReverseName => server(None),
+            WaitsFor::Tsig => "the last version of the transferred zone".into(),
         },
         _ => match (query_kind, findings) {
             (QueryKind::StaticZone, _) => "a zone file or a built-in zone of this agent".into(),

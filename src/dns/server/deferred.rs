@@ -3,6 +3,8 @@
 //! Each query runs as a task, so that the threads that receive queries never wait. The number of tasks is
 //! limited, in total and for each client. Queries beyond the limit get SERVFAIL at once.
 
+mod tsig;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -129,6 +131,9 @@ impl DeferredQueries {
         out: &mut Vec<u8>,
         send: impl FnOnce(Vec<u8>) + Send + 'static,
     ) {
+        if matches!(query.waits_for, WaitsFor::Tsig) {
+            return drop(self.run_tsig(&query, false, out, Box::new(send)));
+        }
         out.clear();
         let (stopwatch, counters) = (Stopwatch::start(), self.shared.published.counters.clone());
         let (kind, transport) = (query.kind, query.transport);
@@ -207,6 +212,7 @@ impl Shared {
             WaitsFor::Catalog { .. }
             | WaitsFor::QueryToken(_)
             | WaitsFor::Failover { .. }
+            | WaitsFor::Tsig
             | WaitsFor::ReverseName => (&self.forward_limiter, FORWARDED_MAX, TOO_MANY_FORWARDED),
         };
         limiter.acquire(Some(client.ip), limits).map_err(|_| {
@@ -233,6 +239,8 @@ impl Shared {
                 WaitsFor::Failover { failover, zone_at, answers_max } => {
                     self.fail_over(&client, &packet, failover, (zone_at, answers_max), &settings).await
                 }
+                // `run` completes these queries without a task.
+                WaitsFor::Tsig => Err(servfail(&client, &packet, &settings, NOT_READY)),
                 WaitsFor::ReverseName => self.ask_for_reverse_name(&client, &packet, &settings).await,
                 WaitsFor::Recursors => {
                     let result = self.recursors.ask(Question::new(&query), &settings.recursion).await;

@@ -25,8 +25,9 @@ use crate::{
     dns::{
         padding::{self, RESPONSE_BLOCK_BYTES},
         query_stats::{QueryStats, Stopwatch},
-        request::{Client, Outcome, Published, Transport},
+        request::{Client, Outcome, Published, Transport, WaitsFor},
         responder::Responder,
+        transfer::stream::Transfer,
         wire,
     },
     net::{
@@ -166,6 +167,7 @@ impl ListenerTask {
             outbox: Vec::new(),
             deferred_count: 0,
             deferred_deadline: Instant::now(),
+            transfer: None,
         }
     }
 }
@@ -209,7 +211,14 @@ struct Connection<S> {
     /// Time by which all deferred queries must have a response.
     deferred_deadline: Instant,
     deferred_responses: (mpsc::Sender<Vec<u8>>, mpsc::Receiver<Vec<u8>>),
+    /// The zone transfer that follows the responses in the outbox. Further queries are read after it.
+    transfer: Option<Box<Transfer>>,
 }
+
+/// Time that a secondary DNS server has to receive one message of a transfer. The connection is closed then.
+const TRANSFER_SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit for a whole transfer, so that a slow secondary DNS server does not keep others waiting.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Queries are processed until this many bytes of responses wait to be sent.
 const OUTBOX_BYTES: usize = 16 * 1024;
@@ -231,7 +240,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut is_ended = false;
         loop {
             self.answer();
-            if !self.outbox.is_empty() {
+            if let Some(transfer) = self.transfer.take() {
+                before(Instant::now() + TRANSFER_TIMEOUT, Box::pin(self.send_transfer(transfer))).await?;
+                deadline = Instant::now() + next_query_timeout;
+            } else if !self.outbox.is_empty() {
                 before(Instant::now() + send_timeout, self.send()).await?;
                 deadline = Instant::now() + next_query_timeout;
             } else if self.deferred_count == 0 && is_ended {
@@ -263,6 +275,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn answer(&mut self) {
         let mut stopwatch = None;
         while self.responses_left > 0
+            && self.transfer.is_none()
             && self.outbox.len() < OUTBOX_BYTES
             && self.deferred_count < self.limits.deferred_max
             && let Some(message) = wire::next_message(&mut self.inbox)
@@ -282,13 +295,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     let is_padded = self.is_encrypted && padding::is_requested(&message);
                     // The channel has space for all deferred queries. Sending fails only if the connection
                     // was closed.
-                    self.deferred_queries.run(deferred, &mut response, move |mut response| {
+                    let send = move |mut response: Vec<u8>| {
                         if is_padded {
                             padding::pad(&mut response, RESPONSE_BLOCK_BYTES);
                         }
                         drop(sender.try_send(response));
-                    });
-                    self.deferred_count += usize::from(response.is_empty());
+                    };
+                    if matches!(deferred.waits_for, WaitsFor::Tsig) {
+                        self.transfer =
+                            self.deferred_queries.run_tsig(&deferred, true, &mut response, Box::new(send));
+                    } else {
+                        self.deferred_queries.run(deferred, &mut response, send);
+                    }
+                    self.deferred_count += usize::from(response.is_empty() && self.transfer.is_none());
                     self.deferred_deadline = Instant::now() + total_timeout + self.limits.send_timeout;
                 }
             }
@@ -301,6 +320,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Some(stopwatch) = stopwatch {
             self.responder.record_duration(stopwatch.nanos());
         }
+    }
+
+    /// Sends the outbox, and then the messages of a zone transfer.
+    async fn send_transfer(&mut self, transfer: Box<Transfer>) -> io::Result<()> {
+        before(Instant::now() + self.limits.send_timeout, self.send()).await?;
+        let mut messages = transfer.start(self.published.primary.clone()).await;
+        while let Some(message) = messages.recv().await {
+            self.enqueue(&message);
+            before(Instant::now() + TRANSFER_SEND_TIMEOUT, self.send()).await?;
+        }
+        Ok(())
     }
 
     fn enqueue(&mut self, response: &[u8]) {

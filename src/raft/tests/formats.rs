@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     disks::{lead, register_with_check, settings},
-    formats_mesh::mesh_commands,
+    formats_mesh::{mesh_commands, zone_settings},
     *,
 };
 use crate::{
@@ -56,7 +56,9 @@ async fn files_of_released_versions_are_readable() {
     assert_eq!(&*fourth.binding_rules().next().unwrap().auth_method, "ci");
 
     let (_, _, fifth) = state_of_version("v5").await;
-    check_rows_of_every_kind(&fifth, &["Acl", "DatacenterId", "Record"]);
+    check_rows_of_every_kind(&fifth, &["Acl", "DatacenterId", "Record", "ZoneSerial"]);
+    let zone = fifth.zone_version().unwrap();
+    assert_eq!((zone.serial, &*zone.settings), (1_800_000_001, &zone_settings()));
     let mut expected = Catalog::default();
     for turn in 0..TURNS {
         for command in [commands_of_every_kind(turn), mesh_commands(turn, &expected)].concat() {

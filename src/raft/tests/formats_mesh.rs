@@ -1,8 +1,8 @@
-//! The commands of version 5 for the files in `tests/formats`: those of the service mesh.
+//! The commands of version 5 for the files in `tests/formats`: those of the service mesh and of zone transfers.
 
 use crate::catalog::{
-    AnyRecord, CaRoot, CaRoots, CaSettings, CaState, Catalog, Command, Intermediate, KeyKind, RecordKey,
-    Secret, SetCa, Text,
+    AnyRecord, Authorization, CaRoot, CaRoots, CaSettings, CaState, Catalog, Command, Intermediate, KeyKind,
+    ReadRules, RecordKey, Secret, SetCa, Text, ZoneSettings, ZoneWrite,
     config_entry::{
         ConfigEntry, EntryBody, EntryChange, EntryKind, EntryWrite, IntentionSource, IntentionWrite,
         SourceChange,
@@ -61,7 +61,28 @@ pub(super) fn mesh_commands(turn: u16, catalog: &Catalog) -> Vec<Command> {
         intention("cache", SourceChange::CreateWithId(source(&with_id))),
         intention("cache", SourceChange::UpdateById(source(&with_id))),
         intention("cache", SourceChange::DeleteById(id.into())),
+        Command::Zone(ZoneWrite::Stop),
+        Command::Zone(ZoneWrite::Mark { unix_secs: 1_800_000_000, settings: zone_settings().into() }),
+        Command::Zone(ZoneWrite::RequestMark),
     ]
+}
+
+/// Returns settings of a DNS zone in which each field is set.
+pub(super) fn zone_settings() -> ZoneSettings {
+    ZoneSettings {
+        format: 1,
+        domains: vec!["consul".into()],
+        datacenter: "north".into(),
+        is_of_datacenter: true,
+        name_servers: vec!["ns1.corp.example".into()],
+        mailbox: Some("dns.corp.example".into()),
+        soa_secs: [30, 5, 86400, 1],
+        node_ttl_secs: 2,
+        service_ttl_secs: vec![("w*".into(), 3)],
+        only_passing: true,
+        records_max: 100,
+        readable: ReadRules::of(&Authorization::of_recovery_token("ash")),
+    }
 }
 
 fn entries(json: &str) -> Vec<ConfigEntry> {

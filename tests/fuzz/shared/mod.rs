@@ -55,6 +55,12 @@ pub const TARGETS: &[Target] = &[
     },
     Target { name: "dns_response", body: dns::response, seeds: || files("corpus/replies"), words: "\x03www" },
     Target {
+        name: "dns_transfer",
+        body: lictor::dns::transfer_fuzz::signed_query,
+        seeds: lictor::dns::transfer_fuzz::seeds,
+        words: "\x03xfr|\x03dc1|key|secret|{|}|;|#|/*|*/|\"",
+    },
+    Target {
         name: "filter",
         body: lictor::http::filter_fuzz::expression,
         seeds: || paragraphs("filter"),

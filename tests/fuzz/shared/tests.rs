@@ -28,6 +28,7 @@ seeded_tests! {
     config: 1000,
     dns_query: 1000,
     dns_response: 2000,
+    dns_transfer: 500,
     filter: 1000,
     gossip: 300,
     http_body: 1000,
