@@ -400,6 +400,9 @@ impl Case {
             "node_meta_txt" => settings.node_meta_txt = value == "true",
             "udp_answer_limit" => settings.udp_answer_limit = value.parse().unwrap(),
             "a_record_limit" => settings.a_record_limit = value.parse().unwrap(),
+            "zone_of" => settings.authority.datacenter = Some(value.into()),
+            "name_servers" => settings.authority.name_servers = value.split(',').map(String::from).collect(),
+            "mailbox" => settings.authority.mailbox = Some(value.into()),
             "node" => settings.node = value.into(),
             "locality" => settings.locality = locality(value),
             "prefer" => {

@@ -6,6 +6,7 @@ mod support;
 mod certificates;
 mod check_certificates;
 mod clients;
+mod company_dns;
 mod consul;
 mod encrypted_dns;
 mod encrypted_recursors;
