@@ -138,6 +138,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
         check_data_dir(config, &top, flags);
     }
     check_alt_domain(config, &top);
+    config.agent.reloadable.dns.dnssec = super::dnssec::load(&mut top);
     check_wan_port(config, merged, diagnostics);
     warn_about_node_name(&config.node_name, diagnostics);
     let is_open = config.agent.acls.as_ref().is_none_or(|acls| acls.default_policy == DefaultPolicy::Allow);

@@ -9,6 +9,7 @@ mod autopilot;
 mod config_entries;
 mod connect;
 mod definitions;
+mod dnssec;
 mod encryption;
 mod expand;
 mod file_text;
@@ -45,6 +46,7 @@ use uuid::Uuid;
 
 use crate::{agent, file_watch::FileStates};
 
+pub(crate) use dnssec::read_key;
 pub use flags::{Flags, parse_flags};
 pub use go_flags::{FlagError, command, is_switch, parse, parse_bool};
 pub use load::{ConfigErrors, load, load_services};

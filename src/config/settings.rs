@@ -528,6 +528,7 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
         dns.reverse = read_reverse(&mut block);
         dns.zones = read_zones(&mut block);
         dns.zone_files = super::zone_files::read(&mut block);
+        super::dnssec::check(&mut block);
         block.finish();
     }
     own.finish();

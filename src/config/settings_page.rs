@@ -8,6 +8,8 @@ use crate::syntax::{Kind, hcl};
 
 /// These keys only work together with files, so that the test cannot change them.
 const NEED_FILES: &[&str] = &[
+    "dns.dnssec.key_file",
+    "dns.dnssec.publish",
     "dns.tls.listen",
     "dns.tls.recursor_ca_file",
     "dns.transfer.key_file",

@@ -325,6 +325,7 @@ impl ForwardHandler {
                 // The settings of another agent contain no fallback.
                 WaitsFor::Recursors
                 | WaitsFor::Catalog { .. }
+                | WaitsFor::Signature { .. }
                 | WaitsFor::ReverseName
                 | WaitsFor::Tsig
                 | WaitsFor::Fallback { .. } => ForwardedResponse::default(),

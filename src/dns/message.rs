@@ -39,6 +39,9 @@ pub mod kind {
     pub const SRV: u16 = 33;
     pub const OPT: u16 = 41;
     pub const DS: u16 = 43;
+    pub const RRSIG: u16 = 46;
+    pub const NSEC: u16 = 47;
+    pub const DNSKEY: u16 = 48;
     pub const IXFR: u16 = 251;
     pub const AXFR: u16 = 252;
     pub const ANY: u16 = 255;
@@ -114,6 +117,12 @@ pub struct Query<'a> {
 }
 
 impl Query<'_> {
+    /// Returns whether the response may be different if the zone is signed.
+    #[inline]
+    pub fn concerns_keys(&self) -> bool {
+        self.edns.is_some_and(|edns| edns.dnssec_ok) || self.qtype == kind::DNSKEY
+    }
+
     /// Whether the question has a name, a type and a class.
     pub fn is_whole(&self) -> bool {
         self.question.len() == self.name.len() + 4
@@ -126,6 +135,8 @@ pub struct Edns {
     pub size: u16,
     pub version: u8,
     pub dnssec_ok: bool,
+    /// The flag CO: the client accepts NXDOMAIN with a compact denial (RFC 9824 §5.1).
+    pub compact_ok: bool,
     pub subnet: Option<Subnet>,
 }
 

@@ -8,6 +8,7 @@
 //! elsewhere        responses from the catalogs of other datacenters
 //! by_rules, rules  responses for services with traffic rules
 //! explain/         explanations of responses
+//! signed, sign/    responses with signatures (DNSSEC)
 //! responder        one query -> one response
 //! trace, suggestions     how a response was built, for explanations
 //! from_zone, answer, reverse, prepared, chase     the records of a response
@@ -58,6 +59,8 @@ mod rules;
 mod server;
 mod service_query;
 mod settings;
+mod sign;
+mod signed;
 mod suggestions;
 mod trace;
 mod transfer;
@@ -89,6 +92,7 @@ pub use server::{
 pub use settings::{
     Protocol as RecursorProtocol, Recursion, Recursor, ServiceTtl, Settings, Soa, Strategy, is_private,
 };
+pub use sign::keys::{KeyError, PrivateKey, PublicKey, ZoneKeys};
 pub use trace::Subject;
 #[cfg(any(test, fuzzing))]
 pub use transfer::fuzz as transfer_fuzz;
@@ -97,4 +101,4 @@ pub use transfer::{primary::Primary, settings::TransferSettings};
 pub(crate) use zones::parse_origin;
 pub use zones::{LoadEvent as ZoneLoadEvent, StaticZones, ZoneFiles};
 #[cfg(any(test, fuzzing))]
-pub use {recursor::fuzz as recursor_fuzz, zones::fuzz as zone_fuzz};
+pub use {recursor::fuzz as recursor_fuzz, sign::fuzz as sign_fuzz, zones::fuzz as zone_fuzz};

@@ -179,6 +179,10 @@ pub struct QueryStats {
     counters: Box<[Counter; COUNTERS]>,
     /// Packets that get no response.
     ignored: Counter,
+    /// Signatures that were not cached.
+    signatures: Counter,
+    /// Responses that were truncated or delayed, because the budget for new signatures was spent.
+    signing_limited: Counter,
     /// Time that responses took, in nanoseconds, for each kind of query.
     durations: [Summary; QueryKind::ALL.len()],
     /// Time from receiving queries until their responses were ready, without deferred queries.
@@ -191,6 +195,8 @@ impl QueryStats {
             transport,
             counters: Box::new(array::from_fn(|_| Counter::default())),
             ignored: Counter::default(),
+            signatures: Counter::default(),
+            signing_limited: Counter::default(),
             durations: Default::default(),
             response_times: Histogram::default(),
         }
@@ -209,6 +215,15 @@ impl QueryStats {
 
     pub fn ignored(&self) -> &Counter {
         &self.ignored
+    }
+
+    /// Counts the new signatures of a response. `None` means that the budget allowed none.
+    pub fn count_signing(&self, created: Option<u32>) {
+        match created {
+            Some(0) => {}
+            Some(created) => self.signatures.add(created.into()),
+            None => self.signing_limited.add(1),
+        }
     }
 
     /// Records the time that a batch of queries took. `counts` has the number of queries of each kind, including
@@ -313,6 +328,16 @@ impl Counters {
                 "lictor.dns.shed",
                 "Queries refused because too many were waiting.",
                 self.shed.get(),
+            ),
+            Metric::count(
+                "lictor.dns.signatures",
+                "DNSSEC signatures that were created, because they were not cached.",
+                self.all_stats().iter().map(|stats| stats.signatures.get()).sum(),
+            ),
+            Metric::count(
+                "lictor.dns.signing_limited",
+                "Responses that were truncated or delayed, because new signatures took too much time.",
+                self.all_stats().iter().map(|stats| stats.signing_limited.get()).sum(),
             ),
         ];
         let own =

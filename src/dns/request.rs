@@ -295,6 +295,8 @@ pub enum WaitsFor {
         /// The response if the fallback does not have the name either.
         otherwise: Vec<u8>,
     },
+    /// A new signature for this response, because the thread has spent its time for them.
+    Signature { unsigned: Vec<u8> },
     /// The response of a server to a query for a reverse name. Static zones and recursors are used if it has
     /// no PTR record.
     ReverseName,
@@ -367,6 +369,7 @@ impl DeferredQuery {
             }
             WaitsFor::CompleteCatalog { .. } => COMPLETION_TIMEOUT + recursion.total_timeout(),
             WaitsFor::Catalog { .. }
+            | WaitsFor::Signature { .. }
             | WaitsFor::QueryToken(_)
             | WaitsFor::Failover { .. }
             | WaitsFor::Tsig

@@ -58,7 +58,11 @@ pub struct Responder {
     /// Whether the last response is NXDOMAIN because the catalog does not have the queried name. A service without
     /// healthy instances is not missing.
     pub(super) name_is_missing: bool,
-    stats: Arc<QueryStats>,
+    /// Whether responses are signed if the zone has keys. Off if the caller signs them.
+    pub(super) signs: bool,
+    /// Space in the current response that its signatures need.
+    pub(super) reserved_bytes: usize,
+    pub(super) stats: Arc<QueryStats>,
     /// Whether no other thread writes to `stats`, so that counting is cheaper.
     owns_stats: bool,
     /// Whether responses are logged at debug level. Off for responses that another responder or agent logs.
@@ -66,7 +70,7 @@ pub struct Responder {
     /// Receives the data of responses that must be explained.
     pub(super) trace: Option<Box<Trace>>,
     /// Kind of the current query.
-    query_kind: QueryKind,
+    pub(super) query_kind: QueryKind,
     /// Number of queries of each kind since `record_duration` was called.
     untimed: [u32; QueryKind::ALL.len()],
     /// Number of these queries that were deferred.
@@ -109,6 +113,8 @@ impl Responder {
             reverse_exists: false,
             reverse_without_ptr: None,
             name_is_missing: false,
+            signs: true,
+            reserved_bytes: 0,
             stats,
             owns_stats,
             logs: false,
@@ -117,6 +123,11 @@ impl Responder {
             untimed: Default::default(),
             untimed_deferred: 0,
         }
+    }
+
+    /// Returns a responder for a step of a deferred query. Its responses are signed after the last step.
+    pub(super) fn unsigned() -> Self {
+        Responder { signs: false, ..Responder::new(fastrand::u64(..)) }
     }
 
     /// Returns a responder that never uses precomputed tables. Tests compare its responses with those of
@@ -193,13 +204,17 @@ impl Responder {
                 // Only a responder that logs has received the packet from the client itself.
                 let is_tsig =
                     view.settings.transfer.is_some() && self.logs && is_wanted(packet, &query, view.settings);
-                let waits_for = if is_tsig {
-                    self.query_kind = QueryKind::Zone;
-                    Some(WaitsFor::Tsig)
-                } else {
-                    self.answer(view, client, &query, out)
+                let waits_for = match &view.settings.dnssec {
+                    _ if is_tsig => {
+                        self.query_kind = QueryKind::Zone;
+                        Some(WaitsFor::Tsig)
+                    }
+                    Some(keys) if query.concerns_keys() => {
+                        self.answer_signed(keys, view, client, &query, out)
+                    }
+                    _ => self.answer_unsigned(view, client, &query, out),
                 };
-                match waits_for.or_else(|| self.fall_back(view.settings, out)) {
+                match waits_for {
                     None => {}
                     Some(_) if packet.len() > DeferredQuery::PACKET_BYTES_MAX => {
                         let limits = ResponseLimits::new(view.settings, client, &query);
@@ -234,6 +249,25 @@ impl Responder {
         if self.owns_stats { counter.add_single_writer(1) } else { counter.add(1) }
     }
 
+    /// Writes the response to a query without signatures, or returns what it has to wait for.
+    #[inline]
+    pub(super) fn answer_unsigned(
+        &mut self,
+        view: &View,
+        client: &Client,
+        query: &Query,
+        out: &mut Vec<u8>,
+    ) -> Option<WaitsFor> {
+        self.answer(view, client, query, out).or_else(|| self.fall_back(view.settings, out))
+    }
+
+    #[inline]
+    pub(super) fn update_zones(&mut self, settings: &Settings) {
+        if !self.zones.match_settings(settings) {
+            self.zones = CatalogZones::new(settings);
+        }
+    }
+
     /// Returns what the query waits for if `out` has the response for a missing name, and a fallback is configured.
     fn fall_back(&self, settings: &Settings, out: &mut Vec<u8>) -> Option<WaitsFor> {
         (self.name_is_missing && !settings.fallback.is_empty())
@@ -243,10 +277,9 @@ impl Responder {
     /// Writes the response to a query, or returns what it has to wait for.
     fn answer(&mut self, view: &View, client: &Client, query: &Query, out: &mut Vec<u8>) -> Option<WaitsFor> {
         let settings = view.settings;
-        if !self.zones.match_settings(settings) {
-            self.zones = CatalogZones::new(settings);
-        }
+        self.update_zones(settings);
         let mut limits = ResponseLimits::new(settings, client, query);
+        limits.bytes_max -= self.reserved_bytes;
         let refuse = |out: &mut Vec<u8>, rcode, flags, ede| {
             put_refusal(out, query, &limits, rcode, flags, ede);
             None

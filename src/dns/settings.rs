@@ -12,7 +12,10 @@ use hyper::Uri;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
-use super::{address::AddressKind, area::Prefer, authority::Authority, transfer::settings::TransferSettings};
+use super::{
+    address::AddressKind, area::Prefer, authority::Authority, sign::keys::ZoneKeys,
+    transfer::settings::TransferSettings,
+};
 use crate::{
     catalog::{Locality, Network},
     net::ClientLimits,
@@ -93,6 +96,9 @@ pub struct Settings {
     /// If the replica is older than this, queries are forwarded as long as a server responds.
     #[serde(skip)]
     pub max_stale: Duration,
+    /// The keys of the zone. `None` if responses are not signed. Each agent signs what it sends to its clients.
+    #[serde(skip)]
+    pub dnssec: Option<Arc<ZoneKeys>>,
 }
 
 /// TTLs of responses for services. The longest matching prefix counts if there is no entry for the exact
@@ -170,6 +176,7 @@ impl Default for Settings {
             fallback: Vec::new(),
             wan_addresses: false,
             is_client_elsewhere: false,
+            dnssec: None,
             allow_stale: true,
             max_stale: Duration::from_secs(87_600 * 3600),
         }

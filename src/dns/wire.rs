@@ -82,7 +82,8 @@ fn find_opt(packet: &[u8], mut at: usize, [others, additional]: [u16; 2]) -> Opt
             let (size, version) = (u16::from_be_bytes([fixed[2], fixed[3]]), fixed[5]);
             // The options of other EDNS versions may have a different format.
             let subnet = if version == 0 { find_subnet(&packet[at + 10..end])? } else { None };
-            edns = Some(Edns { size, version, dnssec_ok: fixed[6] & 0x80 != 0, subnet });
+            let (dnssec_ok, compact_ok) = (fixed[6] & 0x80 != 0, fixed[6] & 0x40 != 0);
+            edns = Some(Edns { size, version, dnssec_ok, compact_ok, subnet });
         }
         at = end;
     }
@@ -284,7 +285,10 @@ mod tests {
         packet.extend_from_slice(b"\x01a\0\0\x01\0\x01");
         put_opt(&mut packet, &Opt { size: 1232, dnssec_ok: true, subnet: None }, Rcode::NoError, None);
         let Parsed::Query(query) = parse(&packet) else { panic!() };
-        assert_eq!(query.edns, Some(Edns { size: 1232, version: 0, dnssec_ok: true, subnet: None }));
+        assert_eq!(
+            query.edns,
+            Some(Edns { size: 1232, version: 0, dnssec_ok: true, compact_ok: false, subnet: None })
+        );
         put_opt(&mut packet, &Opt { size: 4096, dnssec_ok: true, subnet: None }, Rcode::NoError, None);
         assert!(matches!(parse(&packet), Parsed::Malformed(Some(_))));
     }

@@ -277,6 +277,7 @@ fn source(outcome: &Outcome, query_kind: QueryKind, forwarding: Forwarding, find
             WaitsFor::Hosts { .. } => "the catalog, and recursors for the host names in it".into(),
             WaitsFor::CompleteCatalog { .. } => "the catalog, which is still being loaded".into(),
             WaitsFor::Catalog { datacenter, .. } => server(datacenter.as_deref()),
+            WaitsFor::Signature { .. } => "the catalog".into(),
             WaitsFor::QueryToken(_) => "the catalog, with the rights of the prepared query".into(),
             WaitsFor::Failover { .. } => "another datacenter".into(),
             WaitsFor::Fallback { .. } => {

@@ -12,7 +12,10 @@ use futures_util::FutureExt;
 use tokio::{runtime::Handle, task::JoinSet, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::fallback::{Fallback, fall_back};
+use super::{
+    fallback::{Fallback, fall_back},
+    signing::{self, SigningQueue, TOO_MANY_SIGNATURES},
+};
 use crate::{
     catalog::{Catalog, Secret, Text},
     dns::{
@@ -63,6 +66,7 @@ struct Shared {
     forwarder: Option<Arc<dyn Forwarder>>,
     /// Limits the queries that wait for a server.
     forward_limiter: Arc<ClientLimiter>,
+    signing: SigningQueue,
     /// Counters of deferred queries for each transport.
     stats: [Arc<QueryStats>; QueryTransport::ALL.len()],
 }
@@ -112,6 +116,7 @@ impl DeferredQueries {
             forwarding,
             forwarder,
             forward_limiter: Arc::default(),
+            signing: SigningQueue::default(),
             stats,
         };
         DeferredQueries { shared: Arc::new(shared) }
@@ -208,6 +213,7 @@ impl Shared {
                 (&self.recursion_limiter, recursions_max, TOO_MANY_RECURSIVE)
             }
             WaitsFor::Fallback { .. } => (&self.fallback_limiter, recursions_max, TOO_MANY_FOR_FALLBACK),
+            WaitsFor::Signature { .. } => (&self.signing.limiter, signing::WAITING_MAX, TOO_MANY_SIGNATURES),
             WaitsFor::CompleteCatalog { .. } => (&self.forward_limiter, FORWARDED_MAX, NOT_READY),
             WaitsFor::Catalog { .. }
             | WaitsFor::QueryToken(_)
@@ -226,7 +232,7 @@ impl Shared {
         let settings = self.published.settings.load_full();
         let DeferredQuery { client, packet, mut waits_for, kind, transport } = deferred;
         let Parsed::Query(query) = wire::parse(&packet) else { return Vec::new() };
-        let response = loop {
+        let mut response = loop {
             // Each step returns the complete response as `Err`, or what the next step must do.
             let next = match waits_for {
                 WaitsFor::CompleteCatalog { has_alternative } => {
@@ -235,6 +241,7 @@ impl Shared {
                 WaitsFor::Catalog { datacenter, zone_at, answers_max } => {
                     self.ask_server(&client, &packet, datacenter, (zone_at, answers_max), &settings).await
                 }
+                WaitsFor::Signature { unsigned } => Err(unsigned),
                 WaitsFor::QueryToken(token) => self.answer_with_token(&client, &packet, token).await,
                 WaitsFor::Failover { failover, zone_at, answers_max } => {
                     self.fail_over(&client, &packet, failover, (zone_at, answers_max), &settings).await
@@ -284,6 +291,7 @@ impl Shared {
             }
         };
         drop(permit);
+        self.signing.sign(&client, &query, &settings, &self.stats[transport as usize], &mut response).await;
         self.count(kind, transport, query.qtype, &response);
         response
     }
@@ -305,7 +313,7 @@ impl Shared {
         }
         let catalog = view.catalog.or(has_alternative.then_some(&empty));
         let state = if is_complete { view.state } else { CatalogState::Stale };
-        let mut responder = Responder::new(fastrand::u64(..)).with_forwarding(self.forwarding);
+        let mut responder = Responder::unsigned().with_forwarding(self.forwarding);
         let mut response = Vec::new();
         match responder.respond(&View { catalog, state, ..view }, client, packet, &mut response) {
             Outcome::Deferred(deferred) => Ok(deferred.waits_for),
@@ -339,7 +347,7 @@ impl Shared {
         };
         let (catalog, hosts) = (Some(&*catalog), Some(hosts));
         let view = View { catalog, hosts, rights: Rights::PreparedQuery, ..view };
-        let mut responder = Responder::new(fastrand::u64(..)).with_forwarding(self.forwarding);
+        let mut responder = Responder::unsigned().with_forwarding(self.forwarding);
         let mut response = Vec::new();
         match responder.respond(&view, client, packet, &mut response) {
             Outcome::Deferred(deferred) => Ok(deferred.waits_for),
@@ -435,7 +443,7 @@ impl Shared {
         tracing::debug!(%error, "no server answers a DNS query: using the replica on this agent, if there is one");
         let snapshot = self.published.load();
         let view = View { settings, state: CatalogState::Stale, ..snapshot.view() };
-        let responder = Responder::new(fastrand::u64(..));
+        let responder = Responder::unsigned();
         let mut responder = responder.with_forwarding(Forwarding::Failed(error.ede()));
         let mut response = Vec::new();
         match responder.respond(&view, client, packet, &mut response) {
@@ -471,7 +479,7 @@ impl Shared {
     ) -> Result<WaitsFor, Vec<u8>> {
         let (catalog, zones) = (Catalog::default(), self.published.zones.load());
         let view = View::new(Some(&catalog), settings, &zones, CatalogState::Current);
-        let mut responder = Responder::new(fastrand::u64(..)).with_reverse_exists(server.name_exists);
+        let mut responder = Responder::unsigned().with_reverse_exists(server.name_exists);
         let mut response = Vec::new();
         match responder.respond(&view, client, packet, &mut response) {
             Outcome::Deferred(deferred) => Ok(deferred.waits_for),

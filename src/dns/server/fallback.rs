@@ -60,7 +60,10 @@ impl Fallback {
             ..Recursion::default()
         };
         let mut response = Vec::new();
-        let failure = match self.0.ask(Question::new(query), &recursion).await {
+        let mut question = Question::new(query);
+        // This agent signs the response with its own key.
+        question.dnssec_ok &= settings.dnssec.is_none();
+        let failure = match self.0.ask(question, &recursion).await {
             LookupResult::Response(found, _) if found.is_name_error() => return otherwise,
             LookupResult::Response(found, age) => {
                 found.write(&mut response, query, limits, age);

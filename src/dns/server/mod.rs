@@ -4,6 +4,7 @@ mod deferred;
 mod fallback;
 mod https;
 mod listen;
+mod signing;
 mod tcp;
 mod udp;
 #[cfg(target_os = "linux")]

@@ -13,7 +13,7 @@ use super::{
         dns::{
             CatalogState, Client, Responder, Response, Settings, StaticZones, Transport, View, ZoneFiles,
             recursor_fuzz::{self, Age},
-            zone_fuzz,
+            sign_fuzz, zone_fuzz,
         },
     },
     random_of, seeds,
@@ -46,6 +46,7 @@ pub fn query(packet: &[u8]) -> bool {
 pub fn response(packet: &[u8]) -> bool {
     // `lictor explain` shows any message.
     Response::read(packet);
+    sign_fuzz::response(packet);
     let Some((query, out, age)) = recursor_fuzz::forward(packet, &mut random_of(packet)) else {
         return false;
     };
@@ -84,6 +85,7 @@ fn any_settings(random: &mut fastrand::Rng) -> Settings {
         enable_truncate: random.bool(),
         disable_compression: random.bool(),
         udp_bytes_max_loopback: random.u16(512..4096),
+        dnssec: random.bool().then(sign_fuzz::keys),
         ..Settings::default()
     }
 }

@@ -36,8 +36,8 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "certificate",
-        body: lictor::pki_fuzz::certificate,
-        seeds: lictor::pki_fuzz::seeds,
+        body: |input| lictor::pki_fuzz::certificate(input) | lictor::dns::sign_fuzz::key_file(input),
+        seeds: || [lictor::pki_fuzz::seeds(), lictor::dns::sign_fuzz::key_files()].concat(),
         words: "/|%|%2f|%ff|ap/default/|*|?",
     },
     Target {

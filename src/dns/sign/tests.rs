@@ -1,0 +1,303 @@
+//! Tests of signed responses. hickory verifies their signatures.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use hickory_proto::{
+    dnssec::{
+        Verifier,
+        rdata::{DNSKEY, DNSSECRData},
+    },
+    op::{Message, ResponseCode},
+    rr::{self, DNSClass, RData, Record, RecordType},
+    serialize::binary::BinDecodable,
+};
+
+use super::{Outcome, Request, Signer, fuzz, keys::*, now, signatures::Time};
+use crate::{
+    catalog::{Catalog, Command, Node, Register, Service},
+    dns::{
+        CatalogState, Client, Responder, Settings, StaticZones, Transport, View,
+        message::{Parsed, kind},
+        name::Name,
+        request::ResponseLimits,
+        wire,
+    },
+};
+
+const DO: u8 = 0x80;
+const CO: u8 = 0x40;
+const UDP: Client =
+    Client { transport: Transport::Udp, ip: std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST) };
+
+struct Agent {
+    catalog: Catalog,
+    settings: Settings,
+    responder: Responder,
+}
+
+impl Agent {
+    /// Returns an agent with the services `web` on the nodes `ash` and `Oak`, and `many`.
+    fn new(many: usize) -> Agent {
+        let settings = Settings { dnssec: Some(fuzz::keys()), ..Settings::default() };
+        let mut agent = Agent { catalog: Catalog::default(), settings, responder: Responder::new(1) };
+        agent.register("web", "ash", "10.1.0.1");
+        agent.register("web", "Oak", "10.1.0.2");
+        agent.register("consul", "ash", "10.1.0.1");
+        (0..many).for_each(|at| {
+            agent.register("many", &format!("n{at}"), &format!("10.2.{}.{}", at / 256, at % 256))
+        });
+        agent
+    }
+
+    fn register(&mut self, service: &str, node: &str, address: &str) {
+        let meta = Some([("rack", "r7".into())].into_iter().collect());
+        let node = Node { name: node.into(), address: address.into(), meta, ..Node::default() };
+        let service = Service { id: service.into(), name: service.into(), port: 80, ..Service::default() };
+        let register = Register { node, service: Some(service), ..Register::default() };
+        self.catalog.apply(Command::Register(Box::new(register))).0.unwrap();
+    }
+
+    fn respond(&mut self, client: &Client, packet: &[u8]) -> Vec<u8> {
+        let (zones, mut out) = (StaticZones::default(), Vec::new());
+        let view = View::new(Some(&self.catalog), &self.settings, &zones, CatalogState::Current);
+        self.responder.respond(&view, client, packet, &mut out);
+        out
+    }
+
+    /// Returns the response with verified signatures. A new signer has enough budget for it.
+    fn ask(&mut self, name: &str, qtype: u16, flags: u8) -> Message {
+        super::with_signer(|signer| *signer = Signer::default());
+        let response = self.respond(&UDP, &query(name, qtype, flags));
+        assert!(response.len() <= 1232);
+        verified(&response)
+    }
+
+    /// Returns the response of an agent without a key.
+    fn unsigned(&mut self, client: &Client, packet: &[u8]) -> Vec<u8> {
+        let keys = self.settings.dnssec.take();
+        let response = self.respond(client, packet);
+        self.settings.dnssec = keys;
+        response
+    }
+}
+
+fn query(name: &str, qtype: u16, flags: u8) -> Vec<u8> {
+    let (header, name) = ([0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 1], wire::name_of(name).unwrap());
+    [&header[..], &name, &[0], &qtype.to_be_bytes(), &[0, 1, 0, 0, 41, 4, 208, 0, 0, flags, 0, 0, 0]].concat()
+}
+
+/// Signs the response of another agent.
+fn sign(signer: &mut Signer, client: &Client, packet: &[u8], now: Time, response: &mut Vec<u8>) -> Outcome {
+    let Parsed::Query(query) = wire::parse(packet) else { panic!("not a query") };
+    let (keys, settings, name, apex) =
+        (&fuzz::keys(), &Settings::default(), &Name::new(query.name), b"\x06consul\0");
+    let (query, limits) = (&query, &ResponseLimits::new(settings, client, &query));
+    signer.sign(
+        &Request { keys, settings, query, name, apex, limits, now, rotation: 0, has_waited: false },
+        response,
+    )
+}
+
+/// Parses a response. Each record set of its answer and authority sections must have a valid signature.
+fn verified(response: &[u8]) -> Message {
+    let message = Message::from_vec(response).unwrap();
+    let rdata = [&[0, 0, 48, 0, 1, 0, 0, 0, 0, 0, 68], &fuzz::keys().records()[0][..]].concat();
+    let RData::DNSSEC(DNSSECRData::DNSKEY(key)) = Record::from_bytes(&rdata).unwrap().data else { panic!() };
+    for section in [&message.answers, &message.authorities] {
+        let mut sets = BTreeMap::<_, Vec<Record>>::new();
+        for mut record in section.iter().filter(|it| it.record_type() != RecordType::RRSIG).cloned() {
+            if let RData::SRV(srv) = &mut record.data {
+                srv.target = srv.target.to_lowercase();
+            }
+            sets.entry((record.name.clone(), record.record_type())).or_default().push(record);
+        }
+        for ((name, kind), records) in sets {
+            assert!(
+                section.iter().any(|it| is_signature(it, &key, &name, &records)),
+                "{name} {kind}: {message}"
+            );
+        }
+    }
+    message
+}
+
+fn is_signature(record: &Record, key: &DNSKEY, name: &rr::Name, set: &[Record]) -> bool {
+    let RData::DNSSEC(DNSSECRData::RRSIG(rrsig)) = &record.data else { return false };
+    record.name == *name
+        && rrsig.input().type_covered == set[0].record_type()
+        && key.verify_rrsig(name, DNSClass::IN, rrsig, set.iter()).is_ok()
+}
+
+/// Returns the first label of each NSEC record's owner and next name, and its types.
+fn denials(message: &Message) -> Vec<(Vec<u8>, Vec<u8>, Vec<u16>)> {
+    let first = |name: &rr::Name| name.iter().next().unwrap().to_vec();
+    let denial = |record: &Record| {
+        let RData::DNSSEC(DNSSECRData::NSEC(nsec)) = &record.data else { return None };
+        let mut types: Vec<u16> = nsec.type_bit_maps().map(u16::from).collect();
+        types.sort_unstable();
+        Some((first(&record.name), first(nsec.next_domain_name()), types))
+    };
+    message.answers.iter().chain(&message.authorities).filter_map(denial).collect()
+}
+
+/// Checks that each SRV record has the address of its target in the additional section.
+fn assert_glue(message: &Message) {
+    for record in &message.answers {
+        let RData::SRV(srv) = &record.data else { continue };
+        let node: u8 = String::from_utf8_lossy(&srv.target.iter().next().unwrap()[1..]).parse().unwrap();
+        let glue = message.additionals.iter().find(|it| it.name == srv.target).expect("an address");
+        assert_eq!(glue.data.to_string(), format!("10.2.0.{node}"));
+    }
+}
+
+#[test]
+fn all_record_sets_are_signed() {
+    let mut agent = Agent::new(200);
+    agent.register("alias", "elm", "www.example.net");
+    for disable_compression in [false, true] {
+        agent.settings.disable_compression = disable_compression;
+        for (name, qtype, records) in [
+            ("web.service.consul", kind::A, 2),
+            ("WEB.service.CONSUL", kind::SRV, 2),
+            ("oak.node.consul", kind::TXT, 1),
+            ("oak.node.consul", kind::ANY, 3),
+            ("alias.service.consul", kind::A, 1),
+            ("consul", kind::SOA, 1),
+            ("Consul", kind::NS, 1),
+            ("consul", kind::DNSKEY, 1),
+            ("web.service.consul", kind::NSEC, 1),
+            ("web.service.consul", kind::RRSIG, 0),
+        ] {
+            assert_eq!(agent.ask(name, qtype, DO).answers.len(), records + 1, "{name} {qtype}");
+        }
+        for qtype in [kind::A, kind::SRV, kind::ANY] {
+            let response = agent.ask("many.service.consul", qtype, DO);
+            assert!(response.answers.len() > 8 && !response.metadata.truncation, "{response}");
+            assert_glue(&response);
+        }
+    }
+}
+
+#[test]
+fn only_queries_with_do_for_the_selected_zone_are_signed() {
+    let mut agent = Agent::new(0);
+    agent.settings.authority.datacenter = Some("dc1".into());
+    for (name, flags) in
+        [("ash.node.dc1.consul", 0), ("ash.node.consul", DO), ("no.node.consul", DO), ("a.example", DO)]
+    {
+        let packet = query(name, kind::A, flags);
+        assert_eq!(agent.respond(&UDP, &packet), agent.unsigned(&UDP, &packet), "{name}");
+    }
+    let response = agent.ask("ash.node.dc1.consul", kind::A, DO);
+    assert!(response.answers[1].data.to_string().contains(" dc1.consul. "), "{response}");
+    assert_eq!(agent.ask("no.node.dc1.consul", kind::A, DO).authorities[0].name.to_string(), "dc1.consul.");
+    let other = PrivateKey::parse(PrivateKey::generate_pem().unwrap().as_bytes()).unwrap();
+    agent.settings.dnssec = Some(Arc::new(ZoneKeys::new(other, &[*fuzz::keys().signing_key()])));
+    let keys =
+        Message::from_vec(&agent.respond(&UDP, &query("dc1.consul", kind::DNSKEY, 0))).unwrap().answers;
+    assert_eq!(
+        keys.iter().map(|key| (key.record_type(), key.ttl)).collect::<Vec<_>>(),
+        [(RecordType::DNSKEY, 300); 2]
+    );
+}
+
+#[test]
+fn missing_names_and_types_are_denied() {
+    let mut agent = Agent::new(0);
+    let response = agent.ask("Nope.service.consul", kind::A, DO);
+    assert_eq!(response.metadata.response_code, ResponseCode::NXDomain);
+    let cover = |owner: &[u8], next: &[u8]| (owner.to_vec(), next.to_vec(), vec![46, 47]);
+    assert_eq!(denials(&response), [cover(b"nopd\xff", b"nope\0"), cover(b")\xff", b"*\0")]);
+    let long = "a".repeat(63);
+    for (label, flags, code) in [
+        ("nope", DO | CO, ResponseCode::NXDomain),
+        ("web\0", DO, ResponseCode::NoError),
+        ("*", DO, ResponseCode::NoError),
+        (&*long, DO, ResponseCode::NoError),
+    ] {
+        let response = agent.ask(&format!("{label}.service.consul"), kind::A, flags);
+        assert_eq!(response.metadata.response_code, code, "{label}");
+        assert_eq!(denials(&response), [(label.as_bytes().to_vec(), vec![0], vec![46, 47, 128])]);
+    }
+    let response = agent.ask("web.service.consul", kind::AAAA, DO);
+    assert_eq!(denials(&response), [(b"web".to_vec(), vec![0], vec![1, 15, 16, 33, 46, 47, 64, 65])]);
+    assert_eq!(denials(&agent.ask("consul", kind::A, DO))[0].2, [2, 6, 46, 47, 48]);
+}
+
+#[test]
+fn full_responses_of_other_agents_are_cut() {
+    let mut agent = Agent::new(1300);
+    let tcp = Client { transport: Transport::Tcp, ..UDP };
+    for (client, qtype, bytes_max) in [(UDP, kind::A, 1232), (UDP, kind::SRV, 1232), (tcp, kind::SRV, 65_535)]
+    {
+        let packet = query("many.service.consul", qtype, DO);
+        let mut response = agent.unsigned(&client, &packet);
+        assert!(response.len() + 102 > bytes_max);
+        sign(&mut Signer::default(), &client, &packet, now(), &mut response);
+        let message = verified(&response);
+        assert!(response.len() <= bytes_max && message.answers.len() > 10 && !message.metadata.truncation);
+    }
+}
+
+#[test]
+fn signatures_are_cached_for_half_of_their_validity() {
+    let (mut agent, mut signer, start) = (Agent::new(0), Signer::default(), now());
+    let packet = query("web.service.consul", kind::SRV, DO);
+    for (age, created) in [(0, 1), (1, 0), (2, 0), (3, 0), (43_199, 0), (43_200, 1), (43_000, 1)] {
+        let (now, mut response) =
+            (Time { unix_secs: start.unix_secs + age, ..start }, agent.unsigned(&UDP, &packet));
+        assert_eq!(sign(&mut signer, &UDP, &packet, now, &mut response), Outcome::Done { created }, "{age}");
+        let validity = format!(" {} {} ", now.unix_secs + 86_400, now.unix_secs - 3600);
+        assert_eq!(verified(&response).answers[2].data.to_string().contains(&validity), created == 1);
+    }
+}
+
+#[test]
+fn spent_budget_for_missing_names_leaves_other_responses_signed() {
+    let (mut agent, mut signer, now) = (Agent::new(0), Signer::default(), now());
+    let mut is_signed = |name: &str| {
+        let packet = query(name, kind::A, DO);
+        let unsigned = agent.unsigned(&UDP, &packet);
+        let mut response = unsigned.clone();
+        let is_signed = sign(&mut signer, &UDP, &packet, now, &mut response).created().is_some();
+        assert_eq!(response != unsigned, is_signed);
+        is_signed
+    };
+    assert!((0..100_000).any(|at| !is_signed(&format!("x{at}.service.consul"))));
+    assert!(is_signed("x0.service.consul") && is_signed("web.service.consul"));
+}
+
+#[test]
+fn repeated_subsets_are_rotated_and_follow_the_catalog() {
+    let mut agent = Agent::new(200);
+    let packet = query("many.service.consul", kind::SRV, DO);
+    let targets = |response: &[u8]| {
+        let message = verified(response);
+        assert_glue(&message);
+        let records = message.answers.iter().filter(|it| it.record_type() == RecordType::SRV);
+        records.map(|record| record.data.to_string()).collect::<Vec<_>>()
+    };
+    let is_rotated = (0..1000).any(|_| {
+        let [first, second] = [(); 2].map(|()| agent.respond(&UDP, &packet)).map(|it| targets(&it));
+        first != second && first.iter().all(|it| second.contains(it))
+    });
+    assert!(is_rotated);
+    agent.catalog = Agent::new(1).catalog;
+    assert_eq!(targets(&agent.respond(&UDP, &packet)), ["1 1 80 n0.node.dc1.consul."]);
+}
+
+#[test]
+fn no_instance_is_first_much_more_often_than_others() {
+    const INSTANCES: usize = 40;
+    let (mut agent, mut firsts) = (Agent::new(INSTANCES), [0; INSTANCES]);
+    agent.settings.a_record_limit = 6;
+    let packet = query("many.service.consul", kind::A, DO);
+    for _ in 0..500 * INSTANCES {
+        // The last byte of the first address. A truncated response is shorter.
+        if let Some(node) = agent.respond(&UDP, &packet).get(packet.len() - 11 + 15) {
+            firsts[usize::from(*node)] += 1;
+        }
+    }
+    let mean = firsts.iter().sum::<usize>() / INSTANCES;
+    assert!(mean > 400 && firsts.iter().all(|count| *count < mean * 3 / 2), "{firsts:?}");
+}
