@@ -6,7 +6,9 @@ use super::{
     acl::{self, login},
     agent, catalog,
     client::{WithAgent, WithServers},
-    config_entry, connect, dns, event, events, explain,
+    config_entry, connect, dns,
+    dns_key::DnsKey,
+    event, events, explain,
     failure::Outcome,
     help, import, info, intention, keygen, keyring,
     kv::{self, transfer},
@@ -40,7 +42,7 @@ pub enum Command {
     /// Manages the service mesh
     #[command(subcommand)]
     Connect(connect::Connect),
-    /// Configures the DNS resolver of this host
+    /// Configures the DNS resolver of this host, and creates keys for DNSSEC
     #[command(subcommand)]
     Dns(Dns),
     /// Sends a custom event to all agents or to some of them
@@ -147,6 +149,9 @@ pub enum Dns {
     /// without -apply or -undo
     #[command(after_help = "Example: lictor dns install -apply")]
     Install(WithAgent<dns::Install>),
+    /// Creates the keys that sign DNS responses (DNSSEC), and prints their DS records
+    #[command(subcommand)]
+    Key(DnsKey),
 }
 
 #[derive(Subcommand)]
@@ -286,6 +291,7 @@ impl Command {
             Command::Config(command) => command.run(),
             Command::Connect(command) => command.run(),
             Command::Dns(Dns::Install(command)) => command.run(dns::install),
+            Command::Dns(Dns::Key(command)) => command.run(),
             Command::Event(command) => command.run(event::event),
             Command::Events(command) => command.run(events::events),
             Command::Explain(command) => command.run(explain::explain),

@@ -256,7 +256,7 @@ fn save(issued: &Issued, certificate: &str, key: &str) -> Outcome {
 }
 
 /// Writes a new file. If this fails, the file is deleted.
-fn create(file: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+pub(super) fn create(file: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut created = OpenOptions::new().write(true).create_new(true).mode(mode).open(file)?;
     created.write_all(content).inspect_err(|_| drop(fs::remove_file(file)))
 }
