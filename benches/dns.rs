@@ -6,6 +6,7 @@
 //! dns --near [CALLS]                           prepared queries and `prefer`, relative to the name of the service
 //! dns data DIR                                 writes the queries, and the same records as a zone
 //! dns serve PORT none|elsewhere|inside         answers all cases on one thread while services are registered
+//! dns signed                                   signed responses over UDP, compared with Knot DNS
 //! dns floor PORT                               sends prepared responses: the cost of the system calls alone
 //! ```
 
@@ -13,6 +14,9 @@
 
 #[path = "dns/near.rs"]
 mod near;
+#[path = "dns/signed.rs"]
+mod signed;
+mod support;
 
 use std::{
     env,
@@ -142,12 +146,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         ["--micro", calls] => micro(calls.parse()?),
         ["--near"] => near::run(100_000),
         ["--near", calls] => near::run(calls.parse()?),
+        ["signed"] => signed::run()?,
         ["data", dir] => data(Path::new(dir))?,
         ["serve", port, churn] => serve(port.parse()?, churn)?,
         ["floor", port] => floor(port.parse()?)?,
         _ => {
             return Err(
-                "dns [--micro [CALLS] | --near [CALLS] | data DIR | serve PORT none|elsewhere|inside | floor PORT]".into()
+                "dns [--micro [CALLS] | --near [CALLS] | signed | data DIR | serve PORT none|elsewhere|inside | floor PORT]".into()
             );
         }
     }

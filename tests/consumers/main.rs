@@ -8,6 +8,7 @@ mod check_certificates;
 mod clients;
 mod company_dns;
 mod consul;
+mod dnssec;
 mod encrypted_dns;
 mod encrypted_recursors;
 mod examples;

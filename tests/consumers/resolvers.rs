@@ -576,7 +576,7 @@ impl ResolverTest {
 }
 
 /// Starts a DNS server and waits until it listens on its address.
-fn start_server(at: SocketAddr, command: &mut Command) -> Process {
+pub fn start_server(at: SocketAddr, command: &mut Command) -> Process {
     let mut server =
         Process::start(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()));
     let is_listening = || {
@@ -611,7 +611,7 @@ fn services() -> String {
 }
 
 /// Returns a free port on 127.0.0.1, because all resolvers can listen on this address.
-fn free_address() -> SocketAddr {
+pub fn free_address() -> SocketAddr {
     let found = (0..20).find_map(|_| {
         let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let addr = tcp.local_addr().unwrap();
