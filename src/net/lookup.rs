@@ -15,6 +15,11 @@ use std::{
 };
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use hickory_proto::{
+    op::{Header, Message, MessageType, OpCode, Query, ResponseCode},
+    rr::{Name, RecordType},
+    serialize::binary::{BinDecodable, BinDecoder},
+};
 use nix::net::if_::if_nametoindex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -39,9 +44,6 @@ const SERVERS_MAX: usize = 3;
 const HOSTS_BYTES_MAX: u64 = 64 << 20;
 /// Maximum size of `/etc/resolv.conf`. With a larger file, lookups that need it fail.
 const RESOLV_CONF_BYTES_MAX: u64 = 1 << 20;
-const HEADER_BYTES: usize = 12;
-/// Maximum length of a name in a DNS message (RFC 1035, section 2.3.4).
-const NAME_BYTES_MAX: usize = 255;
 
 /// Settings in `/etc/resolv.conf`.
 #[derive(Debug, PartialEq, Eq)]
@@ -71,13 +73,6 @@ struct Environment {
     search: Option<String>,
     /// The variable `RES_OPTIONS`, with further options.
     options: String,
-}
-
-/// Type of a DNS record with an address.
-#[derive(Clone, Copy)]
-enum RecordType {
-    A = 1,
-    Aaaa = 28,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -275,7 +270,7 @@ impl Resolver {
     async fn lookup(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut failure = None;
         for name in self.candidates(host) {
-            let types = [RecordType::A].into_iter().chain(self.queries_v6.then_some(RecordType::Aaaa));
+            let types = [RecordType::A].into_iter().chain(self.queries_v6.then_some(RecordType::AAAA));
             let mut lookups = Vec::new();
             for record_type in types {
                 lookups.push(self.addresses(&name, record_type));
@@ -291,7 +286,7 @@ impl Resolver {
 
     /// Asks the servers in turn until one of them answers.
     async fn addresses(&self, name: &str, record_type: RecordType) -> io::Result<Vec<IpAddr>> {
-        let Some(query) = encode_query(name, record_type, fastrand::u16(..)) else { return Ok(Vec::new()) };
+        let Some(query) = new_query(name, record_type, fastrand::u16(..)) else { return Ok(Vec::new()) };
         let mut failure = io::Error::new(ErrorKind::TimedOut, "the DNS servers did not respond in time");
         let first = if self.rotates { fastrand::usize(..self.servers.len()) } else { 0 };
         for turn in first..first + self.attempts * self.servers.len() {
@@ -333,10 +328,10 @@ async fn join_addresses(
 }
 
 /// Sends a query over UDP, and over TCP if the response does not fit.
-async fn exchange(server: SocketAddr, query: &[u8]) -> io::Result<Response> {
+async fn exchange(server: SocketAddr, query: &Message) -> io::Result<Response> {
     let socket = UdpSocket::bind(unspecified_address(server)).await?;
     socket.connect(server).await?;
-    socket.send(query).await?;
+    socket.send(&query.to_vec().map_err(io::Error::other)?).await?;
     let mut packet = [0; 4096];
     loop {
         let length = socket.recv(&mut packet).await?;
@@ -349,76 +344,57 @@ async fn exchange(server: SocketAddr, query: &[u8]) -> io::Result<Response> {
     }
 }
 
-async fn exchange_over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Response> {
+async fn exchange_over_tcp(server: SocketAddr, query: &Message) -> io::Result<Response> {
     let mut stream = TcpStream::connect(server).await?;
-    let length = u16::try_from(query.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
+    let encoded = query.to_vec().map_err(io::Error::other)?;
+    let length = u16::try_from(encoded.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), &encoded[..]].concat()).await?;
     let mut packet = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut packet).await?;
     Ok(parse_response(&packet, query).unwrap_or(Response::Failed))
 }
 
-/// Encodes a recursive query. Returns `None` if no DNS name has this form.
-fn encode_query(name: &str, record_type: RecordType, id: u16) -> Option<Vec<u8>> {
-    let [high, low] = id.to_be_bytes();
-    let mut query = vec![high, low, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in name.trim_end_matches('.').split('.') {
-        let length = u8::try_from(label.len()).ok().filter(|length| (1..=63).contains(length))?;
-        query.push(length);
-        query.extend(label.as_bytes());
-    }
-    query.extend([0, 0, record_type as u8, 0, 1]);
-    (query.len() <= HEADER_BYTES + NAME_BYTES_MAX + 4).then_some(query)
+/// Returns a recursive query, or `None` if no DNS name has this form.
+fn new_query(name: &str, record_type: RecordType, id: u16) -> Option<Message> {
+    // Labels are taken as they are, without escape sequences and without IDNA.
+    let name = Name::from_labels(name.trim_end_matches('.').split('.').map(str::as_bytes)).ok()?;
+    let mut query = Message::new(id, MessageType::Query, OpCode::Query);
+    query.metadata.recursion_desired = true;
+    query.add_query(Query::query(name, record_type));
+    Some(query)
 }
 
-/// Parses a response. Returns `None` if it does not belong to the query or is malformed.
-fn parse_response(packet: &[u8], query: &[u8]) -> Option<Response> {
-    let (header, body) = packet.split_at_checked(HEADER_BYTES)?;
-    let question = query.get(HEADER_BYTES..)?;
-    let is_ours = header[..2] == query[..2] && header[2] & 0x80 != 0;
-    if !is_ours || !body.get(..question.len())?.eq_ignore_ascii_case(question) {
+/// Parses a response. Returns `None` if it does not belong to the query or is malformed. Only the sections that are
+/// needed are decoded, because a truncated response may end within a record.
+fn parse_response(packet: &[u8], query: &Message) -> Option<Response> {
+    let mut decoder = BinDecoder::new(packet);
+    let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
+    let question = Query::read(&mut decoder).ok().filter(|it| query.queries.contains(it))?;
+    if metadata.id != query.metadata.id
+        || metadata.message_type != MessageType::Response
+        || counts.queries != 1
+    {
         return None;
     }
-    match header[3] & 0xf {
-        0 if header[2] & 2 != 0 => return Some(Response::Truncated),
-        0 => {}
-        3 => return Some(Response::Addresses(Vec::new())),
+    match metadata.response_code {
+        ResponseCode::NoError if metadata.truncation => return Some(Response::Truncated),
+        ResponseCode::NoError => {}
+        ResponseCode::NXDomain => return Some(Response::Addresses(Vec::new())),
         _ => return Some(Response::Failed),
     }
-    let type_and_class = question.last_chunk::<4>()?;
-    let (mut addresses, mut rest) = (Vec::new(), &body[question.len()..]);
-    for _ in 0..u16::from_be_bytes([header[6], header[7]]) {
-        // The server also returns the aliases that lead to the addresses. Their records are skipped.
-        let (fixed, data) = after_name(rest)?.split_at_checked(10)?;
-        let (data, next) = data.split_at_checked(u16::from_be_bytes([fixed[8], fixed[9]]).into())?;
-        if fixed[..4] == *type_and_class {
-            let v4 = <[u8; 4]>::try_from(data).map(IpAddr::from);
-            addresses.push(v4.or_else(|_| <[u8; 16]>::try_from(data).map(IpAddr::from)).ok()?);
-        }
-        rest = next;
-    }
-    Some(Response::Addresses(addresses))
-}
-
-/// Returns the bytes after a name, which may be compressed (RFC 1035, section 4.1.4).
-fn after_name(mut bytes: &[u8]) -> Option<&[u8]> {
-    loop {
-        match *bytes.first()? {
-            0 => return bytes.get(1..),
-            length @ 1..=63 => bytes = bytes.get(usize::from(length) + 1..)?,
-            _ => return bytes.get(2..),
-        }
-    }
+    let (answers, ..) =
+        Message::read_records(&mut decoder, counts.answers.into(), false, OpCode::Query).ok()?;
+    // The server also returns the aliases that lead to the addresses. Their records are skipped.
+    let wanted = (question.query_type(), question.query_class());
+    let answers = answers.iter().filter(|record| (record.record_type(), record.dns_class) == wanted);
+    Some(Response::Addresses(answers.filter_map(|record| record.data.ip_addr()).collect()))
 }
 
 #[cfg(test)]
 mod tests {
     use std::future::pending;
 
-    use hickory_proto::{
-        op::{Message, MessageType, OpCode, ResponseCode},
-        rr::{Name, RData, Record, rdata},
-    };
+    use hickory_proto::rr::{RData, Record, rdata};
 
     use super::*;
 
@@ -498,11 +474,10 @@ mod tests {
     }
 
     /// Returns a query for `db.example`, and a response with an alias and two addresses.
-    fn exchanged() -> (Vec<u8>, Message) {
-        let query = encode_query("db.example", RecordType::A, 7).unwrap();
-        let parsed = Message::from_vec(&query).unwrap();
+    fn exchanged() -> (Message, Message) {
+        let query = new_query("db.example", RecordType::A, 7).unwrap();
         let mut response = Message::new(7, MessageType::Response, OpCode::Query);
-        response.add_query(parsed.queries[0].clone());
+        response.add_query(query.queries[0].clone());
         let (name, host) =
             (Name::from_ascii("db.example.").unwrap(), Name::from_ascii("x.example.").unwrap());
         response.add_answer(Record::from_rdata(name, 1, RData::CNAME(rdata::CNAME(host.clone()))));
@@ -520,14 +495,18 @@ mod tests {
         assert_eq!(parse(&response), Some(Response::Addresses(expected.into())));
         response.metadata.truncation = true;
         assert_eq!(parse(&response), Some(Response::Truncated));
+        let packet = response.to_vec().unwrap();
+        assert_eq!(parse_response(&packet[..packet.len() - 1], &query), Some(Response::Truncated));
         response.metadata.response_code = ResponseCode::NXDomain;
         assert_eq!(parse(&response), Some(Response::Addresses(vec![])));
         response.metadata.response_code = ResponseCode::ServFail;
         assert_eq!(parse(&response), Some(Response::Failed));
         response.metadata.id = 8;
         assert_eq!(parse(&response), None, "the response belongs to another query");
-        assert_eq!(encode_query(&"a".repeat(64), RecordType::A, 7), None);
-        assert_eq!(encode_query(&["a"; 200].join("."), RecordType::A, 7), None);
+        let underscored = new_query("_db.Example.", RecordType::AAAA, 7).unwrap().to_vec().unwrap();
+        assert_eq!(underscored, b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x03_db\x07Example\0\0\x1c\0\x01");
+        assert_eq!(new_query(&"a".repeat(64), RecordType::A, 7), None);
+        assert_eq!(new_query(&["a"; 200].join("."), RecordType::A, 7), None);
     }
 
     #[test]
@@ -541,7 +520,7 @@ mod tests {
         for _ in 0..20_000 {
             let mut damaged = packet.clone();
             for _ in 0..random.usize(1..4) {
-                damaged[random.usize(HEADER_BYTES..packet.len())] = random.u8(..);
+                damaged[random.usize(..packet.len())] = random.u8(..);
             }
             let _any = parse_response(&damaged, &query);
         }
