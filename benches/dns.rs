@@ -8,10 +8,13 @@
 //! dns serve PORT none|elsewhere|inside         answers all cases on one thread while services are registered
 //! dns signed                                   signed responses over UDP, compared with Knot DNS
 //! dns floor PORT                               sends prepared responses: the cost of the system calls alone
+//! dns hickory PORT                             sends prepared records with hickory-server
 //! ```
 
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock and keeps a pace")]
 
+#[path = "dns/hickory.rs"]
+mod hickory;
 #[path = "dns/near.rs"]
 mod near;
 #[path = "dns/signed.rs"]
@@ -150,9 +153,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         ["data", dir] => data(Path::new(dir))?,
         ["serve", port, churn] => serve(port.parse()?, churn)?,
         ["floor", port] => floor(port.parse()?)?,
+        ["hickory", port] => hickory::serve(port.parse()?)?,
         _ => {
             return Err(
-                "dns [--micro [CALLS] | --near [CALLS] | signed | data DIR | serve PORT none|elsewhere|inside | floor PORT]".into()
+                "dns [--micro [CALLS] | --near [CALLS] | signed | data DIR | serve PORT none|elsewhere|inside | floor PORT | hickory PORT]".into()
             );
         }
     }

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Measures the CPU time of DNS responses in µs per query, and compares lictor with NSD, Knot and a lower limit.
+# Measures the CPU time of DNS responses in µs per query, and compares lictor with NSD, Knot, hickory-server and a lower limit.
 #
 #   benches/dns.sh              needs dnsperf and taskset (util-linux); nsd and knot are optional
 #
 # floor      sends prepared responses with the same system calls, which no server of this kind can undercut
 # nsd, knot  serve the same records as a static zone; `-` means not installed, or no zone can give this response
+# hickory    hickory-server with a handler that only looks up prepared records; the UDP listener is hickory's
 # lictor     without changes; then with 1,000 registrations per second of another service ("elsewhere"), or of the
 #            queried service with 10,000 instances ("inside"). The CPU time of the registrations is not counted.
 #
@@ -19,6 +20,7 @@ SECONDS_EACH=${SECONDS_EACH:-2} # of each measurement, after a warm-up of half t
 PORT=${PORT:-15300}        # first of eleven ports
 CORE=${CORE:-1}            # for the server
 DNSPERF_CORE=${DNSPERF_CORE:-0} # for dnsperf
+BENCH=${BENCH:-}           # the program of benches/dns.rs, if it is already built
 
 for tool in dnsperf taskset awk; do
     command -v $tool >/dev/null || { echo "benches/dns.sh needs $tool" >&2; exit 1; }
@@ -33,8 +35,11 @@ stop() {
 trap 'stop; rm -rf "$work"' EXIT
 trap 'exit 1' INT TERM
 
-cargo build --release --quiet --bench dns
-bench=$(cargo build --release --quiet --bench dns --message-format=json | sed -n 's|.*"executable":"\([^"]*/dns-[^"]*\)".*|\1|p')
+bench=$BENCH
+if [ -z "$bench" ]; then
+    cargo build --release --quiet --bench dns
+    bench=$(cargo build --release --quiet --bench dns --message-format=json | sed -n 's|.*"executable":"\([^"]*/dns-[^"]*\)".*|\1|p')
+fi
 "$bench" data "$work"
 
 # Prints the IDs of a process and all its descendants.
@@ -46,7 +51,7 @@ processes() {
     done
 }
 
-# Prints the threads of the running server as /proc/PID/task/TID. For lictor and floor, only the threads that answer queries.
+# Prints the threads of the running server as /proc/PID/task/TID. For lictor, floor and hickory, only the threads that answer queries.
 threads() {
     local process thread name
     for process in $(processes "$server"); do
@@ -116,6 +121,15 @@ floor() {
     stop
 }
 
+hickory() {
+    local case
+    start hickory "$bench" hickory "$PORT"
+    for case in $(cases .); do
+        measure hickory "$PORT" "$case" hickory
+    done
+    stop
+}
+
 static() { # nsd|knot COMMAND...
     local name=$1 case
     start "$@"
@@ -175,6 +189,7 @@ for _ in $(seq "$ROUNDS"); do
     floor
     if command -v nsd >/dev/null; then static nsd nsd -d -c "$work/nsd.conf"; fi
     if command -v knotd >/dev/null; then static knot knotd -c "$work/knot.conf"; fi
+    hickory
     lictor none .
     lictor elsewhere .
     lictor inside '^10000'
@@ -188,11 +203,11 @@ awk '
         return sprintf("%.2f (%.2f)", least[row, column], least[row, column] / least[row, "floor"])
     }
     END {
-        printf "%-16s%8s%14s%14s%14s%14s%14s\n", "us per query", "floor", "nsd", "knot", "lictor", "+ elsewhere", "+ inside"
+        printf "%-16s%8s%14s%14s%15s%14s%14s%14s\n", "us per query", "floor", "nsd", "knot", "hickory", "lictor", "+ elsewhere", "+ inside"
         for (i = 1; i <= count; i++) {
             row = rows[i]
-            printf "%-16s%8.2f%14s%14s%14s%14s%14s\n", row, least[row, "floor"], cell(row, "nsd"), cell(row, "knot"),
-                cell(row, "none"), cell(row, "elsewhere"), cell(row, "inside")
+            printf "%-16s%8.2f%14s%14s%15s%14s%14s%14s\n", row, least[row, "floor"], cell(row, "nsd"), cell(row, "knot"),
+                cell(row, "hickory"), cell(row, "none"), cell(row, "elsewhere"), cell(row, "inside")
         }
     }
 ' "$work/results"
