@@ -37,6 +37,7 @@ const KEYS: &[&str] = &[
     "telemetry.dogstatsd_addr",
     "lictor.dns.listen",
     "lictor.dns.fallback",
+    "lictor.dns.forward.*",
     "lictor.dns.tls.listen",
 ];
 /// Keys of a check that take an address.

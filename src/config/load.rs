@@ -149,6 +149,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     let mut dns = top.block("lictor").and_then(|mut block| block.block("dns"));
     let listen = dns.as_mut().and_then(|dns| dns.located_texts("listen")).unwrap_or_default();
     let fallback = dns.as_mut().map(recursors::read_fallback).unwrap_or_default();
+    let forward = dns.as_mut().map(super::forward::read).unwrap_or_default();
     let mut tls = dns.and_then(|mut dns| dns.block("tls"));
     let tls_listen = tls.as_mut().and_then(|tls| tls.located_texts("listen")).unwrap_or_default();
     let recursor_ca_file = tls.and_then(|mut tls| tls.non_empty_text("recursor_ca_file"));
@@ -184,7 +185,9 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     let agent = &config.agent;
     let listeners = [&*agent.dns_addrs, &*agent.dns_tls_addrs, &*agent.https_addrs].concat();
     config.agent.reloadable.dns.recursion.recursors =
-        recursors::resolve(recursors::read(&mut top), &listeners, diagnostics);
+        recursors::resolve("recursors", recursors::read(&mut top), &listeners, diagnostics);
+    let dns = &mut config.agent.reloadable.dns;
+    dns.recursion.forward = super::forward::resolve(forward, &dns.domains(), &listeners, diagnostics);
     recursors::check_fallback(&fallback, &listeners, diagnostics);
     if config.advertise.is_unspecified() && !flags.validate {
         let (bind, tagged) = (config.advertise, &config.agent.tagged_addresses);

@@ -14,6 +14,7 @@ mod encryption;
 mod expand;
 mod file_text;
 mod flags;
+mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod go_flags;

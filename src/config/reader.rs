@@ -400,7 +400,7 @@ impl Diagnostics {
     }
 
     /// Decodes a value. Returns `None` if that reports an error.
-    fn decode<T: DeserializeOwned>(&self, path: &str, value: &Value) -> Option<T> {
+    pub fn decode<T: DeserializeOwned>(&self, path: &str, value: &Value) -> Option<T> {
         let errors_before = self.error_count();
         self.decoder().decode(path, value).ok().filter(|_| self.error_count() == errors_before)
     }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use rustls::pki_types::ServerName;
 
-use super::reader::{Diagnostics, Fields};
+use super::reader::{Diagnostics, Fields, LocatedText};
 use crate::{
     dns::{self, Recursor, RecursorProtocol},
     net,
@@ -41,12 +41,17 @@ const EXPECTED: &str =
 
 /// Reads the key `recursors`.
 pub fn read(top: &mut Fields) -> Vec<ConfiguredRecursor> {
+    parse_all("recursors", top.located_texts("recursors").unwrap_or_default(), top.diagnostics)
+}
+
+/// Parses the texts of the key with this path, and reports those that are invalid.
+pub fn parse_all(path: &str, texts: Vec<LocatedText>, diagnostics: &Diagnostics) -> Vec<ConfiguredRecursor> {
     let mut recursors = Vec::new();
-    for (text, location) in top.located_texts("recursors").unwrap_or_default() {
+    for (text, location) in texts {
         let error = |text: String| {
             let has_scheme = [TLS_SCHEME, HTTPS_SCHEME].iter().any(|scheme| text.contains(scheme));
             let expected = if has_scheme { URL_EXPECTED } else { EXPECTED };
-            top.diagnostics.error(location.clone(), format!("recursors: {text}; {expected}"));
+            diagnostics.error(location.clone(), format!("{path}: {text}; {expected}"));
         };
         let words = text.split(|c: char| c.is_whitespace() || c == ',').filter(|word| !word.is_empty());
         let parsed = words.filter_map(|word| parse(word).map_err(error).ok());
@@ -102,6 +107,7 @@ pub fn check_fallback(
 
 /// Returns all recursors with their addresses, without duplicates. An address of this agent itself is an error.
 pub fn resolve(
+    path: &str,
     recursors: Vec<ConfiguredRecursor>,
     listeners: &[SocketAddr],
     diagnostics: &Diagnostics,
@@ -113,7 +119,7 @@ pub fn resolve(
             Host::Name(name, port) => match net::lookup_blocking(name, *port) {
                 Ok(addrs) => addrs,
                 Err(error) => {
-                    let text = format!("recursors: {name:?} cannot be resolved: {error}; {EXPECTED}");
+                    let text = format!("{path}: {name:?} cannot be resolved: {error}; {EXPECTED}");
                     diagnostics.error(location.clone(), text);
                     continue;
                 }
@@ -123,7 +129,7 @@ pub fn resolve(
             let recursor = Recursor { addr, protocol: protocol.clone() };
             if let Some(own) = listeners.iter().find(|own| is_this_agent(own, &addr)) {
                 let text = format!(
-                    "recursors: {addr} is this agent itself (it listens on {own}), which would cause a forwarding loop; expected another server"
+                    "{path}: {addr} is this agent itself (it listens on {own}), which would cause a forwarding loop; expected another server"
                 );
                 diagnostics.error(location.clone(), text);
             } else if !resolved.contains(&recursor) {

@@ -525,6 +525,8 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
             recursors::read_fallback(&mut block).into_iter().map(|(addr, _)| addr.into()).collect();
         dns.authority = super::authority::read(&mut block, &dns.datacenter);
         super::transfer::check(&mut block);
+        // This only validates the domains. `load` resolves the names of their recursors.
+        super::forward::read(&mut block);
         dns.reverse = read_reverse(&mut block);
         dns.zones = read_zones(&mut block);
         dns.zone_files = super::zone_files::read(&mut block);

@@ -59,7 +59,8 @@ fn changed(key: &str, type_name: &str, default: Option<&str>, unchanged: &Config
         "size" => vec!["\"1KiB\"".into()],
         "duration" => vec!["\"1h\"".into()],
         "list" => TEXTS.map(|text| format!("[{text:?}]")).into(),
-        "map" => vec![r#"{ name = "Cargo.toml" }"#.into(), r#"{ name = "node" }"#.into()],
+        // The address is first, because `forward` would look up other values as host names.
+        "map" => ["127.0.0.1:9053", "Cargo.toml", "node"].map(|text| format!("{{ name = {text:?} }}")).into(),
         _ => TEXTS.map(|text| format!("{text:?}")).into(),
     };
     let mut configs = values.iter().filter_map(|value| try_load(key, value).ok());

@@ -90,7 +90,8 @@ pub use server::{
     Server, TcpLimits, TransportSettings, covers,
 };
 pub use settings::{
-    Protocol as RecursorProtocol, Recursion, Recursor, ServiceTtl, Settings, Soa, Strategy, is_private,
+    DomainRecursors, Protocol as RecursorProtocol, Recursion, Recursor, ServiceTtl, Settings, Soa, Strategy,
+    is_private,
 };
 pub use sign::keys::{KeyError, PrivateKey, PublicKey, ZoneKeys};
 pub use trace::Subject;

@@ -332,6 +332,8 @@ pub struct ResponseLimits {
     /// OPT record of the response. `None` if the query has none.
     pub opt: Option<Opt>,
     pub recursion: RecursionPolicy,
+    /// Whether the query is for DS records, and its name has recursors.
+    pub has_parent: bool,
 }
 
 /// Whether recursors resolve names outside the agent's zones for a client.
@@ -364,11 +366,11 @@ impl DeferredQuery {
     /// Returns the maximum time until the query has a response.
     pub fn total_timeout(&self, recursion: &Recursion) -> Duration {
         match self.waits_for {
-            WaitsFor::Recursors | WaitsFor::Hosts { .. } | WaitsFor::Fallback { .. } => {
-                recursion.total_timeout()
-            }
+            WaitsFor::Hosts { .. } | WaitsFor::Fallback { .. } => recursion.total_timeout(),
             WaitsFor::CompleteCatalog { .. } => COMPLETION_TIMEOUT + recursion.total_timeout(),
-            WaitsFor::Catalog { .. }
+            // The CNAME of a recursor may lead into the catalog.
+            WaitsFor::Recursors
+            | WaitsFor::Catalog { .. }
             | WaitsFor::Signature { .. }
             | WaitsFor::QueryToken(_)
             | WaitsFor::Failover { .. }
@@ -416,6 +418,7 @@ impl ResponseLimits {
                 recursion if recursion.serves(client.ip) => RecursionPolicy::Allowed,
                 _ => RecursionPolicy::Denied,
             },
+            has_parent: query.qtype == kind::DS && !settings.recursion.recursors_for(query.name).is_empty(),
         }
     }
 
@@ -437,6 +440,6 @@ impl ResponseLimits {
 
     /// Whether a query for the apex of a zone must go to the recursors: DS records are in the parent zone.
     pub fn is_for_parent(&self, query: &Query) -> bool {
-        query.qtype == kind::DS && self.allows_recursion()
+        query.qtype == kind::DS && self.has_parent && self.allows_recursion()
     }
 }

@@ -566,7 +566,7 @@ impl Responder {
             .and_then(|reverse| reverse.zone.or((exists && reverse.is_address()).then_some(0)))
             .filter(|label| *label > 0 || !limits.is_for_parent(query));
         let Some((label, context)) = zone.zip(context) else {
-            let waits_for = forward_or_refuse(query, limits, out);
+            let waits_for = forward_or_refuse(settings, query, limits, out);
             if waits_for.is_some() {
                 self.query_kind = QueryKind::Recursion;
             }
@@ -633,8 +633,14 @@ fn source(client: &Client, query: &Query) -> Option<IpAddr> {
 
 /// Defers a query for a name outside our zones if the client may use recursion. Otherwise writes a REFUSED
 /// response.
-fn forward_or_refuse(query: &Query, limits: &ResponseLimits, out: &mut Vec<u8>) -> Option<WaitsFor> {
+fn forward_or_refuse(
+    settings: &Settings,
+    query: &Query,
+    limits: &ResponseLimits,
+    out: &mut Vec<u8>,
+) -> Option<WaitsFor> {
     let ede = match limits.recursion {
+        RecursionPolicy::Allowed if settings.recursion.recursors_for(query.name).is_empty() => Some(NOT_OURS),
         RecursionPolicy::Allowed if query.is_whole() && !kind::NEVER_FORWARDED.contains(&query.qtype) => {
             return Some(WaitsFor::Recursors);
         }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     address::AddressKind, area::Prefer, authority::Authority, sign::keys::ZoneKeys,
-    transfer::settings::TransferSettings,
+    transfer::settings::TransferSettings, wire::name_of,
 };
 use crate::{
     catalog::{Locality, Network},
@@ -217,6 +217,9 @@ impl FromIterator<(String, Duration)> for ServiceTtl {
 pub struct Recursion {
     /// The recursors in order of preference. Without recursors, queries for names outside our zones are refused.
     pub recursors: Vec<Recursor>,
+    /// Domains that have their own recursors. Their names are never sent to `recursors`.
+    #[serde(skip_serializing_if = "DomainRecursors::is_empty")]
+    pub forward: DomainRecursors,
     #[serde(skip)]
     pub strategy: Strategy,
     /// Time that a recursor has to respond over UDP. If the response must be repeated over TCP, it has the
@@ -232,6 +235,10 @@ pub struct Recursion {
     #[serde(skip)]
     pub in_flight_max: ClientLimits,
 }
+
+/// Domains and their recursors. The domains are in wire form without the root, in lower case, and sorted.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct DomainRecursors(Arc<Vec<(Vec<u8>, Vec<Recursor>)>>);
 
 /// Address and protocol of a recursor.
 ///
@@ -299,6 +306,7 @@ impl Default for Recursion {
     fn default() -> Self {
         Recursion {
             recursors: Vec::new(),
+            forward: DomainRecursors::default(),
             strategy: Strategy::Sequential,
             timeout: Duration::from_secs(2),
             from: Vec::new(),
@@ -311,7 +319,12 @@ impl Default for Recursion {
 
 impl Recursion {
     pub fn is_on(&self) -> bool {
-        !self.recursors.is_empty()
+        !self.recursors.is_empty() || !self.forward.is_empty()
+    }
+
+    /// Returns the recursors for a name in wire form. Empty if the name is refused.
+    pub(crate) fn recursors_for(&self, name: &[u8]) -> &[Recursor] {
+        self.forward.find(name).map_or(&self.recursors, |(_, recursors)| recursors)
     }
 
     /// Returns whether a client may use recursion. Other clients are refused, so that a public listener is
@@ -338,6 +351,63 @@ impl Recursion {
     /// Returns the maximum time for a query, however many recursors are tried.
     pub fn total_timeout(&self) -> Duration {
         self.timeout * 5 / 2
+    }
+}
+
+impl DomainRecursors {
+    /// Takes pairs of a domain, such as `corp.example`, and its recursors. Invalid names are left out.
+    pub fn new<'a>(domains: impl IntoIterator<Item = (&'a str, Vec<Recursor>)>) -> Self {
+        let in_wire_form =
+            |(name, recursors): (&str, _)| Some((name_of(&name.to_ascii_lowercase())?, recursors));
+        let mut domains: Vec<_> = domains.into_iter().filter_map(in_wire_form).collect();
+        domains.sort_by(|one, other| one.0.cmp(&other.0));
+        DomainRecursors(Arc::new(domains))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the longest domain that contains a name in wire form, and its recursors.
+    pub(crate) fn find(&self, name: &[u8]) -> Option<(&[u8], &[Recursor])> {
+        if self.is_empty() {
+            return None;
+        }
+        let name = name.strip_suffix(&[0])?.to_ascii_lowercase();
+        let mut rest = &name[..];
+        loop {
+            if let Ok(at) = self.0.binary_search_by(|(domain, _)| domain[..].cmp(rest)) {
+                return Some((&self.0[at].0, &self.0[at].1));
+            }
+            rest = rest.get(1 + usize::from(*rest.first()?)..)?;
+        }
+    }
+
+    /// Returns the recursors of all domains.
+    pub(crate) fn recursors(&self) -> impl Iterator<Item = &Recursor> {
+        self.0.iter().flat_map(|(_, recursors)| recursors)
+    }
+}
+
+/// Clones are compared by their address, because this is done for each query.
+impl PartialEq for DomainRecursors {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+    }
+}
+
+impl fmt::Debug for DomainRecursors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = |mut name: &[u8]| {
+            let mut text = String::new();
+            while let Some((label, rest)) =
+                name.split_first().and_then(|(length, rest)| rest.split_at_checked((*length).into()))
+            {
+                (text, name) = (text + &String::from_utf8_lossy(label) + ".", rest);
+            }
+            text
+        };
+        f.debug_map().entries(self.0.iter().map(|(name, recursors)| (text(name), recursors))).finish()
     }
 }
 

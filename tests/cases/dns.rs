@@ -17,6 +17,7 @@
 //! set udp_answer_limit 8                             setting
 //! recursor one servfail                              behaviour of a recursor, see tests/support/upstream.rs
 //! fallback consul aa                                 behaviour of a server of the fallback, in the same way
+//! forward corp.example silent                        behaviour of the recursor for this domain, in the same way
 //! ask pay.service.consul SRV                         query; options: edns N, ecs NET, tcp, class CH, from
 //! IP, do, rd, ad, cd
 //! ----
@@ -82,6 +83,8 @@ struct Case {
     recursors: Vec<(String, Script)>,
     /// Names and scripts of the fallback's servers.
     fallback: Vec<(String, Script)>,
+    /// Domains with their own recursor, and its script.
+    forward: Vec<(String, Script)>,
     zones: StaticZones,
     queries: Vec<(Question, Vec<String>)>,
 }
@@ -110,6 +113,10 @@ async fn all_cases_get_the_expected_responses() {
             let addrs = |servers: &[Upstream]| servers.iter().map(|server| server.addr.into()).collect();
             case.settings.recursion.recursors = addrs(&recursors);
             case.settings.fallback = addrs(&fallback);
+            let forward = start(&case.forward).await;
+            let domains = case.forward.iter().zip(&forward);
+            let domains = domains.map(|((domain, _), server)| (&**domain, vec![server.addr.into()]));
+            case.settings.recursion.forward = lictor::dns::DomainRecursors::new(domains);
             let case = case;
             servers.copied.store(Some(Arc::new(copy_of(&case.catalog))));
             for (question, lines) in &case.queries {
@@ -204,6 +211,7 @@ impl Case {
             zones: StaticZones::default(),
             recursors: Vec::new(),
             fallback: Vec::new(),
+            forward: Vec::new(),
             queries: Vec::new(),
         };
         fixture
@@ -255,8 +263,12 @@ impl Case {
                 let coordinate = NodeCoordinate { node: (*node).into(), segment: "".into(), coordinate };
                 self.apply(Command::Coordinates(vec![coordinate]));
             }
-            [kind @ ("recursor" | "fallback"), name, script @ ..] => {
-                let servers = if *kind == "recursor" { &mut self.recursors } else { &mut self.fallback };
+            [kind @ ("recursor" | "fallback" | "forward"), name, script @ ..] => {
+                let servers = match *kind {
+                    "recursor" => &mut self.recursors,
+                    "fallback" => &mut self.fallback,
+                    _ => &mut self.forward,
+                };
                 let at = servers.iter().position(|(known, _)| known == name).unwrap_or_else(|| {
                     servers.push(((*name).into(), Script::default()));
                     servers.len() - 1

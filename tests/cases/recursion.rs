@@ -3,7 +3,7 @@
 //! `tests/config/recursion.txt`.
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     fs,
     io::{Read, Write},
     net::SocketAddr,
@@ -21,8 +21,8 @@ use hickory_proto::{
 use lictor::{
     catalog::{self, Catalog, Node, Register, Service},
     dns::{
-        Counters, Published, QueryCount, QueryKind, QueryTransport, Recursion, Server, Settings, TcpLimits,
-        TransportSettings,
+        Counters, DomainRecursors, Published, QueryCount, QueryKind, QueryTransport, Recursion, Server,
+        Settings, TcpLimits, TransportSettings,
     },
     net::ClientLimits,
 };
@@ -231,6 +231,84 @@ async fn expired_responses_are_used_while_all_recursors_fail() {
 }
 
 #[tokio::test]
+async fn expired_responses_do_not_wait_for_recursors_that_are_down() {
+    let script = Script::of(&[
+        "record one.example. 1 A 203.0.113.1",
+        "record two.example. 1 A 203.0.113.2",
+        "record late.example. 1 A 203.0.113.3",
+        "record alias.example. 1 CNAME web.service.consul.",
+    ]);
+    let (one, two) = (Upstream::start(script.clone()).await, Upstream::start(script.clone()).await);
+    let running = Running::start(recursion(&[&one, &two], FAR));
+    for name in ["late.example.", "alias.example.", "two.example.", "one.example."] {
+        running.ask(name).await;
+    }
+    for recursor in [&one, &two] {
+        recursor.set_script(Script::of(&["silent"]));
+    }
+    running.set(recursion(&[&one, &two], SHORT));
+    until("an expired response", async || ede(&running.ask("one.example.").await) == Some(3)).await;
+    // On a slow machine, the first query may have ended before each recursor failed twice.
+    for number in 0..3 {
+        running.ask(&format!("n{number}.example.")).await;
+    }
+    // From now on, a query that waits for the recursors gets no response during the test.
+    running.set(recursion(&[&one, &two], FAR));
+    let stale = running.ask("alias.example.").await;
+    assert_eq!((ede(&stale), stale.answers.len(), stale.answers[0].ttl), (Some(3), 2, 30));
+    let stale = running.ask("two.example.").await;
+    assert_eq!((ede(&stale), stale.answers.len()), (Some(3), 1));
+    // A query in the background finds the recursor that responds again.
+    two.set_script(script);
+    running.set(recursion(&[&one, &two], Duration::from_secs(2)));
+    until("a current response", async || ede(&running.ask("late.example.").await).is_none()).await;
+    running.stop().await;
+}
+
+/// Most clients use the first address. The second name is a service whose address is a host name.
+#[tokio::test]
+async fn each_cached_address_is_first_equally_often() {
+    let lines = (1..=4).map(|last| format!("record example.com. 300 AAAA 2001:db8::{last}"));
+    let mut script = Script::of(&["record www.example. 300 CNAME example.com."]);
+    lines.for_each(|line| script.add(&line));
+    let one = Upstream::start(script).await;
+    let running = Running::start(recursion(&[&one], FAR));
+    for name in ["www.example.", "far.service.consul."] {
+        let mut firsts = HashMap::<_, u32>::new();
+        for _ in 0..1000 {
+            let answers = ask(running.addr, &query_with_edns(name, RecordType::AAAA)).await.answers;
+            let addresses: Vec<_> = answers.iter().filter_map(|record| record.data.ip_addr()).collect();
+            assert_eq!(addresses.iter().collect::<HashSet<_>>().len(), 4, "{answers:?}");
+            *firsts.entry(addresses[0]).or_default() += 1;
+        }
+        assert!(firsts.values().all(|count| (150..=350).contains(count)), "{name}: {firsts:?}");
+    }
+    assert_eq!(one.asked().len(), 2);
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn names_of_a_forwarded_domain_reach_only_its_recursors() {
+    let public = Script::of(&["fill 1", "record www.test. 300 CNAME app.example.com."]);
+    let (public, own) = (Upstream::start(public).await, Upstream::start(Script::of(&["silent"])).await);
+    let forward = DomainRecursors::new([("example.com", vec![own.addr.into()])]);
+    let running = Running::start(Recursion { forward: forward.clone(), ..recursion(&[&public], SHORT) });
+    for name in ["a.example.com.", "B.Example.COM.", "far.service.consul."] {
+        assert_eq!(ede(&running.ask(name).await), Some(23), "{name}");
+    }
+    own.set_script(Script::of(&["fill 2"]));
+    running.set(Recursion { forward, ..recursion(&[&public], FAR) });
+    until("the host", async || running.ask("far.service.consul.").await.answers.len() == 2).await;
+    assert_eq!(running.ask("www.test.").await.answers.len(), 3, "a CNAME and two addresses");
+    let names: HashSet<_> =
+        public.asked().iter().map(|it| it.message.queries[0].name().to_string()).collect();
+    assert_eq!(names, ["www.test.".to_string()].into());
+    running.set(recursion(&[&public], FAR));
+    assert_eq!(running.ask("app.example.com.").await.answers.len(), 1, "a reload empties the cache");
+    running.stop().await;
+}
+
+#[tokio::test]
 async fn equal_queries_are_forwarded_once() {
     let one = Upstream::start(Script::of(&["silent"])).await;
     let running = Running::start(recursion(&[&one], FAR));
@@ -285,7 +363,8 @@ async fn forwarding_loop_is_detected() {
     let running = Running::start(recursion(&[&one], SHORT));
     one.set_script(Script::of(&[&format!("back-whole {}", running.addr)]));
     let reply = running.ask("example.com.").await;
-    assert_eq!((reply.metadata.response_code, ede(&reply)), (ResponseCode::ServFail, Some(22)));
+    assert_eq!((reply.metadata.response_code, ede(&reply)), (ResponseCode::ServFail, Some(0)));
+    assert!(reply.to_vec().unwrap().windows(15).any(|text| text == b"forwarding loop"), "{reply}");
     assert!(one.asked().len() <= 2, "{}", one.asked().len());
     running.stop().await;
 }

@@ -62,6 +62,31 @@ async fn queries_share_a_connection() {
         clients.len() >= 3 && clients.iter().all(|client| *client == (clients[0].0, true)),
         "{clients:?}"
     );
+    let sizes: Vec<_> = recursor.asked().iter().map(|query| query.message.to_vec().unwrap().len()).collect();
+    assert!(sizes.iter().all(|size| *size == 128), "queries are padded: {sizes:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forwarded_domain_can_have_an_encrypted_recursor() {
+    let (authority, folder) = (Authority::new(), Folder::new());
+    let recursor = start_recursor(&[], &authority.issue(&[NAME])).await;
+    folder.write("ca.pem", &authority.pem);
+    let config = |domain: &str| {
+        let (url, ca) = (url(&recursor), folder.join("ca.pem"));
+        format!(
+            "lictor {{ dns {{ forward = {{ {domain:?} = [{url:?}] }}, tls {{ recursor_ca_file = {ca:?} }} }} }}"
+        )
+    };
+    let agent = Agent::start_with(&["-dev"], &[("a.hcl", &config("one.test"))]);
+    let wait_for_address = |name, address| {
+        tokio::task::block_in_place(|| agent.wait_for_answers(name, RecordType::A, &[address]));
+    };
+    wait_for_address("one.test.", "A 203.0.113.1");
+    assert!(answers(&agent, "two.test.").is_empty());
+    fs::write(agent.folder.join("a.hcl"), config("two.test")).unwrap();
+    agent.signal("HUP");
+    wait_for_address("two.test.", "A 203.0.113.2");
+    assert!(answers(&agent, "one.test.").is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,3 +19,4 @@ mod resolvers;
 mod systemd;
 mod tls;
 mod tools;
+mod validating_recursor;

@@ -11,6 +11,7 @@
 //! opt-first                                     the OPT record is before the other additional records
 //! no-opt                                        queries with an OPT record get FORMERR
 //! no-nodata                                     NXDOMAIN instead of an empty answer section, as some servers send it
+//! ede CODE TEXT                                 an extended error
 //! aa, ad, no-ra                                 header bits
 //! record OWNER TTL TYPE DATA                    a record for the answer section; CNAMEs are followed
 //! authority OWNER TTL TYPE DATA                 a record in the authority section
@@ -124,6 +125,11 @@ impl Script {
         }
         reply.edns = query.edns.clone().map(|mut edns| {
             edns.options_mut().remove(65_001.into());
+            for words in self.words("ede") {
+                let code = words[0].parse::<u16>().unwrap().to_be_bytes();
+                let data = [&code[..], words[1..].join(" ").as_bytes()].concat();
+                edns.options_mut().insert(rdata::opt::EdnsOption::Unknown(15, data));
+            }
             edns
         });
         let mut packet = reply.to_vec().unwrap();

@@ -98,6 +98,12 @@ pub fn explain(
             }
         }
     }
+    if responder.query_kind() == QueryKind::Recursion
+        && let Some((domain, _)) = view.settings.recursion.forward.find(query.name)
+    {
+        let domain = display_name(&[domain, &[0]].concat());
+        explanation.source = format!("the recursors for {domain} in lictor.dns.forward");
+    }
     let limits = ResponseLimits::new(view.settings, client, &query);
     explanation.add_instances(view, &query, &limits, &findings);
     if let ([own, .., other], true) = (&findings[..], explanation.response.is_successful())

@@ -13,7 +13,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::codec::{Age, Key, Response};
+use super::{
+    codec::Key,
+    extended_error::ReportedError,
+    response::{Age, Response},
+};
 
 #[derive(Default)]
 pub struct Cache {
@@ -35,12 +39,12 @@ struct Entry {
 }
 
 /// Reason why a query to recursors failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// No recursor responded in time.
     NoResponse,
-    /// Some recursors responded, but none of them with a usable response.
-    Refused,
+    /// Some recursors responded, but none of them with a usable response. Has the first extended error among them.
+    Refused(Option<ReportedError>),
 }
 
 /// Result of a query to recursors.
@@ -72,8 +76,13 @@ impl Cache {
                 return Some(LookupResult::Response(response.clone(), Age::Secs(age)));
             }
         }
-        let (_, failure) = found.failed.filter(|(until, _)| now < *until)?;
-        Some(found.stale(now).unwrap_or(LookupResult::Failed(failure)))
+        let (_, failure) = found.failed.as_ref().filter(|(until, _)| now < *until)?;
+        Some(found.stale(now).unwrap_or_else(|| LookupResult::Failed(failure.clone())))
+    }
+
+    /// Returns the expired response to a query for which `get` has no result.
+    pub fn stale(&mut self, key: &[u8], now: Instant) -> Option<LookupResult> {
+        self.find(key)?.stale(now)
     }
 
     /// Stores a response that was just received. If it must not be cached, the former entry is removed
@@ -91,7 +100,7 @@ impl Cache {
         let mut entry = self.take(&key).unwrap_or_default();
         let stale = entry.stale(now);
         let pause = if stale.is_some() { PAUSE_WITH_STALE } else { PAUSE };
-        entry.failed = Some((now + pause, failure));
+        entry.failed = Some((now + pause, failure.clone()));
         self.insert(key, entry, bytes_max.max(FAILURES_BYTES));
         stale.unwrap_or(LookupResult::Failed(failure))
     }
@@ -146,7 +155,14 @@ impl Generation {
 
 impl Entry {
     fn bytes(&self, key: &[u8]) -> usize {
-        ENTRY_BYTES + key.len() + self.response.as_ref().map_or(0, |(response, _)| response.bytes())
+        let error_bytes = match &self.failed {
+            Some((_, Failure::Refused(Some(error)))) => error.bytes(),
+            _ => 0,
+        };
+        ENTRY_BYTES
+            + key.len()
+            + error_bytes
+            + self.response.as_ref().map_or(0, |(response, _)| response.bytes())
     }
 
     fn stale(&self, now: Instant) -> Option<LookupResult> {
@@ -236,8 +252,8 @@ mod tests {
     #[test]
     fn failure_is_cached_until_a_pause_or_a_response() {
         let (mut cache, start) = (Cache::default(), start());
-        let failed = LookupResult::Failed(Failure::Refused);
-        assert_eq!(cache.fail(key(1), Failure::Refused, start, BYTES_MAX), failed);
+        let failed = LookupResult::Failed(Failure::Refused(None));
+        assert_eq!(cache.fail(key(1), Failure::Refused(None), start, BYTES_MAX), failed);
         assert_eq!(cache.get(&key(1), start + PAUSE / 2), Some(failed.clone()));
         assert_eq!(cache.get(&key(1), start + PAUSE), None);
         cache.put(key(1), response(10), start, BYTES_MAX);

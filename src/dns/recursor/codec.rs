@@ -3,16 +3,13 @@
 //! A response is stored as received, except for its OPT record, which concerns only one connection. Only the
 //! TTLs are parsed, and the records that this agent needs itself.
 
-use std::net::IpAddr;
-
+use super::{
+    extended_error::ReportedError,
+    response::{Response, TTL_SECS_MAX},
+};
 use crate::dns::{
-    message::{
-        AA, AD, CD, Ede, HEADER_BYTES, PLAIN_UDP_BYTES, QR, QUESTION_AT, Query, RA, RD, Rcode, TC, class,
-        kind,
-    },
-    raw_record::{RawRecord, name_at},
-    record::{Data, Owner, Record},
-    request::ResponseLimits,
+    message::{AD, CD, HEADER_BYTES, PLAIN_UDP_BYTES, QR, Query, RD, Rcode, TC, kind},
+    raw_record::RawRecord,
     wire,
 };
 
@@ -30,17 +27,6 @@ pub struct Question {
 /// Cache key of a question: name in lower case, type, class, DO and CD.
 pub type Key = Box<[u8]>;
 
-/// Response of a recursor that can be cached and sent to clients.
-#[derive(Debug, PartialEq)]
-pub struct Response {
-    /// The message without its OPT record and the records after it.
-    bytes: Box<[u8]>,
-    /// Position of the additional section.
-    additional_at: usize,
-    /// Time for which all records are valid. 0 if the response must not be cached.
-    pub ttl_secs: u32,
-}
-
 /// Result of parsing a packet from a recursor.
 #[derive(Debug, PartialEq)]
 pub enum ParsedResponse {
@@ -52,27 +38,11 @@ pub enum ParsedResponse {
     /// The recursor does not understand the query. It may understand it without an OPT record.
     NotUnderstood,
     /// The recursor refused the query, or its response is malformed.
-    Unusable,
-}
-
-/// Age of a response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Age {
-    /// Just received.
-    New,
-    /// Received this many seconds ago, and still valid.
-    Secs(u32),
-    /// Expired, but used because no recursor responds (RFC 8767).
-    Stale,
+    Unusable(Option<ReportedError>),
 }
 
 /// Maximum size of UDP responses that we request. It avoids fragments in nearly all networks.
 const UDP_BYTES: u16 = 1232;
-/// TTL of records in stale responses (RFC 8767 §4).
-const STALE_TTL_SECS: u32 = 30;
-const STALE: Ede = Ede { code: 3, text: "expired response, because no recursor responds" };
-/// Maximum time for which responses are cached (RFC 8767 §4).
-const TTL_SECS_MAX: u32 = 86_400;
 /// Maximum time for which negative responses are cached (RFC 2308 §5).
 const NEGATIVE_TTL_SECS_MAX: u32 = 10_800;
 /// Numbers of our own EDNS options, from the range for local use (RFC 6891 §9).
@@ -169,11 +139,13 @@ impl Question {
         }
         let rcode = header[3] & 0xf;
         let is_not_understood = [Rcode::FormErr, Rcode::NotImp].iter().any(|code| *code as u8 == rcode);
-        let refusal =
-            if is_not_understood { ParsedResponse::NotUnderstood } else { ParsedResponse::Unusable };
+        let refusal = || match is_not_understood {
+            true => ParsedResponse::NotUnderstood,
+            false => ParsedResponse::Unusable(ReportedError::read(packet)),
+        };
         if header[4..6] != [0, 1] {
             // A server that could not parse the query does not repeat the question.
-            return if header[4..6] == [0, 0] && rcode != 0 { refusal } else { ParsedResponse::Unrelated };
+            return if header[4..6] == [0, 0] && rcode != 0 { refusal() } else { ParsedResponse::Unrelated };
         }
         if !body.get(..self.name.len() + 4).is_some_and(|question| self.matches(question)) {
             return ParsedResponse::Unrelated;
@@ -181,12 +153,12 @@ impl Question {
         if header[2] & TC != 0 {
             return ParsedResponse::Truncated;
         }
-        self.read_message(packet).map_or(refusal, ParsedResponse::Usable)
+        self.read_message(packet).map_or_else(refusal, ParsedResponse::Usable)
     }
 
     /// Returns the time for which a complete response to this question may be cached. 0 if it must not be cached.
     pub fn cache_secs(&self, response: &[u8]) -> u32 {
-        if response.len() < HEADER_BYTES + self.name.len() + 4 || response[2] & TC != 0 {
+        if response.get(2).is_some_and(|flags| flags & TC != 0) {
             return 0;
         }
         self.read_message(response).map_or(0, |response| response.ttl_secs)
@@ -200,20 +172,24 @@ impl Question {
 
     /// Parses a response. Returns `None` if the message is malformed, or if its code is neither NOERROR nor
     /// NXDOMAIN.
-    fn read_message(&self, packet: &[u8]) -> Option<Response> {
+    pub fn read_message(&self, packet: &[u8]) -> Option<Response> {
+        if packet.len() < HEADER_BYTES + self.name.len() + 4 {
+            return None;
+        }
         let counts = [6, 8, 10].map(|at| u16::from_be_bytes([packet[at], packet[at + 1]]));
         let mut rcode = u16::from(packet[3] & 0xf);
         let mut end = HEADER_BYTES + self.name.len() + 4;
         let mut additional_at = end;
         let mut additional_count = 0;
         let mut lifetime = Lifetime::default();
-        let mut opt = None;
+        let (mut opt, mut error) = (None, None);
         for (section, count) in counts.into_iter().enumerate() {
             for _ in 0..count {
                 let record = RawRecord::at(packet, end)?;
                 if record.kind == kind::OPT {
                     rcode |= u16::from(packet[record.ttl_at]) << 4;
                     opt.get_or_insert(end);
+                    error = error.or_else(|| ReportedError::in_options(&packet[record.data.clone()]));
                 } else {
                     lifetime.add_record(packet, &record, section, self.qtype);
                 }
@@ -232,7 +208,7 @@ impl Question {
         // that would change if only the OPT record were removed.
         let mut bytes: Box<[u8]> = packet[..opt.unwrap_or(end)].into();
         wire::put_count(&mut bytes, 3, additional_count);
-        Some(Response { bytes, additional_at, ttl_secs: lifetime.secs(is_name_error) })
+        Some(Response::new(bytes, additional_at, lifetime.secs(is_name_error), error))
     }
 }
 
@@ -262,109 +238,6 @@ impl Lifetime {
         let shortest = self.shortest.unwrap_or(0).min(TTL_SECS_MAX);
         if self.is_answered && !is_name_error { shortest } else { shortest.min(self.negative.unwrap_or(0)) }
     }
-}
-
-impl Response {
-    pub fn bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
-    pub fn is_name_error(&self) -> bool {
-        self.bytes[3] & 0xf == Rcode::NxDomain as u8
-    }
-
-    /// Writes the response for a client that sent the same question. If it does not fit, the additional
-    /// section is left out first. If that is not enough, only the question remains, and TC is set.
-    pub fn write(&self, out: &mut Vec<u8>, query: &Query, limits: &ResponseLimits, age: Age) {
-        let ede = (age == Age::Stale).then_some(STALE);
-        let opt_bytes = limits.opt.map_or(0, |opt| opt.bytes() + ede.map_or(0, |ede| ede.bytes()));
-        let question_end = HEADER_BYTES + query.question.len();
-        let ends = [self.bytes.len(), self.additional_at, question_end];
-        let end = ends.into_iter().find(|end| end + opt_bytes <= limits.bytes_max).unwrap_or(question_end);
-        out.clear();
-        out.extend_from_slice(&self.bytes[..end]);
-        out[..2].copy_from_slice(&query.id.to_be_bytes());
-        let bits = |set: bool, bit: u8| if set { bit } else { 0 };
-        let wants_ad = query.ad || query.edns.is_some_and(|edns| edns.dnssec_ok);
-        let [own, other] = [self.bytes[2], self.bytes[3]];
-        let is_cut = end == question_end && end < self.additional_at;
-        out[2] = QR | own & bits(age == Age::New, AA) | bits(is_cut, TC) | bits(query.rd, RD);
-        out[3] = recursor_flags(other, wants_ad) | bits(query.cd, CD);
-        out[QUESTION_AT..question_end].copy_from_slice(query.question);
-        if end == question_end {
-            (1..4).for_each(|section| wire::put_count(out, section, 0));
-        } else if end == self.additional_at {
-            wire::put_count(out, 3, 0);
-        }
-        self.age(out, question_end, age);
-        if let Some(opt) = &limits.opt {
-            let count = u16::from_be_bytes([out[10], out[11]]);
-            wire::put_opt(out, opt, Rcode::NoError, ede);
-            wire::put_count(out, 3, count.saturating_add(1));
-        }
-    }
-
-    /// Reduces the TTLs by the age of the response.
-    fn age(&self, out: &mut [u8], mut at: usize, age: Age) {
-        if age == Age::New {
-            return;
-        }
-        while at < out.len()
-            && let Some(record) = RawRecord::at(out, at)
-        {
-            let ttl_secs = match age {
-                Age::Secs(secs) => record.ttl_secs(out).saturating_sub(secs),
-                _ => STALE_TTL_SECS,
-            };
-            out[record.ttl_at..record.ttl_at + 4].copy_from_slice(&ttl_secs.to_be_bytes());
-            at = record.end;
-        }
-    }
-
-    /// Returns the records of the answer section that are CNAMEs or have this type, in their order.
-    pub fn records(&self, age: Age, qtype: u16) -> Vec<Record> {
-        let mut records = Vec::new();
-        let Some(mut at) = wire::skip_name(&self.bytes, QUESTION_AT).map(|end| end + 4) else {
-            return records;
-        };
-        for _ in 0..u16::from_be_bytes([self.bytes[6], self.bytes[7]]) {
-            let Some(raw) = RawRecord::at(&self.bytes, at) else { break };
-            let ttl_secs = match age {
-                Age::New => raw.ttl_secs(&self.bytes),
-                Age::Secs(secs) => raw.ttl_secs(&self.bytes).saturating_sub(secs),
-                Age::Stale => STALE_TTL_SECS,
-            };
-            let is_wanted = raw.class == class::IN && (raw.kind == qtype || raw.kind == kind::CNAME);
-            let owner = name_at(&self.bytes, at).map(Owner::Elsewhere);
-            if let (true, Some(owner), Some(data)) = (is_wanted, owner, self.data(&raw)) {
-                records.push(Record { owner, ttl_secs, data });
-            }
-            at = raw.end;
-        }
-        records
-    }
-
-    /// Returns the data of a record. `None` if they are malformed.
-    fn data(&self, raw: &RawRecord) -> Option<Data> {
-        let bytes = &self.bytes[raw.data.clone()];
-        match raw.kind {
-            kind::CNAME => Some(Data::Cname(Owner::Elsewhere(name_at(&self.bytes, raw.data.start)?))),
-            kind::A => Some(Data::Address(IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?))),
-            kind::AAAA => Some(Data::Address(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?))),
-            // The host name may be compressed (RFC 1035 §3.3.9).
-            kind::MX => {
-                let host = name_at(&self.bytes, raw.data.start + 2)?;
-                Some(Data::Whole { kind: kind::MX, wire: [bytes.get(..2)?, &host, &[0]].concat() })
-            }
-            kind => Some(Data::Whole { kind, wire: bytes.to_vec() }),
-        }
-    }
-}
-
-/// Returns the flags RA and AD and the response code. AD is only for clients that asked for it (RFC 6840
-/// §5.8).
-fn recursor_flags(flags: u8, wants_ad: bool) -> u8 {
-    flags & (RA | 0xf | if wants_ad { AD } else { 0 })
 }
 
 /// Maximum size of UDP responses that are read. Some recursors send more than we request.

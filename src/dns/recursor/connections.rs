@@ -11,19 +11,15 @@ use std::{
 };
 
 use futures_util::FutureExt;
+use hickory_net::NetError;
 use tokio::{
-    net::TcpStream,
     runtime::Handle,
     sync::{mpsc, oneshot},
     time,
 };
-use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{
-    https,
-    pipeline::{self, Exchange},
-};
+use super::encrypted::{Connection, Exchange};
 use crate::{
     dns::settings::{Protocol, Recursor},
     net::{
@@ -54,8 +50,8 @@ impl Connections {
     }
 
     /// Closes the connections to all recursors except these, as soon as their queries have responses.
-    pub fn retain(&self, recursors: &[Recursor]) {
-        self.queues().retain(|recursor, _| recursors.contains(recursor));
+    pub fn retain(&self, recursors: &[&Recursor]) {
+        self.queues().retain(|recursor, _| recursors.contains(&recursor));
     }
 
     /// Sends a query and returns the response. The caller must limit the time.
@@ -109,15 +105,9 @@ impl Connections {
     /// Opens a connection and uses it until one side closes it.
     async fn serve(&self, recursor: &Recursor, mut exchanges: mpsc::Receiver<Exchange>) {
         let error = match time::timeout(CONNECT_TIMEOUT, self.connect(recursor)).await {
-            Ok(Ok(stream)) => {
-                let ended = match &recursor.protocol {
-                    Protocol::Https(_, uri) => https::serve(stream, uri, exchanges).await,
-                    _ => pipeline::serve(stream, exchanges).await,
-                };
-                if let Err(error) = ended {
-                    tracing::debug!(%recursor, %error, "the connection to a recursor was closed");
-                }
-                return;
+            Ok(Ok(connection)) => {
+                connection.serve(exchanges).await;
+                return tracing::debug!(%recursor, "the connection to a recursor was closed");
             }
             Ok(Err(error)) => error.kind(),
             Err(_) => io::ErrorKind::TimedOut,
@@ -128,22 +118,27 @@ impl Connections {
         }
     }
 
-    async fn connect(&self, recursor: &Recursor) -> io::Result<TlsStream<TcpStream>> {
+    async fn connect(&self, recursor: &Recursor) -> io::Result<Connection> {
         let clients = self.tls.as_ref().map_or_else(Arc::default, |tls| tls.current().recursors.clone());
-        let (name, config) = match &recursor.protocol {
-            Protocol::Plain => (recursor.addr.ip().into(), clients.for_tls()),
-            Protocol::Tls(name) => (name.clone(), clients.for_tls()),
-            Protocol::Https(name, _) => (name.clone(), clients.for_https()),
-        };
         let stream = net::connect(Ipv4Addr::UNSPECIFIED.into(), recursor.addr).await?;
         net::close_if_peer_dies(&stream)?;
-        let connected = TlsConnector::from(config).connect(name, stream).await;
-        connected.inspect_err(|error| self.log.add(&recursor.to_string(), None, &describe(error)))
+        let connected = match &recursor.protocol {
+            Protocol::Plain => Connection::tls(stream, clients.for_tls(), recursor.addr.ip().into()).await,
+            Protocol::Tls(name) => Connection::tls(stream, clients.for_tls(), name.clone()).await,
+            Protocol::Https(name, uri) => {
+                Connection::https(stream, clients.for_https(), name.clone(), uri).await
+            }
+        };
+        connected.map_err(|error| {
+            self.log.add(&recursor.to_string(), None, &describe(&error));
+            io::ErrorKind::ConnectionAborted.into()
+        })
     }
 }
 
 /// Returns why the handshake with a recursor failed.
-fn describe(error: &io::Error) -> String {
+fn describe(error: &NetError) -> String {
+    let NetError::Io(error) = error else { return error.to_string() };
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(error)) => format!(
             "{}; recursors are verified with the authorities that the system trusts, and with lictor.dns.tls.recursor_ca_file",

@@ -4,8 +4,11 @@ use std::net::Ipv4Addr;
 
 use fastrand::Rng;
 
-pub use super::codec::Age;
-use super::codec::{ParsedResponse, Question};
+pub use super::response::Age;
+use super::{
+    aliases::{self, Aliases},
+    codec::{ParsedResponse, Question},
+};
 use crate::dns::{
     Client, Settings, Transport,
     message::{NAME_BYTES_MAX, Parsed},
@@ -24,7 +27,7 @@ pub fn forward(packet: &[u8], random: &mut Rng) -> Option<(Vec<u8>, Vec<u8>, Age
     let asked = Question { name: NAME.into(), qtype, qclass: 1, dnssec_ok: random.bool(), cd: false };
     let ParsedResponse::Usable(message) = asked.parse_response(ID, packet) else { return None };
     assert!(message.ttl_secs <= 86_400);
-    for record in message.records(Age::Stale, qtype) {
+    for record in message.records(Age::Stale, qtype, random.usize(..)) {
         let mut names = vec![&record.owner];
         names.extend(match &record.data {
             Data::Cname(name) => Some(name),
@@ -45,8 +48,15 @@ pub fn forward(packet: &[u8], random: &mut Rng) -> Option<(Vec<u8>, Vec<u8>, Age
     let limits = ResponseLimits::new(&Settings::default(), &client, &query);
     let age = [Age::New, Age::Secs(random.u32(..400)), Age::Stale][random.usize(..3)];
     let mut out = vec![1, 2, 3];
-    message.write(&mut out, &query, &limits, age);
-    assert!(out.len() <= limits.bytes_max, "{} bytes", out.len());
+    message.write(&mut out, &query, &limits, age, random.usize(..));
+    let rotated_bytes = out.len();
+    message.write(&mut out, &query, &limits, age, 0);
+    assert!(out.len() <= limits.bytes_max && out.len() == rotated_bytes, "{} bytes", out.len());
+    let only_aliases = aliases::cut(&message, &asked, &|_, _| true);
+    let aliases = only_aliases.and_then(|response| Aliases::new(&response, age, &query, &limits));
+    if let Some(joined) = aliases.and_then(|aliases| aliases.join(&out, random.bool())) {
+        assert!(joined.len() <= limits.bytes_max && joined[..2] == out[..2], "{joined:02x?}");
+    }
     assert!(out.starts_with(&packet_sent[..2]) && out[2] & 0x80 != 0, "not a reply");
     Some((packet_sent, out, age))
 }

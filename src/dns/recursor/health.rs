@@ -1,9 +1,12 @@
 //! Decides in which order recursors are queried. Those that fail repeatedly come last.
 //!
 //! A failed recursor is probed with copies of normal queries, at growing intervals, so that no client waits
-//! for it.
+//! for it. If all recursors for a name are down, no client waits for them if it can get an expired response.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
 
 use crate::{
     backoff::Backoff,
@@ -11,14 +14,17 @@ use crate::{
 };
 
 pub struct Health {
-    recursors: Vec<RecursorHealth>,
+    recursors: HashMap<Recursor, RecursorHealth, ahash::RandomState>,
 }
 
+#[derive(Default)]
 struct RecursorHealth {
-    recursor: Recursor,
     /// Number of failures since the last response.
     failures: u32,
+    last_failure: Option<Instant>,
     next_probe: Option<Instant>,
+    /// Time at which the last query was sent for which no client waited.
+    last_refresh: Option<Instant>,
 }
 
 /// Recursors for one query.
@@ -41,55 +47,82 @@ pub enum HealthChange {
 const FAILURES_MAX: u32 = 3;
 /// Pauses before the probes of a failed recursor.
 const RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
+/// Number of failures in a row after which a recursor is down. One query without a response causes this many.
+const DOWN_FAILURES: u32 = 2;
+/// Time after its last failure for which a recursor is known to be down. After that, clients wait for it again.
+const DOWN_FOR: Duration = Duration::from_secs(120);
+/// Minimum time between two queries for which no client waits, to the same recursors.
+const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 
 impl Health {
-    pub fn new(recursors: &[Recursor]) -> Self {
-        let health = |recursor: &Recursor| RecursorHealth {
-            recursor: recursor.clone(),
-            failures: 0,
-            next_probe: None,
-        };
-        Health { recursors: recursors.iter().map(health).collect() }
+    pub fn new<'a>(recursors: impl IntoIterator<Item = &'a Recursor>) -> Self {
+        Health {
+            recursors: recursors.into_iter().map(|it| (it.clone(), RecursorHealth::default())).collect(),
+        }
     }
 
-    /// Returns the recursors for a query.
-    pub fn plan(&mut self, strategy: Strategy, random: &mut fastrand::Rng, now: Instant) -> QueryPlan {
-        let mut order: Vec<&mut RecursorHealth> = self.recursors.iter_mut().collect();
+    /// Returns how to query the recursors for a name.
+    pub fn plan(
+        &mut self,
+        recursors: &[Recursor],
+        strategy: Strategy,
+        random: &mut fastrand::Rng,
+        now: Instant,
+    ) -> QueryPlan {
+        let mut order = recursors.to_vec();
         if strategy == Strategy::Random {
             random.shuffle(&mut order);
         }
-        order.sort_by_key(|health| health.is_failing());
-        let recursors = order.iter().map(|health| health.recursor.clone()).collect();
-        let has_healthy = order.first().is_some_and(|health| !health.is_failing());
-        let due = order.into_iter().find(|it| it.next_probe.is_some_and(|at| at <= now) && has_healthy);
-        let probe = due.map(|health| {
+        let is_failing = |it: &Recursor| self.recursors.get(it).is_some_and(RecursorHealth::is_failing);
+        order.sort_by_key(is_failing);
+        let has_healthy = order.first().is_some_and(|first| !is_failing(first));
+        let probe = order.iter().filter(|_| has_healthy).find_map(|recursor| {
+            let health = self.recursors.get_mut(recursor)?;
+            health.next_probe.filter(|at| *at <= now)?;
             health.schedule_probe(now);
-            health.recursor.clone()
+            Some(recursor.clone())
         });
-        QueryPlan { order: recursors, probe }
+        QueryPlan { order, probe }
+    }
+
+    /// Returns whether all of these recursors are known to be down.
+    pub fn are_down(&self, recursors: &[Recursor], now: Instant) -> bool {
+        let is_down = |health: &RecursorHealth| {
+            health.failures >= DOWN_FAILURES && health.last_failure.is_some_and(|at| now < at + DOWN_FOR)
+        };
+        recursors.iter().all(|recursor| self.recursors.get(recursor).is_some_and(is_down))
+    }
+
+    /// Returns whether a query may be sent now to recursors that are down, to find out whether they respond again.
+    pub fn take_refresh(&mut self, recursors: &[Recursor], now: Instant) -> bool {
+        let Some(health) = recursors.first().and_then(|first| self.recursors.get_mut(first)) else {
+            return false;
+        };
+        let is_due = health.last_refresh.is_none_or(|at| at + REFRESH_PAUSE <= now);
+        if is_due {
+            health.last_refresh = Some(now);
+        }
+        is_due
     }
 
     /// Records a response. Returns a change if the recursor had failed before.
     pub fn record_response(&mut self, recursor: &Recursor) -> Option<HealthChange> {
-        let health = self.find(recursor)?;
+        let health = self.recursors.get_mut(recursor)?;
         let was_failing = health.is_failing();
-        (health.failures, health.next_probe) = (0, None);
+        *health = RecursorHealth::default();
         was_failing.then_some(HealthChange::Recovered)
     }
 
     /// Records a query without response. Returns a change if the recursor counts as failed from now on.
     pub fn record_failure(&mut self, recursor: &Recursor, now: Instant) -> Option<HealthChange> {
-        let health = self.find(recursor)?;
+        let health = self.recursors.get_mut(recursor)?;
         let was_failing = health.is_failing();
         health.failures = health.failures.saturating_add(1);
+        health.last_failure = Some(now);
         if health.is_failing() {
             health.schedule_probe(now);
         }
         (health.is_failing() && !was_failing).then_some(HealthChange::Failing)
-    }
-
-    fn find(&mut self, recursor: &Recursor) -> Option<&mut RecursorHealth> {
-        self.recursors.iter_mut().find(|health| health.recursor == *recursor)
     }
 }
 
@@ -118,7 +151,8 @@ mod tests {
         let (mut health, mut random) = (Health::new(&[addr(1), addr(2)]), fastrand::Rng::with_seed(1));
         #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
         let start = Instant::now();
-        let mut turn = |health: &mut Health, at| health.plan(Strategy::Sequential, &mut random, at);
+        let mut turn =
+            |health: &mut Health, at| health.plan(&[addr(1), addr(2)], Strategy::Sequential, &mut random, at);
         let both = |probe| QueryPlan { order: vec![addr(1), addr(2)], probe };
         assert_eq!(turn(&mut health, start), both(None));
         assert_eq!(health.record_failure(&addr(1), start), None);
@@ -145,8 +179,25 @@ mod tests {
         for last in [1, 1, 1, 2, 2, 2] {
             health.record_failure(&addr(last), start);
         }
-        let turn = health.plan(Strategy::Sequential, &mut random, start + RETRY.max);
+        let turn = health.plan(&[addr(1), addr(2)], Strategy::Sequential, &mut random, start + RETRY.max);
         assert_eq!(turn, QueryPlan { order: vec![addr(1), addr(2)], probe: None });
+    }
+
+    #[test]
+    fn recursors_are_down_for_a_while_after_all_have_failed() {
+        let both = [addr(1), addr(2)];
+        let mut health = Health::new(&both);
+        #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
+        let start = Instant::now();
+        for last in [1, 1, 2, 2] {
+            assert!(!health.are_down(&both, start));
+            health.record_failure(&addr(last), start);
+        }
+        assert!(health.are_down(&both, start) && !health.are_down(&both, start + DOWN_FOR));
+        let times = [start, start + REFRESH_PAUSE / 2, start + REFRESH_PAUSE];
+        assert_eq!(times.map(|now| health.take_refresh(&both, now)), [true, false, true]);
+        health.record_response(&addr(2));
+        assert!(!health.are_down(&both, start) && health.are_down(&both[..1], start));
     }
 
     #[test]
@@ -154,8 +205,9 @@ mod tests {
         let (mut health, mut random) = (Health::new(&[addr(1), addr(2)]), fastrand::Rng::with_seed(1));
         #[expect(clippy::disallowed_methods, reason = "the test needs any point in time")]
         let now = Instant::now();
-        let firsts: Vec<_> =
-            (0..200).map(|_| health.plan(Strategy::Random, &mut random, now).order[0].clone()).collect();
+        let firsts: Vec<_> = (0..200)
+            .map(|_| health.plan(&[addr(1), addr(2)], Strategy::Random, &mut random, now).order[0].clone())
+            .collect();
         let of_first = firsts.iter().filter(|first| **first == addr(1)).count();
         assert!((50..150).contains(&of_first), "{of_first}");
     }

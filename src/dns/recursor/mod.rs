@@ -1,7 +1,7 @@
 //! Resolves names outside the agent's zones with the configured recursors, and caches their responses.
 //!
 //! ```text
-//! query ─> cache ─> in-flight query, shared by equal queries ─> hedging ─> transport ─> codec ─> cache
+//! query ─> cache ─> in-flight query, shared by equal queries ─> hedging ─> transport ─> codec ─> aliases ─> cache
 //!                                                                  └─> health
 //! ```
 //!
@@ -9,15 +9,18 @@
 //! into errors. It returns the first recursor's error instead of trying the next one. It queries several
 //! recursors at once, whereas we query the next one only after a delay.
 
+mod aliases;
 mod cache;
 mod codec;
 mod connections;
+mod encrypted;
+mod extended_error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
 mod hedging;
-mod https;
-mod pipeline;
+mod https_ipv6;
+mod response;
 mod transport;
 
 use std::{
@@ -36,20 +39,23 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use cache::Cache;
-use codec::{Age, Key, Response};
+use codec::Key;
 use connections::Connections;
 use health::{Health, HealthChange};
 use hedging::{HedgedQuery, Step};
+use response::Response;
 use transport::QueryError;
 
 use super::{
     query_stats::Counters,
-    settings::{Recursion, Recursor},
+    settings::{DomainRecursors, Recursion, Recursor},
 };
 use crate::{net::tls::Tls, task::SpawnBoxed};
 
+pub use aliases::{Aliases, encode_query};
 pub use cache::{Failure, LookupResult};
 pub use codec::{LoopMarker, Question, is_from_fallback};
+pub use response::Age;
 
 /// Client for the configured recursors. Clones share their cache.
 #[derive(Clone)]
@@ -57,11 +63,15 @@ pub struct Recursors {
     shared: Arc<Shared>,
 }
 
+/// Returns whether this agent answers a name in wire form and a type from its own zones.
+pub type OwnNames = Box<dyn Fn(&[u8], u16) -> bool + Send + Sync>;
+
 struct Shared {
     runtime: Handle,
     tasks: TaskTracker,
     stop: CancellationToken,
     marker: LoopMarker,
+    is_own: OwnNames,
     counters: Arc<Counters>,
     state: Mutex<State>,
     connections: Arc<Connections>,
@@ -72,6 +82,7 @@ struct Shared {
 struct State {
     /// Recursors for which the other fields are valid.
     recursors: Vec<Recursor>,
+    forward: DomainRecursors,
     cache: Cache,
     health: Health,
     /// Queries that are waiting for recursors. Equal queries share one result.
@@ -87,7 +98,7 @@ const HEDGE_PART: u32 = 8;
 impl Recursors {
     /// Creates a client. Its tasks run in `tasks`, and end when `stop` is cancelled. `tls` has the authorities that are
     /// trusted in addition to those of the operating system. `marker` creates the EDNS option of its queries from a random
-    /// number.
+    /// number. Responses end at a CNAME whose target `is_own`.
     pub fn new(
         runtime: Handle,
         tasks: TaskTracker,
@@ -95,10 +106,12 @@ impl Recursors {
         stop: CancellationToken,
         tls: Option<Arc<Tls>>,
         marker: fn(u64) -> LoopMarker,
+        is_own: OwnNames,
     ) -> Self {
         let marker = marker(uuid::Uuid::new_v4().as_u64_pair().1);
         let state = State {
             recursors: Vec::new(),
+            forward: DomainRecursors::default(),
             cache: Cache::default(),
             health: Health::new(&[]),
             in_flight: HashMap::default(),
@@ -107,7 +120,7 @@ impl Recursors {
         let (state, sockets) = (Mutex::new(state), Arc::new(Semaphore::new(SOCKETS_MAX)));
         let connections = Connections::new(runtime.clone(), tasks.clone(), stop.clone(), tls);
         let connections = Arc::new(connections);
-        let shared = Shared { runtime, tasks, stop, marker, counters, state, connections, sockets };
+        let shared = Shared { runtime, tasks, stop, marker, is_own, counters, state, connections, sockets };
         Recursors { shared: Arc::new(shared) }
     }
 
@@ -116,11 +129,9 @@ impl Recursors {
         self.shared.marker.is_in(packet)
     }
 
-    /// Returns the cached result of a query, if there is one.
+    /// Returns the result of a query if it need not wait for recursors. The caller counts it as a cache hit.
     pub fn cached(&self, question: &Question, settings: &Recursion) -> Option<LookupResult> {
-        let cached = self.shared.state_for(settings).cache.get(&question.key(), now());
-        self.shared.counters.cache_hits.add(cached.is_some().into());
-        cached
+        self.shared.cached(&mut self.shared.state_for(settings), &question.key(), question, settings)
     }
 
     /// Returns the result of a query. Equal queries at the same time are sent once.
@@ -128,7 +139,7 @@ impl Recursors {
         let key = question.key();
         let mut result = {
             let mut state = self.shared.state_for(settings);
-            if let Some(cached) = state.cache.get(&key, now()) {
+            if let Some(cached) = self.shared.cached(&mut state, &key, &question, settings) {
                 self.shared.counters.cache_hits.add(1);
                 return cached;
             }
@@ -151,14 +162,41 @@ impl Shared {
     /// Returns the state for the configured recursors. It is reset if they have changed.
     fn state_for(&self, settings: &Recursion) -> MutexGuard<'_, State> {
         let mut state = self.state();
-        if state.recursors != settings.recursors {
+        if !state.is_for(settings) {
+            let all: Vec<&Recursor> = settings.recursors.iter().chain(settings.forward.recursors()).collect();
             state.recursors = settings.recursors.clone();
-            state.health = Health::new(&settings.recursors);
+            state.health = Health::new(all.iter().copied());
             state.cache = Cache::default();
             state.in_flight.clear();
-            self.connections.retain(&settings.recursors);
+            self.connections.retain(&all);
         }
+        // After a reload, equal domains are compared by their address again.
+        state.forward.clone_from(&settings.forward);
         state
+    }
+
+    /// Returns a cached result. If the recursors are known to be down, an expired response is returned at once, and a
+    /// query in the background finds out whether they respond again (RFC 8767 §5).
+    fn cached(
+        self: &Arc<Self>,
+        state: &mut State,
+        key: &Key,
+        question: &Question,
+        settings: &Recursion,
+    ) -> Option<LookupResult> {
+        let now = now();
+        if let Some(cached) = state.cache.get(key, now) {
+            return Some(cached);
+        }
+        let (stale, recursors) = (state.cache.stale(key, now)?, settings.recursors_for(&question.name));
+        if !state.health.are_down(recursors, now) {
+            return None;
+        }
+        if !state.in_flight.contains_key(key) && state.health.take_refresh(recursors, now) {
+            self.counters.cache_misses.add(1);
+            self.start_query(state, key.clone(), question.clone(), settings);
+        }
+        Some(stale)
     }
 
     /// Starts a task that sends the query, and returns its future result.
@@ -171,7 +209,8 @@ impl Shared {
     ) -> watch::Receiver<Option<LookupResult>> {
         let (sender, receiver) = watch::channel(None);
         state.in_flight.insert(key.clone(), receiver.clone());
-        let plan = state.health.plan(settings.strategy, &mut state.random, now());
+        let recursors = settings.recursors_for(&question.name);
+        let plan = state.health.plan(recursors, settings.strategy, &mut state.random, now());
         let (shared, settings, question) = (self.clone(), settings.clone(), Arc::new(question));
         if let Some(recursor) = plan.probe {
             self.clone().probe(recursor, question.clone(), settings.timeout);
@@ -180,11 +219,31 @@ impl Shared {
             let hedged = HedgedQuery::new(plan.order, settings.timeout / HEDGE_PART, now());
             let query = shared.run_query(hedged, &question, &settings);
             let Some(outcome) = shared.stop.run_until_cancelled(query).await else { return };
+            let outcome =
+                outcome.map(|response| shared.without_foreign_records(response, &question, &settings));
             let result = shared.finish_query(key, outcome, &settings);
             sender.send_replace(Some(result));
         };
         self.tasks.spawn_on(task.boxed(), &self.runtime);
         receiver
+    }
+
+    /// Cuts a response at a CNAME whose target is in a zone of this agent, or has other recursors.
+    fn without_foreign_records(
+        &self,
+        response: Response,
+        question: &Question,
+        settings: &Recursion,
+    ) -> Response {
+        let is_elsewhere = |target: &[u8], is_open: bool| {
+            // The servers of a domain may resolve outside names differently on purpose. So `recursors` are asked only
+            // if these servers have not followed the CNAME.
+            let recursors = settings.forward.find(target).map(|(_, recursors)| recursors);
+            let recursors = recursors.or(is_open.then_some(&settings.recursors[..])).unwrap_or_default();
+            (self.is_own)(target, question.qtype)
+                || !recursors.is_empty() && recursors != settings.recursors_for(&question.name)
+        };
+        aliases::cut(&response, question, &is_elsewhere).unwrap_or(response)
     }
 
     /// Queries recursors until one of them has a usable response, all have failed, or the time is up.
@@ -194,7 +253,7 @@ impl Shared {
         question: &Arc<Question>,
         settings: &Recursion,
     ) -> Result<Response, Failure> {
-        let mut queries = JoinSet::new();
+        let (mut queries, mut reported) = (JoinSet::new(), None);
         let deadline = time::Instant::now() + settings.total_timeout();
         loop {
             let next_at = match hedged.step(now()) {
@@ -214,7 +273,7 @@ impl Shared {
                     continue;
                 }
                 Step::Wait(until) => until.map_or(deadline, |until| deadline.min(until.into())),
-                Step::Failed { has_response: true } => return Err(Failure::Refused),
+                Step::Failed { has_response: true } => return Err(Failure::Refused(reported)),
                 Step::Failed { has_response: false } => return Err(Failure::NoResponse),
             };
             tokio::select! {
@@ -225,8 +284,10 @@ impl Shared {
                             hedged.slower_than(&recursor).for_each(|slower| self.record_failure(slower));
                             return Ok(response);
                         }
-                        Err(error) => {
-                            hedged.record_failure(&recursor, error == QueryError::Unusable, now());
+                        Err(QueryError::NoResponse) => hedged.record_failure(&recursor, false, now()),
+                        Err(QueryError::Unusable(error)) => {
+                            reported = reported.or(error);
+                            hedged.record_failure(&recursor, true, now());
                         }
                     }
                 }
@@ -261,7 +322,7 @@ impl Shared {
     ) -> Result<Response, QueryError> {
         match outcome {
             // A recursor that refuses one query may still answer others.
-            Ok(_) | Err(QueryError::Unusable) => {
+            Ok(_) | Err(QueryError::Unusable(_)) => {
                 if self.state().health.record_response(recursor) == Some(HealthChange::Recovered) {
                     tracing::info!(address = %recursor, "the {} responds again", self.marker.receiver());
                 }
@@ -287,7 +348,7 @@ impl Shared {
     ) -> LookupResult {
         let (mut state, bytes_max) = (self.state(), settings.cache_bytes_max);
         // If the recursors were changed in the meantime, the result must not be cached.
-        let is_current = state.recursors == settings.recursors;
+        let is_current = state.is_for(settings);
         if is_current {
             state.in_flight.remove(&key);
         }
@@ -302,6 +363,12 @@ impl Shared {
             Err(failure) if is_current => state.cache.fail(key, failure, now(), bytes_max),
             Err(failure) => LookupResult::Failed(failure),
         }
+    }
+}
+
+impl State {
+    fn is_for(&self, settings: &Recursion) -> bool {
+        self.recursors == settings.recursors && self.forward == settings.forward
     }
 }
 

@@ -11,8 +11,10 @@ use tokio::{
 use uuid::Uuid;
 
 use super::{
-    codec::{LoopMarker, ParsedResponse, Question, Response, UDP_READ_BYTES},
+    codec::{LoopMarker, ParsedResponse, Question, UDP_READ_BYTES},
     connections::Connections,
+    extended_error::ReportedError,
+    response::Response,
 };
 use crate::{
     dns::{
@@ -23,12 +25,12 @@ use crate::{
 };
 
 /// Reason why a recursor has no usable response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueryError {
     /// The recursor is unreachable or did not respond in time.
     NoResponse,
     /// The response is an error or malformed.
-    Unusable,
+    Unusable(Option<ReportedError>),
 }
 
 /// Returns the response of a recursor. `timeout` applies to UDP and TCP separately. If the recursor does not
@@ -47,7 +49,8 @@ pub async fn ask(
     };
     match parsed {
         Ok(Ok(ParsedResponse::Usable(message))) => Ok(message),
-        Ok(Ok(_)) => Err(QueryError::Unusable),
+        Ok(Ok(ParsedResponse::Unusable(error))) => Err(QueryError::Unusable(error)),
+        Ok(Ok(_)) => Err(QueryError::Unusable(None)),
         Ok(Err(_)) | Err(_) => Err(QueryError::NoResponse),
     }
 }

@@ -3,13 +3,14 @@
 //! Each query runs as a task, so that the threads that receive queries never wait. The number of tasks is
 //! limited, in total and for each client. Queries beyond the limit get SERVFAIL at once.
 
+mod recursion;
 mod tsig;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tokio::{runtime::Handle, task::JoinSet, time};
+use tokio::{runtime::Handle, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
@@ -19,29 +20,26 @@ use super::{
 use crate::{
     catalog::{Catalog, Secret, Text},
     dns::{
-        chase::host_types,
         forward::{
             ForwardError, ForwardedQuery, ForwardedResponse, Forwarder, NO_SERVER, PartialAnswer,
             forward_in_order,
         },
         freshness::CatalogState,
-        message::{Ede, Parsed, Query, Rcode, class},
+        message::{Ede, Parsed},
         query_log,
         query_stats::{Counters, QueryKind, QueryStats, QueryTransport, Stopwatch},
-        record::{Answer, HOSTS_MAX, HostRecords, Record},
-        recursor::{Failure, LookupResult, LoopMarker, Question, Recursors},
+        recursor::{LoopMarker, Recursors},
         request::{
             COMPLETION_TIMEOUT, Client, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN,
             NOT_READY, Outcome, Published, ResponseLimits, Rights, Transport, View, WaitsFor,
         },
         responder::{Forwarding, Responder},
         response_writer::{ResponseWriter, put_servfail},
-        settings::{Recursion, Settings},
+        settings::Settings,
         wire,
     },
     msgpack,
     net::{ClientLimiter, ClientLimits, Permit, tls::Tls},
-    task::SpawnBoxed,
 };
 
 /// Runs deferred queries. Clones share their tasks and limits.
@@ -73,14 +71,10 @@ struct Shared {
 
 /// Maximum number of queries that wait for a server. A server responds within milliseconds, or not at all.
 const FORWARDED_MAX: ClientLimits = ClientLimits { all: 4096, per_client: 1024 };
-/// Once a response has data, the hosts that are still unresolved may take this long.
-const OTHER_HOSTS_WAIT: Duration = Duration::from_millis(500);
 const TOO_MANY_RECURSIVE: Ede = Ede { code: 0, text: "too many queries are waiting for recursors" };
 const TOO_MANY_FOR_FALLBACK: Ede = Ede { code: 0, text: "too many queries are waiting for the fallback" };
 const TOO_MANY_FORWARDED: Ede = Ede { code: 0, text: "too many queries are waiting for servers" };
 const LOOP: Ede = Ede { code: 0, text: "forwarding loop: a recursor sent this query back" };
-const RECURSORS_REFUSED: Ede = Ede { code: 22, text: "no recursor could answer the query" };
-const NO_RECURSOR: Ede = Ede { code: 23, text: "no recursor responds" };
 
 impl DeferredQueries {
     /// Creates the runner of deferred queries. Cancelling `stop` ends all tasks, see
@@ -102,6 +96,7 @@ impl DeferredQueries {
             stop.clone(),
             tls,
             LoopMarker::for_recursors,
+            Box::new(Shared::own_names(published)),
         );
         let stats = QueryTransport::ALL.map(|transport| counters.add_stats(transport));
         let shared = Shared {
@@ -178,9 +173,9 @@ impl DeferredQueries {
             return put_servfail(out, &query, &limits, LOOP);
         }
         if matches!(deferred.waits_for, WaitsFor::Recursors)
-            && let Some(cached) = shared.recursors.cached(&Question::new(&query), &settings.recursion)
+            && shared.put_cached(out, (&deferred.client, &query), &limits, &settings)
         {
-            return put_result(out, &query, &limits, &cached);
+            return;
         }
         let permit = match shared.acquire(&deferred.waits_for, &deferred.client, &settings) {
             Ok(permit) => permit,
@@ -190,7 +185,7 @@ impl DeferredQueries {
         let in_progress = InProgress::new(&shared.published.counters);
         let task = async move {
             let _in_progress = in_progress;
-            if let Some(response) = stop.run_until_cancelled(task_state.respond(*deferred, permit)).await {
+            if let Some(response) = stop.run_until_cancelled(task_state.respond(*deferred, permit, 0)).await {
                 send(response);
             }
         };
@@ -227,8 +222,8 @@ impl Shared {
         })
     }
 
-    /// Waits for the missing data, and returns the response.
-    async fn respond(self: Arc<Self>, deferred: DeferredQuery, mut permit: Permit) -> Vec<u8> {
+    /// Waits for the missing data, and returns the response. `hops` is 0 for the query of a client, see [`recursion`].
+    async fn respond(self: Arc<Self>, deferred: DeferredQuery, mut permit: Permit, hops: u8) -> Vec<u8> {
         let settings = self.published.settings.load_full();
         let DeferredQuery { client, packet, mut waits_for, kind, transport } = deferred;
         let Parsed::Query(query) = wire::parse(&packet) else { return Vec::new() };
@@ -249,23 +244,13 @@ impl Shared {
                 // `run` completes these queries without a task.
                 WaitsFor::Tsig => Err(servfail(&client, &packet, &settings, NOT_READY)),
                 WaitsFor::ReverseName => self.ask_for_reverse_name(&client, &packet, &settings).await,
-                WaitsFor::Recursors => {
-                    let result = self.recursors.ask(Question::new(&query), &settings.recursion).await;
-                    let mut response = Vec::new();
-                    put_result(
-                        &mut response,
-                        &query,
-                        &ResponseLimits::new(&settings, &client, &query),
-                        &result,
-                    );
-                    Err(response)
-                }
+                WaitsFor::Recursors => Err(self.recurse(&client, &query, &settings, hops).await),
                 WaitsFor::Fallback { otherwise } => {
                     let limits = ResponseLimits::new(&settings, &client, &query);
                     Err(self.fallback.respond(&packet, &query, &limits, otherwise, &settings).await)
                 }
                 WaitsFor::Hosts { mut answer, zone_at, answers_max, for_subnet } => {
-                    let found = self.host_records(&answer, &query, &settings.recursion).await;
+                    let found = self.host_records(&answer, (&client, &query), &settings, hops).await;
                     answer.resolve(found);
                     answer.truncate(answers_max, |_| true);
                     let mut limits = ResponseLimits::new(&settings, &client, &query);
@@ -292,7 +277,9 @@ impl Shared {
         };
         drop(permit);
         self.signing.sign(&client, &query, &settings, &self.stats[transport as usize], &mut response).await;
-        self.count(kind, transport, query.qtype, &response);
+        if hops == 0 {
+            self.count(kind, transport, query.qtype, &response);
+        }
         response
     }
 
@@ -417,7 +404,7 @@ impl Shared {
                 self.answer_from_replica(client, packet, settings, &error)
             }
             // Recursors can answer even if no server does.
-            Err(_) if settings.recursion.is_on() => {
+            Err(_) if has_recursors(packet, settings) => {
                 self.resolve_reverse(client, packet, settings, ForwardedResponse::default())
             }
             Err(error) => {
@@ -493,38 +480,6 @@ impl Shared {
     fn count(&self, kind: QueryKind, transport: QueryTransport, qtype: u16, response: &[u8]) {
         self.stats[transport as usize].counter(kind, qtype, response).add(1);
     }
-
-    /// Asks recursors for the unresolved hosts of a response, all at the same time. A host that takes long
-    /// does not delay a response that already has other records than CNAMEs.
-    async fn host_records(
-        &self,
-        answer: &Answer,
-        query: &Query<'_>,
-        settings: &Recursion,
-    ) -> Vec<HostRecords> {
-        let hosts = &answer.unresolved[..answer.unresolved.len().min(HOSTS_MAX)];
-        let (mut found, mut lookups) = (vec![HostRecords::default(); hosts.len()], JoinSet::new());
-        for (at, host) in hosts.iter().enumerate() {
-            let name: Box<[u8]> = [&host.name[..], &[0]].concat().into();
-            for qtype in host_types(query.qtype) {
-                let (recursors, settings) = (self.recursors.clone(), settings.clone());
-                let (name, qclass) = (name.clone(), class::IN);
-                let question = Question { name, qtype, qclass, dnssec_ok: false, cd: query.cd };
-                lookups.spawn_boxed(async move { (at, qtype, recursors.ask(question, &settings).await) });
-            }
-        }
-        let mut deadline = time::Instant::now() + settings.total_timeout() + OTHER_HOSTS_WAIT;
-        let mut has_data = answer.has_data();
-        loop {
-            if has_data {
-                deadline = deadline.min(time::Instant::now() + OTHER_HOSTS_WAIT);
-            }
-            let Ok(Some(ended)) = time::timeout_at(deadline, lookups.join_next()).await else { return found };
-            let (at, qtype, result) = ended.expect("lookups do not panic");
-            add_result(&mut found[at], qtype, &result);
-            has_data |= found[at].records.iter().any(Record::is_data);
-        }
-    }
 }
 
 fn forwarded_query(client: &Client, packet: &[u8], settings: &Settings) -> Result<ForwardedQuery, String> {
@@ -569,33 +524,9 @@ impl Drop for InProgress {
     }
 }
 
-/// Adds what recursors responded to one of the queries for a host.
-fn add_result(found: &mut HostRecords, qtype: u16, result: &LookupResult) {
-    match result {
-        LookupResult::Response(response, age) => {
-            found.records.extend(response.records(*age, qtype));
-            // Some servers deny a name that has addresses of the other family only (RFC 4074 §4.2).
-            if found.rcode != Some(Rcode::NoError) {
-                found.rcode = Some(if response.is_name_error() { Rcode::NxDomain } else { Rcode::NoError });
-            }
-        }
-        LookupResult::Failed(failure) => found.ede = Some(ede(*failure)),
-    }
-}
-
-/// Writes the response of a recursor, or SERVFAIL.
-fn put_result(out: &mut Vec<u8>, query: &Query, limits: &ResponseLimits, result: &LookupResult) {
-    match result {
-        LookupResult::Response(response, age) => response.write(out, query, limits, *age),
-        LookupResult::Failed(failure) => put_servfail(out, query, limits, ede(*failure)),
-    }
-}
-
-fn ede(failure: Failure) -> Ede {
-    match failure {
-        Failure::NoResponse => NO_RECURSOR,
-        Failure::Refused => RECURSORS_REFUSED,
-    }
+/// Returns whether recursors are configured for the name in a query.
+fn has_recursors(packet: &[u8], settings: &Settings) -> bool {
+    matches!(wire::parse(packet), Parsed::Query(query) if !settings.recursion.recursors_for(query.name).is_empty())
 }
 
 /// Returns a SERVFAIL response to a packet that contains a query.

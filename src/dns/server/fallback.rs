@@ -35,7 +35,9 @@ impl Fallback {
         counters: Arc<Counters>,
         stop: CancellationToken,
     ) -> Fallback {
-        Fallback(Recursors::new(runtime, tasks, counters, stop, None, LoopMarker::for_fallback))
+        // The CNAMEs of Consul lead to names that Consul has resolved.
+        let is_own = Box::new(|_: &[u8], _| false);
+        Fallback(Recursors::new(runtime, tasks, counters, stop, None, LoopMarker::for_fallback, is_own))
     }
 
     /// Returns the response of the first server that has one, or `otherwise` if the fallback does not have the name
@@ -66,12 +68,13 @@ impl Fallback {
         let failure = match self.0.ask(question, &recursion).await {
             LookupResult::Response(found, _) if found.is_name_error() => return otherwise,
             LookupResult::Response(found, age) => {
-                found.write(&mut response, query, limits, age);
+                // The addresses are not rotated, because a prepared query may have sorted them.
+                found.write(&mut response, query, limits, age, 0);
                 return response;
             }
             LookupResult::Failed(failure) => failure,
         };
-        let ede = if failure == Failure::Refused { REFUSED } else { NO_RESPONSE };
+        let ede = if failure == Failure::NoResponse { NO_RESPONSE } else { REFUSED };
         put_servfail(&mut response, query, limits, ede);
         response
     }

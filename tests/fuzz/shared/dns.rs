@@ -175,11 +175,10 @@ fn compare(packet: &[u8], out: &[u8], query: &[u8], age: Age) {
     assert_eq!(forwarded.metadata.id, u16::from_be_bytes([query[0], query[1]]));
     assert_eq!(forwarded.edns.is_some(), query[11] == 1);
     if forwarded.metadata.truncation {
-        assert!(
-            forwarded.answers.is_empty()
-                && forwarded.authorities.is_empty()
-                && forwarded.additionals.is_empty()
-        );
+        assert!(forwarded.authorities.is_empty() && forwarded.additionals.is_empty());
+        assert!(forwarded.answers.len() <= original.answers.len());
+        let answers = original.answers.iter().zip(&forwarded.answers);
+        answers.for_each(|(original, forwarded)| assert_same_record(original, forwarded, age));
         return;
     }
     let sections = [(&original.answers, &forwarded.answers), (&original.authorities, &forwarded.authorities)];
