@@ -5,10 +5,9 @@ use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 use tonic::{Code, Status};
-use url::form_urlencoded::Serializer;
 
 use super::{
-    call::{Call, check_default_scope, decode, encode, status},
+    call::{Call, check_default_scope, decode, encode, query_string, status},
     messages::{LoginRequest, LoginResponse, LoginToken, LogoutRequest},
 };
 use crate::{catalog::Secret, http::reply::HttpError};
@@ -30,7 +29,7 @@ pub async fn login(call: Call, request: Bytes) -> Result<Bytes, Status> {
     let body =
         json!({"AuthMethod": request.auth_method, "BearerToken": request.bearer_token, "Meta": request.meta});
     let call = Call { token: Secret::default(), ..call };
-    let response = call.request(LOGIN, &query(&request.datacenter), Some(body.to_string().into())).await;
+    let response = call.request(LOGIN, &query(&request.datacenter)?, Some(body.to_string().into())).await;
     let token = serde_json::from_slice(&response.map_err(login_status)?);
     let CreatedToken { accessor_id, secret_id } =
         token.map_err(|error| Status::internal(error.to_string()))?;
@@ -52,14 +51,14 @@ pub async fn logout(call: Call, request: Bytes) -> Result<Bytes, Status> {
         ));
     }
     let call = Call { token: Secret(request.token.into()), ..call };
-    match call.request(LOGOUT, &query(&request.datacenter), Some(Bytes::new())).await.map_err(status) {
+    match call.request(LOGOUT, &query(&request.datacenter)?, Some(Bytes::new())).await.map_err(status) {
         Err(status) if status.code() != Code::Unauthenticated => Err(status),
         _ => Ok(Bytes::new()),
     }
 }
 
-fn query(datacenter: &str) -> String {
-    Serializer::new(String::new()).append_pair("dc", datacenter).finish()
+fn query(datacenter: &str) -> Result<String, Status> {
+    query_string(&[("datacenter", "dc", datacenter)])
 }
 
 /// Returns the status for a failed login. HTTP has the same status code for an invalid JWT and for a missing server.

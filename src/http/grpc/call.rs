@@ -7,6 +7,7 @@ use hyper::StatusCode;
 use prost::Message;
 use tokio::{sync::watch, time::timeout};
 use tonic::{Code, Status};
+use url::form_urlencoded::Serializer;
 use uuid::Uuid;
 
 use super::{method::TokenRule, servers::ServerLists};
@@ -29,6 +30,8 @@ pub struct Call {
 
 const NO_TOKEN: &str =
     "An ACL token must be provided (via the `x-consul-token` metadata field) to call this endpoint";
+/// Maximum length of a name in a message. A longer one is rejected.
+const NAME_BYTES_MAX: usize = 4096;
 /// Interval at which a stream checks its token. A server also checks it after each change of the token.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -114,6 +117,17 @@ pub fn decode<T: Message + Default>(request: Bytes) -> Result<T, Status> {
 
 pub fn encode(response: &impl Message) -> Bytes {
     response.encode_to_vec().into()
+}
+
+/// Returns the query string for fields of a message. Each has its name in the message, its parameter and its value.
+pub fn query_string(fields: &[(&str, &str, &str)]) -> Result<String, Status> {
+    if let Some((name, _, long)) = fields.iter().find(|(.., value)| value.len() > NAME_BYTES_MAX) {
+        let text = format!("{name}: found {} bytes; expected at most {NAME_BYTES_MAX}", long.len());
+        return Err(Status::invalid_argument(text));
+    }
+    Ok(Serializer::new(String::new())
+        .extend_pairs(fields.iter().map(|(_, key, value)| (key, value)))
+        .finish())
 }
 
 /// Rejects the namespaces and partitions of Consul Enterprise.

@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use serde_json::{Map, Value as Json};
 use tonic::Status;
-use url::form_urlencoded::Serializer;
 
 use super::{
-    call::{Call, check_default_scope, decode, encode, status},
+    call::{Call, check_default_scope, decode, encode, query_string, status},
     messages::{
         BootstrapRequest, BootstrapResponse, Feature, FeaturesResponse, ListValue, Struct, Value, ValueKind,
     },
@@ -28,9 +27,11 @@ pub async fn bootstrap(call: Call, request: Bytes) -> Result<Bytes, Status> {
     call.require_mesh()?;
     let request: BootstrapRequest = decode(request)?;
     check_default_scope(&request.namespace, &request.partition)?;
-    let parameters =
-        [("node", &request.node_name), ("node-id", &request.node_id), ("id", &request.service_id)];
-    let query = Serializer::new(String::new()).extend_pairs(parameters).finish();
+    let query = query_string(&[
+        ("node_name", "node", &request.node_name),
+        ("node_id", "node-id", &request.node_id),
+        ("service_id", "id", &request.service_id),
+    ])?;
     // The leader has the newest registrations. Without one, a proxy can still start.
     let response = match call.request(PATH, &query, None).await {
         Err(error) if error.status.is_server_error() => {

@@ -71,8 +71,8 @@ impl Router {
             *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
             return response;
         }
-        let (token, servers) = (self.token(&head.headers, client), self.servers.subscribe());
-        let call = Call { api: self.api.clone(), token, client, servers };
+        let token = token(&head.headers, client, self.api.cluster.tokens().get(TokenPurpose::Default));
+        let call = Call { api: self.api.clone(), token, client, servers: self.servers.subscribe() };
         let outcome = self.call(head.uri.path(), call, body).await;
         let (code, from) =
             (outcome.as_ref().err().map_or(Code::Ok, Status::code), client.map(tracing::field::display));
@@ -105,16 +105,6 @@ impl Router {
             }
         };
         Ok(Body::new(EncodeBody::new_server(Encoded, messages, None, Default::default(), None)))
-    }
-
-    /// Returns the token of a call. Only clients on this host get the default token of the agent, because a gRPC port
-    /// may be open to hosts that cannot reach the HTTP API.
-    fn token(&self, headers: &HeaderMap, client: Option<IpAddr>) -> Secret {
-        let token = rights::token(&Query::default(), headers);
-        match token.0.is_empty() && client.is_none_or(|address| address.is_loopback()) {
-            true => self.api.cluster.tokens().get(TokenPurpose::Default),
-            false => token,
-        }
     }
 
     fn check_access(&self, method: &Method, client: Option<IpAddr>) -> Result<(), HttpError> {
@@ -156,6 +146,37 @@ impl Router {
                 self.counters.refused(Refused::BodyWait);
                 Err(Status::deadline_exceeded("the message of the call took too long"))
             }
+        }
+    }
+}
+
+/// Returns the token of a call. Only clients on this host get the default token of the agent, because a gRPC port may be
+/// open to hosts that cannot reach the HTTP API.
+fn token(headers: &HeaderMap, client: Option<IpAddr>, default: Secret) -> Secret {
+    let token = rights::token(&Query::default(), headers);
+    if token.0.is_empty() && client.is_none_or(|address| address.is_loopback()) { default } else { token }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_clients_on_this_host_get_the_default_token() {
+        for (sent, client, expected) in [
+            ("", "127.0.0.9", "default"),
+            ("", "::1", "default"),
+            ("", "a Unix socket", "default"),
+            ("", "10.0.0.1", ""),
+            ("own", "127.0.0.1", "own"),
+        ] {
+            let headers =
+                HeaderMap::from_iter([(rights::TOKEN_HEADER.parse().unwrap(), sent.parse().unwrap())]);
+            assert_eq!(
+                &*token(&headers, client.parse().ok(), Secret("default".into())).0,
+                expected,
+                "{client}"
+            );
         }
     }
 }
