@@ -186,6 +186,12 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
         format!("dns over tls on {:?}", agent.dns_tls_addrs),
         format!("http on {:?}", agent.http_addrs),
         format!("https on {:?}", agent.https_addrs),
+        format!(
+            "grpc on {:?} {:?}",
+            agent.grpc_addrs,
+            Vec::from_iter(agent.grpc_sockets.iter().map(|it| &it.path))
+        ),
+        format!("grpc over tls on {:?}", agent.grpc_tls_addrs),
         format!("tls https {:?}", tls.https),
         format!("tls grpc {:?}", tls.grpc),
         format!("tls internal_rpc {:?}", tls.internal_rpc),

@@ -15,6 +15,7 @@ mod durability;
 mod encryption;
 mod existing_files;
 mod explain;
+mod grpc;
 mod import;
 mod members;
 mod mesh_proxy;

@@ -383,7 +383,7 @@ fn https_stays_secure_if_its_settings_are_removed() {
 }
 
 #[tokio::test]
-async fn port_for_grpc_rejects_all_calls() {
+async fn port_for_grpc_verifies_clients_and_follows_a_reload() {
     require!("curl");
     let certificates = Certificates::create(&["-server", "-server -days 30", "-client"]);
     let agent = Agent::start(&[
@@ -396,7 +396,7 @@ async fn port_for_grpc_rejects_all_calls() {
     let tags = &agent.get("/v1/agent/members")[0]["Tags"];
     assert_eq!((&tags["use_tls"], &tags["grpc_tls_port"]), (&"1".into(), &"8503".into()), "{tags}");
     let call = format!(
-        "curl -sSi --max-time 30 --connect-to localhost:8503:{address} --cacert consul-agent-ca.pem -X POST https://localhost:8503/dataplane.DataplaneService/GetSupportedDataplaneFeatures"
+        "curl -sSi --max-time 30 --connect-to localhost:8503:{address} --cacert consul-agent-ca.pem -H content-type:application/grpc -X POST https://localhost:8503/dataplane.DataplaneService/GetSupportedDataplaneFeatures"
     );
     assert!(!try_run(&certificates.0, &call).0, "a client without a certificate is rejected");
     agent.wait_for_log("gRPC: TLS handshake error: the client has sent no certificate");

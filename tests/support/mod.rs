@@ -12,6 +12,7 @@ mod dns;
 mod envoy;
 mod example;
 mod folder;
+pub mod grpc;
 pub mod host;
 mod http;
 pub mod jwt;
