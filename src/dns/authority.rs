@@ -17,6 +17,9 @@ pub struct Authority {
     pub serial: Option<u32>,
 }
 
+/// TTL of negative responses unless `soa.min_ttl` is set. A longer one would delay the discovery of new
+/// services behind a cache.
+pub const NEGATIVE_TTL_SECS: u32 = 1;
 /// TTL of the NS records for configured name servers.
 pub const NAME_SERVER_TTL_SECS: u32 = 300;
 

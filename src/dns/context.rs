@@ -6,6 +6,7 @@ use ahash::AHashSet;
 
 use super::{
     address::{self, AddressKind, SrvTarget},
+    authority::NEGATIVE_TTL_SECS,
     datacenters::Datacenters,
     fast,
     message::{Ede, NAME_BYTES_MAX, Rcode, kind},
@@ -60,9 +61,6 @@ pub struct AnswerContext<'a> {
     pub items_max: usize,
 }
 
-/// TTL of negative responses unless `soa.min_ttl` is set. A longer one would delay the discovery of new
-/// services behind a cache.
-pub const NEGATIVE_TTL_SECS: u32 = 1;
 pub const NONE_HEALTHY: Ede = Ede { code: 0, text: "the service has no healthy instances" };
 
 impl<'a> AnswerContext<'a> {

@@ -18,8 +18,7 @@ use crate::{
     },
     dns::{
         address::{self, AddressKind::Lan, Addresses, SrvTarget, is_host_name},
-        authority::{Authority, NAME_SERVER_TTL_SECS},
-        context::{NEGATIVE_TTL_SECS, secs},
+        authority::{Authority, NAME_SERVER_TTL_SECS, NEGATIVE_TTL_SECS},
         settings::{ServiceTtl, Settings},
         txt,
         wire::name_of,
@@ -76,10 +75,10 @@ impl Settings {
     /// Returns the settings for a mark. `None` if transfers are off.
     pub(crate) fn for_zone(&self, readable: Option<ReadRules>) -> Option<ZoneSettings> {
         let records_max = self.transfer.as_ref()?.records_max;
-        let (ttl, soa) = (|ttl: Duration| secs(ttl).min(TTL_SECS_MAX), &self.soa);
-        let exact = self.service_ttl.exact.iter().map(|(name, it)| (name.as_str().into(), ttl(*it)));
+        let soa = &self.soa;
+        let exact = self.service_ttl.exact.iter().map(|(name, it)| (name.as_str().into(), whole_secs(*it)));
         let prefixes =
-            self.service_ttl.prefixes.iter().map(|(name, it)| (format!("{name}*").into(), ttl(*it)));
+            self.service_ttl.prefixes.iter().map(|(name, it)| (format!("{name}*").into(), whole_secs(*it)));
         let negative_secs = soa.min_ttl_secs.unwrap_or(NEGATIVE_TTL_SECS).min(TTL_SECS_MAX);
         Some(ZoneSettings {
             format: FORMAT,
@@ -89,7 +88,7 @@ impl Settings {
             name_servers: self.authority.name_servers.iter().map(|name| name.as_str().into()).collect(),
             mailbox: self.authority.mailbox.as_deref().map(Text::from),
             soa_secs: [soa.refresh_secs, soa.retry_secs, soa.expire_secs, negative_secs],
-            node_ttl_secs: ttl(self.node_ttl),
+            node_ttl_secs: whole_secs(self.node_ttl),
             service_ttl_secs: exact.chain(prefixes).collect(),
             only_passing: self.only_passing,
             records_max,
@@ -205,7 +204,7 @@ impl Layout {
         if name.contains('.') || !is_host_name(name) {
             return part;
         }
-        let ttl_secs = secs(self.service_ttl.for_service(name));
+        let ttl_secs = whole_secs(self.service_ttl.for_service(name));
         let mut add = |tag: &str, endpoints: &[&Endpoint], is_local: bool| {
             let labels = match tag {
                 "" => vec![(format!("{name}.service"), true), (format!("_{name}._tcp.service"), false)],
@@ -360,6 +359,10 @@ fn rank(instance: &Instance) -> u64 {
         (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(0x100_0000_01b3)
     });
     (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+fn whole_secs(ttl: Duration) -> u32 {
+    ttl.as_secs().min(u64::from(TTL_SECS_MAX)) as u32
 }
 
 fn ips(found: &Addresses) -> impl Iterator<Item = IpAddr> + use<> {
