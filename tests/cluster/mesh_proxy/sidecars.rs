@@ -133,11 +133,14 @@ fn agent_can_keep_central_defaults_out_of_its_proxies() {
 /// The checks of a sidecar have their first results before the agent has found a server.
 #[test]
 fn agent_that_starts_before_the_servers_writes_no_check_before_its_service() {
-    let [mut server, mut client] = ["oak", "fir"].map(Host::new);
+    let [mut server, mut other, mut client] = ["oak", "elm", "fir"].map(Host::new);
     server.start(&[], &["-server", "-bootstrap-expect=1"]);
     server.wait_for_log("agent running!");
     server.wait_for_write("ready");
-    client.start(&[], &[r#"-hcl=service { name = "db", check { id = "beat", ttl = "1h" } }"#]);
+    // An agent writes nothing before it has joined another one.
+    other.start(&[], &[]);
+    other.wait_for_log("agent running!");
+    client.start(&[other.address], &[r#"-hcl=service { name = "db", check { id = "beat", ttl = "1h" } }"#]);
     client.wait_for_log("failed to read this node from a server");
     let is_stopped = AtomicBool::new(false);
     thread::scope(|scope| {

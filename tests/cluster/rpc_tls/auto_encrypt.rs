@@ -101,7 +101,8 @@ fn client_agent_gets_stores_and_replaces_its_certificate() {
 fn certificates_of_an_agent_and_its_services_are_renewed_by_their_age() {
     let certificates = Certificates::create(&["-server"]);
     let [mut server, mut client] = ["oak", "fir"].map(Host::unsecured);
-    let offset = server.data.join("offset");
+    let folder = Folder::new();
+    let offset = folder.join("offset");
     let Some(environment) = shifted_clock(offset.clone()) else { return };
     (server.environment, client.environment) = (environment.clone(), environment);
     let hcl = format!("{} auto_encrypt {{ allow_tls = true }}", certificates.hcl("dc1-server", VERIFY_ALL));
