@@ -5,10 +5,14 @@ use serde_json::{Value, json};
 use crate::support::{Agent, host::Host, run_cli, security::ROOT, wait_for};
 
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
-const NORTH: [&str; 4] = [
+/// With this, two separate meshes have the same trust domain.
+const CLUSTER_ID: &str =
+    r#"-hcl=connect { ca_config { cluster_id = "11111111-2222-4333-8444-555555555555" } }"#;
+const NORTH: [&str; 5] = [
     SERVER[0],
     SERVER[1],
     "-datacenter=north",
+    CLUSTER_ID,
     r#"-hcl=config_entries { bootstrap { kind = "service-intentions", name = "db", sources { name = "web", action = "deny" } } }"#,
 ];
 const ROOTS: &str = "/v1/connect/ca/roots";
@@ -34,15 +38,15 @@ fn start_secondary(south: &mut Host, north: &Host, hcl: &str) {
     south.wait_for_log("agent running!");
 }
 
-/// Returns the trust domain of an agent's datacenter, or null.
-fn trust_domain(agent: &Agent) -> Value {
-    serde_json::from_str::<Value>(&agent.request("GET", ROOTS, "").1).unwrap_or_default()["TrustDomain"]
+/// Returns the ID of the active root in an agent's datacenter, or null.
+fn active_root(agent: &Agent) -> Value {
+    serde_json::from_str::<Value>(&agent.request("GET", ROOTS, "").1).unwrap_or_default()["ActiveRootID"]
         .clone()
 }
 
 fn wait_until_joined(south: &Agent, north: &Agent) {
-    let domain = north.get(ROOTS)["TrustDomain"].clone();
-    wait_for("the trust domain", || (trust_domain(south) == domain).then_some(()), || south.log());
+    let root = north.get(ROOTS)["ActiveRootID"].clone();
+    wait_for("the root", || (active_root(south) == root).then_some(()), || south.log());
     assert_eq!(south.get(INTENTIONS)["Intentions"][0]["Action"], "deny");
 }
 
@@ -71,17 +75,16 @@ fn check_joining(has_own_mesh: bool) {
     north.put_ok("/v1/acl/token", &json!({"SecretID": NARROW, "Policies": [{"Name": "p"}]}).to_string());
     let mut own = Value::Null;
     if has_own_mesh {
-        south.start(&[], &[&SERVER[..], &["-datacenter=south"]].concat());
+        south.start(&[], &[&SERVER[..], &["-datacenter=south", CLUSTER_ID]].concat());
         south.wait_for_log("agent running!");
-        own =
-            wait_for("an authority", || Some(trust_domain(&south)).filter(Value::is_string), || south.log());
+        own = wait_for("an authority", || Some(active_root(&south)).filter(Value::is_string), || south.log());
         south.kill();
     }
     start_secondary(&mut south, &north, &format!("acl {{ tokens {{ replication = {NARROW:?} }} }}"));
     south.wait_for_log("lacks permission 'intention:read'");
     south.wait_for_log("its intentions have not been copied yet");
     south.wait_for_write("ready");
-    assert_eq!(trust_domain(&south), own);
+    assert_eq!(active_root(&south), own);
     for path in [
         INTENTIONS,
         "/v1/agent/connect/ca/leaf/db",

@@ -27,6 +27,8 @@ pub struct CaState {
     pub datacenter: Text,
     /// Number of writes so far. It says which of two versions of an authority is the newer one.
     pub revision: u64,
+    /// ID of the first root that this datacenter has created. It tells authorities apart whose `ClusterID` is the same.
+    pub first_root: Text,
     pub settings: CaSettings,
     /// The private key that signs leaves, as PEM.
     pub key: Secret,
@@ -139,9 +141,11 @@ impl Catalog {
             (_, None) => true,
             (None, Some(_)) => false,
             (Some(own), Some(restored)) => {
+                let is_same = restored.first_root.is_empty() || restored.first_root == own.first_root;
+                let is_earlier = is_same && own.revision >= restored.revision;
                 own.intermediate.is_some()
                     || current.trust_domain() == self.trust_domain()
-                        && (own.datacenter != restored.datacenter || own.revision >= restored.revision)
+                        && (own.datacenter != restored.datacenter || is_earlier)
             }
         };
         if is_kept {

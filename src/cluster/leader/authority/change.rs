@@ -54,6 +54,11 @@ impl Authority {
         self.exists() && self.state.intermediate.is_none()
     }
 
+    /// Returns whether this secondary datacenter has joined the mesh with these roots.
+    pub fn has_joined(&self, primary: &CaRoots) -> bool {
+        self.state.intermediate.is_some() && self.roots.trust_domain == primary.trust_domain
+    }
+
     /// Returns what signs the leaves of this datacenter.
     pub fn signer(&self) -> Result<Signer, String> {
         let certificate = match (&self.state.intermediate, self.roots.active()) {
@@ -293,6 +298,9 @@ impl Authority {
             private_key_bits,
             ..CaRoot::default()
         };
+        if self.state.first_root.is_empty() {
+            self.state.first_root = root.id.clone();
+        }
         self.activate(root, now);
         (self.state.key, self.state.is_own_key, self.state.intermediate) = (Secret(key), is_own_key, None);
         Ok(())

@@ -162,9 +162,7 @@ impl AuthorityTask {
                 stored.exists() && (matches!(roots, Some(Ok(_))) || stored.is_half_over(unix_secs()));
             let result = match roots {
                 // The services of that mesh could connect to all services here, whatever their intentions say.
-                Some(Ok((roots, _)))
-                    if roots.trust_domain != stored.roots.trust_domain && !is_copied(&mut copy).await =>
-                {
+                Some(Ok((roots, _))) if !stored.has_joined(&roots) && !is_copied(&mut copy).await => {
                     Err("its intentions have not been copied yet".into())
                 }
                 Some(Ok((roots, current))) => {

@@ -336,3 +336,14 @@ fn cluster_id_names_the_trust_domain_and_cannot_change() {
     assert!(north.configure(&settings("b"), START).unwrap_err().contains("cannot change the trust domain"));
     assert!(north.configure(&settings("x"), START).unwrap_err().contains("expected a UUID"));
 }
+
+#[test]
+fn new_servers_with_the_same_cluster_id_get_the_authority_of_a_snapshot() {
+    let [lost, mut rebuilt] = [(); 2].map(|()| {
+        let mut north = Datacenter::new("north");
+        north.configure(r#"{"cluster_id": "11111111-2222-3333-4444-555555555555"}"#, START).unwrap();
+        north
+    });
+    rebuilt.restore(&lost.catalog);
+    verify_chain(&lost.leaf(START), &rebuilt.trusted(), START).unwrap();
+}
