@@ -159,6 +159,7 @@ fn to_api_service(definition: &ServiceDefinition) -> Value {
         "Meta": meta,
         "Weights": { "Passing": service.weights.passing, "Warning": service.weights.warning },
         "EnableTagOverride": service.enable_tag_override,
+        "Locality": service.locality.as_ref().map(|it| json!({ "Region": &*it.region, "Zone": &*it.zone })),
         "Proxy": service.proxy.as_ref().and_then(|proxy| serde_json::from_str::<Value>(&proxy.json).ok()),
         "Connect": { "Native": service.connect_native, "SidecarService": sidecar },
         "Token": &*definition.token.0,
