@@ -113,6 +113,9 @@ impl AnswerContext<'_> {
         is_match: &dyn Fn(&Instance) -> bool,
         healthy: &mut Vec<&Instance>,
     ) {
+        if self.settings.prefer.is_empty() {
+            return;
+        }
         let matching: Vec<&Instance> = entry.instances().map(|it| &**it).filter(|it| is_match(it)).collect();
         if let Some(area) = self.choose_area(&self.text(service), &matching).area() {
             healthy.retain(|instance| area.contains(instance));

@@ -19,10 +19,10 @@ pub enum Level {
 /// the exact name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Prefer(
+pub struct Prefer {
     /// Patterns in lower case: first the exact names, then those that end with `*`, the longest first.
-    Vec<(String, Level)>,
-);
+    patterns: Vec<(String, Level)>,
+}
 
 /// The node, the zone or the region of the agent that a client has asked.
 #[derive(Clone, Copy)]
@@ -61,7 +61,7 @@ impl Level {
 impl Prefer {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.patterns.is_empty()
     }
 
     /// Returns the first level for a service, whose name is in lower case.
@@ -70,7 +70,10 @@ impl Prefer {
             Some(prefix) => name.starts_with(prefix),
             None => name == pattern,
         };
-        self.0.iter().find(|(pattern, _)| is_match(pattern)).map_or(Level::Datacenter, |(_, level)| *level)
+        self.patterns
+            .iter()
+            .find(|(pattern, _)| is_match(pattern))
+            .map_or(Level::Datacenter, |(_, level)| *level)
     }
 }
 
@@ -81,7 +84,7 @@ impl FromIterator<(String, Level)> for Prefer {
         // Of two equal patterns, the later one counts.
         patterns.reverse();
         patterns.sort_by_key(|(pattern, _)| (pattern.ends_with('*'), Reverse(pattern.len())));
-        Prefer(patterns)
+        Prefer { patterns }
     }
 }
 

@@ -93,6 +93,14 @@ fn each_agent_answers_with_the_instances_near_itself() {
     client.run(&["reload"]);
     wait_for_zones(&client, &[2], 4);
     wait_for_zone_of_node(&north, "fir", "z2");
+    folder.write(
+        "pay.hcl",
+        r#"service { name = "pay" port = 80 locality { zone = "z9" } connect { sidecar_service {} } }"#,
+    );
+    client.run(&["services", "register", &folder.join("pay.hcl").display().to_string()]);
+    for id in ["pay", "pay-sidecar-proxy"] {
+        assert_eq!(client.get("/v1/agent/services")[id]["Locality"]["Zone"], "z9", "{id}");
+    }
     wait_for_explanation(
         &client,
         "service.north.consul",

@@ -60,12 +60,23 @@ enum Key {
     Area(Level, Locality),
 }
 
+/// The size of the selected instances of a service or a chunk.
+pub trait Size {
+    /// Returns the number of instances for which the value needs memory.
+    fn size(&self) -> usize;
+}
+
 /// Returns an instance as a copy has it. `None` if it is not selected.
 type Selector<'a> = Box<dyn Fn(&Arc<Instance>) -> Option<Arc<Instance>> + 'a>;
 
 /// Maximum number of selections of one kind for one service: twice as many as a resolver may have subsets. A further one
 /// replaces the oldest.
 const SELECTIONS_MAX: usize = 256;
+/// Maximum size of all copies for prepared queries, as a multiple of the original. Beyond it, the oldest are removed.
+/// Otherwise clients could fill the memory with names for a template that excludes a tag.
+const QUERY_COPIES_MAX: usize = 32;
+/// Smaller originals count as if they had this many instances.
+const ORIGINAL_INSTANCES_MIN: usize = 512;
 
 impl<T> Default for BySelection<T> {
     fn default() -> Self {
@@ -73,16 +84,27 @@ impl<T> Default for BySelection<T> {
     }
 }
 
-impl<T> BySelection<T> {
+impl<T: Size> BySelection<T> {
+    /// Returns the stored value, or creates it. `original` is the number of instances from which it is selected.
     #[inline]
-    fn get(&self, selection: Selection, create: impl FnOnce() -> T) -> Selected<T> {
+    fn get(&self, selection: Selection, original: usize, create: impl FnOnce() -> T) -> Selected<T> {
         let list = self.0[selection.list()].get_or_init(ArcSwap::default);
         let all = list.load();
         if let Some(at) = all.iter().position(|(key, _)| selection.has_key(key)) {
             return Selected { all, at };
         }
-        let kept = all.iter().skip((all.len() + 1).saturating_sub(SELECTIONS_MAX)).cloned();
-        let all: Arc<Vec<_>> = Arc::new(kept.chain([(selection.key(), Arc::new(create()))]).collect());
+        let size_max = match selection {
+            Selection::Query(_) => QUERY_COPIES_MAX * original.max(ORIGINAL_INSTANCES_MIN),
+            _ => usize::MAX,
+        };
+        let value = create();
+        let mut size = value.size();
+        let newest = all.iter().rev().take(SELECTIONS_MAX - 1).take_while(|(_, older)| {
+            size += older.size();
+            size <= size_max
+        });
+        let kept = all[all.len() - newest.count()..].iter().cloned();
+        let all: Arc<Vec<_>> = Arc::new(kept.chain([(selection.key(), Arc::new(value))]).collect());
         // If two threads add a value at the same time, the lost one is created again.
         list.store(all.clone());
         Selected { at: all.len() - 1, all: Guard::from_inner(all) }
@@ -98,7 +120,22 @@ impl BySelection<ServiceEntry> {
         selection: Selection,
         parts: fn(&Chunk) -> &BySelection<ChunkPart>,
     ) -> Selected<ServiceEntry> {
-        self.get(selection, || selection.copy(service, parts))
+        self.get(selection, service.size(), || selection.copy(service, parts))
+    }
+}
+
+impl Size for ServiceEntry {
+    fn size(&self) -> usize {
+        self.health_counts().total()
+    }
+}
+
+impl Size for ChunkPart {
+    fn size(&self) -> usize {
+        match self {
+            ChunkPart::Some(_, counts) => counts.total(),
+            ChunkPart::None | ChunkPart::All(_) => 0,
+        }
     }
 }
 
@@ -156,7 +193,7 @@ impl<'a> Selection<'a> {
         }
         let selector = self.selector();
         let part = |chunk: &Arc<Chunk>| {
-            let part = parts(chunk).get(self, || ChunkPart::new(chunk, &selector));
+            let part = parts(chunk).get(self, chunk.instances().len(), || ChunkPart::new(chunk, &selector));
             match &*part {
                 ChunkPart::None => None,
                 ChunkPart::All(counts) => Some((chunk.clone(), *counts)),

@@ -141,6 +141,23 @@ fn prepared_queries_and_prefer_read_few_instances() {
 }
 
 #[test]
+fn copies_for_prepared_queries_are_limited_by_their_size() {
+    let (mut catalog, mut responder, settings) = (web(), Responder::new(1), Settings::default());
+    let packet = query("blue.query.consul", kind::A, 512);
+    let mut is_stored = |tags: &[&str]| {
+        put_query(&mut catalog, "blue", "", tags);
+        INSTANCES_READ.set(0);
+        ask(&mut responder, &catalog, &settings, &packet);
+        INSTANCES_READ.get() == 0
+    };
+    assert!(!is_stored(&["blue"]));
+    (0..130).for_each(|number| assert!(!is_stored(&[&format!("missing-{number}")])));
+    assert!(is_stored(&["blue"]), "empty copies need no memory");
+    (0..130).for_each(|number| assert!(!is_stored(&["blue", &format!("!missing-{number}")])));
+    assert!(!is_stored(&["blue"]));
+}
+
+#[test]
 fn failed_hosts_count_as_unhealthy_for_prefer() {
     let mut catalog = Catalog::default();
     (0..9).for_each(|number| register_in_zone(&mut catalog, number, "passing"));
