@@ -128,8 +128,16 @@ async fn server_replaced(api: &Api) {
 fn uri(subject: &Subject, known: Option<Known>, waits: bool) -> String {
     let mut query = Serializer::new(String::new());
     // Each datacenter has all entries, so this one compiles the chains for the others.
-    let datacenter = if subject.kind == Kind::Chain { "" } else { &*subject.datacenter };
+    let datacenter =
+        if matches!(subject.kind, Kind::Chain | Kind::Routes) { "" } else { &*subject.datacenter };
+    let scope = subject.scope.map(|scope| scope.to_string()).unwrap_or_default();
+    let timeout = Some(subject.connect_timeout_ms).filter(|millis| *millis > 0);
+    let timeout = timeout.map(|millis| millis.to_string()).unwrap_or_default();
     let parameters = [
+        ("proxy-node", &*subject.node),
+        ("protocol", &*subject.protocol),
+        ("connect-timeout-ms", &*timeout),
+        ("scope", &*scope),
         ("name", &*subject.name),
         ("target-dc", &*subject.datacenter),
         ("dc", datacenter),
@@ -158,7 +166,12 @@ fn query_uri(subject: &Subject, known: Option<Known>) -> String {
 
 /// Sends a GET request to the route with the path `route`, and returns the body of its response.
 async fn get(api: &Arc<Api>, route: &str, uri: String, token: &Secret) -> Result<Vec<u8>, HttpError> {
-    let request = HttpRequest {
+    send(api, route, own_request(api, uri, token), Bytes::new()).await
+}
+
+/// Returns a GET request of this agent.
+pub(super) fn own_request(api: &Api, uri: String, token: &Secret) -> HttpRequest {
+    HttpRequest {
         method: "GET".into(),
         uri,
         headers: Vec::from_iter((!token.0.is_empty()).then(|| (TOKEN_HEADER.into(), token.0.to_string()))),
@@ -166,8 +179,7 @@ async fn get(api: &Arc<Api>, route: &str, uri: String, token: &Secret) -> Result
         source: Some(api.cluster.identity().advertise),
         wan_addresses_for: api.datacenter().clone(),
         ..HttpRequest::default()
-    };
-    send(api, route, request, Bytes::new()).await
+    }
 }
 
 /// Sends a request to the route with the path `route`, and returns the body of its response.
@@ -179,7 +191,11 @@ pub(super) async fn send(
 ) -> Result<Vec<u8>, HttpError> {
     let Found::Route(route, _) = find(route) else { unreachable!("{route} is a route") };
     let call = Call { body, ..call_again(api, route, &request)? };
-    let Reply { status, body, .. } = relay::handle(route, call, Sender::Client, || request).await?;
+    body_of(relay::handle(route, call, Sender::Client, || request).await?).await
+}
+
+/// Returns the body of a response, which is the error unless the status is 200.
+pub(super) async fn body_of(Reply { status, body, .. }: Reply) -> Result<Vec<u8>, HttpError> {
     let body = collect(body).await?;
     if status == StatusCode::OK {
         return Ok(body);

@@ -5,7 +5,7 @@
 //!                      └─────────────┴──────────┴─> Ended: the token is rejected, or the first attempt fails
 //! ```
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::discriminant, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -325,6 +325,11 @@ impl Feed {
     /// Returns a value that changes whenever the file of this feed must be written.
     pub fn version(&self) -> Option<(u64, Option<i64>)> {
         self.content().map(|content| (self.index, content.token_expires_secs))
+    }
+
+    /// Returns a value that changes when a refresh ends, and when a server is reached or lost.
+    pub fn progress(&self) -> impl PartialEq + use<> {
+        (self.refreshes.finished, discriminant(&self.contact))
     }
 
     /// Returns the time of the last change, or of the start of the task.

@@ -11,7 +11,7 @@ use super::{
     feed::{FETCH_LIMIT, Feed, Now, Step},
     source::{MeshError, Source, Update},
     state::Mesh,
-    subject::Kind,
+    subject::{Kind, Subject},
     table::{FeedKey, SharedFeed},
 };
 use crate::{catalog::Secret, mutex::lock, task::SpawnBoxed};
@@ -103,7 +103,14 @@ impl Follower {
 
     fn fetched(&self, result: Result<Update, MeshError>) {
         let result = result.and_then(|mut update| {
-            let replaced = lock(&self.mesh.table).admit(&self.key, Instant::now())?;
+            if update.is_missing {
+                let Subject { name, node, .. } = &self.key.subject;
+                return Err(MeshError::Missing(format!(
+                    "the catalog has no proxy {name:?} on the node {node:?}"
+                )));
+            }
+            let replaced =
+                lock(&self.mesh.table).admit(&self.key, self.mesh.settings.kind_max, Instant::now())?;
             replaced.into_iter().for_each(|key| self.mesh.remove_unused(key));
             update.value.iter_mut().for_each(|value| self.mesh.apply_default_policy(value));
             Ok(update)
@@ -135,12 +142,14 @@ impl Follower {
     fn apply<T>(&self, event: impl FnOnce(&mut Feed, Now) -> T) -> T {
         // The table stays locked, so that no request finds a feed that has ended.
         let (mut table, mut outcome) = (lock(&self.mesh.table), None);
-        self.feed.send_modify(|feed| {
-            let (version, was_ended) = (feed.version(), feed.is_ended());
+        self.feed.send_if_modified(|feed| {
+            let (version, was_ended, progress) = (feed.version(), feed.is_ended(), feed.progress());
             let result = event(feed, self.mesh.now());
             outcome = Some((result, feed.version() != version, feed.is_ended() && !was_ended));
+            // Thousands of streams may read one feed, so only a change that they can see wakes them.
+            feed.version() != version || feed.progress() != progress
         });
-        let (result, is_changed, has_ended) = outcome.expect("`send_modify` calls its argument");
+        let (result, is_changed, has_ended) = outcome.expect("`send_if_modified` calls its argument");
         if has_ended && table.get(&self.key).is_some_and(|feed| Arc::ptr_eq(feed, &self.feed)) {
             table.remove(&self.key);
         }

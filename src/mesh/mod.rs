@@ -9,6 +9,10 @@
 //! has this token. The server ends that query as soon as the token is deleted or loses its right, and the feed is then
 //! removed. So a feed is also the proof that its token may read it, and requests need no other check.
 //!
+//! Proxies usually have different tokens that may read the same. So they share the feeds of routes and endpoints by the
+//! *scope* of their tokens, which a feed of their own proves. A shared feed uses the token of its first reader. It ends
+//! when that token no longer has the scope, and another reader starts it again.
+//!
 //! Feeds are stored with a digest of their token. After a restart, the first request with this token starts the task.
 
 mod feed;
@@ -16,6 +20,8 @@ mod follow;
 mod known;
 mod leaf;
 mod prefetch;
+mod proxy;
+mod reader;
 mod report;
 mod serve;
 mod source;
@@ -29,6 +35,8 @@ mod upstream;
 
 pub(crate) use feed::Snapshot;
 pub(crate) use leaf::Leaf;
+pub(crate) use proxy::{ProxyData, Routes};
+pub(crate) use reader::Reader;
 pub(crate) use serve::{allows_by_default, serve};
 pub(crate) use source::{Known, MeshError, Source, Update};
 pub(crate) use state::{Mesh, Wait};

@@ -6,17 +6,18 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    proxy::{ProxyData, Routes, scope_of},
     source::{Known, Update},
     subject::{Kind, Subject, Value},
     table::short_digest,
     upstream::{ChainSplit, ChainTarget, Endpoint},
 };
 use crate::{
-    acl::DefaultPolicy,
+    acl::{DefaultPolicy, Resource, Right},
     auth::Rights,
     catalog::{
         Access, AclRow, Authorization, Catalog, HealthService, Table, Topic, View,
-        config_entry::{Chain, ChainOptions, EntryKind, IntentionList, Resolution, Target, WILDCARD},
+        config_entry::{Chain, ChainOptions, EntryKind, IntentionList, Resolution, Span, Target, WILDCARD},
         fold_key,
     },
     cluster::{Cluster, Sender, unix_nanos},
@@ -62,14 +63,19 @@ pub(crate) async fn serve(
             if known.is_some_and(|known| known.index > catalog.index()) && !server.raft().is_leader() {
                 return Err(Failure::NoLeader);
             }
-            let value = read(cluster, &view, subject, &filter)?;
-            let expires_at = rights.authorization.as_ref().and_then(|it| it.token().expires_at);
+            let Some(value) = read(cluster, &view, subject, &filter)? else {
+                return Ok(Update { is_missing: true, ..Update::default() });
+            };
+            // A shared feed stays valid for the other tokens.
+            let own = rights.authorization.as_ref().filter(|_| subject.scope.is_none());
+            let expires_at = own.and_then(|it| it.token().expires_at);
             let encoded = msgpack::encode(&(&value, expires_at)).map_err(Failure::Other)?;
             let current = Known { digest: short_digest(&encoded).as_u64_pair().0, index: catalog.index() };
             let is_changed = known.is_none_or(|known| known.digest != current.digest);
             if is_changed || Instant::now() >= deadline {
                 let token_expires_secs = expires_at.map(|nanos| (nanos / 1_000_000_000) as i64);
-                return Ok(Update { known: current, value: is_changed.then_some(value), token_expires_secs });
+                let value = is_changed.then_some(value);
+                return Ok(Update { known: current, value, token_expires_secs, is_missing: false });
             }
             if topics(cluster, catalog, subject, &rights) != topics_before {
                 continue;
@@ -91,27 +97,39 @@ pub(crate) fn allows_by_default(cluster: &Cluster) -> bool {
 }
 
 fn check(rights: &Rights, subject: &Subject) -> Result<(), Failure> {
-    let Some((authorization, right)) = rights.authorization.as_ref().zip(subject.right()) else {
-        return Ok(());
-    };
-    authorization.check(&right).map_err(|denied| match authorization.is_unchecked() {
-        // The agent keeps what it has, because the token may still be valid.
-        true => {
-            Failure::Other("the primary datacenter does not respond, so the token cannot be checked".into())
-        }
-        false => denied.into(),
-    })
+    let Some(authorization) = &rights.authorization else { return Ok(()) };
+    let has_scope = subject.scope.is_some() || subject.kind == Kind::Scope;
+    if has_scope && authorization.is_unchecked() && !authorization.may_read_services() {
+        return Err(unchecked());
+    }
+    if subject.scope.is_some_and(|scope| scope != authorization.read_scope().services) {
+        return Err(Failure::Forbidden("Permission denied: the rules of the token have changed".into()));
+    }
+    subject.right().map_or(Ok(()), |right| require(authorization, &right))
 }
 
+/// Fails if a token lacks a right.
+pub(super) fn require(authorization: &Authorization, right: &Right<'_>) -> Result<(), Failure> {
+    authorization
+        .check(right)
+        .map_err(|denied| if authorization.is_unchecked() { unchecked() } else { denied.into() })
+}
+
+/// Returns an error after which the agent keeps what it has, because the token may still be valid.
+fn unchecked() -> Failure {
+    Failure::Other("the primary datacenter does not respond, so the token cannot be checked".into())
+}
+
+/// Returns the value of a subject. `None` if it is a proxy that the catalog does not have.
 fn read(
     cluster: &Cluster,
     view: &View,
     subject: &Subject,
     filter: &Filter<HealthService>,
-) -> Result<Value, Failure> {
+) -> Result<Option<Value>, Failure> {
     let (catalog, server) = (view.unfiltered(), cluster.require_server()?);
     let roots = || catalog.ca_roots().ok_or_else(|| server.missing_authority());
-    Ok(match subject.kind {
+    Ok(Some(match subject.kind {
         Kind::Roots | Kind::Leaf => Value::Roots(roots()?.clone()),
         Kind::Intentions => {
             // A datacenter gets its authority after its first intentions. Until then, an empty list means nothing.
@@ -119,7 +137,11 @@ fn read(
             let intentions = catalog.intentions_to(&subject.name);
             Value::Intentions(Arc::new(IntentionList::new(allows_by_default(cluster), intentions)))
         }
-        Kind::Chain => Value::Chain(splits(&chain(cluster, catalog, subject)?, &roots()?.trust_domain)),
+        Kind::Chain => {
+            let chain = chain(cluster, catalog, subject).map_err(Failure::Other)?;
+            Value::Chain(splits(&chain, &roots()?.trust_domain))
+        }
+        Kind::Endpoints if !view.has(Resource::Service, &*subject.name) => Value::Endpoints(Arc::default()),
         Kind::Endpoints => {
             let name = fold_key(&subject.name);
             let instances = view.instances(Access::Mesh, &name).filter(|instance| filter.matches(instance));
@@ -129,14 +151,31 @@ fn read(
             )
         }
         Kind::Query => return Err(Failure::Other("prepared queries have a route of their own".into())),
-    })
+        Kind::Proxy => {
+            // A secondary datacenter has its authority only after it has copied the intentions.
+            roots()?;
+            let data = ProxyData::read(view, subject, allows_by_default(cluster))?;
+            return Ok(data.map(|data| Value::Proxy(data.into())));
+        }
+        Kind::Routes if !view.has(Resource::Service, &*subject.name) => Value::Routes(Routes::Denied),
+        Kind::Routes => Value::Routes(match chain(cluster, catalog, subject) {
+            Ok(chain) => Routes::Chain(chain.into()),
+            Err(error) => Routes::Invalid(error.into()),
+        }),
+        Kind::Scope => Value::Scope(scope_of(view)),
+    }))
 }
 
-fn chain(cluster: &Cluster, catalog: &Catalog, subject: &Subject) -> Result<Chain, Failure> {
+fn chain(cluster: &Cluster, catalog: &Catalog, subject: &Subject) -> Result<Chain, String> {
     let datacenter =
         if subject.datacenter.is_empty() { &cluster.identity().datacenter } else { &subject.datacenter };
-    let options = ChainOptions { datacenter: datacenter.clone(), ..ChainOptions::default() };
-    catalog.chain(&subject.name, &options).map_err(|error| Failure::Other(error.to_string()))
+    let options = ChainOptions {
+        datacenter: datacenter.clone(),
+        protocol: subject.protocol.clone(),
+        connect_timeout: Span(i64::from(subject.connect_timeout_ms) * 1_000_000),
+        ..ChainOptions::default()
+    };
+    catalog.chain(&subject.name, &options).map_err(|error| error.to_string())
 }
 
 fn splits(chain: &Chain, trust_domain: &str) -> Arc<[ChainSplit]> {
@@ -162,10 +201,15 @@ fn topics(cluster: &Cluster, catalog: &Catalog, subject: &Subject, rights: &Righ
     let mut topics = match subject.kind {
         Kind::Roots | Kind::Leaf | Kind::Query => vec![Table::CaRoots.topic()],
         Kind::Intentions => [&*subject.name, WILDCARD].map(|name| EntryKind::Intentions.topic(name)).into(),
-        Kind::Chain => chain(cluster, catalog, subject).map(|chain| chain.topics()).unwrap_or_default(),
+        Kind::Chain | Kind::Routes => match chain(cluster, catalog, subject) {
+            Ok(chain) => chain.topics(),
+            Err(_) => vec![EntryKind::Resolver.table().topic()],
+        },
+        Kind::Proxy => ProxyData::topics(catalog, subject),
+        Kind::Scope => Vec::new(),
         Kind::Endpoints => vec![Topic::MeshService(fold_key(&subject.name))],
     };
-    let token = rights.authorization.as_ref().filter(|_| subject.right().is_some()).map(Authorization::token);
+    let token = rights.authorization.as_ref().map(Authorization::token);
     for row in token.into_iter().flat_map(|token| catalog.rows_of_token(token)) {
         topics.push(Topic::AclObject(match row {
             AclRow::Token(token) => token.accessor,

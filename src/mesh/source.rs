@@ -45,6 +45,8 @@ pub(crate) struct Update {
     pub value: Option<Value>,
     /// Seconds since 1970 at which the token of the request expires.
     pub token_expires_secs: Option<i64>,
+    /// Whether the catalog does not have the requested proxy.
+    pub is_missing: bool,
 }
 
 /// Reason why an agent cannot respond. The texts are for the client.
@@ -53,7 +55,7 @@ pub(crate) enum MeshError {
     /// The token is unknown or lacks the right. The agent forgets what it had for this token.
     #[error("{0}")]
     Forbidden(String),
-    /// The prepared query does not exist. The agent forgets its result.
+    /// The prepared query or the proxy does not exist. The agent forgets what it had.
     #[error("{0}")]
     Missing(String),
     /// A later attempt may succeed. The agent keeps what it has.

@@ -13,18 +13,19 @@ use std::{
 use ahash::{AHashMap, AHashSet};
 use futures_util::future::select_all;
 use tokio::{
-    sync::{Notify, watch},
-    time::{Instant, sleep_until, timeout_at},
+    sync::Notify,
+    time::{Instant, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
     feed::{Feed, Now, Snapshot},
+    reader::Reader,
     report::Refusals,
     source::MeshError,
     store,
     subject::{Kind, Subject, Value},
-    table::{FeedKey, SharedFeed, Table},
+    table::{FeedKey, KIND_MAX, SERVER_KIND_MAX, SharedFeed, Table},
     upstream::Upstream,
 };
 use crate::{
@@ -60,6 +61,8 @@ pub(super) struct Settings {
     pub denies_by_default: bool,
     /// How long a token keeps its rights while no server responds. With `None`, it keeps them.
     pub grace: Option<Duration>,
+    /// Maximum number of feeds of each kind.
+    pub kind_max: usize,
     /// The directory with the files of the feeds. `None` if nothing is stored.
     pub folder: Option<PathBuf>,
     /// Returns the seconds since 1970.
@@ -75,16 +78,6 @@ pub(crate) enum Wait {
     Current,
     /// The agent responds when the index differs from this one, or at the deadline.
     Change { index: u64, deadline: Instant },
-}
-
-/// The use of a feed by one request.
-struct Reader {
-    feed: watch::Receiver<Feed>,
-    /// Keeps the channel open, also after the feed was removed.
-    _shared: SharedFeed,
-    /// Number of the refresh for which the request waits.
-    refresh: u64,
-    grace: Option<Duration>,
 }
 
 /// Maximum length of the name of a service, a prepared query or a datacenter. Longer ones are rejected.
@@ -103,6 +96,7 @@ impl Mesh {
             has_acls: acls.is_some(),
             denies_by_default: acls.is_some_and(|acls| acls.default_policy == DefaultPolicy::Deny),
             grace: acls.filter(|acls| acls.down_policy == DownPolicy::Deny).map(|acls| acls.token_ttl),
+            kind_max: if cluster.server().is_some() { SERVER_KIND_MAX } else { KIND_MAX },
             folder: data_dir.map(|folder| folder.join("mesh")),
             // An unknown time must not make expired certificates valid.
             clock: || unix_nanos().map_or(i64::from(u32::MAX) << 8, |nanos| (nanos / 1_000_000_000) as i64),
@@ -198,7 +192,7 @@ impl Mesh {
 
     /// Returns whether no server can check this token, and it had the right to act as `service` before.
     pub async fn remembers(&self, service: &str, token: &Secret) -> bool {
-        for subject in [Kind::Intentions, Kind::Leaf].map(|kind| Subject::new(kind, service)) {
+        for subject in [Kind::Intentions, Kind::Leaf, Kind::Proxy].map(|kind| Subject::new(kind, service)) {
             let is_known = lock(&self.table).get(&self.key(subject.clone(), token)).is_some();
             if is_known && self.read(subject, token, Wait::Cached).await.is_ok_and(|it| it.age.is_some()) {
                 return true;
@@ -214,8 +208,11 @@ impl Mesh {
 
     /// Makes the default of a list of intentions deny, if the default policy of this agent does.
     pub(super) fn apply_default_policy(&self, value: &mut Value) {
-        if let (Value::Intentions(intentions), true) = (value, self.settings.denies_by_default) {
-            Arc::make_mut(intentions).deny_by_default();
+        match value {
+            _ if !self.settings.denies_by_default => {}
+            Value::Intentions(intentions) => Arc::make_mut(intentions).deny_by_default(),
+            Value::Proxy(data) => Arc::make_mut(&mut Arc::make_mut(data).intentions).deny_by_default(),
+            _ => {}
         }
     }
 
@@ -223,14 +220,15 @@ impl Mesh {
         if subject.datacenter == self.settings.datacenter {
             subject.datacenter = Text::default();
         }
-        let needs_token = self.settings.has_acls && subject.kind != Kind::Roots;
+        let needs_token = self.settings.has_acls && subject.kind != Kind::Roots && subject.scope.is_none();
         FeedKey::new(subject, needs_token.then_some(token))
     }
 
     /// Finds or creates the feed for a request, and has its task started.
-    fn reader(&self, subject: Subject, token: &Secret, wait: Wait) -> Result<Reader, MeshError> {
-        if let Some(long) =
-            [&subject.name, &subject.datacenter].into_iter().find(|it| it.len() > NAME_BYTES_MAX)
+    pub fn reader(&self, subject: Subject, token: &Secret, wait: Wait) -> Result<Reader, MeshError> {
+        if let Some(long) = [&subject.name, &subject.datacenter, &subject.node, &subject.protocol]
+            .into_iter()
+            .find(|it| it.len() > NAME_BYTES_MAX)
         {
             let text = format!("a name has {} bytes; at most {NAME_BYTES_MAX} are allowed", long.len());
             return Err(MeshError::Unavailable(text));
@@ -241,13 +239,14 @@ impl Mesh {
         let (grace, mut refresh) = (key.token.and(self.settings.grace), 1);
         if needs_task {
             shared.send_modify(|feed| feed.start(now));
-            let token = if key.token.is_some() { token.clone() } else { Secret::default() };
+            let needs_token = key.token.is_some() || key.subject.scope.is_some();
+            let token = if needs_token { token.clone() } else { Secret::default() };
             lock(&self.starts).push((key, shared.clone(), token));
             self.has_starts.notify_one();
         } else if wait == Wait::Current {
             shared.send_modify(|feed| refresh = feed.request_refresh().max(1));
         }
-        Ok(Reader { feed: shared.subscribe(), _shared: shared, refresh, grace })
+        Ok(Reader::new(shared, refresh, grace))
     }
 
     /// Returns until when a request waits for another index than this one. `None` if it responds now.
@@ -270,26 +269,5 @@ impl Mesh {
             () = sleep_until(deadline) => {}
             () = self.stop.cancelled() => {}
         }
-    }
-}
-
-impl Reader {
-    /// Waits for the refresh that this request needs, but not beyond `limit`.
-    async fn refreshed(&mut self, mesh: &Mesh, limit: Option<Instant>) {
-        let refresh = self.refresh;
-        let deadline = {
-            let feed = self.feed.borrow();
-            if feed.is_refreshed(refresh) {
-                return;
-            }
-            feed.refresh_deadline(Instant::now())
-        };
-        let refreshed = async { drop(self.feed.wait_for(|feed| feed.is_refreshed(refresh)).await) };
-        let deadline = limit.map_or(deadline, |limit| limit.min(deadline));
-        let _is_late = timeout_at(deadline, mesh.stop.run_until_cancelled(refreshed)).await;
-    }
-
-    fn read(&mut self, mesh: &Mesh) -> Result<Snapshot, MeshError> {
-        self.feed.borrow_and_update().read(Instant::now(), (mesh.settings.clock)(), self.grace)
     }
 }

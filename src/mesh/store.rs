@@ -4,6 +4,7 @@ use std::{fs, io, mem::take, path::Path, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
+use uuid::Uuid;
 
 use super::{
     feed::Content,
@@ -117,7 +118,7 @@ fn save(folder: &Path, key: &FeedKey, content: Option<Content>) -> Result<(), St
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
     atomic_file::write(&path, &bytes).inspect_err(|_| {
         // After a restart, the old intentions could allow what the agent denies now.
-        if key.subject.kind == Kind::Intentions {
+        if matches!(key.subject.kind, Kind::Intentions | Kind::Proxy) {
             let _is_gone = remove();
         }
     })
@@ -125,9 +126,16 @@ fn save(folder: &Path, key: &FeedKey, content: Option<Content>) -> Result<(), St
 
 /// Returns a name that contains no text of a client.
 fn file_name(key: &FeedKey) -> String {
-    let Subject { kind, name, datacenter, filter, only_passing } = &key.subject;
+    let Subject { kind, name, datacenter, filter, only_passing, node, protocol, connect_timeout_ms, scope } =
+        &key.subject;
     let mut bytes = vec![u8::from(*only_passing)];
-    for part in [name.as_bytes(), datacenter.as_bytes(), filter.as_bytes()] {
+    let (timeout, scope) = (connect_timeout_ms.to_le_bytes(), scope.map(Uuid::into_bytes));
+    let mut parts = vec![name.as_bytes(), datacenter.as_bytes(), filter.as_bytes()];
+    if matches!(kind, Kind::Proxy | Kind::Routes) || scope.is_some() {
+        parts.extend([node.as_bytes(), protocol.as_bytes(), &timeout]);
+        parts.extend(scope.as_ref().map(|scope| &scope[..]));
+    }
+    for part in parts {
         bytes.extend((part.len() as u64).to_le_bytes());
         bytes.extend(part);
     }

@@ -3,8 +3,12 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
-use super::upstream::{ChainSplit, Endpoint, QueryEndpoints};
+use super::{
+    proxy::{ProxyData, Routes},
+    upstream::{ChainSplit, Endpoint, QueryEndpoints},
+};
 use crate::{
     acl::{Operation, Resource, Right},
     catalog::{CaRoots, Text, config_entry::IntentionList},
@@ -15,7 +19,7 @@ use crate::{
 #[serde(default)]
 pub(crate) struct Subject {
     pub kind: Kind,
-    /// Name of the service or of the prepared query. Empty for the roots.
+    /// Name of the service or of the prepared query. Empty for the roots. With `node`, the ID of a proxy.
     pub name: Text,
     /// Empty for the datacenter of the agent.
     pub datacenter: Text,
@@ -23,6 +27,15 @@ pub(crate) struct Subject {
     pub filter: Text,
     /// Whether endpoints with a warning are left out.
     pub only_passing: bool,
+    /// The node on which the catalog has the proxy. Empty if the proxy is registered on this agent.
+    pub node: Text,
+    /// Replaces the protocol of [`Kind::Routes`], unless it is empty.
+    pub protocol: Text,
+    /// Replaces the timeouts for connections in [`Kind::Routes`], unless it is 0.
+    pub connect_timeout_ms: u32,
+    /// If it is set, all tokens with this [`Value::Scope`] share one feed of routes or endpoints. Only a caller that
+    /// has got the scope for its own token may set it.
+    pub scope: Option<Uuid>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -39,6 +52,12 @@ pub(crate) enum Kind {
     Endpoints,
     /// The result of a prepared query.
     Query,
+    /// What Envoy needs for its own service: see [`ProxyData`].
+    Proxy,
+    /// The whole discovery chain of a service.
+    Routes,
+    /// The nodes and services that a token may read in a datacenter.
+    Scope,
 }
 
 /// What a server sends for a subject. Clones share their memory.
@@ -49,6 +68,10 @@ pub(crate) enum Value {
     Chain(Arc<[ChainSplit]>),
     Endpoints(Arc<[Endpoint]>),
     Query(Arc<QueryEndpoints>),
+    Proxy(Arc<ProxyData>),
+    Routes(Routes),
+    /// Digest of a token's rules for reading nodes and services. `None` without access control.
+    Scope(Option<Uuid>),
 }
 
 impl Subject {
@@ -56,21 +79,32 @@ impl Subject {
         Subject { kind, name: name.into(), ..Subject::default() }
     }
 
-    /// Returns the right that a token needs. `None` for the roots, which are public, and for prepared queries, whose
-    /// results contain only what the token may read.
+    /// Returns the right that a token needs. `None` for the roots, which are public, and for values that contain only
+    /// what the token may read. Also `None` for a proxy of the catalog, whose registration names the service.
     pub fn right(&self) -> Option<Right<'_>> {
         let operation = match self.kind {
-            Kind::Roots | Kind::Query => return None,
-            Kind::Leaf | Kind::Intentions => Operation::Write,
-            Kind::Chain | Kind::Endpoints => Operation::Read,
+            Kind::Roots | Kind::Query | Kind::Scope => return None,
+            Kind::Routes | Kind::Endpoints if self.scope.is_some() => return None,
+            Kind::Proxy if !self.node.is_empty() => return None,
+            Kind::Leaf | Kind::Intentions | Kind::Proxy => Operation::Write,
+            Kind::Chain | Kind::Endpoints | Kind::Routes => Operation::Read,
         };
         Some(Right::new(Resource::Service, operation, &*self.name))
     }
 }
 
 impl Kind {
-    pub const ALL: [Kind; 6] =
-        [Kind::Roots, Kind::Leaf, Kind::Intentions, Kind::Chain, Kind::Endpoints, Kind::Query];
+    pub const ALL: [Kind; 9] = [
+        Kind::Roots,
+        Kind::Leaf,
+        Kind::Intentions,
+        Kind::Chain,
+        Kind::Endpoints,
+        Kind::Query,
+        Kind::Proxy,
+        Kind::Routes,
+        Kind::Scope,
+    ];
 
     /// Returns the name in paths, logs and metrics.
     pub fn as_str(self) -> &'static str {
@@ -81,6 +115,9 @@ impl Kind {
             Kind::Chain => "chain",
             Kind::Endpoints => "endpoints",
             Kind::Query => "query",
+            Kind::Proxy => "proxy",
+            Kind::Routes => "routes",
+            Kind::Scope => "scope",
         }
     }
 }

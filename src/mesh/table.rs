@@ -28,7 +28,11 @@ pub(super) struct FeedKey {
 pub(super) type SharedFeed = Arc<watch::Sender<Feed>>;
 
 #[derive(Default)]
-pub(super) struct Table(AHashMap<FeedKey, Slot>);
+pub(super) struct Table {
+    slots: AHashMap<FeedKey, Slot>,
+    /// Number of admitted feeds of each kind.
+    admitted: [usize; Kind::ALL.len()],
+}
 
 struct Slot {
     feed: SharedFeed,
@@ -41,6 +45,8 @@ struct Slot {
 
 /// Maximum number of feeds of each kind. A further one replaces the feed that was unused longest, or it is rejected.
 pub(super) const KIND_MAX: usize = 1024;
+/// Replaces [`KIND_MAX`] on a server, because proxies without an agent connect to it.
+pub(super) const SERVER_KIND_MAX: usize = 16_384;
 /// Maximum number of feeds that wait for their first response. Further requests fail.
 const NEW_MAX: usize = 1024;
 /// Time without a request after which a feed may be replaced. It is longer than a blocking query.
@@ -58,7 +64,8 @@ impl Table {
     /// Adds a feed from a file.
     pub fn load(&mut self, key: FeedKey, feed: Feed, now: Instant) {
         let feed = Arc::new(watch::Sender::new(feed));
-        self.0.insert(key, Slot { feed, used_at: now, has_task: false, is_admitted: true });
+        self.admitted[key.subject.kind as usize] += 1;
+        self.slots.insert(key, Slot { feed, used_at: now, has_task: false, is_admitted: true });
     }
 
     /// Returns the feed for a request, and whether the caller must start its task. `new` creates a missing feed.
@@ -68,16 +75,16 @@ impl Table {
         now: Instant,
         new: impl FnOnce() -> Feed,
     ) -> Result<(SharedFeed, bool), MeshError> {
-        if let Some(slot) = self.0.get_mut(key) {
+        if let Some(slot) = self.slots.get_mut(key) {
             slot.used_at = now;
             return Ok((slot.feed.clone(), !std::mem::replace(&mut slot.has_task, true)));
         }
-        if self.0.values().filter(|slot| !slot.is_admitted).count() >= NEW_MAX {
+        if self.slots.len() - self.admitted.iter().sum::<usize>() >= NEW_MAX {
             let text = format!("{NEW_MAX} requests about the mesh wait for a server; try again later");
             return Err(MeshError::Unavailable(text));
         }
         let feed = Arc::new(watch::Sender::new(new()));
-        self.0.insert(
+        self.slots.insert(
             key.clone(),
             Slot { feed: feed.clone(), used_at: now, has_task: true, is_admitted: false },
         );
@@ -88,37 +95,48 @@ impl Table {
     ///
     /// # Errors
     /// If there are too many feeds of this kind, and all of them are in use.
-    pub fn admit(&mut self, key: &FeedKey, now: Instant) -> Result<Option<FeedKey>, MeshError> {
-        if self.0.get(key).is_none_or(|slot| slot.is_admitted) {
+    pub fn admit(
+        &mut self,
+        key: &FeedKey,
+        kind_max: usize,
+        now: Instant,
+    ) -> Result<Option<FeedKey>, MeshError> {
+        if self.slots.get(key).is_none_or(|slot| slot.is_admitted) {
             return Ok(None);
         }
-        let kind = key.subject.kind;
-        let others = self.0.iter().filter(|(other, slot)| other.subject.kind == kind && slot.is_admitted);
-        let replaced = match others.clone().min_by_key(|(_, slot)| slot.used_at) {
-            _ if others.count() < KIND_MAX => None,
-            Some((oldest, slot)) if now - slot.used_at >= REPLACEABLE_AFTER => Some(oldest.clone()),
-            _ => {
+        let (kind, mut replaced) = (key.subject.kind, None);
+        if self.admitted[kind as usize] >= kind_max {
+            let others =
+                self.slots.iter().filter(|(other, slot)| other.subject.kind == kind && slot.is_admitted);
+            let unused =
+                others.filter(|(_, slot)| !slot.has_readers() && now - slot.used_at >= REPLACEABLE_AFTER);
+            let Some((oldest, _)) = unused.min_by_key(|(_, slot)| slot.used_at) else {
                 return Err(MeshError::Unavailable(format!(
-                    "this agent follows {KIND_MAX} items of the kind {:?}, which is the limit, and all are in use",
+                    "this agent follows {kind_max} items of the kind {:?}, which is the limit, and all are in use",
                     kind.as_str()
                 )));
-            }
-        };
-        self.0.entry(key.clone()).and_modify(|slot| slot.is_admitted = true);
+            };
+            replaced = Some(oldest.clone());
+        }
+        self.slots.entry(key.clone()).and_modify(|slot| slot.is_admitted = true);
+        self.admitted[kind as usize] += 1;
         Ok(replaced)
     }
 
     pub fn get(&self, key: &FeedKey) -> Option<&SharedFeed> {
-        self.0.get(key).map(|slot| &slot.feed)
+        self.slots.get(key).map(|slot| &slot.feed)
     }
 
     pub fn remove(&mut self, key: &FeedKey) -> Option<SharedFeed> {
-        self.0.remove(key).map(|slot| slot.feed)
+        let slot = self.slots.remove(key)?;
+        self.admitted[key.subject.kind as usize] -= usize::from(slot.is_admitted);
+        Some(slot.feed)
     }
 
-    /// Returns the feeds that no request has used for [`UNUSED_MAX`].
-    pub fn unused(&self, now: Instant) -> Vec<FeedKey> {
-        self.0
+    /// Returns the feeds that no request has used for [`UNUSED_MAX`]. Those with a reader count as used now.
+    pub fn unused(&mut self, now: Instant) -> Vec<FeedKey> {
+        self.slots.values_mut().filter(|slot| slot.has_readers()).for_each(|slot| slot.used_at = now);
+        self.slots
             .iter()
             .filter(|(_, slot)| now - slot.used_at >= UNUSED_MAX)
             .map(|(key, _)| key.clone())
@@ -127,8 +145,15 @@ impl Table {
 
     /// Returns the feeds of a kind that a task keeps current.
     pub fn followed(&self, kind: Kind) -> impl Iterator<Item = (&Subject, &SharedFeed)> {
-        let all = self.0.iter().filter(move |(key, slot)| key.subject.kind == kind && slot.has_task);
+        let all = self.slots.iter().filter(move |(key, slot)| key.subject.kind == kind && slot.has_task);
         all.filter(|(_, slot)| slot.is_admitted).map(|(key, slot)| (&key.subject, &slot.feed))
+    }
+}
+
+impl Slot {
+    /// Returns whether a request or a stream reads the feed. Its task has one receiver.
+    fn has_readers(&self) -> bool {
+        self.feed.receiver_count() > 1
     }
 }
 

@@ -83,7 +83,12 @@ impl World {
         };
         let digest = ahash::RandomState::with_seeds(1, 2, 3, 4).hash_one(format!("{value:?}"));
         let token_expires_secs = self.token_expires_secs.filter(|_| subject.right().is_some());
-        Ok(Update { known: Known { digest, index: 1 }, value: Some(value), token_expires_secs })
+        Ok(Update {
+            known: Known { digest, index: 1 },
+            value: Some(value),
+            token_expires_secs,
+            is_missing: false,
+        })
     }
 }
 
@@ -130,6 +135,7 @@ impl Servers {
             has_acls: true,
             denies_by_default: false,
             grace,
+            kind_max: KIND_MAX,
             folder: folder.map(|folder| folder.join("mesh")),
             clock: unix_secs,
         };

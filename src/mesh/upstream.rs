@@ -117,7 +117,7 @@ impl Upstream {
                 };
                 vec![Split { weight: 100.0, targets: vec![target] }]
             }
-            Value::Roots(_) | Value::Intentions(_) | Value::Endpoints(_) => Vec::new(),
+            _ => Vec::new(),
         };
         Upstream { splits }
     }

@@ -8,6 +8,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     EntryKind, GLOBAL, Resolver, Splitter,
     fields::{HeaderChanges, Span},
@@ -31,7 +33,7 @@ pub(crate) struct ChainOptions {
     pub mesh_gateway: Text,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Chain {
     pub service: Text,
     pub protocol: Text,
@@ -41,12 +43,13 @@ pub(crate) struct Chain {
     pub routes: Vec<(Arc<Route>, Next)>,
     /// Where traffic goes that no route with a condition selects.
     pub next: Next,
-    /// The services whose entries were read.
+    /// The services whose entries were read. Empty in a chain that a server has sent.
+    #[serde(skip)]
     services: BTreeSet<Key>,
 }
 
 /// The step that follows a route.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Next {
     /// The splitter of a service.
     Split(Text, Vec<Share>),
@@ -54,7 +57,7 @@ pub(crate) enum Next {
 }
 
 /// One part of the traffic of a splitter.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Share {
     /// The innermost split, with the header changes of the outer ones.
     pub definition: Split,
@@ -64,7 +67,7 @@ pub(crate) struct Share {
 }
 
 /// What the resolver of a service says about one target.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Resolution {
     pub target: Target,
     /// The targets to use in this order while the earlier ones have no healthy instance.
@@ -76,7 +79,8 @@ pub(crate) struct Resolution {
 }
 
 /// The instances of a service, or of one of its subsets, in one datacenter.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Target {
     pub service: Text,
     /// Name of the subset. Empty for all instances.

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{
-    EntryKind, GLOBAL,
+    EntryKind, GLOBAL, ProxyDefaults, ServiceDefaults,
     defaults::{AccessLogs, Expose, TransparentProxy, UpstreamConfig},
 };
 use crate::{
@@ -14,7 +14,22 @@ use crate::{
 impl Catalog {
     /// Adds the central defaults to the settings of a `connect-proxy`.
     pub(crate) fn merge_central_config(&self, proxy: &mut ProxySettings) {
-        let service = self.service_defaults(&proxy.destination_service_name);
+        proxy.merge_defaults(self.service_defaults(&proxy.destination_service_name), self.proxy_defaults());
+        for upstream in proxy.upstreams.iter_mut().filter(|upstream| is_service(upstream)) {
+            if let Some(protocol) = self.configured_protocol(&upstream.destination_name) {
+                fill_config(&mut upstream.config, &json!({"protocol": protocol}));
+            }
+        }
+    }
+}
+
+impl ProxySettings {
+    /// Adds the defaults of the proxy's own service, and those of all proxies.
+    pub(crate) fn merge_defaults(
+        &mut self,
+        service: Option<&ServiceDefaults>,
+        global: Option<&ProxyDefaults>,
+    ) {
         if let Some(service) = service {
             let config = json!({
                 "protocol": service.protocol,
@@ -23,41 +38,36 @@ impl Catalog {
                 "local_request_timeout_ms": service.local_request_timeout_ms,
                 "balance_inbound_connections": service.balance_inbound_connections,
             });
-            fill_config(&mut proxy.config, &without_empty(config));
-            fill_text(&mut proxy.mode, &service.mode);
-            fill_text(&mut proxy.mesh_gateway.mode, &service.mesh_gateway.mode);
-            fill_expose(&mut proxy.expose, &service.expose);
-            fill_transparent_proxy(&mut proxy.transparent_proxy, &service.transparent_proxy);
+            fill_config(&mut self.config, &without_empty(config));
+            fill_text(&mut self.mode, &service.mode);
+            fill_text(&mut self.mesh_gateway.mode, &service.mesh_gateway.mode);
+            fill_expose(&mut self.expose, &service.expose);
+            fill_transparent_proxy(&mut self.transparent_proxy, &service.transparent_proxy);
         }
-        if let Some(global) = self.proxy_defaults() {
-            fill_config(&mut proxy.config, &global.config.0);
-            fill_text(&mut proxy.mode, &global.mode);
-            fill_text(&mut proxy.mesh_gateway.mode, &global.mesh_gateway.mode);
-            fill_expose(&mut proxy.expose, &global.expose);
-            fill_transparent_proxy(&mut proxy.transparent_proxy, &global.transparent_proxy);
-            fill_access_logs(&mut proxy.access_logs, &global.access_logs);
+        if let Some(global) = global {
+            fill_config(&mut self.config, &global.config.0);
+            fill_text(&mut self.mode, &global.mode);
+            fill_text(&mut self.mesh_gateway.mode, &global.mesh_gateway.mode);
+            fill_expose(&mut self.expose, &global.expose);
+            fill_transparent_proxy(&mut self.transparent_proxy, &global.transparent_proxy);
+            fill_access_logs(&mut self.access_logs, &global.access_logs);
         }
         let central = service.and_then(|service| service.upstream_config.as_deref());
         let overrides = central.iter().flat_map(|central| &central.overrides);
         let overrides: ahash::AHashMap<_, _> =
             overrides.map(|it| (it.name.to_ascii_lowercase(), it)).collect();
-        for upstream in proxy.upstreams.iter_mut().filter(|upstream| is_service(upstream)) {
+        for upstream in self.upstreams.iter_mut().filter(|upstream| is_service(upstream)) {
             let own = overrides.get(&upstream.destination_name.to_ascii_lowercase()).copied();
             for config in own.into_iter().chain(central.and_then(|central| central.defaults.as_ref())) {
                 fill_config(&mut upstream.config, &upstream_config(config));
                 fill_text(&mut upstream.mesh_gateway.mode, &config.mesh_gateway.mode);
             }
-            if let Some(protocol) = self.configured_protocol(&upstream.destination_name) {
-                fill_config(&mut upstream.config, &json!({"protocol": protocol}));
-            }
             if upstream.mesh_gateway.mode.is_empty() {
-                upstream.mesh_gateway.mode.clone_from(&proxy.mesh_gateway.mode);
+                upstream.mesh_gateway.mode.clone_from(&self.mesh_gateway.mode);
             }
         }
     }
-}
 
-impl ProxySettings {
     /// Returns the topics of the entries that [`Catalog::merge_central_config`] reads.
     pub(crate) fn central_config_topics(&self) -> Vec<Topic> {
         let upstreams = self.upstreams.iter().filter(|upstream| is_service(upstream));

@@ -205,7 +205,17 @@ async fn update(call: Call) -> Outcome {
     let kind = kind.ok_or_else(|| HttpError::bad(format!("Unknown kind {:?}", call.rest)))?;
     let text = |name| call.query.get(name).unwrap_or_default().into();
     let (name, datacenter, filter) = (text("name"), text("target-dc"), text("subset-filter"));
-    let subject = Subject { kind, name, datacenter, filter, only_passing: call.flag("passing")? };
+    let subject = Subject {
+        kind,
+        name,
+        datacenter,
+        filter,
+        only_passing: call.flag("passing")?,
+        node: text("proxy-node"),
+        protocol: text("protocol"),
+        connect_timeout_ms: call.query.get("connect-timeout-ms").and_then(|it| it.parse().ok()).unwrap_or(0),
+        scope: call.query.get("scope").and_then(|it| it.parse().ok()),
+    };
     let parse = |text: &str| {
         let (digest, index) = text.split_once('-')?;
         Some(Known { digest: digest.parse().ok()?, index: index.parse().ok()? })
@@ -220,7 +230,7 @@ async fn update(call: Call) -> Outcome {
     Ok(Reply::new(StatusCode::OK, Body::File(body, "application/msgpack")))
 }
 
-fn json(value: &impl Serialize) -> Outcome {
+pub(super) fn json(value: &impl Serialize) -> Outcome {
     let body = serde_json::to_vec(value).map_err(|error| HttpError::failed(error.to_string()))?;
     Ok(Reply::new(StatusCode::OK, Body::Json(body)))
 }
