@@ -90,3 +90,5 @@ mod xds;
 pub use auth::fuzz as auth_fuzz;
 #[cfg(any(test, fuzzing))]
 pub use pki::fuzz as pki_fuzz;
+#[cfg(any(test, fuzzing))]
+pub use xds::fuzz as xds_fuzz;

@@ -53,6 +53,7 @@ use crate::{
     raft, rpc,
     task::{SpawnBoxed, spawn_until},
     telemetry::{Telemetry, send_statsd},
+    xds::Xds,
 };
 use shared::{Addresses, LiveSettings, Metrics, Shared};
 
@@ -229,6 +230,7 @@ impl Agent {
             Registrations::open(cluster.clone(), local, data_dir, runner, reloadable.local)?;
         registrations.advertise(settings.tagged_addresses);
         registrations.set_locality(&reloadable.dns.locality);
+        let mesh = Arc::new(Mesh::open(&cluster, state_dir, services.clone()));
         let shared = Arc::new(Shared {
             settings: LiveSettings::new(&reloadable),
             addresses: Addresses {
@@ -241,7 +243,8 @@ impl Agent {
                 gossip: pool.bind,
                 rpc: rpc_address,
             },
-            mesh: Arc::new(Mesh::open(&cluster, state_dir, services.clone())),
+            xds: Arc::new(Xds::new(cluster.clone(), registrations.clone(), mesh.clone(), services.clone())),
+            mesh,
             cluster,
             registrations,
             membership,
@@ -558,7 +561,7 @@ impl Shared {
             self.settings.http.clone(),
             stop.clone(),
         );
-        let api = Arc::new(api.with_mesh(self.mesh.clone()));
+        let api = Arc::new(api.with_mesh(self.mesh.clone(), self.xds.clone()));
         if self.cluster.is_mesh_enabled() {
             tasks.spawn_boxed(api.clone().follow_mesh());
             let (registrations, tokens) = (self.registrations.clone(), self.cluster.tokens().clone());

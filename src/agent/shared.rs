@@ -26,6 +26,7 @@ use crate::{
     net::tls::{self, Loaded, Tls},
     rpc,
     telemetry::{Monitor, Telemetry},
+    xds::Xds,
 };
 
 /// The parts of a running agent that its tasks share.
@@ -33,6 +34,7 @@ pub struct Shared {
     pub cluster: Arc<Cluster>,
     pub registrations: Arc<Registrations>,
     pub mesh: Arc<Mesh>,
+    pub xds: Arc<Xds>,
     pub membership: Arc<Membership>,
     /// Membership in the pool of all datacenters. `None` on a client agent, and if this gossip is disabled.
     pub wan: Option<Arc<Wan>>,

@@ -31,6 +31,13 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
     }
 }
 
+impl Cluster {
+    /// Returns the servers of this datacenter that are alive, except this agent.
+    pub(crate) fn other_live_servers(&self) -> Vec<Address> {
+        other_servers(&self.members.borrow(), &self.identity)
+    }
+}
+
 /// Returns the RPC addresses of the other servers that are alive and in this datacenter.
 fn other_servers(members: &Members, own: &Identity) -> Vec<Address> {
     let servers = members.values().filter(|it| it.status == Status::Alive && it.is_server());

@@ -29,6 +29,7 @@ use crate::{
         decode::{Malformed, Object},
         parse_flag,
     },
+    xds::Xds,
 };
 
 /// The state that all handlers share.
@@ -43,6 +44,8 @@ pub struct Api {
     pub(super) login_keys: LoginKeys,
     /// What this agent knows about the service mesh.
     pub(super) mesh: Arc<Mesh>,
+    /// The streams of Envoy proxies.
+    pub(super) xds: Arc<Xds>,
     /// When this is cancelled, blocking queries respond at once.
     pub stop: CancellationToken,
 }
@@ -57,12 +60,23 @@ impl Api {
         stop: CancellationToken,
     ) -> Api {
         let mesh = Arc::new(Mesh::open(&cluster, None, stop.clone()));
-        Api { cluster, registrations, agent, dns, settings, login_keys: LoginKeys::default(), mesh, stop }
+        let xds = Arc::new(Xds::new(cluster.clone(), registrations.clone(), mesh.clone(), stop.clone()));
+        Api {
+            cluster,
+            registrations,
+            agent,
+            dns,
+            settings,
+            login_keys: LoginKeys::default(),
+            mesh,
+            xds,
+            stop,
+        }
     }
 
     /// Replaces the state of the service mesh, which is otherwise only in memory.
-    pub(crate) fn with_mesh(self, mesh: Arc<Mesh>) -> Api {
-        Api { mesh, ..self }
+    pub(crate) fn with_mesh(self, mesh: Arc<Mesh>, xds: Arc<Xds>) -> Api {
+        Api { mesh, xds, ..self }
     }
 
     pub fn datacenter(&self) -> &Text {

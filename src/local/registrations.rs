@@ -168,6 +168,11 @@ impl Registrations {
             .collect()
     }
 
+    /// Returns the registered service with this ID.
+    pub(crate) fn service(&self, id: &str) -> Option<Arc<Service>> {
+        self.state.lock().local.service(id).cloned()
+    }
+
     /// Returns the name of the registered service with this ID.
     pub fn service_name(&self, id: &str) -> Option<Text> {
         self.state.lock().local.service(id).map(|service| service.name.clone())

@@ -1,5 +1,24 @@
-//! Configures Envoy over its xDS protocol.
+//! Configures Envoy over its xDS protocol, in the delta variant.
+//!
+//! ```text
+//! feeds of `mesh` ─> inputs ─> gather ─> resources ─> delta ─> wire ─> Envoy
+//!                      └─ changed endpoints ─> shared_endpoints ─┘
+//! ```
+//!
+//! Client agents and servers run the same code. `stream` is the only loop, and `status` reports what it has reached.
 
+mod delta;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod gather;
+mod inputs;
 mod resources;
+mod service;
+mod shared_endpoints;
+mod status;
+mod stream;
+mod wire;
 
 pub(crate) use resources::unsupported;
+pub(crate) use service::Xds;
+pub(crate) use status::{ProxyStatus, Selection, State};

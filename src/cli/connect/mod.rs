@@ -3,12 +3,14 @@
 mod ca;
 mod envoy;
 mod proxy;
+mod status;
 
 use clap::Subcommand;
 
 use super::{
     client::{WithAgent, WithServers},
     failure::Outcome,
+    output::OutputFormat,
 };
 
 #[derive(Subcommand)]
@@ -22,6 +24,8 @@ pub enum Connect {
     /// Runs the built-in proxy, which connects a service with others over mutual TLS
     #[command(after_help = "Example: lictor connect proxy -sidecar-for web")]
     Proxy(WithAgent<proxy::Proxy>),
+    /// Shows whether each Envoy is connected and up to date, or what it has rejected
+    Status(WithAgent<OutputFormat>),
 }
 
 #[derive(Subcommand)]
@@ -47,6 +51,7 @@ impl Connect {
                 command.run(async |client, flags| envoy::envoy(client, flags, tls).await)
             }
             Connect::Proxy(command) => command.run(proxy::proxy),
+            Connect::Status(command) => command.run(status::status),
         }
     }
 }

@@ -4,7 +4,7 @@ use tonic::{Status, body::Body};
 
 use super::call::Call;
 
-pub async fn delta(call: Call, _requests: Body) -> Result<Body, Status> {
+pub async fn delta(call: Call, requests: Body) -> Result<Body, Status> {
     call.require_mesh()?;
-    Err(Status::unimplemented("this agent does not serve xDS"))
+    Ok(call.api.xds.stream(call.token, call.client, requests))
 }

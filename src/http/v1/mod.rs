@@ -10,6 +10,7 @@ mod check_copies;
 mod config_entry;
 mod confirm_failed;
 mod connect_ca;
+mod connect_status;
 mod coordinate;
 pub(super) mod dataplane;
 mod definition;
@@ -49,6 +50,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent_connect::AGENT_ROUTES,
     agent_events::ROUTES,
     agent_health::ROUTES,
+    connect_status::AGENT_ROUTES,
     event::LIST_ROUTES,
     member::ROUTES,
     problems::AGENT_ROUTES,
@@ -61,6 +63,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     agent_connect::ROUTES,
     catalog::ROUTES,
     connect_ca::ROUTES,
+    connect_status::ROUTES,
     coordinate::ROUTES,
     dataplane::ROUTES,
     event::FIRE_ROUTES,

@@ -8,7 +8,7 @@ use crate::syntax::parse_duration;
 
 /// An object or a value in a `Config`. A value of the wrong type counts as missing.
 #[derive(Clone, Copy)]
-pub(super) struct Config<'a>(pub &'a Value);
+pub(crate) struct Config<'a>(pub &'a Value);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {

@@ -26,6 +26,7 @@ mod tls;
 mod unsupported;
 
 pub(crate) use clusters::endpoints;
+pub(crate) use config::Config;
 pub(crate) use input::{Destination, Input};
 pub(crate) use output::{Resource, ResourceType, Resources};
 pub(crate) use unsupported::unsupported;

@@ -108,6 +108,12 @@ pub const TARGETS: &[Target] = &[
         words: ".|-|+|h|µs|2562047h|/|:|[|]|::ffff:|%|%74|&|;|=|token|${|$${|}|match(|(|)|{999}|\\pL|(?i)",
     },
     Target {
+        name: "xds",
+        body: lictor::xds_fuzz::requests,
+        seeds: lictor::xds_fuzz::seeds,
+        words: "*|node_name",
+    },
+    Target {
         name: "zone_file",
         body: dns::zone_file,
         seeds: || files("corpus/zones"),

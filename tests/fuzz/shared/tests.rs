@@ -39,6 +39,7 @@ seeded_tests! {
     resolver: 1000,
     rpc: 500,
     values: 1000,
+    xds: 500,
     zone_file: 300,
 }
 

@@ -1,0 +1,96 @@
+//! [`Xds`], which all streams of an agent share.
+
+use std::{
+    convert::Infallible,
+    net::IpAddr,
+    sync::{Arc, Mutex},
+};
+
+use futures_util::stream::unfold;
+use http_body_util::StreamBody;
+use hyper::{HeaderMap, body::Frame};
+use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+
+use super::{
+    delta::Wanted, inputs::Reading, shared_endpoints::SharedEndpoints, status::Registry, stream::Stream,
+};
+use crate::{
+    catalog::{Secret, Text},
+    cluster::Cluster,
+    local::Registrations,
+    mesh::{Mesh, Value},
+    mutex::lock,
+    telemetry::{Counter, Metric},
+};
+
+/// Sends Envoy proxies their configuration.
+pub(crate) struct Xds {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) registrations: Arc<Registrations>,
+    pub(super) mesh: Arc<Mesh>,
+    pub(super) registry: Mutex<Registry>,
+    shared_endpoints: SharedEndpoints,
+    /// Number of responses to all proxies.
+    pub(super) responses: Counter,
+    /// Number of resources that proxies have rejected.
+    pub(super) rejections: Counter,
+    pub(super) stop: CancellationToken,
+}
+
+impl Xds {
+    /// Creates the service. Its streams end when `stop` is cancelled.
+    pub fn new(
+        cluster: Arc<Cluster>,
+        registrations: Arc<Registrations>,
+        mesh: Arc<Mesh>,
+        stop: CancellationToken,
+    ) -> Xds {
+        let (registry, shared_endpoints, responses, rejections) = Default::default();
+        Xds { cluster, registrations, mesh, registry, shared_endpoints, responses, rejections, stop }
+    }
+
+    /// Returns the body of the response to a call of `DeltaAggregatedResources`, with its trailers. It checks the token
+    /// itself. The stream has no task and no queue: it runs while the connection can take more of this body.
+    pub fn stream(self: &Arc<Self>, token: Secret, peer: Option<IpAddr>, requests: Body) -> Body {
+        let first = Some(Box::new(Stream::new(self.clone(), token, peer, requests)));
+        let frames = unfold(first, |stream| async move {
+            let mut stream = stream?;
+            let (frame, stream) = match stream.next().await {
+                Ok(message) => (Frame::data(message), Some(stream)),
+                Err(status) => {
+                    let mut trailers = HeaderMap::new();
+                    // The text is percent-encoded, so it is always a valid header.
+                    let _is_valid = status.add_header(&mut trailers);
+                    (Frame::trailers(trailers), None)
+                }
+            };
+            Some((Ok::<_, Infallible>(frame), stream))
+        });
+        Body::new(StreamBody::new(frames))
+    }
+
+    pub fn metrics(&self) -> [Metric; 4] {
+        let streams = lock(&self.registry).len() as f64;
+        let encodings = self.shared_endpoints.encodings.get();
+        [
+            Metric::gauge("lictor.xds.streams", "Envoy proxies that are connected to this agent.", streams),
+            Metric::count("lictor.xds.responses", "Updates that were sent to Envoy.", self.responses.get()),
+            Metric::count("lictor.xds.rejections", "Resources that Envoy rejected.", self.rejections.get()),
+            Metric::count(
+                "lictor.xds.encodings",
+                "Lists of endpoints that were encoded for Envoy.",
+                encodings,
+            ),
+        ]
+    }
+
+    /// Returns the resource with the endpoints of a reading. It is empty if they are not known.
+    pub(super) fn endpoints(&self, name: &Text, reading: &Reading) -> Wanted {
+        let resource = match reading.snapshot.as_ref().map(|snapshot| &snapshot.value) {
+            Some(Value::Endpoints(list)) => self.shared_endpoints.get(name, list),
+            _ => self.shared_endpoints.get(name, &Arc::default()),
+        };
+        Wanted { resource, is_confirmed: reading.is_confirmed() }
+    }
+}
