@@ -32,3 +32,4 @@ mod rpc_rights;
 mod rpc_tls;
 mod servers;
 mod sessions;
+mod xds;

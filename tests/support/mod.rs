@@ -1,5 +1,5 @@
 //! The harness of all test programs: it starts agents and other programs, sends requests, and waits for conditions. The
-//! benches use `dns`, `folder`, `process` and `wait`, which depend only on each other.
+//! benches use `dns`, `folder`, `process`, `wait` and `xds`, which depend only on each other.
 
 #![allow(dead_code, unused_imports, unused_macros, reason = "each program uses its own part")]
 
@@ -22,6 +22,7 @@ pub mod resolved;
 pub mod security;
 pub mod upstream;
 mod wait;
+pub mod xds;
 
 pub use self::{
     address::*, agent::*, dns::*, envoy::*, example::*, folder::*, http::*, process::*, require::*, wait::*,
