@@ -13,13 +13,15 @@ mod intentions;
 #[path = "mesh/proxy.rs"]
 mod proxy;
 mod support;
+#[path = "mesh/xds.rs"]
+mod xds;
 
 use support::Outcome;
 
 type Part = fn() -> Outcome<()>;
 
 const PARTS: &[(&str, Part)] =
-    &[("entries", entries::run), ("intentions", intentions::run), ("proxy", proxy::run)];
+    &[("entries", entries::run), ("intentions", intentions::run), ("proxy", proxy::run), ("xds", xds::run)];
 
 fn main() -> Outcome<()> {
     let selected = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));

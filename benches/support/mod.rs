@@ -10,6 +10,8 @@ mod folder;
 mod process;
 #[path = "../../tests/support/wait.rs"]
 mod wait;
+#[path = "../../tests/support/xds.rs"]
+pub mod xds;
 
 use std::{
     env,
