@@ -8,9 +8,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{
-    call::{Call, decode, encode, status},
+    call::{Call, Messages, decode, encode, status},
     messages::{Root, SignRequest, SignResponse, WatchRootsResponse},
-    method::Messages,
 };
 use crate::{
     catalog::{CaRoot, CaRoots, Secret},

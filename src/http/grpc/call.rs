@@ -1,8 +1,9 @@
 //! A gRPC call as its handler sees it: its token, its requests to routes of the HTTP API, and the statuses of errors.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::Stream;
 use hyper::StatusCode;
 use prost::Message;
 use tokio::{sync::watch, time::timeout};
@@ -10,7 +11,7 @@ use tonic::{Code, Status};
 use url::form_urlencoded::Serializer;
 use uuid::Uuid;
 
-use super::{method::TokenRule, servers::ServerLists};
+use super::server_lists::ServerLists;
 use crate::{
     catalog::{ANONYMOUS, AclRow, Secret, Topic},
     cluster::TokenScope,
@@ -27,6 +28,20 @@ pub struct Call {
     pub client: Option<IpAddr>,
     pub servers: watch::Receiver<ServerLists>,
 }
+
+/// The token that a call needs before its handler runs, if access control is enabled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum TokenRule {
+    /// The token is not looked up. The handler does that, or needs none.
+    Any,
+    /// A valid token, or none. The handler checks its rights.
+    ValidOrNone,
+    /// A valid token that is not the anonymous one.
+    Valid,
+}
+
+/// Encoded messages. The first error ends the call.
+pub type Messages = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 const NO_TOKEN: &str =
     "An ACL token must be provided (via the `x-consul-token` metadata field) to call this endpoint";

@@ -1,12 +1,13 @@
 //! The table of all gRPC methods, with the tokens and access rules that apply to each.
 
-use std::pin::Pin;
-
 use bytes::Bytes;
-use futures_util::Stream;
 use tonic::{Status, body::Body};
 
-use super::{acl, ads, authority, call::Call, dataplane, dns, servers};
+use super::{
+    acl, ads, authority,
+    call::{Call, Messages, TokenRule},
+    dataplane, dns, servers,
+};
 use crate::http::agent::Pending;
 
 pub struct Method {
@@ -16,17 +17,6 @@ pub struct Method {
     pub token: TokenRule,
     pub traffic: Traffic,
     pub handler: Handler,
-}
-
-/// The token that a call needs before its handler runs, if access control is enabled.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum TokenRule {
-    /// The token is not looked up. The handler does that, or needs none.
-    Any,
-    /// A valid token, or none. The handler checks its rights.
-    ValidOrNone,
-    /// A valid token that is not the anonymous one.
-    Valid,
 }
 
 /// Selects the rate limit of a method. Writes are also limited to the networks that may write.
@@ -46,9 +36,6 @@ pub enum Handler {
     /// Receives and sends any number of messages.
     Duplex(fn(Call, Body) -> Pending<'static, Result<Body, Status>>),
 }
-
-/// Encoded messages. The first error ends the call.
-pub type Messages = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 pub static METHODS: &[Method] = &[
     Method {

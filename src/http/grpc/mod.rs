@@ -4,6 +4,7 @@
 //! - `listen`, `connection`: sockets, TLS, and the limits of connections
 //! - `router`, `method`, `call`: the table of methods with their rights; access rules, tokens and statuses
 //! - `messages`: the messages in Protocol Buffers
+//! - `server_lists`: the servers that streams report
 //! - `acl`, `ads`, `authority`, `dataplane`, `dns`, `servers`: one service each
 
 mod acl;
@@ -17,6 +18,7 @@ mod listen;
 mod messages;
 mod method;
 mod router;
+mod server_lists;
 mod servers;
 
 pub use listen::GrpcServer;

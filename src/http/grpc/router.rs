@@ -15,9 +15,9 @@ use tokio::{
 use tonic::{Code, Status, Streaming, body::Body, codec::EncodeBody};
 
 use super::{
-    call::{Call, status},
-    method::{self, Handler, Messages, Method, Traffic},
-    servers::{self, ServerLists},
+    call::{Call, Messages, status},
+    method::{self, Handler, Method, Traffic},
+    server_lists::{self, ServerLists},
 };
 use crate::{
     catalog::Secret,
@@ -57,7 +57,7 @@ impl Router {
 
     /// Keeps the lists of servers current, once for all streams.
     pub async fn follow_servers(self: Arc<Self>) {
-        servers::follow(&self.api.cluster, &self.servers).await;
+        server_lists::follow(&self.api.cluster, &self.servers).await;
     }
 
     /// Answers a call. `client` is the address of its connection; a Unix socket has none.

@@ -19,7 +19,7 @@ use crate::{
     catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic},
     cluster::{
         datacenters::known::Datacenters,
-        leader::{CopyState, term::Term},
+        leader::{from_primary::CopyState, term::Term},
         tokens::agent::AgentTokens,
     },
     mutex::lock,
