@@ -1,5 +1,5 @@
-//! Runs the text cases in `tests/dns`, `tests/http`, `tests/cli` and `tests/config`, and other tests of single modules
-//! over real sockets.
+//! Runs the text cases in `tests/dns`, `tests/http`, `tests/cli`, `tests/config` and `tests/xds`, and other tests of
+//! single modules over real sockets.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -13,4 +13,5 @@ mod http;
 mod leaks;
 mod recursion;
 mod transports;
+mod xds;
 mod zones;
