@@ -11,6 +11,7 @@ mod consul;
 mod dnssec;
 mod encrypted_dns;
 mod encrypted_recursors;
+mod envoy;
 mod envoy_failures;
 mod envoy_without_agent;
 mod examples;
