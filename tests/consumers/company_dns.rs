@@ -81,8 +81,7 @@ fn secondaries_load_a_large_zone_and_follow_each_change_by_ixfr() {
     require!("named", "knotd", "nsd", "dig");
     const ZONE: &str = "dc1.consul.";
     let (folder, listeners) = (Folder::new(), secondary_addresses());
-    let agent =
-        Agent::start_with(&["-dev"], &[("a.hcl", &primary_config(&folder, "datacenter", &listeners))]);
+    let agent = Agent::start_with(&["-dev"], &[("a.hcl", &primary_config(&folder, "datacenter", &notified))]);
     let service = |node, name: &str| instance(node, name, "", "passing").swap_remove(1);
     let nodes = (0..=100).map(|node| instance(node, "", "", "").swap_remove(0));
     write(&agent, nodes.chain((0..10_000).map(|at| service(at % 100, &format!("s{}", at / 100)))).collect());
@@ -96,12 +95,16 @@ fn secondaries_load_a_large_zone_and_follow_each_change_by_ixfr() {
     let loads =
         wait_for("three transfers", || Some(whole_transfers()).filter(|count| *count >= 3), || agent.log());
 
+    let loaded = serial(agent.dns(), ZONE).unwrap();
+    (0..10).for_each(|key| drop(agent.put_ok(&format!("/v1/kv/{key}"), "a")));
+    assert_eq!(serial(agent.dns(), ZONE), Some(loaded), "keys have changed the serial");
     write(&agent, instance(1, "web", "", "critical"));
     let time = time_until("the failed check", || {
         wait_for_all("web", A, 0);
         true
     });
     println!("all secondaries showed a failed check after {time:.1?}");
+    assert!(notified_serials(&observer).range(loaded + 1..).count() <= 1, "keys have caused a NOTIFY");
 
     let long = "x".repeat(64);
     let mut writes = vec![service(100, "s0")];
@@ -142,9 +145,7 @@ fn secondaries_equal_all_servers_after_faults_and_follow_a_rebuilt_cluster() {
     require!("named", "knotd", "nsd", "dig");
     const ZONE: &str = "consul.";
     let (folder, listeners) = (Folder::new(), secondary_addresses());
-    let observer = UdpSocket::bind((fresh_address(), 5353)).unwrap();
-    let notified = [&listeners[..], &[observer.local_addr().unwrap()]].concat();
-    let config = primary_config(&folder, "domain", &notified)
+    let config = primary_config(&folder, "domain", &listeners)
         + &format!("\nacl {{ tokens {{ dns = {DNS_TOKEN:?} }} }}\n");
     folder.write("a.hcl", &config);
     let file = format!("-config-file={}", folder.join("a.hcl").display());
@@ -215,12 +216,11 @@ fn secondaries_equal_all_servers_after_faults_and_follow_a_rebuilt_cluster() {
         files.into_iter().any(|file| file.path().extension().is_some_and(|it| it == "snapshot"))
     };
     let fill = || {
-        hosts[follower].put_ok(&format!("/v1/kv/large?flags={}", fastrand::u32(..)), &value);
+        // This fails if a busy machine causes an election.
+        let _status = hosts[follower].request("PUT", "/v1/kv/large", &value);
         has_snapshot().then_some(())
     };
     wait_for("a snapshot", fill, || hosts[follower].log());
-    assert_eq!(serial(hosts[follower].dns(), ZONE), Some(before), "keys have changed the serial");
-    assert_eq!(notified_serials(&observer).last(), Some(&before));
     hosts[follower].kill();
     hosts[follower].start(&join, &arguments);
     let has_version = || (!transfer(hosts[follower].dns(), ZONE, &["-y", &key()]).is_empty()).then_some(());
