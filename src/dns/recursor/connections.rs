@@ -71,7 +71,7 @@ impl Connections {
                 return response.inspect_err(|error| {
                     // For example an HTTP status. Other errors say that there is no connection, and are logged
                     // elsewhere.
-                    if error.kind() == io::ErrorKind::Other {
+                    if matches!(error.kind(), io::ErrorKind::Other | io::ErrorKind::InvalidData) {
                         self.log
                             .warn(None, &format!("no usable response from the recursor {recursor}: {error}"));
                     }

@@ -24,7 +24,10 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use super::https_ipv6;
+use super::{
+    https_ipv6,
+    opaque::{OpaqueResponses, unwrap_response},
+};
 
 /// An open connection to a recursor.
 pub enum Connection {
@@ -33,7 +36,8 @@ pub enum Connection {
     HttpsIpv6(https_ipv6::Sender),
 }
 
-type Multiplexer = DnsMultiplexer<TcpClientStream<AsyncIoTokioAsStd<TlsStream<tokio::net::TcpStream>>>>;
+type Multiplexer =
+    DnsMultiplexer<OpaqueResponses<TcpClientStream<AsyncIoTokioAsStd<TlsStream<tokio::net::TcpStream>>>>>;
 
 /// A query for a recursor. If its connection ends before the response, `response` is dropped.
 pub struct Exchange {
@@ -73,7 +77,7 @@ impl Connection {
         // `tls_exchange` of hickory would not send the name, which recursors with several certificates need.
         let stream = AsyncIoTokioAsStd(TlsConnector::from(config).connect(name, stream).await?);
         let (stream, queue) = TcpStream::from_stream_with_buffer_size(stream, addr, TLS_WAITING_MAX);
-        let multiplexer = DnsMultiplexer::new(TcpClientStream::from_stream(stream), queue);
+        let multiplexer = DnsMultiplexer::new(OpaqueResponses(TcpClientStream::from_stream(stream)), queue);
         // hickory would fail the queries beyond its limit, whereas `serve` lets them wait.
         let multiplexer = multiplexer.with_timeout(UNUSED_TIMEOUT).with_max_active_requests(usize::MAX);
         Ok(Connection::Tls(Box::new(multiplexer)))
@@ -143,15 +147,15 @@ impl Connection {
 
     /// Starts to send a query, and returns its future response.
     fn send(&mut self, query: Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, NetError>> {
+        let into_bytes: fn(DnsResponse) -> Vec<u8> =
+            if matches!(self, Connection::Tls(_)) { unwrap_response } else { DnsResponse::into_buffer };
         let sender: &mut dyn DnsRequestSender = match self {
             Connection::Tls(multiplexer) => &mut **multiplexer,
             Connection::Https(stream) => stream,
             Connection::HttpsIpv6(sender) => return sender.clone().send(query).boxed(),
         };
         match Message::from_vec(&query) {
-            Ok(query) => {
-                sender.send_message(query.into()).first_answer().map_ok(DnsResponse::into_buffer).boxed()
-            }
+            Ok(query) => sender.send_message(query.into()).first_answer().map_ok(into_bytes).boxed(),
             Err(error) => future::ready(Err(NetError::from(error.to_string()))).boxed(),
         }
     }
@@ -179,6 +183,7 @@ async fn pass_on(
         Ok(Err(NetError::Io(_) | NetError::H2(_) | NetError::ConnectionClosed | NetError::Timeout)) => {
             return Ended::Refused(response);
         }
+        Ok(Err(NetError::Proto(error))) => Err(io::Error::new(io::ErrorKind::InvalidData, error.to_string())),
         // The body may be a whole web page.
         Ok(Err(NetError::Http { status, .. })) => Err(io::Error::other(format!("HTTP status {status}"))),
         Ok(Err(error)) => Err(io::Error::other(error)),

@@ -20,6 +20,7 @@ pub mod fuzz;
 mod health;
 mod hedging;
 mod https_ipv6;
+mod opaque;
 mod response;
 mod transport;
 

@@ -51,6 +51,7 @@ pub async fn ask(
         Ok(Ok(ParsedResponse::Usable(message))) => Ok(message),
         Ok(Ok(ParsedResponse::Unusable(error))) => Err(QueryError::Unusable(error)),
         Ok(Ok(_)) => Err(QueryError::Unusable(None)),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(QueryError::Unusable(None)),
         Ok(Err(_)) | Err(_) => Err(QueryError::NoResponse),
     }
 }
