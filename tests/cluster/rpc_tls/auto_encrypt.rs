@@ -42,7 +42,7 @@ fn client_agent_gets_stores_and_replaces_its_certificate() {
         auto_encrypt {{ tls = true dns_san = ["c.example"] ip_san = ["10.0.0.9"] }}"#,
         certificates.hcl("", "")
     );
-    let mut host = Host::unsecured("C");
+    let mut host = Host::unsecured("fir");
     let start = |host: &mut Host| {
         host.kill();
         host.start(&[server.address], &["-hcl", &hcl]);
@@ -63,12 +63,12 @@ fn client_agent_gets_stores_and_replaces_its_certificate() {
     client.wait_for_log("lacks permission 'node:write'");
     let (status, body) = as_root(client, "GET", "/v1/catalog/datacenters", "");
     assert!(status != 200 && body.contains("no certificate yet"), "{status} {body}");
-    set_token_for("C", client);
+    set_token_for("fir", client);
     assert_eq!(json_as_root(client, "GET", "/v1/catalog/datacenters", "")[0], "dc1");
     let first = https_certificate(&host);
     let described = certificate::describe_pem(first.as_bytes());
     let roots = server.get("/v1/connect/ca/roots");
-    let uri = format!("URI:spiffe://{}/agent/client/dc/dc1/id/C", roots["TrustDomain"].as_str().unwrap());
+    let uri = format!("URI:spiffe://{}/agent/client/dc/dc1/id/fir", roots["TrustDomain"].as_str().unwrap());
     for expected in
         ["subject \n", "days 3\n", "DNS:localhost", "DNS:c.example", "IP:127.0.0.1", "IP:10.0.0.9", &uri]
     {
