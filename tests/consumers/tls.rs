@@ -402,6 +402,8 @@ async fn port_for_grpc_verifies_clients_and_follows_a_reload() {
     agent.wait_for_log("gRPC: TLS handshake error: the client has sent no certificate");
     let response = certificates.run(&format!("{call}{CLIENT}"));
     assert!(response.starts_with("HTTP/2 200") && response.contains("grpc-status: 12"), "{response}");
+    let compressed = certificates.run(&format!("{call} -H grpc-encoding:gzip{CLIENT}"));
+    assert!(compressed.contains("grpc-status: 12") && compressed.contains("compression"), "{compressed}");
 
     assert!(certificates.presented_at(address).await.contains("days 365\n"));
     certificates.copy("dc1-server-consul-1.pem", "dc1-server-consul-0.pem");

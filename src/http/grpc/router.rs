@@ -71,6 +71,10 @@ impl Router {
             *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
             return response;
         }
+        if let Some(encoding) = head.headers.get("grpc-encoding").filter(|it| it.as_bytes() != b"identity") {
+            let text = format!("grpc-encoding: found {encoding:?}; expected messages without compression");
+            return Status::unimplemented(text).into_http();
+        }
         let token = token(&head.headers, client, self.api.cluster.tokens().get(TokenPurpose::Default));
         let call = Call { api: self.api.clone(), token, client, servers: self.servers.subscribe() };
         let outcome = self.call(head.uri.path(), call, body).await;
