@@ -47,7 +47,7 @@ fn agent_starts_with_the_settings_of_an_existing_host() {
     assert!(agent.request("GET", "/", "").1.contains("href=\"/consul/\""));
     let debug = &agent.get("/v1/agent/self")["DebugConfig"];
     let for_nomad = ["ConnectEnabled", "EnableDebug", "GRPCPort", "GRPCTLSPort"].map(|key| &debug[key]);
-    assert_eq!(json!(for_nomad), json!([true, false, -1, -1]));
+    assert_eq!(json!(for_nomad), json!([true, false, 8502, -1]));
     assert!(agent.metric("process_uptime_seconds") > 0.0);
     std::fs::create_dir(folder.join("missing")).unwrap();
     let has_file =

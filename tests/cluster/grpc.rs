@@ -432,7 +432,7 @@ fn proxy_uses_any_agent_and_its_check_follows_its_stream_under_a_new_leader() {
     let [leader, follower, other] = &mut hosts;
     wait_for(
         "the first token",
-        || (leader.request("GET", "/v1/acl/token/self", "").0 == 200).then_some(()),
+        || (leader.request("GET", "/v1/acl/tokens", "").0 == 200).then_some(()),
         || leader.log(),
     );
     let login = login_of_db(leader);
