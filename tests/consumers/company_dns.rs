@@ -81,6 +81,8 @@ fn secondaries_load_a_large_zone_and_follow_each_change_by_ixfr() {
     require!("named", "knotd", "nsd", "dig");
     const ZONE: &str = "dc1.consul.";
     let (folder, listeners) = (Folder::new(), secondary_addresses());
+    let observer = UdpSocket::bind((fresh_address(), 5353)).unwrap();
+    let notified = [&listeners[..], &[observer.local_addr().unwrap()]].concat();
     let agent = Agent::start_with(&["-dev"], &[("a.hcl", &primary_config(&folder, "datacenter", &notified))]);
     let service = |node, name: &str| instance(node, name, "", "passing").swap_remove(1);
     let nodes = (0..=100).map(|node| instance(node, "", "", "").swap_remove(0));
