@@ -90,7 +90,8 @@ async fn service(mut call: Call) -> Outcome {
         }
         let source = call.api.cluster.read_source();
         let topics = central_config::topics(&service);
-        let defaults_changed = OptionFuture::from((!topics.is_empty()).then(|| source.subscribe(topics)));
+        let is_proxy = !topics.is_empty();
+        let defaults_changed = OptionFuture::from(is_proxy.then(|| source.subscribe(topics)));
         let merge = || central_config::with_defaults(&source.catalog(), &service);
         let service = call.api.cluster.merges_central_config().then(merge).flatten().unwrap_or(service);
         let hash = content_hash(&service);
@@ -99,7 +100,7 @@ async fn service(mut call: Call) -> Outcome {
         }
         tokio::select! {
             _ = changes.changed() => {}
-            Some(_) = defaults_changed => {}
+            _ = defaults_changed, if is_proxy => {}
             () = &mut timeout => break (service, hash),
             () = call.api.stop.cancelled() => break (service, hash),
         }
