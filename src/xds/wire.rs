@@ -195,3 +195,37 @@ impl Response {
         bytes.into()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use envoy_types::pb::envoy::{config::core::v3::BuildVersion, r#type::v3::SemanticVersion};
+
+    use super::*;
+
+    #[test]
+    fn first_request_needs_an_id_and_a_supported_version() {
+        let decode = |id: &str, minor_number| {
+            let version = Some(SemanticVersion { major_number: 1, minor_number, patch: 0 });
+            let build = UserAgentVersionType::UserAgentBuildVersion(BuildVersion { version, metadata: None });
+            let node = Node { id: id.into(), user_agent_version_type: Some(build), ..Node::default() };
+            let decoded = Identity::decode(node.encode_to_vec().into());
+            decoded.map_or_else(|status| status.message().into(), |identity| identity.version.to_string())
+        };
+        assert_eq!(decode(&"a".repeat(256), 23), "1.23.0");
+        assert_eq!(decode("web", 22), "Envoy 1.22.0 is too old and is not supported; expected 1.23 or later");
+        assert_eq!(decode(&"a".repeat(257), 36), "node.id has 257 bytes; at most 256 are allowed");
+        assert!(decode("", 36).contains("has no node.id"));
+    }
+
+    #[test]
+    fn size_of_a_request_is_checked_before_it_arrives() {
+        let next = |length: usize| {
+            let mut decoder = Decoder::default();
+            decoder.push(&[0]);
+            decoder.push(&(length as u32).to_be_bytes());
+            decoder.next().map_err(|status| status.code())
+        };
+        assert_eq!(next(REQUEST_BYTES_MAX), Ok(None));
+        assert_eq!(next(REQUEST_BYTES_MAX + 1), Err(tonic::Code::ResourceExhausted));
+    }
+}
