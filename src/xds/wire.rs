@@ -19,9 +19,15 @@ use crate::catalog::Text;
 
 /// Splits the body of a gRPC request into requests.
 #[derive(Default)]
-pub(super) struct Decoder(BytesMut);
+pub(super) struct Decoder {
+    buffer: BytesMut,
+    /// Whether the first request is decoded. Envoy repeats its node of 50 kB in all others, where it is dropped.
+    has_node: bool,
+    /// Number of bytes of a dropped node that have not arrived yet.
+    skipped_bytes: usize,
+}
 
-/// Envoy's `DeltaDiscoveryRequest`. The node stays encoded, because each request may repeat its hundreds of extensions.
+/// Envoy's `DeltaDiscoveryRequest`. The node stays encoded, because only that of the first request is needed.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Request {
     #[prost(bytes = "bytes", tag = "1")]
@@ -83,6 +89,8 @@ pub(super) struct Response {
 
 /// Size of the flag for compression and of the length, which precede each gRPC message.
 const PREFIX_BYTES: usize = 5;
+/// The first byte of a request that starts with its node: the field 1, with a length.
+const NODE_KEY: u8 = 0x0a;
 /// Maximum size of a request. A larger one ends the stream.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 /// Maximum length of the ID and the node of a proxy. A longer one ends the stream.
@@ -93,12 +101,14 @@ const OLDEST_ENVOY: (u32, u32) = (1, 23);
 impl Decoder {
     /// Adds bytes of the body. Call [`Decoder::next`] until it returns `None` before the next ones.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.0.extend_from_slice(bytes);
+        let skipped = self.skipped_bytes.min(bytes.len());
+        self.skipped_bytes -= skipped;
+        self.buffer.extend_from_slice(&bytes[skipped..]);
     }
 
     /// Returns the next request, or `None` if it is not complete yet.
     pub fn next(&mut self) -> Result<Option<Request>, Status> {
-        let Some(&[is_compressed, a, b, c, d]) = self.0.first_chunk() else { return Ok(None) };
+        let Some(&[is_compressed, a, b, c, d]) = self.buffer.first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         if is_compressed != 0 {
             return Err(Status::unimplemented("an xDS request is compressed; expected no compression"));
@@ -107,17 +117,35 @@ impl Decoder {
             let text = format!("an xDS request has {length} bytes; at most {REQUEST_BYTES_MAX} are allowed");
             return Err(Status::resource_exhausted(text));
         }
-        if self.0.len() < PREFIX_BYTES + length {
+        let length = if self.has_node { self.drop_node(length) } else { length };
+        if self.buffer.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
-        self.0.advance(PREFIX_BYTES);
-        let message = self.0.split_to(length).freeze();
-        if self.0.is_empty() {
+        self.has_node = true;
+        self.buffer.advance(PREFIX_BYTES);
+        let message = self.buffer.split_to(length).freeze();
+        if self.buffer.is_empty() {
             // An idle stream keeps no buffer.
-            self.0 = BytesMut::new();
+            self.buffer = BytesMut::new();
         }
         let invalid = |error| Status::invalid_argument(format!("expected a DeltaDiscoveryRequest: {error}"));
         Request::decode(message).map(Some).map_err(invalid)
+    }
+
+    /// Removes the node from the start of the next message, which has this length. Returns its new length.
+    fn drop_node(&mut self, length: usize) -> usize {
+        let arrived = &self.buffer[PREFIX_BYTES..];
+        let Some((&NODE_KEY, mut rest)) = arrived.split_first() else { return length };
+        let Ok(node_bytes) = prost::decode_length_delimiter(&mut rest) else { return length };
+        let field_bytes = node_bytes.saturating_add(arrived.len() - rest.len());
+        let Some(left) = length.checked_sub(field_bytes) else { return length };
+        let dropped = field_bytes.min(arrived.len());
+        self.skipped_bytes = field_bytes - dropped;
+        self.buffer.advance(dropped);
+        let mut prefix = &mut self.buffer[..PREFIX_BYTES];
+        prefix.put_u8(0);
+        prefix.put_u32(left as u32);
+        left
     }
 }
 
@@ -215,6 +243,33 @@ mod tests {
         assert_eq!(decode("web", 22), "Envoy 1.22.0 is too old and is not supported; expected 1.23 or later");
         assert_eq!(decode(&"a".repeat(257), 36), "node.id has 257 bytes; at most 256 are allowed");
         assert!(decode("", 36).contains("has no node.id"));
+    }
+
+    #[test]
+    fn only_the_first_node_is_kept_however_the_body_is_split() {
+        let request = |node: usize, nonce: &str| Request {
+            node: vec![NODE_KEY; node].into(),
+            nonce: nonce.into(),
+            ..Request::default()
+        };
+        let mut body = Vec::new();
+        for request in [request(200, "1"), request(200, "2"), request(3, ""), request(0, "4")] {
+            body.put_u8(0);
+            body.put_u32(request.encoded_len() as u32);
+            body.extend(request.encode_to_vec());
+        }
+        for size in 1..=body.len() {
+            let (mut decoder, mut found) = (Decoder::default(), Vec::new());
+            for piece in body.chunks(size) {
+                decoder.push(piece);
+                found.extend(std::iter::from_fn(|| decoder.next().unwrap()));
+            }
+            assert_eq!(
+                found,
+                [request(200, "1"), request(0, "2"), request(0, ""), request(0, "4")],
+                "{size}"
+            );
+        }
     }
 
     #[test]
