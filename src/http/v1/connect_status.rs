@@ -14,6 +14,7 @@ use crate::{
         call::Call,
         mesh_source::{body_of, own_request},
         reply::{HttpError, Outcome, Reply},
+        rights::FILTERED,
         route::{AnsweredBy, Requirement::Objects, Route},
     },
     rpc,
@@ -33,7 +34,7 @@ const SERVER_LIMIT: Duration = Duration::from_secs(3);
 
 async fn proxies(call: Call) -> Outcome {
     call.require_mesh()?;
-    let (cluster, mut errors) = (&call.api.cluster, Vec::new());
+    let (cluster, mut errors, mut is_filtered) = (&call.api.cluster, Vec::new(), false);
     let mut proxies = call.api.xds.statuses(&call.catalog(), Selection::Own);
     let servers = cluster.other_live_servers();
     if cluster.server().is_some() {
@@ -47,13 +48,19 @@ async fn proxies(call: Call) -> Outcome {
     let results = join_all(servers.iter().map(|server| timeout(SERVER_LIMIT, ask(&call, server)))).await;
     for (server, result) in servers.iter().zip(results) {
         match result.unwrap_or_else(|_| Err(HttpError::failed("it has not responded in time"))) {
-            Ok(found) => proxies.extend(found),
+            Ok((found, is_incomplete)) => {
+                proxies.extend(found);
+                is_filtered |= is_incomplete;
+            }
             Err(error) => errors
                 .push(format!("the proxies of the server {} are not known: {}", server.name, error.text)),
         }
     }
     ProxyStatus::merge(&mut proxies);
-    json(&json!({"Proxies": proxies, "Errors": errors}))
+    let reply = json(&json!({"Proxies": proxies, "Errors": errors}))?;
+    // If this agent has left out a proxy, the response gets the header anyway.
+    let has_header = call.authorization.as_ref().is_some_and(|authorization| authorization.is_filtered());
+    Ok(if is_filtered && !has_header { reply.with_static(FILTERED, "true") } else { reply })
 }
 
 async fn of_catalog(call: Call) -> Outcome {
@@ -63,8 +70,8 @@ async fn of_catalog(call: Call) -> Outcome {
     json(&proxies)
 }
 
-/// Returns the list of another server, as the caller may read it.
-async fn ask(call: &Call, server: &rpc::Address) -> Result<Vec<ProxyStatus>, HttpError> {
+/// Returns the list of another server, as the caller may read it, and whether that leaves out a proxy.
+async fn ask(call: &Call, server: &rpc::Address) -> Result<(Vec<ProxyStatus>, bool), HttpError> {
     let (rpc, request) = (
         call.api.cluster.rpc().at(server.address),
         own_request(&call.api, SERVER_PATH.into(), &call.caller.token),
@@ -73,7 +80,9 @@ async fn ask(call: &Call, server: &rpc::Address) -> Result<Vec<ProxyStatus>, Htt
     let reply = Reply::received(response.map_err(|error| HttpError::failed(error.to_string()))?)?;
     // A server of an earlier version has no proxies.
     if reply.status == StatusCode::NOT_FOUND {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), false));
     }
-    serde_json::from_slice(&body_of(reply).await?).map_err(|error| HttpError::failed(error.to_string()))
+    let is_filtered = reply.headers.iter().any(|(name, _)| name == FILTERED);
+    let proxies = serde_json::from_slice(&body_of(reply).await?);
+    Ok((proxies.map_err(|error| HttpError::failed(error.to_string()))?, is_filtered))
 }
