@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     thread,
     time::{Duration, Instant},
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Client, DEADLINE, LICTOR, Outcome, Process, Served, poll, xds::XdsClient};
 
-/// What all streams have received.
+/// What all streams have received, and how they answer.
 #[derive(Default)]
 struct Received {
     /// Number of streams that have their whole configuration.
@@ -30,6 +30,8 @@ struct Received {
     /// Number of later responses with the endpoints of only the changed service.
     expected: AtomicUsize,
     unexpected: AtomicUsize,
+    /// Whether the streams answer without their node.
+    omits_node: AtomicBool,
 }
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 77, 30, 1);
@@ -82,17 +84,25 @@ pub fn run() -> Outcome<()> {
         (cpu_micros(&server)? - cpu) / STREAMS as f64
     );
 
-    let (cpu, encodings) = (cpu_micros(&server)?, metric(&mut client, "lictor_xds_encodings")?);
-    for change in 1..=CHANGES {
-        register_native(&mut client, "backend-0", 0, 7000 + change)?;
-        wait("a changed instance", || received.expected.load(Relaxed) >= change * USERS)?;
+    let encodings = metric(&mut client, "lictor_xds_encodings_total")?;
+    for (first, answers) in [(1, "with a node of 49 kB, as Envoy 1.36"), (CHANGES + 1, "without its node")] {
+        received.omits_node.store(first > 1, Relaxed);
+        let cpu = cpu_micros(&server)?;
+        for change in first..first + CHANGES {
+            register_native(&mut client, "backend-0", 0, 7000 + change)?;
+            wait("a changed instance", || received.expected.load(Relaxed) >= change * USERS)?;
+        }
+        let each = (cpu_micros(&server)? - cpu) / (CHANGES * USERS) as f64;
+        println!(
+            "changed instance              {each:8.1} us CPU for each proxy that uses it and answers {answers}"
+        );
     }
-    let each = (cpu_micros(&server)? - cpu) / (CHANGES * USERS) as f64;
     println!(
-        "changed instance              {each:8.1} us CPU for each proxy that uses it; {} responses and {} encoding for each change",
-        received.expected.load(Relaxed) / CHANGES,
-        (metric(&mut client, "lictor_xds_encodings")? - encodings) / CHANGES as f64,
+        "for each changed instance     {:8} responses, {} encoding",
+        received.expected.load(Relaxed) / (2 * CHANGES),
+        (metric(&mut client, "lictor_xds_encodings_total")? - encodings) / (2 * CHANGES) as f64,
     );
+    println!("memory after the changes      {:8.1} kB", (server.rss_mb()? - memory) * 1e3 / STREAMS as f64);
     let write = unrelated_micros(&server, &mut client, UNRELATED_WRITES)?;
     println!(
         "unrelated write               {write:8.1} us CPU, {:.2} times as much as without streams",
@@ -115,6 +125,7 @@ async fn follow(mut stream: XdsClient, received: Arc<Received>) {
     stream.accept_until(XdsClient::is_complete).await.expect("the stream stays open");
     received.configured.fetch_add(1, Relaxed);
     while let Ok(update) = stream.receive().await {
+        stream.sends_node = !received.omits_node.load(Relaxed);
         stream.answer(&update, None);
         let is_expected =
             update.kind == "Endpoints" && update.names.iter().all(|it| it.starts_with("backend-0."));

@@ -146,6 +146,7 @@ fn file_name(key: &FeedKey) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mesh::{Routes, Value};
 
     #[test]
     fn files_of_the_first_version_can_be_read() {
@@ -153,7 +154,12 @@ mod tests {
         let feeds: Vec<_> = files.map(|file| load_file(&file.unwrap().path()).unwrap()).collect();
         let content =
             |kind| &feeds.iter().find(|(key, _)| key.subject.kind == kind).expect("a file of each kind").1;
-        let [roots, leaf, intentions, ..] = Kind::ALL.map(content);
+        let [roots, leaf, intentions, .., proxy, routes, _] = Kind::ALL.map(content);
+        let (Value::Proxy(proxy), Value::Routes(Routes::Chain(chain))) = (&proxy.value, &routes.value) else {
+            panic!("the files have other values than their kinds");
+        };
+        assert!(proxy.registration.is_some() && proxy.intentions.decide("mail").is_allowed);
+        assert_eq!((chain.routes.len(), chain.splits()[0].0.percent()), (2, 10.5));
         let active = roots.value.roots().unwrap().active().unwrap();
         assert_eq!(*leaf.leaf.as_ref().unwrap().authority_key_id, *active.signing_key_id);
         let intentions = intentions.value.intentions().unwrap();

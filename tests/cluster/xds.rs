@@ -123,9 +123,10 @@ async fn each_proxy_gets_only_what_its_token_may_read() {
     assert_eq!([&lender, &borrower, &narrow].map(sees), [[true; 2], [true; 2], [false; 2]]);
     wait_for_status(&client, &[], &["proxy web pod1 oak - up to date", "lacks the right service:read"]);
     let (output, _) = wait_for_status(&client, &[&format!("-token={narrow_token}")], &[]);
-    assert_eq!(output, "No proxies found", "the token may not read their nodes");
+    assert!(output.starts_with("No proxies found Some results are hidden"), "{output}");
 
-    let counters = || ["lictor_xds_encodings", "lictor_xds_responses"].map(|name| server.metric(name));
+    let counters =
+        || ["lictor_xds_encodings_total", "lictor_xds_responses_total"].map(|name| server.metric(name));
     let before = counters();
     register_native(&server, "unrelated", "db-9", "10.0.0.9");
     register_native(&server, "db", "db-2", "10.0.0.2");
@@ -186,7 +187,10 @@ async fn proxies_keep_their_configuration_while_it_cannot_be_replaced() {
     }
     let rejected = r#"proxy on pod1: Envoy has rejected the Listener "mail:127.0.0.1:9192": cannot bind"#;
     let (output, code) = wait_for_status(&client, &[], &["oak - rejected", rejected]);
-    assert_eq!((output.contains("disk:"), code, server.metric("lictor_xds_rejections")), (false, 1, 1.0));
+    assert_eq!(
+        (output.contains("disk:"), code, server.metric("lictor_xds_rejections_total")),
+        (false, 1, 1.0)
+    );
 
     wait_for_db(&mut sidecar, "10.0.0.5").await;
     client.kill();

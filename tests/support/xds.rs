@@ -10,7 +10,7 @@ use envoy_types::pb::{
     envoy::{
         config::{
             cluster::v3::Cluster,
-            core::v3::{Node, transport_socket},
+            core::v3::{Extension, Node, transport_socket},
             listener::v3::{Listener, filter},
         },
         extensions::{
@@ -40,8 +40,10 @@ pub struct XdsClient {
     buffer: BytesMut,
     pub resources: Resources,
     subscribed: BTreeSet<(&'static str, String)>,
-    /// Sent with the first request.
-    node: Option<Node>,
+    /// The encoded field with the node, which is as large as that of Envoy 1.36.
+    node: Vec<u8>,
+    /// Whether the next request has the node. Envoy 1.36 sends it in each one.
+    pub sends_node: bool,
 }
 
 /// The version and the message of each resource, by its type in [`TYPES`] and its name.
@@ -83,10 +85,19 @@ impl XdsClient {
         let (node, id) = proxy.split_once('/').unwrap_or(("", proxy));
         let name = Value { kind: Some(Kind::StringValue(node.into())) };
         let metadata = Some(Struct { fields: [("node_name".into(), name)].into() });
-        let node = Some(Node { id: id.into(), metadata, ..Node::default() });
+        let extensions = vec![Extension { name: "x".repeat(94), ..Extension::default() }; 500];
+        let node = Some(Node { id: id.into(), metadata, extensions, ..Node::default() });
+        let node = DeltaDiscoveryRequest { node, ..DeltaDiscoveryRequest::default() }.encode_to_vec();
         let (responses, subscribed) = (response.into_body(), resources.keys().cloned().collect());
-        let mut client =
-            XdsClient { requests, responses, buffer: BytesMut::new(), resources, subscribed, node };
+        let mut client = XdsClient {
+            requests,
+            responses,
+            buffer: BytesMut::new(),
+            resources,
+            subscribed,
+            node,
+            sends_node: true,
+        };
         for (kind, _) in TYPES {
             let known = client.resources.iter().filter(|((other, _), _)| *other == kind);
             let mut request = DeltaDiscoveryRequest {
@@ -135,14 +146,16 @@ impl XdsClient {
 
     /// Accepts a response, or rejects it for a reason.
     pub fn answer(&mut self, update: &Update, reason: Option<&str>) {
+        let mut new = BTreeMap::<_, Vec<_>>::new();
         for name in update.names.iter().filter(|_| reason.is_none()) {
             for (kind, name) in references(update.kind, &self.resources[&(update.kind, name.clone())].1) {
                 if self.subscribed.insert((kind, name.clone())) {
-                    let request =
-                        DeltaDiscoveryRequest { resource_names_subscribe: vec![name], ..Default::default() };
-                    self.send(kind, request);
+                    new.entry(kind).or_default().push(name);
                 }
             }
+        }
+        for (kind, resource_names_subscribe) in new {
+            self.send(kind, DeltaDiscoveryRequest { resource_names_subscribe, ..Default::default() });
         }
         let error_detail =
             reason.map(|reason| rpc::Status { message: reason.into(), ..rpc::Status::default() });
@@ -181,9 +194,10 @@ impl XdsClient {
 
     fn send(&mut self, kind: &str, request: DeltaDiscoveryRequest) {
         let (_, url) = TYPES.into_iter().find(|(name, _)| *name == kind).unwrap();
-        let request = DeltaDiscoveryRequest { type_url: url.into(), node: self.node.take(), ..request };
-        let mut bytes = vec![0];
-        bytes.put_u32(request.encoded_len() as u32);
+        let request = DeltaDiscoveryRequest { type_url: url.into(), ..request };
+        let (mut bytes, node) = (vec![0], if self.sends_node { &self.node[..] } else { &[] });
+        bytes.put_u32((node.len() + request.encoded_len()) as u32);
+        bytes.extend_from_slice(node);
         bytes.extend(request.encode_to_vec());
         // If the stream has ended, the next read returns its status.
         let _is_open = self.requests.send_data(bytes.into(), false);
