@@ -46,6 +46,7 @@ fn client_agent_gets_stores_and_replaces_its_certificate() {
     let start = |host: &mut Host| {
         host.kill();
         host.start(&[server.address], &["-hcl", &hcl]);
+        host.wait_for_log("agent running!");
     };
     let set_token_for = |node: &str, client: &Agent| {
         let body = format!(r#"{{"NodeIdentities": [{{"NodeName": "{node}", "Datacenter": "dc1"}}]}}"#);
