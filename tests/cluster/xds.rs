@@ -208,4 +208,16 @@ async fn proxies_keep_their_configuration_while_it_cannot_be_replaced() {
     );
     client.signal("TERM");
     assert_eq!(end(sidecar).await.0, Code::Unavailable);
+
+    let resolver =
+        json!({"Kind": "service-resolver", "Name": "db", "Failover": {"*": {"Datacenters": ["gone"]}}});
+    put(&server, "/v1/config", resolver);
+    pod.accept_until(|it| it.has("Endpoints", "db.default.gone.", "")).await.unwrap();
+    wait_for_status(&server, &[], &["the endpoints of db.default.default.gone are not known"]);
+    put(&server, "/v1/catalog/deregister", json!({"Node": "pod1"}));
+    wait_for_status(&server, &[], &["proxy - pod1 oak - waiting"]);
+    register_pod(&server, "pod1", &["db"]);
+    let updates = pod.accept_until(|it| !it.has("Listener", "disk:", "")).await.unwrap();
+    let removed: Vec<_> = updates.iter().flat_map(|update| &update.removed).collect();
+    assert_eq!(removed, ["disk:127.0.0.1:9193", "mail:127.0.0.1:9192"], "the stream has kept the rest");
 }

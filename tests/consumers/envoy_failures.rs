@@ -178,11 +178,11 @@ fn no_request_fails_during_a_rotation_a_leader_crash_or_an_outage() {
         }
 
         servers[first].kill();
-        set_intention(&client, "after-the-crash", "allow");
-        wait_for_page(&db, "/config_dump", "after");
+        set_intention(&client, "afterthecrash", "allow");
+        wait_for_page(&db, "/config_dump", "afterthecrash");
         traffic.assert_flows("after a crash of the leader");
 
-        wait_for_file(&client, "proxy", "after-the-crash");
+        wait_for_file(&client, "proxy", "afterthecrash");
         servers.iter_mut().for_each(Host::kill);
         traffic.assert_flows("without servers");
         client.kill();
