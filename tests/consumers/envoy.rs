@@ -106,11 +106,12 @@ fn envoys_in_secured_datacenters_obey_intentions_splits_and_failover() {
         }
         assert_eq!(get(port, "/shop"), allowed);
     }
+    let counters = || envoys[1].admin("/stats?filter=ssl.handshake|listener_modified");
+    let before = counters();
     intention(json!({ "Action": "deny" }));
     wait(near, "/", denied);
-    let counters = envoys[1].admin("/stats?filter=public_listener.downstream_cx_total|listener_modified");
-    let expected = "http.public_listener.downstream_cx_total: 1\nlistener_manager.listener_modified: 0\n";
-    assert_eq!(counters, expected, "all requests have used one connection");
+    assert!(before.contains("ssl.handshake"), "{before}");
+    assert_eq!(counters(), before, "the denial has needed no new connection and no new listener");
     intention(json!({ "Action": "allow" }));
 
     // The second version has the built-in proxy, which also connects to the first one.
