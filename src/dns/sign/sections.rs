@@ -120,8 +120,11 @@ impl Sections {
         for before in 0..count {
             let record = RawRecord::at(message, at)?;
             if record.kind == kind::OPT {
-                (self.additional, self.additional_count) =
-                    if is_copied { (start..at, before) } else { (at..at, 0) };
+                (self.additional, self.additional_count) = (start..at, before);
+                if !is_copied {
+                    (self.additional, self.additional_count) = (at..at, 0);
+                    self.pointers.clear();
+                }
                 self.opt = at..record.end;
                 return (message[at] == 0).then_some(());
             }
