@@ -29,24 +29,26 @@ pub enum DnsKey {
 pub struct Create {
     /// file for the private key; it must not exist
     #[arg(value_name = "FILE")]
-    file: String,
+    file: Option<String>,
 }
 
 #[derive(Args)]
 pub struct Show {
     /// name of the signed zone: the domain, or DATACENTER.DOMAIN if each datacenter is a zone
     #[arg(long, value_name = "NAME")]
-    zone: String,
+    zone: Option<String>,
     /// file with the public or the private key
     #[arg(value_name = "FILE")]
-    file: String,
+    file: Option<String>,
 }
 
 impl DnsKey {
     pub fn run(self) -> Outcome {
+        let no_file = || Failure::usage("A file is required, such as a.pem");
+        let no_zone = || Failure::usage("The -zone flag is required, because the DS record depends on it");
         match self {
-            DnsKey::Create(Create { file }) => create_key(&file),
-            DnsKey::Show(Show { zone, file }) => show(&zone, &file),
+            DnsKey::Create(Create { file }) => create_key(&file.ok_or_else(no_file)?),
+            DnsKey::Show(Show { zone, file }) => show(&zone.ok_or_else(no_zone)?, &file.ok_or_else(no_file)?),
         }
     }
 }
