@@ -3,22 +3,26 @@
 use std::mem;
 
 use super::{
-    message::{QUESTION_AT, Query, class, kind},
+    message::{QUESTION_AT, Query, Rcode, class, kind},
     name::{CatalogZones, Lookup, Name},
     query_stats::QueryKind,
     record::{Answer, Data, Item, Owner, Record},
     request::{Client, ResponseLimits, Transport, View, WaitsFor},
     responder::Responder,
     response_writer::ResponseWriter,
+    rules::Rules,
     settings::Settings,
     sign::{self, Draw, keys::ZoneKeys},
 };
+use crate::catalog::{Catalog, fold};
 
 const DNSKEY_TTL_SECS: u32 = 300;
 /// A response with less free space may lack instances that did not fit.
 const FULL_MARGIN_BYTES: usize = 200;
 /// Size that a response may have without its signatures, however large these are.
 const UNSIGNED_BYTES_MIN: usize = 256;
+/// Maximum number of prepared queries that are searched for one response. With more, any name may be the parent of one.
+const QUERIES_MAX: usize = 256;
 
 impl Responder {
     /// Like [`Responder::answer_unsigned`], for a query for which [`Query::concerns_keys`] is true.
@@ -64,8 +68,19 @@ impl Responder {
         let is_choice = records > 0 && matches!(query.qtype, kind::A | kind::AAAA | kind::SRV | kind::ANY);
         let is_repeated = is_choice && draw.is_some_and(|draw| draw.is_repeated);
         let rotation = if is_repeated { self.random.usize(..records) } else { 0 };
-        let request =
-            sign::Request { keys, settings, query, name, apex, limits, now, rotation, has_waited: false };
+        let is_parent = is_parent(&self.zones, view.catalog, name, out);
+        let request = sign::Request {
+            keys,
+            settings,
+            query,
+            name,
+            apex,
+            limits,
+            now,
+            rotation,
+            is_parent,
+            has_waited: false,
+        };
         let outcome = sign::with_signer(|signer| signer.sign(&request, out));
         self.stats.count_signing(outcome.created());
         match outcome {
@@ -125,6 +140,29 @@ pub fn signed_depth(
     let is_valid =
         matches!(query.qclass, class::IN | class::ANY) && query.edns.is_none_or(|it| it.version == 0);
     (is_valid && (depth > 0 || !limits.is_for_parent(query))).then_some(depth)
+}
+
+/// Returns whether a response is NXDOMAIN although names below its name may exist: those of subsets, and of prepared
+/// queries with dots. `catalog` is `None` if the agent has none, or if it may lack prepared queries.
+pub fn is_parent(zones: &CatalogZones, catalog: Option<&Catalog>, name: &Name, response: &[u8]) -> bool {
+    let is_nxdomain = response.get(3).is_some_and(|flags| flags & 0xf == Rcode::NxDomain as u8);
+    let Some(depth) = zones.split(name).filter(|_| is_nxdomain) else { return false };
+    match (zones.own.parse(name, depth), catalog) {
+        (Lookup::Query(part), Some(catalog)) => {
+            let mut text = String::new();
+            name.write_text(&part, &mut text);
+            let is_below = |other: &str| fold(other).strip_suffix(&*text).is_some_and(|it| it.ends_with('.'));
+            let mut queries = catalog.queries().enumerate();
+            queries.any(|(at, query)| at == QUERIES_MAX || query.is_template() || is_below(&query.name))
+        }
+        (Lookup::Query(_), None) => true,
+        (lookup @ Lookup::Service { tag: None, .. }, Some(catalog)) => {
+            Rules::find(catalog, (zones.own.name(), false), (name, depth), &lookup).is_some()
+        }
+        // The name may be that of a prepared query in another datacenter.
+        (Lookup::Unknown, _) => depth > 2 && name.label(depth - 2) == b"query",
+        _ => false,
+    }
 }
 
 /// Writes the response with the DNSKEY records. It does not depend on the catalog.

@@ -4,8 +4,7 @@
 use std::{
     collections::HashSet,
     fs,
-    io::{Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket},
+    net::{Ipv4Addr, SocketAddr},
     os::unix::fs::PermissionsExt,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
@@ -20,7 +19,7 @@ use crate::{
     resolvers::{free_address, start_server},
     support::{
         Agent, DEADLINE, Folder, LICTOR, Process, SetOnDrop, ask_tcp, authority::Authority, exchange_tcp,
-        exchange_udp, framed, fresh_address, piped, query_with_edns, require, run, run_cli, spawn, wait_for,
+        exchange_udp, fresh_address, piped, query_with_edns, require, run, run_cli, spawn, wait_for,
     },
 };
 
@@ -151,6 +150,9 @@ fn server_with_catalog(page: &str) -> Agent {
         assert_eq!(server.request(method, path, body.trim_end_matches('\'')).0, 200, "{command}");
     }
     register(&server, "mixed");
+    // `web.query` is missing. Unbound asks for it first, and would deny all names below it.
+    let dotted = r#"{"Name": "geo.web", "Service": {"Service": "web"}}"#;
+    assert_eq!(server.request("POST", "/v1/query", dotted).0, 200);
     let count = |services: &serde_json::Value| services.as_object().map_or(0, |services| services.len());
     let is_complete =
         || count(&server.get("/v1/catalog/node/Oak")["Services"]) > count(&server.get("/v1/agent/services"));
@@ -183,18 +185,13 @@ fn resolvers_validate_all_names_of_a_client_agent() {
 
     let names =
         page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`')?.0.strip_suffix("consul"));
-    let longest =
-        ["a".repeat(63), "b".repeat(63), "c".repeat(63), "d".repeat(37), "service.".into()].join(".");
-    let unusual =
-        ["mixed.service.", "nope.service.", "a.b.nope.node.", "*.service.", "*.web.connect.", &longest];
+    let unusual = ["mixed.service.", "nope.service.", "a.b.nope.node.", "nope.query.", "geo.web.query."];
     let mut questions = Vec::new();
     for name in names.chain(unusual).map(|name| format!("{name}{ZONE}.")) {
         // The resolvers must not deny a type because of the NSEC record for an earlier one.
         for kind in [RecordType::AAAA, RecordType::A, RecordType::SRV, RecordType::TXT] {
             let expected = ask_tcp(server.dns(), &name, kind);
-            let is_compact = name.starts_with('*') || name.len() > 250;
-            let code = if is_compact { ResponseCode::NoError } else { expected.metadata.response_code };
-            questions.push((name.clone(), kind, code, data(&expected)));
+            questions.push((name.clone(), kind, expected.metadata.response_code, data(&expected)));
         }
     }
     assert!(questions.len() > 100);
@@ -227,7 +224,11 @@ fn resolvers_validate_all_names_of_a_client_agent() {
         );
         register(&server, &service);
         wait_for(&name, || data(&resolver.ask(&name, RecordType::A)).pop(), || resolver.process.log());
-        assert!(resolver.ask(&format!("web\\000.service.{ZONE}."), RecordType::A).answers.is_empty());
+        let longest =
+            [("a", 63), ("b", 63), ("c", 63), ("d", 37)].map(|(it, count)| it.repeat(count)).join(".");
+        for label in ["web\\000", "*", &longest] {
+            assert!(resolver.ask(&format!("{label}.service.{ZONE}."), RecordType::A).answers.is_empty());
+        }
         assert_eq!(data(&resolver.ask(WEB_NAME, RecordType::A)).len(), 2);
     }
 
@@ -342,64 +343,4 @@ fn responses_are_signed_on_every_transport() {
         let text = output(&format!("delv -p 8600 -a anchor +root={ZONE} {question}"));
         assert!(text.contains("fully validated"), "{question}: {text}");
     }
-}
-
-#[test]
-fn flood_of_missing_names_gets_no_unsigned_response() {
-    const BATCH: usize = 32;
-    let keys = Keys::new();
-    let agent =
-        Agent::start_with(&["-dev", DOMAIN], &[("keys.hcl", &keys.config("a", &[])), ("web.hcl", WEB)]);
-    agent.wait_for_answers(WEB_NAME, RecordType::A, &["A 10.1.2.3"]);
-    // One query of each batch is for the existing service.
-    let batch = || {
-        let names =
-            (1..BATCH).map(|_| format!("x{}.service.{ZONE}.", fastrand::u64(..))).chain([WEB_NAME.into()]);
-        names.map(|name| query_with_do(&name, RecordType::A).to_vec().unwrap()).collect::<Vec<_>>()
-    };
-    let is_truncated = |response: &[u8]| {
-        let response = Message::from_vec(response).unwrap();
-        let sizes = (response.answers.len(), response.authorities.len());
-        let is_missing = response.queries[0].name().to_string() != WEB_NAME;
-        let expected = match (is_missing, response.metadata.truncation) {
-            (false, _) => (2, 0),
-            (true, false) => (0, 6),
-            (true, true) => (0, 0),
-        };
-        assert_eq!(sizes, expected, "{response}");
-        response.metadata.truncation
-    };
-    let (socket, mut packet) = (UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(), [0; 1232]);
-    socket.set_read_timeout(Some(DEADLINE)).unwrap();
-    let mut flood_udp = || {
-        let batches: Vec<_> = (0..10).map(|_| batch()).collect();
-        let mut responses = Vec::new();
-        for queries in batches {
-            for query in queries {
-                socket.send_to(&query, agent.dns()).unwrap();
-            }
-            responses.extend(
-                (0..BATCH).map(|_| socket.recv(&mut packet).map(|length| packet[..length].to_vec()).unwrap()),
-            );
-        }
-        (responses.iter().filter(|response| is_truncated(response)).count() > 0).then_some(())
-    };
-    wait_for("a truncated response", &mut flood_udp, || agent.log());
-    let limited = agent.metric("lictor_dns_signing_limited_total");
-    assert!(limited > 0.0);
-    let flood_tcp = || {
-        let mut stream = TcpStream::connect(agent.dns()).unwrap();
-        stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        let queries: Vec<u8> = (0..4).flat_map(|_| batch()).flat_map(|query| framed(&query)).collect();
-        stream.write_all(&queries).unwrap();
-        for _ in 0..4 * BATCH {
-            let mut length = [0; 2];
-            stream.read_exact(&mut length).unwrap();
-            let mut response = vec![0; u16::from_be_bytes(length).into()];
-            stream.read_exact(&mut response).unwrap();
-            assert!(!is_truncated(&response));
-        }
-        (agent.metric("lictor_dns_signing_limited_total") > limited).then_some(())
-    };
-    wait_for("a query that waits for its signature", flood_tcp, || agent.log());
 }

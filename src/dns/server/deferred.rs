@@ -276,7 +276,8 @@ impl Shared {
             }
         };
         drop(permit);
-        self.signing.sign(&client, &query, &settings, &self.stats[transport as usize], &mut response).await;
+        let stats = &self.stats[transport as usize];
+        self.signing.sign(&client, &query, &settings, &self.published, stats, &mut response).await;
         if hops == 0 {
             self.count(kind, transport, query.qtype, &response);
         }

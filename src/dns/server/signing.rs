@@ -9,11 +9,11 @@ use crate::{
         message::{Ede, Query},
         name::{CatalogZones, Name},
         query_stats::QueryStats,
-        request::{Client, ResponseLimits, Transport},
+        request::{Client, Published, ResponseLimits, Rights, Transport},
         response_writer::put_servfail,
         settings::Settings,
         sign::{self, Outcome},
-        signed::signed_depth,
+        signed::{is_parent, signed_depth},
     },
     net::{ClientLimiter, ClientLimits},
 };
@@ -39,6 +39,7 @@ impl SigningQueue {
         client: &Client,
         query: &Query<'_>,
         settings: &Settings,
+        published: &Published,
         stats: &QueryStats,
         response: &mut Vec<u8>,
     ) {
@@ -47,12 +48,26 @@ impl SigningQueue {
             return;
         };
         let (name, limits) = (&Name::new(query.name), &ResponseLimits::new(settings, client, query));
-        let Some(depth) = signed_depth(&CatalogZones::new(settings), settings, query, name, limits) else {
-            return;
-        };
+        let zones = CatalogZones::new(settings);
+        let Some(depth) = signed_depth(&zones, settings, query, name, limits) else { return };
+        // With access control, a replica lacks the prepared queries that its token may not read.
+        let catalog = published.catalog.load_full().filter(|_| published.rights == Rights::Unlimited);
+        let is_parent = is_parent(&zones, catalog.as_deref(), name, response);
+        drop(catalog);
         let request = |has_waited| {
             let (apex, now) = (name.from(depth), sign::now());
-            sign::Request { keys, settings, query, name, apex, limits, now, rotation: 0, has_waited }
+            sign::Request {
+                keys,
+                settings,
+                query,
+                name,
+                apex,
+                limits,
+                now,
+                rotation: 0,
+                is_parent,
+                has_waited,
+            }
         };
         let attempt = |has_waited, response: &mut Vec<u8>| {
             let outcome = sign::with_signer(|signer| signer.sign(&request(has_waited), response));

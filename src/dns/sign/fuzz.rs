@@ -47,7 +47,18 @@ pub fn response(message: &[u8]) {
     let client = Client { transport: Transport::Udp, ip: [127, 0, 0, 1].into() };
     let (keys, limits) = (&keys(), &ResponseLimits::new(settings, &client, &query));
     let (query, apex, now) = (&query, name.from(name.count().saturating_sub(2)), now());
-    let request = Request { keys, settings, query, name, apex, limits, now, rotation: 0, has_waited: true };
+    let request = Request {
+        keys,
+        settings,
+        query,
+        name,
+        apex,
+        limits,
+        now,
+        rotation: 0,
+        is_parent: false,
+        has_waited: true,
+    };
     let mut signed = message.to_vec();
     with_signer(|signer| signer.sign(&request, &mut signed));
     assert!(signed == message || signed.len() <= limits.bytes_max, "{} bytes", signed.len());

@@ -50,6 +50,9 @@ pub struct Request<'a> {
     /// The answer section is rotated by this number of records, modulo their count. The data of the records must not
     /// contain compression pointers, unless this is 0.
     pub rotation: usize,
+    /// Whether names below the queried one may exist, although the response is NXDOMAIN. It then becomes NODATA, because
+    /// validators would deny those names, too (RFC 8020).
+    pub is_parent: bool,
     /// Whether the query has already waited for the budget.
     pub has_waited: bool,
 }
@@ -235,7 +238,7 @@ impl Writer<'_> {
     fn put_denial(&mut self, is_missing: bool, data: &mut Vec<u8>) -> Result<[u16; 3], SignError> {
         let Request { query, name, apex, .. } = *self.request;
         let name = name.from(0);
-        let is_missing = is_missing && name != apex;
+        let is_missing = is_missing && name != apex && !self.request.is_parent;
         let around = if is_missing && !self.accepts_compact() { Nsec::around(name) } else { None };
         let is_nxdomain = around.is_some() || is_missing && self.accepts_compact();
         if !is_nxdomain {

@@ -1,6 +1,6 @@
 //! Tests of signed responses. hickory verifies their signatures.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use hickory_proto::{
     dnssec::{
@@ -11,15 +11,18 @@ use hickory_proto::{
     rr::{self, DNSClass, RData, Record, RecordType},
     serialize::binary::BinDecodable,
 };
+use tokio::{runtime::Handle, sync::oneshot};
+use tokio_util::sync::CancellationToken;
 
 use super::{Outcome, Request, Signer, fuzz, keys::*, now, signatures::Time};
 use crate::{
-    catalog::{Catalog, Command, Node, Register, Service},
+    catalog::{Catalog, Command, EntryWrite, Node, Register, Service},
     dns::{
-        CatalogState, Client, Responder, Settings, StaticZones, Transport, View,
+        CatalogState, Client, DeferredQueries, Forwarding, Published, Responder, Settings, StaticZones,
+        Transport, View,
         message::{Parsed, kind},
         name::Name,
-        request::ResponseLimits,
+        request::{self, ResponseLimits},
         wire,
     },
 };
@@ -93,7 +96,18 @@ fn sign(signer: &mut Signer, client: &Client, packet: &[u8], now: Time, response
         (&fuzz::keys(), &Settings::default(), &Name::new(query.name), b"\x06consul\0");
     let (query, limits) = (&query, &ResponseLimits::new(settings, client, &query));
     signer.sign(
-        &Request { keys, settings, query, name, apex, limits, now, rotation: 0, has_waited: false },
+        &Request {
+            keys,
+            settings,
+            query,
+            name,
+            apex,
+            limits,
+            now,
+            rotation: 0,
+            is_parent: false,
+            has_waited: false,
+        },
         response,
     )
 }
@@ -225,6 +239,18 @@ fn missing_names_and_types_are_denied() {
 }
 
 #[test]
+fn service_with_traffic_rules_is_not_denied_because_its_subsets_may_exist() {
+    let mut agent = Agent::new(0);
+    let entry = r#"[{"Kind": "service-resolver", "Name": "web", "Meta": {"lictor-dns": "true"}, "DefaultSubset": "v1",
+        "Subsets": {"v1": {"Filter": "Service.Port == 1"}, "v2": {"Filter": "Service.Port == 80"}}}]"#;
+    agent.catalog.apply(Command::ConfigEntries(EntryWrite::parse("dc1", entry).unwrap())).0.unwrap();
+    let code = |message: Message| message.metadata.response_code;
+    assert_eq!(code(agent.ask("web.service.consul", kind::A, DO | CO)), ResponseCode::NoError);
+    assert_eq!(code(agent.ask("v1.web.service.consul", kind::A, DO)), ResponseCode::NXDomain);
+    assert_eq!(agent.ask("v2.web.service.consul", kind::A, DO).answers.len(), 3);
+}
+
+#[test]
 fn full_responses_of_other_agents_are_cut() {
     let mut agent = Agent::new(1300);
     let tcp = Client { transport: Transport::Tcp, ..UDP };
@@ -265,6 +291,31 @@ fn spent_budget_for_missing_names_leaves_other_responses_signed() {
     };
     assert!((0..100_000).any(|at| !is_signed(&format!("x{at}.service.consul"))));
     assert!(is_signed("x0.service.consul") && is_signed("web.service.consul"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn queries_beyond_the_budget_are_truncated_over_udp_and_wait_over_tcp() {
+    let (mut agent, tcp) = (Agent::new(0), Client { transport: Transport::Tcp, ..UDP });
+    // A signature in the future spends the budget until then.
+    let (packet, now) = (query("x.service.consul", kind::A, DO), now());
+    let later = Time { instant: now.instant + Duration::from_secs(3600), ..now };
+    let mut response = agent.unsigned(&UDP, &packet);
+    super::with_signer(|signer| sign(signer, &UDP, &packet, later, &mut response));
+
+    let packet = query("y.service.consul", kind::A, DO);
+    let truncated = verified(&agent.respond(&UDP, &packet));
+    assert!(truncated.metadata.truncation && truncated.authorities.is_empty());
+    assert_eq!(verified(&agent.respond(&UDP, &query("web.service.consul", kind::A, DO))).answers.len(), 3);
+
+    let published = Published::default();
+    published.catalog.store(Some(Arc::new(agent.catalog)));
+    published.settings.store(Arc::new(agent.settings));
+    let outcome = agent.responder.respond(&published.load().view(), &tcp, &packet, &mut response);
+    let request::Outcome::Deferred(deferred) = outcome else { panic!("{outcome:?}") };
+    let (stop, (sender, receiver)) = (CancellationToken::new(), oneshot::channel());
+    let queries = DeferredQueries::new(Handle::current(), &published, Forwarding::All, None, stop, None);
+    queries.run(deferred, &mut response, move |response| drop(sender.send(response)));
+    assert_eq!(denials(&verified(&receiver.await.unwrap())).len(), 2);
 }
 
 #[test]
