@@ -12,7 +12,7 @@ use std::{
 
 use hickory_proto::{
     op::{Message, ResponseCode},
-    rr::RecordType,
+    rr::{Name, RecordType},
 };
 
 use crate::{
@@ -108,7 +108,9 @@ impl Resolver {
 }
 
 fn query_with_do(name: &str, kind: RecordType) -> Message {
-    let mut query = query_with_edns(name, kind);
+    // The labels may have any bytes.
+    let mut query = query_with_edns(".", kind);
+    query.queries[0].set_name(Name::from_labels(name.split_terminator('.').map(str::as_bytes)).unwrap());
     query.edns.as_mut().unwrap().set_dnssec_ok(true);
     query
 }
@@ -226,7 +228,7 @@ fn resolvers_validate_all_names_of_a_client_agent() {
         wait_for(&name, || data(&resolver.ask(&name, RecordType::A)).pop(), || resolver.process.log());
         let longest =
             [("a", 63), ("b", 63), ("c", 63), ("d", 37)].map(|(it, count)| it.repeat(count)).join(".");
-        for label in ["web\\000", "*", &longest] {
+        for label in ["web\0", "*.other", &longest] {
             assert!(resolver.ask(&format!("{label}.service.{ZONE}."), RecordType::A).answers.is_empty());
         }
         assert_eq!(data(&resolver.ask(WEB_NAME, RecordType::A)).len(), 2);
