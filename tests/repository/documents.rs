@@ -100,7 +100,8 @@ fn commands_and_their_flags_exist() {
 
 /// Asks the program for help about the command in this line, and looks for the flags there.
 fn check_command(line: &str) -> Result<(), String> {
-    let words: Vec<&str> = line.split_whitespace().collect();
+    // The words after `--` are for another program.
+    let words: Vec<&str> = line.split_whitespace().take_while(|word| *word != "--").collect();
     let mut length = 1;
     let help = loop {
         let output = lictor(&[&words[..length], &["-help"]].concat());
@@ -141,11 +142,15 @@ fn configuration_examples_are_valid() {
                 continue;
             }
             let file = folder.join("example.hcl");
-            fs::write(&file, example).unwrap();
+            // An invalid config entry causes only a warning.
+            let is_entry = example.starts_with("Kind");
+            let as_entry = format!("config_entries {{ bootstrap {{\n{example}}} }}");
+            fs::write(&file, if is_entry { &as_entry } else { example }).unwrap();
             let output = lictor(&["validate", file.to_str().unwrap()]);
             let text = String::from_utf8_lossy(&output.stderr).into_owned();
             // The files that an example refers to do not exist here.
-            let is_fault = |line: &&str| !line.starts_with("Warning: ") && !line.contains("no such file");
+            let is_fault =
+                |line: &&str| (is_entry || !line.starts_with("Warning: ")) && !line.contains("no such file");
             invalid.extend(text.lines().filter(is_fault).map(|line| format!("{}: {line}", page.display())));
         }
     }
