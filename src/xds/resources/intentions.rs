@@ -59,7 +59,7 @@ pub(super) fn for_requests(input: &Input, output: &mut Output) -> Any {
     let all = named.chain(list.decide(WILDCARD).intention.map(|it| (it, others)));
     let mut rules = connection_policy(input);
     for (at, (intention, services)) in all.filter(|(it, _)| !it.permissions.is_empty()).enumerate() {
-        let allowed = allowed_requests(intention, output);
+        let allowed = allowed_requests(intention, list.allows_by_default(), output);
         rules.extend(policy(&format!("consul-intentions-layer7-{at}"), &services, allowed, input));
     }
     extension("filters.http.rbac.v3.RBACPerRoute", field(ROUTE_FILTER, &field(FILTER_RULES, &rules)))
@@ -76,8 +76,8 @@ fn policy(name: &str, services: &Services, allowed: Condition, input: &Input) ->
 }
 
 /// Returns the condition that the first matching permission allows a request. A permission that Envoy cannot check
-/// allows nothing, or denies everything.
-fn allowed_requests(intention: &Intention, output: &mut Output) -> Condition {
+/// allows nothing, or denies everything. If all permissions deny, the default policy decides about the other requests.
+fn allowed_requests(intention: &Intention, allows_by_default: bool, output: &mut Output) -> Condition {
     let translate = |(at, permission): (usize, &Permission)| {
         let denies = permission.action != Action::Allow;
         let http = permission.http.as_ref().ok_or_else(|| "it has no conditions".to_string());
@@ -90,7 +90,10 @@ fn allowed_requests(intention: &Intention, output: &mut Output) -> Condition {
         });
         (denies, condition)
     };
-    let permissions: Vec<_> = intention.permissions.iter().enumerate().map(translate).collect();
+    let mut permissions: Vec<_> = intention.permissions.iter().enumerate().map(translate).collect();
+    if allows_by_default && permissions.iter().all(|(denies, _)| *denies) {
+        permissions.push((false, all_of(Vec::new())));
+    }
     first_match(&permissions).unwrap_or_else(|| any_of(Vec::new()))
 }
 

@@ -134,6 +134,10 @@ impl IntentionList {
         IntentionList { default_allow, positions: positions.collect(), intentions }
     }
 
+    pub fn allows_by_default(&self) -> bool {
+        self.default_allow
+    }
+
     /// Denies the connections to which no intention applies.
     pub fn deny_by_default(&mut self) {
         self.default_allow = false;
