@@ -148,7 +148,7 @@ pub enum Dns {
     /// Makes the DNS resolver of this host forward queries for the consul domain to lictor; only prints the changes
     /// without -apply or -undo
     #[command(after_help = "Example: lictor dns install -apply")]
-    Install(WithAgent<dns::Install>),
+    Install(Box<WithAgent<dns::Install>>),
     /// Creates the keys that sign DNS responses (DNSSEC), and prints their DS records
     #[command(subcommand)]
     Key(DnsKey),

@@ -31,8 +31,11 @@ struct ServiceRoutes {
     service: Key,
     plain: OnceLock<DnsRoute>,
     /// The names of the subsets, sorted.
-    subsets: OnceLock<Box<[(Text, OnceLock<DnsRoute>)]>>,
+    subsets: OnceLock<Box<[SubsetRoute]>>,
 }
+
+/// The name of a subset, and its route.
+type SubsetRoute = (Text, OnceLock<DnsRoute>);
 
 /// Where one DNS name leads.
 #[derive(Debug, Default)]
