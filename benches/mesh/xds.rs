@@ -56,7 +56,9 @@ pub fn run() -> Outcome<()> {
     setrlimit(Resource::RLIMIT_NOFILE, files_max.min(65_536), files_max)?;
     let server = Served::agent_at(ADDRESS, &["-server", "-bootstrap", "-grpc-port=8502", CONFIG])?;
     let mut client = Client::connect(server.http)?;
-    wait("the authority", || client.exchange("GET", "/v1/connect/ca/roots", "").is_ok_and(|it| it.0))?;
+    for path in ["/v1/connect/ca/roots", "/v1/acl/tokens"] {
+        wait(path, || client.exchange("GET", path, "").is_ok_and(|it| it.0))?;
+    }
     for (backend, at) in (0..BACKENDS).flat_map(|backend| (0..BACKENDS).map(move |at| (backend, at))) {
         register_native(&mut client, &format!("backend-{backend}"), at, 7000)?;
     }
