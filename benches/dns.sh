@@ -5,7 +5,7 @@
 #
 # floor      sends prepared responses with the same system calls, which no server of this kind can undercut
 # nsd, knot  serve the same records as a static zone; `-` means not installed, or no zone can give this response
-# hickory    hickory-server with a handler that only looks up prepared records; the UDP listener is hickory's
+# hickory    hickory-server with a handler that only looks up prepared records, for the same rows as nsd and knot
 # lictor     without changes; then with 1,000 registrations per second of another service ("elsewhere"), or of the
 #            queried service with 10,000 instances ("inside"). The CPU time of the registrations is not counted.
 #
@@ -121,16 +121,7 @@ floor() {
     stop
 }
 
-hickory() {
-    local case
-    start hickory "$bench" hickory "$PORT"
-    for case in $(cases .); do
-        measure hickory "$PORT" "$case" hickory
-    done
-    stop
-}
-
-static() { # nsd|knot COMMAND...
+static() { # nsd|knot|hickory COMMAND...
     local name=$1 case
     start "$@"
     for case in $(cases 'zones$'); do
@@ -189,7 +180,7 @@ for _ in $(seq "$ROUNDS"); do
     floor
     if command -v nsd >/dev/null; then static nsd nsd -d -c "$work/nsd.conf"; fi
     if command -v knotd >/dev/null; then static knot knotd -c "$work/knot.conf"; fi
-    hickory
+    static hickory "$bench" hickory "$PORT"
     lictor none .
     lictor elsewhere .
     lictor inside '^10000'
