@@ -158,6 +158,8 @@ fn cost(served: &Served, queries: &[Vec<u8>], is_paced: bool) -> Outcome<f64> {
 fn flood(addr: SocketAddr) -> Outcome<()> {
     const PROBES: usize = 1000;
     let (flooder, prober, is_done) = (connect(addr)?, connect(addr)?, AtomicBool::new(false));
+    // Lost queries must not prolong the flood. A late response is counted with the next query.
+    prober.set_read_timeout(Some(Duration::from_millis(30)))?;
     let (answered, rate) = thread::scope(|scope| {
         let flood = scope.spawn(|| {
             let (start, mut sent) = (Instant::now(), 0);
