@@ -395,7 +395,7 @@ impl Cluster {
         let mut sum = Duration::ZERO;
         for server in &self.servers {
             let process = nix::unistd::Pid::from_raw(server.agent.process.id().try_into()?);
-            sum += ClockId::pid_cpu_clock_id(process)?.now()?.into();
+            sum += Duration::from(ClockId::pid_cpu_clock_id(process)?.now()?);
         }
         Ok(sum)
     }

@@ -236,7 +236,8 @@ async fn new_signing_key_renews_leaves_within_30_seconds_or_at_a_plain_read() {
 
 #[tokio::test(start_paused = true)]
 async fn leaf_that_cannot_be_renewed_is_reported_and_used_until_it_expires() {
-    let faults: [(fn(&mut World), &str); 2] = [
+    type Fault = fn(&mut World);
+    let faults: [(Fault, &str); 2] = [
         (|world| world.is_down = true, "No known Consul servers"),
         (|world| world.refuses_signing = true, "Rate limit reached"),
     ];
