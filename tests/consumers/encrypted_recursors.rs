@@ -193,20 +193,18 @@ fn unbound_can_be_an_encrypted_recursor() {
 
 /// hickory cannot decode a record without data, so the response is read as bytes.
 #[test]
-fn unusual_records_need_tls_instead_of_https() {
+fn unusual_records_are_passed_on() {
     require!("unbound");
     let authority = Authority::new();
     let unbound = Unbound::start(&authority);
     let address = unbound.address;
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(support::DEADLINE)).unwrap();
-    for (url, rcode_and_answers) in
-        [(format!("tls://{address}:8853#{NAME}"), (0, 1)), (format!("https://{address}:8443#{NAME}"), (2, 0))]
-    {
+    for url in [format!("tls://{address}:8853#{NAME}"), format!("https://{address}:8443#{NAME}")] {
         let (agent, mut response) = (start_agent(&authority, &[url]), [0; 512]);
         socket.send_to(&support::query_packet(1, "empty.test", 65_280), agent.dns()).unwrap();
         socket.recv(&mut response).unwrap();
-        assert_eq!((response[3] & 15, response[7]), rcode_and_answers, "{}", agent.log());
+        assert_eq!((response[3] & 15, response[7]), (0, 1), "{}", agent.log());
     }
 }
 

@@ -1,7 +1,7 @@
 //! Sends queries over one connection with DNS over TLS (RFC 7858) or HTTPS (RFC 8484). hickory-net implements the
-//! protocols. This file decides how many queries may wait, and when the connection ends.
+//! first one. This file decides how many queries may wait, and when the connection ends.
 
-use std::{future, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{future, io, sync::Arc, time::Duration};
 
 use futures_util::{
     FutureExt, TryFutureExt,
@@ -10,12 +10,11 @@ use futures_util::{
 };
 use hickory_net::{
     NetError,
-    h2::HttpsClientStream,
     runtime::iocompat::AsyncIoTokioAsStd,
     tcp::{TcpClientStream, TcpStream},
     xfer::{DnsMultiplexer, DnsRequestSender, FirstAnswer},
 };
-use hickory_proto::op::{DnsResponse, Message};
+use hickory_proto::op::Message;
 use hyper::Uri;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
@@ -25,15 +24,14 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
-    https_ipv6,
+    https,
     opaque::{OpaqueResponses, unwrap_response},
 };
 
 /// An open connection to a recursor.
 pub enum Connection {
     Tls(Box<Multiplexer>),
-    Https(HttpsClientStream),
-    HttpsIpv6(https_ipv6::Sender),
+    Https(https::Sender),
 }
 
 type Multiplexer =
@@ -59,8 +57,6 @@ enum Ended {
 
 /// Maximum number of queries without a response on a TLS connection. Further ones wait.
 const TLS_WAITING_MAX: usize = 512;
-/// Maximum number of HTTP requests at the same time. Further queries wait.
-const HTTPS_WAITING_MAX: usize = 100;
 /// Time without queries after which the connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// hickory's timeout for all queries. It must not expire, because each [`Exchange`] has its own.
@@ -90,21 +86,15 @@ impl Connection {
         name: ServerName<'static>,
         uri: &Uri,
     ) -> Result<Connection, NetError> {
-        let (addr, host): (SocketAddr, Arc<str>) = (stream.peer_addr()?, name.to_str().into());
-        if host.contains(':') {
-            let stream = TlsConnector::from(config).connect(name, stream).await?;
-            return Ok(Connection::HttpsIpv6(https_ipv6::Sender::new(stream, uri.clone()).await?));
-        }
-        let path = uri.path_and_query().map_or("/", |path| path.as_str()).into();
-        let stream = future::ready(Ok(AsyncIoTokioAsStd(stream)));
-        Ok(Connection::Https(hickory_net::h2::connect(stream, config, addr, host, path, None).await?))
+        let stream = TlsConnector::from(config).connect(name, stream).await?;
+        Ok(Connection::Https(https::Sender::new(stream, uri.clone()).await?))
     }
 
     /// Sends queries until the recursor closes the connection or stops responding, or until there are no more queries.
     /// A query does not wait for the responses to earlier ones.
     pub async fn serve(mut self, mut exchanges: mpsc::Receiver<Exchange>) {
         let waiting_max =
-            if matches!(self, Connection::Tls(_)) { TLS_WAITING_MAX } else { HTTPS_WAITING_MAX };
+            if matches!(self, Connection::Tls(_)) { TLS_WAITING_MAX } else { https::WAITING_MAX };
         let (mut waiting, mut has_more) = (FuturesUnordered::new(), true);
         let mut last_response = Instant::now();
         while has_more || !waiting.is_empty() {
@@ -141,21 +131,20 @@ impl Connection {
     async fn run_until_closed(&mut self) {
         match self {
             Connection::Tls(multiplexer) => while let Some(Ok(())) = multiplexer.next().await {},
-            Connection::Https(_) | Connection::HttpsIpv6(_) => future::pending().await,
+            Connection::Https(_) => future::pending().await,
         }
     }
 
     /// Starts to send a query, and returns its future response.
     fn send(&mut self, query: Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, NetError>> {
-        let into_bytes: fn(DnsResponse) -> Vec<u8> =
-            if matches!(self, Connection::Tls(_)) { unwrap_response } else { DnsResponse::into_buffer };
-        let sender: &mut dyn DnsRequestSender = match self {
-            Connection::Tls(multiplexer) => &mut **multiplexer,
-            Connection::Https(stream) => stream,
-            Connection::HttpsIpv6(sender) => return sender.clone().send(query).boxed(),
+        let multiplexer = match self {
+            Connection::Tls(multiplexer) => multiplexer,
+            Connection::Https(sender) => return sender.clone().send(query).boxed(),
         };
         match Message::from_vec(&query) {
-            Ok(query) => sender.send_message(query.into()).first_answer().map_ok(into_bytes).boxed(),
+            Ok(query) => {
+                multiplexer.send_message(query.into()).first_answer().map_ok(unwrap_response).boxed()
+            }
             Err(error) => future::ready(Err(NetError::from(error.to_string()))).boxed(),
         }
     }
@@ -233,7 +222,7 @@ mod tests {
     #[tokio::test]
     async fn queries_after_the_last_request_need_a_new_connection() {
         for (name, uri) in [
-            ("a.example", "https://a.example/dns-query?id=7"),
+            ("a.example", "https://a.example:8443/dns-query?id=7"),
             ("2001:db8::1", "https://[2001:db8::1]/dns-query"),
         ] {
             let (queue, mut server) = connect(name, uri).await;

@@ -19,7 +19,7 @@ mod extended_error;
 pub mod fuzz;
 mod health;
 mod hedging;
-mod https_ipv6;
+mod https;
 mod opaque;
 mod response;
 mod transport;

@@ -1,7 +1,7 @@
-//! Sends the HTTP requests for a recursor whose URL has an IPv6 address and no name.
+//! Sends the HTTP requests for a recursor with DNS over HTTPS.
 //!
-//! hickory-net 0.26 cannot do this. It uses one text as the name in the certificate and as the host of the URL, and only
-//! the URL has brackets around an IPv6 address.
+//! The client of hickory-net 0.26 does not fit. It rejects responses with records that it cannot decode, omits the port
+//! of the URL, and cannot use an IPv6 address as its host.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -22,11 +22,19 @@ pub struct Sender {
 }
 
 const MESSAGE_TYPE: &str = "application/dns-message";
+/// Maximum size of the response headers. The connection fails if a recursor sends more.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+/// Maximum number of requests at the same time. Further queries wait.
+pub const WAITING_MAX: usize = 100;
+/// Lets all responses arrive at the same time, because each holds its part of the window until it is complete.
+const WINDOW_BYTES: u32 = WAITING_MAX as u32 * u16::MAX as u32;
 
 impl Sender {
     pub async fn new(stream: TlsStream<TcpStream>, uri: Uri) -> Result<Sender, NetError> {
-        let handshake = Builder::new().enable_push(false).handshake(stream);
-        let (requests, connection) = handshake.await?;
+        let mut builder = Builder::new();
+        builder.enable_push(false).max_header_list_size(HEADER_BYTES_MAX);
+        let (requests, connection) =
+            builder.initial_connection_window_size(WINDOW_BYTES).handshake(stream).await?;
         tokio::spawn(connection.map(drop).boxed());
         Ok(Sender { requests, uri })
     }
