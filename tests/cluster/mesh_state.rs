@@ -230,7 +230,9 @@ fn agents_keep_their_state_through_a_leader_crash_and_a_restart_without_servers(
     servers.iter_mut().for_each(|server| server.start(&join, ONE_OF_THREE));
     set_intention(&client, "web", "deny");
     wait_for_verdict(&client, domain, "web", false);
-    eventually(&client, "DELETE", &token, "");
+    // An attempt may delete the token although it fails.
+    let is_deleted = || [200, 404].contains(&client.request("DELETE", &token, "").0).then_some(());
+    wait_for("the deletion of the token", is_deleted, || client.log());
     wait_for(
         "the rejection",
         || (client.request("GET", &leaf_path, "").0 == 403).then_some(()),
