@@ -359,9 +359,8 @@ fn services_and_nodes_in_maintenance_are_not_in_dns() {
 /// A command of the README whose result depends on the first run of a check.
 const EXPLAIN: &str = "lictor explain db.service.consul";
 
-/// Runs the commands of the README that need no other host, in order. The agent is started as the README says, but with
-/// its own address, which replaces 127.0.0.1 in the commands. Those for access control run on a second agent, with the
-/// first token that they create. The last one replaces `…`.
+/// Runs the commands of the README in order. The agent is started as the README says, but with
+/// its own address, which replaces 127.0.0.1 in the commands.
 #[test]
 fn readme_commands_work() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -380,32 +379,21 @@ fn readme_commands_work() {
     let service = readme.split("```hcl\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let folder = Folder::new();
     let binary = std::path::Path::new(LICTOR);
-    let is_local = |command: &&str| {
-        let needs_others =
-            ["lictor agent ", "join -wan", "lictor import "].iter().any(|part| command.contains(part));
-        *command != start && !needs_others && !command.starts_with("consul ") && *command != EXPLAIN
-    };
-    let secured = Agent::start(&["-dev", r#"-hcl=acl { enabled = true, default_policy = "deny" }"#]);
-    let (mut ran, mut secrets) = (0, Vec::new());
-    for command in commands.into_iter().filter(is_local) {
+    let mut ran = 0;
+    for command in commands.into_iter().filter(|command| ![start, EXPLAIN].contains(command)) {
         let program = command.split(' ').next().unwrap();
         if program != "lictor" && !program.contains('/') && !has(program) {
             continue;
         }
         let address = agent.address.to_string();
         let here = command.replace("127.0.0.1", &address).replace("./target/debug/lictor", "lictor");
-        let here = here.replace('…', secrets.last().map_or("…", String::as_str));
-        let http = if command.starts_with("lictor acl ") { secured.http() } else { agent.http() };
         let path = format!("{}:{}", binary.parent().unwrap().display(), std::env::var("PATH").unwrap());
         let output = run(piped("sh")
             .args(["-c", &here])
             .current_dir(&folder)
             .env("PATH", path)
-            .env("CONSUL_HTTP_ADDR", http.to_string())
-            .env("CONSUL_HTTP_TOKEN", secrets.first().map_or("", String::as_str)));
+            .env("CONSUL_HTTP_ADDR", agent.http().to_string()));
         let text = &output.stdout;
-        secrets
-            .extend(text.lines().find_map(|line| Some(line.strip_prefix("SecretID:")?.trim().to_string())));
         assert!(output.is_success(), "{command}: {}", output.text());
         if let Some((_, after)) = readme.split_once(&format!("$ {command}\n")) {
             let mut expected: Vec<&str> = after
