@@ -272,8 +272,8 @@ fn count(json: &mut Json, catalog: &Catalog) {
     for group in catalog.services() {
         for instance in group.instances() {
             all += 1;
-            billable += u64::from(&**group.key() != "consul");
             let service = &instance.service;
+            billable += u64::from(&**group.key() != "consul" && service.kind.is_empty());
             let kind = if service.connect_native { "connect-native" } else { &*service.kind };
             if let Some(kind) = KINDS.iter().position(|known| *known == kind) {
                 of_kind[kind] += 1;
