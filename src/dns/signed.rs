@@ -4,7 +4,7 @@ use std::mem;
 
 use super::{
     message::{QUESTION_AT, Query, Rcode, class, kind},
-    name::{CatalogZones, Lookup, Name},
+    name::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name},
     query_stats::QueryKind,
     record::{Answer, Data, Item, Owner, Record},
     request::{Client, ResponseLimits, Transport, View, WaitsFor},
@@ -68,7 +68,7 @@ impl Responder {
         let is_choice = records > 0 && matches!(query.qtype, kind::A | kind::AAAA | kind::SRV | kind::ANY);
         let is_repeated = is_choice && draw.is_some_and(|draw| draw.is_repeated);
         let rotation = if is_repeated { self.random.usize(..records) } else { 0 };
-        let is_parent = is_parent(&self.zones, view.catalog, name, out);
+        let is_parent = is_parent(&self.zones, view.catalog, true, name, out);
         let request = sign::Request {
             keys,
             settings,
@@ -143,25 +143,39 @@ pub fn signed_depth(
 }
 
 /// Returns whether a response is NXDOMAIN although names below its name may exist: those of subsets, and of prepared
-/// queries with dots. `catalog` is `None` if the agent has none, or if it may lack prepared queries.
-pub fn is_parent(zones: &CatalogZones, catalog: Option<&Catalog>, name: &Name, response: &[u8]) -> bool {
+/// queries with dots. `catalog` is `None` if the agent has none. Unless `has_all_queries` is set, it may lack prepared
+/// queries.
+pub fn is_parent(
+    zones: &CatalogZones,
+    catalog: Option<&Catalog>,
+    has_all_queries: bool,
+    name: &Name,
+    response: &[u8],
+) -> bool {
     let is_nxdomain = response.get(3).is_some_and(|flags| flags & 0xf == Rcode::NxDomain as u8);
     let Some(depth) = zones.split(name).filter(|_| is_nxdomain) else { return false };
+    let has_rules = |catalog: &Catalog, lookup: &Lookup| {
+        matches!(lookup, Lookup::Service { tag: None, .. })
+            && Rules::find(catalog, (zones.own.name(), false), (name, depth), lookup).is_some()
+    };
     match (zones.own.parse(name, depth), catalog) {
-        (Lookup::Query(part), Some(catalog)) => {
+        (Lookup::Query(part), Some(catalog)) if has_all_queries => {
             let mut text = String::new();
             name.write_text(&part, &mut text);
             let is_below = |other: &str| fold(other).strip_suffix(&*text).is_some_and(|it| it.ends_with('.'));
             let mut queries = catalog.queries().enumerate();
             queries.any(|(at, query)| at == QUERIES_MAX || query.is_template() || is_below(&query.name))
         }
-        (Lookup::Query(_), None) => true,
-        (lookup @ Lookup::Service { tag: None, .. }, Some(catalog)) => {
-            Rules::find(catalog, (zones.own.name(), false), (name, depth), &lookup).is_some()
-        }
+        (Lookup::Query(_), _) => true,
         // The name may be that of a prepared query in another datacenter.
-        (Lookup::Unknown, _) => depth > 2 && name.label(depth - 2) == b"query",
-        _ => false,
+        (Lookup::Unknown, _) if depth > 2 && name.label(depth - 2) == b"query" => true,
+        // All datacenters have the same config entries, so this catalog also has the rules of the others.
+        (Lookup::Unknown, Some(catalog)) => DatacenterPosition::find(name, depth).is_some_and(|position| {
+            let labels = || DatacenterLabels::new(&String::from_utf8_lossy(name.label(position.label)));
+            position.is_certain && has_rules(catalog, &labels().parse(name, depth))
+        }),
+        (lookup, Some(catalog)) => has_rules(catalog, &lookup),
+        (_, None) => false,
     }
 }
 

@@ -51,8 +51,9 @@ impl SigningQueue {
         let zones = CatalogZones::new(settings);
         let Some(depth) = signed_depth(&zones, settings, query, name, limits) else { return };
         // With access control, a replica lacks the prepared queries that its token may not read.
-        let catalog = published.catalog.load_full().filter(|_| published.rights == Rights::Unlimited);
-        let is_parent = is_parent(&zones, catalog.as_deref(), name, response);
+        let has_all_queries = published.rights == Rights::Unlimited;
+        let catalog = published.catalog.load_full();
+        let is_parent = is_parent(&zones, catalog.as_deref(), has_all_queries, name, response);
         drop(catalog);
         let request = |has_waited| {
             let (apex, now) = (name.from(depth), sign::now());

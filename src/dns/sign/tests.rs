@@ -21,8 +21,9 @@ use crate::{
         CatalogState, Client, DeferredQueries, Forwarding, Published, Responder, Settings, StaticZones,
         Transport, View,
         message::{Parsed, kind},
-        name::Name,
+        name::{CatalogZones, Name},
         request::{self, ResponseLimits},
+        signed::is_parent,
         wire,
     },
 };
@@ -248,6 +249,24 @@ fn service_with_traffic_rules_is_not_denied_because_its_subsets_may_exist() {
     assert_eq!(code(agent.ask("web.service.consul", kind::A, DO | CO)), ResponseCode::NoError);
     assert_eq!(code(agent.ask("v1.web.service.consul", kind::A, DO)), ResponseCode::NXDomain);
     assert_eq!(agent.ask("v2.web.service.consul", kind::A, DO).answers.len(), 3);
+
+    // The same applies to other datacenters, and to responses of servers while access control is on.
+    let (zones, nxdomain) = (CatalogZones::new(&agent.settings), [0, 0, 0, 3]);
+    for (text, expected) in [
+        ("web.service.consul", true),
+        ("web.service.south.consul", true),
+        ("web.service.south.dc.consul", true),
+        ("v1.web.service.south.consul", false),
+        ("db.service.south.consul", false),
+        ("web.node.south.consul", false),
+        ("web.example.consul", false),
+        ("db.service.consul", false),
+        ("db.query.consul", true),
+    ] {
+        let bytes = [&wire::name_of(text).unwrap()[..], &[0]].concat();
+        let found = is_parent(&zones, Some(&agent.catalog), false, &Name::new(&bytes), &nxdomain);
+        assert_eq!(found, expected, "{text}");
+    }
 }
 
 #[test]
