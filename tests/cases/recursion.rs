@@ -196,13 +196,15 @@ async fn forwarded_queries_are_counted() {
 
 #[tokio::test]
 async fn responses_are_cached_and_their_ttl_decreases() {
-    let one = Upstream::start(Script::of(&[ADDRESS, "aa", "record short.example. 1 A 203.0.113.9"])).await;
+    let script = Script::of(&[ADDRESS, "aa", "no-ra", "record short.example. 1 A 203.0.113.9"]);
+    let one = Upstream::start(script).await;
     let running = Running::start(recursion(&[&one], FAR));
     let first = running.ask("example.com.").await;
     assert!(first.metadata.authoritative && first.answers[0].ttl == 300);
     until("the TTL to count down", async || running.ask("example.com.").await.answers[0].ttl < 300).await;
     let again = running.ask("EXAMPLE.com.").await;
     assert!(!again.metadata.authoritative, "a response from the cache is not authoritative");
+    assert!(again.metadata.recursion_available, "without AA and RA, glibc takes NODATA for a failure");
     assert_eq!(again.answers[0].name.to_string(), "EXAMPLE.com.");
     assert_eq!(one.asked().len(), 1);
     let mut other = query_with_edns("example.com.", RecordType::A);
