@@ -104,6 +104,8 @@ enum Held {
 const ORDER: [ResourceType; 5] = ResourceType::ALL;
 /// Start of the names of the listener and the route that have the intentions.
 const INBOUND: &str = "public_listener:";
+/// Start of the names of the listeners for exposed paths.
+const EXPOSED: &str = "exposed_path:";
 /// Maximum memory for the names of one type that only Envoy knows. More of them end the stream.
 const UNKNOWN_BYTES_MAX: usize = 2 << 20;
 /// Envoy's reason for a rejection is cut after this many bytes.
@@ -224,15 +226,9 @@ impl Delta {
             }
             Secret | Endpoints | Route => false,
         };
-        let is_removed = |entry: &Entry| {
-            let needed = if matches!(entry.held, Held::Inherited(_)) {
-                Completeness::Current
-            } else {
-                Completeness::Stale
-            };
-            may_remove && entry.wanted.is_none() && self.completeness >= Some(needed)
-        };
-        let removed = channel.entries.iter().filter(|(_, entry)| is_removed(entry));
+        let is_removed =
+            |name: &str, entry: &Entry| may_remove && entry.wanted.is_none() && self.is_obsolete(name, entry);
+        let removed = channel.entries.iter().filter(|(name, entry)| is_removed(name, entry));
         let removed: Vec<Text> = removed.map(|(name, _)| name.clone()).collect();
         if let Some(suspect) = due.iter().copied().find(|(_, entry)| entry.held == Held::Suspect) {
             due = Vec::from_iter(removed.is_empty().then_some(suspect));
@@ -244,6 +240,20 @@ impl Delta {
         }
         let response = Response { kind, nonce: self.nonce + 1, resources, removed };
         (!response.resources.is_empty() || !response.removed.is_empty()).then_some(response)
+    }
+
+    /// Returns whether enough is known to remove a resource that the configuration lacks.
+    fn is_obsolete(&self, name: &str, entry: &Entry) -> bool {
+        let is_inherited = matches!(entry.held, Held::Inherited(_));
+        let needed = if is_inherited { Completeness::Current } else { Completeness::Stale };
+        if self.completeness >= Some(needed) {
+            return true;
+        }
+        // A former way to the service gets no new intentions, so its removal must not wait for an upstream.
+        let is_inbound = name.starts_with(INBOUND) || name.starts_with(EXPOSED);
+        // Every configuration has secrets, which are confirmed together with its listeners.
+        let mut secrets = self.channel(Secret).entries.values().filter_map(|it| it.wanted.as_ref());
+        is_inbound && (!is_inherited || secrets.any(|it| it.is_confirmed))
     }
 
     fn channel(&self, kind: ResourceType) -> &Channel {

@@ -146,6 +146,21 @@ fn incomplete_configuration_starts_no_envoy_and_takes_nothing_from_one() {
 }
 
 #[test]
+fn former_ways_to_the_service_are_removed_while_an_upstream_is_missing() {
+    let (before, after) = ("Sroots Lexposed_path:a Lout Lpublic_listener:a", "Sroots Lpublic_listener:b");
+    for completeness in [Waiting, Partial] {
+        for mut delta in [Delta::settled(before), Delta::with_envoy(before)] {
+            let sent = delta.want(after, completeness);
+            assert_eq!(sent, "Listener public_listener:b -exposed_path:a -public_listener:a");
+        }
+        let mut delta = Delta::with_envoy(before);
+        let resources = vec![Wanted { resource: resource("Sroots"), is_confirmed: false }];
+        delta.configure(Config { resources, completeness });
+        assert_eq!(delta.sent(), "", "what Envoy has may be newer");
+    }
+}
+
+#[test]
 fn unconfirmed_data_does_not_replace_that_of_an_earlier_stream() {
     let mut delta = Delta::with_envoy("Cdb Edb=2 Lin=2 Lnewer Lout");
     assert_eq!(delta.want("Cdb Edb Lin Lmissing Lout", Stale), "Listener missing");
