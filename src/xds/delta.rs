@@ -206,6 +206,19 @@ impl Delta {
         entries.filter_map(rejection).collect()
     }
 
+    /// Returns Envoy's reason if it has rejected the current version of the public listener.
+    pub fn inbound_rejection(&self) -> Option<Text> {
+        let (_, entry) = self
+            .channel(Listener)
+            .entries
+            .iter()
+            .find(|(name, entry)| name.starts_with(INBOUND) && entry.wanted.is_some())?;
+        match &entry.held {
+            Held::Rejected(version, reason) if entry.version() == Some(*version) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+
     /// Returns the response for one type. `None` if nothing may be sent now.
     fn changes(&self, kind: ResourceType) -> Option<Response> {
         let (channel, clusters) = (self.channel(kind), self.channel(Cluster));

@@ -9,6 +9,7 @@ use uuid::Uuid;
 use super::{
     delta::{Completeness, Config, Wanted},
     inputs::{FAILURES_MAX, Inputs, Reading},
+    log_fallback::LogFallback,
     resources::{Config as Keys, Destination, Input, Resource, ResourceType, resources},
     service::Xds,
     wire::{Encoded, Identity},
@@ -82,7 +83,12 @@ impl<'a> Gathering<'a> {
     }
 
     /// Returns the configuration. `local` is the service with the proxy's ID on this agent.
-    pub fn run(&mut self, identity: &Identity, local: Option<&Arc<Service>>) -> Result<Gathered, Obstacle> {
+    pub fn run(
+        &mut self,
+        identity: &Identity,
+        local: Option<&Arc<Service>>,
+        log: &mut LogFallback,
+    ) -> Result<Gathered, Obstacle> {
         let (registration, data) = self.registration(identity, local)?;
         let invalid = |reason: String| Obstacle::Wait(format!("the registration cannot be used: {reason}"));
         let proxy = registration.proxy.as_ref().ok_or_else(|| invalid("it has no Proxy".into()))?;
@@ -100,6 +106,7 @@ impl<'a> Gathering<'a> {
         let resolved = self.upstreams(&settings, data.scope);
         let (leaf, roots) = (leaf?.snapshot, roots?.snapshot);
         let unexpected = || Obstacle::Wait(MeshError::unexpected().to_string());
+        let log_warning = log.apply(&mut settings);
         let built = resources(&Input {
             address: &registration.address,
             port: registration.port,
@@ -122,6 +129,7 @@ impl<'a> Gathering<'a> {
         };
         let mut resources: Vec<_> = built.resources.into_iter().map(wanted).collect();
         let (mut endpoints, mut warnings) = (AHashMap::<_, Vec<_>>::new(), built.warnings);
+        warnings.extend(log_warning);
         for (name, target) in built.targets {
             let reading = self.endpoints(&target, data.scope);
             resources.push(self.xds.endpoints(&name, &reading));

@@ -12,6 +12,7 @@ mod delta;
 pub mod fuzz;
 mod gather;
 mod inputs;
+mod log_fallback;
 mod resources;
 mod service;
 mod shared_endpoints;

@@ -21,6 +21,7 @@ use super::{
     delta::Rejection,
     gather::{Authorized, Gathering, Obstacle},
     inputs::{Inputs, Reading},
+    log_fallback::LogFallback,
     service::Xds,
     status::StreamState,
     wire::{Decoder, Identity, Request, Response},
@@ -42,6 +43,7 @@ pub(super) struct Stream {
     /// `None` before the first request.
     identity: Option<Identity>,
     inputs: Inputs,
+    log: LogFallback,
     /// The names of the resources that each list of endpoints has. A change of such a list affects only them.
     endpoints: AHashMap<Arc<Subject>, Vec<Text>>,
     /// The service with the proxy's ID on this agent.
@@ -67,6 +69,7 @@ impl Stream {
             decoder: Decoder::default(),
             identity: None,
             inputs: Inputs::new(xds.mesh.clone(), token),
+            log: LogFallback::default(),
             endpoints: AHashMap::new(),
             local: None,
             local_changes: None,
@@ -112,6 +115,10 @@ impl Stream {
                 self.start(&request)?;
             }
             let rejection = lock(&self.state).delta.receive(request)?;
+            let inbound = rejection.as_ref().and_then(|_| lock(&self.state).delta.inbound_rejection());
+            if inbound.is_some_and(|reason| self.log.reject(reason)) {
+                self.configure()?;
+            }
             if let Some((Rejection { kind, name, reason }, identity)) = rejection.zip(self.identity.as_ref())
             {
                 self.xds.rejections.add(1);
@@ -163,7 +170,7 @@ impl Stream {
     fn configure(&mut self) -> Result<(), Status> {
         let Some(identity) = &self.identity else { return Ok(()) };
         let mut gathering = Gathering::new(&self.xds, &mut self.inputs);
-        let (result, proxy) = (gathering.run(identity, self.local.as_ref()), gathering.proxy);
+        let (result, proxy) = (gathering.run(identity, self.local.as_ref(), &mut self.log), gathering.proxy);
         self.inputs.remove_unused();
         let mut state = lock(&self.state);
         match result {

@@ -44,6 +44,27 @@ fn command_gives_envoy_its_bootstrap() {
     run_file("bootstrap.txt");
 }
 
+/// This is not in a file, because Envoy must reject something.
+#[test]
+fn rejected_access_log_keeps_no_denial_back() {
+    require!(ENVOY, "curl", "jq", "openssl");
+    let mut case = Case::start("");
+    for line in [
+        "service greeter",
+        "envoy -sidecar-for greeter",
+        "$ greetings 21000 web => hello",
+        r#"$ entry proxy-defaults global '"AccessLogs": {"Enabled": true, "TextFormat": "%UNKNOWN%"}'"#,
+        "until warnings | grep -c 'the access log is left out' => 1",
+        "$ lictor intention create -deny web greeter",
+        "until greetings 21000 web mail => - hello",
+        r#"$ entry proxy-defaults global '"AccessLogs": {"Enabled": true}'"#,
+        "until curl -s $ADMIN/config_dump | grep -q DOWNSTREAM_PEER_URI_SAN",
+        "$ warnings =>",
+    ] {
+        assert_eq!(case.step(line), Ok(()), "{line}");
+    }
+}
+
 /// This has no real Envoy, because a sidecar without an address listens at all addresses of the machine.
 #[tokio::test]
 async fn resources_have_the_names_that_consul_gives_them() {
