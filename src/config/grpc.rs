@@ -9,7 +9,7 @@ use super::{
     addresses,
     reader::{Diagnostics, Fields},
 };
-use crate::{agent, net, syntax::Member};
+use crate::{acl::DefaultPolicy, agent, net, syntax::Member};
 
 /// A key in the block `ports`.
 #[derive(Clone, Copy)]
@@ -52,6 +52,14 @@ pub fn read_addresses(block: &mut Fields) -> Option<Addresses> {
         found.sockets.extend(sockets);
     }
     Some(found)
+}
+
+/// Keeps the default of `ports.grpc_tls` on the loopback interface if it would sign certificates for every client.
+pub fn restrict_default(agent: &mut agent::Settings) {
+    let needs_token = agent.acls.as_ref().is_some_and(|acls| acls.default_policy == DefaultPolicy::Deny);
+    if agent.is_grpc_tls_default && !needs_token && !agent.reloadable.tls.grpc.verify_incoming {
+        agent.grpc_tls_addrs.retain(|address| address.ip().is_loopback());
+    }
 }
 
 /// Closes `ports.grpc_tls` if there is no certificate for it, with a warning if the key is set. Many configurations

@@ -175,6 +175,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     for (at, later) in listeners.iter().enumerate() {
         listeners[..at].iter().for_each(|earlier| check_conflicts(*later, *earlier, diagnostics));
     }
+    grpc::restrict_default(&mut config.agent);
     grpc::check_certificate(&mut config.agent, merged, diagnostics);
     let internal_rpc = &config.agent.reloadable.tls.internal_rpc;
     if config.server && !config.may_bootstrap && internal_rpc.verify_incoming && !internal_rpc.verify_outgoing
