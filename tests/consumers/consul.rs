@@ -80,10 +80,12 @@ impl Consul {
     }
 }
 
-/// Returns a server, and a client agent that can write.
-fn datacenter() -> (Host, Host) {
+const WITH_MESH: &str = "connect { enabled = true }";
+
+/// Returns a server with this setting, and a client agent that can write.
+fn datacenter(hcl: &str) -> (Host, Host) {
     let (mut server, mut client) = (Host::new("ash"), Host::new("elm"));
-    server.start(&[], &["-server", "-bootstrap"]);
+    server.start(&[], &["-server", "-bootstrap", "-hcl", hcl]);
     client.start(&[server.address], &[]);
     wait_for("a leader", || client.put("ready").then_some(()), || client.log());
     (server, client)
@@ -92,7 +94,8 @@ fn datacenter() -> (Host, Host) {
 #[test]
 fn consul_and_lictor_save_and_restore_snapshots_of_lictor() {
     let (Some(consul), Some(released)) = (program(), released_program()) else { return };
-    let ((server, client), folder) = (datacenter(), Folder::new());
+    // The released program cannot read a snapshot that has the authority of the mesh.
+    let ((server, client), folder) = (datacenter("connect { enabled = false }"), Folder::new());
     let snapshot = |program: &Path, agent: &Agent, verb: &str, file: &str| {
         run(command(program, agent.http()).current_dir(&folder).args(["snapshot", verb, file])).success()
     };
@@ -111,6 +114,15 @@ fn consul_and_lictor_save_and_restore_snapshots_of_lictor() {
         assert_eq!(agent.request("GET", "/v1/kv/a?raw", ""), (200, "saved".into()));
         fs::remove_file(folder.join("file")).unwrap();
     }
+
+    let (server, _client) = datacenter(WITH_MESH);
+    let has_root = || (server.request("GET", "/v1/connect/ca/roots", "").0 == 200).then_some(());
+    wait_for("the authority", has_root, || server.log());
+    let refused =
+        run(command(released, server.http()).current_dir(&folder).args(["snapshot", "save", "file"]));
+    assert!(!refused.is_success() && refused.text().contains("format version is 5"), "{}", refused.text());
+    snapshot(consul, &server, "save", "file");
+    assert_eq!(snapshot(consul, &server, "restore", "file"), "Restored snapshot\n");
 }
 
 /// Returns the numbers of a row in the comparison that `lictor import` prints.
@@ -122,7 +134,7 @@ fn row(output: &str, name: &str) -> String {
 #[test]
 fn everything_is_imported_from_consul_and_odd_objects_are_reported() {
     let Some(program) = program() else { return };
-    let (consul, (_server, lictor)) = (Consul::start(&program), datacenter());
+    let (consul, (_server, lictor)) = (Consul::start(&program), datacenter(WITH_MESH));
     let set = |key: String| json!({"KV": {"Verb": "set", "Key": key, "Flags": 7, "Value": "/wA="}});
     for batch in 0..20 {
         consul.send("PUT", "/v1/txn", &Value::from_iter((0..60).map(|at| set(format!("app/{batch}/{at}")))));
@@ -217,7 +229,7 @@ fn everything_is_imported_from_consul_and_odd_objects_are_reported() {
 #[test]
 fn config_entries_and_intentions_are_imported_from_consul() {
     let Some(program) = program() else { return };
-    let (consul, (_server, lictor)) = (Consul::start(&program), datacenter());
+    let (consul, (_server, lictor)) = (Consul::start(&program), datacenter(WITH_MESH));
     let route = json!({"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"Service": "api", "RequestTimeout": "3s"}});
     let subsets = json!({"v1": {"Filter": "Service.Meta.v == 1"}});
     for entry in [
