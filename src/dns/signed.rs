@@ -3,6 +3,7 @@
 use std::mem;
 
 use super::{
+    context::NONE_HEALTHY,
     message::{QUESTION_AT, Query, Rcode, class, kind},
     name::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name},
     query_stats::QueryKind,
@@ -158,6 +159,9 @@ pub fn is_parent(
         matches!(lookup, Lookup::Service { tag: None, .. })
             && Rules::find(catalog, (zones.own.name(), false), (name, depth), lookup).is_some()
     };
+    // A server adds this text for each name with traffic rules, and for other services that have instances.
+    let text = NONE_HEALTHY.text.as_bytes();
+    let is_service = || response.windows(text.len()).any(|part| part == text);
     match (zones.own.parse(name, depth), catalog) {
         (Lookup::Query(part), Some(catalog)) if has_all_queries => {
             let mut text = String::new();
@@ -172,10 +176,10 @@ pub fn is_parent(
         // All datacenters have the same config entries, so this catalog also has the rules of the others.
         (Lookup::Unknown, Some(catalog)) => DatacenterPosition::find(name, depth).is_some_and(|position| {
             let labels = || DatacenterLabels::new(&String::from_utf8_lossy(name.label(position.label)));
-            position.is_certain && has_rules(catalog, &labels().parse(name, depth))
+            (position.is_certain || is_service()) && has_rules(catalog, &labels().parse(name, depth))
         }),
         (lookup, Some(catalog)) => has_rules(catalog, &lookup),
-        (_, None) => false,
+        (_, None) => is_service(),
     }
 }
 
