@@ -8,7 +8,7 @@ use super::{
     name::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name},
     query_stats::QueryKind,
     record::{Answer, Data, Item, Owner, Record},
-    request::{Client, ResponseLimits, Transport, View, WaitsFor},
+    request::{Client, ResponseLimits, STALE, Transport, View, WaitsFor},
     responder::Responder,
     response_writer::ResponseWriter,
     rules::Rules,
@@ -159,9 +159,9 @@ pub fn is_parent(
         matches!(lookup, Lookup::Service { tag: None, .. })
             && Rules::find(catalog, (zones.own.name(), false), (name, depth), lookup).is_some()
     };
-    // A server adds this text for each name with traffic rules, and for other services that have instances.
-    let text = NONE_HEALTHY.text.as_bytes();
-    let is_service = || response.windows(text.len()).any(|part| part == text);
+    // A server adds the first text for each name with traffic rules. In a stale response, the second one replaces it.
+    let has_text = |text: &str| response.windows(text.len()).any(|part| part == text.as_bytes());
+    let may_be_service = || has_text(NONE_HEALTHY.text) || has_text(STALE.text);
     match (zones.own.parse(name, depth), catalog) {
         (Lookup::Query(part), Some(catalog)) if has_all_queries => {
             let mut text = String::new();
@@ -176,10 +176,10 @@ pub fn is_parent(
         // All datacenters have the same config entries, so this catalog also has the rules of the others.
         (Lookup::Unknown, Some(catalog)) => DatacenterPosition::find(name, depth).is_some_and(|position| {
             let labels = || DatacenterLabels::new(&String::from_utf8_lossy(name.label(position.label)));
-            (position.is_certain || is_service()) && has_rules(catalog, &labels().parse(name, depth))
+            (position.is_certain || may_be_service()) && has_rules(catalog, &labels().parse(name, depth))
         }),
         (lookup, Some(catalog)) => has_rules(catalog, &lookup),
-        (_, None) => is_service(),
+        (_, None) => may_be_service(),
     }
 }
 

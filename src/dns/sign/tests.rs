@@ -270,9 +270,11 @@ fn service_with_traffic_rules_is_not_denied_because_its_subsets_may_exist() {
 
     // For the short form, and without a replica, the response of the server shows whether the name is a service.
     let of_server = [&nxdomain[..], crate::dns::context::NONE_HEALTHY.text.as_bytes()].concat();
+    let stale = [&nxdomain[..], request::STALE.text.as_bytes()].concat();
     for (text, catalog) in [("web.south.consul", Some(&agent.catalog)), ("web.service.consul", None)] {
         let bytes = [&wire::name_of(text).unwrap()[..], &[0]].concat();
         assert!(is_parent(&zones, catalog, false, &Name::new(&bytes), &of_server), "{text}");
+        assert!(is_parent(&zones, catalog, false, &Name::new(&bytes), &stale), "{text}");
         assert!(!is_parent(&zones, catalog, false, &Name::new(&bytes), &nxdomain), "{text}");
     }
 }
