@@ -184,7 +184,7 @@ fn denial_millis(server: &Served, client: &mut Client) -> Outcome<Option<Vec<f64
         json!([{"DestinationName": "db", "LocalBindAddress": ADDRESS, "LocalBindPort": upstream.port()}]);
     let mut envoys = Vec::new();
     for (at, (name, upstreams)) in [("db", json!([])), ("web", upstreams)].into_iter().enumerate() {
-        // The HTTP API of the server stands in for the service.
+        // Envoy forwards to the HTTP API of the server, so that the bench needs no service.
         let proxy = json!({"DestinationServiceName": name, "LocalServiceAddress": ADDRESS, "LocalServicePort": 8500, "Upstreams": upstreams});
         let service = json!({"Kind": "connect-proxy", "Name": name.to_owned() + "-proxy", "Address": ADDRESS, "Port": 21000 + at, "Proxy": proxy});
         write(client, "/v1/agent/service/register", &service)?;

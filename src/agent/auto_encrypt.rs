@@ -1,5 +1,5 @@
-//! Obtains and renews the certificate of a client agent, and tells a server whose certificates to accept
-//! (`auto_encrypt`).
+//! Obtains and renews the certificate of a client agent (`auto_encrypt`). On a server, it updates the roots with which
+//! the certificates of client agents are verified.
 
 use std::{
     net::{Ipv4Addr, Ipv6Addr},

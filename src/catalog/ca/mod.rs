@@ -27,7 +27,7 @@ pub struct CaState {
     pub datacenter: Text,
     /// Number of writes so far. It says which of two versions of an authority is the newer one.
     pub revision: u64,
-    /// ID of the first root that this datacenter has created. It tells authorities apart whose `ClusterID` is the same.
+    /// ID of the first root that this datacenter has created. It distinguishes authorities with the same `ClusterID`.
     pub first_root: Text,
     pub settings: CaSettings,
     /// The private key that signs leaves, as PEM.

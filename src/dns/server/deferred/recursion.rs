@@ -45,7 +45,7 @@ thread_local! {
 }
 
 impl Shared {
-    /// Returns a function that tells whether the catalog or a zone file answers a name and type.
+    /// Returns a function that checks whether the catalog or a zone file answers a name and type.
     pub(super) fn own_names(published: &Published) -> impl Fn(&[u8], u16) -> bool + Send + Sync + use<> {
         let (settings, zones) = (published.settings.clone(), published.zones.clone());
         move |name, qtype| {
