@@ -1,0 +1,137 @@
+"""Runs the agents of a datacenter in a temporary directory."""
+
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from ipaddress import IPv4Network
+from pathlib import Path
+from typing import TypeVar
+
+from . import system
+from .agent import RPC_PORT, Agent
+from .api import Api
+from .catalog import Sizes
+from .security import Security
+from .system import DEADLINE_SECS, BenchError
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Setup:
+    """The conditions that are equal for all programs."""
+
+    net: IPv4Network
+    secure: bool
+    secs: float
+    agents: int
+    via_leader: bool
+    sizes: Sizes
+
+
+class Datacenter:
+    def __init__(self, program: Path, setup: Setup, folder: Path) -> None:
+        self.program, self.setup, self.folder = program, setup, folder
+        self.security = Security(folder) if setup.secure else None
+        self.servers: list[Agent] = []
+        self.clients: list[Agent] = []
+
+    @property
+    def agents(self) -> list[Agent]:
+        return self.servers + self.clients
+
+    def admin(self, agent: Agent) -> Api:
+        """Returns a client that has all rights."""
+        return Api(agent.address, self.security.management if self.security else None)
+
+    def application(self, agent: Agent) -> Api:
+        """Returns a client with the rights of an ordinary program. Measured requests use it."""
+        return Api(agent.address, self.security.application if self.security else None)
+
+    def start_servers(self, count: int) -> None:
+        addresses = [str(self.setup.net[1 + number]) for number in range(count)]
+        settings = {"server": True, "bootstrap_expect": count, "retry_join": addresses, "retry_interval": "1s"}
+        settings |= self.security.server_settings() if self.security else {}
+        for number, address in enumerate(addresses):
+            self.servers.append(Agent(self.program, f"server-{number}", address, self.folder, settings))
+        for server in self.servers:
+            server.start()
+        self.wait_for_servers()
+        if self.security:
+            self.security.create_tokens(self.admin(self.leader()))
+
+    def add_client(self, service: str | None = None) -> Agent:
+        """Configures a client agent, optionally with one instance of a service, but does not start it."""
+        settings: dict[str, object] = {}
+        token = ""
+        if self.security:
+            settings, token = self.security.client_settings(self.admin(self.leader()))
+        settings |= {"retry_join": [server.address for server in self.servers], "retry_interval": "1s"}
+        if service:
+            settings["service"] = {"name": service, "port": 8080, "token": token}
+        address = str(self.setup.net[1 + len(self.agents)])
+        self.clients.append(Agent(self.program, f"client-{len(self.clients)}", address, self.folder, settings))
+        return self.clients[-1]
+
+    def wait_for(self, what: str, probe: Callable[[], T | None], pause: float = 0.05, secs: float = DEADLINE_SECS) -> T:
+        """Waits like `system.wait_for`, but fails at once if an agent has ended by itself."""
+
+        def crash() -> BenchError | None:
+            return next((BenchError(report) for agent in self.agents if (report := agent.crash_report())), None)
+
+        def crash_or_result() -> BenchError | T | None:
+            return crash() or probe()
+
+        result = system.wait_for(what, crash_or_result, pause=pause, secs=secs)
+        if isinstance(result, BenchError):
+            raise result
+        return result
+
+    def leader(self) -> Agent:
+        def agreed_leader() -> Agent | None:
+            running = [server for server in self.servers if server.process]
+            named = {self.admin(server).get("/v1/status/leader") for server in running}
+            return next((server for server in running if named == {f"{server.address}:{RPC_PORT}"}), None)
+
+        return self.wait_for("a leader", agreed_leader)
+
+    def wait_for_servers(self) -> None:
+        """Waits until all servers vote, and each has applied a new write."""
+
+        def all_vote() -> bool:
+            peers = self.admin(self.servers[0]).get("/v1/operator/raft/configuration")["Servers"]
+            return sum(peer["Voter"] for peer in peers) == len(self.servers)
+
+        self.wait_for("all servers to vote", all_vote)
+        api = self.admin(self.leader())
+        self.wait_for("a write", lambda: api.put("/v1/kv/ready", time.time()))
+        written = api.get("/v1/kv/ready")
+        self.wait_for(
+            "all servers to apply a write",
+            lambda: all(self.admin(server).get("/v1/kv/ready?stale") == written for server in self.servers),
+        )
+
+    def cpu_secs(self) -> float:
+        """Returns the CPU time of all running agents."""
+        return sum(agent.cpu_secs() for agent in self.agents if agent.process)
+
+    def wait_until_idle(self) -> None:
+        system.wait_until_idle([agent.pid for agent in self.agents if agent.process])
+
+
+@contextmanager
+def started(program: Path, setup: Setup, servers: int) -> Iterator[Datacenter]:
+    """Starts the servers. At the end, it kills all agents and removes their files."""
+    folder = tempfile.TemporaryDirectory(prefix="compare-")
+    datacenter = None
+    try:
+        datacenter = Datacenter(program, setup, Path(folder.name))
+        datacenter.start_servers(servers)
+        yield datacenter
+    finally:
+        with system.uninterrupted():
+            for agent in datacenter.agents if datacenter else []:
+                agent.kill()
+            folder.cleanup()

@@ -1,0 +1,150 @@
+"""Starts many client agents together, and measures what each one costs the servers."""
+
+import socket
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from . import catalog, dns, system
+from .agent import Agent
+from .datacenter import Datacenter
+from .workload import Figure, Stage, Workload
+
+# Longest time for the start or the reconnection of all agents.
+ALL_AGENTS_SECS = 600
+# Agents that are asked before their responses are read. More responses could overflow the buffer of the socket.
+QUERIES_AT_ONCE = 50
+
+
+@dataclass(frozen=True)
+class Usage:
+    """What the three servers use together."""
+
+    sockets: int
+    idle_cores: float
+    change_secs: float
+    # Average of the client agents.
+    client_idle_cores: float
+
+
+def prepare(datacenter: Datacenter) -> None:
+    catalog.write(datacenter.admin(datacenter.leader()), catalog.nodes(1))
+
+
+def cpu_secs(agents: Sequence[Agent]) -> float:
+    return sum(agent.cpu_secs() for agent in agents)
+
+
+def memory_bytes(agents: Sequence[Agent]) -> int:
+    """Returns the memory of the agents without the pages of the program, which all of them share."""
+    return sum(system.memory_bytes(agent.pid, "RssAnon") for agent in agents)
+
+
+def usage(datacenter: Datacenter) -> Usage:
+    servers, clients, changes = datacenter.servers, datacenter.clients, datacenter.setup.sizes.changes
+    api = datacenter.admin(datacenter.leader())
+    system.wait_until_idle([server.pid for server in servers])
+
+    start, of_servers, of_clients = time.monotonic(), cpu_secs(servers), cpu_secs(clients)
+    time.sleep(2 * datacenter.setup.secs)
+    secs = time.monotonic() - start
+    idle_cores = (cpu_secs(servers) - of_servers) / secs
+    client_idle_cores = (cpu_secs(clients) - of_clients) / secs / max(len(clients), 1)
+    sockets = sum(system.socket_count(server.pid) for server in servers)
+
+    start, of_servers = time.monotonic(), cpu_secs(servers)
+    for number in range(changes):
+        catalog.write(api, [catalog.instance("changing", 0, 0, port=1000 + number)])
+        # Without a pause, a server could send several changes in one message.
+        time.sleep(0.02)
+    busy_secs = cpu_secs(servers) - of_servers - idle_cores * (time.monotonic() - start)
+    return Usage(sockets, idle_cores, busy_secs / changes, client_idle_cores)
+
+
+def start_all(datacenter: Datacenter) -> float:
+    """Returns the time until the instance of each agent is in the catalog, on a node that gossip reports as alive."""
+    api = datacenter.application(datacenter.leader())
+    clients = [datacenter.add_client("member") for _ in range(datacenter.setup.agents)]
+
+    def are_healthy() -> bool:
+        entries = api.get("/v1/health/service/member?passing")
+        return sum(any(check["CheckID"] == "serfHealth" for check in entry["Checks"]) for entry in entries) == len(
+            clients
+        )
+
+    start = time.monotonic()
+    for client in clients:
+        client.start()
+    # The list grows with the number of agents, and reading it must not slow their start.
+    datacenter.wait_for("all agents to be healthy", are_healthy, max(0.05, len(clients) / 1000), ALL_AGENTS_SECS)
+    return time.monotonic() - start
+
+
+def wait_until_resolved(datacenter: Datacenter, service: str) -> None:
+    """Waits until the DNS response of each client agent has an instance of the service."""
+    waiting = {client.address for client in datacenter.clients}
+
+    def ask_all() -> bool:
+        addresses = list(waiting)
+        for first in range(0, len(addresses), QUERIES_AT_ONCE):
+            batch = addresses[first : first + QUERIES_AT_ONCE]
+            for address in batch:
+                udp.sendto(dns.query(service), (address, dns.DNS_PORT))
+            with suppress(TimeoutError):
+                while waiting.intersection(batch):
+                    response, (address, _) = udp.recvfrom(dns.UDP_BYTES_MAX)
+                    if dns.answer_count(response):
+                        waiting.discard(address)
+        return not waiting
+
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        udp.bind((str(datacenter.setup.net[1]), 0))
+        udp.settimeout(0.02)
+        datacenter.wait_for(f"all agents to resolve {service}", ask_all, secs=ALL_AGENTS_SECS)
+
+
+def reconnect(datacenter: Datacenter) -> tuple[float, float]:
+    """Kills the leader. Returns the time until all agents know a later write, and the CPU time of the other servers."""
+    leader = datacenter.leader()
+    others = [server for server in datacenter.servers if server is not leader]
+
+    def register() -> bool:
+        catalog.write(datacenter.admin(others[0]), [catalog.instance("later", 0, 0)])
+        return True
+
+    start, before = time.monotonic(), cpu_secs(others)
+    leader.kill()
+    datacenter.wait_for("a write without the leader", register)
+    wait_until_resolved(datacenter, "later")
+    return time.monotonic() - start, cpu_secs(others) - before
+
+
+def measure(datacenter: Datacenter) -> list[Figure]:
+    count = datacenter.setup.agents
+    alone = usage(datacenter)
+    before, bytes_before = cpu_secs(datacenter.servers), memory_bytes(datacenter.servers)
+    start_secs = start_all(datacenter)
+    start_cpu_secs = cpu_secs(datacenter.servers) - before
+    wait_until_resolved(datacenter, "changing")
+    added_bytes = memory_bytes(datacenter.servers) - bytes_before
+    joined = usage(datacenter)
+    reconnect_secs, reconnect_cpu_secs = reconnect(datacenter)
+    each = "servers, for each agent"
+    return [
+        Figure(f"start of {count} agents, until all are healthy", start_secs, "s"),
+        Figure("their reconnection after the leader is killed", reconnect_secs, "s"),
+        Figure("idle CPU time of a client agent", joined.client_idle_cores * 1e6, "µs/s"),
+        Figure("servers without agents: idle CPU time", alone.idle_cores * 1e6, "µs/s"),
+        Figure(f"{each}: idle CPU time", (joined.idle_cores - alone.idle_cores) * 1e6 / count, "µs/s"),
+        Figure(f"{each}: memory", added_bytes / 1e3 / count, "kB"),
+        Figure(f"{each}: connections", (joined.sockets - alone.sockets) / count, ""),
+        Figure(
+            f"{each}: CPU time for a changed instance", (joined.change_secs - alone.change_secs) * 1e6 / count, "µs"
+        ),
+        Figure(f"{each}: CPU time for the start", start_cpu_secs * 1e3 / count, "ms"),
+        Figure(f"{each}: CPU time for the reconnection", reconnect_cpu_secs * 1e3 / count, "ms"),
+    ]
+
+
+STAGE = Stage("Many client agents, with three servers", 3, prepare, [Workload("agents", measure)])

@@ -1,0 +1,35 @@
+"""Formats the results as a Markdown table."""
+
+from .results import Results, Row, number, quantity
+
+
+def line(cells: list[str]) -> str:
+    return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"
+
+
+def cells(row: Row, programs: list[str]) -> list[str]:
+    medians = [row.median(program) for program in programs]
+    ratios = [row.ratio(program, programs[0]) for program in programs[1:]]
+    return [
+        row.label,
+        *("failed" if median is None else quantity(median, row.unit) for median in medians),
+        *("" if ratio is None else number(ratio, 2) for ratio in ratios),
+    ]
+
+
+def markdown(results: Results, *, details: bool) -> str:
+    programs = list(results.versions)
+    head = ["Workload", *(f"{name} ({version})" for name, version in results.versions.items())]
+    head += [f"{name} / {programs[0]}" for name in programs[1:]]
+    lines = [line(head), "|---|" + "---:|" * (len(head) - 1)]
+    stage = None
+    for row in results.rows:
+        if row.stage != stage:
+            stage = row.stage
+            lines.append(line([f"**{stage}**", *[""] * (len(head) - 1)]))
+        if details or not row.is_detail:
+            lines.append(line(cells(row, programs)))
+    lines += ["", results.conditions]
+    if results.failures:
+        lines += ["", *(f"- Failed: {' '.join(failure.split())}" for failure in results.failures)]
+    return "\n".join(lines)
