@@ -70,12 +70,13 @@ def read_key(datacenter: Datacenter, label: str, connections: int, *, differ: bo
 
 def read_health(datacenter: Datacenter, service: str, parameters: str = "") -> list[Figure]:
     count = catalog.SMALL if service == "small" else datacenter.setup.sizes.large
+    selected = count // 2 if "tag=" in parameters else count
     return read(
         datacenter,
-        f"`/v1/health/service{parameters}`, {count} instances",
+        f"`/v1/health/service{parameters}`, {f'{selected} of ' if selected < count else ''}{count} instances",
         f"/v1/health/service/{service}{parameters}",
-        marker=f'"{service}-0"',
-        is_right=lambda entries: [len(entry["Checks"]) for entry in entries] == [1] * count,
+        marker=f'"{service}-1"',
+        is_right=lambda entries: [len(entry["Checks"]) for entry in entries] == [1] * selected,
     )
 
 

@@ -27,7 +27,7 @@ class Sizes:
     keys: int = 1024
     blocking_queries: int = 10_000
     kills: int = 3
-    changes: int = 200
+    changes: int = 100
 
 
 FULL = Sizes()
@@ -49,13 +49,13 @@ def nodes(count: int) -> Iterator[Operation]:
 
 
 def instance(service: str, number: int, node: int, port: int = 8080) -> Operation:
-    """Returns the registration of an instance. The instances of a service have different addresses."""
+    """Returns the registration of an instance. Those of a service have different addresses, and half the tag t1."""
     record = {
         "ID": f"{service}-{number}",
         "Service": service,
         "Address": f"10.1.{number // 250}.{number % 250 + 1}",
         "Port": port,
-        "Tags": ["t1", f"zone-{number % 3}"],
+        "Tags": [f"t{number % 2}", f"zone-{number % 3}"],
     }
     return {"Service": {"Verb": "set", "Node": f"node-{node}", "Service": record}}
 

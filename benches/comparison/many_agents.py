@@ -56,8 +56,8 @@ def usage(datacenter: Datacenter) -> Usage:
     start, of_servers = time.monotonic(), cpu_secs(servers)
     for number in range(changes):
         catalog.write(api, [catalog.instance("changing", 0, 0, port=1000 + number)])
-        # Without a pause, a server could send several changes in one message.
-        time.sleep(0.02)
+        # After a shorter pause, a server of lictor would send several changes in one message.
+        time.sleep(max(0.02, 0.0004 * datacenter.setup.agents))
     busy_secs = cpu_secs(servers) - of_servers - idle_cores * (time.monotonic() - start)
     return Usage(sockets, idle_cores, busy_secs / changes, client_idle_cores)
 
@@ -128,13 +128,15 @@ def measure(datacenter: Datacenter) -> list[Figure]:
     start_cpu_secs = cpu_secs(datacenter.servers) - before
     wait_until_resolved(datacenter, "changing")
     added_bytes = memory_bytes(datacenter.servers) - bytes_before
+    client_bytes = memory_bytes(datacenter.clients) / count
     joined = usage(datacenter)
     reconnect_secs, reconnect_cpu_secs = reconnect(datacenter)
     each = "servers, for each agent"
     return [
         Figure(f"start of {count} agents, until all are healthy", start_secs, "s"),
         Figure("their reconnection after the leader is killed", reconnect_secs, "s"),
-        Figure("idle CPU time of a client agent", joined.client_idle_cores * 1e6, "µs/s"),
+        Figure("private memory of one of these agents", client_bytes / 1e6, "MB"),
+        Figure("idle CPU time of one of these agents", joined.client_idle_cores * 1e6, "µs/s"),
         Figure("servers without agents: idle CPU time", alone.idle_cores * 1e6, "µs/s"),
         Figure(f"{each}: idle CPU time", (joined.idle_cores - alone.idle_cores) * 1e6 / count, "µs/s"),
         Figure(f"{each}: memory", added_bytes / 1e3 / count, "kB"),

@@ -22,7 +22,7 @@ def server_in_use(datacenter: Datacenter) -> Agent | None:
     api = datacenter.application(datacenter.clients[0])
     before = {server: server.cpu_secs() for server in datacenter.servers}
     for _ in range(PROBES):
-        api.get(f"/v1/catalog/node/{uuid.uuid4().hex}?stale")
+        api.get(f"/v1/session/node/{uuid.uuid4().hex}?stale")
     used = {server: server.cpu_secs() - start for server, start in before.items()}
     return next((server for server, secs in used.items() if secs > 0.6 * sum(used.values())), None)
 

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from .datacenter import Datacenter
 from .wrk import Load
 
+WARM_UP_SECS = 0.3
+
 
 @dataclass(frozen=True)
 class Figure:
@@ -42,7 +44,7 @@ def cost(
     `send` generates load for the given number of seconds. Its first call warms up caches and connections.
     """
     leader = datacenter.leader()
-    send(datacenter.setup.secs / 10)
+    send(WARM_UP_SECS)
     before = {agent: agent.cpu_secs() for agent in datacenter.agents}
     load = send(datacenter.setup.secs)
     micros = {agent: (agent.cpu_secs() - start) * 1e6 / load.responses for agent, start in before.items()}
