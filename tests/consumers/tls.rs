@@ -128,10 +128,12 @@ fn commands_of_the_example_work() {
         for line in block.lines() {
             let line = line.replace("127.0.5", &cluster.net);
             let line = line.replace("cd data", "cd \"$LICTOR_DATA\"").replace("cd ..", "cd \"$EXAMPLE\"");
-            // The agent notices missing and new rights with a short delay.
-            let command = match line.starts_with("kdig") || line.contains("grep blocked") {
+            // The agent notices missing and new rights with a short delay. Shortly after its start, it answers DNS queries
+            // with its own instances before the leader has them.
+            let waits = ["kdig", "grep blocked", "/v1/health"].iter().any(|part| line.contains(part));
+            let command = match waits {
                 true => format!(
-                    "for _ in $(seq 300); do found=$({line}); [ -z \"$found\" ] || break; sleep 0.1; done; echo \"$found\""
+                    "for _ in $(seq 300); do found=$({line}); case $found in '' | '[]') sleep 0.1 ;; *) break ;; esac; done; echo \"$found\""
                 ),
                 false => line.clone(),
             };
