@@ -3,9 +3,11 @@
 import base64
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 
 from .api import Api
+from .system import wait_for
 
 Operation = dict[str, object]
 
@@ -37,9 +39,10 @@ TINY = Sizes(
 
 
 def write(api: Api, operations: Iterable[Operation]) -> None:
+    """Applies the operations, and retries those that fail, as they may after an election."""
     remaining = iter(operations)
     while batch := list(islice(remaining, OPERATIONS_MAX)):
-        api.put("/v1/txn", batch)
+        wait_for("a transaction", partial(api.put, "/v1/txn", batch))
 
 
 def nodes(count: int) -> Iterator[Operation]:

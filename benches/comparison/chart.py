@@ -4,7 +4,7 @@ from html import escape
 
 from .results import Results, Row, quantity
 
-WIDTH, MARGIN, BARS_LEFT, BARS_WIDTH = 860, 20, 340, 420
+WIDTH, MARGIN, BARS_LEFT, BARS_WIDTH = 880, 20, 400, 380
 BAR_HEIGHT, ROW_GAP, LINE_HEIGHT = 15, 12, 22
 # These colors differ also for readers with color blindness, and are visible on both backgrounds.
 COLORS = ["#e08a1e", "#8b949e", "#2f81f7", "#1f9e78", "#cc79a7"]

@@ -37,6 +37,8 @@ class Datacenter:
         self.security = Security(folder) if setup.secure else None
         self.servers: list[Agent] = []
         self.clients: list[Agent] = []
+        # The client agents that were restarted after a crash, and the ends of their logs.
+        self.crashes: dict[Agent, str] = {}
 
     @property
     def agents(self) -> list[Agent]:
@@ -76,18 +78,28 @@ class Datacenter:
         return self.clients[-1]
 
     def wait_for(self, what: str, probe: Callable[[], T | None], pause: float = 0.05, secs: float = DEADLINE_SECS) -> T:
-        """Waits like `system.wait_for`, but fails at once if an agent has ended by itself."""
-
-        def crash() -> BenchError | None:
-            return next((BenchError(report) for agent in self.agents if (report := agent.crash_report())), None)
+        """Waits like `system.wait_for`, but fails at once if an agent has crashed and is not restarted."""
 
         def crash_or_result() -> BenchError | T | None:
-            return crash() or probe()
+            return self.handle_crashes() or probe()
 
         result = system.wait_for(what, crash_or_result, pause=pause, secs=secs)
         if isinstance(result, BenchError):
             raise result
         return result
+
+    def handle_crashes(self) -> BenchError | None:
+        """Restarts each client agent after its first crash. Returns an error for any other crash.
+
+        With tokens, a client agent of Consul 1.7 sometimes panics at its start.
+        """
+        for agent in self.agents:
+            if report := agent.crash_report():
+                if agent in self.servers or agent in self.crashes:
+                    return BenchError(report)
+                self.crashes[agent] = report
+                agent.start()
+        return None
 
     def leader(self) -> Agent:
         def agreed_leader() -> Agent | None:

@@ -75,6 +75,9 @@ def run_stage(options: Options, name: str, stage: Stage, results: Results) -> No
                     progress(f"{name}: {step}: {quantity(figures[0].value, figures[0].unit)}")
                     for figure in figures:
                         results.add(name, stage.title, workload.name, figure)
+                for crashed, report in running.crashes.items():
+                    progress(f"{name}: {report}")
+                    results.warnings.append(f"{name}: {stage.title}: {crashed.name} crashed and was restarted")
         except FAILURES as error:
             results.failures.append(f"{name}: {step}: {str(error) or repr(error)}")
             progress(results.failures[-1])

@@ -5,6 +5,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from . import catalog, dns, system
 from .agent import Agent
@@ -108,11 +109,8 @@ def reconnect(datacenter: Datacenter) -> tuple[float, float]:
     """Kills the leader. Returns the time until all agents know a later write, and the CPU time of the other servers."""
     leader = datacenter.leader()
     others = [server for server in datacenter.servers if server is not leader]
-
-    def register() -> bool:
-        catalog.write(datacenter.admin(others[0]), [catalog.instance("later", 0, 0)])
-        return True
-
+    registration = {"Node": "later", "Address": "10.2.0.1", "Service": {"Service": "later"}}
+    register = partial(datacenter.admin(others[0]).put, "/v1/catalog/register", registration)
     start, before = time.monotonic(), cpu_secs(others)
     leader.kill()
     datacenter.wait_for("a write without the leader", register)

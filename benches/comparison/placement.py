@@ -6,6 +6,7 @@ selects the server, so the agent is restarted until it has chosen a suitable one
 
 import uuid
 from collections.abc import Callable
+from dataclasses import replace
 
 from .agent import Agent
 from .datacenter import Datacenter
@@ -62,6 +63,8 @@ def held_equal(measure: Callable[[Datacenter], list[Figure]]) -> Callable[[Datac
             figures = measure(datacenter)
             if current(datacenter) == before:
                 return figures
-        raise BenchError(f"the leader or the server of the client agent changed in {MEASUREMENTS_MAX} measurements")
+        # The load itself can cause elections, and its cost is still worth knowing.
+        warning = f"the leader or the server of the client agent changed in each of {MEASUREMENTS_MAX} attempts"
+        return [replace(figures[0], warning=warning), *figures[1:]]
 
     return repeat

@@ -33,6 +33,7 @@ class Results:
     conditions: str
     rows: list[Row] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
     def add(self, program: str, stage: str, workload: str, figure: Figure) -> None:
         row = next((row for row in self.rows if (row.workload, row.label) == (workload, figure.label)), None)
@@ -40,6 +41,8 @@ class Results:
             row = Row(stage, workload, figure.label, figure.unit, figure.is_detail)
             self.rows.append(row)
         row.values.setdefault(program, []).append(figure.value)
+        if figure.warning:
+            self.warnings.append(f"{program}: {figure.label}: {figure.warning}")
 
 
 def number(value: float, digits: int = 3) -> str:

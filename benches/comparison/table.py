@@ -30,6 +30,8 @@ def markdown(results: Results, *, details: bool) -> str:
         if details or not row.is_detail:
             lines.append(line(cells(row, programs)))
     lines += ["", results.conditions]
-    if results.failures:
-        lines += ["", *(f"- Failed: {' '.join(failure.split())}" for failure in results.failures)]
+    notes = [f"- Failed: {' '.join(failure.split())}" for failure in results.failures]
+    notes += [f"- Less reliable: {warning}" for warning in dict.fromkeys(results.warnings)]
+    if notes:
+        lines += ["", *notes]
     return "\n".join(lines)

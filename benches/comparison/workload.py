@@ -16,6 +16,8 @@ class Figure:
     unit: str
     # The table has this figure only with `--details`.
     is_detail: bool = False
+    # Reason why this figure is less reliable than the others.
+    warning: str | None = None
 
 
 @dataclass(frozen=True)
