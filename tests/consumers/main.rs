@@ -7,6 +7,7 @@ mod certificates;
 mod check_certificates;
 mod clients;
 mod company_dns;
+mod compare;
 mod consul;
 mod dnssec;
 mod encrypted_dns;
