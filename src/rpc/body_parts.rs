@@ -1,10 +1,6 @@
 //! Turns a forwarded request or response of the HTTP API into a stream of messages, and back.
 
-use std::{
-    io,
-    pin::Pin,
-    task::{Context, Poll, ready},
-};
+use std::{io, pin::Pin, task::Poll};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -19,16 +15,28 @@ use super::{
 /// Maximum size of the part of a body in one message.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Returns a message with the head, and then messages with the body.
-pub fn join<H: Serialize>(
+/// Returns the messages of a head and its body. The first one has the head, and as much of the body as is available, so
+/// that a small request or response is a single message.
+pub fn join<H: Serialize + Send>(
     head: H,
     body: Pieces,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send + use<H> {
-    let head = tokio_stream::once(encode(&BodyPart { head: Some(head), body: Bytes::new() }));
-    head.chain(BodyChunks { pieces: body, left: Bytes::new() }.map(|piece| {
-        let body = piece.map_err(|error| Status::unknown(error.to_string()))?;
-        encode(&BodyPart::<H> { head: None, body })
-    }))
+    let (mut head, mut pieces, mut left) = (Some(head), body.fuse(), Bytes::new());
+    futures_util::stream::poll_fn(move |cx| {
+        while left.is_empty() {
+            match Pin::new(&mut pieces).poll_next(cx) {
+                Poll::Ready(Some(Ok(piece))) => left = piece,
+                Poll::Ready(Some(Err(error))) => {
+                    return Poll::Ready(Some(Err(Status::unknown(error.to_string()))));
+                }
+                _ if head.is_some() => break,
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        let body = left.split_to(left.len().min(PIECE_BYTES));
+        Poll::Ready(Some(encode(&BodyPart { head: head.take(), body })))
+    })
 }
 
 /// Waits for the first message. Returns its head, and the whole body.
@@ -41,26 +49,4 @@ where
     let body = |part: Result<Bytes, Status>| Ok::<_, Status>(decode::<BodyPart<H>>(&part?)?.body);
     let rest = parts.map(move |part| body(part).map_err(io::Error::other));
     Ok((first.head, Box::pin(tokio_stream::once(Ok(first.body)).chain(rest))))
-}
-
-/// A body in pieces that fit into one message each.
-struct BodyChunks {
-    pieces: Pieces,
-    /// The rest of the last received piece.
-    left: Bytes,
-}
-
-impl Stream for BodyChunks {
-    type Item = io::Result<Bytes>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        while self.left.is_empty() {
-            match ready!(self.pieces.as_mut().poll_next(cx)) {
-                Some(Ok(piece)) => self.left = piece,
-                end => return Poll::Ready(end),
-            }
-        }
-        let bytes = self.left.len().min(PIECE_BYTES);
-        Poll::Ready(Some(Ok(self.left.split_to(bytes))))
-    }
 }
