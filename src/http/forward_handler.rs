@@ -48,6 +48,7 @@ impl ForwardHandler {
             headers: head.headers.iter().filter_map(text).collect(),
             length: frames.size_hint().exact(),
             no_leader: head.extensions.get() == Some(&Cause::NoLeader),
+            leader: self.0.api().cluster.leader(),
         };
         Ok((response, Box::pin(BodyDataStream::new(frames))))
     }

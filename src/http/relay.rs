@@ -245,6 +245,13 @@ impl Relay {
         self.is_in_replica && accepts_age(self.rules.consistency, age)
     }
 
+    /// Whether this client agent gains by sending the request to the leader directly. Writes that may be repeated go
+    /// through its own server, because only a server repeats them at the next leader.
+    fn prefers_leader(&self) -> bool {
+        let is_stale = matches!(self.rules.consistency, Consistency::Stale { .. });
+        !is_stale && (self.is_read() || self.rules.repeat == Repeat::IfNotExecuted)
+    }
+
     fn is_read(&self) -> bool {
         self.request.method == "GET"
     }
@@ -262,6 +269,7 @@ impl Relay {
     fn attempt(&self, place: Place, wait: Wait, call: Option<Box<Call>>) -> Attempt<'_> {
         let rpc = match place {
             Place::Leader { address, .. } => self.api.cluster.rpc().at(address),
+            Place::AnyServer if self.prefers_leader() => self.api.cluster.rpc().preferring_leader(),
             Place::AnyServer => self.api.cluster.rpc().clone(),
             Place::Here => {
                 let wait_left = wait.replacement(Instant::now());
@@ -313,7 +321,12 @@ impl Relay {
     fn exchange(&self, rpc: rpc::Client, wait: Wait, body: rpc::Body, time_limit: Duration) -> Attempt<'_> {
         Box::pin(async move {
             let request = || forward::with_wait(&self.request, wait.replacement(Instant::now()));
-            Ok(Reply::received(rpc.http_with(&request, body, self.is_read(), time_limit).await?))
+            // Blocking queries that a change has woken are identical, and do not wait for long.
+            let response = match self.is_read() && !self.route.is_shuffled && wait.time <= SERVER_WAIT {
+                true => Box::pin(rpc.shared_read(&request, time_limit)).await,
+                false => rpc.http_with(&request, body, self.is_read(), time_limit).await,
+            };
+            Ok(Reply::received(response?))
         })
     }
 }

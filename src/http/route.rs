@@ -29,6 +29,8 @@ pub struct Route {
     pub is_cached: bool,
     /// Whether the replica on a client agent has the requested data, except for the output of checks.
     pub is_in_replica: bool,
+    /// Whether each response has a random order, so that clients must not share one.
+    pub is_shuffled: bool,
     /// Whether the route belongs to the API for access control. While that is disabled, each agent rejects the requests
     /// itself.
     pub needs_acls: bool,
@@ -150,6 +152,7 @@ impl Route {
             datacenter_in: DatacenterIn::Parameter,
             is_cached: false,
             is_in_replica: false,
+            is_shuffled: false,
             needs_acls: false,
             is_about_own_token: false,
             may_only_read: false,
@@ -191,6 +194,10 @@ impl Route {
 
     pub const fn in_replica(self) -> Route {
         Route { is_in_replica: true, ..self }
+    }
+
+    pub const fn shuffled(self) -> Route {
+        Route { is_shuffled: true, ..self }
     }
 
     pub const fn needs_acls(self) -> Route {

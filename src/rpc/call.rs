@@ -1,6 +1,8 @@
 //! The RPC client: chooses a server, retries and enforces timeouts. If a server cannot be reached, the next one is
 //! tried at once. A write that a server may have received is never sent again.
 
+mod http;
+
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -15,13 +17,12 @@ use hyper::http::uri::PathAndQuery;
 use hyper::{Uri, rt::Executor};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_stream::{Stream, StreamExt};
+use tokio_stream::Stream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Request, Status, Streaming, client::Grpc};
 
 use super::{
     agent_tls::AgentTls,
-    body_parts,
     call_error::CallError,
     codec::{Encoded, MESSAGE_BYTES_MAX, decode, encode},
     connect::Connector,
@@ -29,14 +30,15 @@ use super::{
     counters::Counters,
     dispatch,
     message::{
-        Body, CoordinateRequest, Description, DnsRequest, DnsResponse, Empty, Failure, FollowRequest,
-        FollowResponse, HttpRequest, HttpResponse, NodeRequest, Pending, Pieces, ProposeRequest,
-        ProposeResponse, ServerIdentity, SignRequest, SignResponse, StreamList, TokenRequest, TokenResponse,
+        CoordinateRequest, Description, DnsRequest, DnsResponse, Empty, FollowRequest, FollowResponse,
+        NodeRequest, Pending, ProposeRequest, ProposeResponse, ServerIdentity, SignRequest, SignResponse,
+        StreamList, TokenRequest, TokenResponse,
     },
     replica::ReplicaRequest,
     replica_connection::ReplicaStream,
     rows::{NodeResponse, Rows},
     servers::{Address, Servers},
+    shared_reads::SharedReads,
 };
 use crate::{
     backoff::Backoff,
@@ -77,6 +79,8 @@ pub struct Client {
     shared: Arc<Shared>,
     /// The only server to call. `None` if the client chooses a server for each call.
     target: Option<SocketAddr>,
+    /// Whether calls go to the leader first, if `Servers::leader_route` allows it.
+    prefers_leader: bool,
 }
 
 struct Shared {
@@ -88,6 +92,7 @@ struct Shared {
     identity: ArcSwapOption<ServerIdentity>,
     servers: Mutex<Servers>,
     connections: Mutex<HashMap<SocketAddr, Arc<ServerConnection>>>,
+    reads: SharedReads,
     tasks: Tasks,
     counters: Arc<Counters>,
 }
@@ -124,16 +129,17 @@ impl Client {
         let servers = Mutex::new(Servers::new(fastrand::u64(..)));
         let (identity, connections, counters) = (ArcSwapOption::empty(), Mutex::default(), Arc::default());
         let connector = Connector { local_address: settings.local_address, tls: settings.tls.clone() };
-        let problem = ArcSwapOption::empty();
-        let shared = Shared { settings, connector, problem, identity, servers, connections, tasks, counters };
-        Client { shared: Arc::new(shared), target: None }
+        let (problem, reads) = (ArcSwapOption::empty(), SharedReads::default());
+        let shared =
+            Shared { settings, connector, problem, identity, servers, connections, reads, tasks, counters };
+        Client { shared: Arc::new(shared), target: None, prefers_leader: false }
     }
 
     /// Returns a client that sends each request once, to the server at this address. The requests are marked as
     /// forwarded, so that a server that is not the leader rejects them instead of forwarding them again. If a request
     /// fails, [`CallError::may_be_executed`] says whether it can be sent to another server.
     pub fn at(&self, address: SocketAddr) -> Client {
-        Client { shared: self.shared.clone(), target: Some(address) }
+        Client { shared: self.shared.clone(), target: Some(address), prefers_leader: false }
     }
 
     /// Sets the identity of this server, so that servers of another datacenter reject its requests. Client agents have
@@ -213,49 +219,6 @@ impl Client {
     pub async fn node(&self, node: &Text, known: &Bytes, token: Secret) -> Result<Option<Rows>, CallError> {
         let request = NodeRequest { node: node.clone(), known: known.clone(), token };
         self.call(Kind::Read, self.time_limit(), move |sender| Box::pin(rows(sender, request.clone()))).await
-    }
-
-    /// Forwards a request of the HTTP API. If its body is a stream, the request is sent only once.
-    pub async fn http(
-        &self,
-        request: HttpRequest,
-        body: Body,
-        is_read: bool,
-        time_limit: Duration,
-    ) -> Result<(HttpResponse, Pieces), CallError> {
-        self.http_with(&|| request.clone(), body, is_read, time_limit).await
-    }
-
-    /// Forwards a request as [`Client::http`] does, but calls `request` for each attempt. So a blocking query can
-    /// subtract the time that it has waited at a failed server.
-    pub(crate) async fn http_with(
-        &self,
-        request: &(dyn Fn() -> HttpRequest + Sync),
-        body: Body,
-        is_read: bool,
-        time_limit: Duration,
-    ) -> Result<(HttpResponse, Pieces), CallError> {
-        let (bytes, mut stream) = match body {
-            Body::Whole(bytes) => (bytes, None),
-            Body::Stream(pieces) => (Bytes::new(), Some(pieces)),
-        };
-        let is_streamed = stream.is_some();
-        let attempt = |sender| -> Pending<Result<(HttpResponse, Pieces), Status>> {
-            let request = HttpRequest { forwarded: self.target.is_some(), ..request() };
-            let (stream, bytes) = (stream.take(), bytes.clone());
-            let body: Pieces = match (is_streamed, stream) {
-                (false, _) => Box::pin(tokio_stream::once(Ok(bytes))),
-                (true, Some(stream)) => stream,
-                (true, None) => return Box::pin(std::future::ready(Err(Status::unknown("stream closed")))),
-            };
-            Box::pin(forward_http(sender, request, body, is_streamed))
-        };
-        let kind = match (is_streamed, is_read) {
-            (true, _) => Kind::Upload,
-            (false, true) => Kind::Read,
-            (false, false) => Kind::Write,
-        };
-        self.call(kind, time_limit, attempt).await
     }
 
     /// Forwards a DNS query.
@@ -541,12 +504,15 @@ impl Client {
     fn pick(&self, tried: &[SocketAddr]) -> Option<(SocketAddr, Arc<ServerConnection>)> {
         let address = match self.target {
             Some(target) => Some(target).filter(|target| !tried.contains(target)),
-            None => self.server_except(tried),
+            None => self.leader_except(tried).or_else(|| self.server_except(tried)),
         }?;
-        let mut connections = self.shared.connections();
-        let connection =
-            connections.entry(address).or_insert_with(|| Arc::new(ServerConnection::new(address)));
-        Some((address, connection.clone()))
+        Some((address, self.shared.connection(address)))
+    }
+
+    /// Returns the leader if it gets this call directly, and was not tried yet.
+    fn leader_except(&self, tried: &[SocketAddr]) -> Option<SocketAddr> {
+        let leader = || self.shared.servers().leader_route.leader(Instant::now().into_std());
+        self.prefers_leader.then(leader)?.filter(|leader| !tried.contains(leader))
     }
 }
 
@@ -560,6 +526,10 @@ impl Shared {
         if problem.is_some() || self.problem.load().is_some() {
             self.problem.store(problem);
         }
+    }
+
+    fn connection(&self, address: SocketAddr) -> Arc<ServerConnection> {
+        self.connections().entry(address).or_insert_with(|| Arc::new(ServerConnection::new(address))).clone()
     }
 
     fn servers(&self) -> MutexGuard<'_, Servers> {
@@ -582,11 +552,10 @@ fn no_response() -> CallError {
     CallError::Broken("the server does not respond".into())
 }
 
-/// Completes when the server has responded, even if it does not know this method.
-async fn ping(sender: Sender) {
-    if let Ok(request) = encode(&Empty {}) {
-        let _response = unary(sender, dispatch::PING, request).await;
-    }
+/// Completes when the server has responded, even if it does not know this method. Returns whether the call succeeded.
+async fn ping(sender: Sender) -> bool {
+    let Ok(request) = encode(&Empty {}) else { return false };
+    unary(sender, dispatch::PING, request).await.is_ok()
 }
 
 fn grpc(sender: Sender) -> Grpc<Sender> {
@@ -627,22 +596,4 @@ async fn rows(sender: Sender, request: NodeRequest) -> Result<Option<Rows>, Stat
         part.add_to(&mut rows);
     }
     Ok(Some(rows))
-}
-
-async fn forward_http(
-    sender: Sender,
-    request: HttpRequest,
-    body: Pieces,
-    is_streamed: bool,
-) -> Result<(HttpResponse, Pieces), Status> {
-    // If the body breaks off, it is only cut short. The server notices this, because streamed bodies are archives with
-    // a checksum.
-    let parts = body_parts::join(request, body).map_while(Result::ok);
-    let (response, pieces) =
-        body_parts::split::<HttpResponse>(streaming(sender, dispatch::HTTP, parts).await?).await?;
-    let response = response.ok_or_else(|| Status::data_loss("the response has no head"))?;
-    if response.no_leader && !is_streamed {
-        return Err(Status::from(Failure::NoLeader));
-    }
-    Ok((response, pieces))
 }

@@ -97,7 +97,7 @@ impl ServerConnection {
         let timed_out = || self.dial_error(connector, &ConnectError::Tcp(io::ErrorKind::TimedOut.into()));
         let mut state = timeout_at(deadline, self.state.lock()).await.map_err(|_| timed_out())?;
         if let Some(sender) = state.sender.as_ref().filter(|sender| !sender.is_closed()) {
-            return Ok(Sender { http: sender.clone(), identity: None });
+            return Ok(Sender { http: sender.clone(), server: self.address, identity: None });
         }
         if let Some((_, error)) = state.failed.as_ref().filter(|(at, _)| *at >= started) {
             return Err(error.clone());
@@ -109,7 +109,7 @@ impl ServerConnection {
         match dialed {
             Ok(sender) => {
                 state.sender = Some(sender.clone());
-                Ok(Sender { http: sender, identity: None })
+                Ok(Sender { http: sender, server: self.address, identity: None })
             }
             Err(error) => {
                 (state.sender, state.failed) = (None, Some((Instant::now(), error.clone())));
@@ -159,6 +159,7 @@ impl ServerConnection {
 #[derive(Clone)]
 pub struct Sender {
     http: http2::SendRequest<Body>,
+    pub server: SocketAddr,
     /// Identity of this server, which is added to each request.
     identity: Option<Arc<ServerIdentity>>,
 }

@@ -8,6 +8,8 @@ pub struct Counters {
     pub calls: Counter,
     /// Calls to servers that failed.
     pub failed: Counter,
+    /// Reads that got the response of an identical one, and needed no call.
+    pub(crate) shared_reads: Counter,
     /// Connections that were accepted.
     pub accepted: Counter,
     /// Connections that were rejected because of a limit.
@@ -27,6 +29,11 @@ impl Counters {
                 "consul.client.rpc.failed",
                 "RPC requests to servers that failed.",
                 self.failed.get(),
+            ),
+            Metric::count(
+                "lictor.client.shared_reads",
+                "Reads that shared the RPC request of an identical one.",
+                self.shared_reads.get(),
             ),
         ]
     }

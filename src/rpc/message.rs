@@ -1,6 +1,11 @@
 //! The messages between agents, and the [`Handler`] that answers them on a server.
 
-use std::{io, net::IpAddr, pin::Pin, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::Pin,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
@@ -153,6 +158,8 @@ pub struct HttpResponse {
     pub length: Option<u64>,
     /// The request failed because there is no leader. It can be retried on another server.
     pub no_leader: bool,
+    /// The leader, as far as the responding server knows it.
+    pub leader: Option<SocketAddr>,
 }
 
 /// A forwarded DNS query. `settings` contains the DNS settings of the forwarding agent, in a format that the `dns`

@@ -8,7 +8,8 @@
 //! EnrollRequest (one connection per request) ═frames═> listen ─> enrollment ─> Handler
 //! ```
 //!
-//! `connect` opens all of these connections, and `accept` decides what their callers may do.
+//! `connect` opens all of these connections, and `accept` decides what their callers may do. `shared_reads` and
+//! `leader_route` save calls for requests of the HTTP API.
 //!
 //! Messages change only by new fields. Receivers skip unknown fields and use defaults for missing ones. Any other
 //! change needs a new method.
@@ -28,6 +29,7 @@ mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod lanes;
+mod leader_route;
 mod listen;
 mod message;
 mod raft_connection;
@@ -35,6 +37,7 @@ mod replica;
 mod replica_connection;
 mod rows;
 mod servers;
+mod shared_reads;
 #[cfg(test)]
 mod tests;
 

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::leader_route::LeaderRoute;
 use crate::catalog::Text;
 
 /// A server and its address for RPCs.
@@ -22,16 +23,21 @@ pub struct Servers {
     members: usize,
     shuffle_at: Option<Instant>,
     random: fastrand::Rng,
+    pub leader_route: LeaderRoute,
 }
 
 /// Shortest time between two shuffles. Up to half of it is added at random.
 const SHUFFLE_INTERVAL: Duration = Duration::from_secs(120);
 /// Maximum rate of new connections per server that shuffles may cause. Agents of large datacenters shuffle less often.
 const RECONNECTS_PER_SEC: usize = 64;
+/// Maximum number of members of a datacenter whose client agents connect to the leader directly. In a larger one, they
+/// could use up the connections that the leader accepts.
+const DIRECT_MEMBERS_MAX: usize = 10_000;
 
 impl Servers {
     pub fn new(seed: u64) -> Self {
-        Servers { list: Vec::new(), members: 0, shuffle_at: None, random: fastrand::Rng::with_seed(seed) }
+        let (random, leader_route) = (fastrand::Rng::with_seed(seed), LeaderRoute::default());
+        Servers { list: Vec::new(), members: 0, shuffle_at: None, random, leader_route }
     }
 
     pub fn len(&self) -> usize {
@@ -66,6 +72,7 @@ impl Servers {
 
     /// Moves a failed server to the end of the list if it is the first one.
     pub fn failed(&mut self, address: SocketAddr) {
+        self.leader_route.failed(address);
         if self.list.first().is_some_and(|first| first.address == address) {
             self.list.rotate_left(1);
         }
@@ -73,6 +80,11 @@ impl Servers {
 
     pub fn contains(&self, address: SocketAddr) -> bool {
         self.list.iter().any(|server| server.address == address)
+    }
+
+    /// Returns whether this agent may connect to a server only to save a hop.
+    pub fn may_add_connection(&self, address: SocketAddr) -> bool {
+        self.members <= DIRECT_MEMBERS_MAX && self.contains(address)
     }
 
     pub fn has_host(&self, address: IpAddr) -> bool {
@@ -178,5 +190,14 @@ mod tests {
             Duration::from_secs(1_000),
             "large datacenters shuffle less often"
         );
+    }
+
+    #[test]
+    fn only_known_servers_of_small_datacenters_get_a_further_connection() {
+        for (members, name, expected) in [(10_000, "a", true), (10_000, "b", false), (10_001, "a", false)] {
+            let mut servers = Servers::new(1);
+            servers.update(&[server("a")], members);
+            assert_eq!(servers.may_add_connection(server(name).address), expected, "{members} {name}");
+        }
     }
 }

@@ -25,4 +25,5 @@ mod overload;
 mod patroni;
 mod random;
 mod replicas;
+mod shared_reads;
 mod status;

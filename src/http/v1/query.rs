@@ -32,7 +32,7 @@ pub const ROUTES: &[Route] = &[
     Route::new("/v1/query", &["GET", "POST"], Objects, Objects, Repeat::IfNotExecuted, |call| Box::pin(all(call)))
         .rejects(Enterprise::None),
     Route::new("/v1/query/", &["GET", "PUT", "DELETE"], Objects, Objects, Repeat::IfNotExecuted,
-        |call| Box::pin(one(call))).rejects(Enterprise::None).with_options_body(),
+        |call| Box::pin(one(call))).rejects(Enterprise::None).with_options_body().shuffled(),
 ];
 
 async fn all(call: Call) -> Outcome {
