@@ -51,7 +51,7 @@ def svg(results: Results) -> str:
     y += ROW_GAP
     stage = None
     for row in results.rows:
-        if row.is_detail or row.unit not in ("µs", "ms") or row.workload == "agents":
+        if row.is_detail or row.unit not in ("µs", "ms") or row.workload.startswith("agents"):
             continue
         if row.stage != stage:
             stage = row.stage

@@ -105,8 +105,11 @@ def wait_until_resolved(datacenter: Datacenter, service: str) -> None:
         datacenter.wait_for(f"all agents to resolve {service}", ask_all, secs=ALL_AGENTS_SECS)
 
 
-def reconnect(datacenter: Datacenter) -> tuple[float, float]:
-    """Kills the leader. Returns the time until all agents know a later write, and the CPU time of the other servers."""
+def reconnect(datacenter: Datacenter) -> list[Figure]:
+    """Kills the leader, and measures until all agents know a later write."""
+    if not datacenter.clients:
+        start_all(datacenter)
+        system.wait_until_idle([server.pid for server in datacenter.servers])
     leader = datacenter.leader()
     others = [server for server in datacenter.servers if server is not leader]
     registration = {"Node": "later", "Address": "10.2.0.1", "Service": {"Service": "later"}}
@@ -115,7 +118,11 @@ def reconnect(datacenter: Datacenter) -> tuple[float, float]:
     leader.kill()
     datacenter.wait_for("a write without the leader", register)
     wait_until_resolved(datacenter, "later")
-    return time.monotonic() - start, cpu_secs(others) - before
+    secs, millis_each = time.monotonic() - start, (cpu_secs(others) - before) * 1e3 / len(datacenter.clients)
+    return [
+        Figure(f"reconnection of {len(datacenter.clients)} agents after the leader is killed", secs, "s"),
+        Figure("servers, for each agent: CPU time for the reconnection", millis_each, "ms"),
+    ]
 
 
 def measure(datacenter: Datacenter) -> list[Figure]:
@@ -128,11 +135,9 @@ def measure(datacenter: Datacenter) -> list[Figure]:
     added_bytes = memory_bytes(datacenter.servers) - bytes_before
     client_bytes = memory_bytes(datacenter.clients) / count
     joined = usage(datacenter)
-    reconnect_secs, reconnect_cpu_secs = reconnect(datacenter)
     each = "servers, for each agent"
     return [
         Figure(f"start of {count} agents, until all are healthy", start_secs, "s"),
-        Figure("their reconnection after the leader is killed", reconnect_secs, "s"),
         Figure("private memory of one of these agents", client_bytes / 1e6, "MB"),
         Figure("idle CPU time of one of these agents", joined.client_idle_cores * 1e6, "µs/s"),
         Figure("servers without agents: idle CPU time", alone.idle_cores * 1e6, "µs/s"),
@@ -143,8 +148,12 @@ def measure(datacenter: Datacenter) -> list[Figure]:
             f"{each}: CPU time for a changed instance", (joined.change_secs - alone.change_secs) * 1e6 / count, "µs"
         ),
         Figure(f"{each}: CPU time for the start", start_cpu_secs * 1e3 / count, "ms"),
-        Figure(f"{each}: CPU time for the reconnection", reconnect_cpu_secs * 1e3 / count, "ms"),
     ]
 
 
-STAGE = Stage("Many client agents, with three servers", 3, prepare, [Workload("agents", measure)])
+STAGE = Stage(
+    "Many client agents, with three servers",
+    3,
+    prepare,
+    [Workload("agents", measure), Workload("agents-reconnect", reconnect)],
+)

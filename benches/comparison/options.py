@@ -74,7 +74,7 @@ def command_line() -> argparse.ArgumentParser:
     add("--only", type=workload_names, default=NAMES, metavar="LIST", help="workloads to run, such as 'kv,dns-*'")
     add("--seconds", type=float, default=3, help="duration of each load (default: 3)")
     add("--rounds", type=int, default=1, help="runs of each program, in turn; the table has medians (default: 1)")
-    add("--agents", type=int, default=50, help="client agents of the workload 'agents' (default: 50)")
+    add("--agents", type=int, default=50, help="client agents of the workloads 'agents*' (default: 50)")
     add("--secure", action="store_true", help="use a gossip key, TLS between agents, and tokens")
     add(
         "--via",
@@ -99,7 +99,7 @@ def parse() -> Options:
         parser.error("each program needs a name of its own")
     if not (0 < found.seconds < math.inf and found.rounds > 0 and found.agents > 0):
         parser.error("--seconds, --rounds and --agents must be greater than 0")
-    if "agents" in found.only and found.agents + 5 > found.net.num_addresses:
+    if any(name.startswith("agents") for name in found.only) and found.agents + 5 > found.net.num_addresses:
         parser.error(f"--net has too few addresses for {found.agents} agents")
     if found.hold and len(programs) > 1:
         parser.error("--hold takes one program")

@@ -14,7 +14,7 @@ const ROWS: [(&str, &str); 9] = [
     ("`/v1/catalog/services`, 300 instances", "µs"),
     ("one change wakes 20 blocking queries", "ms"),
     ("start of 2 agents, until all are healthy", "s"),
-    ("their reconnection after the leader is killed", "s"),
+    ("reconnection of 2 agents after the leader is killed", "s"),
 ];
 
 #[test]
@@ -25,7 +25,7 @@ fn comparison_measures_secured_agents_and_removes_their_files() {
     let mut command = piped("benches/compare");
     command.arg(format!("debug={LICTOR}")).arg(format!("--net={first}.{second}.{third}"));
     command.args(["--tiny", "--secure", "--seconds=0.2", "--agents=2"]);
-    command.arg("--only=memory,kv-different,health-tag,dns-udp,write-1,services-tenfold,blocking,agents");
+    command.arg("--only=memory,kv-different,health-tag,dns-udp,write-1,services-tenfold,blocking,agents*");
     command.arg("--svg").arg(output.join("chart.svg")).env("TMPDIR", &temporary);
     let finished = run(&mut command);
     finished.success();
