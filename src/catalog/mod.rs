@@ -178,6 +178,8 @@ pub struct Catalog {
     restore_index: u64,
     /// See [`Catalog::former`]. Only published replicas have one.
     former: Option<Arc<FormerCatalog>>,
+    /// See [`Catalog::http_slot`]. Versions of the catalog share it until it is outdated.
+    http: Arc<group::Slot>,
     /// Cache of short texts, so that records with equal texts share memory.
     words: intern::Interner,
 }
@@ -299,6 +301,12 @@ impl Catalog {
     /// Returns all services, sorted by name.
     pub fn services(&self) -> impl Iterator<Item = &Arc<ServiceEntry>> {
         self.service_names.iter().filter_map(|name| self.services.get(name))
+    }
+
+    /// Returns the slot in which `http` stores data that it has computed from the records of all instances and their
+    /// nodes. A change of such a record or of a service's name empties it, but a change of a check does not.
+    pub(crate) fn http_slot(&self) -> &group::Slot {
+        &self.http
     }
 
     pub fn node_count(&self) -> usize {

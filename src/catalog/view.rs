@@ -47,6 +47,11 @@ impl View {
         self.authorization.as_ref()
     }
 
+    /// Returns a view that notes separately whether objects are left out, see [`Authorization::with_new_flag`].
+    pub(crate) fn with_new_flag(&self) -> View {
+        View::new(self.catalog.clone(), self.authorization.as_ref().map(Authorization::with_new_flag))
+    }
+
     /// Returns whether responses may contain this node.
     pub fn has_node(&self, node: &Node) -> bool {
         self.has(Resource::Node, &*node.name)

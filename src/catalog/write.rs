@@ -177,6 +177,9 @@ impl<'a> Write<'a> {
             Access::Mesh => (&mut self.catalog.mesh_services, Topic::MeshService(key.clone())),
         };
         let Some(service_entry) = services.get_mut(&key) else { return Err(Mismatch::NoInstance(name)) };
+        if service_entry.name != name {
+            self.catalog.http = Arc::default();
+        }
         if service_entry.index != index || service_entry.name != name {
             Arc::make_mut(service_entry).rename(name, index);
         }
@@ -281,6 +284,7 @@ impl<'a> Write<'a> {
             Arc::ptr_eq(&former.service, &instance.service) && Arc::ptr_eq(&former.node, &instance.node)
         };
         if !former.as_ref().is_some_and(is_former) {
+            self.catalog.http = Arc::default();
             let former = former.and_then(|former| AddressEntry::service(&former));
             self.update_address(former, AddressEntry::service(&instance));
         }
@@ -299,6 +303,7 @@ impl<'a> Write<'a> {
         let key = fold_key(&instance.service.name);
         let remove = |entry: &mut ServiceEntry| entry.remove(&instance.node.name, &instance.service.id);
         self.change_service(&key, remove);
+        self.catalog.http = Arc::default();
         if self.catalog.services.get(&key).is_some_and(|service_entry| service_entry.is_empty()) {
             self.catalog.services.remove(&key);
             self.catalog.service_names.remove(&key);

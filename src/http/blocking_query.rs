@@ -21,6 +21,7 @@ use crate::{
         View, fold,
     },
     cluster::Consistency,
+    filter::Shape,
     rpc::Failure,
     watch::{Topics, Until, watch},
 };
@@ -98,34 +99,41 @@ impl Call {
         self.blocking_query(scope)?.respond(&mut answer).await
     }
 
-    /// Responds with all instances of a service, or with all passing ones, from the cached lists. Waits as `read` does.
-    pub fn read_list(
+    /// Responds with the instances of a service that the parameters select, from the cached lists. With `passing`, they
+    /// must also pass. `S` has the fields of the parameter `filter`. Waits as `read` does.
+    pub fn read_list<S: Shape<Record = Instance> + 'static>(
         &self,
-        key: &str,
         access: Access,
         form: Form,
         passing: bool,
-    ) -> Pending<'static, Outcome> {
-        let key: Key = key.into();
+    ) -> Result<Pending<'static, Outcome>, HttpError> {
+        let (key, test): (Key, _) = (fold(&self.rest).into(), self.instance_test::<S>()?);
         let scope = Scope::Service { key: key.clone(), access, checks: form == Form::Health };
-        let mut list = move |view: &View| {
-            let service = view.unfiltered().service_by(access, &key);
-            match service.filter(|service| !view.has_whole_service(service)) {
-                None => Reply::new(StatusCode::OK, Body::List(List::of(service, form, passing))),
-                Some(_) => Reply::json(|json| {
-                    json.list(|json| {
-                        let is_wanted =
-                            |instance: &&Arc<Instance>| !passing || instance.health == Health::Passing;
-                        let instances = view.instances(access, &key).filter(is_wanted);
-                        instances.for_each(|instance| form.write(json, instance));
-                    })
-                }),
-            }
-        };
-        match self.blocking_query(scope) {
-            Ok(mut blocking_query) => Box::pin(async move { blocking_query.respond(&mut list).await }),
-            Err(fault) => Box::pin(std::future::ready(Err(fault))),
-        }
+        self.read_without_call(scope, move |view| {
+            let list = view.unfiltered().service_by(access, &key).map(|service| {
+                let may_read_all = view.authorization().is_none_or(Authorization::may_read_services);
+                if may_read_all && test.is_none() && !(passing && service.health_counts().is_failing()) {
+                    return List::of_all(service, form);
+                }
+                // The rights come first, so that no parameter reveals anything about hidden instances.
+                List::of_selected(service, form, |instance| {
+                    (may_read_all || view.has_instance(instance))
+                        && (!passing || instance.health == Health::Passing)
+                        && test.as_ref().is_none_or(|test| test(instance))
+                })
+            });
+            Reply::new(StatusCode::OK, Body::List(list.unwrap_or_default()))
+        })
+    }
+
+    /// Works like `read`, but returns any reply. The result does not borrow the call, so it waits with less memory.
+    pub fn read_without_call(
+        &self,
+        scope: Scope,
+        mut answer: impl FnMut(&View) -> Reply + Send + 'static,
+    ) -> Result<Pending<'static, Outcome>, HttpError> {
+        let mut blocking_query = self.blocking_query(scope)?;
+        Ok(Box::pin(async move { blocking_query.respond(&mut answer).await }))
     }
 
     /// Works like `read`, but returns any reply and no header with the consistency mode. Used for keys and sessions.
@@ -148,6 +156,11 @@ impl Call {
             has_consistency_header,
         })
     }
+}
+
+/// Returns the work of a handler, or its error as work.
+pub fn or_error(work: Result<Pending<'static, Outcome>, HttpError>) -> Pending<'static, Outcome> {
+    work.unwrap_or_else(|error| Box::pin(std::future::ready(Err(error))))
 }
 
 /// A read with parsed parameters. It is small, because thousands of requests may wait at the same time.
@@ -259,7 +272,8 @@ impl BlockingQuery {
             return None;
         }
         let view = View::new(catalog, Some(authorization.clone()));
-        answer(&view).digest().filter(|_| authorization.is_filtered())
+        let reply = answer(&view);
+        authorization.is_filtered().then(|| reply.digest())?
     }
 
     /// Returns whether the query must respond now, even if nothing has changed.

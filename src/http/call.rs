@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     auth::LoginKeys,
-    catalog::{Authorization, Caller, Instance, Node, OwnedRight, Text, View},
+    catalog::{Authorization, Caller, OwnedRight, Text, View},
     check::parse_duration,
     cluster::{Cluster, Consistency},
     dns::HttpsQueries,
@@ -322,27 +322,10 @@ impl Call {
         items
     }
 
-    /// Whether a node has all metadata given by `node-meta`.
-    pub fn wants_node(&self, node: &Node) -> bool {
-        self.query.all("node-meta").filter(|pair| !pair.is_empty()).all(|pair| {
-            let (key, wanted) = pair.split_once(':').unwrap_or((pair, ""));
-            node.meta.as_ref().and_then(|meta| meta.get(key)).is_some_and(|value| **value == *wanted)
-        })
-    }
-
-    /// Whether an instance has all requested tags and its node has the requested metadata. Never true if the parameter
-    /// `peer` is present, because no instance is imported from a peer.
-    pub fn wants_instance(&self, instance: &Instance) -> bool {
-        let has = |wanted| instance.service.tags.iter().any(|tag| tag.eq_ignore_ascii_case(wanted));
-        self.query.all("tag").all(has) && self.wants_node(&instance.node) && self.query.get("peer").is_none()
-    }
-
-    /// Whether the response contains all instances of a service as they are, so that cached lists can be used.
-    pub fn wants_plain_list(&self) -> bool {
-        let changes_list = |name: &&str| self.query.has(name);
-        !["tag", "node-meta", "peer", "filter", "near", super::central_config::PARAMETER]
-            .iter()
-            .any(changes_list)
+    /// Whether the response contains instances as they are and in their usual order, so that cached lists can be used.
+    pub fn may_use_cached_lists(&self) -> bool {
+        !self.query.has("near")
+            && !self.query.has(super::central_config::PARAMETER)
             && !self.has_wan_addresses()
     }
 

@@ -1,6 +1,9 @@
 //! Cached lists of a service's instances, as JSON and as gzip. Each chunk of instances is encoded at the first request
-//! and again after a change, because the cache is stored in the chunk. Requests that filter or sort instances do not
-//! use this cache. `encode` writes their lists, and both ways give the same text.
+//! and again after a change, because the cache is stored in the chunk. Requests that sort or alter instances do not use
+//! this cache. `encode` writes their lists, and both ways give the same text.
+//!
+//! A request that selects instances, by its parameters or by its rights, tests each instance. The result of these tests
+//! is the key of its cached list, so the key cannot lack anything on which the list depends.
 //!
 //! A service with several chunks needs one JSON list and one gzip member. These are joined from the cached parts:
 //!
@@ -25,19 +28,15 @@ use tokio::sync::OnceCell;
 
 use super::{
     encode::{self, Json},
+    gzip::compress_with,
+    recent::Recent,
     response_body::ResponseBody,
 };
-use crate::{
-    catalog::{Chunk, Health, Instance, ServiceEntry},
-    task::spawn_blocking,
-};
+use crate::catalog::{Chunk, Instance, ServiceEntry};
 
-/// A list of the instances of a service.
-pub struct List {
-    chunks: Vec<Arc<Chunk>>,
-    form: Form,
-    passing: bool,
-}
+/// A list of instances of a service, with one part for each chunk that has some of them.
+#[derive(Default)]
+pub struct List(Vec<Arc<EncodedList>>);
 
 /// How an instance is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,14 +47,25 @@ pub enum Form {
     Catalog,
 }
 
-/// Maximum size of a body that is compressed at once. Larger ones are compressed on a separate thread, so
-/// that they do not delay other requests.
-pub const INLINE_GZIP_BYTES_MAX: usize = 64 * 1024;
+/// The cached selections of a chunk contain at most this many times its number of instances, in each form. Beyond that,
+/// the selection that was unused for the longest time is removed.
+const SELECTED_COPIES_MAX: usize = 3;
 
 impl List {
-    /// Returns all instances of a service, or with `passing` only those that pass. Without a service the list is empty.
-    pub fn of(service: Option<&Arc<ServiceEntry>>, form: Form, passing: bool) -> List {
-        List { chunks: service.map(|service| service.chunks().to_vec()).unwrap_or_default(), form, passing }
+    /// Returns all instances of a service.
+    pub fn of_all(service: &ServiceEntry, form: Form) -> List {
+        List(service.chunks().iter().map(|chunk| FormCache::of(chunk, form).all(chunk, form)).collect())
+    }
+
+    /// Returns the instances of a service for which `is_wanted` is true. It is called once for each instance.
+    pub fn of_selected(service: &ServiceEntry, form: Form, is_wanted: impl Fn(&Instance) -> bool) -> List {
+        let mut selection = Selection::new();
+        let parts = service.chunks().iter().filter_map(|chunk| {
+            selection.clear();
+            selection.extend(chunk.instances().iter().map(|instance| is_wanted(instance)));
+            FormCache::of(chunk, form).selected(chunk, form, &selection)
+        });
+        List(parts.collect())
     }
 
     /// Returns the length of the JSON.
@@ -109,7 +119,7 @@ impl List {
     }
 
     fn lists(&self) -> impl Iterator<Item = &EncodedList> {
-        self.chunks.iter().filter_map(|chunk| ChunkCache::of(chunk).list(chunk, self.form, self.passing))
+        self.0.iter().map(|list| &**list)
     }
 }
 
@@ -125,15 +135,12 @@ struct ChunkCache {
 
 #[derive(Default)]
 struct FormCache {
-    all: OnceLock<EncodedList>,
-    passing: OnceLock<Passing>,
+    all: OnceLock<Arc<EncodedList>>,
+    selected: Recent<Selection, EncodedList>,
 }
 
-enum Passing {
-    All,
-    Some(EncodedList),
-    None,
-}
+/// Says for each instance of a chunk whether a list contains it.
+type Selection = Vec<bool>;
 
 /// Encoded instances of one chunk. There is at least one.
 struct EncodedList {
@@ -150,37 +157,32 @@ struct GzipMember {
     check: Hasher,
 }
 
-impl ChunkCache {
-    fn of(chunk: &Chunk) -> &ChunkCache {
+impl FormCache {
+    fn of(chunk: &Chunk, form: Form) -> &FormCache {
         let slot = chunk.http_slot().get_or_init(|| Box::new(ChunkCache::default()));
-        slot.downcast_ref().expect("only this module writes to this slot")
-    }
-
-    /// Returns the encoded instances. Returns `None` if only passing ones are requested and there are none.
-    fn list(&self, chunk: &Chunk, form: Form, passing: bool) -> Option<&EncodedList> {
-        let lists = match form {
-            Form::Health => &self.health,
-            Form::Catalog => &self.catalog,
-        };
-        let all = || lists.all.get_or_init(|| EncodedList::of(chunk.instances().iter(), form));
-        if !passing {
-            return Some(all());
-        }
-        match lists.passing.get_or_init(|| Passing::of(chunk, form)) {
-            Passing::All => Some(all()),
-            Passing::Some(list) => Some(list),
-            Passing::None => None,
+        let cache: &ChunkCache = slot.downcast_ref().expect("only this module writes to this slot");
+        match form {
+            Form::Health => &cache.health,
+            Form::Catalog => &cache.catalog,
         }
     }
-}
 
-impl Passing {
-    fn of(chunk: &Chunk, form: Form) -> Passing {
-        let passes = |instance: &&Arc<Instance>| instance.health == Health::Passing;
-        match chunk.instances().iter().filter(passes).count() {
-            0 => Passing::None,
-            count if count == chunk.instances().len() => Passing::All,
-            _ => Passing::Some(EncodedList::of(chunk.instances().iter().filter(passes), form)),
+    fn all(&self, chunk: &Chunk, form: Form) -> Arc<EncodedList> {
+        self.all.get_or_init(|| Arc::new(EncodedList::of(chunk.instances().iter(), form))).clone()
+    }
+
+    /// Returns the selected instances, or `None` if there are none.
+    fn selected(&self, chunk: &Chunk, form: Form, selection: &Selection) -> Option<Arc<EncodedList>> {
+        match selection.iter().filter(|is_selected| **is_selected).count() {
+            0 => None,
+            count if count == selection.len() => Some(self.all(chunk, form)),
+            count => {
+                Some(self.selected.get_or_make(selection, SELECTED_COPIES_MAX * selection.len(), || {
+                    let instances =
+                        chunk.instances().iter().zip(selection).filter(|(_, is_selected)| **is_selected);
+                    (EncodedList::of(instances.map(|(instance, _)| instance), form), count)
+                }))
+            }
         }
     }
 }
@@ -196,16 +198,7 @@ impl EncodedList {
 
     /// Returns the compressed list. The first caller compresses it, and others wait for the result.
     async fn member(&self) -> Option<&GzipMember> {
-        let make = || async {
-            let json = self.json.clone();
-            match json.len() <= INLINE_GZIP_BYTES_MAX {
-                true => GzipMember::of(&json).map_err(drop),
-                false => {
-                    let made = spawn_blocking(move || GzipMember::of(&json)).await;
-                    made.map_err(drop)?.map_err(drop)
-                }
-            }
-        };
+        let make = || async { compress_with(&self.json, GzipMember::of).await.ok_or(()) };
         self.member.get_or_try_init(make).await.ok()
     }
 }
@@ -232,7 +225,7 @@ impl GzipMember {
 }
 
 impl Form {
-    pub fn write(self, json: &mut Json, instance: &Instance) {
+    fn write(self, json: &mut Json, instance: &Instance) {
         match self {
             Form::Health => encode::instance(json, instance),
             Form::Catalog => encode::service_node(json, &instance.node, &instance.service),
@@ -266,13 +259,21 @@ mod tests {
     use flate2::bufread::GzDecoder;
 
     use super::*;
-    use crate::catalog::{Catalog, Check, Command, Node, Register, Service, Status, Target};
+    use crate::catalog::{Catalog, Check, Command, Health, Node, Register, Service, Status, Target};
+
+    type Test = fn(&Instance) -> bool;
+
+    const TESTS: [Test; 4] = [
+        |_| true,
+        |instance| instance.health == Health::Passing,
+        |instance| instance.service.port < 20_000,
+        |instance| instance.node.name.starts_with("n9"),
+    ];
 
     /// Encodes the list without the cache.
-    fn encode_directly(service: Option<&Arc<ServiceEntry>>, form: Form, passing: bool) -> Vec<u8> {
+    fn encode_directly(service: &ServiceEntry, form: Form, test: Test) -> Vec<u8> {
         let mut json = Json::default();
-        let instances = service.into_iter().flat_map(|service| service.instances());
-        let actual = instances.filter(|instance| !passing || instance.health == Health::Passing);
+        let actual = service.instances().filter(|instance| test(instance));
         json.list(|json| actual.for_each(|instance| form.write(json, instance)));
         json.into_bytes()
     }
@@ -311,19 +312,23 @@ mod tests {
         let (mut compressed_count, mut several) = (0, 0);
         for step in 0..4_000 {
             let (_, _) = catalog.apply(change(&mut random, if step < 3_000 { 1_500 } else { 2 }));
-            if step % 601 != 0 && step < 3_980 {
+            if step % 601 != 0 && step < 3_992 {
                 continue;
             }
             let published = catalog.clone();
-            let service = published.service("web");
-            several += usize::from(service.is_some_and(|service| service.chunks().len() > 1));
-            for (form, passing) in
-                [(Form::Health, false), (Form::Health, true), (Form::Catalog, false), (Form::Catalog, true)]
+            let Some(service) = published.service("web") else { continue };
+            several += usize::from(service.chunks().len() > 1);
+            assert!(
+                List::of_all(service, Form::Health).to_vec()
+                    == encode_directly(service, Form::Health, TESTS[0])
+            );
+            for (form, at) in
+                [Form::Health, Form::Catalog].into_iter().flat_map(|form| [0, 1, 2, 3].map(|at| (form, at)))
             {
                 let (list, expected) =
-                    (List::of(service, form, passing), encode_directly(service, form, passing));
+                    (List::of_selected(service, form, TESTS[at]), encode_directly(service, form, TESTS[at]));
                 let actual = list.to_vec();
-                assert!(actual == expected, "step {step}, {form:?}, passing {passing}");
+                assert!(actual == expected, "step {step}, {form:?}, test {at}");
                 assert_eq!(list.bytes(), expected.len());
                 let Some(compressed) = list.compressed().await else {
                     assert_eq!(actual, EMPTY);
@@ -334,7 +339,7 @@ mod tests {
                 let mut decoder = GzDecoder::new(&*compressed);
                 decoder.read_to_end(&mut unzipped).expect("a complete gzip member");
                 assert!(decoder.into_inner().is_empty(), "there is only one member");
-                assert!(unzipped == expected, "step {step}, {form:?}, passing {passing}, unzipped");
+                assert!(unzipped == expected, "step {step}, {form:?}, test {at}, unzipped");
                 compressed_count += 1;
             }
         }
@@ -343,13 +348,17 @@ mod tests {
 
     #[test]
     fn only_changed_chunks_are_encoded_again() {
+        TESTS[..3].iter().copied().for_each(assert_only_changed_chunk_is_encoded_again);
+    }
+
+    fn assert_only_changed_chunk_is_encoded_again(test: Test) {
         let mut random = fastrand::Rng::with_seed(3);
         let mut catalog = Catalog::default();
         (0..2_000).for_each(|_| drop(catalog.apply(change(&mut random, 3_000))));
         // The texts are kept, because a new text could get the address of one that was freed.
         let mut texts = Vec::new();
         let mut addresses = |catalog: &Catalog| -> Vec<*const u8> {
-            let list = List::of(catalog.service("web"), Form::Health, false);
+            let list = List::of_selected(catalog.service("web").unwrap(), Form::Health, test);
             texts.extend(list.lists().map(|list| list.json.clone()));
             list.lists().map(|list| list.json.as_ptr()).collect()
         };

@@ -7,9 +7,10 @@
 //! - `router`, `route_table`, `route`, `access`: routes with their rights; access rules and rate limits
 //! - `rights`: tokens, and the rights that requests need
 //! - `v1`: handlers, one file per API group
-//! - `new_call`, `query`: headers and query parameters
+//! - `new_call`, `query`, `selection`: headers and query parameters
 //! - `blocking_query`, `empty_prefix`: wait for changes of the catalog
-//! - `encode`, `instance_list`, `reply`: JSON, cached JSON and status codes
+//! - `encode`, `gzip`, `reply`: JSON, compression and status codes
+//! - `instance_list`, `service_list`, `recent`: cached JSON
 //! - `dns_query`: DNS over HTTPS
 //! - `grpc`: the gRPC ports
 //! - `page`: the web page
@@ -32,6 +33,7 @@ mod filter;
 mod forward;
 mod forward_handler;
 mod grpc;
+mod gzip;
 mod instance_list;
 mod json;
 mod mesh_source;
@@ -40,6 +42,7 @@ mod page;
 mod plan;
 mod proxy;
 mod query;
+mod recent;
 mod relay;
 mod reply;
 mod request_body;
@@ -49,7 +52,9 @@ mod rights;
 mod route;
 mod route_table;
 mod router;
+mod selection;
 mod serve;
+mod service_list;
 mod settings;
 mod stream;
 mod unread_body;

@@ -31,6 +31,11 @@ impl Query {
     pub fn all<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(other, _)| other == name).map(|(_, value)| value.as_str())
     }
+
+    /// Returns copies of all values of a parameter.
+    pub fn copies(&self, name: &str) -> Vec<String> {
+        self.all(name).map(String::from).collect()
+    }
 }
 
 /// Returns path and query for the log. The value of `token` is hidden.

@@ -1,13 +1,9 @@
 //! Responses before they are sent, and errors with their status codes. Clients match on the texts of errors, so these
 //! are Consul's.
 
-use std::{
-    io::{self, Write},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use flate2::{Compression, write::GzEncoder};
 use hyper::{
     Response, StatusCode,
     header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue},
@@ -18,7 +14,8 @@ use tokio_stream::StreamExt;
 use super::{
     agent::ByteStream,
     encode::Json,
-    instance_list::{INLINE_GZIP_BYTES_MAX, List},
+    gzip::{self, SharedJson},
+    instance_list::List,
     response_body::ResponseBody,
 };
 use crate::{
@@ -27,7 +24,6 @@ use crate::{
     local::{ChangeError, Unknown},
     rpc::{Failure, HttpResponse, Pieces},
     syntax::decode::Malformed,
-    task::spawn_blocking,
 };
 
 pub struct Reply {
@@ -42,6 +38,8 @@ pub enum Body {
     Json(Vec<u8>),
     /// Instances of a service, from the cached lists.
     List(List),
+    /// Compact JSON from a cache.
+    Shared(Arc<SharedJson>),
     Text(String),
     Html(String),
     /// A file with its content type.
@@ -76,8 +74,6 @@ pub type Outcome = Result<Reply, HttpError>;
 
 /// Prefix of errors that were received from a server, as in Consul.
 pub(super) const ERROR_PREFIX: &str = "rpc error making call: ";
-/// Minimum size of a body that is compressed.
-const GZIP_BYTES_MIN: usize = 1400;
 
 impl Reply {
     pub fn new(status: StatusCode, body: Body) -> Reply {
@@ -144,9 +140,11 @@ impl Reply {
     /// Returns a digest of the status and the body, to find out whether another response is the same. `None` for other
     /// bodies than JSON.
     pub fn digest(&self) -> Option<u64> {
-        let body = match &self.body {
+        let body: &[u8] = match &self.body {
             Body::Empty => &[],
             Body::Json(json) => json.as_slice(),
+            Body::Shared(shared) => &shared.json,
+            Body::List(list) => &list.to_vec(),
             _ => return None,
         };
         Some(ahash::RandomState::with_seeds(1, 2, 3, 4).hash_one((self.status.as_u16(), body)))
@@ -178,7 +176,7 @@ impl Reply {
     pub async fn into_response(self, gzip: bool) -> Response<ResponseBody> {
         let content_type = match self.body {
             Body::Empty | Body::Forwarded(..) => None,
-            Body::Json(_) | Body::List(_) => Some("application/json"),
+            Body::Json(_) | Body::List(_) | Body::Shared(_) => Some("application/json"),
             Body::Text(_) => Some("text/plain; charset=utf-8"),
             Body::Html(_) => Some("text/html; charset=utf-8"),
             Body::Raw(_) => Some("text/plain"),
@@ -207,10 +205,16 @@ impl Body {
         let bytes = match self {
             Body::Empty => Vec::new(),
             Body::List(list) => {
-                let should_compress = gzip && list.bytes() >= GZIP_BYTES_MIN;
+                let should_compress = gzip && list.bytes() >= gzip::BYTES_MIN;
                 let compressed = if should_compress { Box::pin(list.compressed()).await } else { None };
                 let is_compressed = compressed.is_some();
                 return (compressed.unwrap_or_else(|| list.response_body()), is_compressed);
+            }
+            Body::Shared(shared) => {
+                let should_compress = gzip && shared.json.len() >= gzip::BYTES_MIN;
+                let compressed = if should_compress { Box::pin(shared.compressed()).await } else { None };
+                let is_compressed = compressed.is_some();
+                return (ResponseBody::One(compressed.unwrap_or_else(|| shared.json.clone())), is_compressed);
             }
             Body::Archive(pieces) => return (ResponseBody::Channel(pieces), false),
             Body::Stream(stream, _) => return (ResponseBody::Stream(stream), false),
@@ -220,10 +224,10 @@ impl Body {
             Body::Json(bytes) | Body::Raw(bytes) | Body::File(bytes, _) => bytes,
             Body::Text(text) | Body::Html(text) => text.into_bytes(),
         };
-        let compressed =
-            if gzip && bytes.len() >= GZIP_BYTES_MIN { Box::pin(compress(&bytes)).await } else { None };
+        let (should_compress, bytes) = (gzip && bytes.len() >= gzip::BYTES_MIN, Bytes::from(bytes));
+        let compressed = if should_compress { Box::pin(gzip::compress(&bytes)).await } else { None };
         let is_compressed = compressed.is_some();
-        (ResponseBody::One(compressed.unwrap_or(bytes).into()), is_compressed)
+        (ResponseBody::One(compressed.unwrap_or(bytes)), is_compressed)
     }
 }
 
@@ -303,20 +307,6 @@ impl From<Refusal> for HttpError {
     fn from(refusal: Refusal) -> HttpError {
         HttpError::failed(refusal.to_string())
     }
-}
-
-/// Compresses a body. Returns `None` on an error; the body is then sent uncompressed.
-async fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
-    let gzip = |bytes: &[u8]| -> io::Result<Vec<u8>> {
-        let mut encoder = GzEncoder::new(Vec::with_capacity(bytes.len() / 4), Compression::fast());
-        encoder.write_all(bytes)?;
-        encoder.finish()
-    };
-    if bytes.len() <= INLINE_GZIP_BYTES_MAX {
-        return gzip(bytes).ok();
-    }
-    let bytes = bytes.to_vec();
-    spawn_blocking(move || gzip(&bytes)).await.ok()?.ok()
 }
 
 #[cfg(test)]

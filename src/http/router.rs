@@ -363,6 +363,7 @@ fn format_json(mut reply: Reply, pretty: bool) -> Reply {
         reply.body = match reply.body {
             Body::Json(json) => Body::Json(encode::pretty(&json)),
             Body::List(list) => Body::Json(encode::pretty(&list.to_vec())),
+            Body::Shared(shared) => Body::Json(encode::pretty(&shared.json)),
             other => other,
         };
     }

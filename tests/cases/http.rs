@@ -4,6 +4,7 @@
 mod access_control;
 pub mod backend;
 mod blocking;
+mod cached_lists;
 pub mod client;
 mod client_agents;
 mod config_entries;

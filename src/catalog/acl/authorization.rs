@@ -237,9 +237,14 @@ impl Authorization {
     pub fn may_list(&self, resource: Resource, name: &(impl AsRef<[u8]> + ?Sized)) -> bool {
         let is_allowed = self.may(&Right::new(resource, Operation::Read, name));
         if !is_allowed {
-            self.is_filtered.store(true, Ordering::Relaxed);
+            self.mark_as_filtered();
         }
         is_allowed
+    }
+
+    /// Makes the response say that a list is incomplete.
+    pub(crate) fn mark_as_filtered(&self) {
+        self.is_filtered.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether a list may contain a prepared query. Those without a name need the right `acl:write`.

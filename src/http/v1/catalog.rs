@@ -1,27 +1,27 @@
 //! `/v1/catalog`: nodes, services and their registration.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
+
+use hyper::StatusCode;
 
 use super::register;
 use crate::{
     acl::Resource,
-    catalog::{
-        Access, CatalogService, Command, Instance, NodeEntry, NodeRecord, ServiceEntry, ServiceRecord, Text,
-        View, fold,
-    },
+    catalog::{Access, CatalogService, Command, NodeEntry, NodeRecord, ServiceRecord, View, fold},
     cluster::{Datacenters, Repeat},
     http::{
         agent::Pending,
-        blocking_query::{Scope, visible_node},
+        blocking_query::{Scope, or_error, visible_node},
         call::Call,
         encode::{self, Json},
         instance_list::Form,
-        reply::{Outcome, Reply},
+        reply::{Body, HttpError, Outcome, Reply},
         route::{
             AnsweredBy, DatacenterIn, Enterprise,
             Requirement::{Nothing, Objects, ReadNamed},
             Route,
         },
+        service_list::ServiceList,
     },
 };
 
@@ -34,7 +34,7 @@ pub const ROUTES: &[Route] = &[
     Route::get("/v1/catalog/datacenters", Nothing, |call| Box::pin(datacenters(call)))
         .rejects(Enterprise::None).answered_by(AnsweredBy::EachServer).datacenter_in(DatacenterIn::Nothing),
     Route::get("/v1/catalog/nodes", Objects, |call| Box::pin(nodes(call))).rejects(Enterprise::Partitions).in_replica(),
-    Route::get("/v1/catalog/services", Objects, |call| Box::pin(services(call))).cached().in_replica(),
+    Route::get("/v1/catalog/services", Objects, |call| or_error(services(&call))).cached().in_replica(),
     Route::get("/v1/catalog/service/", Objects, |call| instances(call, Access::Direct)).cached().in_replica(),
     Route::get("/v1/catalog/connect/", Objects, |call| instances(call, Access::Mesh)).cached().in_replica(),
     Route::get("/v1/catalog/gateway-services/", ReadNamed(Resource::Service), |call| Box::pin(gateway_services(call)))
@@ -74,55 +74,31 @@ async fn nodes(call: Call) -> Outcome {
     .await
 }
 
-async fn services(call: Call) -> Outcome {
-    let (by_node, filter) = (call.by_node_meta(), call.filter::<CatalogService>()?);
-    let wanted = |instance: &Instance| call.wants_node(&instance.node) && filter.matches(instance);
-    // Conditions for nodes must not reveal nodes that the caller may not read.
-    let has_conditions = by_node || call.query.has("filter");
-    call.read(Scope::Services { by_node }, |view, json| {
-        json.object(|json| {
-            for service in view.services() {
-                let is_visible = |instance: &Instance| !has_conditions || view.has_instance(instance);
-                if let Some(tags) = tags(service, |instance| is_visible(instance) && wanted(instance)) {
-                    json.key(service.name()).list(|json| tags.iter().for_each(|tag| json.text(tag)));
-                }
-            }
-        });
+fn services(call: &Call) -> Result<Pending<'static, Outcome>, HttpError> {
+    let by_node = call.by_node_meta();
+    let test = call.record_test::<CatalogService>()?;
+    let filter = call.query.all("filter").next().map(String::from);
+    let mut list = ServiceList::new(filter, call.query.copies("node-meta"), test);
+    call.read_without_call(Scope::Services { by_node }, move |view| {
+        Reply::new(StatusCode::OK, Body::Shared(list.read(view)))
     })
-    .await
 }
 
-/// Returns all tags of a service's instances. Returns `None` if no instance matches.
-fn tags(service: &ServiceEntry, wanted: impl Fn(&Instance) -> bool) -> Option<BTreeSet<&Text>> {
-    let mut seen: Option<(&Arc<[Text]>, BTreeSet<&Text>)> = None;
-    for instance in service.instances().filter(|instance| wanted(instance)) {
-        let tags = &instance.service.tags;
-        let (last, all) = seen.get_or_insert_with(|| (tags, tags.iter().collect()));
-        // Neighboring instances usually share one list of tags.
-        if !Arc::ptr_eq(last, tags) {
-            all.extend(tags.iter());
-            *last = tags;
-        }
-    }
-    seen.map(|(_, all)| all)
-}
-
-/// Returns the instances of a service. If no parameter selects or sorts instances, the response is a cached list, and
+/// Returns the instances of a service. If no parameter sorts or alters instances, the response is a cached list, and
 /// a waiting request uses little memory.
 fn instances(call: Call, access: Access) -> Pending<'static, Outcome> {
-    match !call.rest.is_empty() && call.wants_plain_list() {
-        true => call.read_list(&fold(&call.rest), access, Form::Catalog, false),
+    match !call.rest.is_empty() && call.may_use_cached_lists() {
+        true => or_error(call.read_list::<CatalogService>(access, Form::Catalog, false)),
         false => Box::pin(selected(call, access)),
     }
 }
 
 async fn selected(call: Call, access: Access) -> Outcome {
-    let (key, filter) = (fold(call.name("Missing service name")?), call.filter::<CatalogService>()?);
+    let (key, test) = (fold(call.name("Missing service name")?), call.instance_test::<CatalogService>()?);
     let scope = Scope::Service { key: key.as_ref().into(), access, checks: false };
     call.read(call.with_central_config(scope), |view, json| {
-        let wanted = view
-            .instances(access, &key)
-            .filter(|instance| call.wants_instance(instance) && filter.matches(instance));
+        let wanted =
+            view.instances(access, &key).filter(|instance| test.as_ref().is_none_or(|test| test(instance)));
         let wanted = call.sorted_by_distance(view, wanted, |instance| &instance.node.name);
         json.list(|json| {
             wanted.iter().for_each(|instance| {

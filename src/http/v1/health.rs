@@ -8,7 +8,7 @@ use crate::{
     filter::Filter,
     http::{
         agent::Pending,
-        blocking_query::{ANY, Scope},
+        blocking_query::{ANY, Scope, or_error},
         call::Call,
         encode::{self, Json},
         instance_list::Form,
@@ -32,12 +32,12 @@ pub const ROUTES: &[Route] = &[
     Route::get("/v1/health/state/", Objects, |call| Box::pin(state(call))).in_replica(),
 ];
 
-/// Returns the instances of a service with their checks. If no parameter selects or sorts instances, the response is a
+/// Returns the instances of a service with their checks. If no parameter sorts or alters instances, the response is a
 /// cached list, and a waiting request uses little memory.
 fn instances(call: Call, access: Access) -> Pending<'static, Outcome> {
     match call.flag("passing") {
-        Ok(passing) if !call.rest.is_empty() && call.wants_plain_list() => {
-            call.read_list(&fold(&call.rest), access, Form::Health, passing)
+        Ok(passing) if !call.rest.is_empty() && call.may_use_cached_lists() => {
+            or_error(call.read_list::<HealthService>(access, Form::Health, passing))
         }
         _ => Box::pin(selected(call, access)),
     }
@@ -45,11 +45,9 @@ fn instances(call: Call, access: Access) -> Pending<'static, Outcome> {
 
 async fn selected(call: Call, access: Access) -> Outcome {
     let key = fold(call.name("Missing service name")?);
-    let (passing, filter) = (call.flag("passing")?, call.filter::<HealthService>()?);
+    let (passing, test) = (call.flag("passing")?, call.instance_test::<HealthService>()?);
     let wanted = |instance: &&Arc<Instance>| {
-        (!passing || instance.health == Health::Passing)
-            && call.wants_instance(instance)
-            && filter.matches(instance)
+        (!passing || instance.health == Health::Passing) && test.as_ref().is_none_or(|test| test(instance))
     };
     let scope = Scope::Service { key: key.as_ref().into(), access, checks: true };
     call.read(call.with_central_config(scope), |view, json| {
