@@ -83,7 +83,10 @@ impl Waiters {
     fn wake_one(&self, topic: &Topic) -> usize {
         // Remove the waiters first, so that the shard is not locked while they are woken.
         let waiting = self.shard(topic).remove(topic).unwrap_or_default();
-        waiting.values().for_each(|notify| notify.notify_one());
+        // In the order of their registration, the memory of many waiters is read much faster than in a random one.
+        let mut waiting: Vec<(u64, Arc<Notify>)> = waiting.into_iter().collect();
+        waiting.sort_unstable_by_key(|(id, _)| *id);
+        waiting.iter().for_each(|(_, notify)| notify.notify_one());
         waiting.len()
     }
 
