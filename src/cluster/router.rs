@@ -216,7 +216,10 @@ impl Router {
     pub async fn check_read(&self, consistency: Consistency) -> Result<(), Failure> {
         match decide(consistency, Sender::Client, &self.situation(consistency)) {
             Decision::At(Place::Here) => Ok(()),
-            Decision::Confirm => self.raft.confirm_leadership().await.map_err(|_| Failure::NoLeader),
+            // Boxed, because each waiting query has the memory for this future.
+            Decision::Confirm => {
+                Box::pin(self.raft.confirm_leadership()).await.map_err(|_| Failure::NoLeader)
+            }
             Decision::At(_) | Decision::Wait | Decision::Reject => Err(Failure::NoLeader),
         }
     }

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use hyper::StatusCode;
+use hyper::{
+    StatusCode,
+    header::{HeaderName, HeaderValue},
+};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -12,7 +15,7 @@ use super::{
     empty_prefix::{self, may_read},
     encode::Json,
     instance_list::{Form, List},
-    reply::{Body, HttpError, Outcome, Reply},
+    reply::{Body, HttpError, Outcome, Reply, header},
 };
 use crate::{
     auth::Rights,
@@ -145,7 +148,8 @@ impl Call {
 
     fn blocking_query(&self, scope: Scope) -> Result<BlockingQuery, HttpError> {
         let options = self.options()?;
-        let has_consistency_header = !matches!(scope, Scope::Coordinates | Scope::Coordinate(_));
+        let has_consistency_header =
+            !matches!(scope, Scope::Coordinates | Scope::Coordinate(_) | Scope::Entry(_));
         Ok(BlockingQuery {
             api: self.api.clone(),
             rights: self.rights(),
@@ -224,11 +228,12 @@ impl BlockingQuery {
             false => self.scope.index(view.unfiltered()),
         };
         let mut reply = reply
-            .with_number("x-consul-index", index)
+            .with_header((const { HeaderName::from_static("x-consul-index") }, index.into()))
             .with_contact(contact)
-            .with_static("x-consul-query-backend", "blocking-query");
+            .with_header(const { header("x-consul-query-backend", "blocking-query") });
         if self.has_consistency_header {
-            reply = reply.with_static("x-consul-effective-consistency", self.options.consistency.as_str());
+            let name = const { HeaderName::from_static("x-consul-effective-consistency") };
+            reply = reply.with_header((name, HeaderValue::from_static(self.options.consistency.as_str())));
         }
         let is_from_copy = self.api.cluster.replica().is_some();
         Ok(match self.cached {

@@ -18,7 +18,7 @@ use hyper::{
     server::conn::http1,
     service::service_fn,
 };
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -26,6 +26,7 @@ use tonic::body::Body;
 use super::{
     counters::{Counters, Refused},
     dns_query,
+    head_timer::HeadTimer,
     request_body::RequestBody,
     requests::Requests,
     response_body::ResponseBody,
@@ -64,11 +65,6 @@ impl Connection {
     /// Serves HTTP/1.1 until the client closes the connection or this server stops.
     pub async fn serve_http1(self, stream: AnyStream) {
         let (router, dns, from) = (self.router, self.dns, self.from);
-        let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new())
-            .header_read_timeout(self.limits.request_wait)
-            .max_buf_size(self.limits.header_bytes_max.max(HEADER_BYTES_MIN))
-            .title_case_headers(true);
         // Whether the last request was answered before the end of its body.
         let has_unread_body = &AtomicBool::new(false);
         let respond = service_fn(move |request: Request<Incoming>| {
@@ -93,7 +89,12 @@ impl Connection {
                 Ok::<_, Infallible>(response)
             }
         });
-        let mut connection = http.serve_connection(TokioIo::new(stream), respond);
+        let mut connection = http1::Builder::new()
+            .timer(HeadTimer::default())
+            .header_read_timeout(self.limits.request_wait)
+            .max_buf_size(self.limits.header_bytes_max.max(HEADER_BYTES_MIN))
+            .title_case_headers(true)
+            .serve_connection(TokioIo::new(stream), respond);
         // Other errors than an invalid request are ignored, because a client may close its connection at any time.
         let is_invalid = tokio::select! {
             biased;
@@ -102,7 +103,7 @@ impl Connection {
         };
         let Some(is_invalid) = is_invalid else {
             Pin::new(&mut connection).graceful_shutdown();
-            let _ = timeout(self.limits.stop_wait, &mut connection).await;
+            let _ = Box::pin(timeout(self.limits.stop_wait, &mut connection)).await;
             return;
         };
         if is_invalid || has_unread_body.load(Relaxed) {

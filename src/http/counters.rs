@@ -16,7 +16,7 @@ pub struct Counters {
     answers: [[Counter; CLASSES.len()]; METHODS.len()],
     refused: [Counter; Refused::ALL.len()],
     /// Durations of requests in nanoseconds, by the path of their route and by method.
-    durations: HashMap<&'static str, [Summary; METHODS.len()]>,
+    durations: HashMap<&'static str, [Summary; METHODS.len()], ahash::RandomState>,
     /// Durations of requests by method, without blocking queries.
     response_times: [Histogram; METHODS.len()],
 }

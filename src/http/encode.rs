@@ -23,9 +23,23 @@ pub struct Json {
     wan_addresses: bool,
 }
 
+/// Initial capacity of the buffer for a response. Small responses fit into it.
+const RESPONSE_BYTES: usize = 512;
+
+/// Says for each byte whether it is never part of a character that is escaped.
+const IS_PLAIN: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0x20);
+    while byte < table.len() {
+        table[byte] = !matches!(byte as u8, b'"' | b'\\' | b'<' | b'>' | b'&' | 0xe2);
+        byte += 1;
+    }
+    table
+};
+
 impl Json {
+    /// Returns the buffer for a response.
     pub fn with_wan_addresses(wan_addresses: bool) -> Json {
-        Json { bytes: Vec::new(), wan_addresses }
+        Json { bytes: Vec::with_capacity(RESPONSE_BYTES), wan_addresses }
     }
 
     pub fn into_bytes(self) -> Vec<u8> {
@@ -61,7 +75,13 @@ impl Json {
 
     pub fn number(&mut self, number: impl Into<i128>) {
         self.comma();
-        write!(self.bytes, "{}", number.into()).expect("writing to a `Vec` cannot fail");
+        let number = number.into();
+        // 128 bits take much longer to format.
+        let written = match u64::try_from(number) {
+            Ok(number) => write!(self.bytes, "{number}"),
+            Err(_) => write!(self.bytes, "{number}"),
+        };
+        written.expect("writing to a `Vec` cannot fail");
     }
 
     /// Writes a finite number in its shortest exact form.
@@ -80,7 +100,7 @@ impl Json {
         self.comma();
         self.bytes.push(b'"');
         let mut clean = 0;
-        for (at, byte) in text.bytes().enumerate() {
+        for (at, byte) in text.bytes().enumerate().filter(|(_, byte)| !IS_PLAIN[usize::from(*byte)]) {
             let escaped: &[u8] = match byte {
                 b'"' => b"\\\"",
                 b'\\' => b"\\\\",

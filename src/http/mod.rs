@@ -3,7 +3,7 @@
 //! registrations of this agent, and the trait [`Agent`] for functions of the whole agent, such as a reload.
 //!
 //! A request passes through these modules:
-//! - `serve`, `connection`, `requests`, `stream`, `unread_body`: connections and their limits
+//! - `serve`, `connection`, `head_timer`, `requests`, `stream`, `unread_body`: connections and their limits
 //! - `router`, `route_table`, `route`, `access`: routes with their rights; access rules and rate limits
 //! - `rights`: tokens, and the rights that requests need
 //! - `v1`: handlers, one file per API group
@@ -34,6 +34,7 @@ mod forward;
 mod forward_handler;
 mod grpc;
 mod gzip;
+mod head_timer;
 mod instance_list;
 mod json;
 mod mesh_source;

@@ -52,7 +52,7 @@ pub fn new_call<B>(
             None => Text::default(),
         },
         failover: received.and_then(|received| received.failover.clone()),
-        cache_control: header_text(headers, CACHE_CONTROL),
+        cache_control: header_text(headers, CACHE_CONTROL).into(),
         wants_openmetrics: wants_openmetrics(headers),
         wants_text: header_text(headers, ACCEPT).starts_with("text/plain"),
         has_user_agent: headers.contains_key(USER_AGENT),
@@ -78,19 +78,20 @@ pub fn caller_of(request: &HttpRequest) -> Caller {
 }
 
 /// Returns the value of a header. Empty if there is none.
-fn header_text(headers: &HeaderMap, name: HeaderName) -> String {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().into()
+fn header_text(headers: &HeaderMap, name: HeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// Returns the elements of a list header in lower case, without spaces around them.
-pub fn header_list(headers: &HeaderMap, name: HeaderName) -> Vec<String> {
+/// Returns the elements of a list header, without spaces around them.
+pub fn header_list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(|element| element.trim().to_ascii_lowercase()).collect()
+    values.flat_map(|value| value.split(',')).map(str::trim)
 }
 
 /// Whether the client requests Prometheus' text format by one of its two content types.
 fn wants_openmetrics(headers: &HeaderMap) -> bool {
-    header_list(headers, ACCEPT).iter().any(|content_type| {
+    header_list(headers, ACCEPT).filter(|content_type| *content_type != "*/*").any(|content_type| {
+        let content_type = content_type.to_ascii_lowercase();
         let mut parts = content_type.split(';').map(str::trim);
         match parts.next() {
             Some("application/openmetrics-text") => true,

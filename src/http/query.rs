@@ -13,7 +13,7 @@ impl Query {
         }
         let pairs = raw.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Some((decode(&name.replace('+', " "))?, decode(&value.replace('+', " "))?))
+            Some((decode_parameter(name)?, decode_parameter(value)?))
         });
         Some(Query(pairs.collect::<Option<_>>()?))
     }
@@ -55,6 +55,11 @@ pub fn decode(text: &str) -> Option<String> {
         return Some(text.into());
     }
     Some(String::from_utf8_lossy(&decode_bytes(text)?).into_owned())
+}
+
+/// Works like [`decode`], but also turns `+` into a space.
+fn decode_parameter(text: &str) -> Option<String> {
+    if text.contains('+') { decode(&text.replace('+', " ")) } else { decode(text) }
 }
 
 /// Decodes percent-encoding to bytes. Returns `None` for an invalid escape.

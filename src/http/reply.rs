@@ -1,11 +1,11 @@
 //! Responses before they are sent, and errors with their status codes. Clients match on the texts of errors, so these
 //! are Consul's.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{cell::Cell, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use hyper::{
-    Response, StatusCode,
+    HeaderMap, Response, StatusCode,
     header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue},
 };
 use tokio::sync::mpsc;
@@ -74,6 +74,26 @@ pub type Outcome = Result<Reply, HttpError>;
 
 /// Prefix of errors that were received from a server, as in Consul.
 pub(super) const ERROR_PREFIX: &str = "rpc error making call: ";
+/// Number of headers in the response to a usual read, without those for its body.
+const USUAL_HEADERS: usize = 8;
+
+thread_local! {
+    /// The emptied header map of a request, for the next response. hyper then uses it for the next request.
+    static SPARE_HEADERS: Cell<Option<HeaderMap>> = const { Cell::new(None) };
+}
+
+/// Keeps the header map of a request for a response, if it has a suitable size.
+pub fn recycle(mut headers: HeaderMap) {
+    if (USUAL_HEADERS..4 * USUAL_HEADERS).contains(&headers.capacity()) {
+        headers.clear();
+        SPARE_HEADERS.set(Some(headers));
+    }
+}
+
+/// Returns a header. In a `const` block, the compiler checks its name and its value.
+pub const fn header(name: &'static str, value: &'static str) -> (HeaderName, HeaderValue) {
+    (HeaderName::from_static(name), HeaderValue::from_static(value))
+}
 
 impl Reply {
     pub fn new(status: StatusCode, body: Body) -> Reply {
@@ -85,7 +105,7 @@ impl Reply {
     }
 
     pub fn json(write: impl FnOnce(&mut Json)) -> Reply {
-        let mut json = Json::default();
+        let mut json = Json::with_wan_addresses(false);
         write(&mut json);
         Reply::new(StatusCode::OK, Body::Json(json.into_bytes()))
     }
@@ -127,14 +147,20 @@ impl Reply {
         self
     }
 
-    pub fn with_static(mut self, name: &'static str, value: &'static str) -> Reply {
-        self.headers.push((HeaderName::from_static(name), HeaderValue::from_static(value)));
+    pub fn with_header(mut self, header: (HeaderName, HeaderValue)) -> Reply {
+        if self.headers.is_empty() {
+            self.headers.reserve(USUAL_HEADERS);
+        }
+        self.headers.push(header);
         self
     }
 
-    pub fn with_number(mut self, name: &'static str, value: u64) -> Reply {
-        self.headers.push((HeaderName::from_static(name), value.into()));
-        self
+    pub fn with_static(self, name: &'static str, value: &'static str) -> Reply {
+        self.with_header(header(name, value))
+    }
+
+    pub fn with_number(self, name: &'static str, value: u64) -> Reply {
+        self.with_header((HeaderName::from_static(name), value.into()))
     }
 
     /// Returns a digest of the status and the body, to find out whether another response is the same. `None` for other
@@ -164,8 +190,16 @@ impl Reply {
 
     /// Adds the headers that say how up to date the answering server is.
     pub fn with_contact(self, contact: Contact) -> Reply {
-        self.with_static("x-consul-knownleader", if contact.has_leader { "true" } else { "false" })
-            .with_number("x-consul-lastcontact", contact.age.as_millis() as u64)
+        let known_leader = match contact.has_leader {
+            true => const { header("x-consul-knownleader", "true") },
+            false => const { header("x-consul-knownleader", "false") },
+        };
+        let age = match contact.age.as_millis() as u64 {
+            0 => const { HeaderValue::from_static("0") },
+            millis => millis.into(),
+        };
+        self.with_header(known_leader)
+            .with_header((const { HeaderName::from_static("x-consul-lastcontact") }, age))
     }
 
     /// Closes the connection after this response.
@@ -187,6 +221,7 @@ impl Reply {
         let mut response = Response::new(body);
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
+        *headers = SPARE_HEADERS.take().unwrap_or_default();
         headers.reserve(self.headers.len() + 2);
         if let Some(content_type) = content_type {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

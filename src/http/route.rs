@@ -1,6 +1,6 @@
 //! A route: a path with its handler, the rights that it needs, and the agents that may answer it.
 
-use hyper::{HeaderMap, Method};
+use hyper::{HeaderMap, Method, header::HeaderName};
 
 use super::{
     agent::Pending,
@@ -245,22 +245,24 @@ impl BodyRule {
 impl Enterprise {
     /// Returns an error if a request has a rejected parameter or header. The value `default` is always accepted.
     pub fn check(self, query: &Query, headers: &HeaderMap) -> Result<(), HttpError> {
-        let kinds =
-            [("ns", "X-Consul-Namespace", "Namespaces"), ("partition", "X-Consul-Partition", "Partitions")];
+        static KINDS: [(&str, HeaderName, &str, &str); 2] = [
+            ("ns", HeaderName::from_static("x-consul-namespace"), "X-Consul-Namespace", "Namespaces"),
+            ("partition", HeaderName::from_static("x-consul-partition"), "X-Consul-Partition", "Partitions"),
+        ];
         let rejected = match self {
-            Enterprise::None => &kinds[2..],
-            Enterprise::Partitions => &kinds[1..],
-            Enterprise::NamespacesAndPartitions => &kinds[..],
+            Enterprise::None => &KINDS[2..],
+            Enterprise::Partitions => &KINDS[1..],
+            Enterprise::NamespacesAndPartitions => &KINDS[..],
         };
         let is_other = |value: &&str| !value.is_empty() && !value.eq_ignore_ascii_case("default");
-        for (parameter, header, what) in rejected {
+        for (parameter, name, header, what) in rejected {
             let error = |kind: &str, name: &str| {
                 HttpError::bad(format!("Invalid {kind}: {name:?} - {what} are a Consul Enterprise feature"))
             };
             if query.get(parameter).filter(is_other).is_some() {
                 return Err(error("query parameter", parameter));
             }
-            if headers.get(*header).and_then(|value| value.to_str().ok()).filter(is_other).is_some() {
+            if headers.get(name).and_then(|value| value.to_str().ok()).filter(is_other).is_some() {
                 return Err(error("header", header));
             }
         }

@@ -1,6 +1,10 @@
 //! The table of all routes, and the lookup of a path in it.
 
-use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
+use std::{
+    borrow::Cow,
+    collections::{HashMap, HashSet},
+    sync::LazyLock,
+};
 
 use super::{
     route::{AnsweredBy, Route},
@@ -24,6 +28,10 @@ static ROUTES: LazyLock<HashMap<&'static str, Route, ahash::RandomState>> = Lazy
     of_agent.chain(of_datacenter).map(|route| (route.path, route)).collect()
 });
 
+/// The paths of the routes that end with a slash, without that slash.
+static PREFIXES: LazyLock<HashSet<&'static str, ahash::RandomState>> =
+    LazyLock::new(|| routes().filter_map(|route| route.path.strip_suffix('/')).collect());
+
 pub fn routes() -> impl Iterator<Item = &'static Route> {
     ROUTES.values()
 }
@@ -35,7 +43,7 @@ pub fn find(path: &str) -> Found<'_> {
         return Found::Route(route, "");
     }
     // This comes before the search for prefixes: `/v1/kv` must not match a route `/v1/`.
-    if ROUTES.contains_key(format!("{path}/").as_str()) {
+    if PREFIXES.contains(path) {
         return Found::WithSlash;
     }
     let mut prefixes = path.rmatch_indices('/').map(|(at, _)| &path[..=at]);

@@ -1,11 +1,11 @@
 //! Finds the route of each request. Requests that reach no handler are answered here:
 //! unknown paths, wrong methods, and requests that access rules or limits reject.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, Version,
-    header::{ACCEPT_ENCODING, HOST, HeaderValue, VARY},
+    header::{ACCEPT_ENCODING, HOST, HeaderName},
 };
 use tokio::{
     sync::Semaphore,
@@ -24,7 +24,7 @@ use super::{
     page,
     query::{self, Query},
     relay,
-    reply::{Body, Cause, HttpError, Outcome, Reply},
+    reply::{Body, Cause, HttpError, Outcome, Reply, header, recycle},
     request_body::{self, RequestBody},
     response_body::ResponseBody,
     rights,
@@ -224,7 +224,11 @@ impl Router {
             })
         };
         Ok(match is_get {
-            true => relay::handle(route, call, sender, forwardable),
+            true => {
+                let work = relay::handle(route, call, sender, forwardable);
+                recycle(request.into_parts().0.headers);
+                work
+            }
             false => {
                 let forwardable = forwardable();
                 Box::pin(self.clone().read_body_and_handle(route, call, sender, forwardable, request))
@@ -294,7 +298,10 @@ fn route_of<B>(
     if request.version() >= Version::HTTP_11 && !request.headers().contains_key(HOST) {
         return Err(malformed("400 Bad Request: missing required Host header"));
     }
-    let path = query::decode(request.uri().path()).ok_or_else(|| malformed("400 Bad Request"))?;
+    let path = match request.uri().path() {
+        plain if !plain.contains('%') => Cow::Borrowed(plain),
+        encoded => query::decode(encoded).ok_or_else(|| malformed("400 Bad Request"))?.into(),
+    };
     if !any_character && !path.bytes().all(|byte| byte.is_ascii_graphic()) && !path.chars().all(is_printable)
     {
         return Err(HttpError::bad("").into());
@@ -372,25 +379,29 @@ fn format_json(mut reply: Reply, pretty: bool) -> Reply {
 
 /// Adds the headers that each response of a route has.
 fn with_common_headers(mut reply: Reply, settings: &Settings, acls: Option<&Acls>) -> Reply {
-    reply.headers.push((VARY, HeaderValue::from_static("Accept-Encoding")));
+    reply = reply.with_header(const { header("vary", "Accept-Encoding") });
     if settings.wan_addresses {
         reply = reply.with_static("x-consul-translate-addresses", "true");
     }
     let denies = acls.is_some_and(|acls| acls.settings().default_policy == DefaultPolicy::Deny);
-    reply.with_static("x-consul-default-acl-policy", if denies { "deny" } else { "allow" })
+    reply.with_header(match denies {
+        true => const { header("x-consul-default-acl-policy", "deny") },
+        false => const { header("x-consul-default-acl-policy", "allow") },
+    })
 }
 
 /// Returns the client's address from `X-Forwarded-For`: the first one in the list.
 fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
-    let addresses = headers.get("x-forwarded-for")?.to_str().ok()?;
+    let addresses = headers.get(const { HeaderName::from_static("x-forwarded-for") })?.to_str().ok()?;
     addresses.split(',').next()?.trim().parse().ok()
 }
 
 fn accepts_gzip(headers: &HeaderMap) -> bool {
-    header_list(headers, ACCEPT_ENCODING).iter().any(|coding| {
+    header_list(headers, ACCEPT_ENCODING).any(|coding| {
         let (name, quality) = coding.split_once(';').unwrap_or((coding, ""));
-        let quality = quality.trim().strip_prefix("q=").and_then(|quality| quality.parse::<f32>().ok());
-        name.trim() == "gzip" && quality != Some(0.0)
+        let quality = quality.trim().strip_prefix(['q', 'Q']).and_then(|rest| rest.strip_prefix('='));
+        let quality = quality.and_then(|quality| quality.parse::<f32>().ok());
+        name.trim().eq_ignore_ascii_case("gzip") && quality != Some(0.0)
     })
 }
 
@@ -405,6 +416,8 @@ fn escape_html(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use hyper::header::HeaderValue;
+
     use super::*;
 
     #[test]
@@ -412,6 +425,6 @@ mod tests {
         let accepts =
             |value| accepts_gzip(&HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(value))]));
         assert!(accepts("gzip") && accepts("deflate, GZIP;q=0.5"));
-        assert!(!accepts("*") && !accepts("gzip;q=0") && !accepts("deflate"));
+        assert!(!accepts("*") && !accepts("gzip;q=0") && !accepts("gzip; Q=0") && !accepts("deflate"));
     }
 }

@@ -25,6 +25,9 @@ const BACKLOG: i32 = 1024;
 /// TCP keep-alive interval. It detects clients that lost their network, which would otherwise hold a connection
 /// forever.
 const KEEPALIVE: Duration = Duration::from_secs(30);
+/// Maximum size of a response whose parts are copied into one buffer, because `send` costs less than `writev`. Larger
+/// ones are written from their parts.
+const JOINED_BYTES_MAX: usize = 4096;
 
 /// A bound socket that does not accept connections yet.
 pub enum Bound {
@@ -174,7 +177,10 @@ impl AsyncWrite for TimedStream {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let sent = self.stream.io().poll_write_vectored(cx, slices);
+        let sent = match join(slices, &mut [0; JOINED_BYTES_MAX]) {
+            Some(joined) => self.stream.io().poll_write(cx, joined),
+            None => self.stream.io().poll_write_vectored(cx, slices),
+        };
         self.check_timeout(cx, sent)
     }
 
@@ -189,6 +195,16 @@ impl AsyncWrite for TimedStream {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.stream.io().poll_shutdown(cx)
     }
+}
+
+/// Copies slices into a buffer. Returns `None` if they do not fit.
+fn join<'a>(slices: &[io::IoSlice<'_>], buffer: &'a mut [u8]) -> Option<&'a [u8]> {
+    let mut length = 0;
+    for slice in slices {
+        buffer.get_mut(length..length + slice.len())?.copy_from_slice(slice);
+        length += slice.len();
+    }
+    Some(&buffer[..length])
 }
 
 #[cfg(test)]

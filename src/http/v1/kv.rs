@@ -9,7 +9,8 @@ use crate::{
     catalog::{Answer, Blob, Command, KvVerb, KvWrite, Refusal, View},
     cluster::Repeat,
     http::{
-        blocking_query::Scope,
+        agent::Pending,
+        blocking_query::{Scope, or_error},
         call::Call,
         encode,
         query::encode as encode_query,
@@ -26,13 +27,12 @@ const VALUE: BodyRule = BodyRule {
 
 pub const ROUTES: &[Route] =
     &[Route::new("/v1/kv/", &["GET", "PUT", "DELETE"], Objects, Objects, Repeat::IfNotExecuted, |call| {
-        Box::pin(async move {
-            match call.method {
-                Method::PUT => put(call).await,
-                Method::DELETE => delete(call).await,
-                _ => get(call).await,
-            }
-        })
+        match call.method {
+            Method::PUT => Box::pin(put(call)),
+            Method::DELETE => Box::pin(delete(call)),
+            _ if call.query.has("keys") || call.query.has("recurse") => Box::pin(list(call)),
+            _ => or_error(get(call)),
+        }
     })
     .body(VALUE)];
 
@@ -40,43 +40,36 @@ fn key(call: &Call) -> Blob {
     Blob::from(call.rest_bytes.as_deref().unwrap_or(call.rest.as_bytes()))
 }
 
-async fn get(mut call: Call) -> Outcome {
-    let key = key(&call);
-    let is_list = call.query.has("keys") || call.query.has("recurse");
-    match is_list {
-        true if call.api.cluster.acls().is_some_and(|acls| acls.settings().key_list_policy) => {
-            call.require(Resource::Key, Operation::List, &*key)?;
-        }
-        true => {}
-        false => {
-            call.name("Missing key name")?;
-            call.require(Resource::Key, Operation::Read, &*key)?;
-        }
-    }
-    if call.query.has("keys") {
-        return keys(call, key).await;
-    }
-    if call.query.has("recurse") {
-        let scope = entries(&call, &key);
-        return call
-            .read_plain(scope, |view| {
-                let mut entries = view.entries_under(&key).peekable();
-                match entries.peek() {
-                    None => not_found(),
-                    Some(_) => Reply::json(|json| {
-                        json.list(|json| entries.for_each(|entry| encode::entry(json, entry)));
-                    }),
-                }
-            })
-            .await;
-    }
-    let raw = call.query.has("raw");
-    call.read_plain(Scope::Entry(key.clone()), |view| match view.unfiltered().entry(&key) {
+fn get(mut call: Call) -> Result<Pending<'static, Outcome>, HttpError> {
+    let (key, raw) = (key(&call), call.query.has("raw"));
+    call.name("Missing key name")?;
+    call.require(Resource::Key, Operation::Read, &*key)?;
+    call.read_without_call(Scope::Entry(key.clone()), move |view| match view.unfiltered().entry(&key) {
         None => not_found(),
         Some(entry) if raw => Reply::new(hyper::StatusCode::OK, Body::Raw(entry.value.to_vec()))
             .with("x-content-type-options", "nosniff")
             .with("content-security-policy", "sandbox"),
         Some(entry) => Reply::json(|json| json.list(|json| encode::entry(json, entry))),
+    })
+}
+
+/// Lists the entries with a prefix, or only their keys.
+async fn list(mut call: Call) -> Outcome {
+    let key = key(&call);
+    if call.api.cluster.acls().is_some_and(|acls| acls.settings().key_list_policy) {
+        call.require(Resource::Key, Operation::List, &*key)?;
+    }
+    if call.query.has("keys") {
+        return keys(call, key).await;
+    }
+    call.read_plain(entries(&call, &key), |view| {
+        let mut entries = view.entries_under(&key).peekable();
+        match entries.peek() {
+            None => not_found(),
+            Some(_) => {
+                Reply::json(|json| json.list(|json| entries.for_each(|entry| encode::entry(json, entry))))
+            }
+        }
     })
     .await
 }
