@@ -19,6 +19,7 @@
 //! transfer/        zone transfers to secondary DNS servers
 //! zones/           zone files
 //! recursor/        recursors: choice, queries, cache
+//! query_stats, history/  counters of queries, and the queries of the last hour
 //! padding          hides the size of encrypted messages
 //! datacenters, request, record, message, settings data types
 //! ```
@@ -40,6 +41,7 @@ mod former;
 mod forward;
 mod freshness;
 mod from_zone;
+mod history;
 mod message;
 mod name;
 mod padding;
@@ -79,6 +81,9 @@ pub use explain::{
 };
 pub use forward::{AnswerError, ForwardError, ForwardHandler, ForwardedQuery, ForwardedResponse, Forwarder};
 pub use freshness::{CatalogState, Freshness};
+pub(crate) use history::{
+    Disclosure, INTERVAL_SECS as HISTORY_INTERVAL_SECS, Interval as HistoryInterval, NameCount,
+};
 pub use query_stats::{Counters, QueryCount, QueryKind, QueryTransport};
 pub use request::{Client, Outcome, PendingCatalog, Published, Rights, TokenCatalogs, Transport, View};
 pub use responder::{Forwarding, Responder};
@@ -99,7 +104,7 @@ pub use trace::Subject;
 pub use transfer::fuzz as transfer_fuzz;
 pub(crate) use transfer::{key::TsigKey, notify::Notifier};
 pub use transfer::{primary::Primary, settings::TransferSettings};
-pub(crate) use zones::parse_origin;
 pub use zones::{LoadEvent as ZoneLoadEvent, StaticZones, ZoneFiles};
+pub(crate) use zones::{display_name, parse_origin};
 #[cfg(any(test, fuzzing))]
 pub use {recursor::fuzz as recursor_fuzz, sign::fuzz as sign_fuzz, zones::fuzz as zone_fuzz};

@@ -175,7 +175,8 @@ impl DatacenterLabels {
     }
 }
 
-const KEYWORDS: [&[u8]; 7] = [b"service", b"node", b"addr", b"query", b"connect", b"virtual", b"ingress"];
+/// Labels that say what a name refers to.
+pub const KEYWORDS: [&[u8]; 7] = [b"service", b"node", b"addr", b"query", b"connect", b"virtual", b"ingress"];
 
 /// Returns the position of the keyword that says what a name refers to.
 fn keyword(name: &Name, depth: usize) -> Option<usize> {

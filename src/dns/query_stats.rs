@@ -7,10 +7,13 @@
 use std::{
     array,
     sync::{Arc, Mutex, PoisonError},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
-use super::message::{Rcode, kind};
+use super::{
+    history::{History, Report},
+    message::{Rcode, kind},
+};
 use crate::telemetry::{
     Counter, Histogram, HistogramValue, Metric, ReadSummary, Summary, SummaryValue, nanos,
 };
@@ -187,6 +190,8 @@ pub struct QueryStats {
     durations: [Summary; QueryKind::ALL.len()],
     /// Time from receiving queries until their responses were ready, without deferred queries.
     response_times: Histogram,
+    /// Receives the queried names. `None` if these counters are not part of the totals.
+    history: Option<Arc<History<{ CODES.len() }>>>,
 }
 
 impl QueryStats {
@@ -199,6 +204,7 @@ impl QueryStats {
             signing_limited: Counter::default(),
             durations: Default::default(),
             response_times: Histogram::default(),
+            history: None,
         }
     }
 
@@ -211,6 +217,14 @@ impl QueryStats {
     pub fn counter(&self, kind: QueryKind, qtype: u16, response: &[u8]) -> &Counter {
         let at = (kind as usize * TYPES.len() + type_index(qtype)) * CODES.len() + code_index(kind, response);
         &self.counters[at]
+    }
+
+    /// Adds the name of a query to the history.
+    #[inline]
+    pub fn count_name(&self, kind: QueryKind, response: &[u8]) {
+        if let Some(history) = self.history.as_ref().filter(|_| kind != QueryKind::Invalid) {
+            history.count_name(response);
+        }
     }
 
     pub fn ignored(&self) -> &Counter {
@@ -259,6 +273,7 @@ impl Stopwatch {
 #[derive(Default)]
 pub struct Counters {
     all_stats: Mutex<Vec<Arc<QueryStats>>>,
+    history: Arc<History<{ CODES.len() }>>,
     /// Queries for recursors that were answered from the cache.
     pub cache_hits: Counter,
     /// Queries for recursors that were not in the cache.
@@ -359,7 +374,8 @@ impl Counters {
 
     /// Returns new counters, which are included in the totals from now on.
     pub(super) fn add_stats(&self, transport: QueryTransport) -> Arc<QueryStats> {
-        let stats = Arc::new(QueryStats::new(transport));
+        let stats =
+            Arc::new(QueryStats { history: Some(self.history.clone()), ..QueryStats::new(transport) });
         self.all_stats.lock().unwrap_or_else(PoisonError::into_inner).push(stats.clone());
         stats
     }
@@ -383,6 +399,30 @@ impl Counters {
             }
         }
         counts
+    }
+
+    /// Ends the intervals of the history that have passed. `now` is the time since 1970.
+    pub(super) fn advance_history(&self, now: Duration) {
+        self.history.advance(now, self.totals_by_code());
+    }
+
+    /// Returns the queries of the last hour. `now` is the time since 1970.
+    pub(super) fn history(&self, now: Duration) -> Report {
+        self.advance_history(now);
+        self.history.report(self.totals_by_code(), CODES)
+    }
+
+    /// Returns the number of responses for each entry of `CODES`.
+    fn totals_by_code(&self) -> [u64; CODES.len()] {
+        let mut totals = [0; CODES.len()];
+        for stats in self.all_stats() {
+            stats
+                .counters
+                .iter()
+                .enumerate()
+                .for_each(|(at, counter)| totals[at % CODES.len()] += counter.get());
+        }
+        totals
     }
 
     /// Returns the number of packets that got no response.

@@ -237,6 +237,7 @@ impl Responder {
         self.untimed[self.query_kind as usize] += 1;
         let kind = self.query_kind;
         self.count(|stats| stats.counter(kind, qtype, out));
+        self.stats.count_name(kind, out);
         if self.logs && query_log::is_on() {
             query_log::log_response(client.ip, packet, kind, out);
         }

@@ -10,6 +10,7 @@ mod checks;
 mod client;
 mod config_entries;
 mod datacenters;
+mod dns_history;
 mod dns_rules;
 mod durability;
 mod encryption;

@@ -479,7 +479,9 @@ impl Shared {
     }
 
     fn count(&self, kind: QueryKind, transport: QueryTransport, qtype: u16, response: &[u8]) {
-        self.stats[transport as usize].counter(kind, qtype, response).add(1);
+        let stats = &self.stats[transport as usize];
+        stats.counter(kind, qtype, response).add(1);
+        stats.count_name(kind, response);
     }
 }
 

@@ -18,7 +18,9 @@ use crate::{
         explain::{ExplainedQuery, Explanation, Viewpoint, explain, subject},
         forward::NO_SERVER,
         freshness::CatalogState,
+        history::{NameReader, Report, wall_clock},
         message::Parsed,
+        name::CatalogZones,
         padding::{self, RESPONSE_BLOCK_BYTES},
         query_stats::{QueryStats, Stopwatch},
         recursor::Question,
@@ -109,6 +111,14 @@ impl HttpsQueries {
     /// catalog as the reader of the explanation may read it.
     pub async fn explain(&self, query: ExplainedQuery, reader: impl Fn() -> catalog::View) -> Explanation {
         self.explain_from(None, query, reader).await
+    }
+
+    /// Returns the queries of the last hour over all transports, and a reader for their names.
+    pub(crate) fn history(&self) -> (Report, NameReader) {
+        let Published { counters, settings, datacenters, catalog, .. } = &self.published;
+        let zones = CatalogZones::new(&settings.load());
+        let reader = NameReader { zones, datacenters: datacenters.load_full(), catalog: catalog.load_full() };
+        (counters.history(wall_clock()), reader)
     }
 
     /// Returns what a server needs to explain a response of this agent for a service.

@@ -19,12 +19,13 @@ use std::{
 };
 
 use socket2::{Domain, Socket, Type};
-use tokio::{runtime::Handle, task::JoinSet};
+use tokio::{runtime::Handle, task::JoinSet, time};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     forward::Forwarder,
-    query_stats::QueryTransport,
+    history::{until_next_interval, wall_clock},
+    query_stats::{Counters, QueryTransport},
     request::{NOT_READY, Published},
     responder::Forwarding,
     settings::Settings,
@@ -217,6 +218,7 @@ impl Server {
         shutdown: CancellationToken,
     ) -> io::Result<()> {
         let mut tasks = JoinSet::new();
+        tasks.spawn_boxed(advance_history(published.counters.clone(), shutdown.clone()));
         let tcp = tcp::ListenerTask {
             limits: self.tcp_limits,
             limiter: Arc::default(),
@@ -259,7 +261,6 @@ impl Server {
         while let Some(ended) = tasks.join_next().await {
             ended.expect("listener tasks do not panic");
         }
-        shutdown.cancelled().await; // without tasks, nothing has waited for it yet
         #[cfg(target_os = "linux")]
         drop(threads);
         deferred_queries.wait_for_tasks().await;
@@ -323,6 +324,15 @@ impl InheritedSockets {
         let has_addr = |socket: &UdpSocket| socket.local_addr().is_ok_and(|own| own == addr);
         let at = self.udp.iter().position(has_addr)?;
         Some(Socket::from(self.udp.swap_remove(at)))
+    }
+}
+
+/// Starts each interval of the history of queries, until `shutdown` is cancelled.
+async fn advance_history(counters: Arc<Counters>, shutdown: CancellationToken) {
+    while !shutdown.is_cancelled() {
+        let now = wall_clock();
+        counters.advance_history(now);
+        shutdown.run_until_cancelled(time::sleep(until_next_interval(now))).await;
     }
 }
 

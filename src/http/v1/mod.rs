@@ -15,6 +15,7 @@ mod coordinate;
 pub(super) mod dataplane;
 mod definition;
 mod discovery_chain;
+mod dns_history;
 mod event;
 mod explain;
 mod explain_connection;
@@ -51,6 +52,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent_events::ROUTES,
     agent_health::ROUTES,
     connect_status::AGENT_ROUTES,
+    dns_history::ROUTES,
     event::LIST_ROUTES,
     member::ROUTES,
     problems::AGENT_ROUTES,
