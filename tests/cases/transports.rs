@@ -249,10 +249,26 @@ async fn simultaneous_clients_get_their_own_responses() {
     }
 }
 
+#[tokio::test]
+async fn busy_connection_stays_open() {
+    let running = Running::start(LOOPBACK, transports());
+    let mut stream = TcpStream::connect(running.addr).await.unwrap();
+    let packets: Vec<_> = (0..300).map(|id| query_packet(id, "web.service.consul", A)).collect();
+    let all: Vec<u8> = packets.iter().flat_map(|packet| framed(packet)).collect();
+    for _ in 0..2 {
+        stream.write_all(&all).await.unwrap();
+        for packet in &packets {
+            assert_eq!(next_reply(&mut stream).await.unwrap(), expected(packet, Transport::Tcp));
+        }
+    }
+    running.stop().await;
+}
+
 /// The connection is closed without a reset, so that the client receives all responses.
 #[tokio::test]
-async fn connection_is_closed_after_128_responses() {
-    let running = Running::start(LOOPBACK, transports());
+async fn connection_with_a_limit_is_closed_after_its_last_response() {
+    let limits = TcpLimits { responses_max: 128, ..TcpLimits::default() };
+    let running = Running::start(LOOPBACK, TransportSettings { tcp: limits, ..transports() });
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
     let packets: Vec<_> = (0..300).map(|id| query_packet(id, "web.service.consul", A)).collect();
     let all: Vec<u8> = packets.iter().flat_map(|packet| framed(packet)).collect();
@@ -318,7 +334,7 @@ async fn connections_without_a_query_are_closed() {
 
 #[tokio::test]
 async fn connection_is_closed_if_the_client_does_not_read() {
-    let limits = TcpLimits { send_timeout: SHORT, responses_max: u32::MAX, ..TcpLimits::default() };
+    let limits = TcpLimits { send_timeout: SHORT, ..TcpLimits::default() };
     let running = Running::start(LOOPBACK, TransportSettings { tcp: limits, ..transports() });
     let mut stream = TcpStream::connect(running.addr).await.unwrap();
     let many = framed(&query_packet(1, "web.service.consul", A)).repeat(1_000);

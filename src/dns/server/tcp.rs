@@ -1,5 +1,5 @@
 //! Serves DNS over TCP (RFC 7766) and over TLS (RFC 7858). A connection can have several queries, which are
-//! answered in order unless one is deferred. Connections are limited in number, time and responses.
+//! answered in order unless one is deferred. Connections are limited in number, and closed if they are idle or slow.
 
 use std::{
     future::Future,
@@ -15,6 +15,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::mpsc,
+    task::yield_now,
     time::{self, Instant},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -43,7 +44,7 @@ pub struct Limits {
     pub connections_max: usize,
     /// Maximum number of open connections from one client address.
     pub connections_per_client_max: usize,
-    /// Number of responses after which a connection is closed.
+    /// Number of responses after which a connection is closed. `u32::MAX` means that there is no limit.
     pub responses_max: u32,
     /// Maximum number of deferred queries on a connection. Further queries are read when one of them has its
     /// response.
@@ -57,12 +58,13 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// The timeouts and the number of responses are those of Consul, which does not limit connections.
+    /// The timeouts are those of Consul. The responses are not limited, because a client that sends many queries at once
+    /// would lose those behind the last response.
     fn default() -> Self {
         Limits {
             connections_max: 512,
             connections_per_client_max: 128,
-            responses_max: 128,
+            responses_max: u32::MAX,
             deferred_max: 32,
             first_query_timeout: Duration::from_secs(2),
             next_query_timeout: Duration::from_secs(8),
@@ -72,15 +74,10 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the limits for connections over TLS. They stay open longer and for any number of responses, because a
-    /// handshake costs as much as a hundred queries.
+    /// Returns the limits for connections over TLS. They stay open longer, because a handshake costs as much as a
+    /// hundred queries.
     pub fn for_tls() -> Self {
-        Limits {
-            connections_max: 1024,
-            responses_max: u32::MAX,
-            next_query_timeout: Duration::from_secs(30),
-            ..Limits::default()
-        }
+        Limits { connections_max: 1024, next_query_timeout: Duration::from_secs(30), ..Limits::default() }
     }
 }
 
@@ -153,7 +150,11 @@ impl ListenerTask {
     fn connection<S>(self, stream: S, from: IpAddr) -> Connection<S> {
         let responder = Responder::with_stats(self.stats, false);
         Connection {
-            responses_left: self.limits.responses_max,
+            responses_left: match self.limits.responses_max {
+                u32::MAX => u64::MAX,
+                limit => limit.into(),
+            },
+            messages_since_pause: 0,
             deferred_responses: mpsc::channel(self.limits.deferred_max.max(1)),
             stream,
             is_encrypted: self.tls.is_some(),
@@ -204,7 +205,9 @@ struct Connection<S> {
     /// Responses that were not sent yet, each preceded by its length.
     outbox: Vec<u8>,
     /// Number of further queries that will be answered.
-    responses_left: u32,
+    responses_left: u64,
+    /// Number of messages that were processed since other tasks could run.
+    messages_since_pause: usize,
     /// Number of deferred queries without a response. Their responses are sent as soon as they are complete
     /// (RFC 7766 §6.2.1.1).
     deferred_count: usize,
@@ -223,6 +226,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Queries are processed until this many bytes of responses wait to be sent.
 const OUTBOX_BYTES: usize = 16 * 1024;
 
+/// Number of messages after which a connection lets other tasks run, so that a busy client does not delay them.
+const MESSAGES_PER_TURN: usize = 128;
+
 /// Size of the free space in the buffer for each read.
 const READ_BYTES: usize = 1024;
 
@@ -239,6 +245,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let Limits { next_query_timeout, send_timeout, deferred_max, .. } = self.limits;
         let mut is_ended = false;
         loop {
+            if self.messages_since_pause >= MESSAGES_PER_TURN {
+                self.messages_since_pause = 0;
+                yield_now().await;
+            }
             self.answer();
             if let Some(transfer) = self.transfer.take() {
                 before(Instant::now() + TRANSFER_TIMEOUT, Box::pin(self.send_transfer(transfer))).await?;
@@ -273,15 +283,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Answers the complete messages in the inbox until the outbox is full.
     fn answer(&mut self) {
-        let mut stopwatch = None;
+        let mut batch = None;
         while self.responses_left > 0
             && self.transfer.is_none()
             && self.outbox.len() < OUTBOX_BYTES
             && self.deferred_count < self.limits.deferred_max
             && let Some(message) = wire::next_message(&mut self.inbox)
         {
-            stopwatch.get_or_insert_with(Stopwatch::start);
-            let snapshot = self.published.load();
+            self.messages_since_pause += 1;
+            let (_, snapshot) = batch.get_or_insert_with(|| (Stopwatch::start(), self.published.load()));
             let view = snapshot.view();
             let client = Client { transport: Transport::Tcp, ip: self.client };
             let mut response = std::mem::take(&mut self.response);
@@ -317,7 +327,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.enqueue(&response);
             self.response = response;
         }
-        if let Some(stopwatch) = stopwatch {
+        if let Some((stopwatch, _)) = batch {
             self.responder.record_duration(stopwatch.nanos());
         }
     }
