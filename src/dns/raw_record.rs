@@ -1,9 +1,9 @@
 //! Finds the parts of the records in an encoded message (RFC 1035 §4.1.3).
 
-use std::ops::Range;
+use std::{iter, ops::Range};
 
 use super::{
-    message::{HEADER_BYTES, NAME_BYTES_MAX, POINTER_END, QUESTION_AT},
+    message::{Ede, HEADER_BYTES, NAME_BYTES_MAX, POINTER_END, QUESTION_AT, kind, option},
     wire,
 };
 
@@ -53,6 +53,27 @@ pub fn records(message: &[u8]) -> Vec<(usize, usize, RawRecord)> {
         }
     }
     records
+}
+
+/// Returns the code and the text of each extended error (RFC 8914) among the options of an OPT record.
+pub fn extended_errors(mut options: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    let all = iter::from_fn(move || {
+        let (&[c0, c1, l0, l1], rest) = options.split_first_chunk()?;
+        let (data, rest) = rest.split_at_checked(u16::from_be_bytes([l0, l1]).into())?;
+        options = rest;
+        Some((u16::from_be_bytes([c0, c1]), data))
+    });
+    let errors = all.filter(|(code, _)| *code == option::EDE);
+    errors.filter_map(|(_, data)| {
+        data.split_first_chunk().map(|(code, text)| (u16::from_be_bytes(*code), text))
+    })
+}
+
+/// Returns whether a response has one of these extended errors.
+pub fn has_extended_error(response: &[u8], any_of: &[Ede]) -> bool {
+    let opt = records(response).into_iter().find(|(.., record)| record.kind == kind::OPT);
+    let is_wanted = |found| any_of.iter().any(|ede| (ede.code, ede.text.as_bytes()) == found);
+    opt.is_some_and(|(.., opt)| extended_errors(&response[opt.data]).any(is_wanted))
 }
 
 /// Returns the complete name at a position, without its root. Each pointer must lead further back, so that

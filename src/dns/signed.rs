@@ -7,8 +7,9 @@ use super::{
     message::{QUESTION_AT, Query, Rcode, class, kind},
     name::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name},
     query_stats::QueryKind,
+    raw_record::has_extended_error,
     record::{Answer, Data, Item, Owner, Record},
-    request::{Client, ResponseLimits, STALE, Transport, View, WaitsFor},
+    request::{Client, ResponseLimits, STALE_NXDOMAIN, Transport, View, WaitsFor},
     responder::Responder,
     response_writer::ResponseWriter,
     rules::Rules,
@@ -159,9 +160,8 @@ pub fn is_parent(
         matches!(lookup, Lookup::Service { tag: None, .. })
             && Rules::find(catalog, (zones.own.name(), false), (name, depth), lookup).is_some()
     };
-    // A server adds the first text for each name with traffic rules. In a stale response, the second one replaces it.
-    let has_text = |text: &str| response.windows(text.len()).any(|part| part == text.as_bytes());
-    let may_be_service = || has_text(NONE_HEALTHY.text) || has_text(STALE.text);
+    // A server adds the first error for each name with traffic rules. In a stale response, the second one replaces it.
+    let may_be_service = || has_extended_error(response, &[NONE_HEALTHY, STALE_NXDOMAIN]);
     match (zones.own.parse(name, depth), catalog) {
         (Lookup::Query(part), Some(catalog)) if has_all_queries => {
             let mut text = String::new();

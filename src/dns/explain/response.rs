@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::dns::{
-    message::{AA, AD, CD, HEADER_BYTES, RA, RD, TC, kind, option},
+    message::{AA, AD, CD, HEADER_BYTES, RA, RD, TC, kind},
     query_stats::{QueryKind, code_name},
-    raw_record::{RawRecord, name_at, records},
+    raw_record::{RawRecord, extended_errors, name_at, records},
     request::{STALE, STALE_NXDOMAIN},
     zones::{data_text, display_name, type_name},
 };
@@ -57,7 +57,13 @@ impl Response {
         };
         for (section, start, record) in records(message) {
             match (section, record.kind) {
-                (_, kind::OPT) => response.extended_errors = extended_errors(&message[record.data]),
+                (_, kind::OPT) => {
+                    let read = |(code, text)| ExtendedError {
+                        code,
+                        text: String::from_utf8_lossy(text).into_owned(),
+                    };
+                    response.extended_errors = extended_errors(&message[record.data]).map(read).collect();
+                }
                 (0, _) => response.answers.push(ResponseRecord::read(message, start, record)),
                 (1, _) => response.authority.push(ResponseRecord::read(message, start, record)),
                 _ => response.additional.push(ResponseRecord::read(message, start, record)),
@@ -87,19 +93,4 @@ impl ResponseRecord {
             data: data_text(record.kind, message, record.data),
         }
     }
-}
-
-/// Returns the extended errors (RFC 8914) among the options of an OPT record.
-fn extended_errors(mut options: &[u8]) -> Vec<ExtendedError> {
-    let mut errors = Vec::new();
-    while let Some((&[c0, c1, l0, l1], rest)) = options.split_first_chunk()
-        && let Some((data, rest)) = rest.split_at_checked(usize::from(u16::from_be_bytes([l0, l1])))
-    {
-        if let (option::EDE, Some((code, text))) = (u16::from_be_bytes([c0, c1]), data.split_first_chunk()) {
-            let text = String::from_utf8_lossy(text).into_owned();
-            errors.push(ExtendedError { code: u16::from_be_bytes(*code), text });
-        }
-        options = rest;
-    }
-    errors
 }

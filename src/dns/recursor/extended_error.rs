@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::dns::{
     message::{Ede, Query, Rcode, kind, option},
-    raw_record::records,
+    raw_record::{extended_errors, records},
     request::ResponseLimits,
     response_writer::put_refusal,
     wire,
@@ -32,19 +32,10 @@ impl ReportedError {
     }
 
     /// Returns the first extended error among the options of an OPT record.
-    pub fn in_options(mut options: &[u8]) -> Option<ReportedError> {
-        loop {
-            let (&[c0, c1, l0, l1], rest) = options.split_first_chunk()?;
-            let (data, rest) = rest.split_at_checked(u16::from_be_bytes([l0, l1]).into())?;
-            if u16::from_be_bytes([c0, c1]) == option::EDE {
-                let (code, text) = data.split_first_chunk()?;
-                return Some(ReportedError {
-                    code: u16::from_be_bytes(*code),
-                    text: attributed(text).into(),
-                });
-            }
-            options = rest;
-        }
+    pub fn in_options(options: &[u8]) -> Option<ReportedError> {
+        extended_errors(options)
+            .next()
+            .map(|(code, text)| ReportedError { code, text: attributed(text).into() })
     }
 
     /// Returns the size of the error in an OPT record.

@@ -20,7 +20,8 @@ use crate::{
     dns::{
         CatalogState, Client, DeferredQueries, Forwarding, Published, Responder, Settings, StaticZones,
         Transport, View,
-        message::{Parsed, kind},
+        context::NONE_HEALTHY,
+        message::{Opt, Parsed, Rcode, kind},
         name::{CatalogZones, Name},
         request::{self, ResponseLimits},
         signed::is_parent,
@@ -269,13 +270,25 @@ fn service_with_traffic_rules_is_not_denied_because_its_subsets_may_exist() {
     }
 
     // For the short form, and without a replica, the response of the server shows whether the name is a service.
-    let of_server = [&nxdomain[..], crate::dns::context::NONE_HEALTHY.text.as_bytes()].concat();
-    let stale = [&nxdomain[..], request::STALE.text.as_bytes()].concat();
+    let with_error = |ede| {
+        let mut response = vec![0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1];
+        wire::put_opt(
+            &mut response,
+            &Opt { size: 1232, dnssec_ok: true, subnet: None },
+            Rcode::NxDomain,
+            Some(ede),
+        );
+        response
+    };
+    let [of_server, stale] = [NONE_HEALTHY, request::STALE_NXDOMAIN].map(with_error);
+    let mut only_text = query(&format!("{}.consul", NONE_HEALTHY.text), kind::A, DO);
+    only_text[3] = 3;
     for (text, catalog) in [("web.south.consul", Some(&agent.catalog)), ("web.service.consul", None)] {
         let bytes = [&wire::name_of(text).unwrap()[..], &[0]].concat();
         assert!(is_parent(&zones, catalog, false, &Name::new(&bytes), &of_server), "{text}");
         assert!(is_parent(&zones, catalog, false, &Name::new(&bytes), &stale), "{text}");
         assert!(!is_parent(&zones, catalog, false, &Name::new(&bytes), &nxdomain), "{text}");
+        assert!(!is_parent(&zones, catalog, false, &Name::new(&bytes), &only_text), "{text}");
     }
 }
 
