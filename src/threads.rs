@@ -2,10 +2,10 @@
 //!
 //! | thread | tasks |
 //! |---|---|
-//! | `raft` | elections; sends heartbeats and votes; the core of openraft, which decides about those of other servers |
+//! | `raft` | elections; sends heartbeats and votes; the core of openraft, which decides about those of other servers; small log entries |
 //! | `rpc` | accepts connections of other agents; TLS handshakes of servers; receives heartbeats and votes |
 //! | `gossip` | one pool; a server with two pools has two such threads |
-//! | workers | everything whose size a client chooses: requests, log entries, snapshots, changes of the catalog |
+//! | workers | everything whose size a client chooses: requests, large log entries, snapshots, changes of the catalog |
 
 use std::{io, panic::resume_unwind, thread};
 

@@ -34,16 +34,41 @@ struct Retired {
     is_large: bool,
 }
 
+impl Retired {
+    fn is_unused(&self) -> bool {
+        Arc::strong_count(&self.catalog) == 1
+    }
+}
+
 impl Publisher {
     pub fn new(published: Published, waiters: Arc<Waiters>) -> Publisher {
         Publisher { published, waiters, retired: Vec::new() }
     }
 
+    /// Publishes a catalog that differs little from the published one, unless there are readers to wake or earlier
+    /// catalogs to free, which can take long. Returns whether it was published.
+    pub(crate) fn publish_if_quick(&mut self, catalog: &Catalog, topics: &AHashSet<Topic>) -> bool {
+        if self.retired.iter().any(Retired::is_unused) || !self.waiters.is_unwatched(topics) {
+            return false;
+        }
+        if let Some(previous) = self.swap(catalog.clone()) {
+            let previous = previous.map(|catalog| Retired { catalog, is_large: false });
+            self.retired.extend(previous.filter(|previous| !previous.is_unused()));
+            // A reader may have begun to wait in the meantime.
+            self.waiters.wake(topics);
+        }
+        true
+    }
+
+    /// Replaces the published catalog, and returns the former value. Returns `None` if the catalog is refused.
+    fn swap(&self, catalog: Catalog) -> Option<Option<Arc<Catalog>>> {
+        self.waiters.token_gate.pass(catalog, |catalog| self.published.swap(Some(Arc::new(catalog))))
+    }
+
     /// Publishes a catalog, and wakes the readers that wait for these topics.
     pub fn publish(&mut self, catalog: Catalog, topics: &AHashSet<Topic>) {
         let is_replaced = topics.contains(&Topic::Everything);
-        let swap = |catalog| self.published.swap(Some(Arc::new(catalog)));
-        let Some(previous) = self.waiters.token_gate.pass(catalog, swap) else { return };
+        let Some(previous) = self.swap(catalog) else { return };
         self.retired.extend(previous.map(|catalog| Retired { catalog, is_large: false }));
         if is_replaced {
             self.retired.iter_mut().for_each(|old| old.is_large = true);
@@ -51,7 +76,7 @@ impl Publisher {
         } else {
             self.waiters.wake(topics);
         }
-        for old in self.retired.extract_if(.., |old| Arc::strong_count(&old.catalog) == 1) {
+        for old in self.retired.extract_if(.., |old| old.is_unused()) {
             if old.is_large {
                 drop(spawn_blocking(|| drop(old)));
             }

@@ -49,6 +49,8 @@ pub struct Waiter {
 type Shard = HashMap<Topic, HashMap<u64, Arc<Notify>, ahash::RandomState>, ahash::RandomState>;
 
 const SHARDS: usize = 16;
+/// If waiters have prefixes of more different lengths, no topic counts as unwatched.
+const QUICK_PREFIX_LENGTHS_MAX: usize = 32;
 
 impl Waiters {
     pub fn register(self: &Arc<Self>, topics: Vec<Topic>) -> Waiter {
@@ -69,15 +71,26 @@ impl Waiters {
         let mut woken = 0;
         for topic in topics {
             woken += self.wake_one(topic);
-            if let Topic::Kv(key) = topic {
-                let lengths: Vec<usize> =
-                    lock(&self.prefixes).keys().copied().take_while(|length| *length <= key.len()).collect();
-                let prefixes = lengths.into_iter().map(|length| Topic::KvTree(Blob::from(&key[..length])));
-                woken += prefixes.map(|prefix| self.wake_one(&prefix)).sum::<usize>();
-            }
+            woken += self.prefixes_of(topic).iter().map(|prefix| self.wake_one(prefix)).sum::<usize>();
         }
         self.woken.add(woken as u64);
         woken
+    }
+
+    /// Returns whether waking the waiters for these topics is little work: there are none, and few prefixes to look up.
+    pub(super) fn is_unwatched<'a>(&self, topics: impl IntoIterator<Item = &'a Topic>) -> bool {
+        let is_free = |topic: &Topic| !self.shard(topic).contains_key(topic);
+        let has_few_prefixes = lock(&self.prefixes).len() <= QUICK_PREFIX_LENGTHS_MAX;
+        has_few_prefixes
+            && topics.into_iter().all(|topic| is_free(topic) && self.prefixes_of(topic).iter().all(is_free))
+    }
+
+    /// Returns the prefixes of a changed key that may have waiters.
+    fn prefixes_of(&self, topic: &Topic) -> Vec<Topic> {
+        let Topic::Kv(key) = topic else { return Vec::new() };
+        let lengths: Vec<usize> =
+            lock(&self.prefixes).keys().copied().take_while(|length| *length <= key.len()).collect();
+        lengths.into_iter().map(|length| Topic::KvTree(Blob::from(&key[..length]))).collect()
     }
 
     fn wake_one(&self, topic: &Topic) -> usize {

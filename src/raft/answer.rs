@@ -27,7 +27,10 @@ use super::{
     snapshot_transfer::Receiver,
     stop_reason::StopReason,
 };
-use crate::rpc::{Pending, RaftConnection};
+use crate::{
+    rpc::{Pending, RaftConnection},
+    threads::Executor,
+};
 
 /// A connection that another server has opened. When a connection of the leader is dropped, this server checks whether
 /// the leader is still alive.
@@ -69,13 +72,19 @@ impl Connection {
 impl RaftConnection for Connection {
     fn answer(&mut self, request: Bytes) -> Pending<Result<Bytes, String>> {
         let (responder, state) = (self.responder.clone(), self.state.clone());
-        Box::pin(async move { responder.answer(request, &state).await })
+        Box::pin(async move { responder.answer(request, state).await })
     }
 
     fn is_urgent(&self, request: &[u8]) -> bool {
         decode(request).is_ok_and(|envelope: Envelope| {
             !matches!(envelope.request, Request::Append { .. } | Request::Snapshot { .. })
         })
+    }
+
+    fn thread_for_entries(&self, request: &[u8]) -> Option<Executor> {
+        let envelope: Envelope = decode(request).ok()?;
+        let reserved = &self.responder.network.executors().reserved;
+        matches!(envelope.request, Request::Append { .. }).then(|| reserved.clone())
     }
 }
 
@@ -90,7 +99,7 @@ impl Drop for Connection {
 
 impl Responder {
     /// Answers one request. An error is a text for the other server, which tries again later.
-    async fn answer(&self, request: Bytes, state: &State) -> Result<Bytes, String> {
+    async fn answer(self, request: Bytes, state: Arc<State>) -> Result<Bytes, String> {
         let Envelope { from, to, node_id, address, process, datacenter, request } = decode(&request)?;
         if to != self.network.id() {
             return Err(format!("this is the server {}, not {to}", self.network.id()));
@@ -111,7 +120,13 @@ impl Responder {
             }
             state.from.get_or_init(|| from);
         }
-        encode(&self.respond(from, request, state).await?)
+        if matches!(request, Request::Snapshot { .. }) {
+            // Even an empty part can complete a large snapshot.
+            let workers = self.network.executors().workers.clone();
+            let response = workers.run(async move { self.respond(from, request, &state).await }).await;
+            return encode(&response.map_err(|stopped| stopped.to_string())??);
+        }
+        encode(&self.respond(from, request, &state).await?)
     }
 
     /// Returns the address of another process with the same Raft ID as the sender.

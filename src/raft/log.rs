@@ -9,8 +9,8 @@ use std::{
 };
 
 use openraft::{
-    AnyError, CommittedLeaderId, Entry, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader,
-    StorageError, StorageIOError, Vote,
+    AnyError, CommittedLeaderId, Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError,
+    StorageIOError, Vote,
     storage::{LogFlushed, RaftLogStorage},
 };
 use tokio::sync::watch;
@@ -18,11 +18,12 @@ use tokio::sync::watch;
 use super::{
     Types,
     disk::{Disk, StoredState},
+    entry_cost::{INLINE_BYTES_MAX, command_bytes},
     entry_sizes::EntrySizes,
     format,
     peer::{self, ServerId},
 };
-use crate::{msgpack::count_bytes, task::spawn_blocking, telemetry::Summary};
+use crate::{task::spawn_blocking, telemetry::Summary};
 
 /// The Raft log. Clones share the same log.
 #[derive(Clone)]
@@ -52,16 +53,6 @@ const TAIL_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the entries that are sent to another server in one message. Further ones follow in the next
 /// message. A larger entry is sent alone.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
-/// Entries above this size are encoded, copied and freed on another thread, because the caller also sends heartbeats.
-const INLINE_BYTES_MAX: usize = 32 << 10;
-
-/// Returns the size of the commands in an entry, but stops counting above `bytes_max`.
-fn command_bytes(entry: &Entry<Types>, bytes_max: usize) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(commands) => count_bytes(commands, bytes_max),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    }
-}
 
 /// Runs work on entries of this size: at once if they are small, otherwise on another thread.
 async fn run_by_size<T: Send + 'static>(
@@ -222,7 +213,7 @@ impl Log {
                 encoded.push((entry.log_id.index, bytes));
                 length
             } else {
-                command_bytes(&entry, usize::MAX)
+                command_bytes(std::slice::from_ref(&entry), usize::MAX)
             };
             self.rows(|rows| rows.put(entry, length));
         }
@@ -357,10 +348,7 @@ impl RaftLogStorage<Types> for Log {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry<Types>> = entries.into_iter().collect();
-        let mut bytes = 0;
-        for entry in &entries {
-            bytes += command_bytes(entry, INLINE_BYTES_MAX.saturating_sub(bytes));
-        }
+        let bytes = command_bytes(&entries, INLINE_BYTES_MAX);
         let log = self.clone();
         let error = |text: String| StorageIOError::write_logs(AnyError::error(text));
         let encoded = run_by_size(bytes, move || log.put(entries)).await?.map_err(error)?;

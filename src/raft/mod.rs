@@ -11,13 +11,14 @@
 //! ```
 //!
 //! openraft and `election_task` have a thread of their own. They pass all work that grows with the size of commands to
-//! other threads, so that it cannot delay a heartbeat.
+//! other threads, so that it cannot delay a heartbeat. `entry_cost` has the limits.
 
 mod answer;
 mod archive;
 mod archive_tar;
 mod batch;
 mod command_version;
+mod commit_delay;
 mod compaction;
 mod configuration;
 mod counters;
@@ -26,6 +27,7 @@ mod disk;
 mod disk_space;
 mod election;
 mod election_task;
+mod entry_cost;
 mod entry_sizes;
 mod format;
 mod freshness;
@@ -289,7 +291,9 @@ impl Raft {
         let (writer, own) = (batch::Writer::new(raft.clone()), raft.clone());
         let task = spawn(async move {
             let elections = reserved.run(elections.run(shutdown.clone()));
-            let (_has_stopped, (), ()) = tokio::join!(elections, compaction, writer.run(waiting, shutdown));
+            // Compaction wakes after each message of openraft, which costs little only on the same thread.
+            let compaction = reserved.run(compaction);
+            let _have_stopped = tokio::join!(elections, compaction, writer.run(waiting, shutdown));
             drop(thread);
             if own.network.stop_reason() == Some(StopReason::LogIsIncomplete) && folder.is_dir() {
                 Storage::move_aside(&folder);

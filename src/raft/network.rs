@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    mem::take,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -18,11 +19,14 @@ use tokio::{
     sync::{Notify, futures::Notified, watch},
     time::{Instant, timeout},
 };
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
-    Peer, Published, ServerId, Types,
+    APPEND_WAIT, Peer, Published, ServerId, Types,
+    commit_delay::{COMMIT_DELAY, CommitDelay},
     election::Election,
+    entry_cost::{INLINE_BYTES_MAX, command_bytes},
     format,
     messages::{Envelope, Request, Response, decode, encode},
     peer::VersionedPeer,
@@ -32,6 +36,7 @@ use super::{
 };
 use crate::{
     rpc::{Lane, LaneError, Pending},
+    task::spawn,
     threads::Executor,
 };
 
@@ -56,9 +61,9 @@ pub struct Network(Arc<Shared>);
 
 /// Where messages are encoded and sent.
 pub struct Executors {
-    /// For heartbeats and votes.
+    /// For heartbeats, votes and small log entries.
     pub reserved: Executor,
-    /// For log entries and snapshots.
+    /// For large log entries and snapshots.
     pub workers: Executor,
 }
 
@@ -91,6 +96,9 @@ pub struct PeerClient {
     network: Network,
     id: ServerId,
     peer: Peer,
+    commit_delay: CommitDelay,
+    /// Cancelled when the server has accepted a message, which makes the delayed reports of commits unnecessary.
+    accepted: CancellationToken,
 }
 
 /// Pause before openraft sends entries again to a server that cannot be reached.
@@ -124,6 +132,10 @@ impl Network {
 
     pub fn id(&self) -> ServerId {
         self.0.id
+    }
+
+    pub(super) fn executors(&self) -> &Executors {
+        &self.0.executors
     }
 
     /// Returns the random number of this process.
@@ -225,6 +237,15 @@ impl Network {
         self.0.confirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Records that a server has confirmed an entry. A delayed message confirms an earlier one, which changes nothing.
+    fn add_confirmation(&self, server: ServerId, vote: Vote<ServerId>, last: LogId<ServerId>) {
+        let mut confirmed = self.confirmed();
+        let known = confirmed.entry(server).or_insert((vote, last));
+        if *known < (vote, last) {
+            *known = (vote, last);
+        }
+    }
+
     /// Returns the last entry that a server has confirmed under this vote. If its log ends before, it has lost data.
     pub fn confirmed_by(&self, server: ServerId, vote: Vote<ServerId>) -> Option<LogId<ServerId>> {
         let confirmed = self.confirmed().get(&server).copied();
@@ -236,7 +257,8 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = PeerClient;
 
     async fn new_client(&mut self, id: ServerId, stored: &VersionedPeer) -> PeerClient {
-        PeerClient { network: self.clone(), id, peer: stored.peer.clone() }
+        let (commit_delay, accepted) = Default::default();
+        PeerClient { network: self.clone(), id, peer: stored.peer.clone(), commit_delay, accepted }
     }
 }
 
@@ -263,8 +285,28 @@ impl RaftNetwork<Types> for PeerClient {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<ServerId>, CallError> {
-        let sent = self.network.0.executors.workers.run(self.clone().send_entries(request)).await;
-        sent.map_err(|stopped| Unreachable::new(&stopped))?
+        let confirmed = self.network.confirmed_by(self.id, request.vote);
+        let reports_only_commit =
+            request.entries.is_empty() && confirmed.is_some() && confirmed == request.prev_log_id;
+        if reports_only_commit && self.commit_delay.may_wait(Instant::now()) {
+            drop(spawn(self.clone().report_commit_later(request)));
+            // This only repeats what the server has confirmed before.
+            return Ok(AppendEntriesResponse::Success);
+        }
+        // If the message fails, it is unknown what the server has received.
+        let if_accepted = take(&mut self.commit_delay).after(&request);
+        let response = if command_bytes(&request.entries, INLINE_BYTES_MAX) <= INLINE_BYTES_MAX {
+            self.send_entries(Lane::Log, request).await?
+        } else {
+            let (client, workers) = (self.clone(), &self.network.0.executors.workers);
+            let sent = workers.run(async move { client.send_entries(Lane::Snapshot, request).await }).await;
+            sent.map_err(|stopped| Unreachable::new(&stopped))??
+        };
+        if matches!(response, AppendEntriesResponse::Success) {
+            self.commit_delay = if_accepted;
+            take(&mut self.accepted).cancel();
+        }
+        Ok(response)
     }
 
     async fn vote(
@@ -306,8 +348,17 @@ const SNAPSHOT_PART_BYTES: usize = 256 << 10;
 const SNAPSHOT_PART_WAIT: Duration = Duration::from_secs(300);
 
 impl PeerClient {
+    /// Sends a message without entries after `COMMIT_DELAY`, unless the server accepts a later one first.
+    async fn report_commit_later(self, request: AppendEntriesRequest<Types>) {
+        if timeout(COMMIT_DELAY, self.accepted.cancelled()).await.is_err() {
+            // openraft does not repeat such a message either. Heartbeats notice a later leader.
+            drop(timeout(APPEND_WAIT, self.send_entries(Lane::Log, request)).await);
+        }
+    }
+
     async fn send_entries(
-        self,
+        &self,
+        lane: Lane,
         request: AppendEntriesRequest<Types>,
     ) -> Result<AppendEntriesResponse<ServerId>, CallError> {
         let AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: committed } = request;
@@ -327,10 +378,10 @@ impl PeerClient {
             committed: committed.map(Into::into),
             entries: encoded.map_err(|error| NetworkError::new(&error))?,
         };
-        match self.call(Lane::Log, request).await? {
+        match self.call(lane, request).await? {
             Response::Done(_) => {
                 if let Some(last) = last {
-                    self.network.confirmed().insert(self.id, (vote, last));
+                    self.network.add_confirmation(self.id, vote, last);
                 }
                 Ok(AppendEntriesResponse::Success)
             }

@@ -1,4 +1,5 @@
 //! Runs the state machine on the worker threads. openraft would run it on the thread that sends heartbeats.
+//! Only small writes of keys for which no reader waits stay on that thread.
 
 use std::sync::Arc;
 
@@ -63,7 +64,19 @@ impl RaftStateMachine<Types> for OnWorkers {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry<Types>> = entries.into_iter().collect();
-        self.run(|mut state_machine| async move { state_machine.apply(entries).await }).await
+        let mut state_machine = self.state_machine.lock().await;
+        if !state_machine.is_quick(&entries) {
+            drop(state_machine);
+            return self.run(|mut state_machine| async move { state_machine.apply(entries).await }).await;
+        }
+        let (replies, unpublished) = state_machine.apply_quick(entries);
+        drop(state_machine);
+        let Some(topics) = unpublished else { return Ok(replies) };
+        self.run(|mut state_machine| async move {
+            state_machine.publish(&topics);
+            Ok(replies)
+        })
+        .await
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {

@@ -11,6 +11,7 @@ use openraft::{
 
 use super::{
     Types,
+    entry_cost::{INLINE_BYTES_MAX, writes_only_single_keys},
     log::Log,
     peer::{ServerId, VersionedPeer},
     snapshot::Meta,
@@ -117,13 +118,38 @@ impl StateMachine {
         self.catalog = catalog;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.publisher.publish(self.catalog.clone(), &[Topic::Everything].into_iter().collect());
+        self.publish(&[Topic::Everything].into_iter().collect());
+    }
+
+    /// Returns whether applying these entries is so little work that it cannot delay a heartbeat.
+    pub(super) fn is_quick(&self, entries: &[Entry<Types>]) -> bool {
+        self.bytes_of(entries) <= INLINE_BYTES_MAX && writes_only_single_keys(entries)
+    }
+
+    /// Applies entries for which `is_quick` is true. If publishing the result could take long, also returns the topics,
+    /// which the caller must pass to `publish`.
+    pub(super) fn apply_quick(
+        &mut self,
+        entries: Vec<Entry<Types>>,
+    ) -> (Vec<Vec<Reply>>, Option<AHashSet<Topic>>) {
+        let Applied { replies, topics, last, .. } = apply(&mut self.catalog, &self.changes, entries);
+        self.applied = last.or(self.applied);
+        let is_done = topics.is_empty() || self.publisher.publish_if_quick(&self.catalog, &topics);
+        (replies, (!is_done).then_some(topics))
+    }
+
+    pub(super) fn publish(&mut self, topics: &AHashSet<Topic>) {
+        self.publisher.publish(self.catalog.clone(), topics);
+    }
+
+    fn bytes_of(&self, entries: &[Entry<Types>]) -> usize {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return 0 };
+        self.log.bytes_between(first.log_id.index..last.log_id.index + 1)
     }
 
     fn is_large(&self, entries: &[Entry<Types>]) -> bool {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return false };
         let ends_restore = |command: &Command| matches!(command, Command::Restore(Restore::End { .. }));
-        self.log.bytes_between(first.log_id.index..last.log_id.index + 1) >= LARGE_BYTES
+        self.bytes_of(entries) >= LARGE_BYTES
             || entries.iter().any(|entry| match &entry.payload {
                 EntryPayload::Normal(commands) => commands.iter().any(ends_restore),
                 EntryPayload::Blank | EntryPayload::Membership(_) => false,
@@ -146,7 +172,10 @@ fn apply(catalog: &mut Catalog, recent: &RecentChanges, entries: Vec<Entry<Types
         };
         let replies = commands.into_iter().map(|command| {
             let (reply, changes) = catalog.apply(command);
-            recent.lock().add(&changes);
+            // Keys are not in the journal. Writing one must not wait for this lock, which readers may hold for long.
+            if !changes.rows.is_empty() || changes.topics.contains(&Topic::Everything) {
+                recent.lock().add(&changes);
+            }
             applied.topics.extend(changes.topics);
             reply
         });
@@ -189,7 +218,7 @@ impl RaftStateMachine<Types> for StateMachine {
             self.membership = membership;
         }
         if !topics.is_empty() {
-            self.publisher.publish(self.catalog.clone(), &topics);
+            self.publish(&topics);
         }
         Ok(replies)
     }

@@ -11,6 +11,7 @@ mod formats_mesh;
 mod reserve;
 mod sim_disks;
 mod simulated;
+mod small_writes;
 mod snapshots;
 
 use std::{future::Future, pin::pin, task::Poll};

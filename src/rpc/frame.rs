@@ -34,6 +34,8 @@ pub const CONTENT_BYTES_MAX: usize = 64 << 20;
 const HEADER_BYTES: usize = 5;
 /// Initial size of the read buffer. Most frames fit, so that they need a single system call.
 const BUFFER_BYTES: usize = 4 << 10;
+/// Maximum length of a frame that [`peek_small`] reads completely.
+const SMALL_BYTES_MAX: usize = 64 << 10;
 /// The smallest amount by which the read buffer grows.
 const GROWTH_BYTES: usize = 64 << 10;
 /// How long the sender of a frame may pause before it has sent all of it.
@@ -75,9 +77,10 @@ pub async fn peek_small<'a>(
         return Ok(None);
     }
     let end = HEADER_BYTES.saturating_add((&buffer[1..]).get_u32() as usize);
-    if end > BUFFER_BYTES {
+    if end > SMALL_BYTES_MAX {
         return Ok(None);
     }
+    buffer.reserve(end.saturating_sub(buffer.len()));
     while buffer.len() < end {
         read_more(stream, buffer).await?;
     }

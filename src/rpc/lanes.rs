@@ -36,8 +36,9 @@ pub struct Lanes {
 pub enum Lane {
     /// Heartbeats and elections.
     Control,
-    /// Log entries.
+    /// Small log entries.
     Log,
+    /// Snapshots and large log entries.
     Snapshot,
 }
 

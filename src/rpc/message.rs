@@ -17,6 +17,7 @@ use super::replica::{ReplicaParts, ReplicaRequest};
 use crate::catalog::{
     AclRefusal, AclRow, CaRoots, Command, DnsTarget, NodeCoordinate, NodeEntry, Query, Reply, Secret, Text,
 };
+use crate::threads::Executor;
 
 /// The result of a request that is being handled.
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -94,6 +95,12 @@ pub trait RaftConnection: Send {
     /// only those, and is served by a thread that does no work for clients.
     fn is_urgent(&self, _request: &[u8]) -> bool {
         false
+    }
+
+    /// Returns the thread that stores log entries, if this is a request with entries. A connection that begins with a
+    /// small such request is served by that thread, which passes large requests to the worker threads.
+    fn thread_for_entries(&self, _request: &[u8]) -> Option<Executor> {
+        None
     }
 }
 

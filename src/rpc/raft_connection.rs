@@ -18,7 +18,7 @@ use crate::threads::Executor;
 pub const OPENING: Opening = *b"raft\x01";
 
 /// Serves the connection until it is closed. The first bytes must arrive before `deadline`. Heartbeats and votes are
-/// answered on `reserved`, log entries and snapshots on `workers`.
+/// answered on `reserved`, small log entries on the thread that stores them, and all else on `workers`.
 ///
 /// # Errors
 /// Returns why the connection ended, unless the other server has closed it.
@@ -31,25 +31,46 @@ pub async fn serve(
 ) -> io::Result<()> {
     timeout_at(deadline, frame::read_opening(&mut stream, OPENING)).await??;
     let (connection, mut received) = (handler.raft_connection(), BytesMut::new());
-    let first = frame::peek_small(&mut stream, &mut received).await?;
-    let executor = if first.is_some_and(|first| connection.is_urgent(first)) { reserved } else { workers };
-    serve_on(executor, stream, |stream| answer_requests(stream, received, connection)).await
+    let executor = match frame::peek_small(&mut stream, &mut received).await? {
+        Some(first) if connection.is_urgent(first) => reserved.clone(),
+        first => first.and_then(|first| connection.thread_for_entries(first)).unwrap_or(workers.clone()),
+    };
+    let serve = |stream| Requests { stream, received, connection }.answer_all(workers.clone());
+    serve_on(&executor, stream, serve).await
 }
 
-/// Answers requests until the connection is closed. `received` has the beginning of the first one.
-async fn answer_requests(
-    mut stream: Stream,
-    mut received: BytesMut,
-    mut connection: Box<dyn RaftConnection>,
-) -> io::Result<()> {
-    while let Some(Frame { kind: frame::REQUEST, content }) =
-        frame::read_rest(&mut stream, take(&mut received)).await?
-    {
+/// The requests of one connection.
+struct Requests {
+    stream: Stream,
+    /// The beginning of the next request.
+    received: BytesMut,
+    connection: Box<dyn RaftConnection>,
+}
+
+impl Requests {
+    /// Answers requests until the connection is closed. Large ones are read and answered on `workers`.
+    async fn answer_all(mut self, workers: Executor) -> io::Result<()> {
+        loop {
+            let is_small = frame::peek_small(&mut self.stream, &mut self.received).await?.is_some();
+            let open = match is_small {
+                true => self.answer_next().await?,
+                false if self.received.is_empty() => None,
+                false => workers.run(self.answer_next()).await.map_err(io::Error::other)??,
+            };
+            let Some(open) = open else { return Ok(()) };
+            self = open;
+        }
+    }
+
+    /// Answers one request. Returns `None` if the connection has ended.
+    async fn answer_next(mut self) -> io::Result<Option<Requests>> {
+        let request = frame::read_rest(&mut self.stream, take(&mut self.received)).await?;
+        let Some(Frame { kind: frame::REQUEST, content }) = request else { return Ok(None) };
         let result = tokio::select! {
             biased;
-            result = connection.answer(content) => result,
+            result = self.connection.answer(content) => result,
             // The other server sends nothing before it has the response, so it has closed the connection.
-            _ = stream.read_u8() => return Ok(()),
+            _ = self.stream.read_u8() => return Ok(None),
         };
         let (kind, content) = match result {
             Ok(content) if content.len() > CONTENT_BYTES_MAX => {
@@ -58,7 +79,7 @@ async fn answer_requests(
             Ok(content) => (frame::RESPONSE, content),
             Err(text) => (frame::ERROR, text.into()),
         };
-        frame::write(&mut stream, kind, content).await?;
+        frame::write(&mut self.stream, kind, content).await?;
+        Ok(Some(self))
     }
-    Ok(())
 }

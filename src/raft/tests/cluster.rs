@@ -32,6 +32,8 @@ pub struct State {
     /// Capacity of each connection between two servers.
     bytes_per_sec: u64,
     connections: BTreeMap<(usize, usize, Lane), SharedConnection>,
+    /// Number of requests that were sent over each lane.
+    pub requests: BTreeMap<Lane, usize>,
 }
 
 /// How long a connection lasts although packets are lost.
@@ -54,6 +56,7 @@ impl Network {
             latency: Duration::from_micros(300),
             bytes_per_sec: 1 << 30,
             connections: BTreeMap::new(),
+            requests: BTreeMap::new(),
         })))
     }
 
@@ -121,6 +124,7 @@ impl Transport for Link {
     fn call(&self, to: &Peer, lane: Lane, request: Bytes) -> Pending<Result<Bytes, LaneError>> {
         let (network, from, to) = (self.network.clone(), self.own, number_of(to));
         Box::pin(async move {
+            *network.state().requests.entry(lane).or_default() += 1;
             let connection = network.state().connections.entry((from, to, lane)).or_default().clone();
             let mut connection = connection.lock().await;
             network.deliver(from, to, request.len()).await?;

@@ -1,6 +1,9 @@
 //! Tests of the connections for Raft.
 
+use std::sync::LazyLock;
+
 use super::*;
+use crate::threads::{Executor, ReservedThread};
 
 /// Returns each request as its response, except for those that name another behaviour.
 pub struct Echo(pub DropRecorder);
@@ -19,9 +22,17 @@ impl RaftConnection for Echo {
                 }
                 b"fail" => Err("no space left".into()),
                 b"large" => Ok(vec![0; (64 << 20) + 1].into()),
+                _ if request.starts_with(b"entries") => {
+                    Ok(std::thread::current().name().unwrap_or_default().to_string().into())
+                }
                 _ => Ok(request),
             }
         })
+    }
+
+    fn thread_for_entries(&self, request: &[u8]) -> Option<Executor> {
+        static THREAD: LazyLock<ReservedThread> = LazyLock::new(|| ReservedThread::start("entries").unwrap());
+        request.starts_with(b"entries").then(|| THREAD.executor().clone())
     }
 }
 
@@ -65,6 +76,20 @@ async fn requests_of_one_lane_share_a_connection() {
     lanes.retain(|address| address != running.address);
     wait_until("both connections end", || memory.log.lock().unwrap().len() == 2).await;
     assert_eq!(memory.take_log(), ["connection ended"; 2]);
+    running.stop().await;
+}
+
+/// Released servers send entries of all sizes over one connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn only_small_entries_are_answered_by_the_thread_that_stores_them() {
+    let running = Running::start(&Memory::new(), Limits::default());
+    let lanes = lanes_with_tls(None);
+    for (bytes, thread) in [(40 << 10, "entries"), (1 << 20, "tokio"), (10, "entries")] {
+        let request = [b"entries".as_slice(), &vec![0; bytes]].concat();
+        let name = lanes.call(running.address, Lane::Log, request.into()).await.unwrap();
+        assert!(name.starts_with(thread.as_bytes()), "{bytes} bytes were answered by {name:?}");
+    }
+    assert_eq!(running.counters.accepted.get(), 1);
     running.stop().await;
 }
 

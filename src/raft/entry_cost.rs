@@ -1,0 +1,31 @@
+//! Decides which log entries the thread that sends heartbeats may handle itself. For small entries, waking another thread
+//! costs more CPU time than the work.
+
+use openraft::{Entry, EntryPayload};
+
+use super::Types;
+use crate::{
+    catalog::{Command, KvVerb},
+    msgpack::count_bytes,
+};
+
+/// Entries above this size are encoded, copied, sent, applied and freed on another thread.
+pub(super) const INLINE_BYTES_MAX: usize = 32 << 10;
+
+/// Returns the size of the commands in these entries, but stops counting above `bytes_max`.
+pub(super) fn command_bytes(entries: &[Entry<Types>], bytes_max: usize) -> usize {
+    entries.iter().fold(0, |bytes, entry| match &entry.payload {
+        EntryPayload::Normal(commands) => bytes + count_bytes(commands, bytes_max.saturating_sub(bytes)),
+        EntryPayload::Blank | EntryPayload::Membership(_) => bytes,
+    })
+}
+
+/// Returns whether each command writes or deletes one key. Other commands can be small and still change many records.
+pub(super) fn writes_only_single_keys(entries: &[Entry<Types>]) -> bool {
+    let writes_key =
+        |command: &Command| matches!(command, Command::Kv(write) if write.verb != KvVerb::DeleteTree);
+    entries.iter().all(|entry| match &entry.payload {
+        EntryPayload::Normal(commands) => commands.iter().all(writes_key),
+        EntryPayload::Blank | EntryPayload::Membership(_) => false,
+    })
+}
