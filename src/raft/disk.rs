@@ -1,17 +1,19 @@
-//! The Raft log on disk: a redb database with one writer thread.
+//! The Raft log on disk: a redb database and a write-ahead file, with one writer thread.
 //!
 //! The thread combines all waiting jobs into one transaction, syncs it, and then confirms the jobs. After a
 //! failed sync nothing is tried again: the thread ends and reports the reason.
 //!
 //! ```text
-//! append, vote, truncate, purge ──jobs──> writer thread ──one transaction, one sync──> redb
+//! append, vote ─────jobs──> writer thread ──one write, one sync──> `wal`, until it is full
+//! truncate, purge ──jobs──> writer thread ──one transaction, with all that `wal` has──> redb
 //! ```
 //!
-//! If the last transaction in the file is damaged, redb silently opens the state before it. To detect this,
+//! If the last transaction in either file is damaged, it looks like one that was never completed. To detect this,
 //! each transaction has a number, and the number of the last synced one is also in the file `log.note`. A
-//! database that is older than this number is rejected.
+//! log that is older than this number is rejected.
 
 use std::{
+    collections::BTreeMap,
     fs::{File, OpenOptions},
     io,
     ops::RangeInclusive,
@@ -26,12 +28,14 @@ use std::{
     time::Instant,
 };
 
+use bytes::Bytes;
 use openraft::{Entry, LogId, Vote, storage::LogFlushed};
 use redb::{
     Builder, Database, Durability, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend,
     TableDefinition,
 };
 use tokio::sync::{oneshot, watch};
+use uuid::Uuid;
 
 #[cfg(test)]
 use super::sim_disk;
@@ -40,6 +44,7 @@ use super::{
     damage::Damage,
     format,
     peer::{self, ServerId},
+    wal::{self, Update, Wal},
 };
 use crate::{task::spawn_blocking, telemetry::Summary};
 
@@ -60,6 +65,8 @@ enum Open {
 
 struct OpenFile {
     database: Arc<Database>,
+    /// The changes that only the write-ahead file has.
+    ahead: Arc<Mutex<Update>>,
     jobs: SyncSender<Job>,
     thread: thread::JoinHandle<()>,
 }
@@ -108,7 +115,10 @@ pub struct Job {
 pub enum Work {
     /// Writes only the number of the transaction, to measure how long the disk takes.
     Test,
-    Append(Vec<(u64, Vec<u8>)>),
+    Append {
+        entries: Vec<(u64, Vec<u8>)>,
+        has_commands: bool,
+    },
     Vote(Vec<u8>),
     /// Removes this entry and all later ones.
     Truncate(u64),
@@ -130,6 +140,8 @@ const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
 /// Key under which the number of the last transaction is stored.
 const NUMBER: &str = "number";
+/// Key under which the salt of the write-ahead file is stored.
+const SALT: &str = "salt";
 
 /// Size of redb's cache. It is small because the whole log is read only at the start, and the newest entries
 /// are also in memory.
@@ -141,19 +153,21 @@ const JOBS_MAX: usize = 8;
 impl Disk {
     /// Opens the log in `folder`. Creates it if it does not exist.
     pub fn open(folder: &Path) -> Result<(Disk, StoredState), DiskError> {
+        let open = |path: &Path| {
+            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
+            let file = file.map_err(|error| DiskError::Io(path.into(), error))?;
+            redb::backends::FileBackend::new(file).map_err(|error| redb_error(path, error))
+        };
         let path = folder.join("log.redb");
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
-        let backend =
-            redb::backends::FileBackend::new(file.map_err(|error| DiskError::Io(path.clone(), error))?);
-        Self::open_with(backend.map_err(|error| redb_error(&path, error))?, path, folder)
+        Self::open_with([open(&path)?, open(&path.with_extension("wal"))?], path, folder)
     }
 
-    /// Opens a log in any storage. Error messages show `path`. The file `log.note` is in `folder`.
+    /// Opens a database and a write-ahead file in any storage. Error messages show `path`. The file `log.note` is in `folder`.
     ///
     /// # Errors
     /// If the log cannot be read, is damaged, or lacks synced transactions.
     pub fn open_with(
-        backend: impl StorageBackend,
+        [backend, wal_backend]: [impl StorageBackend; 2],
         path: PathBuf,
         folder: &Path,
     ) -> Result<(Disk, StoredState), DiskError> {
@@ -163,17 +177,19 @@ impl Disk {
             .set_check_integrity_on_open(true)
             .create_with_backend(backend);
         let database = Arc::new(database.map_err(|error| redb_error(&path, error))?);
-        let (state, number) = read_state(&database, &path)?;
+        let (mut state, mut number, salt) = read_state(&database, &path)?;
         let (marker, synced_number) = SyncedMarker::open(folder)?;
-        if synced_number > number {
-            let fault =
-                format!("transaction {synced_number} was saved, but the file ends at transaction {number}");
-            return Err(DiskError::Damaged(Damage { path, fault }));
-        }
+        let wal_path = path.with_extension("wal");
+        let (wal, ahead) = Wal::open(Box::new(wal_backend), &wal_path, salt, &mut number, synced_number)?;
+        state.add(&ahead).map_err(|fault| DiskError::Damaged(Damage { path: wal_path, fault }))?;
+        let ahead = Arc::new(Mutex::new(ahead));
         let (jobs, jobs_receiver) = sync_channel(JOBS_MAX);
         let (shared, syncs) = (Shared::new(&state), Arc::default());
         let writer = Writer {
             database: database.clone(),
+            wal,
+            ahead: ahead.clone(),
+            is_marker_ahead: false,
             jobs: jobs_receiver,
             shared: shared.clone(),
             number,
@@ -182,7 +198,7 @@ impl Disk {
         };
         let thread = thread::Builder::new().name("raft-log".into()).spawn(move || writer.run());
         let thread = thread.map_err(|error| DiskError::Io(path.clone(), error))?;
-        let open = Mutex::new(Some(Open::File(OpenFile { database, jobs, thread })));
+        let open = Mutex::new(Some(Open::File(OpenFile { database, ahead, jobs, thread })));
         Ok((Disk { path, open, shared, syncs }, state))
     }
 
@@ -210,8 +226,13 @@ impl Disk {
     }
 
     /// Appends entries, encoded by [`format::entry_bytes`]. `done` is called when they are durable.
-    pub fn append(&self, entries: Vec<(u64, Vec<u8>)>, done: LogFlushed<Types>) -> Result<(), String> {
-        self.send(Job { work: Work::Append(entries), done: Callback::Flushed(done) })
+    pub fn append(
+        &self,
+        entries: Vec<(u64, Vec<u8>)>,
+        has_commands: bool,
+        done: LogFlushed<Types>,
+    ) -> Result<(), String> {
+        self.send(Job { work: Work::Append { entries, has_commands }, done: Callback::Flushed(done) })
     }
 
     pub async fn save_vote(&self, vote: &Vote<u64>) -> Result<(), String> {
@@ -238,14 +259,15 @@ impl Disk {
 
     /// Reads entries.
     pub async fn read(&self, range: RangeInclusive<u64>) -> Result<Vec<Entry<Types>>, String> {
-        let database = match lock(&self.open).as_ref().ok_or(CLOSED)? {
-            Open::File(file) => file.database.clone(),
+        let (database, ahead) = match lock(&self.open).as_ref().ok_or(CLOSED)? {
+            Open::File(file) => (file.database.clone(), file.ahead.clone()),
             #[cfg(test)]
             Open::Simulated(disk) => return decode(disk.read(range)),
         };
         let path = self.path.clone();
-        let read =
-            move || decode(read(&database, range).map_err(|error| redb_error(&path, error).to_string())?);
+        let read = move || {
+            decode(read(&database, &ahead, range).map_err(|error| redb_error(&path, error).to_string())?)
+        };
         spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()))
     }
 
@@ -321,15 +343,25 @@ fn decode(rows: Vec<(u64, Vec<u8>)>) -> Result<Vec<Entry<Types>>, String> {
     rows.into_iter().map(decode).collect()
 }
 
-fn read(database: &Database, range: RangeInclusive<u64>) -> Result<Vec<(u64, Vec<u8>)>, redb::Error> {
+fn read(
+    database: &Database,
+    ahead: &Mutex<Update>,
+    range: RangeInclusive<u64>,
+) -> Result<Vec<(u64, Vec<u8>)>, redb::Error> {
+    // These are read first, because the writer may move them to the database in the meantime.
+    let newest: Vec<_> =
+        lock(ahead).entries.iter().filter(|(index, _)| range.contains(index)).cloned().collect();
     let table = database.begin_read()?.open_table(LOG)?;
     let rows = table.range(range)?;
     let rows = rows.map(|row| row.map(|(index, bytes)| (index.value(), bytes.value().to_vec())));
-    Ok(rows.collect::<Result<_, _>>()?)
+    let mut rows: BTreeMap<u64, Vec<u8>> = rows.collect::<Result<_, _>>()?;
+    rows.extend(newest.into_iter().map(|(index, bytes)| (index, bytes.to_vec())));
+    Ok(rows.into_iter().collect())
 }
 
-/// Reads the whole file and verifies each entry. Also returns the number of the last transaction.
-fn read_state(database: &Database, path: &Path) -> Result<(StoredState, u64), DiskError> {
+/// Reads the whole file and verifies each entry. Also returns the number of the last transaction, and the salt of the
+/// write-ahead file.
+fn read_state(database: &Database, path: &Path) -> Result<(StoredState, u64, u64), DiskError> {
     let damaged = |fault: String| DiskError::Damaged(Damage { path: path.into(), fault });
     let tables = || -> Result<_, redb::Error> {
         let write = database.begin_write()?;
@@ -339,6 +371,9 @@ fn read_state(database: &Database, path: &Path) -> Result<(StoredState, u64), Di
             if meta.get(ID)?.is_none() {
                 let id = if is_new { peer::random_id() } else { peer::FIRST_ID };
                 meta.insert(ID, id.to_le_bytes().as_slice())?;
+            }
+            if meta.get(SALT)?.is_none() {
+                meta.insert(SALT, &Uuid::new_v4().as_bytes()[8..])?;
             }
         }
         write.commit()?;
@@ -360,6 +395,7 @@ fn read_state(database: &Database, path: &Path) -> Result<(StoredState, u64), Di
         Ok(bytes.map(u64::from_le_bytes))
     };
     let id = u64_value(ID)?.ok_or_else(|| damaged(format!("{ID} is missing")))?;
+    let salt = u64_value(SALT)?.ok_or_else(|| damaged(format!("{SALT} is missing")))?;
     let number = u64_value(NUMBER)?.unwrap_or(0);
     let (committed, purged) = (log_id(COMMITTED)?, log_id(PURGED)?);
     let mut state = StoredState { id, vote, committed, purged, last: purged, sizes: Vec::new() };
@@ -381,7 +417,29 @@ fn read_state(database: &Database, path: &Path) -> Result<(StoredState, u64), Di
         let entry = format::entry(index, bytes.value());
         state.last = Some(entry.map_err(|fault| damaged(format!("entry {index}: {fault}")))?.log_id);
     }
-    Ok((state, number))
+    Ok((state, number, salt))
+}
+
+impl StoredState {
+    /// Adds the changes that only the write-ahead file has.
+    fn add(&mut self, update: &Update) -> Result<(), String> {
+        if let Some(vote) = &update.vote {
+            self.vote = Some(format::vote(vote).map_err(|fault| format!("{VOTE}: {fault}"))?);
+        }
+        if let Some(committed) = &update.committed {
+            self.committed =
+                Some(format::log_id(committed).map_err(|fault| format!("{COMMITTED}: {fault}"))?);
+        }
+        for (index, bytes) in &update.entries {
+            if let Some(last) = self.last.filter(|last| last.index + 1 != *index) {
+                return Err(format!("entry {} is missing", last.index + 1));
+            }
+            let entry = format::entry(*index, bytes).map_err(|fault| format!("entry {index}: {fault}"))?;
+            self.last = Some(entry.log_id);
+            self.sizes.push(bytes.len());
+        }
+        Ok(())
+    }
 }
 
 fn redb_error(path: &Path, error: impl Into<redb::Error>) -> DiskError {
@@ -394,6 +452,11 @@ fn redb_error(path: &Path, error: impl Into<redb::Error>) -> DiskError {
 /// State of the writer thread.
 struct Writer {
     database: Arc<Database>,
+    wal: Wal,
+    /// The changes that only `wal` has.
+    ahead: Arc<Mutex<Update>>,
+    /// Whether the marker is synced with a number that the database lacks.
+    is_marker_ahead: bool,
     jobs: Receiver<Job>,
     shared: Shared,
     number: u64,
@@ -406,42 +469,88 @@ impl Writer {
     fn run(mut self) {
         while let Ok(first) = self.jobs.recv() {
             let jobs: Vec<Job> = [first].into_iter().chain(self.jobs.try_iter()).collect();
-            let written = self.write(&jobs);
+            let written = self.write(&jobs, true);
             let has_failed = written.is_err();
             self.shared.complete(jobs, written);
             if has_failed {
                 return;
             }
         }
-        if lock(&self.shared.committed).is_some()
-            && let Err(error) = self.write(&[])
+        // Versions without a write-ahead file can open the log after this.
+        if (!self.wal.is_empty() || lock(&self.shared.committed).is_some())
+            && let Err(error) = self.write(&[], false)
         {
-            tracing::warn!(%error, "could not save the last committed log entry; the next start determines it again");
+            tracing::warn!(%error, "could not complete log.redb; no write is lost, because the next start reads log.wal");
         }
     }
 
     /// Writes all jobs in one transaction and syncs it. Then writes the number of the transaction to the file
     /// `log.note`.
-    fn write(&mut self, jobs: &[Job]) -> Result<(), String> {
-        let number = self.number + 1;
+    fn write(&mut self, jobs: &[Job], may_use_wal: bool) -> Result<(), String> {
+        let (number, committed) = (self.number + 1, self.shared.take_committed().map(Bytes::from));
         #[expect(clippy::disallowed_methods, reason = "the duration is only a metric")]
         let start = Instant::now();
-        self.commit(jobs, number).map_err(|error| error.to_string())?;
+        let is_ahead = may_use_wal
+            && self.write_ahead(jobs, committed.clone(), number).map_err(|error| error.to_string())?;
+        if !is_ahead {
+            self.commit(jobs, committed, number).map_err(|error| error.to_string())?;
+            *lock(&self.ahead) = Update::default();
+            self.wal.restart();
+        }
         self.syncs.record_time(start.elapsed());
         self.number = number;
-        self.marker.write(number).map_err(|error| error.to_string())
+        self.marker.write(number).map_err(|error| error.to_string())?;
+        if is_ahead && !self.is_marker_ahead {
+            // A version that ignores the write-ahead file must reject the database, also after a power failure.
+            self.marker.0.sync_data().map_err(|error| error.to_string())?;
+        }
+        self.is_marker_ahead = is_ahead;
+        Ok(())
     }
 
-    /// Writes and syncs one transaction.
-    fn commit(&self, jobs: &[Job], number: u64) -> Result<(), redb::Error> {
+    /// Writes and syncs one transaction in the write-ahead file. Returns `false` if the jobs need the database.
+    fn write_ahead(&mut self, jobs: &[Job], committed: Option<Bytes>, number: u64) -> io::Result<bool> {
+        let (mut update, mut any_has_commands) = (Update { committed, ..Update::default() }, false);
+        for Job { work, .. } in jobs {
+            match work {
+                Work::Test => {}
+                Work::Vote(bytes) => update.vote = Some(Bytes::copy_from_slice(bytes)),
+                Work::Append { entries, has_commands } => {
+                    if entries.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > wal::COMMAND_BYTES_MAX {
+                        return Ok(false);
+                    }
+                    update
+                        .entries
+                        .extend(entries.iter().map(|(index, bytes)| (*index, Bytes::copy_from_slice(bytes))));
+                    any_has_commands |= has_commands;
+                }
+                Work::Truncate(_) | Work::Purge(..) => return Ok(false),
+            }
+        }
+        let fits = self.wal.write(number, &update, any_has_commands)?;
+        if fits {
+            lock(&self.ahead).add(update);
+        }
+        Ok(fits)
+    }
+
+    /// Writes and syncs one transaction in the database. It includes all that only the write-ahead file has.
+    fn commit(&self, jobs: &[Job], committed: Option<Bytes>, number: u64) -> Result<(), redb::Error> {
+        let ahead = lock(&self.ahead).clone();
         let mut write = self.database.begin_write()?;
         write.set_durability(Durability::Immediate)?;
         {
             let (mut log, mut meta) = (write.open_table(LOG)?, write.open_table(META)?);
+            for (index, bytes) in &ahead.entries {
+                log.insert(*index, &**bytes)?;
+            }
+            if let Some(bytes) = &ahead.vote {
+                meta.insert(VOTE, &**bytes)?;
+            }
             for Job { work, .. } in jobs {
                 match work {
                     Work::Test => {}
-                    Work::Append(entries) => {
+                    Work::Append { entries, .. } => {
                         for (index, bytes) in entries {
                             log.insert(*index, bytes.as_slice())?;
                         }
@@ -454,8 +563,8 @@ impl Writer {
                     }
                 }
             }
-            if let Some(bytes) = self.shared.take_committed() {
-                meta.insert(COMMITTED, bytes.as_slice())?;
+            if let Some(bytes) = committed.or(ahead.committed) {
+                meta.insert(COMMITTED, &*bytes)?;
             }
             meta.insert(NUMBER, number.to_le_bytes().as_slice())?;
         }
@@ -508,7 +617,7 @@ impl Work {
     /// Returns the index after the last entry, if this job changes it.
     fn end(&self) -> Option<u64> {
         match self {
-            Work::Append(entries) => entries.last().map(|(index, _)| index + 1),
+            Work::Append { entries, .. } => entries.last().map(|(index, _)| index + 1),
             Work::Truncate(from) => Some(*from),
             Work::Test | Work::Vote(_) | Work::Purge(..) => None,
         }
@@ -527,7 +636,7 @@ impl Callback {
     }
 }
 
-/// The file `log.note` with the number of the last synced transaction. It is never synced itself, so after a
+/// The file `log.note` with the number of the last synced transaction. It is rarely synced itself, so after a
 /// power failure it may be outdated, but never too new. It detects transactions that are lost although there
 /// was no power failure.
 struct SyncedMarker(File);

@@ -188,18 +188,18 @@ pub fn head(bytes: &[u8]) -> Result<SnapshotMeta<ServerId, VersionedPeer>, Forma
     })
 }
 
-fn checksum(index: u64, body: &[u8]) -> u32 {
+pub(super) fn checksum(index: u64, body: &[u8]) -> u32 {
     let mut sum = crc32fast::Hasher::new();
     sum.update(&index.to_le_bytes());
     sum.update(body);
     sum.finalize()
 }
 
-fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, FormatError> {
+pub(super) fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, FormatError> {
     msgpack::encode(&Stored::V1(value)).map_err(FormatError::Decode)
 }
 
-fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
+pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
     let Stored::V1(value) = msgpack::decode(bytes).map_err(FormatError::Decode)?;
     Ok(value)
 }

@@ -9,8 +9,8 @@ use std::{
 };
 
 use openraft::{
-    AnyError, CommittedLeaderId, Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError,
-    StorageIOError, Vote,
+    AnyError, CommittedLeaderId, Entry, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader,
+    StorageError, StorageIOError, Vote,
     storage::{LogFlushed, RaftLogStorage},
 };
 use tokio::sync::watch;
@@ -349,6 +349,7 @@ impl RaftLogStorage<Types> for Log {
     {
         let entries: Vec<Entry<Types>> = entries.into_iter().collect();
         let bytes = command_bytes(&entries, INLINE_BYTES_MAX);
+        let has_commands = entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_)));
         let log = self.clone();
         let error = |text: String| StorageIOError::write_logs(AnyError::error(text));
         let encoded = run_by_size(bytes, move || log.put(entries)).await?.map_err(error)?;
@@ -356,7 +357,7 @@ impl RaftLogStorage<Types> for Log {
             flushed.log_io_completed(Ok(()));
             return Ok(());
         };
-        disk.append(encoded, flushed).map_err(error)?;
+        disk.append(encoded, has_commands, flushed).map_err(error)?;
         self.rows(|rows| rows.evict(disk.durable_end()));
         Ok(())
     }

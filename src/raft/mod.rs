@@ -50,6 +50,7 @@ mod snapshot_transfer;
 mod state_machine;
 mod stop_reason;
 mod storage;
+mod wal;
 
 use std::{
     net::SocketAddr,

@@ -237,7 +237,7 @@ impl Contents {
     fn write(&mut self, work: &Work) {
         match work {
             Work::Test => {}
-            Work::Append(entries) => self.entries.extend(entries.iter().cloned()),
+            Work::Append { entries, .. } => self.entries.extend(entries.iter().cloned()),
             Work::Vote(vote) => self.vote = Some(vote.clone()),
             Work::Truncate(from) => drop(self.entries.split_off(from)),
             Work::Purge(upto, log_id) => {

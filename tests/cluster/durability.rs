@@ -201,11 +201,18 @@ fn agent_can_stop_while_its_disk_hangs() {
 
 #[test]
 fn agent_does_not_start_with_a_damaged_log() {
+    check_damage("KILL", "raft/log.wal");
+    check_damage("TERM", "raft/log.redb");
+}
+
+/// Ends an agent with this signal, and damages its last write in this file.
+fn check_damage(signal: &str, file: &str) {
     let data = Data::new();
-    let agent = data.start(&[]);
+    let mut agent = data.start(&[]);
     assert_eq!(register(&agent, "ash", 80).0, 200);
-    drop(agent);
-    let path = data.0.join("raft/log.redb");
+    agent.signal(signal);
+    agent.exit_code();
+    let path = data.0.join(file);
     let mut bytes = fs::read(&path).unwrap();
     let name = b"10.0.0.1";
     let at =

@@ -10,7 +10,10 @@ use std::{
 
 use openraft::EntryPayload;
 
-use super::{simulated::Simulated, *};
+use super::{
+    simulated::{Image, Simulated},
+    *,
+};
 use crate::{
     catalog::{Row, Status},
     test_folder::Folder,
@@ -44,7 +47,7 @@ async fn open_on(
     let shutdown = CancellationToken::new();
     let path = PathBuf::from("simulated");
     let (disk, found) =
-        disk::Disk::open_with(disk.clone(), path, &folder.0).map_err(|error| error.to_string())?;
+        disk::Disk::open_with(disk.open_files(), path, &folder.0).map_err(|error| error.to_string())?;
     let space = disk_space::FreeSpace::simulated(1_000, free);
     let snapshots = snapshot_store::Snapshots::open(&folder.0.join("snapshots"), space.clone())
         .map_err(|error| error.to_string())?;
@@ -191,7 +194,7 @@ async fn confirmed_writes_survive_a_power_cut() {
     for seed in 0..4 {
         let mut random = fastrand::Rng::with_seed(seed);
         let folder = Folder::new();
-        let mut image = Vec::new();
+        let mut image = Image::default();
         let mut acknowledged: BTreeMap<String, u16> = BTreeMap::new();
         for round in 0..8u16 {
             let disk = Simulated::from_image(std::mem::take(&mut image));
@@ -215,7 +218,7 @@ async fn confirmed_writes_survive_a_power_cut() {
                     done
                 });
             }
-            let syncs = disk.syncs() + random.u64(3..60);
+            let syncs = disk.syncs() + random.u64(3..100);
             while disk.syncs() < syncs && !writers.is_empty() {
                 tokio::task::yield_now().await;
             }
@@ -356,7 +359,7 @@ async fn confirmed_writes_survive_a_disk_that_becomes_full() {
     let (disk, folder) = (Simulated::default(), Folder::new());
     let raft = open_on(&disk, &folder, 1 << 30, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
-    disk.fill_at(disk.image().len() + (256 << 10));
+    disk.leave_free(256 << 10);
     let mut acknowledged = Vec::new();
     for turn in 0.. {
         match raft.propose(register_with_output(&format!("n{turn}"), 4_000)).await {
@@ -392,7 +395,7 @@ async fn flipped_bits_in_the_log_are_detected() {
     let (image, mut random, mut refused) = (disk.image(), fastrand::Rng::with_seed(11), 0);
     for _ in 0..150 {
         let mut damaged = image.clone();
-        damaged[random.usize(..image.len())] ^= 1 << random.u8(..8);
+        damaged[0][random.usize(..image[0].len())] ^= 1 << random.u8(..8);
         match open_on(&Simulated::from_image(damaged), &folder, 1 << 20, || u64::MAX).await {
             Err(text) => {
                 assert!(text.starts_with("simulated"), "the error must name the file: {text}");
@@ -408,6 +411,86 @@ async fn flipped_bits_in_the_log_are_detected() {
     assert!(refused > 10, "{refused} of 150 damaged logs were rejected");
 }
 
+/// The process was killed, so that only the write-ahead file has the newest entries.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_damaged_record_of_the_write_ahead_file_is_detected() {
+    let (disk, folder) = (Simulated::default(), Folder::new());
+    let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
+    raft.lead().await.unwrap();
+    for turn in 0..5 {
+        raft.propose(register_with_check(&format!("node-{turn}"), turn)).await.unwrap().unwrap();
+    }
+    let (before, image) = (rows_as_text(&raft.catalog()), disk.image());
+    disk.cut_power(&mut fastrand::Rng::with_seed(0));
+    raft.stop().await;
+    let records = image[1].chunks(4096).take_while(|block| block[..4] != [0; 4]).count();
+    assert!(records > 5, "{records} records");
+    for record in 0..records {
+        let mut damaged = image.clone();
+        damaged[1][record * 4096 + 20] ^= 1;
+        let opened = open_on(&Simulated::from_image(damaged), &folder, 1 << 20, || u64::MAX).await;
+        let text = opened.err().expect("a damaged record is rejected");
+        assert!(text.starts_with("simulated.wal is damaged: "), "{text}");
+    }
+    let raft = open_on(&Simulated::from_image(image), &folder, 1 << 20, || u64::MAX).await.unwrap();
+    raft.lead().await.unwrap();
+    assert_eq!(rows_as_text(&raft.catalog()), before);
+    raft.stop().await;
+}
+
+/// Earlier versions read only the database.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn database_is_complete_after_an_orderly_stop() {
+    let folder = Folder::new();
+    let raft = lead(settings(&folder.0)).await;
+    raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
+    raft.stop().await;
+    fs::remove_file(folder.0.join("log.wal")).unwrap();
+    let raft = lead(settings(&folder.0)).await;
+    assert!(raft.catalog().node("ash").is_some());
+    raft.stop().await;
+}
+
+/// The power fails during each sync in turn, including those of the transactions that empty the write-ahead file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn confirmed_writes_survive_a_power_cut_during_each_sync() {
+    for syncs in 0..12 {
+        let (disk, folder) = (Simulated::default(), Folder::new());
+        let raft = open_on(&disk, &folder, 1 << 30, || u64::MAX).await.unwrap();
+        raft.lead().await.unwrap();
+        disk.refuse_syncs_after(syncs);
+        let mut confirmed = 0;
+        while raft.propose(register_with_output(&format!("n{confirmed}"), 50 << 10)).await.is_ok() {
+            confirmed += 1;
+        }
+        let image = disk.cut_power(&mut fastrand::Rng::with_seed(syncs));
+        raft.stop().await;
+        let raft = open_on(&Simulated::from_image(image), &folder, 1 << 30, || u64::MAX).await.unwrap();
+        raft.lead().await.unwrap();
+        let catalog = raft.catalog();
+        assert!((0..confirmed).all(|turn| catalog.node(&format!("n{turn}")).is_some()), "{syncs} syncs");
+        raft.stop().await;
+    }
+}
+
+/// The commands have filled their part of the write-ahead file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn election_does_not_write_to_the_database() {
+    let (disk, folder) = (Simulated::default(), Folder::new());
+    let raft = open_on(&disk, &folder, 1 << 30, || u64::MAX).await.unwrap();
+    raft.lead().await.unwrap();
+    while disk.image()[1][wal::COMMAND_BYTES_MAX - 4096..][..4] == [0; 4] {
+        raft.propose(register("ash", 80)).await.unwrap().unwrap();
+    }
+    let disk = Simulated::from_image(disk.cut_power(&mut fastrand::Rng::with_seed(0)));
+    raft.stop().await;
+    let raft = open_on(&disk, &folder, 1 << 30, || u64::MAX).await.unwrap();
+    raft.lead().await.unwrap();
+    let is_in_wal = disk.image()[1][wal::COMMAND_BYTES_MAX + 4096..][..4] != [0; 4];
+    assert!(is_in_wal && raft.catalog().node("ash").is_some());
+    raft.stop().await;
+}
+
 #[tokio::test]
 async fn last_committed_entry_is_saved_when_the_log_is_closed() {
     let folder = Folder::new();
@@ -419,7 +502,7 @@ async fn last_committed_entry_is_saved_when_the_log_is_closed() {
     assert_eq!(found.committed, committed);
 }
 
-/// If the last transaction is lost, redb opens the file without an error. The transaction number in
+/// If the last transaction is lost, both files look complete. The transaction number in
 /// `log.note` detects the loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_without_its_last_transaction_is_rejected() {
@@ -433,7 +516,7 @@ async fn log_without_its_last_transaction_is_rejected() {
     let Err(text) = open_on(&Simulated::from_image(older), &folder, 1 << 20, || u64::MAX).await else {
         panic!("a confirmed write is lost without an error")
     };
-    assert!(text.starts_with("simulated is damaged: transaction "), "{text}");
+    assert!(text.starts_with("simulated.wal is damaged: transaction "), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
