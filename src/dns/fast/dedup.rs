@@ -28,6 +28,7 @@ impl Seen {
     }
 
     /// Adds a key, and returns whether it is new.
+    #[inline]
     pub fn insert(&mut self, key: u64) -> bool {
         if 2 * self.count >= self.slots.len() {
             self.grow();
@@ -48,6 +49,7 @@ impl Seen {
         }
     }
 
+    #[cold]
     fn grow(&mut self) {
         let larger = vec![(0, 0); 2 * self.slots.len()];
         let (former, query) = (std::mem::replace(&mut self.slots, larger), self.query);

@@ -6,6 +6,7 @@
 //! response from them. Tests check that both ways give the same response. Candidates are the instances or
 //! addresses that a response may contain.
 
+mod addresses;
 mod count;
 mod dedup;
 mod marked;
@@ -15,6 +16,7 @@ mod ranking;
 mod records;
 mod request;
 mod sampling;
+mod shuffle;
 mod subsets;
 mod table;
 #[cfg(test)]

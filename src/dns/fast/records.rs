@@ -15,7 +15,6 @@ use crate::{
 pub const SRV_NUMBER_BYTES: usize = 6;
 pub const ADDRESS_V4_BYTES: usize = 4;
 const ADDRESS_V6_BYTES: usize = 16;
-const RECORD_BYTES_MAX: usize = HEAD_BYTES + ADDRESS_V6_BYTES;
 
 /// A drawn instance and its precomputed record.
 pub struct Found<'a> {
@@ -132,9 +131,9 @@ impl<'a> Found<'a> {
     }
 }
 
-/// Returns an address record of the queried name, with space for the address.
-pub fn address_record(kind: u16, ttl_secs: u32, address_bytes: usize) -> [u8; RECORD_BYTES_MAX] {
-    let mut record = [0; RECORD_BYTES_MAX];
+/// Returns an address record of the queried name, without the address.
+pub fn address_head(kind: u16, ttl_secs: u32, address_bytes: usize) -> [u8; HEAD_BYTES] {
+    let mut record = [0; HEAD_BYTES];
     record[..2].copy_from_slice(&(0xc000 | QUESTION_AT as u16).to_be_bytes());
     record[2..4].copy_from_slice(&kind.to_be_bytes());
     record[4..6].copy_from_slice(&class::IN.to_be_bytes());

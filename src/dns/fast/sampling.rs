@@ -137,7 +137,7 @@ impl Sampler {
 
     /// Returns the next candidate in the random order, or `None` after the last one. `weights` must return
     /// the same weights as the function passed to `start`.
-    #[inline]
+    #[inline(always)]
     pub fn next<'a>(
         &mut self,
         weights: impl Fn(u32) -> Weights<'a>,

@@ -16,6 +16,7 @@ use ahash::{AHashMap, AHashSet};
 use arc_swap::ArcSwapOption;
 
 use super::{
+    addresses::{AddressList, AddressLists},
     dedup::{key_of_v6, mixed},
     marked::MarkedSlot,
     ranking::Layout,
@@ -161,7 +162,8 @@ pub struct Whole {
 #[derive(Default)]
 pub struct ServiceData {
     /// `Whole` for all instances that are not critical, and for the passing ones. The second two have WAN addresses.
-    wholes: [OnceLock<Option<Whole>>; 4],
+    wholes: [OnceLock<Option<Box<Whole>>>; 4],
+    addresses: AddressLists,
     pub marked: MarkedSlot,
     pub subsets: BySelection<ServiceEntry>,
     pub layouts: OnceLock<Box<Layouts>>,
@@ -190,6 +192,30 @@ impl ServiceData {
         let data = service.dns_slot().get_or_init(|| Box::new(ServiceData::default()));
         data.downcast_ref().expect("only this function fills the slot")
     }
+
+    /// Returns the different IPv4 addresses of the healthy instances. Empty if their weights differ.
+    #[inline]
+    pub fn v4(service: &ServiceEntry, addresses: AddressKind, only_passing: bool) -> &[Ipv4Addr] {
+        let list = &ServiceData::of(service).addresses.v4[variant(addresses, only_passing)];
+        list.get_or_init(|| address_list(service, addresses, only_passing, |lists| &lists.v4)).get()
+    }
+
+    /// Returns the different IPv6 addresses of the healthy instances. Empty if their weights differ.
+    #[inline]
+    pub fn v6(service: &ServiceEntry, addresses: AddressKind, only_passing: bool) -> &[Ipv6Addr] {
+        let list = &ServiceData::of(service).addresses.v6[variant(addresses, only_passing)];
+        list.get_or_init(|| address_list(service, addresses, only_passing, |lists| &lists.v6)).get()
+    }
+}
+
+fn address_list<A: Copy + Eq + Hash, const INLINE: usize>(
+    service: &ServiceEntry,
+    addresses: AddressKind,
+    only_passing: bool,
+    family: Family<A>,
+) -> AddressList<A, INLINE> {
+    let (lists, _) = lists_with_equal_weight(service, addresses, only_passing).unwrap_or_default();
+    AddressList::new(addresses_in(&lists, only_passing, family))
 }
 
 impl Whole {
@@ -197,15 +223,12 @@ impl Whole {
     /// collects them, and later calls reuse them.
     pub fn for_service(service: &ServiceEntry, addresses: AddressKind, only_passing: bool) -> Option<&Whole> {
         let wholes = &ServiceData::of(service).wholes;
-        let position = 2 * addresses as usize + usize::from(only_passing);
-        wholes[position].get_or_init(|| Whole::new(service, addresses, only_passing)).as_ref()
+        let new = || Whole::new(service, addresses, only_passing).map(Box::new);
+        wholes[variant(addresses, only_passing)].get_or_init(new).as_deref()
     }
 
     fn new(service: &ServiceEntry, addresses: AddressKind, only_passing: bool) -> Option<Whole> {
-        let chunks = service.chunks().iter();
-        let lists: Vec<&Lists> = chunks.map(|chunk| &Table::for_chunk(chunk, addresses).all).collect();
-        let healthy = lists.iter().filter(|lists| lists.count(only_passing) > 0);
-        let weights: Option<Vec<u16>> = healthy.map(|lists| lists.equal_weight(only_passing)).collect();
+        let (lists, weight) = lists_with_equal_weight(service, addresses, only_passing)?;
         let positions = |list: fn(&Lists) -> &List<u16>| {
             let chunks = lists.iter().enumerate();
             let positions = chunks.flat_map(|(chunk, lists)| {
@@ -216,22 +239,44 @@ impl Whole {
         Some(Whole {
             addresses,
             healthy: lists.iter().map(|lists| lists.count(only_passing)).sum(),
-            v4: lists
-                .iter()
-                .flat_map(|lists| lists.v4.get(only_passing))
-                .map(|(address, _)| *address)
-                .collect(),
-            v6: lists
-                .iter()
-                .flat_map(|lists| lists.v6.get(only_passing))
-                .map(|(address, _)| *address)
-                .collect(),
+            v4: addresses_in(&lists, only_passing, |lists| &lists.v4).into(),
+            v6: addresses_in(&lists, only_passing, |lists| &lists.v6).into(),
             instances: positions(|lists| &lists.instances),
             hosts: positions(|lists| &lists.hosts),
-            weight: equal(weights?.into_iter())?,
+            weight,
         })
     }
 }
+
+/// Returns the position of data that depend on the kind of addresses, and on whether only passing instances count.
+fn variant(addresses: AddressKind, only_passing: bool) -> usize {
+    2 * addresses as usize + usize::from(only_passing)
+}
+
+/// Returns the candidates of each chunk of a service, and the weight of its healthy instances. `None` if weights differ.
+fn lists_with_equal_weight(
+    service: &ServiceEntry,
+    addresses: AddressKind,
+    only_passing: bool,
+) -> Option<(Vec<&Lists>, u16)> {
+    let chunks = service.chunks().iter();
+    let lists: Vec<&Lists> = chunks.map(|chunk| &Table::for_chunk(chunk, addresses).all).collect();
+    let healthy = lists.iter().filter(|lists| lists.count(only_passing) > 0);
+    let weights: Option<Vec<u16>> = healthy.map(|lists| lists.equal_weight(only_passing)).collect();
+    Some((lists, equal(weights?.into_iter())?))
+}
+
+/// Returns the addresses of one family in these chunks. An address occurs once for each chunk that has it.
+fn addresses_in<A: Copy>(lists: &[&Lists], only_passing: bool, family: Family<A>) -> Vec<A> {
+    let mut all = Vec::new();
+    lists
+        .iter()
+        .for_each(|lists| all.extend(family(lists).get(only_passing).iter().map(|(address, _)| *address)));
+    all
+}
+
+/// Selects the addresses of one family.
+type Family<A> = fn(&Lists) -> &List<(A, u16)>;
 
 impl Table {
     /// Returns the table of a chunk. The first call builds it.

@@ -27,7 +27,7 @@ fn register(catalog: &mut Catalog, number: u16, status: &str, change: impl FnOnc
     let mut service = Service { id: "web".into(), name: "web".into(), port: number, ..Service::default() };
     change(&mut node, &mut service);
     let check =
-        Check { id: "up".into(), service_id: "web".into(), status: status.into(), ..Check::default() };
+        Check { id: "up".into(), service_id: service.id.clone(), status: status.into(), ..Check::default() };
     let register = Register { node, service: Some(service), checks: vec![check], ..Register::default() };
     catalog.apply(Command::Register(Box::new(register))).0.expect("a valid registration");
 }
@@ -108,6 +108,29 @@ fn large_services_are_balanced() {
             assert!(2 * most <= 3 * mean, "{name}, type {kind}: {most} times; the mean is {mean}");
         }
     }
+}
+
+/// The instances of some nodes are in two chunks. Their addresses must not be chosen more often than the others.
+#[test]
+fn addresses_with_many_instances_are_balanced() {
+    const NODES: usize = 10;
+    const ROUNDS: usize = 5_000;
+    let mut catalog = Catalog::default();
+    for number in 0..1_100 {
+        register(&mut catalog, number / 110, "passing", |_, service| {
+            service.id = format!("web-{number}").into()
+        });
+    }
+    let (settings, zones) = (Settings::default(), StaticZones::default());
+    let view = View::new(Some(&catalog), &settings, &zones, CatalogState::Current);
+    let (packet, mut response) = (query("web.service.consul", kind::A, 512), Vec::new());
+    let (mut responder, mut counts) = (Responder::new(3), [0; NODES]);
+    for _ in 0..ROUNDS {
+        responder.respond(&view, &CLIENT, &packet, &mut response);
+        instances(&packet, &response).iter().for_each(|node| counts[usize::from(*node)] += 1);
+    }
+    let mean = 3 * ROUNDS / NODES;
+    assert!(counts.iter().all(|count| mean.abs_diff(*count) < mean / 10), "{counts:?}");
 }
 
 /// A response reads only the instances that it may contain, whatever the other 10,000 are like.

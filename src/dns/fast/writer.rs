@@ -12,10 +12,11 @@ use super::{
     nearest,
     pool::{Candidates, Part, Pool},
     ranking::Origin,
-    records::{ADDRESS_V4_BYTES, SRV_NUMBER_BYTES, address_record, srv_bytes},
+    records::{ADDRESS_V4_BYTES, SRV_NUMBER_BYTES, address_head, srv_bytes},
     request::{Kind, Outcome, Request, Wanted},
     sampling::{Candidate, Sampler},
-    table::Source,
+    shuffle::Shuffle,
+    table::{ServiceData, Source},
 };
 use crate::{
     catalog::ServiceEntry,
@@ -29,6 +30,7 @@ use crate::{
 /// Buffers that are reused for all queries of a thread.
 #[derive(Default)]
 pub struct Writer {
+    shuffle: Shuffle,
     sampler: Sampler,
     seen: Seen,
     /// SRV targets that the response already contains.
@@ -52,6 +54,53 @@ const HOST_BYTES_MIN: usize = 3;
 impl Writer {
     /// Appends records to `out`, which contains the header and the question.
     pub fn write<'a>(
+        &mut self,
+        request: &Request<'a, '_>,
+        out: &mut Vec<u8>,
+        random: &mut fastrand::Rng,
+    ) -> Outcome<'a> {
+        let Request { service, addresses, only_passing, .. } = *request;
+        let written = match request.kind {
+            _ if request.tag.is_some() || request.origin.is_some() || !request.compress => None,
+            Kind::A => {
+                let all = ServiceData::v4(service, addresses, only_passing);
+                self.write_listed(request, kind::A, all, Ipv4Addr::octets, out, random)
+            }
+            Kind::Aaaa => {
+                let all = ServiceData::v6(service, addresses, only_passing);
+                self.write_listed(request, kind::AAAA, all, Ipv6Addr::octets, out, random)
+            }
+            Kind::Srv | Kind::Any | Kind::Other => None,
+        };
+        written.unwrap_or_else(|| self.write_from_chunks(request, out, random))
+    }
+
+    /// Writes records for a random selection of `all`, which has no duplicates. Returns `None` if it is empty.
+    fn write_listed<'a, A, const N: usize>(
+        &mut self,
+        request: &Request,
+        kind: u16,
+        all: &[A],
+        octets: impl Fn(&A) -> [u8; N],
+        out: &mut Vec<u8>,
+        random: &mut fastrand::Rng,
+    ) -> Option<Outcome<'a>> {
+        if all.is_empty() {
+            return None;
+        }
+        let (head, start) = (address_head(kind, request.ttl_secs, N), out.len());
+        let wanted = all.len().min(request.answers_max);
+        let answers = wanted.min(request.bytes_max.saturating_sub(start) / (HEAD_BYTES + N));
+        out.resize(start + answers * (HEAD_BYTES + N), 0);
+        self.shuffle.draw(all.len(), out[start..].chunks_exact_mut(HEAD_BYTES + N), random, |record, at| {
+            record[..HEAD_BYTES].copy_from_slice(&head);
+            record[HEAD_BYTES..].copy_from_slice(&octets(&all[at]));
+        });
+        Some(Outcome::Written { answers: answers as u16, additional: 0, cut: answers < wanted })
+    }
+
+    /// Does the same as [`Writer::write`] for any request, with the tables of the service's chunks.
+    fn write_from_chunks<'a>(
         &mut self,
         request: &Request<'a, '_>,
         out: &mut Vec<u8>,
@@ -122,8 +171,8 @@ impl Writer {
         out: &mut Vec<u8>,
         random: &mut fastrand::Rng,
     ) -> Outcome<'a> {
-        let record = &mut address_record(kind, pool.request.ttl_secs, N)[..HEAD_BYTES + N];
-        let repeats = self.start(pool, record.len(), out.len());
+        let head = address_head(kind, pool.request.ttl_secs, N);
+        let repeats = self.start(pool, HEAD_BYTES + N, out.len());
         let (mut answers, mut cut) = (0, false);
         while answers < pool.request.answers_max {
             let Some(candidate) = self.sampler.next(pool.weights(), random) else { break };
@@ -131,12 +180,12 @@ impl Writer {
             if repeats && !self.seen.insert(key(address)) {
                 continue;
             }
-            cut = out.len() + record.len() > pool.request.bytes_max;
+            cut = out.len() + HEAD_BYTES + N > pool.request.bytes_max;
             if cut {
                 break;
             }
-            record[HEAD_BYTES..].copy_from_slice(&octets(&address));
-            out.extend_from_slice(record);
+            out.extend_from_slice(&head);
+            out.extend_from_slice(&octets(&address));
             answers += 1;
         }
         Outcome::Written { answers: answers as u16, additional: 0, cut }
