@@ -67,12 +67,14 @@ enum Target {
     Big,
     /// A service with 10,000 instances, one of which has a host name as its address.
     BigWithHost,
+    /// A service with 10,000 instances on 200 nodes, whose addresses they share.
+    Crowded,
 }
 
 const A: u16 = 1;
 const SRV: u16 = 33;
 
-const CASES: [Case; 14] = [
+const CASES: [Case; 15] = [
     Case { name: "3-A", target: Target::Small, kind: A, edns: None, in_zones: true, stale: false },
     Case { name: "3-SRV", target: Target::Small, kind: SRV, edns: None, in_zones: true, stale: false },
     Case { name: "10000-A", target: Target::Big, kind: A, edns: None, in_zones: false, stale: false },
@@ -88,6 +90,14 @@ const CASES: [Case; 14] = [
     Case {
         name: "10000-A-1232",
         target: Target::Big,
+        kind: A,
+        edns: Some(1232),
+        in_zones: false,
+        stale: false,
+    },
+    Case {
+        name: "crowded-A-1232",
+        target: Target::Crowded,
         kind: A,
         edns: Some(1232),
         in_zones: false,
@@ -139,6 +149,7 @@ const CASES: [Case; 14] = [
 ];
 
 const NODES: usize = 10_000;
+const CROWDED_NODES: usize = 200;
 const SMALL_SERVICES: usize = 1_000;
 const CHURN_PER_SEC: u32 = 1_000;
 
@@ -343,6 +354,7 @@ impl Target {
             Target::Fitting => "fitting".into(),
             Target::Big => "big".into(),
             Target::BigWithHost => "host".into(),
+            Target::Crowded => "crowded".into(),
         }
     }
 
@@ -368,6 +380,12 @@ fn catalog() -> Catalog {
         for node in nodes {
             catalog.apply(instance(&service, node, 8_000)).0.expect("a plain registration");
         }
+    }
+    for at in 0..NODES {
+        let command = instance(&Target::Crowded.service(0), at % CROWDED_NODES, 1024 + at);
+        let Command::Register(mut register) = command else { unreachable!() };
+        register.service.as_mut().expect("it has one").id = format!("crowded-{at}").into();
+        catalog.apply(Command::Register(register)).0.expect("a plain registration");
     }
     let Command::Register(mut register) = instance(&Target::BigWithHost.service(0), 0, 8_000) else {
         unreachable!()

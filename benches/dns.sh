@@ -10,6 +10,7 @@
 #            queried service with 10,000 instances ("inside"). The CPU time of the registrations is not counted.
 #
 # The name of a row has the number of instances, the record type, and the EDNS size: 3-A queries 1,000 services in turn.
+# "crowded" has 10,000 instances on 200 nodes, and "host" has 10,000 of which one has a host name.
 # Each server has one thread or worker on CORE, and dnsperf uses the other core. Each value is the minimum of ROUNDS, so
 # that other load on the machine is not counted. The value in brackets is the ratio to `floor`. Only loopback is used.
 set -euo pipefail
@@ -17,7 +18,7 @@ cd "$(dirname "$0")/.."
 
 ROUNDS=${ROUNDS:-3}        # repetitions of the whole table
 SECONDS_EACH=${SECONDS_EACH:-2} # of each measurement, after a warm-up of half the time
-PORT=${PORT:-15300}        # first of eleven ports
+PORT=${PORT:-15300}        # first of thirteen ports
 CORE=${CORE:-1}            # for the server
 DNSPERF_CORE=${DNSPERF_CORE:-0} # for dnsperf
 BENCH=${BENCH:-}           # the program of benches/dns.rs, if it is already built
