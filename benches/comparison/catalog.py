@@ -30,11 +30,22 @@ class Sizes:
     blocking_queries: int = 10_000
     kills: int = 3
     changes: int = 100
+    # Reads that show which server the client agent uses.
+    probes: int = 120
 
 
 FULL = Sizes()
 TINY = Sizes(
-    nodes=5, services=6, instances=30, large=10, enormous=100, keys=32, blocking_queries=20, kills=1, changes=5
+    nodes=5,
+    services=6,
+    instances=30,
+    large=10,
+    enormous=100,
+    keys=32,
+    blocking_queries=20,
+    kills=1,
+    changes=5,
+    probes=36,
 )
 
 

@@ -6,6 +6,7 @@ selects the server, so the agent is restarted until it has chosen a suitable one
 
 import uuid
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from .agent import Agent
@@ -15,15 +16,16 @@ from .workload import Figure
 
 RESTARTS_MAX = 40
 MEASUREMENTS_MAX = 3
-PROBES = 100
+PROBES_AT_ONCE = 12
 
 
 def server_in_use(datacenter: Datacenter) -> Agent | None:
     """Returns the server that does most of the work for stale reads that no cache can answer, if there is one."""
     api = datacenter.application(datacenter.clients[0])
     before = {server: server.cpu_secs() for server in datacenter.servers}
-    for _ in range(PROBES):
-        api.get(f"/v1/session/node/{uuid.uuid4().hex}?stale")
+    paths = [f"/v1/session/node/{uuid.uuid4().hex}?stale" for _ in range(datacenter.setup.sizes.probes)]
+    with ThreadPoolExecutor(PROBES_AT_ONCE) as pool:
+        list(pool.map(api.get, paths))
     used = {server: server.cpu_secs() - start for server, start in before.items()}
     return next((server for server, secs in used.items() if secs > 0.6 * sum(used.values())), None)
 
