@@ -383,7 +383,8 @@ impl Machine {
     ) {
         let before = (self.foca.updates_backlog(), self.me());
         let mut out = std::mem::take(&mut self.foca_output);
-        if act(&mut self.foca, &mut out).is_err() {
+        // A probe is incomplete if this process was paused during it, which is not the fault of a message.
+        if act(&mut self.foca, &mut out).is_err_and(|error| error != foca::Error::IncompleteProbeCycle) {
             self.counters.malformed.add(1);
         }
         let me = self.me();

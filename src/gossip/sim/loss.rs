@@ -194,3 +194,16 @@ fn paused_member_processes_packets_before_timers() {
         assert_eq!(after - before, 0, "seed {seed}");
     }
 }
+
+/// The log would blame the sender of the next packet.
+#[test]
+fn pause_during_a_probe_is_not_counted_as_a_malformed_message() {
+    let mut sim = Sim::pool(5, 7, Timing::lan());
+    for millis in (300..1000).step_by(20) {
+        sim.pause(0, Duration::from_millis(millis));
+        sim.run(Duration::from_millis(3130));
+    }
+    let counters = sim.with(0, |machine, _| machine.counters().clone());
+    assert!(counters.pauses.get() > 0);
+    assert_eq!(counters.malformed.get(), 0);
+}
