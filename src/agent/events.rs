@@ -59,6 +59,7 @@ pub enum EventError {
     TooLargeEncoded,
 }
 
+/// Number of user events that an agent keeps. Older ones are forgotten.
 const EVENTS_MAX: usize = 256;
 /// Maximum size in bytes that an event may have in Consul's encoding. It then fits into one gossip packet
 /// with other messages.

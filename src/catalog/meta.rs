@@ -1,7 +1,10 @@
 //! Limits for the metadata of nodes and services. They equal Consul's.
 
+/// Maximum number of pairs. More are rejected.
 const PAIRS_MAX: usize = 64;
+/// Maximum length of a key. Longer ones are rejected.
 const KEY_BYTES_MAX: usize = 128;
+/// Maximum length of a value. Longer ones are rejected.
 const VALUE_BYTES_MAX: usize = 512;
 
 /// Reason why metadata is rejected. The texts equal Consul's.

@@ -81,7 +81,7 @@ pub struct Limits {
     pub connections_max: usize,
     /// Maximum size of the request line and headers. Each open connection may need a buffer of this size.
     pub header_bytes_max: usize,
-    /// Maximum size of most request bodies. Some routes have another limit; see `BodyRule`.
+    /// Maximum size of most request bodies. Values, transactions and snapshots have their own limits.
     pub body_bytes_max: usize,
     /// Maximum size of a value in the KV store.
     pub kv_value_bytes_max: usize,
@@ -89,7 +89,7 @@ pub struct Limits {
     pub txn_bytes_max: usize,
     /// Maximum uncompressed size of an archive that is restored.
     pub archive_bytes_max: u64,
-    /// Maximum number of requests with a body that are handled at the same time. Others wait up to `body_wait`.
+    /// Maximum number of requests with a body that are handled at the same time. Others wait until the time limit for their body.
     pub bodies_max: usize,
     /// Time limit for the TLS handshake.
     pub handshake_wait: Duration,

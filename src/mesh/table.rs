@@ -45,7 +45,7 @@ struct Slot {
 
 /// Maximum number of feeds of each kind. A further one replaces the feed that was unused longest, or it is rejected.
 pub(super) const KIND_MAX: usize = 1024;
-/// Replaces [`KIND_MAX`] on a server, because proxies without an agent connect to it.
+/// Maximum number of feeds of each kind on a server. It is higher, because proxies without an agent connect to it.
 pub(super) const SERVER_KIND_MAX: usize = 16_384;
 /// Maximum number of feeds that wait for their first response. Further requests fail.
 const NEW_MAX: usize = 1024;

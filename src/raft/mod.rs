@@ -185,7 +185,7 @@ pub struct Status {
     pub last_index: u64,
 }
 
-/// Maximum number of waiting commands. Further ones fail with [`ProposeError::Overloaded`].
+/// Maximum number of waiting commands. Further ones fail, because the server is overloaded.
 const PROPOSALS_MAX: usize = 1024;
 /// How long openraft waits for the response to log entries before it sends them again. It calls this the heartbeat
 /// interval. `election` sends our heartbeats, so this can be long, and a slow connection is no problem.

@@ -10,8 +10,11 @@ use crate::acl::is_identity_name;
 
 /// Length of a UUID with hyphens. Other spellings are rejected.
 const UUID_BYTES: usize = 36;
+/// Maximum length of the name of a policy. Longer ones are rejected.
 const POLICY_NAME_BYTES_MAX: usize = 128;
+/// Maximum length of the name of a role. Longer ones are rejected.
 const ROLE_NAME_BYTES_MAX: usize = 256;
+/// Maximum length of the name of an auth method. Longer ones are rejected.
 const AUTH_METHOD_NAME_BYTES_MAX: usize = 128;
 
 /// Secrets that old versions of Consul used for built-in tokens.

@@ -42,6 +42,7 @@ pub struct HttpProbe<'a> {
 
 /// Maximum number of body bytes to read. The rest is ignored.
 const BODY_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of redirects. With more, the check fails.
 const REDIRECTS_MAX: usize = 10;
 /// Headers that are not sent to another host after a redirect.
 const HOST_HEADERS: [HeaderName; 4] =

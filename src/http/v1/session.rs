@@ -35,6 +35,7 @@ pub const ROUTES: &[Route] = &[
 /// A lock delay below this number is in seconds, and any other in nanoseconds, as in Consul.
 const SECONDS_BELOW: i64 = 1000;
 const LOCK_DELAY: i64 = 15_000_000_000;
+/// Maximum TTL. A session with a longer one is rejected.
 const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 keys! {

@@ -35,6 +35,7 @@ pub const ROUTES: &[Route] =
 
 /// Maximum number of keys that a transaction reads. A request can name the same prefix many times.
 const RESULTS_MAX: usize = 1_000_000;
+/// Maximum number of operations. A transaction with more is rejected.
 const OPS_MAX: usize = 128;
 
 keys! {

@@ -25,8 +25,8 @@ use crate::{
     },
 };
 
-/// The shortest lifetime of a new token in nanoseconds.
-const LIFETIME_MIN: i64 = 60_000_000_000;
+/// The shortest lifetime of a new token. One that expires sooner is rejected.
+const LIFETIME_MIN_NANOS: i64 = 60_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -453,8 +453,8 @@ fn expires_at(token: &TokenWrite, lifetime: i64) -> Result<Option<u64>, HttpErro
     if rest <= 0 {
         return Err(HttpError::failed("ExpirationTime cannot be before CreateTime"));
     }
-    if rest < LIFETIME_MIN {
-        let (min, rest) = (format_duration(LIFETIME_MIN), format_duration(rest));
+    if rest < LIFETIME_MIN_NANOS {
+        let (min, rest) = (format_duration(LIFETIME_MIN_NANOS), format_duration(rest));
         let text = format!("ExpirationTime cannot be less than {min} in the future (was {rest})");
         return Err(HttpError::failed(text));
     }
