@@ -75,6 +75,9 @@ mod pki;
 mod plain_text;
 mod publish;
 pub mod raft;
+#[cfg(test)]
+#[path = "../tests/cases/reference/page.rs"]
+mod reference_page;
 pub mod rpc;
 mod suggest;
 pub mod syntax;

@@ -14,7 +14,7 @@ use crate::{
     syntax::{Diagnostic, Kind, Member, Value},
 };
 
-const KEY: &str = "config_entries";
+pub const KEY: &str = "config_entries";
 
 /// Removes the block from all trees, because merging them would mix entries. Of two entries with the same kind and
 /// name, the later one is used. Returns `None` if the mesh must stay off.

@@ -17,7 +17,7 @@ type Problem = (SourceLocation, String);
 
 const KEYS: [&str; 3] = ["enabled", "ca_provider", "ca_config"];
 /// Keys of Consul that have no effect.
-const IGNORED: [&str; 2] = ["enable_mesh_gateway_wan_federation", "test_ca_leaf_root_change_spread"];
+pub const IGNORED: [&str; 2] = ["enable_mesh_gateway_wan_federation", "test_ca_leaf_root_change_spread"];
 
 pub fn read(top: &mut Fields) -> MeshSettings {
     let mut settings = MeshSettings { is_enabled: true, ..MeshSettings::default() };

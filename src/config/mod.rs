@@ -28,10 +28,10 @@ mod log;
 mod page;
 mod reader;
 mod recursors;
+#[cfg(test)]
+mod reference;
 mod rpc;
 mod settings;
-#[cfg(test)]
-mod settings_page;
 mod sources;
 mod telemetry;
 mod template;

@@ -2,7 +2,7 @@
 //! are collected, so that one run reports all of them.
 
 #[cfg(test)]
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::{cell::RefCell, ops::RangeInclusive, time::Duration};
 
 use ahash::AHashMap;
@@ -25,9 +25,9 @@ pub struct Diagnostics {
     pub ignored_security: Vec<String>,
     /// Paths of the security settings that were ignored because of this flag.
     pub ignored_keys: RefCell<Vec<String>>,
-    /// Paths of the keys that readers requested. A test compares them with `docs/settings.md`.
+    /// Paths of the keys that readers requested, with their types. A test generates the reference from them.
     #[cfg(test)]
-    pub requested: RefCell<BTreeSet<String>>,
+    pub requested: RefCell<BTreeMap<String, &'static str>>,
 }
 
 /// Reads the members of one object. It remembers which keys were read.
@@ -98,8 +98,17 @@ impl<'a> Fields<'a> {
 
     fn remember(&mut self, key: &str) {
         self.known.push(key.into());
+        self.note_type(key, "");
+    }
+
+    /// In tests, stores the first type as which a key is requested. The empty text means any type.
+    fn note_type(&self, _key: &str, _type_name: &'static str) {
         #[cfg(test)]
-        self.diagnostics.requested.borrow_mut().insert(self.path(key));
+        {
+            let mut requested = self.diagnostics.requested.borrow_mut();
+            let known = requested.entry(self.path(_key)).or_default();
+            *known = if known.is_empty() { _type_name } else { *known };
+        }
     }
 
     fn last(&self, key: &str) -> Option<&'a Value> {
@@ -126,6 +135,7 @@ impl<'a> Fields<'a> {
 
     /// Decodes the last value of a key. Returns `None` if it is missing or invalid.
     pub fn decode<T: DeserializeOwned>(&mut self, key: &str) -> Option<T> {
+        self.note_type(key, std::any::type_name::<T>());
         let value = self.take(key)?;
         self.diagnostics.decode(&self.path(key), value)
     }
@@ -178,6 +188,7 @@ impl<'a> Fields<'a> {
     /// Returns a number of bytes. It may be a text with a unit, such as `256MiB`.
     pub fn bytes(&mut self, key: &str) -> Option<u64> {
         const UNITS: [(&str, u32); 3] = [("KiB", 10), ("MiB", 20), ("GiB", 30)];
+        self.note_type(key, "size");
         let value = self.take(key)?;
         let bytes = match &value.kind {
             Kind::Int(number) => u64::try_from(*number).ok(),
@@ -234,6 +245,7 @@ impl<'a> Fields<'a> {
 
     /// Returns a list of strings, each with its position. Other values are reported and left out.
     pub fn located_texts(&mut self, key: &str) -> Option<Vec<LocatedText>> {
+        self.note_type(key, "list");
         let value = self.take(key)?;
         let path = self.path(key);
         let Kind::List(values) = &value.kind else {
@@ -247,6 +259,7 @@ impl<'a> Fields<'a> {
 
     /// Returns a map of strings. If the key is repeated, the maps are merged.
     pub fn map(&mut self, key: &str) -> Option<Vec<(String, LocatedText)>> {
+        self.note_type(key, "map");
         let path = self.path(key);
         let values = self.take_all(key);
         let (mut pairs, mut at) = (Vec::new(), AHashMap::new());
@@ -277,6 +290,7 @@ impl<'a> Fields<'a> {
 
     /// Returns a block that may occur only once.
     pub fn block(&mut self, key: &str) -> Option<Fields<'a>> {
+        self.note_type(key, "block");
         let path = self.path(key);
         let values = self.take_all(key);
         let last = values.last().copied()?;
@@ -289,6 +303,7 @@ impl<'a> Fields<'a> {
 
     /// Returns all blocks of a key. The value may be one block, several blocks, or a list.
     pub fn blocks(&mut self, key: &str) -> Vec<Fields<'a>> {
+        self.note_type(key, "list of blocks");
         let path = self.path(key);
         let found = self.take_all(key);
         if let [value] = found.as_slice()

@@ -17,6 +17,8 @@
 //! - `datacenter`: finds out which datacenter must answer a request
 //! - `plan`, `relay`: decide which server must answer a request, and send it there
 //! - `forward`, `forward_handler`: requests that one agent forwards to another
+//!
+//! `reference` and `documented` are for tests, which keep the manual equal to the routes.
 
 mod access;
 mod agent;
@@ -27,6 +29,8 @@ mod connection;
 mod counters;
 mod datacenter;
 mod dns_query;
+#[cfg(debug_assertions)]
+mod documented;
 mod empty_prefix;
 mod encode;
 mod filter;
@@ -44,6 +48,8 @@ mod plan;
 mod proxy;
 mod query;
 mod recent;
+#[cfg(test)]
+mod reference;
 mod relay;
 mod reply;
 mod request_body;

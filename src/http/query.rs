@@ -3,7 +3,12 @@
 use hyper::Uri;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Query(Vec<(String, String)>);
+pub struct Query {
+    pairs: Vec<(String, String)>,
+    /// Path of the route whose handler reads the parameters. Empty until the handler is called.
+    #[cfg(debug_assertions)]
+    pub route: &'static str,
+}
 
 impl Query {
     /// Parses a query string. Returns `None` if it contains an invalid escape or a `;`.
@@ -15,7 +20,11 @@ impl Query {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             Some((decode_parameter(name)?, decode_parameter(value)?))
         });
-        Some(Query(pairs.collect::<Option<_>>()?))
+        Some(Query {
+            pairs: pairs.collect::<Option<_>>()?,
+            #[cfg(debug_assertions)]
+            route: "",
+        })
     }
 
     /// Whether the parameter is present, with or without a value.
@@ -29,7 +38,9 @@ impl Query {
     }
 
     pub fn all<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(other, _)| other == name).map(|(_, value)| value.as_str())
+        #[cfg(debug_assertions)]
+        super::documented::assert_parameter(self.route, name);
+        self.pairs.iter().filter(move |(other, _)| other == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns copies of all values of a parameter.

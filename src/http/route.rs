@@ -231,6 +231,12 @@ impl Route {
 
     /// Calls the handler without any checks. Use [`answer`](super::rights::answer) instead.
     pub(super) fn call_handler(&self, call: Call) -> Pending<'static, Outcome> {
+        #[cfg(debug_assertions)]
+        let call = {
+            let mut call = call;
+            call.query.route = self.path;
+            call
+        };
         (self.handler)(call)
     }
 }

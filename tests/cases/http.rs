@@ -75,7 +75,17 @@ impl Running {
     }
 }
 
+/// Returns `true` in a process where a handler panics if it reads a parameter that its route is described without.
+/// Elsewhere it runs the calling test in such a process, so that other tests are not affected.
+fn checks_parameters() -> bool {
+    let descriptions = std::fs::canonicalize("src/http/v1/routes.txt").unwrap();
+    support::is_own_process(&[("LICTOR_DOCUMENTED_ROUTES", descriptions.display().to_string())])
+}
+
 async fn run_script(script: &str) {
+    if !checks_parameters() {
+        return;
+    }
     let api = Running::start(Settings::default()).await;
     script::run(api.addr, script).await;
     api.stop().await;
@@ -94,6 +104,9 @@ scripts! { agent catalog compatibility confirm_failed coordinate decoding event 
 
 #[tokio::test]
 async fn operator() {
+    if !checks_parameters() {
+        return;
+    }
     let api = Running::with_backend(Settings::default(), Backend::with_duties().await);
     script::run(api.addr, include_str!("../http/operator.txt")).await;
     api.stop().await;
@@ -102,6 +115,9 @@ async fn operator() {
 /// Sends the requests in `acl.txt` to a server with access control.
 #[tokio::test]
 async fn acl() {
+    if !checks_parameters() {
+        return;
+    }
     let api = Running::with_backend(Settings::default(), Backend::with_acls().await);
     script::run(api.addr, include_str!("../http/acl.txt")).await;
     api.stop().await;

@@ -12,6 +12,7 @@ mod gossip_sockets;
 mod http;
 mod leaks;
 mod recursion;
+mod reference;
 mod transports;
 mod xds;
 mod zones;

@@ -16,7 +16,9 @@ fn pages() -> Vec<(PathBuf, String)> {
     let entries = |folder| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let examples = entries("examples").map(|folder| folder.join("README.md")).filter(|path| path.exists());
     let others = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(PathBuf::from);
-    let docs = entries("docs").filter(|path| path.extension().is_some_and(|extension| extension == "md"));
+    let docs = entries("docs")
+        .chain(entries("docs/reference"))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     docs.chain(examples).chain(others).map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 

@@ -17,6 +17,9 @@ fn cases(file: &str) -> String {
 
 #[tokio::test]
 async fn entries_are_validated_stored_and_compiled() {
+    if !super::checks_parameters() {
+        return;
+    }
     let agent = Agent::start(&["-dev"]);
     script::run(agent.http(), &cases("config_entries.txt")).await;
 }

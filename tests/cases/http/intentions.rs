@@ -18,11 +18,17 @@ async fn run(agent: &Agent, file: &str) {
 
 #[tokio::test]
 async fn intentions_decide_who_may_connect() {
+    if !super::checks_parameters() {
+        return;
+    }
     run(&Agent::start(&["-dev"]), "intentions.txt").await;
 }
 
 #[tokio::test]
 async fn agent_has_roots_leaves_and_upstreams() {
+    if !super::checks_parameters() {
+        return;
+    }
     run(&Agent::start(&["-dev"]), "agent_connect.txt").await;
 }
 

@@ -77,6 +77,9 @@ fn is_denied(answer: &Answer) -> bool {
 
 #[tokio::test]
 async fn each_route_needs_exactly_its_rights() {
+    if !super::checks_parameters() {
+        return;
+    }
     check_routes(Secured::start(DefaultPolicy::Deny).await, "").await;
 }
 
