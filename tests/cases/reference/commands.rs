@@ -96,7 +96,7 @@ fn describe(help: &Help, shared: &[Row]) -> String {
     if let Some(own) = connection_flags(help) {
         let lacking = shared.iter().filter(|row| !own.contains(row));
         let names = lacking.map(|[flag, _]| format!("`{}`", flag.split(' ').next().unwrap_or(flag)));
-        let names = names.collect::<Vec<_>>().join(" and ");
+        let names = names.collect::<Vec<_>>().join(", ");
         let except = if names.is_empty() { "" } else { ", except " };
         text +=
             &format!("\nIt has the [flags for the connection](#connection-to-the-agent){except}{names}.\n");
