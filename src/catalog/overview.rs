@@ -1,11 +1,11 @@
-//! Parts of the lists of services, nodes and failing checks, limited to what the caller may read. Failing items come
-//! first.
+//! Parts of the lists of services, nodes, instances and failing checks, limited to what the caller may read. Failing
+//! items come first.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 use imbl::OrdSet;
 
-use super::{Check, HealthCounts, Instance, Key, NodeEntry, ServiceEntry, View, fold};
+use super::{Check, Health, HealthCounts, Instance, Key, NodeEntry, ServiceEntry, View, fold};
 use crate::acl::{Operation, Resource};
 
 /// The requested part of a list.
@@ -123,6 +123,24 @@ impl<'a> Overview<'a> {
         }
         let is_visible = |instance: &&Arc<Instance>| self.view.has_node(&instance.node);
         service.instances().filter(is_visible).map(|instance| instance.health).collect()
+    }
+}
+
+impl ListRange<'_> {
+    /// Returns this part of a list of instances, the worst first. The search also finds addresses and tags.
+    pub(crate) fn of_instances<'a>(&self, all: &[&'a Arc<Instance>]) -> ListPart<&'a Arc<Instance>> {
+        let matches = |instance: &&Arc<Instance>| {
+            let (service, node) = (&instance.service, &instance.node);
+            let address = if service.address.is_empty() { &node.address } else { &service.address };
+            let mut texts =
+                [&service.id, &service.name, &node.name, address].into_iter().chain(&*service.tags);
+            self.search.is_empty() || texts.any(|text| fold(text).contains(self.search))
+        };
+        let mut found: Vec<&Arc<Instance>> = all.iter().copied().filter(matches).collect();
+        found.sort_by_key(|instance| Reverse(instance.health));
+        let failing = all.iter().filter(|instance| instance.health != Health::Passing).count();
+        let items = found.iter().copied().skip(self.from).take(self.limit).collect();
+        ListPart { items, total: all.len(), failing, matching: found.len() }
     }
 }
 

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::http::{PageFiles, Settings};
 
-/// Reads the files and the path of the page. With `-dev` it is enabled by default.
+/// Reads the settings of the page. With `-dev` it is enabled by default.
 pub fn read(top: &mut Fields, dev: bool, http: &mut Settings) {
     warn_of_old_key(top, "ui", "ui_config.enabled");
     warn_of_old_key(top, "ui_dir", "ui_config.dir");
@@ -17,6 +17,7 @@ pub fn read(top: &mut Fields, dev: bool, http: &mut Settings) {
         enabled = block.bool("enabled").or(enabled);
         directory = block.non_empty_text("dir").or(directory);
         http.page_path = read_path(&mut block, "content_path").or(http.page_path.take());
+        http.is_page_read_only = block.bool("read_only").unwrap_or(false);
         take_unsupported(&mut block, UI_CONFIG);
         block.finish();
     }

@@ -140,6 +140,14 @@ pub struct AgentEvent {
     pub service: Text,
     /// The node that the event is about, or empty.
     pub node: Text,
+    /// ID of the instance that the event is about, or empty.
+    pub instance: Text,
+    /// Worst status of the own checks of the instance or node before the event. Empty if it was not registered.
+    pub health_before: &'static str,
+    /// Worst status of the own checks of the instance or node after the event. Empty if it is not registered.
+    pub health_after: &'static str,
+    /// Whether the event replaces changes of the catalog that are not listed.
+    pub is_gap: bool,
     pub text: String,
 }
 

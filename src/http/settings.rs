@@ -42,6 +42,8 @@ pub struct Settings {
     pub page: Option<PageFiles>,
     /// Path of the web page, with a slash at both ends. `None` means `/ui/`, which works in any case.
     pub page_path: Option<String>,
+    /// Whether the web page offers no changes. The HTTP API still accepts them.
+    pub is_page_read_only: bool,
 }
 
 /// Requests per second, for all clients together. `None` means no limit.
@@ -122,6 +124,7 @@ impl Default for Settings {
             wan_addresses: false,
             page: None,
             page_path: None,
+            is_page_read_only: false,
         }
     }
 }

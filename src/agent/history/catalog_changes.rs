@@ -53,10 +53,7 @@ impl CatalogChanges {
         let is_same = |former: &Catalog| is_new(former) || former.datacenter_id() == current.datacenter_id();
         let Some(former) = former.filter(is_same) else { return Vec::new() };
         let Some(mut changed) = changed.filter(|_| former.index() <= current.index()) else {
-            return vec![AgentEvent::new(
-                "agent",
-                "too many changes to list, or the catalog was restored; see lictor status",
-            )];
+            return vec![gap("too many changes to list, or the catalog was restored; see lictor status")];
         };
         let mut comparison =
             Comparison { former: &former, current, own_checks: HashMap::new(), is_replica: false };
@@ -79,7 +76,7 @@ impl CatalogChanges {
         let left = rows.count();
         if left > 0 {
             let text = format!("{left} more nodes and instances may have changed; see lictor status");
-            events.push(AgentEvent::new("agent", text));
+            events.push(gap(&text));
         }
         events
     }
@@ -99,7 +96,8 @@ impl Comparison<'_> {
             RowKey::Node(name) => match (self.former.node(name), self.current.node(name)) {
                 (None, Some(entry)) => {
                     let node = &entry.node().name;
-                    events.push(of_node(entry.node(), "", format!("node {node} was registered")));
+                    let event = of_node(entry.node(), "", format!("node {node} was registered"));
+                    events.push(AgentEvent { health_after: worst_status(entry.checks()), ..event });
                     self.compare_checks(&[], entry.checks(), entry.node(), None, events);
                 }
                 (Some(entry), None) => events.push(removal(entry)),
@@ -116,7 +114,8 @@ impl Comparison<'_> {
                     (None, Some(instance)) => events.push(registration(instance)),
                     (Some(instance), None) => {
                         let text = format!("{} was removed from {}", instance.service.id, instance.node.name);
-                        events.push(of_instance(instance, "instance", "", text));
+                        let event = of_instance(instance, "instance", "", text);
+                        events.push(AgentEvent { health_before: worst_status(&instance.checks), ..event });
                     }
                     (Some(former), Some(instance)) => {
                         let (node, checks) = (&instance.node, &instance.checks);
@@ -142,6 +141,7 @@ impl Comparison<'_> {
         let find = |checks: &[Arc<Check>], id: &str| {
             checks.binary_search_by(|check| (*check.id).cmp(id)).ok().map(|at| checks[at].clone())
         };
+        let (health_before, health_after) = (worst_status(former), worst_status(current));
         let mut add = |check: &Check, status: &'static str, change: String| {
             let name = check.name_or_id();
             let owner = match instance {
@@ -149,10 +149,11 @@ impl Comparison<'_> {
                 None => format!("node {}", node.name),
             };
             let text = format!("check '{name}' of {owner} {change}");
-            events.push(match instance {
+            let event = match instance {
                 Some(instance) => of_instance(instance, "health", status, text),
                 None => AgentEvent { kind: "health", ..of_node(node, status, text) },
-            });
+            };
+            events.push(AgentEvent { health_before, health_after, ..event });
         };
         for check in current.iter().filter(|check| check.status != Status::Passing) {
             if find(former, &check.id).is_none_or(|former| former.status != check.status) {
@@ -181,18 +182,22 @@ impl Comparison<'_> {
 }
 
 fn registration(instance: &Instance) -> AgentEvent {
-    let health = instance.checks.iter().map(|check| check.status.health()).max().unwrap_or(Health::Passing);
-    let status = status_name(health);
+    let status = worst_status(&instance.checks);
     let mut text = format!("{} was registered on {}", instance.service.id, instance.node.name);
-    if health != Health::Passing {
+    if status != status_name(Health::Passing) {
         text += &format!(" and is {status}");
     }
-    of_instance(instance, "instance", status, text)
+    AgentEvent { health_after: status, ..of_instance(instance, "instance", status, text) }
 }
 
 fn removal(entry: &NodeEntry) -> AgentEvent {
     let (name, count) = (&entry.node().name, entry.instance_count());
-    of_node(entry.node(), "", format!("node {name} was removed (instances: {count})"))
+    let event = of_node(entry.node(), "", format!("node {name} was removed (instances: {count})"));
+    AgentEvent { health_before: worst_status(entry.checks()), ..event }
+}
+
+fn gap(text: &str) -> AgentEvent {
+    AgentEvent { is_gap: true, ..AgentEvent::new("agent", text) }
 }
 
 fn of_node(node: &Node, status: &'static str, text: String) -> AgentEvent {
@@ -201,7 +206,11 @@ fn of_node(node: &Node, status: &'static str, text: String) -> AgentEvent {
 
 fn of_instance(instance: &Instance, kind: &'static str, status: &'static str, text: String) -> AgentEvent {
     let (service, node) = (instance.service.name.clone(), instance.node.name.clone());
-    AgentEvent { status, service, node, ..AgentEvent::new(kind, text) }
+    AgentEvent { status, service, node, instance: instance.service.id.clone(), ..AgentEvent::new(kind, text) }
+}
+
+fn worst_status(checks: &[Arc<Check>]) -> &'static str {
+    status_name(checks.iter().map(|check| check.status.health()).max().unwrap_or(Health::Passing))
 }
 
 /// Returns the status of an event. A non-standard status counts as a warning.

@@ -100,7 +100,7 @@ impl Route {
     }
 
     /// Returns whether every request matches.
-    pub(super) fn matches_all(&self) -> bool {
+    pub(crate) fn matches_all(&self) -> bool {
         let http = self.condition.as_ref().and_then(|condition| condition.http.as_ref());
         http.is_none_or(|http| {
             matches!(&*http.path_prefix, "" | "/")

@@ -5,6 +5,7 @@ mod agent;
 mod agent_connect;
 mod agent_events;
 mod agent_health;
+mod agent_overview;
 mod catalog;
 mod check_copies;
 mod config_entry;
@@ -24,6 +25,7 @@ mod failover;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
+mod health_history;
 mod intention;
 mod keyring;
 mod kv;
@@ -37,6 +39,7 @@ mod session;
 mod snapshot;
 mod status;
 mod telemetry;
+mod topology;
 mod txn;
 mod txn_results;
 mod unsupported;
@@ -51,6 +54,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent_connect::AGENT_ROUTES,
     agent_events::ROUTES,
     agent_health::ROUTES,
+    agent_overview::ROUTES,
     connect_status::AGENT_ROUTES,
     dns_history::ROUTES,
     event::LIST_ROUTES,
@@ -72,6 +76,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     explain::ROUTES,
     export::ROUTES,
     health::ROUTES,
+    health_history::ROUTES,
     intention::ROUTES,
     keyring::ROUTES,
     kv::ROUTES,
@@ -82,6 +87,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     session::ROUTES,
     snapshot::ROUTES,
     status::ROUTES,
+    topology::ROUTES,
     txn::ROUTES,
     confirm_failed::ROUTES,
     config_entry::ROUTES,

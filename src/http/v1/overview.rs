@@ -1,23 +1,26 @@
-//! `/v1/catalog/overview`: numbers of services, nodes and failing checks, and a part of each list. The web page and
-//! `lictor status` use it.
+//! `/v1/catalog/overview`: numbers of services, nodes and failing checks, and a part of each list. The routes below it
+//! have a part of the instances of one service or node. The web page and `lictor status` use them.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{
-    catalog::{ListPart, ListRange, NodeEntry, Status, fold},
+    catalog::{Access, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, fold},
     check::output_or_reason,
     http::{
-        blocking_query::Scope,
+        blocking_query::{Scope, visible_node},
         call::Call,
-        encode::Json,
+        encode::{self, Json},
         reply::{HttpError, Outcome},
         route::{Requirement::Objects, Route},
     },
     watch::Topics,
 };
 
-pub const ROUTES: &[Route] =
-    &[Route::get("/v1/catalog/overview", Objects, |call| Box::pin(overview(call))).in_replica()];
+pub const ROUTES: &[Route] = &[
+    Route::get("/v1/catalog/overview", Objects, |call| Box::pin(overview(call))).in_replica(),
+    Route::get("/v1/catalog/overview/service/", Objects, |call| Box::pin(service(call))).in_replica(),
+    Route::get("/v1/catalog/overview/node/", Objects, |call| Box::pin(node(call))).in_replica(),
+];
 
 /// Number of items in each list, by default and at most.
 const ITEMS: usize = 50;
@@ -31,11 +34,8 @@ const TAGS_MAX: usize = 20;
 const COLLECT_TIME: Duration = Duration::from_millis(200);
 
 async fn overview(call: Call) -> Outcome {
-    let search = fold(call.query.get("search").unwrap_or_default()).into_owned();
-    let limit = number(&call, "limit")?.unwrap_or(ITEMS).min(ITEMS_MAX);
-    let from = |name| {
-        Ok::<_, HttpError>(ListRange { search: &search, from: number(&call, name)?.unwrap_or(0), limit })
-    };
+    let search = search_text(&call);
+    let from = |name| range(&call, &search, name);
     let (services, nodes, checks) = (from("services_from")?, from("nodes_from")?, from("checks_from")?);
     let known_index = call.index()?;
     if known_index > 0 && !call.only_waits && Scope::Overview.index(call.catalog().unfiltered()) > known_index
@@ -50,10 +50,7 @@ async fn overview(call: Call) -> Outcome {
             list(json.key("Services"), overview.services(services), |json, (service, counts)| {
                 json.key("Name").text(service.name());
                 json.key("Tags").list(|json| service.tags(TAGS_MAX).iter().for_each(|tag| json.text(tag)));
-                json.key("Instances").number(counts.total() as u64);
-                json.key("Passing").number(counts.passing as u64);
-                json.key("Warning").number(counts.warning as u64);
-                json.key("Critical").number(counts.critical as u64);
+                write_counts(json, counts);
             });
             list(json.key("Nodes"), overview.nodes(nodes), |json, entry| {
                 json.key("Node").text(&entry.node().name);
@@ -74,6 +71,62 @@ async fn overview(call: Call) -> Outcome {
         });
     })
     .await
+}
+
+async fn service(call: Call) -> Outcome {
+    let (key, search) = (fold(call.name("Missing service name")?), search_text(&call));
+    let range = range(&call, &search, "from")?;
+    let scope = Scope::Service { key: key.as_ref().into(), access: Access::Direct, checks: true };
+    call.read(scope, |view, json| {
+        let all: Vec<_> = view.instances(Access::Direct, &key).collect();
+        let tags: BTreeSet<&Text> = all.iter().flat_map(|instance| instance.service.tags.iter()).collect();
+        json.object(|json| {
+            json.key("Tags").list(|json| tags.iter().take(ITEMS_MAX).for_each(|tag| json.text(tag)));
+            write_instances(json, &all, range);
+        });
+    })
+    .await
+}
+
+async fn node(call: Call) -> Outcome {
+    let (name, search) = (call.name("Missing node name")?, search_text(&call));
+    let range = range(&call, &search, "from")?;
+    call.read(Scope::Overview, |view, json| {
+        let Some(entry) = visible_node(view, name) else { return json.null() };
+        json.object(|json| {
+            encode::node(json.key("Node"), entry.node());
+            json.key("Checks").list(|json| {
+                entry.checks().iter().for_each(|it| encode::check(json, it, (it.created, it.modified)));
+            });
+            write_instances(json, &view.instances_on(entry).collect::<Vec<_>>(), range);
+        });
+    })
+    .await
+}
+
+fn write_instances(json: &mut Json, all: &[&Arc<Instance>], range: ListRange<'_>) {
+    let (counts, part) = (all.iter().map(|instance| instance.health).collect(), range.of_instances(all));
+    json.key("Health").object(|json| write_counts(json, counts));
+    json.key("Matching").number(part.matching as u64);
+    json.key("Items").list(|json| part.items.iter().for_each(|instance| encode::instance(json, instance)));
+}
+
+/// Writes the keys with the numbers of instances.
+pub(super) fn write_counts(json: &mut Json, counts: HealthCounts) {
+    json.key("Instances").number(counts.total() as u64);
+    json.key("Passing").number(counts.passing as u64);
+    json.key("Warning").number(counts.warning as u64);
+    json.key("Critical").number(counts.critical as u64);
+}
+
+fn search_text(call: &Call) -> String {
+    fold(call.query.get("search").unwrap_or_default()).into_owned()
+}
+
+/// Returns the requested part of a list. The parameter `from` has the number of items before it.
+fn range<'a>(call: &Call, search: &'a str, from: &str) -> Result<ListRange<'a>, HttpError> {
+    let limit = number(call, "limit")?.unwrap_or(ITEMS).min(ITEMS_MAX);
+    Ok(ListRange { search, from: number(call, from)?.unwrap_or(0), limit })
 }
 
 /// Returns a parameter that is a number. `None` if it is missing.

@@ -317,6 +317,9 @@ fn history() -> watch::Sender<Vec<Arc<AgentEvent>>> {
         status: "critical",
         service: "web".into(),
         node: "oak".into(),
+        instance: "web".into(),
+        health_before: "passing",
+        health_after: "critical",
         ..AgentEvent::new("health", text)
     };
     watch::Sender::new(vec![started.into(), failed.into()])

@@ -25,6 +25,17 @@ async fn intentions_decide_who_may_connect() {
 }
 
 #[tokio::test]
+async fn topology_has_the_neighbours_that_the_token_may_read() {
+    let acls = format!(
+        r#"-hcl=acl {{ enabled = true, default_policy = "deny", tokens {{ initial_management = {ROOT:?}, default = {ROOT:?} }} }}"#
+    );
+    let agent = Agent::start(&["-dev", &acls]);
+    let has_token = || (agent.request("GET", "/v1/acl/policies", "").0 == 200).then_some(());
+    wait_for("the first token", has_token, || agent.log());
+    run(&agent, "topology.txt").await;
+}
+
+#[tokio::test]
 async fn agent_has_roots_leaves_and_upstreams() {
     if !super::checks_parameters() {
         return;
