@@ -19,6 +19,7 @@ mod examples;
 mod install;
 mod monitoring;
 mod page;
+mod page_changes;
 mod resolvers;
 mod systemd;
 mod tls;

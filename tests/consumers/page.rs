@@ -1,5 +1,6 @@
 //! Tests the web page `/ui/` in headless Chromium, against real agents.
 
+use hickory_proto::rr::RecordType;
 use serde_json::json;
 
 use crate::support::{self, Agent, Folder, browser::Page, exchange, wait_for};
@@ -20,12 +21,12 @@ const WEB: (&str, &str) = (
     "#,
 );
 
-fn start(arguments: &[&str]) -> Agent {
+pub(crate) fn start(arguments: &[&str]) -> Agent {
     Agent::start_with(&[&["-dev"], arguments].concat(), &[WEB])
 }
 
 /// Waits until an element of the page is visible. `selector` is one of Playwright.
-fn wait_for_element(page: &Page, selector: &str) {
+pub(crate) fn wait_for_element(page: &Page, selector: &str) {
     page.run(&format!("await page.waitForSelector('{selector}')"));
 }
 
@@ -39,13 +40,17 @@ fn report(agent: &Agent, status: &str, output: &str) {
     assert_eq!(agent.request("PUT", "/v1/agent/check/update/queue", &body).0, 200);
 }
 
-fn open(agent: &Agent, query: &str) -> Option<Page> {
+pub(crate) fn open(agent: &Agent, query: &str) -> Option<Page> {
     Page::open(&format!("http://{}/ui/{query}", agent.http()))
 }
 
 /// Checks that the scripts of the page ran without an error, and that no request violated the security policy.
-fn assert_no_errors(page: &Page) {
-    assert_eq!(page.run("return errors"), json!([]));
+/// The browser also reports each response with an error status, which the page handles itself.
+pub(crate) fn assert_no_errors(page: &Page) {
+    assert_eq!(
+        page.run("return errors.filter((text) => !text.includes('responded with a status'))"),
+        json!([])
+    );
 }
 
 #[test]
@@ -55,32 +60,36 @@ fn page_shows_why_an_instance_is_missing() {
     let Some(page) = open(&agent, "") else { return };
     // The failing check and its output are visible at once.
     page.wait_for_text("queue is full");
-    // A click on the service explains its DNS name.
-    page.run("await page.click('table[aria-label=Services] >> text=web')");
+    wait_for_element(&page, "table[aria-label=Servers] >> text=leader");
+    page.run("await page.click('table[aria-label=\"Failing checks\"] >> text=web')");
+    page.run("await page.click('text=What does DNS answer?')");
     let text = page.wait_for_text("DNS leaves out 1 of 3 instances.");
     let row = text.lines().find(|line| line.contains("web-3")).expect("the instance is listed");
     assert!(row.contains("left out") && row.contains("queue is full"), "{row}");
     assert!(text.contains("web.service.consul. 0 A 10.0.0.1"), "{text}");
-    wait_for_element(&page, "table[aria-label=Servers] >> text=leader");
     assert_no_errors(&page);
 }
 
 #[test]
-fn page_says_that_old_data_may_be_outdated() {
+fn page_says_that_data_is_loading_or_outdated() {
     let agent = start(&[]);
-    let Some(page) = open(&agent, "?name=web.service.consul") else { return };
-    page.wait_for_text("The response has all 3 instances.");
+    let Some(page) = open(&agent, "") else { return };
     page.wait_for_text("No check fails.");
     page.run(
-        "await page.route(/overview|explain/, (route) => route.fulfill({ status: 502, body: '<html></html>' }))",
+        "const isReleased = new Promise((resolve) => (page.release = resolve));
+        await page.route(/overview.service/, (route) => isReleased.then(() => route.continue()));
+        await page.click('nav >> text=Services');
+        await page.click('table[aria-label=Services] >> text=web')",
+    );
+    wait_for_element(&page, "section[aria-label=Instances] >> text=Loading…");
+    page.run("page.release()");
+    page.wait_for_text("3 of 3 healthy");
+    page.run(
+        "await page.route(/overview.service/, (route) => route.fulfill({ status: 502, body: '<html></html>' }))",
     );
     report(&agent, "critical", "queue is full");
-    for section in ["main > p", "section[aria-labelledby=dns] > p"] {
-        let text = "This data may be outdated: the response has the status 502";
-        wait_for_element(&page, &format!("{section}[role=alert] >> text={text}"));
-    }
-    let text = page.wait_for_text("The response has all 3 instances.");
-    assert!(text.contains("No check fails."), "the last data remains: {text}");
+    let text = page.wait_for_text("This data may be outdated: the response has the status 502");
+    assert!(text.contains("3 of 3 healthy"), "the last data remains: {text}");
 }
 
 #[test]
@@ -105,24 +114,39 @@ fn page_shows_problems_and_says_if_they_are_not_known() {
 }
 
 #[test]
-fn page_shows_another_datacenter() {
+fn views_work_for_another_datacenter() {
     let north = start(&["-datacenter=north"]);
     let join = format!("-retry-join-wan={}", north.address);
-    let _south = Agent::start(&["-dev", "-datacenter=south", "-node=elm", &join, "-retry-interval-wan=1s"]);
+    let south = Agent::start(&["-dev", "-datacenter=south", "-node=elm", &join, "-retry-interval-wan=1s"]);
     let joined = || (north.get("/v1/catalog/datacenters") == json!(["north", "south"])).then_some(());
     wait_for("both datacenters", joined, || north.log());
-    let Some(page) = open(&north, "") else { return };
+    south.put_ok("/v1/agent/service/register", r#"{"Name":"db","Check":{"TTL":"1h"}}"#);
+    // The query starts a replica.
+    north.wait_for_answers("elm.node.south.consul", RecordType::A, &[&format!("A {}", south.address)]);
+    let Some(page) = open(&north, "?view=datacenters") else { return };
+    for text in ["1 failing check", "Round trip", "s old"] {
+        wait_for_element(&page, &format!("section[aria-label=south] >> text={text}"));
+    }
+    page.run("await page.click('nav >> text=Nodes')");
     wait_for_element(&page, "table[aria-label=Nodes] >> text=test-1");
     // The data of the other datacenter arrives later.
     page.run(
         "const isReleased = new Promise((resolve) => (page.release = resolve));
-        await page.route(/overview/, (route) => isReleased.then(() => route.continue()));
-        await page.click('nav >> text=south')",
+        await page.route(/catalog.overview/, (route) => isReleased.then(() => route.continue()));
+        await page.selectOption('[aria-label=Datacenter]', 'south')",
     );
-    wait_for_focus(&page, "datacenter");
+    page.wait_for_text("Loading…");
     assert_eq!(page.run("return await page.isVisible('table[aria-label=Nodes]')"), false);
-    page.run("page.release()");
-    wait_for_element(&page, "table[aria-label=Nodes] >> text=elm");
+    page.run("page.release(); await page.click('table[aria-label=Nodes] >> text=elm')");
+    let text = page.wait_for_text("elm.node.south.consul");
+    assert!(!text.contains("maintenance"), "it is the node of another agent: {text}");
+    page.wait_for_text("db was registered on elm");
+    page.run(
+        "await page.click('nav >> text=Keys'); await page.click('text=New key');
+        await page.fill('#key', 'a'); await page.click('text=Create')",
+    );
+    page.wait_for_text("Created a.");
+    assert_eq!([&north, &south].map(|agent| agent.request("GET", "/v1/kv/a", "").0), [404, 200]);
     assert_no_errors(&page);
 }
 
@@ -143,6 +167,7 @@ fn changes_appear_without_a_reload_and_with_one_waiting_request() {
     page.wait_for_text("DNS leaves out 1 of 3 instances.");
     report(&agent, "passing", "queue is empty");
     page.wait_for_text("The response has all 3 instances.");
+    page.run("await page.click('nav >> text=Overview')");
     page.wait_for_text("No check fails.");
     wait_for_element(&page, "table[aria-label=\"Recent changes\"] >> text=queue");
     let waiting = || {
@@ -174,60 +199,189 @@ fn page_can_be_used_by_keyboard_and_history() {
     // The next focus after the button is the suggested name.
     page.run("await page.focus('text=Explain'); await page.keyboard.press('Tab'); await page.keyboard.press('Enter')");
     page.wait_for_text("web.service.consul. 0 A 10.0.0.1");
-    wait_for_focus(&page, "dns");
+    wait_for_focus(&page, "name");
     page.run("await page.goBack()");
     page.wait_for_text("This name does not exist.");
     assert_eq!(page.run("return await page.inputValue('#name')"), "wbe.service.consul");
-    // Links that remove themselves move the focus to another element.
-    for (link, focused) in
-        [("test-1", "node"), ("Close", "nodes"), ("Show the keys", "keys"), ("Close", "keys")]
-    {
+    // The heading of a new view gets the focus.
+    for link in ["Nodes", "test-1", "Keys"] {
         page.run(&format!("await page.press('a >> text={link}', 'Enter')"));
-        wait_for_focus(&page, focused);
+        wait_for_element(&page, &format!("h1:focus >> text={link}"));
+    }
+    page.run("await page.keyboard.press('/')");
+    wait_for_focus(&page, "name");
+    assert_no_errors(&page);
+}
+
+#[test]
+fn each_view_fits_a_phone_and_shows_names_as_text() {
+    let agent = start(&[]);
+    let name = format!("<img src=x onerror=alert(1)>{}", "x".repeat(60));
+    let proxy = json!({"DestinationServiceName": "web", "Upstreams": [{"DestinationName": name, "LocalBindPort": 9}]});
+    let check =
+        json!({"Name": name, "CheckID": "c", "ServiceID": name, "Status": "critical", "Output": name});
+    let intentions =
+        json!({"Kind": "service-intentions", "Name": "web", "Sources": [{"Name": name, "Action": "deny"}]});
+    for service in [
+        json!({"Service": name, "Tags": [name], "Meta": {"a": name}}),
+        json!({"Service": "proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}),
+    ] {
+        let body = json!({"Node": name, "Address": name, "Service": service, "Check": check});
+        agent.put_ok("/v1/catalog/register", &body.to_string());
+    }
+    agent.put_ok("/v1/config", &intentions.to_string());
+    let encoded = name.replace('<', "%3C").replace('>', "%3E").replace(' ', "%20");
+    agent.put_ok(&format!("/v1/kv/{encoded}"), &name);
+    let Some(page) = open(&agent, "?view=datacenters") else { return };
+    page.run("await page.setViewportSize({ width: 360, height: 640 })");
+    let views = "view=overview view=services view=nodes view=intentions view=keys service=web service=$ node=$ key=$ name=$";
+    for view in views.split(' ') {
+        page.run(&format!("await page.goto(new URL('?{}', page.url()).href)", view.replace('$', &encoded)));
+        page.wait_for_text(if view == "name=$" { "Explain" } else { "<img src=x onerror=alert(1)>" });
+        let found = page.run(
+            "await page.waitForSelector('.loading', { state: 'detached' });
+            return await page.evaluate(() => [document.documentElement.scrollWidth, document.images.length])",
+        );
+        assert_eq!(found, json!([360, 0]), "{view}");
     }
     assert_no_errors(&page);
 }
 
 #[test]
-fn page_fits_a_phone() {
+fn service_has_details_names_and_a_timeline() {
     let agent = start(&[]);
-    report(&agent, "critical", &format!("queue is full: {}", "x".repeat(200)));
-    let Some(page) = open(&agent, "?name=web.service.consul&node=test-1") else { return };
-    page.run("await page.setViewportSize({ width: 360, height: 640 })");
-    page.wait_for_text("Instances on test-1");
-    page.wait_for_text("DNS leaves out 1 of 3 instances.");
-    assert_eq!(page.run("return await page.evaluate(() => document.documentElement.scrollWidth)"), 360);
+    let Some(page) = open(&agent, "?service=web") else { return };
+    page.wait_for_text("3 of 3 healthy");
+    report(&agent, "critical", "queue is full");
+    wait_for_element(&page, "section[aria-label=Instances] li:first-child pre >> text=queue is full");
+    wait_for_element(&page, ".track[aria-label$=critical]");
+    report(&agent, "passing", "");
+    wait_for_element(&page, ".track[aria-label$=\"critical, then passing\"]");
+    let names = page.run("return await page.locator('.names code').allInnerTexts()");
+    let expected = [
+        "web.service.consul",
+        "web.service.dc1.consul",
+        "_web._tcp.service.consul",
+        "blue.web.service.consul",
+    ];
+    assert_eq!(names, json!(expected));
+    page.run("await page.click('[aria-label=\"Copy blue.web.service.consul\"]')");
+    page.wait_for_text("Copied blue.web.service.consul");
+    page.run("await page.focus('#search'); await page.keyboard.press('Control+V')");
+    page.wait_for_text("Nothing matches the search.");
+    assert_eq!(page.run("return await page.inputValue('#search')"), "blue.web.service.consul");
+    assert_no_errors(&page);
+}
+
+#[test]
+fn reverse_name_of_a_node_has_its_record() {
+    let agent = start(&[]);
+    for (node, address) in [("ash", "10.1.2.3"), ("elm", "fd00:1::a:5")] {
+        agent.put_ok("/v1/catalog/register", &json!({"Node": node, "Address": address}).to_string());
+        let Some(page) = open(&agent, &format!("?node={node}")) else { return };
+        page.run("await page.click('.names >> text=arpa')");
+        page.wait_for_text(&format!("PTR {node}.node.dc1.consul."));
+    }
+}
+
+#[test]
+fn graph_has_intentions_and_splits() {
+    let sidecar = |name: &str, upstream: &str| {
+        format!(
+            r#"-hcl=service {{ name = "{name}", port = 1, connect {{ sidecar_service {{ proxy {{
+                upstreams {{ destination_name = "{upstream}", local_bind_port = 9000 }} }} }} }} }}"#
+        )
+    };
+    let agent = start(&[&sidecar("shop", "cart"), &sidecar("cart", "web")]);
+    let entries = json!([
+        {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
+        {"Kind": "service-splitter", "Name": "web", "Splits": [{"Weight": 90}, {"Weight": 10, "Service": "next"}]},
+        {"Kind": "service-intentions", "Name": "next", "Sources": [{"Name": "*", "Action": "deny"}]},
+        {"Kind": "service-intentions", "Name": "cart", "Sources": [{"Name": "shop", "Action": "deny"}]},
+    ]);
+    agent.put_ok("/v1/config", &entries.to_string());
+    let Some(page) = open(&agent, "?service=cart") else { return };
+    page.wait_for_text("partly allowed");
+    wait_for_element(&page, ".inbound path.critical:not(.unused) >> xpath=..");
+    let side =
+        |name: &str| page.run(&format!("return (await page.innerText('ul.{name}')).split(/\\s+/).join(' ')"));
+    assert_eq!(side("downstreams"), "✓ shop 1 of 1 healthy denied by shop → cart");
+    assert_eq!(side("upstreams"), "✓ web 3 of 3 healthy partly allowed 90% web allowed 10% next denied");
+    assert_no_errors(&page);
+}
+
+#[test]
+fn chart_has_the_queries_of_this_agent() {
+    let agent = start(&[]);
+    let Some(page) = open(&agent, "?view=dns") else { return };
+    page.wait_for_text("This agent has answered no query in the last hour.");
+    let has_names = || {
+        for name in ["web.service.consul", "wbe.service.consul"] {
+            agent.answers(name, RecordType::A);
+        }
+        let history = agent.get("/v1/agent/dns/history");
+        (history["MissingNames"] != json!([]) && history["Names"][1].is_object()).then_some(())
+    };
+    wait_for("frequent names", has_names, || agent.get("/v1/agent/dns/history").to_string());
+    page.run("await page.reload()");
+    for selector in [
+        ".bars .code-noerror",
+        ".legend >> text=NXDOMAIN",
+        "[aria-label=\"Most frequent names\"] >> text=web.service.consul",
+    ] {
+        wait_for_element(&page, selector);
+    }
+    page.run("await page.click('[aria-label=\"Most frequent missing names\"] >> text=wbe.service.consul')");
+    page.wait_for_text("This name does not exist.");
+    assert_no_errors(&page);
 }
 
 #[test]
 fn long_lists_have_pages_and_a_search() {
     let services: String = (10..30).map(|number| format!("service {{ name = \"s{number}\" }}\n")).collect();
     let agent = start(&["-hcl", &services]);
-    let Some(page) = open(&agent, "") else { return };
+    let Some(page) = open(&agent, "?view=services") else { return };
     // The other services are `consul` and `web`.
-    page.wait_for_text("1 to 15 of 22");
-    // The names are also in the list of recent changes.
+    page.wait_for_text("1 to 20 of 22");
     let services = || page.run("return await page.innerText('table[aria-label=Services]')").to_string();
     assert!(!services().contains("s29"));
     page.run("await page.click('text=Next')");
-    wait_for_focus(&page, "services_from");
+    wait_for_focus(&page, "from");
     page.run("await page.waitForSelector('table[aria-label=Services] >> text=s29')");
-    page.run("await page.fill('main > input', 'S1')");
+    page.run("await page.fill('#search', 'S1')");
     page.run("await page.waitForSelector('table[aria-label=Services] >> text=s10')");
     assert!(!services().contains("s29"));
     assert_no_errors(&page);
 }
 
 #[test]
-fn keys_are_shown_as_text() {
+fn ten_thousand_instances_are_loaded_in_parts() {
     let agent = start(&[]);
-    assert_eq!(agent.request("PUT", "/v1/kv/app/motd", "<img src=x onerror=alert(1)>").0, 200);
-    let Some(page) = open(&agent, "") else { return };
-    for link in ["Show the keys", "app/", "motd"] {
-        page.run(&format!("await page.click('text={link}')"));
+    agent.put_ok("/v1/catalog/register", r#"{"Node":"ash","Address":"10.0.0.9"}"#);
+    let set = |number| {
+        let service = json!({"ID": format!("big-{number:04}"), "Service": "big"});
+        json!({"Service": {"Verb": "set", "Node": "ash", "Service": service}})
+    };
+    for operations in (0..10_000).map(set).collect::<Vec<_>>().chunks(128) {
+        agent.put_ok("/v1/txn", &json!(operations).to_string());
     }
-    page.wait_for_text("<img src=x onerror=alert(1)>");
-    assert_no_errors(&page);
+    let check = r#"{"Node":"ash","Address":"10.0.0.9","Check":{"CheckID":"c","ServiceID":"big-7777","Status":"critical"}}"#;
+    agent.put_ok("/v1/catalog/register", check);
+    for view in ["?service=big", "?node=ash"] {
+        let Some(page) = open(&agent, view) else { return };
+        let text = page.wait_for_text("1 to 20 of 10,000");
+        assert!(text.contains("9,999 of 10,000 healthy"), "{text}");
+        wait_for_element(&page, ".instances > li:first-child >> text=big-7777");
+        page.run("await page.click('[aria-label=\"Pages of instances\"] >> text=Next')");
+        wait_for_element(&page, ".instances > li:first-child >> text=big-0019");
+        page.run("await page.fill('#search', 'BIG-9999')");
+        wait_for_element(&page, ".instances > li:only-child >> text=big-9999");
+        let largest = page.run(
+            "return await page.evaluate(() =>
+                Math.max(...performance.getEntriesByType('resource').map((entry) => entry.decodedBodySize)))",
+        );
+        assert!(largest.as_u64().unwrap() < 500_000, "a response has {largest} bytes");
+    }
 }
 
 #[test]
@@ -249,8 +403,8 @@ fn page_asks_for_a_token() {
     page.wait_for_text("This agent does not know the token.");
     enter(secret);
     page.wait_for_text("web.service.consul. 0 A 10.0.0.1");
-    let text = page.wait_for_text("Forget token");
-    assert!(!text.contains("may not read"), "{text}");
+    page.run("await page.click('header >> text=Token'); await page.click('text=Forget token')");
+    page.wait_for_text("This agent needs a token.");
 }
 
 #[test]
@@ -263,8 +417,9 @@ fn page_says_that_the_agent_does_not_respond() {
     let text = page.wait_for_text("The agent does not respond.");
     assert!(text.contains("No check fails."), "the last data remains: {text}");
     let _agent = Agent::start_at(address, &["-dev"], &[("api.hcl", "service { name = \"api\" }")]);
+    page.run("await page.click('nav >> text=Services')");
     wait_for_element(&page, "table[aria-label=Services] >> text=api");
-    assert_eq!(page.run("return await page.isVisible('[role=alert]')"), false);
+    page.run("await page.waitForSelector('[role=alert]', { state: 'detached' })");
 }
 
 #[test]

@@ -1,100 +1,156 @@
-// Reads the HTTP API of the agent. One waiting request follows its events; after a change, all data is loaded again.
+// Requests to the HTTP API of the agent. One waiting request follows its events; after one, all data is loaded again.
 
 import { createContext, useContext, useEffect, useState } from "./vendor/preact.js";
+import { queryOf, view } from "./url.js";
 
 const TOKEN = "lictor-token";
-/** Shortest and longest time between a change and the next load, in ms. It grows while changes continue. */
+/** Shortest and longest time between an event and the next load, in ms. It grows while events continue. */
 const PAUSE_MIN = 300;
 const PAUSE_MAX = 5_000;
-/** Shortest and longest time between two attempts to reach the agent, in ms. */
+/** Shortest and longest time between two attempts to read the events, in ms. */
 const RETRY_MIN = 1_000;
 const RETRY_MAX = 30_000;
 /** Longest time for a response, in ms. */
 const TIMEOUT = 30_000;
-/** Time between two loads of data whose changes cause no event, in ms. */
+/** Time between two loads without an event, in ms. Keys, outputs of checks and other datacenters cause no events. */
 const POLL_PAUSE = 5_000;
+/** Time after a write during which the leader answers all reads, so that the page shows the write, in ms. */
+const LEADER_TIME = 5_000;
 const EVENT_WAIT_SECS = 60;
 
-/** Number of the current load. When it changes, all components load their data again. It is 0 until the agent responds. */
-export const Load = createContext(0);
+/** What the agent says about itself. */
+export const Agent = createContext(/** @type {AgentOverview} */ ({}));
 
-/** Number of unanswered requests, without the waiting one. */
-let loading = 0;
-
-class ApiError extends Error {
-  constructor(status, text) {
-    // A proxy may respond with an HTML page.
-    const reason = text.startsWith("<") ? "" : text.trim();
-    super(reason || `the response has the status ${status}`);
-    this.status = status;
-  }
+/** Returns this agent, the selected datacenter, and the domain of the catalog without a final dot. */
+export function usePlace() {
+  const agent = useContext(Agent);
+  const datacenter = view().dc || agent.Datacenter;
+  return { agent, datacenter, isOwn: datacenter === agent.Datacenter, domain: agent.Domain.replace(/\.$/, "") };
 }
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 
-/** Stores the token for this tab, or deletes it, and loads the page again. */
+/** Stores the token for this tab, or deletes it, and loads the page again. @param {string} token */
 export function setToken(token) {
   if (token) sessionStorage.setItem(TOKEN, token);
   else sessionStorage.removeItem(TOKEN);
   location.reload();
 }
 
-async function get(path, stop, timeout = TIMEOUT) {
-  const headers = hasToken() ? { "X-Consul-Token": sessionStorage.getItem(TOKEN) } : {};
-  const signal = AbortSignal.any([stop, AbortSignal.timeout(timeout)]);
-  const response = await fetch(path, { headers, signal });
+/**
+ * Returns a path for a read in the selected datacenter. The data may come from any server.
+ * @param {string} path
+ * @param {Query} parameters
+ */
+export const pathOf = (path, parameters = {}) => path + queryOf({ dc: view().dc, ...parameters, stale: "" });
+
+/** @param {string} message @param {number} status @returns {Failure} */
+const failure = (message, status) => Object.assign(new Error(message), { status });
+
+/** @param {string} path @param {RequestInit} options */
+async function request(path, options) {
+  const token = sessionStorage.getItem(TOKEN);
+  // A redirect would lead to another key.
+  const response = await fetch(path, {
+    ...options,
+    headers: token ? { "X-Consul-Token": token } : {},
+    redirect: "manual",
+  });
+  if (response.type === "opaqueredirect")
+    throw failure("the request was redirected; a name must not contain // or /../", 301);
   const text = await response.text();
-  if (!response.ok) throw new ApiError(response.status, text);
-  return { data: JSON.parse(text), headers: response.headers };
+  // A proxy may respond with an HTML page.
+  const reason = text.startsWith("<") ? "" : text.trim();
+  if (!response.ok) throw failure(reason || `the response has the status ${response.status}`, response.status);
+  return { data: text ? JSON.parse(text) : null, text, headers: response.headers };
+}
+
+/** Time of the last write. */
+let written = -Infinity;
+
+/** @param {string} path @param {AbortSignal} stop */
+function get(path, stop, timeout = TIMEOUT) {
+  const current = performance.now() - written < LEADER_TIME ? path.replace(/&?stale=$/, "") : path;
+  return request(current, { signal: AbortSignal.any([stop, AbortSignal.timeout(timeout)]) });
 }
 
 /**
- * Loads `path` now and after each change. Returns `data`, `headers` and `error`. After a failure, the old data remains.
- * With `keepsOld`, the data of the previous path remains, too, until that of the new path arrives.
+ * Reads from the leader of the selected datacenter before a write, and then loads all data again.
+ * @param {string} path
+ * @param {Query} parameters
  */
-export function useData(path, { keepsOld = false } = {}) {
-  const load = useContext(Load);
-  const [state, setState] = useState({});
+export async function readCurrent(path, parameters) {
+  const response = request(path + queryOf({ dc: view().dc, ...parameters }), { signal: AbortSignal.timeout(TIMEOUT) });
+  return (await response.finally(reloadAll)).data;
+}
+
+/**
+ * Sends a write to the selected datacenter, and then loads all data again.
+ * @param {string} method
+ * @param {string} path
+ * @param {Query} parameters
+ * @param {BodyInit} [body]
+ */
+export async function write(method, path, parameters, body) {
+  try {
+    const options = { method, body, signal: AbortSignal.timeout(TIMEOUT) };
+    return (await request(path + queryOf({ dc: view().dc, ...parameters }), options)).data;
+  } catch (error) {
+    if (error instanceof Error && "status" in error) throw error;
+    throw new Error("The agent has not responded, so it is not known whether the change was made.", { cause: error });
+  } finally {
+    written = performance.now();
+    reloadAll();
+  }
+}
+
+const reloads = new EventTarget();
+const reloadAll = () => reloads.dispatchEvent(new Event("reload"));
+
+/**
+ * Loads `path` now, after each event or write, and every `pause` ms while the page is visible. After a failure, the old
+ * data remains, unless it is deleted or forbidden now. With `keepsOld`, the data of the previous path remains until that
+ * of the new path arrives.
+ * @param {string | undefined} path
+ * @returns {Loaded<any>}
+ */
+export function useData(path, { keepsOld = false, pause = POLL_PAUSE } = {}) {
+  const [state, setState] = useState(/** @type {Loaded<any> & { path?: string }} */ ({}));
   useEffect(() => {
-    if (!path || !load) return;
+    if (!path) return;
     const stop = new AbortController();
-    const receive = (result) => {
-      if (!stop.signal.aborted) setState((old) => ({ ...(old.path === path && old), error: null, ...result, path }));
-    };
-    loading++;
-    get(path, stop.signal)
-      .then(receive, (error) => receive({ error }))
-      .finally(() => loading--);
+    poll(path, pause, stop.signal, (result) => {
+      const isGone = [403, 404].includes(result.error?.status ?? 0);
+      setState((old) => ({ ...(result.error && !isGone && old.path === path && old), ...result, path }));
+    });
     return () => stop.abort();
-  }, [path, load]);
+  }, [path, pause]);
   return keepsOld || state.path === path ? state : {};
 }
 
-/** Loads `path` at intervals while the page is visible. Returns `data` or `error`. */
-export function usePolled(path) {
-  const [state, setState] = useState({});
-  useEffect(() => {
-    const stop = new AbortController();
-    (async () => {
-      while (!stop.signal.aborted) {
-        const result = await get(path, stop.signal).catch((error) => ({ error }));
-        if (!stop.signal.aborted) setState(result);
-        await sleep(POLL_PAUSE);
-        await untilVisible();
-      }
-    })();
-    return () => stop.abort();
-  }, [path]);
-  return state;
+/** @param {string} path @param {number} pause @param {AbortSignal} stop @param {(result: Loaded<any>) => void} receive */
+async function poll(path, pause, stop, receive) {
+  let wake = () => {};
+  reloads.addEventListener("reload", () => wake(), { signal: stop });
+  while (!stop.aborted) {
+    const woken = new Promise((resolve) => (wake = () => resolve(null)));
+    const start = performance.now();
+    const result = await get(path, stop).catch((error) => ({ error }));
+    // The response may lack a write that ended in the meantime.
+    if (!stop.aborted && written <= start) receive(result);
+    await Promise.race([woken, sleep(pause)]);
+    await untilVisible();
+  }
 }
 
-/** Follows the events of the agent. `isLost` says that the agent does not respond, `error` that it sends no events. */
+/** Follows the events of the agent. */
 export function useEvents() {
-  const [state, setState] = useState({ events: [], load: 0 });
+  const [state, setState] = useState(/** @type {Loaded<AgentEvent[]>} */ ({}));
   useEffect(() => void follow(setState), []);
   return state;
 }
 
+/** @param {(change: (old: Loaded<AgentEvent[]>) => Loaded<AgentEvent[]>) => void} setState */
 async function follow(setState) {
   // With index 0, the agent responds at once.
   let [index, pause, retry] = [0, PAUSE_MIN, RETRY_MIN];
@@ -103,29 +159,30 @@ async function follow(setState) {
     const start = Date.now();
     try {
       const path = `/v1/agent/events?index=${index}&wait=${EVENT_WAIT_SECS}s`;
-      const { data, headers } = await get(path, untilHidden(), 2_000 * EVENT_WAIT_SECS);
-      // Changes that follow each other quickly are loaded together.
+      const result = await get(path, untilHidden(), 2_000 * EVENT_WAIT_SECS);
+      // Events that follow each other quickly are loaded together.
       pause = Date.now() - start > 2 * pause ? PAUSE_MIN : Math.min(2 * pause, PAUSE_MAX);
       if (index > 0) await sleep(pause);
-      while (loading > 0) await sleep(PAUSE_MIN);
-      [index, retry] = [Math.max(1, Number(headers.get("X-Consul-Index"))), RETRY_MIN];
-      setState(({ load }) => ({ events: data, load: load + 1 }));
-    } catch (error) {
+      [index, retry] = [Math.max(1, Number(result.headers.get("X-Consul-Index"))), RETRY_MIN];
+      setState(() => result);
+      reloadAll();
+    } catch (caught) {
+      const error = /** @type {Failure} */ (caught);
       if (error.name === "AbortError") continue;
-      // If only the events cannot be read, the other data is loaded at intervals.
-      const isLost = !(error instanceof ApiError);
-      setState(({ events, load }) => (isLost ? { events, load, isLost } : { events, load: load + 1, error }));
+      setState(({ data }) => ({ data, error }));
+      if (!error.status) reloadAll();
       await sleep(retry);
       [index, retry] = [0, Math.min(2 * retry, RETRY_MAX)];
     }
   }
 }
 
+/** @param {number} ms */
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 const untilVisible = () =>
   new Promise((resolve) => {
-    if (!document.hidden) resolve();
+    if (!document.hidden) resolve(null);
     else document.addEventListener("visibilitychange", resolve, { once: true });
   });
 

@@ -1,94 +1,115 @@
 // What DNS answers for a name, and why each instance is in the response or not.
 
 import { html, useEffect, useState } from "./vendor/preact.js";
-import { useData } from "./api.js";
-import { Link, Mark, Missing, ROWS, Table, count, navigate, number, view } from "./parts.js";
+import { useData, usePlace } from "./api.js";
+import { Mark, ROWS, Section, Show, Table, Title, count, number } from "./parts.js";
+import { Queries } from "./queries.js";
+import { Link, navigate, view } from "./url.js";
 
-const HINT = "Enter or select a service to see which instances are in the DNS response, and why others are missing.";
+const HINT = "Enter a name to see which instances are in the DNS response, and why others are missing.";
 const TYPES = ["A", "AAAA", "SRV", "TXT", "PTR", "CNAME", "NS", "SOA", "ANY"];
+/** Time between two explanations without an event, in ms. Each one shuffles the records. */
+const EXPLAIN_PAUSE = 30_000;
 
-/** `domain` is the domain of the catalog. */
-export function Dns({ domain }) {
-  const { name = "", type = "A" } = view();
-  const [text, setText] = useState(name);
-  useEffect(() => setText(name), [name]);
+export function Dns() {
+  const { name, type = "A" } = view();
   const path = name && `/v1/agent/explain?${new URLSearchParams({ name, type })}`;
-  const { data, error } = useData(path);
-  const ask = (event) => {
-    event.preventDefault();
-    const wanted = text.trim();
-    // A single word is the name of a service.
-    navigate({ name: !wanted || wanted.includes(".") ? wanted || null : `${wanted}.service.${domain}` });
-  };
+  const explanation = useData(path, { pause: EXPLAIN_PAUSE });
+  const show = (/** @type {Explanation} */ data) => html`<${Explained} key=${path} explanation=${data} />`;
   return html`
-    <section aria-labelledby="dns">
-      <h2 id="dns" tabindex="-1">What does DNS answer?</h2>
-      <form onSubmit=${ask}>
-        <input
-          id="name"
-          type="search"
-          aria-label="DNS name or service"
-          aria-keyshortcuts="/"
-          placeholder="web.service.${domain}"
-          autocomplete="off"
-          autocapitalize="off"
-          spellcheck=${false}
-          value=${text}
-          onInput=${(event) => setText(event.target.value)}
-        />
-        <select aria-label="Record type" onChange=${(event) => navigate({ type: event.target.value })}>
-          ${TYPES.map((name) => html`<option selected=${name === type}>${name}</option>`)}
-        </select>
-        <button>Explain</button>
-      </form>
-      <p role="status">${data ? html`<strong>${summary(data)}</strong>` : !name && HINT}</p>
-      <${Missing} error=${error} hasData=${data} />
-      ${data && html`<${Explanation} key=${path} ...${data} />`}
-    </section>
+    <${Title} name="DNS" />
+    <${Section} title="What does DNS answer?">
+      <${NameForm} />
+      ${name ? html`<${Show} from=${explanation}>${show}<//>` : html`<p class="quiet">${HINT}</p>`}
+    <//>
+    <${Queries} />
   `;
 }
 
-const Explanation = ({ Meaning, Source, Command, Response, Instances, InstancesTotal, Notes, Suggestions, Steps }) => html`
-  ${Notes.map((note) => html`<p class="warning">Note: ${note}</p>`)}
-  ${Suggestions.length > 0 && html`<p>Did you mean ${Suggestions.map(suggestion)}?</p>`}
-  <p class="quiet">This name means: ${Meaning}. The response comes from ${Source}.</p>
-  <pre aria-label="Response"><span class="quiet">$ ${Command}</span>${"\n"}${responseText(Response)}</pre>
-  ${Steps && html`<ol aria-label="Traffic rules">${Steps.map((step) => html`<li>${step}</li>`)}</ol>`}
-  <${InstanceList} instances=${Instances} total=${InstancesTotal} />
-`;
+/** A field for a DNS name, which opens its explanation. */
+export function NameForm() {
+  const { datacenter, isOwn, domain } = usePlace();
+  const services = `service.${isOwn ? "" : `${datacenter}.`}${domain}`;
+  const { name = "", type = "A" } = view();
+  const [text, setText] = useState(name);
+  useEffect(() => setText(name), [name]);
+  const ask = (/** @type {string} */ type) => {
+    const wanted = text.trim();
+    // A single word is the name of a service.
+    const name = wanted.includes(".") ? wanted : `${wanted}.${services}`;
+    navigate({ ...(wanted ? { name } : { view: "dns" }), type: type === "A" ? null : type });
+  };
+  const submit = (/** @type {FormEvent} */ event) => {
+    event.preventDefault();
+    ask(type);
+  };
+  return html`<form class="row" onSubmit=${submit}>
+    <input
+      id="name"
+      type="search"
+      aria-label="DNS name or service"
+      aria-keyshortcuts="/"
+      placeholder="web.${services}"
+      autocomplete="off"
+      autocapitalize="off"
+      spellcheck=${false}
+      value=${text}
+      onInput=${(/** @type {FieldEvent} */ event) => setText(event.target.value)}
+    />
+    <select aria-label="Record type" value=${type} onChange=${(/** @type {FieldEvent} */ event) => ask(event.target.value)}>
+      ${TYPES.map((name) => html`<option value=${name}>${name}</option>`)}
+    </select>
+    <button class="primary">Explain</button>
+  </form>`;
+}
 
-function InstanceList({ instances, total }) {
+/** @param {{ explanation: Explanation }} properties */
+function Explained({ explanation }) {
+  const { Meaning, Source, Command, Response, Notes, Suggestions, Steps } = explanation;
+  const suggestion = (/** @type {string} */ name, /** @type {number} */ at) =>
+    html`${at > 0 && ", "}<${Link} to=${{ ...view(), name }} focus="name">${name}<//>`;
+  return html`
+    <p role="status"><strong>${summary(explanation)}</strong></p>
+    ${Notes.map((note) => html`<p class="warning">Note: ${note}</p>`)}
+    ${Suggestions.length > 0 && html`<p>Did you mean ${Suggestions.map(suggestion)}?</p>`}
+    <p class="quiet">This name means: ${Meaning}. The response comes from ${Source}.</p>
+    <pre aria-label="Response"><span class="quiet">$ ${Command}</span>${"\n"}${responseText(Response)}</pre>
+    ${Steps && html`<ol aria-label="Traffic rules">${Steps.map((step) => html`<li>${step}</li>`)}</ol>`}
+    <${Reasons} explanation=${explanation} />
+  `;
+}
+
+/** @param {{ explanation: Explanation }} properties */
+function Reasons({ explanation: { Instances: instances, InstancesTotal: total, Datacenter } }) {
   const [rows, setRows] = useState(ROWS);
+  const own = usePlace().agent.Datacenter;
+  const dc = Datacenter?.toLowerCase() === own.toLowerCase() ? null : Datacenter || null;
+  const row = (/** @type {ExplainedInstance} */ { Answered, ID, Node, Address, Port, Reason }) => [
+    html`<${Mark} status=${Answered ? "passing" : "critical"} label=${Answered ? "answered" : "left out"} />`,
+    ID,
+    html`<${Link} to=${{ node: Node, dc }}>${Node}<//>`,
+    html`<code>${Port ? `${Address}:${Port}` : Address}</code>`,
+    html`<span class=${Answered ? "" : "critical"}>${Reason}</span>`,
+  ];
   const shown = Math.min(rows, instances.length);
   return html`
-    <${Table} label="Instances" head=${HEAD} rows=${instances.slice(0, rows).map(instanceRow)} />
+    <${Table} label="Instances" head=${["status", "instance", "node", "address", "why"]} rows=${instances.slice(0, rows).map(row)} />
     ${
       shown < total &&
       html`<p class="quiet">
-        Showing ${number(shown)} of ${count(total, "instance")}. Missing instances come first.
-        ${" "}${shown < instances.length && html`<button onClick=${() => setRows(Infinity)}>Show ${instances.length}</button>`}
-      </p>`
+      Showing ${number(shown)} of ${count(total, "instance")}. Missing instances come first.
+      ${" "}${shown < instances.length && html`<button onClick=${() => setRows(Infinity)}>Show ${instances.length}</button>`}
+    </p>`
     }
   `;
 }
 
-const HEAD = ["", "instance", "node", "address", "why"];
-
-const instanceRow = ({ Answered, ID, Node, Address, Port, Reason }) => [
-  html`<${Mark} status=${Answered ? "passing" : "critical"} label=${Answered ? "answered" : "left out"} />`,
-  ID,
-  html`<${Link} to=${{ node: Node }} focus="node">${Node}<//>`,
-  html`<code>${Port ? `${Address}:${Port}` : Address}</code>`,
-  html`<span class=${Answered ? "" : "critical"}>${Reason}</span>`,
-];
-
-const suggestion = (name, at) => html`${at > 0 && ", "}<${Link} to=${{ name }} focus="dns">${name}<//>`;
-
-/** Says in one sentence how many instances are in the response. */
+/** Says in one sentence how many instances are in the response. @param {Explanation} explanation */
 function summary({ Response: { Status, Answers }, Instances, InstancesTotal: total, Notes }) {
   const leftOut = Instances.filter(({ Answered }) => !Answered).length;
   if (total > 0) {
-    if (leftOut === 0) return `The response has ${total === 1 ? "the only instance" : `all ${number(total)} instances`}.`;
+    if (leftOut === 0)
+      return `The response has ${total === 1 ? "the only instance" : `all ${number(total)} instances`}.`;
     if (Answers.length === 0)
       return `DNS leaves out ${total === 1 ? "the only instance" : `all ${number(total)} instances`}.`;
     if (Instances.length < total) return `The response has only some of ${number(total)} instances.`;
@@ -102,10 +123,11 @@ function summary({ Response: { Status, Answers }, Instances, InstancesTotal: tot
     : "There is no record of this type.";
 }
 
-/** Returns the response in the form that `dig` prints. */
+/** Returns the response in the form that `dig` prints. @param {DnsResponse} response */
 function responseText({ Status, Flags, ExtendedErrors, Answers, Authority, Additional }) {
-  const record = ({ Name, TTL, Type, Data }) => `${Name} ${TTL} ${Type} ${Data}`;
-  const part = (title, records) => (records.length > 0 ? [`;; ${title}`, ...records.map(record)] : []);
+  const record = (/** @type {DnsRecord} */ { Name, TTL, Type, Data }) => `${Name} ${TTL} ${Type} ${Data}`;
+  const part = (/** @type {string} */ title, /** @type {DnsRecord[]} */ records) =>
+    records.length > 0 ? [`;; ${title}`, ...records.map(record)] : [];
   return [
     `;; status: ${Status}, flags: ${Flags.join(" ")}`,
     ...ExtendedErrors.map(({ Code, Text }) => `;; extended error ${Code}: ${Text}`),

@@ -1,55 +1,51 @@
 // The keys of the key-value store, one folder at a time.
 
 import { html } from "./vendor/preact.js";
-import { useData } from "./api.js";
-import { Link, Missing, Pages, ROWS, count, pathOf, view } from "./parts.js";
+import { pathOf, useData, usePlace } from "./api.js";
+import { Pages, ROWS, Search, Show, Table, Title, firstRow, isFound } from "./parts.js";
+import { Link } from "./url.js";
 
-export function Keys() {
-  const { folder, key, keys_from = 0 } = view();
-  const isOpen = folder !== undefined;
-  const encode = (path) => `/v1/kv/${path.split("/").map(encodeURIComponent).join("/")}`;
-  const list = useData(isOpen && pathOf(encode(folder), { keys: "", separator: "/" }));
-  const names = list.data ?? [];
-  const from = Number(keys_from);
-  const close = { folder: null, key: null, keys_from: null };
+/** Time between two loads of a folder, which may be large, in ms. */
+const PAUSE = 15_000;
+
+/** Returns the path of a key. Its slashes are encoded, so that the browser does not resolve `..` in it. @param {string} key */
+export const keyPath = (key) => `/v1/kv/${encodeURIComponent(key)}`;
+
+/** Returns the folder that contains a key or a folder. @param {string} key */
+export const folderOf = (key) => key.slice(0, key.slice(0, -1).lastIndexOf("/") + 1);
+
+/** @param {{ name: string }} properties */
+export function Keys({ name: folder }) {
+  const loaded = useData(pathOf(keyPath(folder), { keys: "", separator: "/" }), { pause: PAUSE });
+  const row = (/** @type {string} */ name) => {
+    // A key may have the name of its folder.
+    const isFolder = name.endsWith("/") && name !== folder;
+    return [
+      html`<${Link} class=${isFolder ? "folder" : "key"} to=${isFolder ? { folder: name } : { key: name }}>
+        ${name.slice(folder.length) || name}
+      <//>`,
+    ];
+  };
+  const table = (/** @type {string[]} */ all) => {
+    const found = all.filter((name) => isFound(name.slice(folder.length)));
+    const rows = found.slice(firstRow(), firstRow() + ROWS).map(row);
+    return html`
+      <${Table} label="Keys" head=${["name"]} rows=${rows} empty="There are no keys." />
+      <${Pages} total=${found.length} label="Pages of keys" />
+    `;
+  };
   return html`
-    <section>
-      <h2 id="keys" tabindex="-1">Keys</h2>
-      ${!isOpen && html`<p><${Link} to=${{ folder: "" }} focus="keys">Show the keys<//></p>`}
-      ${isOpen && html`<p><${Link} to=${close} focus="keys">Close<//> <${Folders} path=${folder} /></p>`}
-      ${list.error?.status === 404 ? html`<p class="quiet">There are no keys.</p>` : html`<${Missing} error=${list.error} />`}
-      <ul>
-        ${names.slice(from, from + ROWS).map((name) => {
-          // A key may have the name of its folder.
-          const to =
-            name.endsWith("/") && name !== folder ? { folder: name, key: null, keys_from: null } : { key: name };
-          return html`<li><${Link} to=${to} focus=${to.folder && "keys"}>${name.slice(folder.length) || name}<//></li>`;
-        })}
-      </ul>
-      <${Pages} from="keys_from" total=${names.length} label="Pages of keys" />
-      ${key !== undefined && html`<${Value} name=${key} path=${pathOf(encode(key))} />`}
-    </section>
+    <${Title} kind=${folder && html`<${Folders} path=${folderOf(folder)} />`} name=${folder.slice(folderOf(folder).length) || "Keys"}>
+      <${Search} label="Search this folder" />
+      ${!usePlace().agent.PageReadOnly && html`<${Link} class="button primary" to=${{ folder, create: "" }}>New key<//>`}
+    <//>
+    <section><${Show} from=${loaded.error?.status === 404 ? { data: [] } : loaded}>${table}<//></section>
   `;
 }
 
-/** Links to the folders that contain `path`. */
-function Folders({ path }) {
+/** Links to a folder and to those that contain it. @param {{ path: string }} properties */
+export function Folders({ path }) {
   const parts = path.split("/").slice(0, -1);
   const folders = parts.map((name, at) => [name, `${parts.slice(0, at + 1).join("/")}/`]);
-  return [["all keys", ""], ...folders].map(
-    ([name, folder]) => html` / <${Link} to=${{ folder, key: null, keys_from: null }}>${name}<//>`,
-  );
-}
-
-function Value({ name, path }) {
-  const { data, error } = useData(path);
-  if (!data) return html`<${Missing} error=${error} />`;
-  const bytes = Uint8Array.from(atob(data[0].Value ?? ""), (character) => character.charCodeAt(0));
-  return html`
-    <h3>${name}</h3>
-    <p class="quiet">
-      ${count(bytes.length, "byte")}${data[0].Session && `, locked by the session ${data[0].Session}`}
-    </p>
-    <pre>${new TextDecoder().decode(bytes)}</pre>
-  `;
+  return [["Keys", ""], ...folders].map(([name, folder]) => html`<${Link} to=${{ folder }}>${name}<//>${" / "}`);
 }

@@ -1,4 +1,4 @@
-//! The web page `/ui/`, which shows what DNS answers, and why. It only reads the HTTP API.
+//! The web page `/ui/`, which shows the catalog and what DNS answers. It uses only the public HTTP API.
 
 use std::{borrow::Cow, path::PathBuf};
 
@@ -30,13 +30,27 @@ macro_rules! embedded {
 const EMBEDDED: &[(&str, &[u8])] = embedded![
     "index.html",
     "style.css",
-    "page.js",
     "api.js",
-    "dns.js",
     "catalog.js",
+    "changes.js",
+    "datacenters.js",
+    "dns.js",
+    "graph.js",
+    "instances.js",
+    "intentions.js",
+    "key.js",
     "keys.js",
+    "names.js",
+    "node.js",
+    "overview.js",
+    "page.js",
     "parts.js",
     "problems.js",
+    "queries.js",
+    "service.js",
+    "timeline.js",
+    "url.js",
+    "value.js",
     "vendor/preact.js",
     "vendor/licenses.txt",
 ];

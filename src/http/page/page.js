@@ -1,181 +1,165 @@
-// The page: its header, and the sections with the data of this agent.
+// The frame of the page: its header, the token, and the view that the URL selects.
 
-import { html, render, useEffect, useState } from "./vendor/preact.js";
-import { Load, hasToken, setToken, useData, useEvents } from "./api.js";
-import { Failing, Node, Nodes, Services } from "./catalog.js";
+import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
+import { Agent, hasToken, pathOf, setToken, useData, useEvents, usePlace } from "./api.js";
+import { Nodes, Services } from "./catalog.js";
+import { Messages } from "./changes.js";
+import { Datacenters, useDatacenters } from "./datacenters.js";
 import { Dns } from "./dns.js";
+import { Intentions } from "./intentions.js";
+import { Key, NewKey } from "./key.js";
 import { Keys } from "./keys.js";
-import { Link, Mark, Missing, ROWS, Table, count, navigate, pathOf, view } from "./parts.js";
+import { NodeView } from "./node.js";
+import { Home } from "./overview.js";
+import { Show } from "./parts.js";
 import { Problems } from "./problems.js";
+import { ServiceView } from "./service.js";
+import { Link, focusOn, navigate, view } from "./url.js";
 
-const clock = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
-/** Age of the agent's data from which the page mentions it, in ms. */
+/** Age of the data from which the page mentions it, in ms. */
 const AGE_MIN = 10_000;
-/** Parameters that select the beginning of each list. */
-const FIRST_ROWS = { services_from: null, nodes_from: null, checks_from: null };
+
+/** The links in the header, with the component that each one opens. */
+const TABS = [
+  { name: null, label: "Overview", component: Home },
+  { name: "services", label: "Services", component: Services },
+  { name: "nodes", label: "Nodes", component: Nodes },
+  { name: "dns", label: "DNS", component: Dns },
+  { name: "keys", label: "Keys", component: Keys },
+  { name: "intentions", label: "Intentions", component: Intentions },
+  { name: "datacenters", label: "Datacenters", component: Datacenters },
+];
+
+/** Returns the component that the URL selects, the name of its tab, and the name of the object that it shows. */
+function selected() {
+  const { view: wanted, service, node, key, folder, name, create } = view();
+  if (service) return { tab: "services", component: ServiceView, name: service };
+  if (node) return { tab: "nodes", component: NodeView, name: node };
+  if (key) return { tab: "keys", component: Key, name: key };
+  if (folder !== undefined) return { tab: "keys", component: create === undefined ? Keys : NewKey, name: folder };
+  const tab = TABS.find((tab) => tab.name === (name ? "dns" : wanted)) ?? TABS[0];
+  return { tab: tab.name, component: tab.component, name: "" };
+}
 
 function Page() {
-  const { events, load, isLost, error } = useEvents();
-  const [, update] = useState();
+  const events = useEvents();
+  /** @type {Loaded<AgentOverview>} */
+  const agent = useData("/v1/agent/overview");
+  const [, update] = useState({});
   useEffect(() => {
     addEventListener("popstate", () => update({}));
     addEventListener("keydown", focusName);
   }, []);
+  const { data, error } = agent;
+  if (!data) {
+    const isRejected = error?.message.includes("ACL not found");
+    return html`
+      <header><div class="top"><span class="brand">lictor</span></div></header>
+      <main>
+        ${isRejected ? html`<${TokenForm} reason="This agent does not know the token." />` : html`<${Show} from=${agent} />`}
+      </main>
+    `;
+  }
   return html`
-    <${Load.Provider} value=${load}>
-      ${isLost && html`<p class="alert" role="alert">The agent does not respond. This page shows the last known data and keeps trying.</p>`}
-      <div class=${isLost ? "lost" : ""}>
-        <${Sections} key=${view().dc} events=${events} eventsError=${error} />
-      </div>
-    <//>
+    <${Agent.Provider} value=${data}><${Frame} events=${events} isLost=${error && !error.status} /><//>
+    <${Messages} />
   `;
 }
 
-/** The key `/` moves the focus to the field for a DNS name. */
+/** The key `/` moves the focus to the field for a DNS name. @param {KeyboardEvent} event */
 function focusName(event) {
-  if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.matches("input, select")) return;
+  const isTyping = event.target instanceof Element && event.target.closest("input, select, textarea, dialog");
+  if (event.key !== "/" || event.ctrlKey || event.metaKey || isTyping) return;
   event.preventDefault();
-  document.getElementById("name").select();
+  const field = document.getElementById("name");
+  if (field instanceof HTMLInputElement) return field.select();
+  navigate({ view: "dns" });
+  focusOn("name");
 }
 
-function Sections({ events, eventsError }) {
-  const { dc, node, search = "", services_from = 0, nodes_from = 0, checks_from = 0 } = view();
-  const parameters = { search, services_from, nodes_from, checks_from, limit: ROWS };
-  const overview = useData(pathOf("/v1/catalog/overview", parameters), { keepsOld: true });
-  const self = useData("/v1/agent/self");
-  const own = self.data?.Config.Datacenter;
-  // Names without a datacenter are names of the own one.
-  const domain = (dc && dc !== own ? `${dc}.` : "") + (self.data?.DebugConfig.DNSDomain ?? "consul").replace(/\.$/, "");
-  const { Services: services, Nodes: nodes, Checks: checks } = overview.data ?? {};
-  const denial = [self, overview].find(({ error }) => error?.status === 403)?.error;
+/** @param {{ events: Loaded<AgentEvent[]>, isLost: boolean }} properties */
+function Frame({ events, isLost }) {
+  const { agent, datacenter } = usePlace();
+  const { tab, component, name } = selected();
+  const [asksForToken, setAsksForToken] = useState(false);
+  const needsToken = agent.ACLsEnabled && !hasToken() && !agent.Node;
+  const viewKey = `${component.name} ${name}`;
+  const shown = useRef(viewKey);
+  useEffect(() => {
+    if (shown.current === viewKey) return;
+    shown.current = viewKey;
+    scrollTo(0, 0);
+    // The user may have moved the focus into the new view already.
+    if (!document.activeElement?.closest("main")) document.getElementById("title")?.focus({ preventScroll: true });
+  }, [viewKey]);
+  const askForToken = () => {
+    setAsksForToken(!asksForToken);
+    focusOn("token");
+  };
   return html`
     <header>
-      <h1>lictor</h1>
-      <${Datacenters} own=${own ?? overview.data?.Datacenter} />
-      ${self.data && html`<span class="quiet">agent ${self.data.Config.NodeName}, ${self.data.Config.Server ? "server" : "client"}</span>`}
-      ${
-        overview.data &&
-        html`
-          <span>${count(services.Total, "service")}</span>
-          <span>${count(nodes.Total, "node")}</span>
-          ${checks.Failing > 0 && html`<span class="critical">${count(checks.Failing, "failing check")}</span>`}
-        `
-      }
-      <${Age} headers=${overview.headers} />
-      ${hasToken() && html`<button onClick=${() => setToken("")}>Forget token</button>`}
-    </header>
-    ${denial && html`<${TokenForm} denial=${denial.message} />`}
-    <main>
-      <${Problems} />
-      <${Dns} domain=${domain} />
-      <${Missing} error=${overview.error} hasData=${overview.data} />
-      ${
-        overview.data &&
-        html`
-          <${Failing} checks=${checks} domain=${domain} />
-          ${node && html`<${Node} key=${node} name=${node} domain=${domain} />`}
-          <${Search} text=${search} isUseful=${services.Total > ROWS || nodes.Total > ROWS} />
-        `
-      }
-      <div class="columns">
-        <div>
-          ${overview.data && html`<${Services} services=${services} domain=${domain} />`}
-          <${Servers} />
-          <${Keys} />
-        </div>
-        <div>
-          ${overview.data && html`<${Nodes} nodes=${nodes} />`}
-          <${Events} events=${events} error=${eventsError} />
-        </div>
+      <div class="top">
+        <${Link} class="brand" to=${{}}>lictor<//>
+        <${DatacenterChoice} />
+        <span class="agent">${agent.Server ? "server" : "client agent"} ${agent.Node} in ${agent.Datacenter}</span>
+        ${agent.PageReadOnly && html`<span class="badge">read-only</span>`}
+        ${agent.ACLsEnabled && !needsToken && html`<button aria-expanded=${asksForToken} onClick=${askForToken}>Token</button>`}
       </div>
+      <nav aria-label="Views">
+        ${TABS.map(
+          ({ name, label }) =>
+            html`<${Link} to=${{ view: name }} aria-current=${name === tab ? "page" : null}>${label}<//>`,
+        )}
+      </nav>
+    </header>
+    <main key=${datacenter} class=${isLost ? "lost" : ""}>
+      ${isLost && html`<p class="alert" role="alert">The agent does not respond. This page shows the last known data and keeps trying.</p>`}
+      ${(needsToken || asksForToken) && html`<${TokenForm} reason=${needsToken ? "This agent needs a token." : "Use another token."} />`}
+      ${!needsToken && !isLost && html`<${Problems} />`}
+      <${Age} />
+      <${component} key=${viewKey} name=${name} events=${events} />
     </main>
   `;
 }
 
-/** Says how old the data of this agent is, if it may lack recent changes. */
-function Age({ headers }) {
+function DatacenterChoice() {
+  const { agent, datacenter } = usePlace();
+  const names = [...new Set([...useDatacenters(), datacenter])];
+  if (names.length === 1) return html`<span class="badge">${datacenter}</span>`;
+  const select = (/** @type {FieldEvent} */ { target: { value } }) =>
+    navigate({ ...view(), dc: value === agent.Datacenter ? null : value, from: null, events_from: null });
+  return html`<select aria-label="Datacenter" value=${datacenter} onChange=${select}>
+    ${names.map((name) => html`<option key=${name} value=${name}>${name}</option>`)}
+  </select>`;
+}
+
+/** Says how old the data of the selected datacenter is, if it may lack recent changes. */
+function Age() {
+  const { headers } = useData(pathOf("/v1/catalog/overview", { limit: 0 }));
   const age = Number(headers?.get("X-Consul-LastContact") ?? 0);
   const hasLeader = headers?.get("X-Consul-KnownLeader") !== "false";
   if (hasLeader && age < AGE_MIN) return null;
-  const text = `There has been no leader for ${Math.round(age / 1_000)} s, so this data may be outdated.`;
-  return html`<strong class="critical" role="status">${text}</strong>`;
+  return html`<p class="alert">There has been no leader for ${Math.round(age / 1_000)} s, so this data may be outdated.</p>`;
 }
 
-function Datacenters({ own }) {
-  const { data = [] } = useData("/v1/catalog/datacenters");
-  const selected = view().dc ?? own;
-  const others = data.filter((name) => name !== selected);
-  return html`<nav aria-label="Datacenters">
-    <span id="datacenter" tabindex="-1" aria-current="true">${selected}</span>
-    ${others.map((name) => {
-      const to = { ...FIRST_ROWS, dc: name === own ? null : name, node: null };
-      return html` <${Link} to=${to} focus="datacenter">${name}<//>`;
-    })}
-  </nav>`;
-}
-
-/** Asks for a token. `denial` is the reason why the agent has rejected a request. */
-function TokenForm({ denial }) {
+/** Asks for a token. @param {{ reason: string }} properties */
+function TokenForm({ reason }) {
   const [isInvalid, setInvalid] = useState(false);
-  const use = (event) => {
+  const use = (/** @type {FormEvent} */ event) => {
     event.preventDefault();
-    const token = event.target.elements.token.value.trim();
+    const token = event.target.token.value.trim();
     // The browser cannot send other characters.
     if (/^[\x21-\x7e]+$/.test(token)) setToken(token);
     else setInvalid(true);
   };
-  const isUnknown = denial.includes("ACL not found");
-  const known = isUnknown ? "This agent does not know the token." : "This token may not read everything.";
   return html`
-    <form class="alert" onSubmit=${use}>
-      <label for="token">${hasToken() ? known : "This agent needs a token."} Token:</label>
+    <form class="alert row" onSubmit=${use}>
+      <label for="token">${reason} Token:</label>
       <input id="token" type="password" autocomplete="off" />
-      <button>Use</button>
+      <button class="primary">Use</button>
+      ${hasToken() && html`<button type="button" onClick=${() => setToken("")}>Forget token</button>`}
       ${isInvalid && html`<span class="critical" role="alert">A token has only ASCII characters, and no spaces.</span>`}
     </form>
-  `;
-}
-
-/** A filter for the lists of services, nodes and failing checks. */
-function Search({ text, isUseful }) {
-  if (!text && !isUseful) return null;
-  const search = (event) => {
-    navigate({ ...FIRST_ROWS, search: event.target.value || null }, { replace: true });
-  };
-  const label = "Search services, nodes and failing checks";
-  return html`<input type="search" aria-label=${label} placeholder=${label} value=${text} onInput=${search} />`;
-}
-
-function Events({ events, error }) {
-  const row = ({ Time, Status, Text }) => [
-    html`<time class="quiet" datetime=${Time} title=${new Date(Time).toLocaleString()}
-      >${clock.format(new Date(Time))}</time
-    >`,
-    html`<${Mark} status=${Status} />`,
-    Text,
-  ];
-  return html`
-    <section>
-      <h2>Recent changes</h2>
-      <${Missing} error=${error} />
-      <${Table} label="Recent changes" head=${["time", "", "change"]} rows=${events.slice(-ROWS).reverse().map(row)} />
-    </section>
-  `;
-}
-
-function Servers() {
-  const { data, error } = useData(pathOf("/v1/operator/raft/configuration"));
-  const row = ({ Node, Address, Leader, Voter }) => [
-    Node,
-    html`<code>${Address}</code>`,
-    Leader ? "leader" : Voter ? "" : "has no vote yet",
-  ];
-  return html`
-    <section>
-      <h2>Servers</h2>
-      <${Missing} error=${error} />
-      <${Table} label="Servers" head=${["name", "address", "role"]} rows=${(data?.Servers ?? []).map(row)} />
-    </section>
   `;
 }
 

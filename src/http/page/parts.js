@@ -1,98 +1,197 @@
-// Parts that all sections use: links, tables, status marks and texts about missing data.
+// Parts that all views use: sections, tables, status marks, and texts about data that is missing.
 
-import { html } from "./vendor/preact.js";
+import { html, useEffect } from "./vendor/preact.js";
+import { Link, navigate, view } from "./url.js";
 
 /** Number of rows of a list. */
-export const ROWS = 15;
+export const ROWS = 20;
 
-/** Returns the state of the page, which is in its URL. */
-export const view = () => Object.fromEntries(new URLSearchParams(location.search));
+/** @param {number} value */
+export const number = (value) => value.toLocaleString("en");
 
-/** Returns a path of the HTTP API for the selected datacenter. The data may come from any server. */
-export function pathOf(path, parameters = {}) {
-  const { dc } = view();
-  return `${path}?${new URLSearchParams({ ...parameters, ...(dc && { dc }), stale: "" })}`;
-}
+/** Returns a number with a noun: `1 node`, `2 nodes`. @param {number} value @param {string} noun */
+export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 
-/** Returns the URL after these changes of the state. `null` removes a parameter. */
-function urlWith(changes) {
-  const query = new URLSearchParams(location.search);
-  for (const [name, value] of Object.entries(changes)) {
-    if (value === null) query.delete(name);
-    else query.set(name, value);
-  }
-  return `?${query}`;
-}
+const clock = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
+const calendar = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });
 
-export function navigate(changes, { replace } = {}) {
-  history[replace ? "replaceState" : "pushState"](null, "", urlWith(changes));
-  dispatchEvent(new Event("popstate"));
-}
-
-/** A link that changes the state of the page. Then the element `focus` gets the focus. */
-export function Link({ to, focus, children }) {
-  const follow = (event) => {
-    if (event.ctrlKey || event.metaKey || event.shiftKey) return;
-    event.preventDefault();
-    navigate(to);
-    // The element may only exist after the next rendering.
-    if (focus) requestAnimationFrame(() => document.getElementById(focus)?.focus());
-  };
-  return html`<a href=${urlWith(to)} onClick=${follow}>${children}</a>`;
-}
-
-const MARKS = { passing: "✓", warning: "!", critical: "✗" };
-
-/** A mark for a status. Screen readers read `label`. */
-export const Mark = ({ status, label = status }) =>
-  html`<span class="mark ${status}" role="img" aria-label=${label} title=${label}>${MARKS[status] ?? "·"}</span>`;
-
-/** Says why a section has no data, or only old data. Shows nothing while it is loading. */
-export function Missing({ error, hasData }) {
-  if (!error) return null;
-  if (hasData) return html`<p class="alert" role="alert">This data may be outdated: ${error.message}</p>`;
-  const text = error.status === 403 ? "Your token may not read this." : `This could not be loaded: ${error.message}`;
-  return html`<p class="quiet">${text}</p>`;
+/** Returns the local time of day, with the date unless it is today. @param {string | number} time */
+export function timeText(time) {
+  const date = new Date(time);
+  const isToday = date.toDateString() === new Date().toDateString();
+  return `${isToday ? "" : `${calendar.format(date)}, `}${clock.format(date)}`;
 }
 
 /**
- * Links to the other parts of a list. `from` is the URL parameter with the number of rows before this part. The links to
- * the first and last part remove themselves, so the focus moves to the numbers.
+ * The heading of a view. It also names the tab of the browser.
+ * @param {{ kind?: Content, name: string, children?: Content }} properties
  */
-export function Pages({ from, total, label }) {
-  const start = Number(view()[from] ?? 0);
-  if (total <= ROWS && start === 0) return null;
-  const end = Math.min(start + ROWS, total);
-  const previous = { [from]: start > ROWS ? start - ROWS : null };
+export function Title({ kind, name, children }) {
+  useEffect(() => void (document.title = `${name} · lictor`), [name]);
+  return html`<div class="title">
+    ${kind && html`<div class="kind">${kind}</div>`}
+    <h1 id="title" tabindex="-1">${name}</h1>
+    ${children}
+  </div>`;
+}
+
+/** @param {{ title: string, tools?: Content, children: Content }} properties */
+export const Section = ({ title, tools, children }) => html`
+  <section aria-label=${title}>
+    <div class="bar">
+      <h2>${title}</h2>
+      ${tools}
+    </div>
+    ${children}
+  </section>
+`;
+
+/** Returns the reason of a failure for the user. It names a missing right. @param {Failure} error */
+export function reasonOf({ message, name }) {
+  const [, right, object] = /lacks permission '([^']+)'(?: on ("(?:[^"\\]|\\.)*"))?/.exec(message) ?? [];
+  const owner = message.includes("anonymous token") ? "This needs a token with" : "Your token lacks";
+  if (right) return `${owner} the right ${right}${object ? ` on ${object}` : ""}.`;
+  return name === "TimeoutError" ? "there was no response in time" : message.replaceAll("rpc error making call: ", "");
+}
+
+/** Returns whether the servers have no mesh. @param {Loaded<unknown>} loaded */
+export const isMeshOff = ({ error }) => error?.message.includes("Connect must be enabled") ?? false;
+
+/**
+ * Shows data with the function `children`, or says that it is loading, outdated, incomplete or not available.
+ * @template T
+ * @param {{ from: Loaded<T>, children: (data: T) => Content }} properties
+ */
+export function Show({ from: { data, error, headers }, children }) {
+  if (data === undefined && !error) return html`<p class="loading" role="status">Loading…</p>`;
+  if (data === undefined && error) {
+    return html`<p class="problem">${error.status === 403 ? "" : "This could not be loaded: "}${reasonOf(error)}</p>`;
+  }
+  // If the agent does not respond, the whole page says so.
+  const isOutdated = error && error.name !== "TypeError";
+  const isFiltered = headers?.has("X-Consul-Results-Filtered-By-ACLs");
+  return html`
+    ${isOutdated && html`<p class="alert" role="alert">This data may be outdated: ${reasonOf(error)}</p>`}
+    ${children(/** @type {T} */ (data))}
+    ${isFiltered && html`<p class="note">What your token may not read is left out.</p>`}
+  `;
+}
+
+/** @type {Record<string, string>} */
+const MARKS = { passing: "✓", warning: "!", critical: "✕" };
+
+/** A mark for a status. Screen readers read `label`. @param {{ status: string, label?: string }} properties */
+export function Mark({ status, label = status || "information" }) {
+  // A check may have any text as its status.
+  const known = !status || Object.hasOwn(MARKS, status) ? status : "warning";
+  return html`<span class="mark ${known}" role="img" aria-label=${label} title=${label}>${MARKS[known] ?? "·"}</span>`;
+}
+
+/** Returns the worst status of checks. @param {{ Status: string }[]} checks */
+export function worst(checks) {
+  if (checks.some(({ Status }) => Status === "critical")) return "critical";
+  return checks.some(({ Status }) => Status !== "passing") ? "warning" : "passing";
+}
+
+/** Returns the worst status of instances, or nothing if there are none. @param {Counts} counts */
+export const statusOf = ({ Instances, Passing, Critical }) =>
+  Instances === 0 ? "" : Critical > 0 ? "critical" : Passing < Instances ? "warning" : "passing";
+
+/** @param {Counts} counts */
+export const healthText = ({ Instances, Critical }) =>
+  Instances === 0 ? "no instances" : `${number(Instances - Critical)} of ${number(Instances)} healthy`;
+
+/** The shares of passing, warning and critical instances. @param {{ counts: Counts }} properties */
+export function HealthBar({ counts }) {
+  const { Instances, Passing, Critical } = counts;
+  const parts = Object.entries({ passing: Passing, warning: Instances - Passing - Critical, critical: Critical });
+  const shown = parts.filter(([, share]) => share > 0);
+  const label = shown.map(([status, share]) => `${number(share)} ${status}`).join(", ");
+  return html`<span class="health">
+    <span class="shares" role="img" aria-label=${label} title=${label}>
+      ${shown.map(([status, share]) => html`<span class=${status} style=${{ flexGrow: String(share) }} />`)}
+    </span>
+    ${healthText(counts)}
+  </span>`;
+}
+
+/** @param {{ tags: string[] }} properties */
+export const Tags = ({ tags }) =>
+  tags.length > 0 && html`<span class="tags">${tags.map((tag) => html`<span>${tag}</span> `)}</span>`;
+
+/** A list of names with their values. Empty values are left out. @param {{ pairs: [string, Content][] }} properties */
+export const Facts = ({ pairs }) =>
+  html`<dl>${pairs.map(([name, value]) => value !== "" && html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
+
+/** Returns the number of rows before the part of a list that is shown. It is in the URL parameter `name`. */
+export const firstRow = (name = "from") => Math.max(0, Number.parseInt(view()[name] ?? "") || 0);
+
+/**
+ * Links to the other parts of a list. The links to the first and last part remove themselves, so the focus then moves
+ * to the numbers.
+ * @param {{ total: number, label: string, from?: string, rows?: number }} properties
+ */
+export function Pages({ total, label, from = "from", rows = ROWS }) {
+  const start = firstRow(from);
+  if (total <= rows && start === 0) return null;
+  const end = Math.min(start + rows, total);
+  const at = (/** @type {number} */ row) => ({ ...view(), [from]: row > 0 ? row : null });
+  const previous = Math.min(start, total) - rows;
   return html`<nav class="pages" aria-label=${label}>
     <span id=${from} tabindex="-1">${number(Math.min(start + 1, end))} to ${number(end)} of ${number(total)}</span>
-    ${start > 0 && html`<${Link} to=${previous} focus=${start <= ROWS && from}>Previous<//>`}
-    ${end < total && html`<${Link} to=${{ [from]: start + ROWS }} focus=${end + ROWS >= total && from}>Next<//>`}
+    ${start > 0 && html`<${Link} class="button" to=${at(previous)} focus=${previous <= 0 && from}>Previous<//>`}
+    ${end < total && html`<${Link} class="button" to=${at(end)} focus=${end + rows >= total && from}>Next<//>`}
   </nav>`;
 }
 
-/** A table. Each row is a list of cells. On a phone the cells of a row are lines of text, so the roles are explicit. */
-export const Table = ({ label, head, rows }) =>
-  rows.length > 0 &&
-  html`
+/** A field for the URL parameter `search`. @param {{ label: string }} properties */
+export function Search({ label }) {
+  const search = (/** @type {FieldEvent} */ event) =>
+    navigate({ ...view(), from: null, search: event.target.value || null }, { replace: true });
+  return html`<input id="search" type="search" aria-label=${label} placeholder=${label} value=${view().search ?? ""} onInput=${search} />`;
+}
+
+/** Returns whether one of these texts contains the search text. @param {string[]} texts */
+export const isFound = (...texts) =>
+  texts.some((text) => text.toLowerCase().includes((view().search ?? "").toLowerCase()));
+
+/**
+ * A table. Each row is a list of cells, and `keys` identify rows that move. On a phone the cells of a row are lines of
+ * text, so the roles are explicit.
+ * @param {{ label: string, head: string[], rows: Content[][], keys?: string[], empty?: string }} properties
+ */
+export function Table({ label, head, rows, keys, empty }) {
+  if (rows.length === 0)
+    return empty && html`<p class="quiet">${view().search ? "Nothing matches the search." : empty}</p>`;
+  const classes = head.map((title) => `column-${title.replaceAll(" ", "-")}`);
+  const isHidden = (/** @type {string} */ title) => ["status", "actions"].includes(title);
+  return html`
     <table role="table" aria-label=${label}>
       <thead>
-        <tr>
-          ${head.map((title) => html`<th scope="col" aria-label=${title || "status"}>${title}</th>`)}
-        </tr>
+        <tr>${head.map((title) => html`<th scope="col" aria-label=${title}>${!isHidden(title) && title}</th>`)}</tr>
       </thead>
       <tbody>
         ${rows.map(
-          (cells) =>
-            html`<tr role="row">
-              ${cells.map((cell) => html`<td role="cell">${cell}</td>`)}
-            </tr>`,
+          (cells, row) => html`<tr role="row" key=${keys?.[row]}>
+            ${cells.map((cell, at) => html`<td role="cell" class=${classes[at]}>${cell}</td>`)}
+          </tr>`,
         )}
       </tbody>
     </table>
   `;
+}
 
-export const number = (value) => value.toLocaleString("en");
-
-/** Returns a number with a noun: `1 node`, `2 nodes`. */
-export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
+/** The latest events, newest first. @param {{ events: AgentEvent[], rows: number, empty?: string }} properties */
+export function Events({ events, rows, empty }) {
+  const row = (/** @type {AgentEvent} */ { Time, Status, Text }) => [
+    html`<time datetime=${Time} title=${new Date(Time).toLocaleString()}>${timeText(Time)}</time>`,
+    html`<${Mark} status=${Status} />`,
+    Text,
+  ];
+  const from = firstRow("events_from");
+  const shown = [...events].reverse().slice(from, from + rows);
+  return html`
+    <${Table} label="Recent changes" head=${["time", "status", "change"]} rows=${shown.map(row)} empty=${empty} />
+    <${Pages} from="events_from" rows=${rows} total=${events.length} label="Pages of changes" />
+  `;
+}

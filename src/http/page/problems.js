@@ -1,24 +1,25 @@
 // Faults of this agent and of the servers that no health check shows, such as a full disk.
 
 import { html } from "./vendor/preact.js";
-import { usePolled } from "./api.js";
-import { Mark, pathOf } from "./parts.js";
+import { pathOf, useData } from "./api.js";
+import { Mark, reasonOf } from "./parts.js";
 
 export function Problems() {
+  /** @type {[string, Loaded<{ Node: string, Text: string }[]>][]} */
   const lists = [
-    ["this agent", usePolled("/v1/agent/problems")],
-    ["the servers", usePolled(pathOf("/v1/operator/problems"))],
+    ["this agent", useData("/v1/agent/problems")],
+    ["the servers", useData(pathOf("/v1/operator/problems"))],
   ];
   const lines = lists.flatMap(([owner, { data = [], error }]) => {
-    if (error) return [`The state of ${owner} is not known: ${error.message}`];
+    if (error) return [`The state of ${owner} is not known: ${reasonOf(error)}`];
     return data.map(({ Node, Text }) => (Node ? `${Node}: ${Text}` : Text));
   });
   if (lines.length === 0) return null;
   // Both lists have the problems of this agent if it is a server.
   return html`
-    <section class="alert" role="status" aria-label="Problems">
+    <div class="alert failure" role="status" aria-label="Problems">
       <h2>Problems</h2>
       ${[...new Set(lines)].map((line) => html`<p><${Mark} status="critical" /> ${line}</p>`)}
-    </section>
+    </div>
   `;
 }

@@ -1,0 +1,107 @@
+// All datacenters, with their health, their distance, and the age of this agent's copy of their catalog.
+
+import { html } from "./vendor/preact.js";
+import { pathOf, useData, usePlace } from "./api.js";
+import { Facts, Mark, Title, count, number, reasonOf } from "./parts.js";
+import { Link } from "./url.js";
+
+/** The error of a network coordinate before its first measurement. */
+const ERROR_UNMEASURED = 1.5;
+
+/** Returns the names of all datacenters. Those that this agent knows remain while no server responds. */
+export function useDatacenters() {
+  const { agent } = usePlace();
+  /** @type {Loaded<string[]>} */
+  const { data = [] } = useData("/v1/catalog/datacenters");
+  const others = new Set([...data, ...Object.keys(agent.Catalogs)]);
+  others.delete(agent.Datacenter);
+  return [agent.Datacenter, ...[...others].sort()];
+}
+
+export function Datacenters() {
+  const { agent } = usePlace();
+  /** @type {Loaded<{ Datacenter: string, Coordinates: { Coord: Coordinate }[] }[]>} */
+  const coordinates = useData("/v1/coordinate/datacenters");
+  const serversOf = (/** @type {string} */ name) =>
+    (coordinates.data?.find(({ Datacenter }) => Datacenter === name)?.Coordinates ?? []).map(({ Coord }) => Coord);
+  const distance = (/** @type {string} */ name) => {
+    if (!coordinates.data) return coordinates.error ? `not known: ${reasonOf(coordinates.error)}` : "Loading…";
+    return roundTrip(serversOf(agent.Datacenter), serversOf(name));
+  };
+  return html`
+    <${Title} name="Datacenters" />
+    <div class="datacenters">
+      ${useDatacenters().map((name) => html`<${Datacenter} key=${name} name=${name} distance=${distance(name)} />`)}
+    </div>
+    <p class="note">
+      Round trips are estimated between the servers. An agent keeps a replica of another datacenter while DNS clients ask
+      for its names.
+    </p>
+  `;
+}
+
+/** Returns the median of the estimated round trips between two groups of servers. @param {Coordinate[]} own @param {Coordinate[]} other */
+function roundTrip(own, other) {
+  const measured = (/** @type {Coordinate[]} */ all) =>
+    all.filter((coordinate) => coordinate.Error < ERROR_UNMEASURED || coordinate.Vec.some(Boolean));
+  const all = measured(own).flatMap((from) => measured(other).map((to) => seconds(from, to)));
+  if (all.length === 0) return "not measured yet";
+  const ms = 1_000 * all.sort((a, b) => a - b)[Math.floor(all.length / 2)];
+  return `${ms.toFixed(ms < 10 ? 1 : 0)} ms`;
+}
+
+/** @param {Coordinate} from @param {Coordinate} to */
+function seconds(from, to) {
+  const distance = Math.hypot(...from.Vec.map((value, at) => value - to.Vec[at])) + from.Height + to.Height;
+  const adjusted = distance + from.Adjustment + to.Adjustment;
+  return adjusted > 0 ? adjusted : distance;
+}
+
+/** @param {{ name: string, distance: string }} properties */
+function Datacenter({ name, distance }) {
+  const { agent } = usePlace();
+  const isOwn = name === agent.Datacenter;
+  const dc = isOwn ? null : name;
+  /** @type {Loaded<Overview>} */
+  const overview = useData(pathOf("/v1/catalog/overview", { dc, limit: 0 }));
+  const [status, text] = health(overview);
+  const data = overview.error ? undefined : overview.data;
+  const size = (/** @type {Part<unknown>} */ { Total, Failing }) =>
+    html`${number(Total)}${Failing > 0 && html`, <span class="critical">${number(Failing)} failing</span>`}`;
+  const copy = agent.Catalogs[name];
+  const age =
+    copy && html`${ageText(copy.AgeSeconds)} old${!copy.Current && html`, <span class="critical">outdated</span>`}`;
+  const pairs = [
+    ["Services", data ? size(data.Services) : ""],
+    ["Nodes", data ? size(data.Nodes) : ""],
+    ["Instances", data ? number(data.Instances) : ""],
+    ["Round trip", isOwn ? "" : distance],
+    [isOwn && agent.Server ? "Catalog here" : "Replica here", age || "none"],
+  ];
+  return html`<section aria-label=${name}>
+    <div class="bar">
+      <h2><${Link} to=${{ dc }}>${name}<//></h2>
+      ${isOwn && html`<span class="badge">this agent</span>`}
+    </div>
+    <p><${Mark} status=${status} /> ${text}</p>
+    <${Facts} pairs=${pairs} />
+  </section>`;
+}
+
+/** Returns the status of a datacenter with its reason. @param {Loaded<Overview>} overview */
+function health({ data, error, headers }) {
+  if (error) return [error.status === 403 ? "" : "critical", `It cannot be read: ${reasonOf(error)}`];
+  if (!data) return ["", "Loading…"];
+  if (headers?.get("X-Consul-KnownLeader") === "false") return ["critical", "No leader is known."];
+  if (data.Checks.Failing > 0) return ["warning", count(data.Checks.Failing, "failing check")];
+  const isHidden = headers?.has("X-Consul-Results-Filtered-By-ACLs") || data.Nodes.Total === 0;
+  return isHidden ? ["", "No check fails that your token may read."] : ["passing", "No check fails."];
+}
+
+/** @param {number} seconds */
+const ageText = (seconds) =>
+  seconds < 120
+    ? `${seconds} s`
+    : seconds < 7_200
+      ? `${Math.floor(seconds / 60)} min`
+      : `${Math.floor(seconds / 3_600)} h`;

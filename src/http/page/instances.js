@@ -1,0 +1,94 @@
+// The instances of a service or node with their checks, and the maintenance mode.
+
+import { html } from "./vendor/preact.js";
+import { pathOf, useData, usePlace, write } from "./api.js";
+import { Change } from "./changes.js";
+import { Facts, Mark, Pages, ROWS, Search, Section, Show, Tags, firstRow, worst } from "./parts.js";
+import { NodeLink, ServiceLink, view } from "./url.js";
+
+/** Loads the selected part of the instances. @param {"service" | "node"} kind @param {string} name */
+export function useInstances(kind, name) {
+  const parameters = { search: view().search, from: firstRow(), limit: ROWS };
+  return useData(pathOf(`/v1/catalog/overview/${kind}/${encodeURIComponent(name)}`, parameters), { keepsOld: true });
+}
+
+/** Returns whether a node of the selected datacenter is that of this agent. @param {string} node */
+export function useIsOwnNode(node) {
+  const { agent, isOwn } = usePlace();
+  return isOwn && node.toLowerCase() === agent.Node.toLowerCase();
+}
+
+/** @param {{ from: Loaded<Instances>, isOfNode?: boolean }} properties */
+export function InstanceList({ from, isOfNode }) {
+  const list = (/** @type {Instances} */ { Health, Matching, Items }) => html`
+    ${Matching === 0 && html`<p class="quiet">${Health.Instances > 0 ? "Nothing matches the search." : "There are no instances."}</p>`}
+    <ul class="instances">
+      ${Items.map((it) => html`<${Item} key=${`${it.Node.Node}/${it.Service.ID}`} instance=${it} isOfNode=${isOfNode} />`)}
+    </ul>
+    <${Pages} total=${Matching} label="Pages of instances" />
+  `;
+  return html`<${Section} title="Instances" tools=${html`<${Search} label="Search name, address or tag" />`}>
+    <${Show} from=${from}>${list}<//>
+  <//>`;
+}
+
+/** An instance. Its details are open at first if it fails. @param {{ instance: Instance, isOfNode?: boolean }} properties */
+function Item({ instance: { Node, Service, Checks }, isOfNode }) {
+  const host = Service.Address || Node.Address;
+  const address = Service.Port
+    ? `${host.includes(":") ? `[${host}]` : host}:${Service.Port}`
+    : Service.SocketPath || host;
+  const own = Checks.filter(({ ServiceID }) => ServiceID);
+  const meta = Object.entries(Service.Meta ?? {});
+  // Servers are registered by the leader, not by their agents.
+  const isOwn = useIsOwnNode(Node.Node) && Service.ID !== "consul";
+  return html`<li>
+    <details open=${worst(isOfNode ? own : Checks) !== "passing"}>
+      <summary>
+        <${Mark} status=${worst(Checks)} />
+        <strong>${Service.ID}</strong>
+        <span>${isOfNode ? html`<${ServiceLink} name=${Service.Service} />` : html`on <${NodeLink} name=${Node.Node} />`}</span>
+        <code>${address}</code>
+        <${Tags} tags=${Service.Tags} />
+      </summary>
+      <div class="details">
+        <${CheckList} checks=${isOfNode ? own : Checks} />
+        <div>
+          ${meta.length > 0 && html`<${Facts} pairs=${meta.map(([key, value]) => [key, html`<code>${value}</code>`])} />`}
+          ${isOwn && html`<${Maintenance} id=${Service.ID} name=${Service.ID} checks=${own} />`}
+        </div>
+      </div>
+    </details>
+  </li>`;
+}
+
+/** @param {{ checks: Check[] }} properties */
+export function CheckList({ checks }) {
+  if (checks.length === 0) return html`<p class="quiet">There are no checks.</p>`;
+  const item = (/** @type {Check} */ { Status, Name, CheckID, ServiceID, Type, Notes, Output }) => html`<li>
+    <${Mark} status=${Status} /> ${Name || CheckID} <span class="note">${ServiceID ? Type : `${Type} node check`}</span>
+    ${Notes && html`<p class="quiet">${Notes}</p>`} ${Output && html`<pre>${Output}</pre>`}
+  </li>`;
+  return html`<ul class="checks">${checks.map(item)}</ul>`;
+}
+
+/**
+ * Starts or ends the maintenance of an instance of this agent, or without `id` that of its node.
+ * @param {{ id?: string, name: string, checks: Check[] }} properties
+ */
+export function Maintenance({ id, name, checks }) {
+  const isOn = checks.some(({ CheckID }) => CheckID === (id ? `_service_maintenance:${id}` : "_node_maintenance"));
+  const path = id ? `/v1/agent/service/maintenance/${encodeURIComponent(id)}` : "/v1/agent/maintenance";
+  const run = async (/** @type {Record<string, string>} */ { reason }) => {
+    await write("PUT", path, { enable: String(!isOn), reason });
+    return `The maintenance of ${name} has ${isOn ? "ended" : "started"}.`;
+  };
+  const [label, subject] = [
+    isOn ? "End maintenance" : "Start maintenance",
+    id ? "this instance" : "the instances on this node",
+  ];
+  return html`<${Change} label=${label} title="${label} of ${name}" action=${label} run=${run}>
+    <p>${isOn ? `DNS returns ${subject} again, unless a check is critical.` : `DNS leaves out ${subject} until the maintenance ends.`}</p>
+    ${!isOn && html`<label>Reason <input name="reason" autocomplete="off" /></label>`}
+  <//>`;
+}

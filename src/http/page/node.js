@@ -1,0 +1,51 @@
+// One node: its addresses, metadata, checks, instances, recent health and DNS names.
+
+import { html } from "./vendor/preact.js";
+import { usePlace } from "./api.js";
+import { CheckList, InstanceList, Maintenance, useInstances, useIsOwnNode } from "./instances.js";
+import { Names, nodeNames } from "./names.js";
+import { Facts, HealthBar, Section, Show, Title, worst } from "./parts.js";
+import { Timeline } from "./timeline.js";
+import { Link } from "./url.js";
+
+/** @typedef {Instances & { Node: CatalogNode, Checks: Check[] }} NodeOverview */
+
+/** @param {{ name: string }} properties */
+export function NodeView({ name }) {
+  const place = usePlace();
+  /** @type {Loaded<NodeOverview | null>} */
+  const loaded = useInstances("node", name);
+  const { data } = loaded;
+  const isOwnNode = useIsOwnNode(name);
+  const missing = () =>
+    html`<p>This datacenter has no such node${place.agent.ACLsEnabled && " that your token may read"}.</p>`;
+  return html`
+    <${Title} kind=${html`<${Link} to=${{ view: "nodes" }}>Nodes<//>`} name=${name}>
+      ${isOwnNode && html`<span class="badge">this agent</span>`}
+      ${data && html`<${HealthBar} counts=${data.Health} />`}
+      ${data && isOwnNode && html`<div class="end"><${Maintenance} name=${name} checks=${data.Checks} /></div>`}
+    <//>
+    ${!data && html`<section><${Show} from=${loaded}>${missing}<//></section>`}
+    ${
+      data &&
+      html`
+      <div class="columns">
+        <${Section} title="Checks of the node"><${CheckList} checks=${data.Checks} /><//>
+        <${Section} title="Addresses and metadata"><${Facts} pairs=${facts(data.Node)} /><//>
+      </div>
+      <${InstanceList} from=${loaded} isOfNode />
+    `
+    }
+    <div class="columns">
+      <${Timeline} subject=${{ node: name }} label=${name} status=${data && worst(data.Checks)} />
+      ${data && html`<${Names} names=${nodeNames(data.Node, place)} />`}
+    </div>
+  `;
+}
+
+/** @param {CatalogNode} node */
+function facts({ ID, Address, TaggedAddresses, Meta }) {
+  const tagged = Object.entries(TaggedAddresses ?? {}).filter(([, address]) => address !== Address);
+  const pairs = [["address", Address], ...tagged.map(([tag, address]) => [`address ${tag}`, address]), ["ID", ID]];
+  return [...pairs, ...Object.entries(Meta ?? {})].map(([name, value]) => [name, value && html`<code>${value}</code>`]);
+}

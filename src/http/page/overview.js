@@ -1,0 +1,104 @@
+// The first view: the size of the datacenter, what fails now, recent changes and the servers.
+
+import { html } from "./vendor/preact.js";
+import { pathOf, useData, usePlace } from "./api.js";
+import { NameForm } from "./dns.js";
+import { Events, Mark, Pages, Search, Section, Show, Table, Title, firstRow, number } from "./parts.js";
+import { QueryChart, useQueries } from "./queries.js";
+import { Link, NodeLink, ServiceLink, view } from "./url.js";
+
+/** Number of rows of each list. */
+const ROWS = 8;
+
+/** @param {{ events: Loaded<AgentEvent[]> }} properties */
+export function Home({ events }) {
+  const { datacenter, isOwn } = usePlace();
+  const { search } = view();
+  /** @type {Loaded<Overview>} */
+  const overview = useData(pathOf("/v1/catalog/overview", { search, checks_from: firstRow(), limit: ROWS }), {
+    keepsOld: true,
+  });
+  const isLong = search || (overview.data?.Checks.Total ?? 0) > ROWS;
+  return html`
+    <${Title} kind="Datacenter" name=${datacenter}><${NameForm} /><//>
+    <${Totals} overview=${overview.data} />
+    <${Section} title="Failing now" tools=${isLong && html`<${Search} label="Search failing checks" />`}>
+      <${Show} from=${overview}>${(/** @type {Overview} */ { Checks }) => html`<${Failing} checks=${Checks} />`}<//>
+    <//>
+    <div class="columns">
+      <div>${isOwn && html`<${Queries} />`}<${Servers} /></div>
+      <${Section} title="Recent changes"><${Changes} events=${events} /><//>
+    </div>
+  `;
+}
+
+/** @param {{ overview?: Overview }} properties */
+function Totals({ overview }) {
+  /** @param {string} label @param {number | undefined} total @param {Query | null} to */
+  const tile = (label, total, to, failing = 0) => {
+    const content = html`
+      <span class="quiet">${label}</span>
+      <strong>${total === undefined ? "…" : number(total)}</strong>
+      ${failing > 0 && html`<span class="critical">${number(failing)} failing</span>`}
+    `;
+    return to ? html`<${Link} to=${to}>${content}<//>` : html`<div>${content}</div>`;
+  };
+  return html`<div class="tiles">
+    ${tile("Services", overview?.Services.Total, { view: "services" }, overview?.Services.Failing)}
+    ${tile("Nodes", overview?.Nodes.Total, { view: "nodes" }, overview?.Nodes.Failing)}
+    ${tile("Instances", overview?.Instances, null)} ${tile("Failing checks", overview?.Checks.Failing, null)}
+  </div>`;
+}
+
+/** @param {{ checks: Part<Check> }} properties */
+function Failing({ checks }) {
+  if (checks.Failing === 0) return html`<p><${Mark} status="passing" /> No check fails.</p>`;
+  const row = (/** @type {Check} */ { Status, ServiceName, ServiceID, Name, CheckID, Node, Output }) => [
+    html`<${Mark} status=${Status} />`,
+    ServiceName
+      ? html`<${ServiceLink} name=${ServiceName} /> <span class="note">${ServiceID !== ServiceName && ServiceID}</span>`
+      : html`<span class="quiet">whole node</span>`,
+    html`<${NodeLink} name=${Node} />`,
+    Name || CheckID,
+    Output && html`<code class="brief">${Output}</code>`,
+  ];
+  const head = ["status", "service", "node", "check", "output"];
+  return html`
+    <${Table} label="Failing checks" head=${head} rows=${checks.Items.map(row)} empty="No further check fails." />
+    <${Pages} total=${checks.Matching} rows=${ROWS} label="Pages of failing checks" />
+  `;
+}
+
+const Queries = () => html`
+  <${Section} title="DNS queries of the last hour" tools=${html`<${Link} to=${{ view: "dns" }}>Frequent names<//>`}>
+    <${Show} from=${useQueries()}>${(/** @type {DnsHistory} */ history) => html`<${QueryChart} history=${history} />`}<//>
+  <//>
+`;
+
+/**
+ * The events of this agent. For another datacenter, or without the right to read them, a server has those of the catalog.
+ * @param {{ events: Loaded<AgentEvent[]> }} properties
+ */
+function Changes({ events }) {
+  const asksServer = !usePlace().isOwn || events.error?.status === 403;
+  /** @type {Loaded<HealthHistory>} */
+  const history = useData(asksServer ? pathOf("/v1/health/history") : undefined);
+  const list = (/** @type {AgentEvent[]} */ events) =>
+    html`<${Events} events=${events} rows=${ROWS} empty="Nothing has changed." />`;
+  return html`<${Show} from=${asksServer ? { ...history, data: history.data?.Events } : events}>${list}<//>`;
+}
+
+/** @typedef {{ Node: string, Address: string, Leader: boolean, Voter: boolean }} Server */
+
+function Servers() {
+  const row = (/** @type {Server} */ { Node, Address, Leader, Voter }) => [
+    html`<${NodeLink} name=${Node} />`,
+    html`<code>${Address}</code>`,
+    Leader ? "leader" : Voter ? "follower" : "has no vote yet",
+  ];
+  const table = (/** @type {{ Servers: Server[] }} */ { Servers }) =>
+    html`<${Table} label="Servers" head=${["name", "address", "role"]} rows=${Servers.map(row)} />`;
+  return html`<${Section} title="Servers">
+    <${Show} from=${useData(pathOf("/v1/operator/raft/configuration"))}>${table}<//>
+  <//>`;
+}

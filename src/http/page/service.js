@@ -1,0 +1,56 @@
+// One service: its instances, neighbours in the mesh, recent health and DNS names.
+
+import { html } from "./vendor/preact.js";
+import { pathOf, useData, usePlace } from "./api.js";
+import { Graph } from "./graph.js";
+import { InstanceList, useInstances } from "./instances.js";
+import { Names, serviceNames } from "./names.js";
+import { HealthBar, Section, Show, Tags, Title, isMeshOff, statusOf } from "./parts.js";
+import { Timeline } from "./timeline.js";
+import { Link } from "./url.js";
+
+/** Maximum number of tags in the heading. The DNS names have further ones. */
+const TAGS_MAX = 20;
+/** Time between two loads of the prepared queries, which rarely change, in ms. */
+const QUERIES_PAUSE = 60_000;
+
+/** @param {{ name: string }} properties */
+export function ServiceView({ name }) {
+  const { datacenter, isOwn, domain } = usePlace();
+  /** @type {Loaded<Instances & { Tags: string[] }>} */
+  const instances = useInstances("service", name);
+  /** @type {Loaded<Topology>} */
+  const topology = useData(pathOf(`/v1/connect/topology/${encodeURIComponent(name)}`));
+  /** @type {Loaded<{ Name: string, Service: { Service: string }, Template?: { Type: string } }[]>} */
+  const prepared = useData(pathOf("/v1/query"), { pause: QUERIES_PAUSE });
+  const queries = (prepared.data ?? []).filter(
+    (it) => !it.Template?.Type && it.Service.Service.toLowerCase() === name.toLowerCase(),
+  );
+  const { Health: health, Tags: tags = [] } = instances.data ?? {};
+  const names = serviceNames(
+    name,
+    { datacenter, isOwn, domain },
+    tags,
+    queries.map(({ Name }) => Name),
+    topology.data,
+  );
+  const explained = { name: `${name}.service.${isOwn ? "" : `${datacenter}.`}${domain}` };
+  return html`
+    <${Title} kind=${html`<${Link} to=${{ view: "services" }}>Services<//>`} name=${name}>
+      ${health && html`<${HealthBar} counts=${health} />`}
+      <${Tags} tags=${tags.slice(0, TAGS_MAX)} />
+      <${Link} class="button end" to=${explained}>What does DNS answer?<//>
+    <//>
+    <${InstanceList} from=${instances} />
+    ${
+      !isMeshOff(topology) &&
+      html`<${Section} title="Upstreams and downstreams">
+      <${Show} from=${topology}>${(/** @type {Topology} */ data) => html`<${Graph} name=${name} health=${health} topology=${data} />`}<//>
+    <//>`
+    }
+    <div class="columns">
+      <${Timeline} subject=${{ service: name }} label=${name} status=${health && statusOf(health)} />
+      <${Names} names=${names} />
+    </div>
+  `;
+}

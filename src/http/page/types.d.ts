@@ -1,0 +1,107 @@
+// Types for the type checker, mostly of the responses of the HTTP API. This file is not served.
+
+/** Anything that Preact can show. */
+type Content = unknown;
+/** Parameters of a URL. `null` leaves one out. */
+type Query = Record<string, string | number | null | undefined>;
+type FieldEvent = Event & { target: HTMLInputElement };
+type FormEvent = Event & { target: HTMLFormElement };
+/** `status` is missing if there was no response. */
+type Failure = Error & { status?: number };
+/** The state of a read. While it is loading, it has neither `data` nor `error`. */
+type Loaded<T> = { data?: T; text?: string; headers?: Headers; error?: Failure };
+
+type AgentOverview = {
+  Node: string;
+  Server: boolean;
+  Datacenter: string;
+  Domain: string;
+  ACLsEnabled: boolean;
+  PageReadOnly: boolean;
+  Catalogs: Record<string, { AgeSeconds: number; Current: boolean } | null>;
+};
+type AgentEvent = { Time: string; Status: string; Text: string };
+type HealthEvent = AgentEvent & { Node: string; Service: string; ServiceID: string; Before: string; After: string };
+type HealthHistory = { Since: string; LastGap: string; Events: HealthEvent[] };
+
+type Counts = { Instances: number; Passing: number; Warning: number; Critical: number };
+type Part<T> = { Total: number; Failing: number; Matching: number; Items: T[] };
+type ServiceSummary = Counts & { Name: string; Tags: string[] };
+type NodeSummary = { Node: string; Address: string; Status: string; Instances: number };
+type Check = Record<"CheckID" | "Name" | "Status" | "Output" | "Node" | "ServiceName" | "ServiceID", string> & {
+  Notes?: string;
+  Type?: string;
+};
+type Overview = { Instances: number; Services: Part<ServiceSummary>; Nodes: Part<NodeSummary>; Checks: Part<Check> };
+
+type Pairs = Record<string, string> | null;
+type CatalogNode = { ID: string; Node: string; Address: string; TaggedAddresses: Pairs; Meta: Pairs };
+type Instance = {
+  Node: CatalogNode;
+  Service: {
+    ID: string;
+    Service: string;
+    Tags: string[];
+    Address: string;
+    Port?: number;
+    SocketPath?: string;
+    Meta: Pairs;
+  };
+  Checks: Check[];
+};
+type Instances = { Health: Counts; Matching: number; Items: Instance[] };
+
+type Verdict = { Action: "allow" | "deny" | "permissions"; SourceName: string; DestinationName: string } | null;
+type Target = Record<"Kind" | "Service" | "Subset" | "Datacenter", string> & { Percent: number; Intention?: Verdict };
+type Neighbour = {
+  Name: string;
+  Datacenter: string;
+  Configured: boolean;
+  Health: Counts | null;
+  Intention: Verdict;
+  Targets?: Target[];
+};
+type Neighbours = { Total: number; Items: Neighbour[] };
+type Topology = {
+  InMesh: boolean;
+  VirtualAddress: string;
+  DNSSubsets: string[];
+  Targets: Target[];
+  Downstreams: Neighbours;
+  Upstreams: Neighbours;
+};
+type Intention = {
+  SourceName: string;
+  DestinationName: string;
+  Action?: string;
+  Description?: string;
+  Permissions?: object[];
+};
+
+type Entry = { Value: string | null; ModifyIndex: number; Session?: string };
+type Coordinate = { Vec: number[]; Error: number; Adjustment: number; Height: number };
+
+type NameCount = { Name: string; Count: number };
+type DnsHistory = {
+  IntervalSeconds: number;
+  Intervals: { Start: string; Responses: Record<string, number> }[];
+  Names: NameCount[];
+  MissingNames: NameCount[];
+};
+type DnsRecord = { Name: string; TTL: number; Type: string; Data: string };
+type DnsResponse = Record<"Answers" | "Authority" | "Additional", DnsRecord[]> & {
+  Status: string;
+  Flags: string[];
+  ExtendedErrors: { Code: number; Text: string }[];
+};
+type ExplainedInstance = Record<"ID" | "Node" | "Address" | "Reason", string> & { Answered: boolean; Port: number };
+type Explanation = Record<"Meaning" | "Source" | "Command", string> & {
+  Service?: string;
+  Datacenter?: string;
+  Response: DnsResponse;
+  Instances: ExplainedInstance[];
+  InstancesTotal: number;
+  Notes: string[];
+  Suggestions: string[];
+  Steps?: string[];
+};
