@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 
 use super::{
     Access, HealthCounts, Instance, Key, Text, View,
@@ -59,7 +59,7 @@ impl<'a> Topology<'a> {
 
     /// Returns the services to which this one connects: first the configured ones, each part sorted by name.
     pub fn upstreams(&mut self) -> Vec<Neighbour> {
-        let (view, mut found) = (self.view, Vec::new());
+        let (view, mut found) = (self.view, Vec::<Neighbour>::new());
         let proxies = view.unfiltered().service_by(Access::Mesh, &fold(&self.service));
         let mut former: Rc<[Neighbour]> = Rc::new([]);
         for proxy in proxies.into_iter().flat_map(|proxies| proxies.instances()) {
@@ -69,8 +69,12 @@ impl<'a> Topology<'a> {
                 former = upstreams;
             }
         }
+        // An intention names no datacenter, so it also belongs to an upstream in another one.
+        let configured: AHashSet<Key> = found.iter().map(|upstream| fold_key(&upstream.name)).collect();
         let intentions = view.unfiltered().intentions_from(&self.service);
-        let named = intentions.iter().filter(|it| it.source_name == self.service);
+        let named = intentions.iter().filter(|it| {
+            it.source_name == self.service && !configured.contains(&fold_key(&it.destination_name))
+        });
         found.extend(named.filter_map(|it| self.named_by(it, &it.destination_name)));
         self.visible(found)
     }
