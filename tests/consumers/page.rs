@@ -315,14 +315,9 @@ fn chart_has_the_queries_of_this_agent() {
     let agent = start(&[]);
     let Some(page) = open(&agent, "?view=dns") else { return };
     page.wait_for_text("This agent has answered no query in the last hour.");
-    let has_names = || {
-        for name in ["web.service.consul", "wbe.service.consul"] {
-            agent.answers(name, RecordType::A);
-        }
-        let history = agent.get("/v1/agent/dns/history");
-        (history["MissingNames"] != json!([]) && history["Names"][1].is_object()).then_some(())
-    };
-    wait_for("frequent names", has_names, || agent.get("/v1/agent/dns/history").to_string());
+    for name in ["web.service.consul", "wbe.service.consul"] {
+        agent.answers(name, RecordType::A);
+    }
     page.run("await page.reload()");
     for selector in [
         ".bars .code-noerror",
@@ -394,6 +389,9 @@ fn page_asks_for_a_token() {
     let Some(page) = open(&agent, "?name=web.service.consul") else { return };
     let text = page.wait_for_text("This agent needs a token.");
     assert!(!text.contains("10.0.0.1"), "{text}");
+    page.run("await page.click('nav >> text=Overview')");
+    page.wait_for_text("No check fails that you may read.");
+    page.run("await page.goBack()");
     let enter = |token: &str| {
         page.run(&format!("await page.fill('#token', '{token}'); await page.keyboard.press('Enter')"));
     };

@@ -118,7 +118,7 @@ fn editing_keeps_all_other_bytes_and_the_flags() {
         page.wait_for_text("not saved");
         click(&page, "Save");
     };
-    load("Buffer.alloc(512 * 1024 + 1, 'a\\n')");
+    load("Buffer.alloc(512 * 1024 + 1, 'a'.repeat(99) + '\\n')");
     page.wait_for_text("too large");
     click(&page, "Discard changes");
     load("Buffer.from([0, 13, 200])");

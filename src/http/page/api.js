@@ -30,6 +30,19 @@ export function usePlace() {
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 
+/** Returns whether there is no token, and the agent shows not even its own node without one. */
+export function useNeedsToken() {
+  const { ACLsEnabled, Node } = useContext(Agent);
+  return ACLsEnabled && !hasToken() && !Node;
+}
+
+/**
+ * Returns whether a response lacks objects because of missing rights. The agent says so only to clients with a token.
+ * @param {Loaded<unknown>} loaded
+ */
+export const useIsFiltered = ({ headers }) =>
+  useNeedsToken() || Boolean(headers?.has("X-Consul-Results-Filtered-By-ACLs"));
+
 /** Stores the token for this tab, or deletes it, and loads the page again. @param {string} token */
 export function setToken(token) {
   if (token) sessionStorage.setItem(TOKEN, token);

@@ -1,7 +1,7 @@
 // All datacenters, with their health, their distance, and the age of this agent's copy of their catalog.
 
 import { html } from "./vendor/preact.js";
-import { pathOf, useData, usePlace } from "./api.js";
+import { pathOf, useData, useIsFiltered, usePlace } from "./api.js";
 import { Facts, Mark, Title, count, number, reasonOf } from "./parts.js";
 import { Link } from "./url.js";
 
@@ -64,7 +64,7 @@ function Datacenter({ name, distance }) {
   const dc = isOwn ? null : name;
   /** @type {Loaded<Overview>} */
   const overview = useData(pathOf("/v1/catalog/overview", { dc, limit: 0 }));
-  const [status, text] = health(overview);
+  const [status, text] = health(overview, useIsFiltered(overview));
   const data = overview.error ? undefined : overview.data;
   const size = (/** @type {Part<unknown>} */ { Total, Failing }) =>
     html`${number(Total)}${Failing > 0 && html`, <span class="critical">${number(Failing)} failing</span>`}`;
@@ -88,14 +88,13 @@ function Datacenter({ name, distance }) {
   </section>`;
 }
 
-/** Returns the status of a datacenter with its reason. @param {Loaded<Overview>} overview */
-function health({ data, error, headers }) {
+/** Returns the status of a datacenter with its reason. @param {Loaded<Overview>} overview @param {boolean} isFiltered */
+function health({ data, error, headers }, isFiltered) {
   if (error) return [error.status === 403 ? "" : "critical", `It cannot be read: ${reasonOf(error)}`];
   if (!data) return ["", "Loading…"];
   if (headers?.get("X-Consul-KnownLeader") === "false") return ["critical", "No leader is known."];
   if (data.Checks.Failing > 0) return ["warning", count(data.Checks.Failing, "failing check")];
-  const isHidden = headers?.has("X-Consul-Results-Filtered-By-ACLs") || data.Nodes.Total === 0;
-  return isHidden ? ["", "No check fails that your token may read."] : ["passing", "No check fails."];
+  return isFiltered ? ["", "No check fails that you may read."] : ["passing", "No check fails."];
 }
 
 /** @param {number} seconds */

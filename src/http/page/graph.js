@@ -12,7 +12,7 @@ const NEIGHBOURS_SHOWN = 8;
 const VERDICTS = {
   allow: ["passing", "allowed"],
   deny: ["critical", "denied"],
-  permissions: ["warning", "depends on the request"],
+  permissions: ["warning", "checked for each request"],
   mixed: ["warning", "partly allowed"],
   hidden: ["", "your token may not read the intention"],
 };
@@ -87,7 +87,7 @@ function Box({ neighbour }) {
       <${Mark} status=${Health ? statusOf(Health) : ""} /> <strong><${TargetLink} service=${Name} datacenter=${Datacenter} /></strong>
       ${Health && html` <span class="note">${healthText(Health)}</span>`}
     </div>
-    <div class="note"><span class=${status}>${text}</span>${reason}${!Configured && "; not an upstream of a proxy"}</div>
+    <div class="note"><span class=${status}>${text}</span>${reason}${!Configured && "; no proxy found"}</div>
     <${Splits} targets=${Targets} showsVerdicts=${!isByOne} />
   </div>`;
 }

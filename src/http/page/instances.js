@@ -69,7 +69,9 @@ export function CheckList({ checks }) {
     <${Mark} status=${Status} /> ${Name || CheckID} <span class="note">${ServiceID ? Type : `${Type} node check`}</span>
     ${Notes && html`<p class="quiet">${Notes}</p>`} ${Output && html`<pre>${Output}</pre>`}
   </li>`;
-  return html`<ul class="checks">${checks.map(item)}</ul>`;
+  // Failing checks come first, and those of an instance before those of its node.
+  const rank = (/** @type {Check} */ { Status, ServiceID }) => (Status === "passing" ? 2 : 0) + (ServiceID ? 0 : 1);
+  return html`<ul class="checks">${checks.toSorted((a, b) => rank(a) - rank(b)).map(item)}</ul>`;
 }
 
 /**

@@ -1,7 +1,7 @@
 // The first view: the size of the datacenter, what fails now, recent changes and the servers.
 
 import { html } from "./vendor/preact.js";
-import { pathOf, useData, usePlace } from "./api.js";
+import { pathOf, useData, useIsFiltered, usePlace } from "./api.js";
 import { NameForm } from "./dns.js";
 import { Events, Mark, Pages, Search, Section, Show, Table, Title, firstRow, number } from "./parts.js";
 import { QueryChart, useQueries } from "./queries.js";
@@ -18,12 +18,13 @@ export function Home({ events }) {
   const overview = useData(pathOf("/v1/catalog/overview", { search, checks_from: firstRow(), limit: ROWS }), {
     keepsOld: true,
   });
+  const isFiltered = useIsFiltered(overview);
   const isLong = search || (overview.data?.Checks.Total ?? 0) > ROWS;
   return html`
     <${Title} kind="Datacenter" name=${datacenter}><${NameForm} /><//>
-    <${Totals} overview=${overview.data} />
+    <${Totals} overview=${overview.data} error=${overview.error} />
     <${Section} title="Failing now" tools=${isLong && html`<${Search} label="Search failing checks" />`}>
-      <${Show} from=${overview}>${(/** @type {Overview} */ { Checks }) => html`<${Failing} checks=${Checks} />`}<//>
+      <${Show} from=${overview}>${(/** @type {Overview} */ { Checks }) => html`<${Failing} checks=${Checks} isFiltered=${isFiltered} />`}<//>
     <//>
     <div class="columns">
       <div>${isOwn && html`<${Queries} />`}<${Servers} /></div>
@@ -32,13 +33,13 @@ export function Home({ events }) {
   `;
 }
 
-/** @param {{ overview?: Overview }} properties */
-function Totals({ overview }) {
+/** @param {{ overview?: Overview, error?: Failure }} properties */
+function Totals({ overview, error }) {
   /** @param {string} label @param {number | undefined} total @param {Query | null} to */
   const tile = (label, total, to, failing = 0) => {
     const content = html`
       <span class="quiet">${label}</span>
-      <strong>${total === undefined ? "…" : number(total)}</strong>
+      <strong>${total !== undefined ? number(total) : error ? "?" : "…"}</strong>
       ${failing > 0 && html`<span class="critical">${number(failing)} failing</span>`}
     `;
     return to ? html`<${Link} to=${to}>${content}<//>` : html`<div>${content}</div>`;
@@ -50,8 +51,9 @@ function Totals({ overview }) {
   </div>`;
 }
 
-/** @param {{ checks: Part<Check> }} properties */
-function Failing({ checks }) {
+/** @param {{ checks: Part<Check>, isFiltered: boolean }} properties */
+function Failing({ checks, isFiltered }) {
+  if (checks.Failing === 0 && isFiltered) return html`<p>No check fails that you may read.</p>`;
   if (checks.Failing === 0) return html`<p><${Mark} status="passing" /> No check fails.</p>`;
   const row = (/** @type {Check} */ { Status, ServiceName, ServiceID, Name, CheckID, Node, Output }) => [
     html`<${Mark} status=${Status} />`,

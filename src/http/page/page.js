@@ -1,7 +1,7 @@
 // The frame of the page: its header, the token, and the view that the URL selects.
 
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
-import { Agent, hasToken, pathOf, setToken, useData, useEvents, usePlace } from "./api.js";
+import { Agent, hasToken, pathOf, setToken, useData, useEvents, useNeedsToken, usePlace } from "./api.js";
 import { Nodes, Services } from "./catalog.js";
 import { Messages } from "./changes.js";
 import { Datacenters, useDatacenters } from "./datacenters.js";
@@ -82,7 +82,7 @@ function Frame({ events, isLost }) {
   const { agent, datacenter } = usePlace();
   const { tab, component, name } = selected();
   const [asksForToken, setAsksForToken] = useState(false);
-  const needsToken = agent.ACLsEnabled && !hasToken() && !agent.Node;
+  const needsToken = useNeedsToken();
   const viewKey = `${component.name} ${name}`;
   const shown = useRef(viewKey);
   useEffect(() => {
@@ -139,7 +139,10 @@ function Age() {
   const age = Number(headers?.get("X-Consul-LastContact") ?? 0);
   const hasLeader = headers?.get("X-Consul-KnownLeader") !== "false";
   if (hasLeader && age < AGE_MIN) return null;
-  return html`<p class="alert">There has been no leader for ${Math.round(age / 1_000)} s, so this data may be outdated.</p>`;
+  const source = headers?.has("Age") && " It comes from a replica, which lacks passing checks and all output.";
+  return html`<p class="alert">
+    There has been no leader for ${Math.round(age / 1_000)} s, so this data may be outdated.${source}
+  </p>`;
 }
 
 /** Asks for a token. @param {{ reason: string }} properties */

@@ -1,6 +1,7 @@
 // Parts that all views use: sections, tables, status marks, and texts about data that is missing.
 
 import { html, useEffect } from "./vendor/preact.js";
+import { useIsFiltered } from "./api.js";
 import { Link, navigate, view } from "./url.js";
 
 /** Number of rows of a list. */
@@ -62,14 +63,14 @@ export const isMeshOff = ({ error }) => error?.message.includes("Connect must be
  * @template T
  * @param {{ from: Loaded<T>, children: (data: T) => Content }} properties
  */
-export function Show({ from: { data, error, headers }, children }) {
+export function Show({ from, children }) {
+  const [{ data, error }, isFiltered] = [from, useIsFiltered(from)];
   if (data === undefined && !error) return html`<p class="loading" role="status">Loading…</p>`;
   if (data === undefined && error) {
     return html`<p class="problem">${error.status === 403 ? "" : "This could not be loaded: "}${reasonOf(error)}</p>`;
   }
   // If the agent does not respond, the whole page says so.
   const isOutdated = error && error.name !== "TypeError";
-  const isFiltered = headers?.has("X-Consul-Results-Filtered-By-ACLs");
   return html`
     ${isOutdated && html`<p class="alert" role="alert">This data may be outdated: ${reasonOf(error)}</p>`}
     ${children(/** @type {T} */ (data))}
