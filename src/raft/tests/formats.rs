@@ -102,6 +102,21 @@ fn check_rows_of_every_kind(catalog: &Catalog, newer: &[&str]) {
     assert_eq!(catalog.lock_delay(b"lock/1").unwrap().nanos, 15_000_000_000);
 }
 
+/// The files are those of a server that was killed after it had confirmed three keys.
+#[tokio::test]
+async fn write_ahead_file_is_readable() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/v5/raft-killed");
+    let folder = Folder::new();
+    for name in ["log.redb", "log.wal", "log.note"] {
+        let mut file = flate2::read::GzDecoder::new(fs::File::open(path.join(format!("{name}.gz"))).unwrap());
+        std::io::copy(&mut file, &mut fs::File::create(folder.0.join(name)).unwrap()).unwrap();
+    }
+    let raft = lead(settings(&folder.0)).await;
+    let values: Vec<_> = raft.catalog().entries_under(b"").map(|entry| entry.value.to_vec()).collect();
+    assert_eq!(values, [b"ash", b"elm", b"oak"]);
+    raft.stop().await;
+}
+
 /// Returns a server that never answers.
 fn learner() -> Peer {
     Peer { node_id: uuid::Uuid::from_u128(2), name: "oak".into(), address: ([127, 0, 0, 1], 1).into() }
