@@ -13,7 +13,8 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    agent::Agent, encode::Json, query::Query, reply::HttpError, request_body::RequestBody, settings::Settings,
+    agent::Agent, encode::Json, query::Query, reply::HttpError, request_body::RequestBody,
+    settings::Settings, shared_reads::SharedReads,
 };
 use crate::{
     auth::LoginKeys,
@@ -46,6 +47,7 @@ pub struct Api {
     pub(super) mesh: Arc<Mesh>,
     /// The streams of Envoy proxies.
     pub(super) xds: Arc<Xds>,
+    pub(super) shared_reads: SharedReads,
     /// When this is cancelled, blocking queries respond at once.
     pub stop: CancellationToken,
 }
@@ -70,6 +72,7 @@ impl Api {
             login_keys: LoginKeys::default(),
             mesh,
             xds,
+            shared_reads: SharedReads::default(),
             stop,
         }
     }

@@ -16,6 +16,7 @@
 //! - `page`: the web page
 //! - `datacenter`: finds out which datacenter must answer a request
 //! - `plan`, `relay`: decide which server must answer a request, and send it there
+//! - `shared_reads`: identical reads at a client agent share one call to a server
 //! - `forward`, `forward_handler`: requests that one agent forwards to another
 //!
 //! `reference` and `documented` are for tests, which keep the manual equal to the routes.
@@ -63,6 +64,7 @@ mod selection;
 mod serve;
 mod service_list;
 mod settings;
+mod shared_reads;
 mod stream;
 mod unread_body;
 mod v1;

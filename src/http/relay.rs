@@ -22,6 +22,7 @@ use super::{
     reply::{HttpError, Outcome, Reply},
     rights,
     route::Route,
+    shared_reads::{Read, Received},
 };
 use crate::{
     catalog::Text,
@@ -34,7 +35,7 @@ use crate::{
 struct Relay {
     api: Arc<Api>,
     route: &'static Route,
-    request: HttpRequest,
+    request: Arc<HttpRequest>,
     body: Bytes,
     rules: Rules,
     wait: Wait,
@@ -53,7 +54,7 @@ struct Wait {
 }
 
 /// The response to an attempt, or why there is none.
-type Attempt<'a> = Pending<'a, Result<Outcome, CallError>>;
+type Attempt<'a> = Pending<'a, Received>;
 
 /// Time limit for a response after this agent has begun to stop. It is shorter than `Limits::stop_wait`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -103,7 +104,7 @@ pub fn handle(
         Plan::Here => rights::answer(route, call),
         Plan::Reject(error) => Box::pin(ready(Err(error))),
         Plan::Relay(way, rules) => {
-            let (api, request, body) = (call.api.clone(), forwardable(), call.body.clone());
+            let (api, request, body) = (call.api.clone(), Arc::new(forwardable()), call.body.clone());
             let wait = Wait { start: Instant::now(), time: wait, is_shortened: false };
             Relay { api, route, request, body, rules, wait, is_in_replica }.start(way, call)
         }
@@ -123,8 +124,10 @@ impl Relay {
                 self.run_here_first(response)
             }
             Way::ToServer => {
-                let call = Box::new(call);
-                Box::pin(async move { self.run(self.wait, Some(call)).await })
+                // A client agent needs the call only for a streamed body.
+                let is_needed = self.api.cluster.server().is_some() || call.stream.is_some();
+                let call = is_needed.then(|| Box::new(call));
+                Box::pin(async move { self.run(self.wait, call).await })
             }
             Way::AfterChange => self.run_after_change(call.index().unwrap_or_default()),
             Way::ToDatacenter(name) => Box::pin(self.run_elsewhere(name, Box::new(call))),
@@ -133,7 +136,7 @@ impl Relay {
 
     /// Waits for the response of this server. If it has stopped leading, the request is handled again.
     fn run_here_first(mut self, response: Pending<'static, Outcome>) -> Pending<'static, Outcome> {
-        let needs_leader = self.rules.waits && !matches!(self.rules.consistency, Consistency::Stale { .. });
+        let needs_leader = self.rules.waits && !self.is_stale();
         // An `async fn` would keep two copies of the relay in its future.
         Box::pin(async move {
             let outcome = tokio::select! {
@@ -153,8 +156,8 @@ impl Relay {
         })
     }
 
-    /// Handles the request at the leader, or at any server if this is a client agent. `call` is `None` if the request
-    /// was already handled once.
+    /// Handles the request at the leader, or at any server if this is a client agent. Without `call`, a handler
+    /// gets a new one.
     fn run(&self, wait: Wait, mut call: Option<Box<Call>>) -> Pending<'_, Outcome> {
         let cluster = &self.api.cluster;
         Box::pin(async move {
@@ -213,7 +216,7 @@ impl Relay {
         let datacenters = cluster.datacenters().ok_or(DatacenterError::Unknown);
         let datacenter = datacenters.and_then(|datacenters| datacenters.get(&name));
         let datacenter = datacenter.map_err(|error| HttpError::failed(error.to_string()))?;
-        self.request.datacenter = datacenter.name().clone();
+        Arc::make_mut(&mut self.request).datacenter = datacenter.name().clone();
         // A token that this server does not know may be a new local token.
         let is_local = match call.has_unknown_token() {
             true => Box::pin(cluster.token_resolver().is_local(&call.caller.token)).await?,
@@ -221,7 +224,7 @@ impl Relay {
         };
         if is_local {
             // The request is then anonymous, as in Consul.
-            forward::remove_token(&mut self.request);
+            forward::remove_token(Arc::make_mut(&mut self.request));
         }
         let (rpc, stream) = (datacenter.rpc().clone(), { call }.stream);
         let result = match (self.is_read(), self.rules.waits) {
@@ -245,11 +248,18 @@ impl Relay {
         self.is_in_replica && accepts_age(self.rules.consistency, age)
     }
 
-    /// Whether this client agent gains by sending the request to the leader directly. Writes that may be repeated go
-    /// through its own server, because only a server repeats them at the next leader.
-    fn prefers_leader(&self) -> bool {
-        let is_stale = matches!(self.rules.consistency, Consistency::Stale { .. });
-        !is_stale && (self.is_read() || self.rules.repeat == Repeat::IfNotExecuted)
+    /// Returns the client with which this client agent sends the request. Writes that may be repeated always go through
+    /// its own server, because only a server repeats them at the next leader.
+    fn client_for_any_server(&self) -> rpc::Client {
+        let rpc = self.api.cluster.rpc();
+        match !self.is_stale() && (self.is_read() || self.rules.repeat == Repeat::IfNotExecuted) {
+            true => rpc.preferring_leader(),
+            false => rpc.clone(),
+        }
+    }
+
+    fn is_stale(&self) -> bool {
+        matches!(self.rules.consistency, Consistency::Stale { .. })
     }
 
     fn is_read(&self) -> bool {
@@ -269,8 +279,11 @@ impl Relay {
     fn attempt(&self, place: Place, wait: Wait, call: Option<Box<Call>>) -> Attempt<'_> {
         let rpc = match place {
             Place::Leader { address, .. } => self.api.cluster.rpc().at(address),
-            Place::AnyServer if self.prefers_leader() => self.api.cluster.rpc().preferring_leader(),
-            Place::AnyServer => self.api.cluster.rpc().clone(),
+            // Blocking queries that a change has woken are identical, too, and do not wait for long.
+            Place::AnyServer if self.is_read() && !self.route.is_shuffled && wait.time <= SERVER_WAIT => {
+                return self.send_shared(wait);
+            }
+            Place::AnyServer => self.client_for_any_server(),
             Place::Here => {
                 let wait_left = wait.replacement(Instant::now());
                 let response = match call {
@@ -286,6 +299,14 @@ impl Relay {
             }
         };
         self.send(rpc, wait, call.and_then(|call| call.stream))
+    }
+
+    /// Sends a read to any server, or shares the call of an identical one.
+    fn send_shared(&self, wait: Wait) -> Attempt<'_> {
+        let (request, rpc) = (self.request.clone(), self.api.cluster.rpc());
+        let read = Read { request, wait: wait.replacement(Instant::now()), is_stale: self.is_stale() };
+        let send = move || self.send(self.client_for_any_server(), wait, None);
+        Box::pin(self.api.shared_reads.read(read, rpc.time_limit(), &rpc.counters().shared_reads, send))
     }
 
     /// Sends the request to a server. `stream` is its body if that is streamed.
@@ -321,12 +342,7 @@ impl Relay {
     fn exchange(&self, rpc: rpc::Client, wait: Wait, body: rpc::Body, time_limit: Duration) -> Attempt<'_> {
         Box::pin(async move {
             let request = || forward::with_wait(&self.request, wait.replacement(Instant::now()));
-            // Blocking queries that a change has woken are identical, and do not wait for long.
-            let response = match self.is_read() && !self.route.is_shuffled && wait.time <= SERVER_WAIT {
-                true => Box::pin(rpc.shared_read(&request, time_limit)).await,
-                false => rpc.http_with(&request, body, self.is_read(), time_limit).await,
-            };
-            Ok(Reply::received(response?))
+            Ok(Reply::received(rpc.http_with(&request, body, self.is_read(), time_limit).await?))
         })
     }
 }

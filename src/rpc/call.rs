@@ -38,7 +38,6 @@ use super::{
     replica_connection::ReplicaStream,
     rows::{NodeResponse, Rows},
     servers::{Address, Servers},
-    shared_reads::SharedReads,
 };
 use crate::{
     backoff::Backoff,
@@ -92,7 +91,6 @@ struct Shared {
     identity: ArcSwapOption<ServerIdentity>,
     servers: Mutex<Servers>,
     connections: Mutex<HashMap<SocketAddr, Arc<ServerConnection>>>,
-    reads: SharedReads,
     tasks: Tasks,
     counters: Arc<Counters>,
 }
@@ -129,9 +127,8 @@ impl Client {
         let servers = Mutex::new(Servers::new(fastrand::u64(..)));
         let (identity, connections, counters) = (ArcSwapOption::empty(), Mutex::default(), Arc::default());
         let connector = Connector { local_address: settings.local_address, tls: settings.tls.clone() };
-        let (problem, reads) = (ArcSwapOption::empty(), SharedReads::default());
-        let shared =
-            Shared { settings, connector, problem, identity, servers, connections, reads, tasks, counters };
+        let problem = ArcSwapOption::empty();
+        let shared = Shared { settings, connector, problem, identity, servers, connections, tasks, counters };
         Client { shared: Arc::new(shared), target: None, prefers_leader: false }
     }
 

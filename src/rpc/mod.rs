@@ -8,8 +8,8 @@
 //! EnrollRequest (one connection per request) ═frames═> listen ─> enrollment ─> Handler
 //! ```
 //!
-//! `connect` opens all of these connections, and `accept` decides what their callers may do. `shared_reads` and
-//! `leader_route` save calls for requests of the HTTP API.
+//! `connect` opens all of these connections, and `accept` decides what their callers may do. `leader_route` decides
+//! when a client agent calls the leader directly.
 //!
 //! Messages change only by new fields. Receivers skip unknown fields and use defaults for missing ones. Any other
 //! change needs a new method.
@@ -37,7 +37,6 @@ mod replica;
 mod replica_connection;
 mod rows;
 mod servers;
-mod shared_reads;
 #[cfg(test)]
 mod tests;
 

@@ -3,7 +3,6 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tonic::Status;
@@ -16,7 +15,6 @@ use crate::rpc::{
     dispatch,
     leader_route::PROBE_INTERVAL,
     message::{Body, Failure, HttpRequest, HttpResponse, Pending, Pieces},
-    shared_reads::{Read, Received},
 };
 
 impl Client {
@@ -71,17 +69,6 @@ impl Client {
             self.learn_leader(server, response.leader);
         }
         Ok((response, body))
-    }
-
-    /// Forwards a read as [`Client::http_with`] does. Identical reads at the same time may share one call.
-    pub(crate) async fn shared_read(
-        &self,
-        request: &(dyn Fn() -> HttpRequest + Sync),
-        time_limit: Duration,
-    ) -> Received {
-        let send = || self.http_with(request, Body::Whole(Bytes::new()), true, time_limit).boxed();
-        let (read, counter) = (Read(request(), self.target), &self.shared.counters.shared_reads);
-        self.shared.reads.read(read, time_limit, counter, send).await
     }
 
     /// Records which leader a server has named. Probes that leader in the background, if it should get the next requests.
