@@ -77,7 +77,7 @@ fn page_says_that_data_is_loading_or_outdated() {
     page.wait_for_text("No check fails.");
     page.run(
         "const isReleased = new Promise((resolve) => (page.release = resolve));
-        await page.route(/overview.service/, (route) => isReleased.then(() => route.continue()));
+        await page.route(/service.web/, (route) => isReleased.then(() => route.continue()));
         await page.click('nav >> text=Services');
         await page.click('table[aria-label=Services] >> text=web')",
     );
@@ -85,7 +85,7 @@ fn page_says_that_data_is_loading_or_outdated() {
     page.run("page.release()");
     page.wait_for_text("3 of 3 healthy");
     page.run(
-        "await page.route(/overview.service/, (route) => route.fulfill({ status: 502, body: '<html></html>' }))",
+        "await page.route(/service.web/, (route) => route.fulfill({ status: 502, body: '<html></html>' }))",
     );
     report(&agent, "critical", "queue is full");
     let text = page.wait_for_text("This data may be outdated: the response has the status 502");
