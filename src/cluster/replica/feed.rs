@@ -23,11 +23,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::source::Source;
+use super::{pace::Pace, source::Source};
 use crate::{
     catalog::{
         COMMAND_VERSION, Catalog, Digester, Indexes, RELEASED_VERSION, ReadScope, RowKey, Text, Topic,
     },
+    mutex::lock,
     rpc::{
         Failure, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL, ReplicaEnd, ReplicaPart,
         ReplicaParts, ReplicaRequest, pack_rows,
@@ -49,6 +50,7 @@ struct Shared {
     digester: Arc<Mutex<Digester>>,
     common: Arc<Common>,
     followers: AtomicU32,
+    pace: std::sync::Mutex<Pace>,
     /// Notified when there is a new follower.
     joined: Notify,
     /// The newest changes, encoded once for all followers.
@@ -124,8 +126,6 @@ struct Batch {
     digests: Option<BTreeMap<u32, u64>>,
 }
 
-/// Minimum interval between two batches, multiplied by the number of followers. So batches use a small part of a core.
-const INTERVAL_PER_FOLLOWER: Duration = Duration::from_micros(400);
 /// Minimum interval between batches that change no DNS response, for example only the output of a check.
 const INDEX_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of older changes that are added to the batch for a reconnected follower, so that others can use the same
@@ -170,6 +170,7 @@ impl Feed {
             source,
             common,
             followers: AtomicU32::new(0),
+            pace: std::sync::Mutex::default(),
             joined: Notify::new(),
             newest: watch::Sender::new(None),
             complete: Mutex::default(),
@@ -210,6 +211,7 @@ impl Feed {
         }
         self.0.followers.fetch_add(1, Ordering::SeqCst);
         self.0.common.followers.fetch_add(1, Ordering::Relaxed);
+        lock(&self.0.pace).follower_connected(Instant::now());
         self.0.joined.notify_one();
         let follower = Follower {
             feed: self.clone(),
@@ -275,7 +277,7 @@ impl Feed {
             let rows = self.rows_since(&catalog, examined);
             is_visible |= rows.is_none_or(|rows| !rows.iter().all(RowKey::is_only_index));
             examined = catalog.index();
-            let interval = (INTERVAL_PER_FOLLOWER * self.followers()).min(REPORT_INTERVAL);
+            let interval = lock(&self.0.pace).interval(self.followers(), Instant::now()).min(REPORT_INTERVAL);
             let next = sent + if is_visible { interval } else { interval.max(INDEX_INTERVAL) };
             if Instant::now() < next {
                 // A visible change may follow sooner.

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! - `feed`: sends changes to all followers, each change encoded only once
+//! - `pace`: decides how often changes are sent
 //! - `follower`: receives them, and publishes the replica
 //! - `choice`: decides which server a follower uses
 //! - `file`: stores the replica, so that an agent can answer queries when it starts without a server
@@ -19,6 +20,7 @@ mod choice;
 mod feed;
 mod file;
 mod follower;
+mod pace;
 pub(super) mod permitted_catalogs;
 pub(super) mod permitted_source;
 mod retention;

@@ -1,0 +1,63 @@
+//! Decides how often a server sends changes to its followers. It does no I/O.
+
+use std::{collections::VecDeque, time::Duration};
+
+use tokio::time::Instant;
+
+/// The times at which the latest followers have connected, the earliest first.
+#[derive(Default)]
+pub struct Pace(VecDeque<Instant>);
+
+/// Minimum interval between two batches, multiplied by the number of followers. So batches use a small part of a core.
+const INTERVAL_PER_FOLLOWER: Duration = Duration::from_micros(400);
+/// Time for which a follower counts as new.
+const NEW_TIME: Duration = Duration::from_secs(10);
+/// Number of new followers that do not affect the interval.
+const NEW_IGNORED: usize = 16;
+/// Minimum interval between two batches, multiplied by the number of further new followers. Agents that start together
+/// all register at once, and each batch costs every one of them much more than a further row in it.
+const INTERVAL_PER_NEW: Duration = Duration::from_millis(8);
+/// Further new followers are not counted. The interval stays below the time for which a write waits for the replica.
+const NEW_MAX: usize = NEW_IGNORED + 64;
+
+impl Pace {
+    pub fn follower_connected(&mut self, now: Instant) {
+        if self.0.len() == NEW_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(now);
+    }
+
+    /// Returns the minimum interval between two batches.
+    pub fn interval(&self, followers: u32, now: Instant) -> Duration {
+        let new = self.0.len() - self.0.partition_point(|connected| *connected + NEW_TIME <= now);
+        // A few followers that connect again and again are not many agents.
+        let counted = new.min(followers as usize).saturating_sub(NEW_IGNORED);
+        (INTERVAL_PER_FOLLOWER * followers).max(INTERVAL_PER_NEW * counted as u32)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_are_rarer_only_while_many_followers_are_new() {
+        let start = Instant::now();
+        // Connections, followers, seconds since the connections; the interval in microseconds.
+        for (connections, followers, secs, micros) in [
+            (1, 1, 0, 400),
+            (16, 16, 0, 6_400),
+            (50, 2, 0, 800),
+            (50, 50, 9, 272_000),
+            (50, 50, 10, 20_000),
+            (500, 500, 0, 512_000),
+            (500, 2000, 0, 800_000),
+        ] {
+            let mut pace = Pace::default();
+            (0..connections).for_each(|_| pace.follower_connected(start));
+            let interval = pace.interval(followers, start + Duration::from_secs(secs));
+            assert_eq!(interval.as_micros(), micros, "{connections} of {followers} after {secs} s");
+        }
+    }
+}
