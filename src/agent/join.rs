@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::join_command;
 use crate::{
+    backoff::Backoff,
     gossip::{JoinOutcome, Pool, Status},
     net,
 };
@@ -62,6 +63,9 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ADDRESSES_MAX: usize = 64;
 /// Minimum pause between two attempts, also if the configuration has less.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// The first pauses between attempts, if the configured one is longer. The members may be starting, too, or be busy
+/// with many other joins.
+const FIRST_PAUSES: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::MAX);
 /// Interval at which an agent checks whether it must join again, unless the pause between attempts is shorter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -207,17 +211,24 @@ impl JoinSettings {
             if self.retries_max > 0 && failed > self.retries_max {
                 return Err(Exhausted);
             }
+            let pause = self.pause_after(failed);
             tracing::warn!(
                 cluster,
-                retry_interval = crate::check::format_duration(self.interval.as_nanos() as i64),
+                retry_interval = crate::check::format_duration(pause.as_nanos() as i64),
                 error = errors.join("; "),
                 "Join cluster failed, will retry"
             );
-            let pause = tokio::time::sleep(self.interval.max(INTERVAL_MIN));
-            if stop.run_until_cancelled(pause).await.is_none() {
+            if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns the pause after this number of failed attempts. With a limit of attempts, it is always the configured one,
+    /// so that the agent does not give up sooner.
+    fn pause_after(&self, failed: u32) -> Duration {
+        let early = if self.retries_max == 0 { FIRST_PAUSES.pause(failed - 1) } else { Duration::MAX };
+        self.interval.min(early).max(INTERVAL_MIN)
     }
 
     /// Joins the addresses at which no living member is, whenever `is_needed` returns true, until the pool ends. The
@@ -279,6 +290,14 @@ pub(super) fn failure((address, outcome): JoinOutcome) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn first_pauses_are_shorter_unless_the_attempts_are_limited() {
+        for (retries_max, expected) in [(0, [1, 2, 16, 30, 30]), (3, [30; 5])] {
+            let settings = JoinSettings { retries_max, ..JoinSettings::default() };
+            assert_eq!([1, 2, 5, 6, 999].map(|failed| settings.pause_after(failed).as_secs()), expected);
+        }
+    }
 
     #[test]
     fn addresses_of_members_are_parsed() {
