@@ -71,6 +71,11 @@ const SERVED_CHUNKS_MAX: usize = 1 << 10;
 const REPLY_CHUNKS_MAX: usize = 1 << 11;
 /// Delay after a stream could not be accepted, usually because this process has too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Shortest time between two published lists of members, multiplied by their number, because the readers of a list go
+/// through all of it. The first change after a quiet time is published at once.
+const PUBLISH_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(1);
+/// Longest time for which a change of the members waits for further ones.
+const PUBLISH_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// All state of a running pool.
 pub struct Driver {
@@ -103,6 +108,10 @@ pub struct Driver {
     rejections: RejectionLog,
     accept_at: Option<Instant>,
     members: watch::Sender<Members>,
+    /// Whether the machine has other members than `members`.
+    has_unpublished_members: bool,
+    /// Earliest time at which further changes of the members are published.
+    publish_at: Instant,
     admitted: watch::Sender<bool>,
     encrypted: watch::Sender<bool>,
     ended: watch::Sender<Option<EndReason>>,
@@ -211,6 +220,8 @@ impl Driver {
             rejections: RejectionLog::default(),
             accept_at: None,
             members,
+            has_unpublished_members: false,
+            publish_at: now(),
             encrypted,
             ended,
             shared: Arc::clone(&shared),
@@ -231,7 +242,11 @@ impl Driver {
                 Wakeup::Stop => self.end = Some(EndReason::Stopped),
                 Wakeup::Packets | Wakeup::Time => {}
                 Wakeup::TaskResult(result) => self.on_task_result(result),
-                Wakeup::Request(request) => self.request(request),
+                Wakeup::Request(request) => {
+                    // The caller expects to find the effect of its request.
+                    self.publish_at = now();
+                    self.request(request);
+                }
                 Wakeup::Incoming(Incoming { from, plain, reply }) => {
                     // The request is processed even if the sender has closed the stream.
                     let _sender_gone = reply.send(self.machine.on_request(from, &plain, now()));
@@ -243,6 +258,7 @@ impl Driver {
             self.tick();
             self.publish();
         }
+        self.publish_members();
         self.finish().await
     }
 
@@ -271,7 +287,8 @@ impl Driver {
 
     fn due(&self) -> Option<Instant> {
         let ours = [self.save_at.filter(|_| self.journal.is_some()), self.accept_at, self.rejections.due()];
-        ours.into_iter().chain([self.machine.next_timer()]).flatten().min()
+        let publish_at = self.has_unpublished_members.then_some(self.publish_at);
+        ours.into_iter().chain([publish_at, self.machine.next_timer()]).flatten().min()
     }
 
     /// Processes all packets that the socket has received.
@@ -378,8 +395,18 @@ impl Driver {
         }
     }
 
-    /// Publishes the coordinates of this node.
-    fn publish(&self) {
+    fn publish_members(&mut self) {
+        let members = self.machine.members().clone();
+        let interval = (PUBLISH_INTERVAL_PER_MEMBER * members.len() as u32).min(PUBLISH_INTERVAL_MAX);
+        (self.has_unpublished_members, self.publish_at) = (false, now() + interval);
+        self.members.send_replace(members);
+    }
+
+    /// Publishes the coordinates of this node, and the members if that is due.
+    fn publish(&mut self) {
+        if self.has_unpublished_members && self.publish_at <= now() {
+            self.publish_members();
+        }
         let now = self.machine.coordinate();
         let mut shared = lock(&self.shared.coordinate);
         if !Arc::ptr_eq(&shared.vec, &now.vec) {
@@ -389,7 +416,8 @@ impl Driver {
 
     fn on_pool_event(&mut self, event: PoolEvent) {
         match event {
-            PoolEvent::MembersChanged => drop(self.members.send_replace(self.machine.members().clone())),
+            PoolEvent::MembersChanged if self.publish_at <= now() => self.publish_members(),
+            PoolEvent::MembersChanged => self.has_unpublished_members = true,
             // There may be no subscribers.
             PoolEvent::UserEvent(event) => drop(self.shared.events.send(event)),
             PoolEvent::Query(query) if *query.name == *keys::QUERY => {
@@ -403,13 +431,16 @@ impl Driver {
             PoolEvent::QueryFinished { id } => self.keys.finish_query(id),
             PoolEvent::JoinFinished { id, outcome } => {
                 // The caller must find the new members, but their own event comes later.
-                self.on_pool_event(PoolEvent::MembersChanged);
+                self.publish_members();
                 self.joining.finish(id, outcome);
             }
             PoolEvent::PingFinished { id, responds } => {
                 let _caller_gone = self.pings.remove(&id).map(|reply| reply.send(responds));
             }
-            PoolEvent::Admitted(is_admitted) => drop(self.admitted.send_replace(is_admitted)),
+            PoolEvent::Admitted(is_admitted) => {
+                self.publish_members();
+                self.admitted.send_replace(is_admitted);
+            }
             PoolEvent::Left => self.end = Some(EndReason::Left),
             PoolEvent::Conflict(why) => self.end = Some(EndReason::Conflict(why)),
             PoolEvent::Save(entry) => self.add_unsaved(entry),
