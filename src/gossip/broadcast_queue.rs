@@ -38,6 +38,19 @@ impl BroadcastQueue {
         self.queue.is_empty()
     }
 
+    pub fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Removes the records of members that were sent at least this often.
+    pub fn remove_records(&mut self, transmissions: u8) {
+        let stays = |topic: &Topic, priority: &Priority| {
+            !matches!(topic, Topic::Record(_)) || priority.sent < transmissions
+        };
+        self.queue.retain(|priority, (topic, _)| stays(topic, priority));
+        self.priorities.retain(|topic, priority| stays(topic, priority));
+    }
+
     pub fn push(&mut self, topic: Topic, bytes: Vec<u8>) {
         self.number += 1;
         let low_priority = !matches!(topic, Topic::Vote { .. } | Topic::Leave(_) | Topic::Force(_));
@@ -108,6 +121,17 @@ mod tests {
         let times = std::iter::from_fn(|| Some(broadcasts.take(100, 3).0.len()).filter(|n| *n > 0));
         assert_eq!(times.sum::<usize>(), 2 + 2 + 2);
         assert!(broadcasts.is_empty() && broadcasts.priorities.is_empty());
+    }
+
+    #[test]
+    fn only_records_that_were_sent_are_removed_early() {
+        let mut broadcasts = BroadcastQueue::default();
+        broadcasts.push(Topic::Record(1), vec![1]);
+        broadcasts.push(Topic::Leave(2), vec![2]);
+        broadcasts.take(100, 9);
+        broadcasts.push(Topic::Record(3), vec![3]);
+        broadcasts.remove_records(1);
+        assert_eq!((broadcasts.priorities.len(), broadcasts.take(100, 9).0), (2, vec![vec![2], vec![3]]));
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //!     join_leave   join, leave, force-leave        broadcast_queue   information sent along with packets
 //!     admission    which agents may be members     rejoin            members of the previous run
 //!     sweep        further pings while many members are suspected
+//!     congestion   fewer packets while the host is overloaded
 //!     events       user events and queries         recent_events     events that were received already
 //!   wire      encoding of packets and streams
 //!   driver    the task that runs a machine: sockets, files and clock. `pool` is its handle

@@ -83,6 +83,9 @@ impl Machine {
             _ => {}
         }
         let is_gossip = matches!(timer, Timer::PeriodicGossip(_));
+        if is_gossip && let Some(until) = self.congestion.start_round(self.updates_to_forward(), now) {
+            return self.timers.schedule(until, TimerEvent::Foca(timer));
+        }
         let idle = self.foca.updates_backlog() == 0;
         let sends = self.local.has_peers;
         self.run_foca(now, |foca, out| foca.handle_timer(timer, out));

@@ -2,6 +2,7 @@
 //! what to send and what happened. It does no I/O, reads no clock, and takes all randomness from one seed.
 
 mod admission;
+mod congestion;
 mod events;
 mod health;
 mod identity_renewal;
@@ -30,6 +31,7 @@ use foca::{Foca, NoCustomBroadcast, OwnedNotification, Timer};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use self::{
+    congestion::Congestion,
     health::{IndirectProbe, Probe},
     join_leave::{LocalState, Stage},
     stream_requests::PendingRequest,
@@ -93,6 +95,7 @@ pub struct Machine {
     comparison_interval: Duration,
     /// The current second, and the number of joins accepted in it.
     joins_this_second: (i64, u32),
+    congestion: Congestion,
     /// Members that another member reports as failed, and when to probe them.
     to_verify: VecDeque<(Id, Instant)>,
     down_notices: BTreeMap<u64, i64>,
@@ -260,6 +263,7 @@ impl Machine {
             last_request: 0,
             comparison_interval: settings.timing.sync_interval,
             joins_this_second: (0, 0),
+            congestion: Congestion::default(),
             to_verify: VecDeque::new(),
             down_notices: BTreeMap::new(),
             coordinates: Coordinates::new(random.random()),
@@ -294,6 +298,9 @@ impl Machine {
     pub fn tick(&mut self, now: Instant) {
         if self.local.stage == Stage::Stopped {
             self.timers = Timers::default();
+        }
+        if let Some(lag) = self.timers.next_deadline().and_then(|due| now.checked_duration_since(due)) {
+            self.congestion.add_lag(lag);
         }
         self.detect_pause(now);
         while let Some(due) = self.timers.pop(now) {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use foca::{Codec, Header, Message, State};
 
-use super::{Effect, Machine, TimerEvent};
+use super::{Effect, Machine, TimerEvent, congestion::RECORD_TRANSMISSIONS};
 use crate::gossip::{
     broadcast_queue::Topic,
     identity::Id,
@@ -96,6 +96,12 @@ impl Machine {
     }
 
     pub(super) fn push_broadcasts(&mut self, now: Instant) {
+        if let Some(until) = self.congestion.start_round(self.updates_to_forward(), now) {
+            return self.timers.schedule(until, TimerEvent::PushBroadcasts);
+        }
+        if self.congestion.is_congested(self.updates_to_forward()) {
+            self.broadcasts.remove_records(RECORD_TRANSMISSIONS);
+        }
         self.push_scheduled = false;
         self.last_push = Some(now);
         if !self.broadcasts.is_empty() || self.foca.updates_backlog() > 0 {
@@ -104,6 +110,11 @@ impl Machine {
                 self.schedule_push(now);
             }
         }
+    }
+
+    /// Returns the number of updates that wait to be forwarded.
+    pub(super) fn updates_to_forward(&self) -> usize {
+        self.broadcasts.len().max(self.foca.updates_backlog())
     }
 
     /// Returns the incarnation in which this node suspects a member, if it does.
