@@ -1,11 +1,11 @@
-//! Fuzz target for log entries, snapshots, archives and the messages between servers.
+//! Fuzz target for log entries, the write-ahead file, snapshots, archives and the messages between servers.
 
 use openraft::EntryPayload;
 
 use super::{
     format, inspect_archive,
     messages::{self, Envelope, Response},
-    read_archive, snapshot,
+    read_archive, snapshot, wal,
 };
 use crate::catalog::{Catalog, Status, fold};
 
@@ -17,6 +17,7 @@ pub fn stored(input: &[u8]) -> bool {
     let others = [
         check_archive(input),
         check_entry(input),
+        check_wal(input),
         is_stable(input, format::head, format::head_bytes),
         is_stable(input, messages::decode::<Envelope>, messages::encode),
         is_stable(input, messages::decode::<Response>, messages::encode),
@@ -87,6 +88,23 @@ fn check_archive(file: &[u8]) -> bool {
     let Ok((head, catalog)) = read_archive(file, 1 << 20) else { return false };
     assert_consistent(&catalog);
     assert_eq!(inspect_archive(file).expect("an archive that can be restored can be inspected").head, head);
+    true
+}
+
+/// Returns the content of a record in the write-ahead file.
+pub fn wal_content() -> Vec<u8> {
+    let update =
+        wal::Update { entries: vec![(7, "entry".into())], vote: Some("vote".into()), committed: None };
+    format::write(&update).expect("an update can be encoded")
+}
+
+/// Replays a write-ahead file with one record of this content. The input also follows it, as the remains of older ones.
+fn check_wal(content: &[u8]) -> bool {
+    let record = wal::with_header(7, 1, content).expect("the input is short");
+    let (mut file, mut number) = ([&record, content].concat(), 0);
+    file.resize(2 * record.len(), 0);
+    let Ok((_, end)) = wal::replay(&file, 7, &mut number) else { return false };
+    assert!(number >= 1 && (record.len()..=file.len()).contains(&end), "the record was not replayed");
     true
 }
 

@@ -123,9 +123,13 @@ impl Wal {
     }
 }
 
-/// Returns a record in whole blocks.
+/// Returns the record of a transaction.
 fn encode(salt: u64, number: u64, update: &Update) -> io::Result<Vec<u8>> {
-    let content = format::write(update).map_err(io::Error::other)?;
+    with_header(salt, number, &format::write(update).map_err(io::Error::other)?)
+}
+
+/// Returns a record with this content, in whole blocks.
+pub(super) fn with_header(salt: u64, number: u64, content: &[u8]) -> io::Result<Vec<u8>> {
     let length = u32::try_from(content.len()).map_err(io::Error::other)?;
     let record_bytes = (HEADER_BYTES + content.len()).next_multiple_of(BLOCK_BYTES);
     let mut record = Vec::with_capacity(record_bytes);
@@ -150,7 +154,7 @@ fn split_record(bytes: &[u8], salt: u64) -> Option<(u64, &[u8])> {
 }
 
 /// Returns the changes of the transactions after `number` and the offset after their records, and advances `number`.
-fn replay(bytes: &[u8], salt: u64, number: &mut u64) -> Result<(Update, usize), String> {
+pub(super) fn replay(bytes: &[u8], salt: u64, number: &mut u64) -> Result<(Update, usize), String> {
     let (mut update, mut end, saved) = (Update::default(), 0, *number);
     let bytes = &bytes[..bytes.len() - bytes.len() % BLOCK_BYTES];
     for offset in (0..bytes.len()).step_by(BLOCK_BYTES) {

@@ -55,6 +55,7 @@ pub fn rpc() -> Vec<Vec<u8>> {
 /// Returns log entries, messages, an archive, and the snapshots of released versions, whole and in frames.
 pub fn raft() -> Vec<Vec<u8>> {
     let mut seeds = files("fuzz/seeds/entries");
+    seeds.push(raft::fuzz::wal_content());
     seeds.extend(messages("raft").chain([file("formats/v2/archive"), file("formats/v4/archive-tar")]));
     for snapshot in (1..=4).flat_map(|version| files(&format!("formats/v{version}/raft/snapshots"))) {
         let frames = raft::fuzz::split_frames(&snapshot).into_iter();
