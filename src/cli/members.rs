@@ -105,7 +105,9 @@ pub async fn members(client: Client, arguments: Members) -> Outcome {
         .with_any("wan", arguments.wan.then_some("1"))
         .with_any("filter", arguments.filter);
     let response = client.ok(request).await.context("Error retrieving members")?;
-    let mut members: Vec<Value> = response.read().context("Error retrieving members")?;
+    // A client agent is not in the pool of all datacenters, and responds with `null`.
+    let members: Option<Vec<Value>> = response.read().context("Error retrieving members")?;
+    let mut members = members.unwrap_or_default();
     members.retain(|member| status.is_match(status_name(member["Status"].as_u64())));
     if members.is_empty() {
         return Err(Failure::silent(2));

@@ -55,6 +55,12 @@ fn root_page_describes_the_agent() {
 }
 
 #[test]
+fn client_agent_lists_no_servers_of_other_datacenters() {
+    let elm = start("elm", fresh_address(), &["-server=false", "-bootstrap=false"], &[]);
+    assert_eq!(run_cli(&elm, &["members", "-wan"]), (String::new(), String::new(), 2));
+}
+
+#[test]
 fn services_of_a_client_agent_are_visible_on_all_agents() {
     let oak = server();
     let elm = client_of(&oak, "elm", &[WEB]);
