@@ -42,13 +42,11 @@ impl BroadcastQueue {
         self.queue.len()
     }
 
-    /// Removes the records of members that were sent at least this often.
-    pub fn remove_records(&mut self, transmissions: u8) {
-        let stays = |topic: &Topic, priority: &Priority| {
-            !matches!(topic, Topic::Record(_)) || priority.sent < transmissions
-        };
-        self.queue.retain(|priority, (topic, _)| stays(topic, priority));
-        self.priorities.retain(|topic, priority| stays(topic, priority));
+    /// Removes the records of all members but one.
+    pub fn remove_records_except(&mut self, member: u64) {
+        let stays = |topic: &Topic| !matches!(topic, Topic::Record(key) if *key != member);
+        self.queue.retain(|_, (topic, _)| stays(topic));
+        self.priorities.retain(|topic, _| stays(topic));
     }
 
     pub fn push(&mut self, topic: Topic, bytes: Vec<u8>) {
@@ -124,13 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn only_records_that_were_sent_are_removed_early() {
+    fn only_records_of_other_members_are_removed_early() {
         let mut broadcasts = BroadcastQueue::default();
         broadcasts.push(Topic::Record(1), vec![1]);
         broadcasts.push(Topic::Leave(2), vec![2]);
-        broadcasts.take(100, 9);
         broadcasts.push(Topic::Record(3), vec![3]);
-        broadcasts.remove_records(1);
+        broadcasts.remove_records_except(3);
         assert_eq!((broadcasts.priorities.len(), broadcasts.take(100, 9).0), (2, vec![vec![2], vec![3]]));
     }
 

@@ -1,48 +1,66 @@
 //! Slows down gossip while this host is overloaded and there is much to forward.
 //!
-//! That happens if hundreds of agents start on one host. Their packets would then leave no CPU time for joins and probes,
-//! and the resulting suspicions would cause further packets. Comparisons of tables spread what is not forwarded.
+//! That happens if hundreds of agents start on one host. Their packets and comparisons would then leave no CPU time for
+//! joins and probes, and the resulting suspicions would cause further packets.
 
 use std::time::{Duration, Instant};
 
+/// The last times at which something has happened.
 #[derive(Default)]
 pub(super) struct Congestion {
-    /// The greatest recent delay of a timer.
-    lag: Duration,
-    last_round: Option<Instant>,
+    late_timer: Option<Instant>,
+    backlog: Option<Instant>,
+    round: Option<Instant>,
+    comparison: Option<Instant>,
 }
 
-/// Minimum number of updates to forward. Fewer are never delayed, so that single failures spread as fast as always.
+/// Delay of a timer from which the host counts as overloaded.
+const LAG_MIN: Duration = Duration::from_millis(25);
+/// Number of updates to forward from which they are a backlog. So single failures always spread at full speed.
 const BACKLOG_MIN: usize = 32;
-/// Delay of timers on an idle host.
-const USUAL_LAG: Duration = Duration::from_millis(3);
-/// Pause between two rounds of gossip, as a multiple of the further delay of timers.
-const PAUSE_FACTOR: u32 = 100;
-/// Longest pause between two rounds of gossip.
-const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// Number of times that a record is sent during a congestion.
-pub(super) const RECORD_TRANSMISSIONS: u8 = 2;
+/// A congestion lasts while both a late timer and a backlog were seen within this time.
+const MEMORY: Duration = Duration::from_secs(10);
+/// Pause between two rounds of packets during a congestion.
+const ROUND_PAUSE: Duration = Duration::from_secs(3);
+/// Pause between two comparisons of tables during a congestion.
+const COMPARISON_PAUSE: Duration = Duration::from_secs(10);
+/// Pause between two comparisons in a large pool. Otherwise each new member whose record is late would cause one.
+const USUAL_COMPARISON_PAUSE: Duration = Duration::from_millis(500);
+const LARGE_POOL: usize = 64;
 
 impl Congestion {
-    /// Records how late a timer has run.
-    pub fn add_lag(&mut self, lag: Duration) {
-        self.lag = lag.min(USUAL_LAG + PAUSE_MAX / PAUSE_FACTOR).max(self.lag * 7 / 8);
+    /// Records how late a timer has run, and the number of updates to forward.
+    pub fn observe(&mut self, lag: Duration, updates: usize, now: Instant) {
+        self.late_timer = (lag >= LAG_MIN).then_some(now).or(self.late_timer);
+        self.backlog = (updates >= BACKLOG_MIN).then_some(now).or(self.backlog);
     }
 
-    /// Returns whether gossip is slowed down. `backlog` is the number of updates to forward.
-    pub fn is_congested(&self, backlog: usize) -> bool {
-        backlog >= BACKLOG_MIN && self.lag > USUAL_LAG
+    pub fn is_congested(&self, now: Instant) -> bool {
+        [self.late_timer, self.backlog].iter().all(|seen| seen.is_some_and(|at| now < at + MEMORY))
     }
 
-    /// Returns the time until which a round of gossip must wait, or `None` if it starts now.
-    pub fn start_round(&mut self, backlog: usize, now: Instant) -> Option<Instant> {
-        let pause = self.lag.saturating_sub(USUAL_LAG) * PAUSE_FACTOR;
-        let until = self.last_round.map(|last| last + pause);
-        let until = until.filter(|until| *until > now && self.is_congested(backlog));
+    /// Returns the time until which a round of packets must wait, or `None` if it starts now.
+    pub fn start_round(&mut self, now: Instant) -> Option<Instant> {
+        let until = self.round.map(|last| last + ROUND_PAUSE);
+        let until = until.filter(|until| *until > now && self.is_congested(now));
         if until.is_none() {
-            self.last_round = Some(now);
+            self.round = Some(now);
         }
         until
+    }
+
+    /// Returns whether a comparison may start now in a pool of this size. If so, it counts as started.
+    pub fn start_comparison(&mut self, members: usize, now: Instant) -> bool {
+        let pause = match self.is_congested(now) {
+            true => COMPARISON_PAUSE,
+            false if members >= LARGE_POOL => USUAL_COMPARISON_PAUSE,
+            false => Duration::ZERO,
+        };
+        let may_start = self.comparison.is_none_or(|last| now >= last + pause);
+        if may_start {
+            self.comparison = Some(now);
+        }
+        may_start
     }
 }
 
@@ -52,23 +70,24 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test only needs a start time")]
-    fn rounds_wait_only_with_late_timers_and_a_backlog() {
+    fn gossip_waits_only_after_a_late_timer_and_a_backlog() {
         let (start, millis) = (Instant::now(), Duration::from_millis);
-        // The delay of a timer, the number of punctual ones after it, and the backlog; the pause.
-        for (lag, punctual, backlog, pause) in [
-            (3, 0, 500, None),
-            (13, 0, 31, None),
-            (13, 0, 32, Some(1000)),
-            (9000, 0, 32, Some(3000)),
-            (9000, 18, 32, None),
+        // The delay of a timer, the updates, the members, and the time that passes; whether a round and a comparison start.
+        for (lag, updates, members, passed, expected) in [
+            (24, 500, 63, 100, (true, true)),
+            (24, 500, 64, 100, (true, false)),
+            (900, 31, 500, 500, (true, true)),
+            (25, 32, 500, 2_999, (false, false)),
+            (25, 32, 500, 3_000, (true, false)),
+            (25, 32, 500, 10_000, (true, true)),
         ] {
             let mut congestion = Congestion::default();
-            assert_eq!(congestion.start_round(backlog, start), None);
-            congestion.add_lag(millis(lag));
-            (0..punctual).for_each(|_| congestion.add_lag(Duration::ZERO));
-            let until = congestion.start_round(backlog, start + millis(100));
-            assert_eq!(until, pause.map(|pause| start + millis(pause)), "{lag} ms with {backlog} updates");
-            assert_eq!(congestion.start_round(backlog, until.unwrap_or(start)), None);
+            assert!(congestion.start_round(start).is_none() && congestion.start_comparison(members, start));
+            congestion.observe(millis(lag), 0, start);
+            congestion.observe(Duration::ZERO, updates, start);
+            let now = start + millis(passed);
+            let found = (congestion.start_round(now).is_none(), congestion.start_comparison(members, now));
+            assert_eq!(found, expected, "{lag} ms, {updates} updates, {members} members, after {passed} ms");
         }
     }
 }

@@ -83,7 +83,7 @@ impl Machine {
             _ => {}
         }
         let is_gossip = matches!(timer, Timer::PeriodicGossip(_));
-        if is_gossip && let Some(until) = self.congestion.start_round(self.updates_to_forward(), now) {
+        if is_gossip && let Some(until) = self.congestion.start_round(now) {
             return self.timers.schedule(until, TimerEvent::Foca(timer));
         }
         let idle = self.foca.updates_backlog() == 0;

@@ -300,7 +300,7 @@ impl Machine {
             self.timers = Timers::default();
         }
         if let Some(lag) = self.timers.next_deadline().and_then(|due| now.checked_duration_since(due)) {
-            self.congestion.add_lag(lag);
+            self.congestion.observe(lag, self.broadcasts.len().max(self.foca.updates_backlog()), now);
         }
         self.detect_pause(now);
         while let Some(due) = self.timers.pop(now) {

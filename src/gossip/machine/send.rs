@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use foca::{Codec, Header, Message, State};
 
-use super::{Effect, Machine, TimerEvent, congestion::RECORD_TRANSMISSIONS};
+use super::{Effect, Machine, TimerEvent};
 use crate::gossip::{
     broadcast_queue::Topic,
     identity::Id,
@@ -96,11 +96,12 @@ impl Machine {
     }
 
     pub(super) fn push_broadcasts(&mut self, now: Instant) {
-        if let Some(until) = self.congestion.start_round(self.updates_to_forward(), now) {
-            return self.timers.schedule(until, TimerEvent::PushBroadcasts);
+        if self.congestion.is_congested(now) {
+            // Comparisons of tables spread them at a lower cost.
+            self.broadcasts.remove_records_except(self.me().key);
         }
-        if self.congestion.is_congested(self.updates_to_forward()) {
-            self.broadcasts.remove_records(RECORD_TRANSMISSIONS);
+        if let Some(until) = self.congestion.start_round(now) {
+            return self.timers.schedule(until, TimerEvent::PushBroadcasts);
         }
         self.push_scheduled = false;
         self.last_push = Some(now);
@@ -110,11 +111,6 @@ impl Machine {
                 self.schedule_push(now);
             }
         }
-    }
-
-    /// Returns the number of updates that wait to be forwarded.
-    pub(super) fn updates_to_forward(&self) -> usize {
-        self.broadcasts.len().max(self.foca.updates_backlog())
     }
 
     /// Returns the incarnation in which this node suspects a member, if it does.

@@ -273,8 +273,15 @@ impl Machine {
 
     pub(super) fn on_digest(&mut self, from: Id, digest: u64, now: Instant) {
         let known = self.table.get(from.key).is_some_and(|entry| entry.id == from);
-        if digest != self.table.digest() && known && self.can_sync() {
-            self.request_sync(from.address, Purpose::Sync, now);
+        if digest != self.table.digest() && known {
+            self.compare_if_allowed(from.address, now);
+        }
+    }
+
+    /// Starts a comparison with a member, unless too many are running, or the last one is too recent.
+    fn compare_if_allowed(&mut self, member: SocketAddr, now: Instant) {
+        if self.can_sync() && self.congestion.start_comparison(self.table.len(), now) {
+            self.request_sync(member, Purpose::Sync, now);
         }
     }
 
@@ -290,8 +297,8 @@ impl Machine {
             return;
         };
         let address = entry.id.address;
-        if self.can_sync() && self.local.stage == Stage::Running {
-            self.request_sync(address, Purpose::Sync, now);
+        if self.local.stage == Stage::Running {
+            self.compare_if_allowed(address, now);
         }
         self.timers.schedule(now + self.settings.timing.sync_interval, super::TimerEvent::RequestRecord(key));
     }
