@@ -17,7 +17,7 @@ use std::{
     fs::{File, OpenOptions},
     io,
     ops::RangeInclusive,
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, MetadataExt, fchown},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -154,8 +154,7 @@ impl Disk {
     /// Opens the log in `folder`. Creates it if it does not exist.
     pub fn open(folder: &Path) -> Result<(Disk, StoredState), DiskError> {
         let open = |path: &Path| {
-            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
-            let file = file.map_err(|error| DiskError::Io(path.into(), error))?;
+            let file = open_or_create(path, folder).map_err(|error| DiskError::Io(path.into(), error))?;
             redb::backends::FileBackend::new(file).map_err(|error| redb_error(path, error))
         };
         let path = folder.join("log.redb");
@@ -336,6 +335,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Decodes entries, given with their index.
+/// Opens a file for reading and writing. If root creates it, it gets the owner of its folder, who runs the server.
+fn open_or_create(path: &Path, folder: &Path) -> io::Result<File> {
+    let is_new = !path.exists();
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+    let (owner, created_by) = (folder.metadata()?, file.metadata()?.uid());
+    if is_new && created_by == 0 && owner.uid() != 0 {
+        // Without the privilege, the file is still usable for this process.
+        let _is_denied = fchown(&file, Some(owner.uid()), Some(owner.gid()));
+    }
+    Ok(file)
+}
+
 fn decode(rows: Vec<(u64, Vec<u8>)>) -> Result<Vec<Entry<Types>>, String> {
     let decode = |(index, bytes): (u64, Vec<u8>)| {
         format::entry(index, &bytes).map_err(|fault| format!("entry {index}: {fault}"))

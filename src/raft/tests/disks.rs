@@ -118,6 +118,18 @@ async fn other_users_cannot_read_the_stored_catalog() {
     server.stop().await;
 }
 
+/// Otherwise `operator raft recover` with sudo would leave a file that the server cannot open.
+#[test]
+fn files_that_root_adds_to_the_log_belong_to_the_owner_of_its_folder() {
+    use std::os::unix::fs::{MetadataExt, chown};
+    let folder = Folder::new();
+    if chown(&folder.0, Some(1234), None).is_err() {
+        return eprintln!("SKIPPED: only root can give a folder to another user");
+    }
+    let _log = crate::raft::disk::Disk::open(&folder.0).unwrap();
+    assert_eq!(fs::metadata(folder.0.join("log.wal")).unwrap().uid(), 1234);
+}
+
 #[tokio::test]
 async fn server_keeps_its_id_as_long_as_its_log() {
     let folder = Folder::new();
