@@ -191,8 +191,8 @@ fn registration(instance: &Instance) -> AgentEvent {
 }
 
 fn removal(entry: &NodeEntry) -> AgentEvent {
-    let (name, count) = (&entry.node().name, entry.instance_count());
-    let event = of_node(entry.node(), "", format!("node {name} was removed (instances: {count})"));
+    // The text does not count the instances, because a token may read the node without them.
+    let event = of_node(entry.node(), "", format!("node {} was removed", entry.node().name));
     AgentEvent { health_before: worst_status(entry.checks()), ..event }
 }
 
@@ -312,7 +312,7 @@ mod tests {
         fixture.register("passing", "");
         fixture.events();
         fixture.deregister(Target::Node);
-        assert_eq!(fixture.events(), ["node  node oak was removed (instances: 1)"]);
+        assert_eq!(fixture.events(), ["node  node oak was removed"]);
     }
 
     #[test]
