@@ -279,8 +279,10 @@ impl Relay {
     fn attempt(&self, place: Place, wait: Wait, call: Option<Box<Call>>) -> Attempt<'_> {
         let rpc = match place {
             Place::Leader { address, .. } => self.api.cluster.rpc().at(address),
-            // Blocking queries that a change has woken are identical, too, and do not wait for long.
-            Place::AnyServer if self.is_read() && !self.route.is_shuffled && wait.time <= SERVER_WAIT => {
+            // A long wait stays with this agent's own server, which notices a frozen leader much sooner.
+            Place::AnyServer if wait.time > SERVER_WAIT => self.api.cluster.rpc().clone(),
+            // Blocking queries that a change has woken are identical, too.
+            Place::AnyServer if self.is_read() && !self.route.is_shuffled => {
                 return self.send_shared(wait);
             }
             Place::AnyServer => self.client_for_any_server(),

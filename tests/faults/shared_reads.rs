@@ -79,6 +79,21 @@ fn shared_reads_see_confirmed_writes_with_their_own_rights_although_the_leader_i
 }
 
 #[test]
+fn long_blocking_queries_of_a_busy_client_agent_stay_with_its_server() {
+    let servers = three_servers();
+    let client = client_of(&servers);
+    let received = || servers.iter().map(|server| server.metric("consul_rpc_request")).sum::<f64>();
+    // Index 1 has passed, so these queries do not wait. At least one of two leaders is not the agent's server.
+    let is_forwarded = || {
+        servers[0].transfer_leadership();
+        let before = received();
+        let statuses: Vec<u16> = (0..50).map(|_| client.request("GET", "/v1/kv/a?index=1", "").0).collect();
+        (statuses == [200; 50] && received() - before >= 100.0).then_some(())
+    };
+    wait_for("queries that a server forwards", is_forwarded, || client.log());
+}
+
+#[test]
 fn busy_client_agent_sends_to_each_new_leader_directly() {
     let servers = three_servers();
     let client = client_of(&servers);
