@@ -153,9 +153,11 @@ impl Client {
     /// added.
     pub fn update(&self, current: &[Address], members: usize) -> bool {
         let is_added = self.shared.servers().update(current, members);
-        // Calls on a removed connection still finish.
+        // Writes on a removed connection still finish. Reads could wait for minutes if the server is frozen.
         let servers = self.shared.servers();
-        self.shared.connections().retain(|address, _| servers.contains(*address));
+        for (_, removed) in self.shared.connections().extract_if(|address, _| !servers.contains(*address)) {
+            removed.abandon_reads();
+        }
         is_added
     }
 

@@ -74,9 +74,14 @@ impl ServerConnection {
         let responds = timeout(wait, ping).await.is_ok();
         *check = Some((Instant::now(), responds));
         if !responds {
-            self.failed_checks.send_modify(|count| *count += 1);
+            self.abandon_reads();
         }
         responds
+    }
+
+    /// Makes the reads that wait for this server go to another one.
+    pub fn abandon_reads(&self) {
+        self.failed_checks.send_modify(|count| *count += 1);
     }
 
     /// Returns a receiver that is notified whenever the server does not respond to a check.

@@ -425,9 +425,17 @@ async fn requests_are_cancelled_when_the_client_stops_waiting() {
     running.stop().await;
 }
 
-/// A refused connection means that nothing was sent, so the next server is tried. If all refuse, the error is returned.
 #[tokio::test]
 async fn request_is_created_again_if_its_server_fails_during_a_wait() {
+    check_wait_moves_to_another_server(true).await;
+}
+
+#[tokio::test]
+async fn request_is_created_again_if_gossip_removes_its_server_during_a_wait() {
+    check_wait_moves_to_another_server(false).await;
+}
+
+async fn check_wait_moves_to_another_server(stops: bool) {
     let memories = [Memory::new(), Memory::new()];
     let mut running = Vec::from(memories.each_ref().map(|memory| Running::start(memory, Limits::default())));
     let client = client(&[running[0].address, running[1].address]);
@@ -437,15 +445,23 @@ async fn request_is_created_again_if_its_server_fails_during_a_wait() {
         let is_asked = |memory: &Arc<Memory>| !memory.log.lock().unwrap().is_empty();
         wait_until("a server has the request", || memories.iter().any(is_asked)).await;
         has_failed.store(true, SeqCst);
-        running.remove(usize::from(is_asked(&memories[1]))).stop().await;
+        let asked = usize::from(is_asked(&memories[1]));
+        if stops {
+            running.remove(asked).stop().await;
+        } else {
+            client.update(&[Address { name: "other".into(), address: running[1 - asked].address }], 2);
+        }
     };
     let call = client.http_with(&request, Body::Whole(Bytes::new()), true, DEADLINE);
     assert_eq!(tokio::join!(call, fail).0.unwrap().0.status, 202);
     let log = memories.each_ref().map(|memory| memory.take_log()).concat();
     assert!(log.iter().any(|line| line.starts_with("GET /rest")), "{log:?}");
-    running.remove(0).stop().await;
+    for server in running {
+        server.stop().await;
+    }
 }
 
+/// A refused connection means that nothing was sent, so the next server is tried. If all refuse, the error is returned.
 #[tokio::test]
 async fn calls_skip_servers_that_refuse_connections() {
     let memory = Memory::new();
