@@ -12,31 +12,32 @@
 //! each transaction has a number, and the number of the last synced one is also in the file `log.note`. A
 //! log that is older than this number is rejected.
 
+mod writer;
+
 use std::{
     collections::BTreeMap,
     fs::{File, OpenOptions},
     io,
     ops::RangeInclusive,
-    os::unix::fs::{FileExt, MetadataExt, fchown},
+    os::unix::fs::{MetadataExt, fchown},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
-        mpsc::{Receiver, SyncSender, sync_channel},
+        mpsc::{SyncSender, sync_channel},
     },
     thread,
-    time::Instant,
 };
 
-use bytes::Bytes;
 use openraft::{Entry, LogId, Vote, storage::LogFlushed};
 use redb::{
-    Builder, Database, Durability, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend,
+    Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend,
     TableDefinition,
 };
 use tokio::sync::{oneshot, watch};
 use uuid::Uuid;
 
+use self::writer::{SyncedMarker, Writer};
 #[cfg(test)]
 use super::sim_disk;
 use super::{
@@ -44,7 +45,7 @@ use super::{
     damage::Damage,
     format,
     peer::{self, ServerId},
-    wal::{self, Update, Wal},
+    wal::{Update, Wal},
 };
 use crate::{task::spawn_blocking, telemetry::Summary};
 
@@ -460,138 +461,6 @@ fn redb_error(path: &Path, error: impl Into<redb::Error>) -> DiskError {
     }
 }
 
-/// State of the writer thread.
-struct Writer {
-    database: Arc<Database>,
-    wal: Wal,
-    /// The changes that only `wal` has.
-    ahead: Arc<Mutex<Update>>,
-    /// Whether the marker is synced with a number that the database lacks.
-    is_marker_ahead: bool,
-    jobs: Receiver<Job>,
-    shared: Shared,
-    number: u64,
-    marker: SyncedMarker,
-    syncs: Arc<Summary>,
-}
-
-impl Writer {
-    /// Writes jobs until all senders are dropped or a write fails.
-    fn run(mut self) {
-        while let Ok(first) = self.jobs.recv() {
-            let jobs: Vec<Job> = [first].into_iter().chain(self.jobs.try_iter()).collect();
-            let written = self.write(&jobs, true);
-            let has_failed = written.is_err();
-            self.shared.complete(jobs, written);
-            if has_failed {
-                return;
-            }
-        }
-        // Versions without a write-ahead file can open the log after this.
-        if (!self.wal.is_empty() || lock(&self.shared.committed).is_some())
-            && let Err(error) = self.write(&[], false)
-        {
-            tracing::warn!(%error, "could not complete log.redb; no write is lost, because the next start reads log.wal");
-        }
-    }
-
-    /// Writes all jobs in one transaction and syncs it. Then writes the number of the transaction to the file
-    /// `log.note`.
-    fn write(&mut self, jobs: &[Job], may_use_wal: bool) -> Result<(), String> {
-        let (number, committed) = (self.number + 1, self.shared.take_committed().map(Bytes::from));
-        #[expect(clippy::disallowed_methods, reason = "the duration is only a metric")]
-        let start = Instant::now();
-        let is_ahead = may_use_wal
-            && self.write_ahead(jobs, committed.clone(), number).map_err(|error| error.to_string())?;
-        if !is_ahead {
-            self.commit(jobs, committed, number).map_err(|error| error.to_string())?;
-            *lock(&self.ahead) = Update::default();
-            self.wal.restart();
-        }
-        self.syncs.record_time(start.elapsed());
-        self.number = number;
-        self.marker.write(number).map_err(|error| error.to_string())?;
-        if is_ahead && !self.is_marker_ahead {
-            // A version that ignores the write-ahead file must reject the database, also after a power failure.
-            self.marker.0.sync_data().map_err(|error| error.to_string())?;
-        }
-        self.is_marker_ahead = is_ahead;
-        Ok(())
-    }
-
-    /// Writes and syncs one transaction in the write-ahead file. Returns `false` if the jobs need the database.
-    fn write_ahead(&mut self, jobs: &[Job], committed: Option<Bytes>, number: u64) -> io::Result<bool> {
-        let (mut update, mut any_has_commands) = (Update { committed, ..Update::default() }, false);
-        for Job { work, .. } in jobs {
-            match work {
-                Work::Test => {}
-                Work::Vote(bytes) => update.vote = Some(Bytes::copy_from_slice(bytes)),
-                Work::Append { entries, has_commands } => {
-                    if entries.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > wal::COMMAND_BYTES_MAX {
-                        return Ok(false);
-                    }
-                    update
-                        .entries
-                        .extend(entries.iter().map(|(index, bytes)| (*index, Bytes::copy_from_slice(bytes))));
-                    any_has_commands |= has_commands;
-                }
-                Work::Truncate(_) | Work::Purge(..) => return Ok(false),
-            }
-        }
-        let fits = self.wal.write(number, &update, any_has_commands)?;
-        if fits {
-            lock(&self.ahead).add(update);
-        }
-        Ok(fits)
-    }
-
-    /// Writes and syncs one transaction in the database. It includes all that only the write-ahead file has.
-    fn commit(&self, jobs: &[Job], committed: Option<Bytes>, number: u64) -> Result<(), redb::Error> {
-        let ahead = lock(&self.ahead).clone();
-        let mut write = self.database.begin_write()?;
-        write.set_durability(Durability::Immediate)?;
-        {
-            let (mut log, mut meta) = (write.open_table(LOG)?, write.open_table(META)?);
-            for (index, bytes) in &ahead.entries {
-                log.insert(*index, &**bytes)?;
-            }
-            if let Some(bytes) = &ahead.vote {
-                meta.insert(VOTE, &**bytes)?;
-            }
-            for Job { work, .. } in jobs {
-                match work {
-                    Work::Test => {}
-                    Work::Append { entries, .. } => {
-                        for (index, bytes) in entries {
-                            log.insert(*index, bytes.as_slice())?;
-                        }
-                    }
-                    Work::Vote(bytes) => drop(meta.insert(VOTE, bytes.as_slice())?),
-                    Work::Truncate(from) => log.retain_in(*from.., |_, _| false)?,
-                    Work::Purge(upto, log_id) => {
-                        log.retain_in(..=*upto, |_, _| false)?;
-                        meta.insert(PURGED, log_id.as_slice())?;
-                    }
-                }
-            }
-            if let Some(bytes) = committed.or(ahead.committed) {
-                meta.insert(COMMITTED, &*bytes)?;
-            }
-            meta.insert(NUMBER, number.to_le_bytes().as_slice())?;
-        }
-        write.commit()?;
-        Ok(())
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            self.shared.failure.send_replace(Some("the thread that writes the Raft log panicked".into()));
-        }
-    }
-}
-
 impl Shared {
     fn new(state: &StoredState) -> Self {
         let durable_end = state.last.map_or(0, |last| last.index + 1);
@@ -644,35 +513,5 @@ impl Callback {
             // The caller may have been cancelled.
             Callback::Reply(reply) => drop(reply.send(written.clone())),
         }
-    }
-}
-
-/// The file `log.note` with the number of the last synced transaction. It is rarely synced itself, so after a
-/// power failure it may be outdated, but never too new. It detects transactions that are lost although there
-/// was no power failure.
-struct SyncedMarker(File);
-
-impl SyncedMarker {
-    fn open(folder: &Path) -> Result<(SyncedMarker, u64), DiskError> {
-        let path = folder.join("log.note");
-        let open = || -> io::Result<(File, u64)> {
-            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
-            let mut bytes = [0; 12];
-            let is_complete = file.read_exact_at(&mut bytes, 0).is_ok();
-            let [number @ .., _, _, _, _] = bytes;
-            let is_valid = bytes[8..] == crc32fast::hash(&number).to_le_bytes();
-            // After a power failure the file may contain anything. Then there is nothing to compare with.
-            Ok((file, if is_complete && is_valid { u64::from_le_bytes(number) } else { 0 }))
-        };
-        let (file, number) = open().map_err(|error| DiskError::Io(path.clone(), error))?;
-        Ok((SyncedMarker(file), number))
-    }
-
-    fn write(&self, number: u64) -> io::Result<()> {
-        let number = number.to_le_bytes();
-        let mut bytes = [0; 12];
-        bytes[..8].copy_from_slice(&number);
-        bytes[8..].copy_from_slice(&crc32fast::hash(&number).to_le_bytes());
-        self.0.write_all_at(&bytes, 0)
     }
 }
