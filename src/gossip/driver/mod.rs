@@ -9,6 +9,7 @@
 //! ```
 
 mod exchange;
+mod host_load;
 mod joining;
 mod keys;
 mod persist;
@@ -33,6 +34,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::{
+    host_load::HostLoad,
     joining::Joining,
     keys::KeyringOperations,
     rejection_log::{RejectedContent, RejectionLog},
@@ -96,6 +98,7 @@ pub struct Driver {
     reply_chunks: Arc<Semaphore>,
     running_requests: usize,
     joining: Joining,
+    host_load: HostLoad,
     /// Callers that wait for the outcome of a ping, by the ID of the ping.
     pings: HashMap<u64, oneshot::Sender<bool>>,
     last_ping: u64,
@@ -209,6 +212,7 @@ impl Driver {
             reply_chunks: Arc::new(Semaphore::new(REPLY_CHUNKS_MAX)),
             running_requests: 0,
             joining: Joining::default(),
+            host_load: HostLoad::default(),
             pings: HashMap::new(),
             last_ping: 0,
             admitted,
@@ -354,6 +358,9 @@ impl Driver {
     fn tick(&mut self) {
         let now = now();
         self.rejections.write_log(now);
+        if self.machine.has_backlog() && self.host_load.finds_overload(now) {
+            self.machine.on_overload(now);
+        }
         if self.accept_at.is_some_and(|at| at <= now) {
             self.accept_at = None;
         }

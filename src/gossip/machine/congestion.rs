@@ -5,21 +5,20 @@
 
 use std::time::{Duration, Instant};
 
+use super::Machine;
+
 /// The last times at which something has happened.
 #[derive(Default)]
 pub(super) struct Congestion {
-    late_timer: Option<Instant>,
-    backlog: Option<Instant>,
+    overload: Option<Instant>,
     round: Option<Instant>,
     comparison: Option<Instant>,
 }
 
-/// Delay of a timer from which the host counts as overloaded.
-const LAG_MIN: Duration = Duration::from_millis(25);
 /// Number of updates to forward from which they are a backlog. So single failures always spread at full speed.
-const BACKLOG_MIN: usize = 32;
-/// A congestion lasts while both a late timer and a backlog were seen within this time.
-const MEMORY: Duration = Duration::from_secs(10);
+const BACKLOG_MIN: usize = 16;
+/// Duration of a congestion after the last overload.
+const DURATION: Duration = Duration::from_secs(10);
 /// Pause between two rounds of packets during a congestion.
 const ROUND_PAUSE: Duration = Duration::from_secs(3);
 /// Pause between two comparisons of tables during a congestion.
@@ -28,15 +27,22 @@ const COMPARISON_PAUSE: Duration = Duration::from_secs(10);
 const USUAL_COMPARISON_PAUSE: Duration = Duration::from_millis(500);
 const LARGE_POOL: usize = 64;
 
-impl Congestion {
-    /// Records how late a timer has run, and the number of updates to forward.
-    pub fn observe(&mut self, lag: Duration, updates: usize, now: Instant) {
-        self.late_timer = (lag >= LAG_MIN).then_some(now).or(self.late_timer);
-        self.backlog = (updates >= BACKLOG_MIN).then_some(now).or(self.backlog);
+impl Machine {
+    /// Returns whether so many updates wait that the caller should look for an overload of the host.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.broadcasts.len().max(self.foca.updates_backlog()) >= BACKLOG_MIN
     }
 
-    pub fn is_congested(&self, now: Instant) -> bool {
-        [self.late_timer, self.backlog].iter().all(|seen| seen.is_some_and(|at| now < at + MEMORY))
+    /// Starts or extends a congestion. New members are not forwarded, because comparisons spread them at a lower cost.
+    pub(crate) fn on_overload(&mut self, now: Instant) {
+        self.congestion.overload = Some(now);
+        self.broadcasts.remove_records_except(self.me().key);
+    }
+}
+
+impl Congestion {
+    fn is_congested(&self, now: Instant) -> bool {
+        self.overload.is_some_and(|at| now < at + DURATION)
     }
 
     /// Returns the time until which a round of packets must wait, or `None` if it starts now.
@@ -70,24 +76,23 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test only needs a start time")]
-    fn gossip_waits_only_after_a_late_timer_and_a_backlog() {
-        let (start, millis) = (Instant::now(), Duration::from_millis);
-        // The delay of a timer, the updates, the members, and the time that passes; whether a round and a comparison start.
-        for (lag, updates, members, passed, expected) in [
-            (24, 500, 63, 100, (true, true)),
-            (24, 500, 64, 100, (true, false)),
-            (900, 31, 500, 500, (true, true)),
-            (25, 32, 500, 2_999, (false, false)),
-            (25, 32, 500, 3_000, (true, false)),
-            (25, 32, 500, 10_000, (true, true)),
+    fn gossip_waits_only_after_an_overload() {
+        let start = Instant::now();
+        // An overload, the members, and the milliseconds that pass; whether a round and a comparison start.
+        for (is_overloaded, members, passed, expected) in [
+            (false, 63, 100, (true, true)),
+            (false, 64, 100, (true, false)),
+            (false, 500, 500, (true, true)),
+            (true, 500, 2_999, (false, false)),
+            (true, 500, 3_000, (true, false)),
+            (true, 500, 10_000, (true, true)),
         ] {
-            let mut congestion = Congestion::default();
+            let mut congestion =
+                Congestion { overload: is_overloaded.then_some(start), ..Congestion::default() };
             assert!(congestion.start_round(start).is_none() && congestion.start_comparison(members, start));
-            congestion.observe(millis(lag), 0, start);
-            congestion.observe(Duration::ZERO, updates, start);
-            let now = start + millis(passed);
+            let now = start + Duration::from_millis(passed);
             let found = (congestion.start_round(now).is_none(), congestion.start_comparison(members, now));
-            assert_eq!(found, expected, "{lag} ms, {updates} updates, {members} members, after {passed} ms");
+            assert_eq!(found, expected, "{is_overloaded}, {members} members, after {passed} ms");
         }
     }
 }

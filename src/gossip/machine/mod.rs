@@ -299,9 +299,6 @@ impl Machine {
         if self.local.stage == Stage::Stopped {
             self.timers = Timers::default();
         }
-        if let Some(lag) = self.timers.next_deadline().and_then(|due| now.checked_duration_since(due)) {
-            self.congestion.observe(lag, self.broadcasts.len().max(self.foca.updates_backlog()), now);
-        }
         self.detect_pause(now);
         while let Some(due) = self.timers.pop(now) {
             match due {

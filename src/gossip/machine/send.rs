@@ -96,10 +96,6 @@ impl Machine {
     }
 
     pub(super) fn push_broadcasts(&mut self, now: Instant) {
-        if self.congestion.is_congested(now) {
-            // Comparisons of tables spread them at a lower cost.
-            self.broadcasts.remove_records_except(self.me().key);
-        }
         if let Some(until) = self.congestion.start_round(now) {
             return self.timers.schedule(until, TimerEvent::PushBroadcasts);
         }
