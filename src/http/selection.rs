@@ -47,7 +47,7 @@ impl Call {
     }
 }
 
-/// Returns whether a node has metadata that is written as `key:value`. Each node has the empty text.
+/// Returns whether a node has metadata that is written as `key:value`. An empty `pair` matches every node.
 fn has_meta(node: &Node, pair: &str) -> bool {
     let (key, wanted) = pair.split_once(':').unwrap_or((pair, ""));
     pair.is_empty()

@@ -47,7 +47,7 @@ pub type Received = Result<Outcome, CallError>;
 struct Call {
     created: Instant,
     /// The further reads that wait for the response. `None` if no more may join.
-    passengers: Mutex<Option<Vec<oneshot::Sender<Received>>>>,
+    waiters: Mutex<Option<Vec<oneshot::Sender<Received>>>>,
     /// Wakes the next call.
     ended: Notify,
 }
@@ -55,7 +55,7 @@ struct Call {
 enum Role<'a> {
     /// This read makes a call. The second value is the previous call, which is still in progress.
     Caller(OwnCall<'a>, Option<Arc<Call>>),
-    Passenger(oneshot::Receiver<Received>),
+    Waiter(oneshot::Receiver<Received>),
 }
 
 /// The call of a read. Dropping it lets the next one start.
@@ -83,7 +83,7 @@ impl SharedReads {
     ) -> Received {
         let (own, previous) = match self.join(read, Instant::now()) {
             Role::Caller(own, previous) => (own, previous),
-            Role::Passenger(response) => {
+            Role::Waiter(response) => {
                 return match response.await {
                     Ok(received) => {
                         shared.add(1);
@@ -94,16 +94,16 @@ impl SharedReads {
                 };
             }
         };
-        let mut passengers = Vec::new();
+        let mut waiters = Vec::new();
         if !own.read.is_stale {
             if let Some(previous) = previous {
                 let _is_slow = timeout(DELAY_MAX, previous.ended.notified()).await;
             }
-            passengers = own.call.close();
+            waiters = own.call.close();
         }
         let received = send().await;
-        passengers.append(&mut own.call.close());
-        if passengers.is_empty() {
+        waiters.append(&mut own.call.close());
+        if waiters.is_empty() {
             return received;
         }
         let whole = match received {
@@ -125,8 +125,8 @@ impl SharedReads {
                 Body::Forwarded(Box::pin(tokio_stream::iter(pieces.into_iter().map(Ok))), Some(length));
             Ok(Ok(Reply { status, headers, body }))
         };
-        for passenger in passengers {
-            let _has_left = passenger.send(copy());
+        for waiter in waiters {
+            let _has_left = waiter.send(copy());
         }
         copy()
     }
@@ -134,23 +134,23 @@ impl SharedReads {
     fn join(&self, read: Read, now: Instant) -> Role<'_> {
         let mut calls = lock(&self.0);
         if let Some(call) = calls.get(&read).filter(|call| !read.is_stale || now < call.created + DELAY_MAX)
-            && let Some(passengers) = &mut *lock(&call.passengers)
+            && let Some(waiters) = &mut *lock(&call.waiters)
         {
-            let (passenger, response) = oneshot::channel();
-            passengers.push(passenger);
-            return Role::Passenger(response);
+            let (waiter, response) = oneshot::channel();
+            waiters.push(waiter);
+            return Role::Waiter(response);
         }
         let call =
-            Arc::new(Call { created: now, passengers: Mutex::new(Some(Vec::new())), ended: Notify::new() });
+            Arc::new(Call { created: now, waiters: Mutex::new(Some(Vec::new())), ended: Notify::new() });
         let previous = calls.insert(read.clone(), call.clone());
         Role::Caller(OwnCall { reads: self, read, call }, previous)
     }
 }
 
 impl Call {
-    /// Returns the passengers. Later reads need another call.
+    /// Returns the reads that wait for this call. Later reads need another call.
     fn close(&self) -> Vec<oneshot::Sender<Received>> {
-        lock(&self.passengers).take().unwrap_or_default()
+        lock(&self.waiters).take().unwrap_or_default()
     }
 }
 
@@ -268,10 +268,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn passenger_makes_its_own_call_if_it_cannot_get_the_response() {
+    async fn waiter_makes_its_own_call_if_it_cannot_get_the_response() {
         for reason in ["left early", "left late", "too large", "no length"] {
             let test = Test::default();
-            let (first, mut caller, mut passenger) = (test.read("x"), test.read("x"), test.read("x"));
+            let (first, mut caller, mut waiter) = (test.read("x"), test.read("x"), test.read("x"));
             drop(first);
             let calls = if reason == "left early" { 1 } else { test.calls_after(&mut caller) };
             if reason.starts_with("left") {
@@ -280,9 +280,9 @@ mod tests {
                 test.respond(1, Ok("b"), Some(BODY_BYTES_MAX + 1).filter(|_| reason == "too large"));
                 assert_eq!(caller.await.unwrap(), "b");
             }
-            assert_eq!(test.calls_after(&mut passenger), calls + 1, "{reason}");
+            assert_eq!(test.calls_after(&mut waiter), calls + 1, "{reason}");
             test.respond(calls, Ok("c"), None);
-            assert_eq!(passenger.await.unwrap(), "c");
+            assert_eq!(waiter.await.unwrap(), "c");
             assert!(lock(&test.reads.0).is_empty());
         }
     }

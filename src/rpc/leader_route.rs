@@ -13,11 +13,11 @@ pub struct LeaderRoute {
     /// The leader, and the time of its last response to this agent.
     heard: Option<(SocketAddr, Instant)>,
     /// Time of the last response that came through another server.
-    last_detour: Option<Instant>,
+    last_indirect_response: Option<Instant>,
     last_probe: Option<Instant>,
 }
 
-/// How long after a response the leader gets requests directly. Servers need twice as long to give up a silent leader.
+/// Time after a response of the leader in which it gets requests directly. An election starts only after twice this time.
 const VALIDITY: Duration = Duration::from_millis(250);
 /// Shortest time between two probes of the leader, and the time limit of one.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ impl LeaderRoute {
             return None;
         }
         self.failed(server);
-        let is_busy = self.last_detour.replace(now).is_some_and(|at| now < at + VALIDITY);
+        let is_busy = self.last_indirect_response.replace(now).is_some_and(|at| now < at + VALIDITY);
         let may_probe = self.last_probe.is_none_or(|at| now >= at + PROBE_INTERVAL);
         let leader = leader.filter(|leader| is_busy && may_probe && self.leader(now) != Some(*leader))?;
         self.last_probe = Some(now);

@@ -31,7 +31,7 @@ impl Pace {
     /// Returns the minimum interval between two batches.
     pub fn interval(&self, followers: u32, now: Instant) -> Duration {
         let new = self.0.len() - self.0.partition_point(|connected| *connected + NEW_TIME <= now);
-        // A few followers that connect again and again are not many agents.
+        // Repeated connections of the same followers must not count as further agents.
         let counted = new.min(followers as usize).saturating_sub(NEW_IGNORED);
         (INTERVAL_PER_FOLLOWER * followers).max(INTERVAL_PER_NEW * counted as u32)
     }

@@ -14,7 +14,7 @@ pub struct HostLoad {
 
 /// Shortest time between two readings.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Number of threads for each core that wait for it, from which the host is overloaded.
+/// The host is overloaded if it has at least this many runnable threads for each core.
 const THREADS_PER_CORE: usize = 16;
 
 impl HostLoad {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::Machine;
 
-/// The last times at which something has happened.
+/// Times of the last overload, of the last round of packets, and of the last comparison of tables.
 #[derive(Default)]
 pub(super) struct Congestion {
     overload: Option<Instant>,
@@ -15,7 +15,7 @@ pub(super) struct Congestion {
     comparison: Option<Instant>,
 }
 
-/// Number of updates to forward from which they are a backlog. So single failures always spread at full speed.
+/// Minimum number of waiting updates that count as a backlog. A single failure causes fewer, so it is never delayed.
 const BACKLOG_MIN: usize = 16;
 /// Duration of a congestion after the last overload.
 const DURATION: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ const USUAL_COMPARISON_PAUSE: Duration = Duration::from_millis(500);
 const LARGE_POOL: usize = 64;
 
 impl Machine {
-    /// Returns whether so many updates wait that the caller should look for an overload of the host.
+    /// Returns whether many updates wait to be forwarded. The caller then checks the load of the host.
     pub(crate) fn has_backlog(&self) -> bool {
         self.broadcasts.len().max(self.foca.updates_backlog()) >= BACKLOG_MIN
     }
