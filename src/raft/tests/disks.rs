@@ -1,5 +1,6 @@
-//! Tests of the log and the snapshots on real and simulated disks. Confirmed writes survive every failure,
-//! and damaged files are detected.
+//! Tests of the log and the snapshots on real and simulated disks. Confirmed writes survive every failure.
+
+mod damage;
 
 use std::{
     collections::BTreeMap,
@@ -392,64 +393,6 @@ async fn confirmed_writes_survive_a_disk_that_becomes_full() {
     raft.stop().await;
 }
 
-/// Flips random bits in the log. Each log is either rejected, or gives the same catalog because the bit was
-/// unused.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flipped_bits_in_the_log_are_detected() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
-    let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
-    raft.lead().await.unwrap();
-    for turn in 0..40 {
-        raft.propose(register_with_check(&format!("node-{turn}"), turn)).await.unwrap().unwrap();
-    }
-    let before = rows_as_text(&raft.catalog());
-    raft.stop().await;
-    let (image, mut random, mut refused) = (disk.image(), fastrand::Rng::with_seed(11), 0);
-    for _ in 0..150 {
-        let mut damaged = image.clone();
-        damaged[0][random.usize(..image[0].len())] ^= 1 << random.u8(..8);
-        match open_on(&Simulated::from_image(damaged), &folder, 1 << 20, || u64::MAX).await {
-            Err(text) => {
-                assert!(text.starts_with("simulated"), "the error must name the file: {text}");
-                refused += 1;
-            }
-            Ok(raft) => {
-                raft.lead().await.unwrap();
-                assert_eq!(rows_as_text(&raft.catalog()), before);
-                raft.stop().await;
-            }
-        }
-    }
-    assert!(refused > 10, "{refused} of 150 damaged logs were rejected");
-}
-
-/// The process was killed, so that only the write-ahead file has the newest entries.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_damaged_record_of_the_write_ahead_file_is_detected() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
-    let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
-    raft.lead().await.unwrap();
-    for turn in 0..5 {
-        raft.propose(register_with_check(&format!("node-{turn}"), turn)).await.unwrap().unwrap();
-    }
-    let (before, image) = (rows_as_text(&raft.catalog()), disk.image());
-    disk.cut_power(&mut fastrand::Rng::with_seed(0));
-    raft.stop().await;
-    let records = image[1].chunks(4096).take_while(|block| block[..4] != [0; 4]).count();
-    assert!(records > 5, "{records} records");
-    for record in 0..records {
-        let mut damaged = image.clone();
-        damaged[1][record * 4096 + 20] ^= 1;
-        let opened = open_on(&Simulated::from_image(damaged), &folder, 1 << 20, || u64::MAX).await;
-        let text = opened.err().expect("a damaged record is rejected");
-        assert!(text.starts_with("simulated.wal is damaged: "), "{text}");
-    }
-    let raft = open_on(&Simulated::from_image(image), &folder, 1 << 20, || u64::MAX).await.unwrap();
-    raft.lead().await.unwrap();
-    assert_eq!(rows_as_text(&raft.catalog()), before);
-    raft.stop().await;
-}
-
 /// Earlier versions read only the database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn database_is_complete_after_an_orderly_stop() {
@@ -514,55 +457,6 @@ async fn last_committed_entry_is_saved_when_the_log_is_closed() {
     assert_eq!(found.committed, committed);
 }
 
-/// If the last transaction is lost, both files look complete. The transaction number in
-/// `log.note` detects the loss.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn log_without_its_last_transaction_is_rejected() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
-    let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
-    raft.lead().await.unwrap();
-    raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
-    let older = disk.image();
-    raft.propose(register_with_check("birch", 80)).await.unwrap().unwrap();
-    raft.stop().await;
-    let Err(text) = open_on(&Simulated::from_image(older), &folder, 1 << 20, || u64::MAX).await else {
-        panic!("a confirmed write is lost without an error")
-    };
-    assert!(text.starts_with("simulated.wal is damaged: transaction "), "{text}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_snapshot_is_rejected_and_incomplete_one_is_deleted() {
-    let folder = Folder::new();
-    let small = Settings { log_bytes_max: 8 << 10, ..settings(&folder.0) };
-    let raft = lead(small.clone()).await;
-    for turn in 0..200 {
-        raft.propose(register_with_check(&format!("node-{}", turn % 90), turn)).await.unwrap().unwrap();
-    }
-    let before = rows_as_text(&raft.catalog());
-    raft.stop().await;
-    let path = fs::read_dir(folder.0.join("snapshots")).unwrap().next().unwrap().unwrap().path();
-    let (bytes, mut random) = (fs::read(&path).unwrap(), fastrand::Rng::with_seed(5));
-    for turn in 0..60 {
-        let mut damaged = bytes.clone();
-        if turn % 2 == 0 {
-            damaged[random.usize(..bytes.len())] ^= 1 << random.u8(..8);
-        } else {
-            damaged.truncate(random.usize(..bytes.len()));
-        }
-        fs::write(&path, damaged).unwrap();
-        let text = open(small.clone()).await.err().expect("a damaged snapshot is rejected");
-        assert!(text.starts_with(&format!("{} is damaged: ", path.display())), "{text}");
-    }
-    fs::write(&path, &bytes).unwrap();
-    let incomplete = path.with_file_name("00000000000000000999-1.tmp");
-    fs::write(&incomplete, &bytes[..bytes.len() / 2]).unwrap();
-    let raft = lead(small).await;
-    assert_eq!(rows_as_text(&raft.catalog()), before);
-    assert!(!incomplete.exists());
-    raft.stop().await;
-}
-
 /// There is no limit on the size of a node, so snapshots must work with any size.
 #[tokio::test]
 async fn snapshot_can_contain_a_very_large_node() {
@@ -624,30 +518,6 @@ async fn failed_snapshot_leaves_no_file() {
     let failed = snapshots.save(&openraft::SnapshotMeta::default(), &Catalog::default()).await;
     assert!(failed.is_err());
     assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1);
-}
-
-/// If the log and the snapshot are from different times, confirmed writes may be missing.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn log_and_snapshot_of_different_times_are_rejected() {
-    let folder = Folder::new();
-    let small = Settings { log_bytes_max: 8 << 10, ..settings(&folder.0) };
-    let raft = lead(small.clone()).await;
-    for turn in 0..200 {
-        raft.propose(register_with_check(&format!("node-{}", turn % 9), turn)).await.unwrap().unwrap();
-    }
-    raft.stop().await;
-    let (snapshots, aside) = (folder.0.join("snapshots"), folder.0.join("aside"));
-    fs::rename(&snapshots, &aside).unwrap();
-    let text = open(small.clone()).await.err().expect("confirmed writes are missing");
-    let expected = format!("{} is damaged: the log starts after entry ", folder.0.display());
-    assert!(text.starts_with(&expected), "{text}");
-    fs::remove_dir_all(&snapshots).unwrap();
-    fs::rename(&aside, &snapshots).unwrap();
-    fs::remove_file(folder.0.join("log.redb")).unwrap();
-    fs::remove_file(folder.0.join("log.note")).unwrap();
-    let text = open(small).await.err().expect("confirmed writes after the snapshot are missing");
-    let expected = format!("{} is damaged: the snapshot ends at entry ", folder.0.display());
-    assert!(text.starts_with(&expected), "{text}");
 }
 
 /// A leader that restarts must win a new election before it leads again.
