@@ -355,6 +355,11 @@ impl Agent {
         &self.shared.cluster
     }
 
+    #[cfg(test)]
+    pub(crate) fn history(&self) -> &history::History {
+        &self.shared.membership.history
+    }
+
     /// Leaves the datacenter, see [`Shared::leave_datacenter`].
     pub async fn leave(&self) -> bool {
         self.shared.leave_datacenter().await

@@ -57,11 +57,10 @@ async fn watch_catalog(history: &History, cluster: &Cluster, registrations: &Reg
 /// Waits until a server has applied its log after a start. Changes from before the start cause no events.
 async fn wait_until_complete(raft: &Raft) {
     let mut leadership = raft.leadership();
-    while !raft.is_complete() {
-        if leadership.wait_for(|leadership| *leadership != Leadership::None).await.is_err() {
-            // Raft has stopped.
-            return;
-        }
+    // The wait fails when Raft has stopped. A leader is complete at once, and a pause would hide its first changes.
+    while leadership.wait_for(|leadership| *leadership != Leadership::None).await.is_ok()
+        && !raft.is_complete()
+    {
         sleep(COMPLETION_POLL).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Tests that need whole agents together with the table `Notes`, which exists only in unit tests.
+//! Tests that need whole agents in this process: for the table `Notes`, which exists only in unit tests, or to act
+//! without the delay of a request.
 
 use std::net::TcpListener;
 
@@ -6,7 +7,7 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    catalog::{Subscribe, Table, note::Note},
+    catalog::{Command, Node, Register, Subscribe, Table, note::Note},
     config::parse_flags,
 };
 
@@ -51,4 +52,24 @@ async fn secondary_datacenter_copies_a_new_table() {
     assert_eq!(Note::list(&secondary.catalog()), ["db:b:ann"]);
     south.stop().await;
     north.stop().await;
+}
+
+#[tokio::test]
+async fn change_directly_after_the_start_causes_an_event() {
+    let (agent, _) = start("north", "").await;
+    let raft = agent.cluster().raft().unwrap();
+    timeout(DEADLINE, agent.cluster().ready().wait_for(|ready| *ready)).await.unwrap().unwrap();
+    let node = Node { name: "elm".into(), address: "10.0.0.1".into(), ..Node::default() };
+    raft.propose(Command::Register(Box::new(Register { node, ..Register::default() })))
+        .await
+        .unwrap()
+        .unwrap();
+    loop {
+        let changed = agent.history().changed();
+        if agent.history().events().iter().any(|event| event.text == "node elm was registered") {
+            break;
+        }
+        timeout(DEADLINE, changed).await.expect("the registration causes an event");
+    }
+    agent.stop().await;
 }
