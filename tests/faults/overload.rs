@@ -55,6 +55,21 @@ fn drain(socket: &UdpSocket) -> Vec<u8> {
     codes
 }
 
+/// Waits until the agent has read all queries from its UDP sockets. While a receive buffer is full, the system drops
+/// further queries.
+fn wait_for_empty_buffers(agent: &Agent) {
+    let local = format!("{:08X}:{:04X}", u32::from_ne_bytes(agent.address.octets()), agent.dns().port());
+    let table = || fs::read_to_string("/proc/net/udp").unwrap();
+    let are_empty = || {
+        let table = table();
+        let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        // The fifth column has the numbers of bytes in the send buffer and in the receive buffer.
+        let buffers: Vec<&str> = rows.filter(|row| row[1] == local).map(|row| row[4]).collect();
+        (!buffers.is_empty() && buffers.iter().all(|bytes| bytes.ends_with(":00000000"))).then_some(())
+    };
+    wait_for("empty receive buffers", are_empty, table);
+}
+
 #[test]
 fn flood_of_recursive_queries_uses_limited_resources() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -74,6 +89,7 @@ fn flood_of_recursive_queries_uses_limited_resources() {
         (rejected > 1_000).then_some(())
     };
     wait_for("a thousand SERVFAIL responses", flood, || agent.log());
+    wait_for_empty_buffers(&agent);
     assert_eq!(agent.answers("web.service.consul.", RecordType::A), ["A 10.9.9.9"]);
     assert!(most > before + 100, "only {most} descriptors were used");
     assert!(most <= before + 768 + SLACK, "{most} descriptors, {before} before");
@@ -141,6 +157,7 @@ fn unknown_names_and_malformed_packets_use_no_memory() {
     flood(2_000);
     let (descriptors_before, rss_before) = (descriptors(&agent), rss_kib(&agent));
     flood(20_000);
+    wait_for_empty_buffers(&agent);
     assert!(codes[1] > 0 && codes[3] > 0 && codes[5] > 0, "{codes:?}");
     assert!(descriptors(&agent) <= descriptors_before + SLACK);
     assert!(rss_kib(&agent) < rss_before + 8 * 1024, "{} KiB, {rss_before} before", rss_kib(&agent));
