@@ -227,14 +227,21 @@ fn gossip_key_is_replaced_in_all_datacenters() {
         let north = Datacenter::start("north", 3, 1, &[&encrypt]);
         let south = Datacenter::start("south", 4, 3, &[&encrypt]);
         north.join(&south);
-        south.servers[0].wait_for_log("member=oak.north");
+        let all_have = |key: &str| {
+            format!("\nWAN:\n  {key} [4/4]\n\nnorth (LAN):\n  {key} [2/2]\n\nsouth (LAN):\n  {key} [4/4]\n")
+        };
+        // A member that joins later would miss the new key.
+        let list = || run_cli(&north.servers[0], &["keyring", "-list"]);
+        wait_for(
+            "all members",
+            || list().0.ends_with(&all_have(&old)).then_some(()),
+            || format!("{:?}", list()),
+        );
         for step in [["-install", &new], ["-use", &new], ["-remove", &old]] {
             north.servers[0].run(&["keyring", step[0], step[1]]);
         }
-        let expected =
-            format!("\nWAN:\n  {new} [4/4]\n\nnorth (LAN):\n  {new} [2/2]\n\nsouth (LAN):\n  {new} [4/4]\n");
         let listed = north.client.run(&["keyring", "-list"]);
-        assert!(listed.ends_with(&expected), "{listed}");
+        assert!(listed.ends_with(&all_have(&new)), "{listed}");
 
         cut_off(&south.servers[1]);
         let install = || {
