@@ -225,7 +225,9 @@ fn gossip_key_is_replaced_in_all_datacenters() {
     let encrypt = format!("-encrypt={old}");
     in_own_network(|| {
         let north = Datacenter::start("north", 3, 1, &[&encrypt]);
-        let south = Datacenter::start("south", 4, 3, &[&encrypt]);
+        // A server that autopilot has removed counts as left, and the warning names only failed members.
+        let keep_failed = "-hcl=autopilot { cleanup_dead_servers = false }";
+        let south = Datacenter::start("south", 4, 3, &[&encrypt, keep_failed]);
         north.join(&south);
         let all_have = |key: &str| {
             format!("\nWAN:\n  {key} [4/4]\n\nnorth (LAN):\n  {key} [2/2]\n\nsouth (LAN):\n  {key} [4/4]\n")
