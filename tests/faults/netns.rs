@@ -245,8 +245,10 @@ fn check_disconnected_leader(network: &Hosts) {
     let write = |confirmed: &mut Vec<Instant>| {
         let number = (confirmed.len() + 1).to_string();
         let (status, error) = other.request("PUT", "/v1/kv/number", &number);
-        assert_eq!(status, 200, "{error}");
-        confirmed.push(Instant::now());
+        // The leader needs both remaining servers, so a short pause of one of them causes an election.
+        let is_election = error.contains("leadership lost") || error.contains("No cluster leader");
+        assert!(status == 200 || is_election, "{status} {error}");
+        (status == 200).then(|| confirmed.push(Instant::now()))
     };
     let stale_read = |confirmed: &[Instant]| {
         let start = Instant::now();
@@ -259,7 +261,7 @@ fn check_disconnected_leader(network: &Hosts) {
         Some((number, age))
     };
     let is_old = || {
-        write(&mut confirmed);
+        write(&mut confirmed)?;
         stale_read(&confirmed).filter(|(_, age)| *age > Duration::from_secs(10)).map(drop)
     };
     wait_for("an old catalog at the disconnected server", is_old, || lost.log());
