@@ -134,23 +134,25 @@ fn check_writes(world: &mut World, is_thorough: bool) {
         scopes.extend((is_thorough && is_current(host) && can_write(world, at, PRIMARY)).then_some("mesh"));
         can_write(world, at, &host.datacenter).then_some((at, scopes))
     };
-    let mut pending: Vec<_> = world.all().into_iter().filter_map(scopes).collect();
-    world.wait("every kind of write", |world| {
-        let send = |(at, scopes): &mut (usize, Vec<&str>)| {
-            while let Some(scope) = scopes.last() {
-                if let Err(error) = writes::send_all(world.api(*at), scope) {
+    let agents: Vec<_> = world.all().into_iter().filter_map(scopes).collect();
+    // Each scope has its own deadline, because on a busy machine one of them can take a minute.
+    for name in ["mesh", "primary", "agent", "datacenter"] {
+        let mut pending: Vec<_> = agents.iter().map(|(at, scopes)| (*at, scopes.contains(&name))).collect();
+        world.wait(&format!("every write of the scope {name}"), |world| {
+            let send = |(at, is_pending): &mut (usize, bool)| {
+                if *is_pending && let Err(error) = writes::send_all(world.api(*at), name) {
                     assert!(has_older_version || !error.contains("older version"), "{error}");
                     return Err(format!("through {}: {error}", world.hosts[*at].name));
                 }
-                scopes.pop();
-            }
-            Ok(())
-        };
-        thread::scope(|scope| {
-            let threads: Vec<_> = pending.iter_mut().map(|agent| scope.spawn(|| send(agent))).collect();
-            threads.into_iter().try_for_each(|thread| thread.join().unwrap())
-        })
-    });
+                *is_pending = false;
+                Ok(())
+            };
+            thread::scope(|scope| {
+                let threads: Vec<_> = pending.iter_mut().map(|agent| scope.spawn(|| send(agent))).collect();
+                threads.into_iter().try_for_each(|thread| thread.join().unwrap())
+            })
+        });
+    }
 }
 
 /// Checks that each agent knows which hosts live, or marks its responses as stale if it cannot know.
