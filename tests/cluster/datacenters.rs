@@ -1,5 +1,7 @@
 //! Tests of DNS names in other datacenters, with the servers and client agents of two datacenters.
 
+use std::fs;
+
 use hickory_proto::{
     op::{Message, ResponseCode},
     rr::RecordType,
@@ -66,7 +68,7 @@ fn names_of_a_datacenter_are_answered_while_it_is_down() {
         assert_eq!(unknown.metadata.response_code, ResponseCode::NXDomain);
     }
     let file = north.data.join("datacenters/south.snapshot");
-    wait_for("a stored replica", || file.exists().then_some(()), || north.log());
+    let first = wait_for("a stored replica", || fs::read(&file).ok(), || north.log());
     let second = r#"{"Node":"web-2","Address":"10.0.0.8","Service":{"Service":"web"}}"#;
     assert_eq!(south.request("PUT", "/v1/catalog/register", second).0, 200);
     client.wait_for_addresses("web.service.south.consul", 2, false);
@@ -76,6 +78,9 @@ fn names_of_a_datacenter_are_answered_while_it_is_down() {
         // This name was never queried.
         agent.wait_for_addresses("web-1.node.south.consul", 1, true);
     }
+    // A replica is stored again when its connection ends. Its responses are stale before the file is written.
+    let is_stored = || fs::read(&file).ok().filter(|stored| *stored != first);
+    wait_for("the second instance in the stored replica", is_stored, || north.log());
     north.kill();
     north.start(&[], NORTH);
     north.wait_for_log("agent running!");
