@@ -104,13 +104,16 @@ fn renew(agent: &Agent, proxy: &Process, service: &str, token: &str) {
     wait_for(&format!("a new certificate of {service}"), renewed, || agent.log() + &proxy.log());
 }
 
-/// Denies connections from `web` to `db`, checks that an open one is reset, and allows them again.
-fn check_denial(server: &Agent, upstream: SocketAddr, state: impl Fn() -> String) {
+/// Denies connections from `web` to `db`, checks that an open one is reset, and allows them again. The denial must
+/// also reach the upstreams in `remote`.
+fn check_denial(server: &Agent, upstream: SocketAddr, remote: &[SocketAddr], state: impl Fn() -> String) {
     let (mut connection, _) = open(upstream).unwrap();
     set_intention(server, "deny");
     let ended = connection.read(&mut [0]).map_err(|error| error.kind());
     assert_eq!(ended, Err(ErrorKind::ConnectionReset), "{}", state());
     assert!(open(upstream).is_err(), "{}", state());
+    let is_copied = || remote.iter().all(|upstream| open(*upstream).is_err()).then_some(());
+    wait_for("the denial in other datacenters", is_copied, &state);
     set_intention(server, "allow");
     wait_for_service(upstream, "db", state);
 }
@@ -145,16 +148,13 @@ fn secured_mesh_obeys_intentions_and_survives_rotation_and_outages() {
     set_intention(&servers[0], "allow");
     wait_for_service(near, "db", state);
     wait_for_service(far, "db-south", state);
-    check_denial(&servers[0], near, state);
+    check_denial(&servers[0], near, &[far], state);
     wait_for_service(far, "db-south", state);
 
     let (traffic, leader) = (Traffic::default(), leader(&servers, &servers[0]));
     let other = (leader + 1) % 3;
     thread::scope(|scope| {
         let _stop = SetOnDrop(&traffic.is_stopped);
-        // The last change of the intention may still be on its way to dc2.
-        let is_stable = || (0..20).all(|_| exchange(far, b"ping").is_ok()).then_some(());
-        wait_for("the intention in dc2", is_stable, state);
         scope.spawn(|| traffic.run(&[near, far]));
         let (mut old_connection, _) = open(near).unwrap();
         let rotation = r#"{"Provider":"consul","Config":{"PrivateKeyType":"ec","PrivateKeyBits":384}}"#;
@@ -172,7 +172,7 @@ fn secured_mesh_obeys_intentions_and_survives_rotation_and_outages() {
         old_connection.get_mut().write_all(b"x").unwrap();
         old_connection.read_exact(&mut [0]).unwrap();
     });
-    check_denial(&servers[other], near, state);
+    check_denial(&servers[other], near, &[], state);
 
     // A proxy whose token is deleted would not learn of new intentions.
     let token = servers[other].put_ok("/v1/acl/token", r#"{"ServiceIdentities":[{"ServiceName":"db"}]}"#);
