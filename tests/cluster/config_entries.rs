@@ -3,7 +3,10 @@
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
-use crate::support::{Agent, host::Host, released_program, try_request, wait_for};
+use crate::{
+    replica::wait_for_replica,
+    support::{Agent, host::Host, released_program, try_request, wait_for},
+};
 
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
 const METRICS: &str = r#"-hcl=telemetry { prometheus_retention_time = "60s" disable_hostname = true }"#;
@@ -109,6 +112,7 @@ fn released_client_agent_keeps_its_replica_while_entries_change() {
         client.start(&[server.address], &[]);
         client.wait_for_log("agent running!");
         client.wait_for_web();
+        wait_for_replica(client);
     }
     let copies = || server.metric("lictor_replica_complete_copies_total");
     wait_for("two replicas", || (copies() >= 2.0).then_some(()), || server.log());

@@ -3,7 +3,10 @@
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
-use crate::support::{Agent, host::Host, run_cli, try_request, wait_for};
+use crate::{
+    replica::wait_for_replica,
+    support::{Agent, host::Host, run_cli, try_request, wait_for},
+};
 
 const SERVER: [&str; 3] = ["-server", "-bootstrap-expect=1", MESH];
 const MESH: &str = "-hcl=connect { enabled = true }";
@@ -65,6 +68,7 @@ fn names_obey_traffic_rules_with_the_rights_of_each_agent() {
         ]},
     ]);
     put(&client, "/v1/config", &entries);
+    wait_for_replica(&client);
 
     for agent in [&north, &client] {
         agent.wait_for_answers("v1.web.service.consul.", RecordType::A, &["A 10.0.0.1"]);

@@ -64,7 +64,7 @@ fn ask(agent: &Agent, name: &str) -> Message {
 }
 
 /// Waits until a client agent answers from its replica. Before that, its server answers for it.
-fn wait_for_replica(agent: &Agent) {
+pub fn wait_for_replica(agent: &Agent) {
     let is_usable = || (agent.get("/v1/agent/self")["Stats"]["replica"]["usable"] == "true").then_some(());
     wait_for("a usable replica", is_usable, || agent.log());
 }
