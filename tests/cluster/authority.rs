@@ -259,6 +259,8 @@ fn secondary_datacenter_follows_a_rotation_and_no_key_leaves_the_servers() {
     let own = wait_for_roots(&client, 1);
     assert_eq!((&own["TrustDomain"], &own["ActiveRootID"]), (&first["TrustDomain"], &first["ActiveRootID"]));
     assert_ne!(own["Roots"][0]["SigningKeyID"], first["Roots"][0]["SigningKeyID"]);
+    // Roots need no token, and tokens are copied independently of them.
+    south.wait_for_write("ready");
     assert!(leaf(&client, "web").ends_with(text(&own["Roots"][0]["IntermediateCerts"][0])));
     let elsewhere = client.get("/v1/agent/connect/ca/leaf/web?dc=north");
     assert!(describe_pem(text(&elsewhere["CertPEM"]).as_bytes()).contains("/dc/north/svc/web"));

@@ -181,6 +181,9 @@ fn agents_keep_their_state_through_a_leader_crash_and_a_restart_without_servers(
     let proxy = json!({"Kind": "connect-proxy", "Name": "db-sidecar-proxy", "Port": 21000, "Proxy": proxy});
     let first = leader(&servers, &client);
     let follower = (first + 1) % 3;
+    // The follower checks the token of a registration in its own catalog.
+    client.wait_for_write("after-the-tokens");
+    servers[follower].wait_for_keys(&["after-the-tokens".into()]);
     let leaf_path = format!("/v1/agent/connect/ca/leaf/db?token={DB}");
     let leaves = [&client, &servers[follower]].map(|agent| {
         agent.put_ok(&format!("/v1/agent/service/register?token={DB}"), &proxy.to_string());
