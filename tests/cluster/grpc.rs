@@ -91,8 +91,11 @@ fn dns_query(name: &str, protocol: u64) -> Message {
     Message::new().with(1, query_packet(7, name, 1)).with_number(2, protocol)
 }
 
+/// Waits until the leader has created the authority, and returns its trust domain.
 fn trust_domain(agent: &Agent) -> String {
-    agent.get("/v1/connect/ca/roots")["TrustDomain"].as_str().unwrap().into()
+    let read = || Some(agent.request("GET", "/v1/connect/ca/roots", "")).filter(|(status, _)| *status == 200);
+    let roots: Value = serde_json::from_str(&wait_for("the authority", read, || agent.log()).1).unwrap();
+    roots["TrustDomain"].as_str().unwrap().into()
 }
 
 /// Waits until a stream lists exactly these servers.
