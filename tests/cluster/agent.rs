@@ -51,7 +51,7 @@ fn error_for_a_used_port_names_the_process_and_the_flag() {
     let first = Agent::start(&["-dev"]);
     let mut second = Agent::spawn(&["-dev", &format!("-client={}", first.address)], &[]);
     assert_eq!(second.exit_code(), Some(1));
-    let log = second.log();
+    let log = second.finish(DEADLINE).text();
     assert!(log.contains(&format!("{}:8600", first.address)) && log.contains("-dns-port"), "{log}");
     if cfg!(target_os = "linux") {
         assert!(log.contains(&format!("used by lictor (pid {}, user ", first.id())), "{log}");

@@ -103,7 +103,7 @@ fn keyring_file_overrides_the_configured_key() {
     let mut broken = spawn(fresh_address(), "oak", &words.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(broken.exit_code(), Some(1));
     let expected = format!("Failed to configure keyring: {}: key 1 of 1: key size must be", file.display());
-    assert!(broken.log().contains(&expected), "{}", broken.log());
+    broken.wait_for_log(&expected);
     drop(broken);
 
     fs::remove_dir_all(folder.join("data/serf")).unwrap();
