@@ -162,7 +162,8 @@ fn sighup_reloads_the_files_and_an_error_changes_nothing() {
 
 #[test]
 fn service_with_a_failing_check_is_not_in_dns() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    // No other test can take the port at this address while it is closed.
+    let listener = std::net::TcpListener::bind((support::fresh_address(), 0)).unwrap();
     let target = listener.local_addr().unwrap();
     let file = format!(
         "service {{\n  name = \"web\"\n  port = 80\n  check {{\n    tcp = \"{target}\"\n    interval = \"1s\"\n    status = \"passing\"\n  }}\n}}\n"
