@@ -148,7 +148,7 @@ fn http_requests_and_dns_queries_are_logged_at_debug() {
 fn follower_at_debug_receives_a_line_from_a_quiet_agent() {
     let agent = start();
     let mut follower = Follower::start(&agent, "/v1/agent/monitor?loglevel=debug");
-    let line = follower.read_until("[DEBUG]");
+    let line = follower.read_until("A client follows the log");
     assert!(line.ends_with("[DEBUG] agent: A client follows the log: level=DEBUG\n"), "{line}");
 }
 
