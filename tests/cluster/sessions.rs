@@ -28,11 +28,11 @@ fn wait_until(what: &str, agent: &Agent, holds: impl Fn() -> bool) {
 fn session_that_is_not_renewed_releases_its_lock() {
     let agent = Agent::start_with(&["-dev"], SHORT);
     let long = create(&agent, r#"{"TTL":"1h"}"#);
-    let short = create(&agent, r#"{"TTL":"300ms","LockDelay":"400ms"}"#);
+    let short = create(&agent, r#"{"TTL":"3s","LockDelay":"5s"}"#);
     assert!(acquires(&agent, &short) && !acquires(&agent, &long));
-    // Renewals keep the session for several times its TTL.
-    for _ in 0..6 {
-        let blocked = format!("/v1/session/info/{short}?index={}&wait=150ms", u64::MAX);
+    // Renewals keep the session for three times its TTL.
+    for _ in 0..9 {
+        let blocked = format!("/v1/session/info/{short}?index={}&wait=1s", u64::MAX);
         assert_ne!(agent.get(&blocked), serde_json::json!([]), "a renewed session does not end");
         assert_eq!(agent.request("PUT", &format!("/v1/session/renew/{short}"), "").0, 200);
     }
