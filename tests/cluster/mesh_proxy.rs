@@ -198,7 +198,15 @@ fn secured_mesh_obeys_intentions_and_survives_rotation_and_outages() {
         let age = |file: std::fs::DirEntry| file.metadata().ok()?.modified().ok()?.elapsed().ok();
         files.map(age).min()?.filter(|age| age.as_secs() >= 2)
     };
-    wait_for("the state of db on its disk", || is_saved(&db), state);
+    // On a slow disk, the write of the last denial can take longer than that.
+    let has_denial = |file: std::fs::DirEntry| {
+        let content = std::fs::read(file.path()).unwrap_or_default();
+        file.file_name().to_string_lossy().starts_with("intentions")
+            && String::from_utf8_lossy(&content).contains("deny")
+    };
+    let is_allowed =
+        || (!std::fs::read_dir(db.host.data.join("mesh")).ok()?.flatten().any(has_denial)).then_some(());
+    wait_for("the state of db on its disk", || is_saved(&db).and(is_allowed()), state);
     servers.iter_mut().for_each(Host::kill);
     web.boot(&join);
     db.boot(&join);
