@@ -21,8 +21,15 @@ const WEB: (&str, &str) = (
     "#,
 );
 
+/// Starts an agent, and waits until its services are in the catalog. It writes them only once it is running.
 pub(crate) fn start(arguments: &[&str]) -> Agent {
-    Agent::start_with(&[&["-dev"], arguments].concat(), &[WEB])
+    let agent = Agent::start_with(&[&["-dev"], arguments].concat(), &[WEB]);
+    let has_services = || {
+        let (own, node) = (agent.get("/v1/agent/services"), agent.get("/v1/catalog/node/test-1"));
+        own.as_object()?.keys().all(|id| node["Services"][id].is_object()).then_some(())
+    };
+    wait_for("the services of the agent in the catalog", has_services, || agent.log());
+    agent
 }
 
 /// Waits until an element of the page is visible. `selector` is one of Playwright.
@@ -385,7 +392,7 @@ fn page_asks_for_a_token() {
     let purposes = ["initial_management", "agent", "dns", "config_file_service_registration"];
     let tokens = purposes.map(|purpose| format!("{purpose} = \"{secret}\"")).join(", ");
     let acls = format!(r#"acl {{ enabled = true, default_policy = "deny", tokens {{ {tokens} }} }}"#);
-    let agent = start(&["-hcl", &acls]);
+    let agent = Agent::start_with(&["-dev", "-hcl", &acls], &[WEB]);
     let Some(page) = open(&agent, "?name=web.service.consul") else { return };
     let text = page.wait_for_text("This agent needs a token.");
     assert!(!text.contains("10.0.0.1"), "{text}");
