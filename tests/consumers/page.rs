@@ -47,6 +47,16 @@ fn report(agent: &Agent, status: &str, output: &str) {
     assert_eq!(agent.request("PUT", "/v1/agent/check/update/queue", &body).0, 200);
 }
 
+/// Waits until the history has a failure of `web`. It compares the catalog at most once per second, so it misses a
+/// failure that ends sooner.
+fn wait_for_recorded_failure(agent: &Agent) {
+    let is_recorded = || {
+        let history = agent.get("/v1/health/history?service=web");
+        history["Events"].as_array()?.iter().any(|event| event["After"] == "critical").then_some(())
+    };
+    wait_for("the failure in the history", is_recorded, || agent.get("/v1/agent/events").to_string());
+}
+
 pub(crate) fn open(agent: &Agent, query: &str) -> Option<Page> {
     Page::open(&format!("http://{}/ui/{query}", agent.http()))
 }
@@ -172,6 +182,7 @@ fn changes_appear_without_a_reload_and_with_one_waiting_request() {
     report(&agent, "critical", "queue is full");
     let Some(page) = open(&agent, "?name=web.service.consul") else { return };
     page.wait_for_text("DNS leaves out 1 of 3 instances.");
+    wait_for_recorded_failure(&agent);
     report(&agent, "passing", "queue is empty");
     page.wait_for_text("The response has all 3 instances.");
     page.run("await page.click('nav >> text=Overview')");
@@ -262,6 +273,7 @@ fn service_has_details_names_and_a_timeline() {
     report(&agent, "critical", "queue is full");
     wait_for_element(&page, "section[aria-label=Instances] li:first-child pre >> text=queue is full");
     wait_for_element(&page, ".track[aria-label$=critical]");
+    wait_for_recorded_failure(&agent);
     report(&agent, "passing", "");
     wait_for_element(&page, ".track[aria-label$=\"critical, then passing\"]");
     let names = page.run("return await page.locator('.names code').allInnerTexts()");
