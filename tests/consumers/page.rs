@@ -104,7 +104,8 @@ fn page_says_that_data_is_loading_or_outdated() {
     page.run(
         "await page.route(/service.web/, (route) => route.fulfill({ status: 502, body: '<html></html>' }))",
     );
-    report(&agent, "critical", "queue is full");
+    // The event makes the page load its data again. It must not change `web`, because a request may still be running.
+    agent.put_ok("/v1/agent/service/register", r#"{"Name":"db"}"#);
     let text = page.wait_for_text("This data may be outdated: the response has the status 502");
     assert!(text.contains("3 of 3 healthy"), "the last data remains: {text}");
 }
