@@ -59,7 +59,8 @@ impl Page {
         serde_json::from_str(&result).expect("the driver returns JSON")
     }
 
-    /// Waits until the visible text contains `wanted`, and returns all of it.
+    /// Waits until the visible text contains `wanted`, and returns all of it. It includes the last message, also if
+    /// the page has removed that.
     pub fn wait_for_text(&self, wanted: &str) -> String {
         let code = format!("return await text({})", Value::from(wanted));
         let text = || self.run(&code).as_str().unwrap_or_default().to_string();

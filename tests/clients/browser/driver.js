@@ -15,19 +15,29 @@ const FLAGS = [
   "--disable-sync",
 ];
 
+/** Runs in each document, and saves its last message. The page removes a message after 5 s, which a slow test misses. */
+function saveMessages() {
+  const save = () => {
+    const message = document.querySelector(".message");
+    if (message?.textContent && message.checkVisibility()) document.body.dataset.message = message.textContent;
+  };
+  new MutationObserver(save).observe(document, { subtree: true, childList: true, characterData: true });
+}
+
 /** Opens a page with its own storage. `errors` has the errors of its scripts, and `requests` its open requests. */
 async function newPage(browser) {
   const page = await browser.newPage({ viewport: { width: 1240, height: 1000 } });
   page.setDefaultTimeout(20_000);
+  await page.addInitScript(saveMessages);
   const [errors, requests] = [[], new Set()];
   page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
   page.on("pageerror", (error) => errors.push(String(error)));
   page.on("request", (request) => requests.add(request));
   for (const event of ["requestfinished", "requestfailed"]) page.on(event, (request) => requests.delete(request));
-  /** Returns the visible text once it contains `wanted`, or after 5 s. */
+  /** Returns the visible text and the last message once they contain `wanted`, or after 5 s. */
   const text = async (wanted) => {
     for (let attempt = 0; ; attempt++) {
-      const visible = await page.innerText("body");
+      const visible = [await page.innerText("body"), await page.getAttribute("body", "data-message")].join("\n");
       if (visible.includes(wanted) || attempt === 100) return visible;
       await page.waitForTimeout(50);
     }
