@@ -84,6 +84,9 @@ fn nginx_is_reloaded_if_instances_change() {
     let _watch = test.run(&mut watch);
     let has_file = || fs::read_to_string(&file).ok().filter(|text| text.matches("server ").count() == 2);
     wait_for("both instances in the file", has_file, || test.log());
+    // The script then tries to reload nginx, which must not be running yet.
+    let has_tried = || test.log().contains("/main\" failed").then_some(());
+    wait_for("the failure of the first reload", has_tried, || test.log());
 
     let site = format!("server {{ listen {}; location / {{ proxy_pass http://web; }} }}", test.proxy());
     fs::write(test.folder.join("site.conf"), site).unwrap();
@@ -98,9 +101,12 @@ fn nginx_is_reloaded_if_instances_change() {
     let before = runs();
     test.set_check("web-1", "pass", "still fine");
     wait_for("another run of the script", || (runs() > before).then_some(()), || test.log());
-    assert_eq!(test.log().matches("nginx was reloaded").count(), 0, "{}", test.log());
+    let reloads = || test.log().matches("nginx was reloaded").count();
+    assert_eq!(reloads(), 0, "{}", test.log());
     test.check_requests();
-    assert_eq!(test.log().matches("nginx was reloaded").count(), 2, "{}", test.log());
+    // The script reports a reload after nginx has received the signal.
+    wait_for("both reloads in the log", || (reloads() >= 2).then_some(()), || test.log());
+    assert_eq!(reloads(), 2, "{}", test.log());
 }
 
 #[test]
