@@ -18,6 +18,8 @@ CONNECTIONS = 16
 
 def prepare(datacenter: Datacenter) -> None:
     catalog.write(datacenter.admin(datacenter.leader()), catalog.datacenter(datacenter.setup.sizes))
+    # Followers answer the stale reads, and one that waits for its disk seems idle.
+    datacenter.wait_for_servers()
     datacenter.add_client().start()
     placement.wait_for_client(datacenter)
     placement.place(datacenter)
