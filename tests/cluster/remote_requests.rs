@@ -54,8 +54,9 @@ fn requests_reach_the_other_datacenter_through_any_agent() {
         let services = agent.get("/v1/health/service/consul?dc=south&passing");
         assert_eq!(services[0]["Node"]["Node"], "yew");
     }
-    let nodes = yew.get("/v1/catalog/nodes?dc=north");
-    assert_eq!(nodes.as_array().unwrap().len(), 2, "{nodes}");
+    let nodes = || yew.get("/v1/catalog/nodes?dc=north");
+    let has_both = || (nodes().as_array()?.len() == 2).then_some(());
+    wait_for("both nodes of north", has_both, || nodes().to_string());
 
     // A datacenter whose last server has left is unknown.
     assert_eq!(yew.request("PUT", "/v1/agent/leave", "").0, 200);
