@@ -47,7 +47,8 @@ fn client_agent_counts_its_queries_and_shows_the_names_that_a_token_may_read() {
     server.wait_for_answers("vault.service.consul", RecordType::A, &["A 10.0.0.1"]);
 
     for host in [&client, &server] {
-        let before = responses(&history(host, "").0, "NOERROR");
+        // The history of the server has the queries of the wait above, also those that came too early.
+        let (before, _) = history(host, "");
         for name in ["web.service.consul", "WEB.service.consul", "vault.service.consul", "wbe.service.consul"]
         {
             ask(host.dns(), name, RecordType::A);
@@ -56,11 +57,14 @@ fn client_agent_counts_its_queries_and_shows_the_names_that_a_token_may_read() {
         ask(host.dns(), "4ad1.node.consul", RecordType::A);
         ask(host.dns(), "vault.service.consul.example.com", RecordType::A);
         let (all, is_filtered) = history(host, "");
-        let counts = ["NOERROR", "NXDOMAIN", "REFUSED"].map(|code| responses(&all, code));
-        assert_eq!((counts, is_filtered), ([before + 7, 2, 1], false), "{all}");
+        let counts =
+            ["NOERROR", "NXDOMAIN", "REFUSED"].map(|code| responses(&all, code) - responses(&before, code));
+        assert_eq!((counts, is_filtered), ([7, 2, 1], false), "{all}");
         assert_eq!((&all["IntervalSeconds"], &all["Intervals"][0]["Responses"]), (&json!(60), &json!({})));
         assert!(all["Intervals"][59]["Start"].as_str().unwrap().ends_with(":00Z"), "{all}");
-        assert_eq!(names(&all["MissingNames"]), ["2 wbe.service.consul."]);
+        let mut missing = names(&all["MissingNames"]);
+        missing.retain(|name| !names(&before["MissingNames"]).contains(name));
+        assert_eq!(missing, ["2 wbe.service.consul."]);
     }
     let expected = [
         "4 web.service.consul.",
