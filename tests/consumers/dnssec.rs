@@ -19,7 +19,8 @@ use crate::{
     resolvers::{free_address, start_server},
     support::{
         Agent, DEADLINE, Folder, LICTOR, Process, SetOnDrop, ask_tcp, authority::Authority, exchange_tcp,
-        exchange_udp, fresh_address, piped, query_with_edns, require, run, run_cli, spawn, wait_for,
+        exchange_udp, fresh_address, piped, query_with_edns, require, run, run_cli, spawn,
+        unbound::long_timeouts, wait_for,
     },
 };
 
@@ -68,9 +69,10 @@ impl Keys {
             &format!(
                 "server:\n interface: 127.0.0.1\n port: {}\n username: \"\"\n chroot: \"\"\n directory: \"{folder}\"\n \
                  pidfile: \"\"\n use-syslog: no\n do-ip6: no\n do-not-query-localhost: no\n val-log-level: 2\n \
-                 trust-anchor-file: anchors\nremote-control:\n control-enable: no\n\
+                 trust-anchor-file: anchors\n{}remote-control:\n control-enable: no\n\
                  stub-zone:\n name: \".\"\n{stubs}stub-zone:\n name: \"{ZONE}\"\n{stubs}",
-                unbound_at.port()
+                unbound_at.port(),
+                long_timeouts()
             ),
         );
         let unbound =

@@ -15,7 +15,7 @@ use hickory_proto::{
 
 use crate::support::{
     Agent, DEADLINE, Folder, MOUNTS, Process, exchange_udp, fresh_address, piped, query_with_edns, require,
-    run, try_ask, wait_for,
+    run, try_ask, unbound::long_timeouts, wait_for,
 };
 
 const ZONE: &str = "$TTL 300\n@ SOA ns.example. host.example. 1 3600 600 86400 300\n@ NS ns.example.\n\
@@ -52,6 +52,7 @@ fn start_recursor(folder: &Folder) -> ([Process; 2], SocketAddr) {
     folder.write("named.conf", &named);
     let named = Process::start(piped("named").args(["-g", "-n", "1", "-c"]).arg(folder.join("named.conf")));
     named.wait_for_log(" running\n");
+    let timeouts = long_timeouts();
     let unbound = format!(
         r#"server:
         interface: {address}@5353
@@ -64,6 +65,7 @@ fn start_recursor(folder: &Folder) -> ([Process; 2], SocketAddr) {
         do-not-query-localhost: no
         rrset-roundrobin: no
         ede: yes
+        {timeouts}
         trust-anchor-file: "{directory}/{key_file}"
         remote-control:
         control-enable: no

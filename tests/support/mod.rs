@@ -20,6 +20,7 @@ mod process;
 mod require;
 pub mod resolved;
 pub mod security;
+pub mod unbound;
 pub mod upstream;
 mod wait;
 pub mod xds;

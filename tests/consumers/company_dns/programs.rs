@@ -19,7 +19,10 @@ use nix::{
     unistd::Pid,
 };
 
-use crate::support::{Folder, Process, exchange_udp, fresh_address, piped, query_with_edns, run, wait_for};
+use crate::support::{
+    Folder, Process, exchange_udp, fresh_address, piped, query_with_edns, run, unbound::long_timeouts,
+    wait_for,
+};
 
 pub const SECRET: &str = "bGljdG9yIHNoYXJlcyB0aGlzIHdpdGggdGVzdHMgb25seQ==";
 
@@ -87,7 +90,7 @@ impl Program {
         let unbound = format!(
             "server:\ninterface: {ip}@5353\nusername: \"\"\nchroot: \"\"\ndirectory: \"\"\npidfile: \"\"\nuse-syslog: no\n\
              root-hints: hints\ndo-not-query-localhost: no\ndo-ip6: no\nmodule-config: iterator\n"
-        );
+        ) + &long_timeouts();
         let files = [("config", &*unbound), ("hints", &hints)];
         [
             Program::bind(free_local_address(), "recursion yes;", zone, &files[1..]),
