@@ -2,20 +2,19 @@
 //! root zone that lacks `consul`. The clients are `delv` and the C library.
 #![cfg(target_os = "linux")]
 
-use std::{
-    collections::HashSet,
-    fs,
-    net::{SocketAddr, TcpListener},
-};
+use std::{collections::HashSet, fs, net::SocketAddr};
 
 use hickory_proto::{
     op::{Message, ResponseCode},
     rr::RecordType,
 };
 
-use crate::support::{
-    Agent, DEADLINE, Folder, MOUNTS, Process, exchange_udp, fresh_address, piped, query_with_edns, require,
-    run, try_ask, unbound::long_timeouts, wait_for,
+use crate::{
+    resolvers::free_address,
+    support::{
+        Agent, DEADLINE, Folder, MOUNTS, Process, exchange_udp, fresh_address, piped, query_with_edns,
+        require, run, try_ask, unbound::long_timeouts, wait_for,
+    },
 };
 
 const ZONE: &str = "$TTL 300\n@ SOA ns.example. host.example. 1 3600 600 86400 300\n@ NS ns.example.\n\
@@ -39,7 +38,7 @@ fn start_recursor(folder: &Folder) -> ([Process; 2], SocketAddr) {
     let key = read(&key_file).split_once("257 3 13 ").unwrap().1.trim().to_string();
     folder.write("anchors", &format!("trust-anchors {{ . static-key 257 3 13 \"{key}\"; }};"));
     // BIND listens only on the addresses of interfaces, so this needs a free port of the usual loopback address.
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_address().port();
     let (directory, address) = (folder.display(), fresh_address());
     let named = format!(
         r#"options {{
