@@ -20,8 +20,8 @@ use nix::{
 };
 
 use crate::support::{
-    Folder, Process, exchange_udp, fresh_address, piped, query_with_edns, run, unbound::long_timeouts,
-    wait_for,
+    DEADLINE, Folder, Process, exchange_udp, fresh_address, piped, query_with_edns, run,
+    unbound::long_timeouts, wait_for,
 };
 
 pub const SECRET: &str = "bGljdG9yIHNoYXJlcyB0aGlzIHdpdGggdGVzdHMgb25seQ==";
@@ -173,8 +173,7 @@ pub fn key_file() -> String {
 
 /// Returns the serial of a zone at a server. `None` if it has none.
 pub fn serial(server: SocketAddr, zone: &str) -> Option<u32> {
-    let response =
-        exchange_udp(server, &query_with_edns(zone, RecordType::SOA), Duration::from_secs(5)).ok()?;
+    let response = exchange_udp(server, &query_with_edns(zone, RecordType::SOA), DEADLINE).ok()?;
     match &response.answers.first()?.data {
         RData::SOA(soa) => Some(soa.serial),
         _ => None,
