@@ -14,7 +14,7 @@ use crate::{
     support::{
         self, Agent, Folder, Process,
         authority::{Authority, Issued},
-        fresh_address, piped, require, wait_for,
+        fresh_address, piped, require, until, wait_for,
     },
 };
 
@@ -55,6 +55,7 @@ async fn queries_share_a_connection() {
     let _unanswered = std::net::UdpSocket::bind("127.0.0.1:0")
         .unwrap()
         .send_to(&support::query("slow.test.", RecordType::A).to_vec().unwrap(), agent.dns());
+    until("the unanswered query", async || !recursor.asked().is_empty()).await;
     assert_eq!(answers(&agent, "one.test."), ["A 203.0.113.1"]);
     assert_eq!(answers(&agent, "two.test."), ["A 203.0.113.2"]);
     let clients: Vec<_> = recursor.asked().iter().map(|query| (query.from, query.tcp)).collect();
