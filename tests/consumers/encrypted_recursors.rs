@@ -21,14 +21,15 @@ use crate::{
 const SCRIPT: [&str; 2] = ["record one.test. 300 A 203.0.113.1", "record two.test. 300 A 203.0.113.2"];
 const NAME: &str = "dns.test";
 
-/// Starts an agent with these recursors, which trusts the authority.
+/// Starts an agent with these recursors, which trusts the authority. It repeats a query after 10 seconds, which is an
+/// eighth of its timeout.
 fn start_agent(authority: &Authority, recursors: &[String]) -> Agent {
     let (address, folder) = (fresh_address(), Folder::new());
     let ca = folder.join("ca.pem");
     fs::write(&ca, &authority.pem).unwrap();
     let config = format!(
         r#"recursors = {recursors:?}
-        dns_config {{ recursor_timeout = "10s" }}
+        dns_config {{ recursor_timeout = "80s" }}
         lictor {{ dns {{ tls {{ recursor_ca_file = {ca:?} }} }} }}"#
     );
     Agent::start_at(address, &["-dev"], &[("a.hcl", &config)])
