@@ -20,7 +20,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::support::{
     self, Agent, DEADLINE, ExampleCluster, Folder, LICTOR, Process, certificate, examples, fresh_address,
-    piped, require, wait_for,
+    piped, require, until, wait_for,
 };
 
 /// Runs a program in a directory and returns its output. The program must succeed.
@@ -129,8 +129,8 @@ fn commands_of_the_example_work() {
             let line = line.replace("127.0.5", &cluster.net);
             let line = line.replace("cd data", "cd \"$LICTOR_DATA\"").replace("cd ..", "cd \"$EXAMPLE\"");
             // The agent notices missing and new rights with a short delay. Shortly after its start, it answers DNS queries
-            // with its own instances before the leader has them.
-            let waits = ["kdig", "grep blocked", "/v1/health"].iter().any(|part| line.contains(part));
+            // with its own instances before the leader has them. It logs a failed handshake after the client has seen it.
+            let waits = ["kdig", "grep ", "/v1/health"].iter().any(|part| line.contains(part));
             let command = match waits {
                 true => format!(
                     "for _ in $(seq 300); do found=$({line}); case $found in '' | '[]') sleep 0.1 ;; *) break ;; esac; done; echo \"$found\""
@@ -157,6 +157,9 @@ fn commands_of_the_example_work() {
         assert_ne!(output.ends_with("|0"), has_no_certificate, "{line}: {output}\n{}", cluster.logs());
         if line.contains("/v1/kv") {
             assert!(output.contains("lacks permission 'key:write'"), "{line}: {output}");
+        }
+        if line.starts_with("grep ") {
+            assert!(output.contains("TLS handshake error"), "{line}: {output}");
         }
         if line.starts_with("kdig") || line.contains("/v1/health") {
             assert!(output.contains(&format!("{}.4", cluster.net)), "{line}: {output}");
