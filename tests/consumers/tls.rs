@@ -484,7 +484,7 @@ async fn requests_of_one_http2_connection_count_as_connections() {
 async fn unfinished_handshakes_do_not_delay_other_clients() {
     require!("curl");
     let certificates = Certificates::create(&["-server", "-client"]);
-    let limits = r#"limits { https_handshake_timeout = "500ms" http_max_conns_per_client = 60 }"#;
+    let limits = r#"limits { https_handshake_timeout = "6s" http_max_conns_per_client = 60 }"#;
     let agent = Agent::start(&["-dev", "-hcl", &certificates.hcl(""), "-hcl", limits]);
     let connect = || TcpStream::connect((agent.address, 8501)).unwrap();
     let mut silent: Vec<TcpStream> = (0..50).map(|_| connect()).collect();
