@@ -471,13 +471,15 @@ async fn requests_of_one_http2_connection_count_as_connections() {
     let index = head.lines().find_map(|line| line.strip_prefix("x-consul-index: ")).unwrap();
     let wait = format!("/v1/kv/missing?index={index}&wait=10m");
     // Blocking queries that are rejected end at once, so that only those within the limit keep waiting.
-    let is_rejected = || {
+    // A closed connection may count a little longer, so one rejection does not show that they have reached the limit.
+    let are_rejected = async || {
         tokio::spawn(send(&mut sender, &agent, &wait));
-        (agent.request("GET", "/v1/status/leader", "").0 == 429).then_some(())
+        let (of_connection, _) =
+            tokio::task::block_in_place(|| agent.request("GET", "/v1/status/leader", ""));
+        let (of_request, _) = send(&mut sender, &agent, "/v1/status/leader").await;
+        of_connection == 429 && of_request == StatusCode::TOO_MANY_REQUESTS
     };
-    tokio::task::block_in_place(|| wait_for("a rejected connection", is_rejected, || agent.log()));
-    let (status, text) = send(&mut sender, &agent, "/v1/status/leader").await;
-    assert_eq!(status, StatusCode::TOO_MANY_REQUESTS, "{text}");
+    until("the rejection of a connection and of a request", are_rejected).await;
 }
 
 #[tokio::test]
