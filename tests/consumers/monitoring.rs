@@ -206,8 +206,8 @@ fn prometheus_fires_an_alert_for_a_failing_service_and_no_other() {
     };
     let expected = [r#""ServiceDown" "web""#, r#""ServiceInstancesFail" "web""#].map(String::from);
     let state = || format!("{}\n{}", alerts(), prometheus.log());
-    wait_for("the alerts", || (firing().len() >= expected.len()).then_some(()), state);
-    assert_eq!(firing(), BTreeSet::from(expected));
+    let fired = wait_for("the alerts", || Some(firing()).filter(|all| all.len() >= expected.len()), state);
+    assert_eq!(fired, BTreeSet::from(expected));
 
     let dashboard: Value = serde_json::from_str(&example("dashboard.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter();
