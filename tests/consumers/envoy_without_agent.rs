@@ -34,7 +34,7 @@ fn envoys_carry_requests_without_client_agents_and_dead_hosts_leave_dns() {
     let (mut server, folder) = (Host::new("oak"), Folder::new());
     let tls = Authority::new().write_agent_files(&folder, server.address).replace("https", "grpc");
     server.start(&[], &["-server", "-bootstrap", "-hcl", &tls]);
-    server.wait_for_log("agent running!");
+    server.wait_for_write("ready");
     server.put_ok("/v1/config", r#"{"Kind":"proxy-defaults","Name":"global","Config":{"protocol":"http"}}"#);
     let (web_address, db_address) = (fresh_address(), fresh_address());
     let (backend, upstream) = (Backend::start(db_address, "db"), SocketAddr::from((web_address, 9191)));
