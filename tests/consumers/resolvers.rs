@@ -25,7 +25,7 @@ use hickory_proto::{
 
 use crate::support::{
     Agent, Folder, LICTOR, MOUNTS, Process, ask, ask_tcp, ask_with_edns, examples, piped, require, resolved,
-    wait_for,
+    unbound::long_timeouts, wait_for,
 };
 
 const RESOLVERS: [&str; 5] = ["systemd-resolved", "dnsmasq", "unbound", "bind", "resolv.conf"];
@@ -174,10 +174,11 @@ fn unbound_resolves_names_of_the_agent() {
         &format!(
             "server:\n interface: 127.0.0.1\n port: {}\n username: \"\"\n chroot: \"\"\n directory: \"{folder}\"\n \
              pidfile: \"\"\n use-syslog: no\n do-ip6: no\n trust-anchor: \". DS {ROOT_KEY}\"\n \
-             private-address: 10.0.0.0/8\nremote-control:\n control-enable: no\n\
+             private-address: 10.0.0.0/8\n{timeouts}remote-control:\n control-enable: no\n\
              forward-zone:\n name: \".\"\n forward-addr: {agent}\n\
              include: \"{folder}/etc/unbound/unbound.conf.d/*.conf\"\n",
             test.at.port(),
+            timeouts = long_timeouts(),
             folder = test.root.0.display(),
             agent = test.agent.dns().to_string().replace(':', "@"),
         ),
@@ -364,10 +365,11 @@ fn validating_resolver_behind_an_agent_resolves_reverse_names() {
             "server:\n interface: 127.0.0.1\n port: {}\n username: \"\"\n chroot: \"\"\n directory: \"{folder}\"\n \
              pidfile: \"\"\n use-syslog: no\n do-ip6: no\n do-not-query-localhost: no\n \
              trust-anchor-file: \"{folder}/{}.key\"\n local-zone: \"10.in-addr.arpa.\" nodefault\n\
-             remote-control:\n control-enable: no\nforward-zone:\n name: \".\"\n forward-addr: {}\n",
+             {timeouts}remote-control:\n control-enable: no\nforward-zone:\n name: \".\"\n forward-addr: {}\n",
             at.port(),
             key.trim(),
             agent.dns().to_string().replace(':', "@"),
+            timeouts = long_timeouts(),
         ),
     );
     let unbound = start_server(at, Command::new("unbound").args(["-d", "-c"]).arg(root.at("unbound.conf")));
