@@ -16,6 +16,8 @@ const TIMEOUT = 30_000;
 const POLL_PAUSE = 5_000;
 /** Time after a write during which the leader answers all reads, so that the page shows the write, in ms. */
 const LEADER_TIME = 5_000;
+/** Longest time for such a read, in ms. After it, any server may answer, because there may be no leader. */
+const LEADER_TIMEOUT = 1_500;
 const EVENT_WAIT_SECS = 60;
 
 /** What the agent says about itself. */
@@ -83,8 +85,13 @@ let written = -Infinity;
 
 /** @param {string} path @param {AbortSignal} stop */
 function get(path, stop, timeout = TIMEOUT) {
+  /** @param {string} path @param {number} timeout */
+  const read = (path, timeout) => request(path, { signal: AbortSignal.any([stop, AbortSignal.timeout(timeout)]) });
   const current = performance.now() - written < LEADER_TIME ? path.replace(/&?stale=$/, "") : path;
-  return request(current, { signal: AbortSignal.any([stop, AbortSignal.timeout(timeout)]) });
+  if (current === path) return read(path, timeout);
+  return read(current, LEADER_TIMEOUT).catch((error) =>
+    error.status < 500 ? Promise.reject(error) : read(path, timeout),
+  );
 }
 
 /**
