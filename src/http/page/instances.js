@@ -4,7 +4,7 @@ import { html } from "./vendor/preact.js";
 import { pathOf, useData, usePlace, write } from "./api.js";
 import { Change } from "./changes.js";
 import { Facts, Mark, Pages, ROWS, Search, Section, Show, Tags, firstRow, worst } from "./parts.js";
-import { NodeLink, ServiceLink, view } from "./url.js";
+import { NodeLink, ServiceLink, queryOf, view } from "./url.js";
 
 /** Loads the selected part of the instances. @param {"service" | "node"} kind @param {string} name */
 export function useInstances(kind, name) {
@@ -18,12 +18,24 @@ export function useIsOwnNode(node) {
   return isOwn && node.toLowerCase() === agent.Node.toLowerCase();
 }
 
+/**
+ * Loads the maintenance checks of this agent. The catalog lacks their changes while there is no leader.
+ * @param {boolean} isNeeded
+ * @returns {Check[] | undefined}
+ */
+export function useMaintenanceChecks(isNeeded) {
+  const filter = 'CheckID matches "^_(node|service)_maintenance"';
+  const { data } = useData(isNeeded ? `/v1/agent/checks${queryOf({ filter })}` : undefined);
+  return data && Object.values(data);
+}
+
 /** @param {{ from: Loaded<Instances>, isOfNode?: boolean }} properties */
 export function InstanceList({ from, isOfNode }) {
+  const maintenance = useMaintenanceChecks(usePlace().isOwn);
   const list = (/** @type {Instances} */ { Health, Matching, Items }) => html`
     ${Matching === 0 && html`<p class="quiet">${Health.Instances > 0 ? "Nothing matches the search." : "There are no instances."}</p>`}
     <ul class="instances">
-      ${Items.map((it) => html`<${Item} key=${`${it.Node.Node}/${it.Service.ID}`} instance=${it} isOfNode=${isOfNode} />`)}
+      ${Items.map((it) => html`<${Item} key=${`${it.Node.Node}/${it.Service.ID}`} instance=${it} isOfNode=${isOfNode} maintenance=${maintenance} />`)}
     </ul>
     <${Pages} total=${Matching} label="Pages of instances" />
   `;
@@ -32,8 +44,11 @@ export function InstanceList({ from, isOfNode }) {
   <//>`;
 }
 
-/** An instance. Its details are open at first if it fails. @param {{ instance: Instance, isOfNode?: boolean }} properties */
-function Item({ instance: { Node, Service, Checks }, isOfNode }) {
+/**
+ * An instance. Its details are open at first if it fails.
+ * @param {{ instance: Instance, isOfNode?: boolean, maintenance?: Check[] }} properties
+ */
+function Item({ instance: { Node, Service, Checks }, isOfNode, maintenance }) {
   const host = Service.Address || Node.Address;
   const address = Service.Port
     ? `${host.includes(":") ? `[${host}]` : host}:${Service.Port}`
@@ -55,7 +70,7 @@ function Item({ instance: { Node, Service, Checks }, isOfNode }) {
         <${CheckList} checks=${isOfNode ? own : Checks} />
         <div>
           ${meta.length > 0 && html`<${Facts} pairs=${meta.map(([key, value]) => [key, html`<code>${value}</code>`])} />`}
-          ${isOwn && html`<${Maintenance} id=${Service.ID} name=${Service.ID} checks=${own} />`}
+          ${isOwn && html`<${Maintenance} id=${Service.ID} name=${Service.ID} checks=${maintenance ?? own} />`}
         </div>
       </div>
     </details>

@@ -2,7 +2,7 @@
 
 import { html } from "./vendor/preact.js";
 import { usePlace } from "./api.js";
-import { CheckList, InstanceList, Maintenance, useInstances, useIsOwnNode } from "./instances.js";
+import { CheckList, InstanceList, Maintenance, useInstances, useIsOwnNode, useMaintenanceChecks } from "./instances.js";
 import { Names, nodeNames } from "./names.js";
 import { Facts, HealthBar, Section, Show, Title, worst } from "./parts.js";
 import { Timeline } from "./timeline.js";
@@ -17,13 +17,14 @@ export function NodeView({ name }) {
   const loaded = useInstances("node", name);
   const { data } = loaded;
   const isOwnNode = useIsOwnNode(name);
+  const maintenance = useMaintenanceChecks(isOwnNode);
   const missing = () =>
     html`<p>This datacenter has no such node${place.agent.ACLsEnabled && " that your token may read"}.</p>`;
   return html`
     <${Title} kind=${html`<${Link} to=${{ view: "nodes" }}>Nodes<//>`} name=${name}>
       ${isOwnNode && html`<span class="badge">this agent</span>`}
       ${data && html`<${HealthBar} counts=${data.Health} />`}
-      ${data && isOwnNode && html`<div class="end"><${Maintenance} name=${name} checks=${data.Checks} /></div>`}
+      ${data && isOwnNode && html`<div class="end"><${Maintenance} name=${name} checks=${maintenance ?? data.Checks} /></div>`}
     <//>
     ${!data && html`<section><${Show} from=${loaded}>${missing}<//></section>`}
     ${
