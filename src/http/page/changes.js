@@ -7,6 +7,9 @@ import { reasonOf } from "./parts.js";
 /** Time for which a message is shown, in ms. */
 const MESSAGE_TIME = 5_000;
 
+/** Time after which the page says that a change is still running, in ms. */
+const SLOW_TIME = 1_000;
+
 const messages = new EventTarget();
 
 /** Shows a short message, which screen readers also read. @param {string} text */
@@ -24,18 +27,25 @@ export function Messages() {
   return html`<div class="message" role="status">${message.text}</div>`;
 }
 
-/** Runs one change at a time. `report` says why the last one has failed. */
+/** Runs one change at a time. `report` says that it is slow, or why the last one has failed. */
 export function useChange() {
   const [{ isBusy, reason }, setState] = useState({ isBusy: false, reason: "" });
+  const [isSlow, setSlow] = useState(false);
   /** @param {() => Promise<unknown>} change */
   const run = async (change) => {
     if (isBusy) return;
     setState({ isBusy: true, reason: "" });
+    const timer = setTimeout(() => setSlow(true), SLOW_TIME);
     const reason = await change().then(() => "", reasonOf);
+    clearTimeout(timer);
+    setSlow(false);
     setState({ isBusy: false, reason });
   };
   const clear = () => setState({ isBusy, reason: "" });
-  return { run, clear, isBusy, report: reason && html`<p class="alert failure" role="alert">${reason}</p>` };
+  const report = isSlow
+    ? html`<p class="loading" role="status">Waiting for the response…</p>`
+    : reason && html`<p class="alert failure" role="alert">${reason}</p>`;
+  return { run, clear, isBusy, report };
 }
 
 /**
