@@ -19,6 +19,8 @@ const LEADER_TIME = 5_000;
 /** Longest time for such a read, in ms. After it, any server may answer, because there may be no leader. */
 const LEADER_TIMEOUT = 1_500;
 const EVENT_WAIT_SECS = 60;
+/** Errors after which a write may still happen. */
+const UNCONFIRMED = /leadership lost|the server does not respond/;
 
 /** What the agent says about itself. */
 export const Agent = createContext(/** @type {AgentOverview} */ ({}));
@@ -116,6 +118,8 @@ export async function write(method, path, parameters, body) {
     const options = { method, body, signal: AbortSignal.timeout(TIMEOUT) };
     return (await request(path + queryOf({ dc: view().dc, ...parameters }), options)).data;
   } catch (error) {
+    if (error instanceof Error && UNCONFIRMED.test(error.message))
+      throw new Error("No server has confirmed the change, so it is not known whether it was made.", { cause: error });
     if (error instanceof Error && "status" in error) throw error;
     throw new Error("The agent has not responded, so it is not known whether the change was made.", { cause: error });
   } finally {
