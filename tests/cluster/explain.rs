@@ -84,7 +84,7 @@ fn reason_for_each_missing_instance_is_named() {
     check_reason(&client, "web.service.consul", "left out: its node elm has failed", true);
 
     server.kill();
-    check_reason(&client, "web.service.consul", "Note: no server has responded for ", true);
+    check_reason(&client, "web.service.consul", "Note: no server with a leader has responded for ", true);
     let text = page_text(&format!("http://{}/ui/", client.http()), "There has been no leader for ");
     // The client's replica of the catalog lacks the output of checks.
     assert!(text.is_none_or(|text| text.contains("Failing now") && !text.contains("no output")));

@@ -53,7 +53,11 @@ impl CatalogChanges {
         let is_same = |former: &Catalog| is_new(former) || former.datacenter_id() == current.datacenter_id();
         let Some(former) = former.filter(is_same) else { return Vec::new() };
         let Some(mut changed) = changed.filter(|_| former.index() <= current.index()) else {
-            return vec![gap("too many changes to list, or the catalog was restored; see lictor status")];
+            let reason = match self.replica_on {
+                Some(_) => "this agent has received the whole catalog again",
+                None => "there were too many, or the catalog was restored",
+            };
+            return vec![gap(&format!("changes may be missing from this list: {reason}; see lictor status"))];
         };
         let mut comparison =
             Comparison { former: &former, current, own_checks: HashMap::new(), is_replica: false };

@@ -38,7 +38,7 @@ impl ServerContact {
             return (None, (!self.is_reported).then_some(report_time));
         }
         self.is_reported = true;
-        let text = "no server responds, so DNS responses may be outdated; check the servers and port 8300";
+        let text = "no server responds, or there is no leader, so DNS responses may be outdated; check the servers and port 8300";
         (Some(AgentEvent { status: "critical", ..AgentEvent::new("agent", text) }), None)
     }
 }

@@ -175,7 +175,7 @@ fn add_notes(call: &Call, explanation: &mut Explanation) {
             let age = replica.age().map_or(String::new(), |age| format!(" for {} s", age.as_secs()));
             let problem = cluster.rpc().problem().map_or(String::new(), |problem| format!(" ({problem})"));
             let what = "the response comes from the last known catalog";
-            explanation.notes.push(format!("no server has responded{age}{problem}; {what}"));
+            explanation.notes.push(format!("no server with a leader has responded{age}{problem}; {what}"));
         }
         None if !cluster.contact().has_leader => {
             let age = cluster.contact().age.as_secs();
