@@ -5,7 +5,12 @@ use serde_json::json;
 
 use crate::{
     page::{assert_no_errors, open, start, wait_for_element},
-    support::{Agent, browser::Page, host::Host},
+    support::{
+        Agent,
+        browser::Page,
+        host::{Host, addresses, three_servers},
+        wait_for,
+    },
 };
 
 fn click(page: &Page, button: &str) {
@@ -210,6 +215,62 @@ fn secured_client_agent_names_missing_rights_and_makes_permitted_changes() {
     click(&page, "Save");
     page.wait_for_text("Your token lacks the right key:write on \"app/a\".");
     assert_no_errors(&page);
+}
+
+#[test]
+fn page_warns_of_a_lost_server_and_changes_maintenance_without_a_leader() {
+    let (mut servers, mut client) = (three_servers(), Host::new("fir"));
+    client.start(&addresses(&servers), &["-ui"]);
+    client.wait_for_write("a");
+    let Some(page) = open(&client, "") else { return };
+    wait_for_element(&page, "table[aria-label=Servers] >> text=oak");
+    let warning = "Only two servers vote";
+    assert!(!page.wait_for_text("Failing now").contains(warning));
+    servers[0].kill();
+    page.wait_for_text(warning);
+
+    let has_node = || servers[2].get("/v1/catalog/node/fir?stale").is_object().then_some(());
+    wait_for("the node at the last server", has_node, || servers[2].log());
+    page.run("await page.goto(new URL('?node=fir', page.url()).href)");
+    page.wait_for_text("Start maintenance");
+    servers[1].kill();
+    click(&page, "Start maintenance");
+    click(&page, "Start maintenance");
+    page.wait_for_text("The maintenance of fir has started.");
+    page.wait_for_text("End maintenance");
+}
+
+#[test]
+fn page_says_if_a_write_is_slow_or_its_result_is_not_known() {
+    let agent = start(&[]);
+    agent.put_ok("/v1/kv/motd", "old");
+    let Some(page) = open(&agent, "?key=motd") else { return };
+    fill(&page, "#value", "new");
+    // Only stale reads succeed. A write fails with the text that the test passes to `page.fail`.
+    page.run(
+        r"await page.route(/v1.(kv|catalog)/, async (route) => {
+            const isWrite = route.request().method() === 'PUT';
+            if (!isWrite && route.request().url().includes('stale')) return route.continue();
+            const body = isWrite ? await page.failure : 'No cluster leader';
+            await route.fulfill({ status: 500, body });
+        })",
+    );
+    for (error, message) in [
+        ("leadership lost while committing log", "not known whether it was made"),
+        ("the write was not confirmed within 10s; it may still happen", "not known whether it was made"),
+        ("rpc error making call: stream closed", "not known whether it was made"),
+        ("rpc error making call: stream closed before anything was sent", "before anything was sent"),
+    ] {
+        page.run("page.failure = new Promise((resolve) => (page.fail = resolve))");
+        click(&page, "Save");
+        page.wait_for_text("Waiting for the response…");
+        page.run(&format!("page.fail({})", json!(error)));
+        page.wait_for_text(message);
+    }
+    // After a write, the page asks the leader first.
+    page.run("await page.click('nav >> text=Nodes')");
+    wait_for_element(&page, "table[aria-label=Nodes], .problem");
+    assert_eq!(page.run("return await page.isVisible('table[aria-label=Nodes]')"), true);
 }
 
 #[test]

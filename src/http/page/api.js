@@ -20,7 +20,7 @@ const LEADER_TIME = 5_000;
 const LEADER_TIMEOUT = 1_500;
 const EVENT_WAIT_SECS = 60;
 /** Errors after which a write may still happen. */
-const UNCONFIRMED = /leadership lost|the server does not respond/;
+const UNCONFIRMED = /leadership lost|may still happen|server does not respond|i\/o deadline reached|stream closed$/;
 
 /** What the agent says about itself. */
 export const Agent = createContext(/** @type {AgentOverview} */ ({}));

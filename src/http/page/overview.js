@@ -98,8 +98,11 @@ function Servers() {
     html`<code>${Address}</code>`,
     Leader ? "leader" : Voter ? "follower" : "has no vote yet",
   ];
-  const table = (/** @type {{ Servers: Server[] }} */ { Servers }) =>
-    html`<${Table} label="Servers" head=${["name", "address", "role"]} rows=${Servers.map(row)} />`;
+  // Autopilot removes a dead server after some seconds. No check fails then, and only this number shows the loss.
+  const table = (/** @type {{ Servers: Server[] }} */ { Servers }) => html`
+    <${Table} label="Servers" head=${["name", "address", "role"]} rows=${Servers.map(row)} />
+    ${Servers.filter(({ Voter }) => Voter).length === 2 && html`<p><${Mark} status="warning" /> Only two servers vote, so writes need both.</p>`}
+  `;
   return html`<${Section} title="Servers">
     <${Show} from=${useData(pathOf("/v1/operator/raft/configuration"))}>${table}<//>
   <//>`;
