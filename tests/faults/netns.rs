@@ -119,6 +119,8 @@ impl Hosts {
         let (name, seed) = (format!("-node=host-{at}"), format!("-retry-join={}", address(1)));
         let id = format!("-node-id=00000000-0000-0000-0000-00000000000{at}");
         let mut words = vec!["-dev", times, &name, &id, "-hcl=retry_interval = \"1s\""];
+        // Autopilot would turn a failed server into one that has left. The WAN pool would keep its short timeouts.
+        words.extend(["-hcl=autopilot { cleanup_dead_servers = false }", "-serf-wan-port=-1"]);
         if at != 1 {
             words.push(&seed);
         }
