@@ -42,11 +42,11 @@ pub(crate) struct Branch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BranchKind {
-    /// It gets traffic that no route with a condition selects.
+    /// The target gets traffic that no route with a condition selects.
     Split,
-    /// It gets traffic that a route with a condition selects.
+    /// The target gets traffic that a route with a condition selects.
     Route,
-    /// It gets traffic only while the target before it has no healthy instance.
+    /// The target gets traffic only while the target before it has no healthy instance.
     Failover,
 }
 

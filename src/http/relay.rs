@@ -281,7 +281,7 @@ impl Relay {
             Place::Leader { address, .. } => self.api.cluster.rpc().at(address),
             // A long wait stays with this agent's own server, which notices a frozen leader much sooner.
             Place::AnyServer if wait.time > SERVER_WAIT => self.api.cluster.rpc().clone(),
-            // Blocking queries that a change has woken are identical, too.
+            // This includes blocking queries that one change has woken, so that they share a call.
             Place::AnyServer if self.is_read() && !self.route.is_shuffled => {
                 return self.send_shared(wait);
             }

@@ -36,7 +36,7 @@ pub struct SharedReads(Mutex<HashMap<Read, Arc<Call>, ahash::RandomState>>);
 #[derive(Clone, PartialEq, Eq)]
 pub struct Read {
     pub request: Arc<HttpRequest>,
-    /// The wait that replaces that of the request.
+    /// Time for which the server blocks. It replaces the parameter `wait` of the request.
     pub wait: Option<Duration>,
     pub is_stale: bool,
 }
@@ -48,7 +48,7 @@ struct Call {
     created: Instant,
     /// The further reads that wait for the response. `None` if no more may join.
     waiters: Mutex<Option<Vec<oneshot::Sender<Received>>>>,
-    /// Wakes the next call.
+    /// Notified when this call ends, so that the next identical one can start.
     ended: Notify,
 }
 
@@ -89,7 +89,7 @@ impl SharedReads {
                         shared.add(1);
                         received
                     }
-                    // The client of the caller has left, or the response is too large.
+                    // The read that made the call was cancelled, or its response is too large to share.
                     Err(_) => send().await,
                 };
             }

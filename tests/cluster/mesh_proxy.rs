@@ -198,7 +198,7 @@ fn secured_mesh_obeys_intentions_and_survives_rotation_and_outages() {
         let age = |file: std::fs::DirEntry| file.metadata().ok()?.modified().ok()?.elapsed().ok();
         files.map(age).min()?.filter(|age| age.as_secs() >= 2)
     };
-    // On a slow disk, the write of the last denial can take longer than that.
+    // On a slow disk, files of this age may still contain the last denial.
     let has_denial = |file: std::fs::DirEntry| {
         let content = std::fs::read(file.path()).unwrap_or_default();
         file.file_name().to_string_lossy().starts_with("intentions")

@@ -471,7 +471,7 @@ async fn requests_of_one_http2_connection_count_as_connections() {
     let index = head.lines().find_map(|line| line.strip_prefix("x-consul-index: ")).unwrap();
     let wait = format!("/v1/kv/missing?index={index}&wait=10m");
     // Blocking queries that are rejected end at once, so that only those within the limit keep waiting.
-    // A closed connection may count a little longer, so one rejection does not show that they have reached the limit.
+    // A closed connection may count a little longer, so one rejection does not show that the queries fill the limit.
     let are_rejected = async || {
         tokio::spawn(send(&mut sender, &agent, &wait));
         let (of_connection, _) =

@@ -83,7 +83,8 @@ fn long_blocking_queries_of_a_busy_client_agent_stay_with_its_server() {
     let servers = three_servers();
     let client = client_of(&servers);
     let received = || servers.iter().map(|server| server.metric("consul_rpc_request")).sum::<f64>();
-    // Index 1 has passed, so these queries do not wait. At least one of two leaders is not the agent's server.
+    // The catalog is newer than index 1, so these queries do not wait. Each attempt changes the leader, because the
+    // agent's own server must be a follower.
     let is_forwarded = || {
         servers[0].transfer_leadership();
         let before = received();

@@ -57,7 +57,8 @@ async fn watch_catalog(history: &History, cluster: &Cluster, registrations: &Reg
 /// Waits until a server has applied its log after a start. Changes from before the start cause no events.
 async fn wait_until_complete(raft: &Raft) {
     let mut leadership = raft.leadership();
-    // The wait fails when Raft has stopped. A leader is complete at once, and a pause would hide its first changes.
+    // `wait_for` fails if Raft has stopped. A leader has its complete catalog at once, and must not sleep, because
+    // changes during the sleep would cause no events.
     while leadership.wait_for(|leadership| *leadership != Leadership::None).await.is_ok()
         && !raft.is_complete()
     {

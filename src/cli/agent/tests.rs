@@ -1,5 +1,5 @@
-//! Tests that need whole agents in this process: for the table `Notes`, which exists only in unit tests, or to act
-//! without the delay of a request.
+//! Tests of whole agents in this process. They can use the table `Notes`, which exists only in unit tests, and can
+//! write to the catalog without the delay of an HTTP request.
 
 use std::net::TcpListener;
 

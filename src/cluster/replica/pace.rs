@@ -8,16 +8,17 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub struct Pace(VecDeque<Instant>);
 
-/// Minimum interval between two batches, multiplied by the number of followers. So batches use a small part of a core.
+/// Minimum interval between two batches for each follower, so that sending them uses only a small part of a core.
 const INTERVAL_PER_FOLLOWER: Duration = Duration::from_micros(400);
 /// Time for which a follower counts as new.
 const NEW_TIME: Duration = Duration::from_secs(10);
 /// Number of new followers that do not affect the interval.
 const NEW_IGNORED: usize = 16;
-/// Minimum interval between two batches, multiplied by the number of further new followers. Agents that start together
-/// all register at once, and each batch costs every one of them much more than a further row in it.
+/// Minimum interval between two batches for each new follower above `NEW_IGNORED`. Agents that start together all
+/// register at once. A few large batches then cost them much less than many small ones.
 const INTERVAL_PER_NEW: Duration = Duration::from_millis(8);
-/// Further new followers are not counted. The interval stays below the time for which a write waits for the replica.
+/// Maximum number of new followers that are counted. It keeps the interval below the time for which a write waits for
+/// the replica.
 const NEW_MAX: usize = NEW_IGNORED + 64;
 
 impl Pace {

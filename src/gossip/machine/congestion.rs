@@ -25,6 +25,7 @@ const ROUND_PAUSE: Duration = Duration::from_secs(3);
 const COMPARISON_PAUSE: Duration = Duration::from_secs(10);
 /// Pause between two comparisons in a large pool. Otherwise each new member whose record is late would cause one.
 const USUAL_COMPARISON_PAUSE: Duration = Duration::from_millis(500);
+/// Number of members from which a pool counts as large.
 const LARGE_POOL: usize = 64;
 
 impl Machine {

@@ -16,7 +16,7 @@ const TIMEOUT = 30_000;
 const POLL_PAUSE = 5_000;
 /** Time after a write during which the leader answers all reads, so that the page shows the write, in ms. */
 const LEADER_TIME = 5_000;
-/** Longest time for such a read, in ms. After it, any server may answer, because there may be no leader. */
+/** Timeout of a read from the leader, in ms. After it, any server may answer, because there may be no leader. */
 const LEADER_TIMEOUT = 1_500;
 const EVENT_WAIT_SECS = 60;
 /** Errors after which a write may still happen. */

@@ -98,7 +98,7 @@ function Servers() {
     html`<code>${Address}</code>`,
     Leader ? "leader" : Voter ? "follower" : "has no vote yet",
   ];
-  // Autopilot removes a dead server after some seconds. No check fails then, and only this number shows the loss.
+  // Autopilot removes a dead server after some seconds. No check fails then, so the page warns of only two voters.
   const table = (/** @type {{ Servers: Server[] }} */ { Servers }) => html`
     <${Table} label="Servers" head=${["name", "address", "role"]} rows=${Servers.map(row)} />
     ${Servers.filter(({ Voter }) => Voter).length === 2 && html`<p><${Mark} status="warning" /> Only two servers vote, so writes need both.</p>`}

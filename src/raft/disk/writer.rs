@@ -29,6 +29,7 @@ pub(super) struct Writer {
     pub is_marker_ahead: bool,
     pub jobs: Receiver<Job>,
     pub shared: Shared,
+    /// Number of the last synced transaction.
     pub number: u64,
     pub marker: SyncedMarker,
     pub syncs: Arc<Summary>,
