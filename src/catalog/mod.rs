@@ -40,6 +40,7 @@ mod group;
 mod intern;
 mod kv;
 mod locality;
+mod maintenance;
 mod map;
 mod meta;
 mod named_nodes;
@@ -94,6 +95,7 @@ pub(crate) use filter_fields::{CatalogService, HealthCheck, HealthService, NodeR
 pub use former::FormerCatalog;
 pub use group::{Chunk, HealthCounts, Instance, ServiceEntry};
 pub use kv::{Entry, KvVerb, KvWrite, LockDelay};
+pub use maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE, output_or_reason};
 pub use map::Map;
 pub use meta::{InvalidMeta, check_meta};
 pub use network::{Network, ParseNetworkError};

@@ -21,8 +21,11 @@ use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 
 use super::refusals::{Item, Refusals};
 use crate::{
-    catalog::{Check, Key, Map, Secret, Service, ServiceAddress, Status, Text, fold, fold_key},
-    check::{Definition, Kind, NODE_MAINTENANCE, SERVICE_MAINTENANCE, ServiceDefinition},
+    catalog::{
+        Check, Key, Map, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Secret, Service, ServiceAddress, Status,
+        Text, fold, fold_key,
+    },
+    check::{Definition, Kind, ServiceDefinition},
 };
 
 /// Origin of a definition. A reload replaces what files define and keeps what was registered over the API.

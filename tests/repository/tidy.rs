@@ -21,7 +21,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("raft", &["acl", "catalog", "telemetry", "rpc", "msgpack", "publish"]),
     ("rpc", &["catalog", "telemetry", "net", "msgpack"]),
     ("gossip", &["catalog", "telemetry", "net"]),
-    ("dns", &["catalog", "telemetry", "net", "check", "msgpack"]),
+    ("dns", &["catalog", "telemetry", "net", "msgpack"]),
     ("cluster", &["pki", "acl", "catalog", "telemetry", "raft", "rpc", "gossip", "msgpack", "publish"]),
     ("local", &["catalog", "telemetry", "check", "rpc", "cluster"]),
     ("watch", &["catalog", "rpc", "cluster", "auth"]),
@@ -279,7 +279,10 @@ fn modules_do_not_reexport_items_of_other_modules() {
         ("src/raft/mod.rs", "pub use crate::publish::{Published, Publisher, Waiter, Waiters};"),
         ("src/check/mod.rs", "pub use crate::syntax::{DurationText, format_duration, parse_duration};"),
         ("src/http/mod.rs", "pub use crate::filter::pattern;"),
-        ("src/raft/mod.rs", "pub use crate::msgpack::bytes_of;"),
+        (
+            "src/check/mod.rs",
+            "pub use crate::catalog::{NODE_MAINTENANCE, SERVICE_MAINTENANCE, output_or_reason};",
+        ),
     ];
     let mut reexports = Vec::new();
     for (file, text) in sources("src") {

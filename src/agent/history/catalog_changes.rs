@@ -6,8 +6,9 @@ use std::{
 };
 
 use crate::{
-    catalog::{Catalog, Check, Health, Instance, Node, NodeEntry, RowKey, Status, Text, fold},
-    check::output_or_reason,
+    catalog::{
+        Catalog, Check, Health, Instance, Node, NodeEntry, RowKey, Status, Text, fold, output_or_reason,
+    },
     http::AgentEvent,
 };
 

@@ -27,10 +27,7 @@ use super::{
     wire,
     zones::{display_name, type_name},
 };
-use crate::{
-    catalog::{Check, Exclusion, Instance, View as Reader},
-    check::output_or_reason,
-};
+use crate::catalog::{Check, Exclusion, Instance, View as Reader, output_or_reason};
 
 pub use connection::ExplainedConnection;
 pub(crate) use connection::{Condition, ConditionStatus};

@@ -1,8 +1,7 @@
 //! Writes why an instance is not in a response, as a sentence for people who do not know lictor.
 
 use crate::{
-    catalog::{Check, Exclusion, Health, Instance, SERF_HEALTH, Text},
-    check::{NODE_MAINTENANCE, SERVICE_MAINTENANCE},
+    catalog::{Check, Exclusion, Health, Instance, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, Text},
     dns::{
         message::kind,
         settings::Settings,

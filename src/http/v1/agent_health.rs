@@ -6,8 +6,7 @@ use hyper::StatusCode;
 
 use crate::{
     acl::{Operation, Resource},
-    catalog::{Check, Health, Service},
-    check::{NODE_MAINTENANCE, SERVICE_MAINTENANCE},
+    catalog::{Check, Health, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Service},
     http::{
         call::Call,
         encode::{self, Json},

@@ -10,9 +10,8 @@ use crate::{
     catalog::{
         Access, Health, Instance, View,
         config_entry::{ChainOptions, IntentionList, Resolution, Target, describe},
-        fold,
+        fold, output_or_reason,
     },
-    check::output_or_reason,
     cluster::unix_nanos,
     dns::{
         ConditionStatus::{self, Problem, Unknown, Warning},

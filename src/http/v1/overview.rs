@@ -4,8 +4,9 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{
-    catalog::{Access, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, fold},
-    check::output_or_reason,
+    catalog::{
+        Access, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, fold, output_or_reason,
+    },
     http::{
         blocking_query::{Scope, visible_node},
         call::Call,

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
-    catalog::{Secret, Text, fold},
-    check::{CheckSpec, NODE_MAINTENANCE},
+    catalog::{NODE_MAINTENANCE, Secret, Text, fold},
+    check::CheckSpec,
     local::registry::{
         TagsWritten,
         persisted::{PersistedEntry, RegisteredService},

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{Local, Source, Unknown};
 use crate::{
-    catalog::{SERF_HEALTH, Text, fold},
-    check::{Alias, Definition, Kind, NODE_MAINTENANCE, SERVICE_MAINTENANCE, ServiceDefinition},
+    catalog::{NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, Text, fold},
+    check::{Alias, Definition, Kind, ServiceDefinition},
 };
 
 /// Change to the registrations of this agent. It is applied completely or not at all.

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use super::{Local, LocalCheck, LocalService, Source, TagsWritten};
 use crate::{
-    catalog::{Check, Key, Secret, Service, Status, Text, fold},
-    check::{Definition, NODE_MAINTENANCE, ServiceDefinition},
+    catalog::{Check, Key, NODE_MAINTENANCE, Secret, Service, Status, Text, fold},
+    check::{Definition, ServiceDefinition},
 };
 
 /// Entry that is saved in one file.

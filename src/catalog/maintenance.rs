@@ -1,0 +1,14 @@
+//! The checks that put a node or an instance into maintenance mode.
+
+use super::record::{Check, Text};
+
+/// ID of the check that puts a node into maintenance mode. DNS responses then leave out all its instances.
+pub const NODE_MAINTENANCE: &str = "_node_maintenance";
+/// Prefix of the checks that put a service into maintenance mode. The ID of the service follows.
+pub const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
+
+/// Returns the output of a check. For maintenance mode, returns the notes, which contain the reason.
+pub fn output_or_reason(check: &Check) -> &Text {
+    let is_maintenance = *check.id == *NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE);
+    if is_maintenance { &check.notes } else { &check.output }
+}
