@@ -121,12 +121,10 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default timeout of all other checks.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl DurationText {
-    /// Returns the duration, or `None` if it is missing, zero or negative.
-    fn positive(duration: &Option<DurationText>) -> Option<Duration> {
-        let nanos = duration.as_ref().map_or(0, |duration| duration.nanos);
-        u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos)
-    }
+/// Returns the duration, or `None` if it is missing, zero or negative.
+fn positive(duration: &Option<DurationText>) -> Option<Duration> {
+    let nanos = duration.as_ref().map_or(0, |duration| duration.nanos);
+    u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos)
 }
 
 impl CheckSpec {
@@ -143,7 +141,7 @@ impl CheckSpec {
             return Err(Invalid::NoCheckId);
         }
         let at_least = |duration: &Option<DurationText>, min: Duration| {
-            DurationText::positive(duration).map(|duration| duration.max(min))
+            positive(duration).map(|duration| duration.max(min))
         };
         let count = |number: Option<i64>| u32::try_from(number.unwrap_or(0)).unwrap_or(0);
         let default_timeout = if kind.runs_program() { SCRIPT_TIMEOUT } else { PROBE_TIMEOUT };
@@ -160,7 +158,7 @@ impl CheckSpec {
             service_id: self.service_id.unwrap_or_default().into(),
             token: self.token.unwrap_or_default(),
             interval: at_least(&self.interval, INTERVAL_MIN).unwrap_or(INTERVAL_MIN),
-            timeout: DurationText::positive(&self.timeout).unwrap_or(default_timeout),
+            timeout: positive(&self.timeout).unwrap_or(default_timeout),
             interval_text: text(&self.interval),
             timeout_text: text(&self.timeout),
             thresholds: Thresholds {
@@ -183,7 +181,7 @@ impl CheckSpec {
     /// Checks the rules and returns the kind of the check.
     fn kind(&self) -> Result<Kind, Invalid> {
         let given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
-        let (interval, ttl) = (DurationText::positive(&self.interval), DurationText::positive(&self.ttl));
+        let (interval, ttl) = (positive(&self.interval), positive(&self.ttl));
         let is_script = self.args.as_ref().is_some_and(|args| !args.is_empty());
         let is_alias = given(&self.alias_node) || given(&self.alias_service);
         let probes = [&self.grpc, &self.http, &self.tcp, &self.udp, &self.h2ping, &self.os_service];

@@ -97,24 +97,19 @@ impl Settings {
     }
 }
 
-impl ZoneSettings {
-    fn authority(&self) -> Authority {
-        Authority {
-            datacenter: self.is_of_datacenter.then(|| self.datacenter.to_string()),
-            name_servers: self.name_servers.iter().map(Text::to_string).collect(),
-            mailbox: self.mailbox.as_deref().map(String::from),
-            serial: None,
-        }
-    }
-
-    pub(super) fn apex(&self, domain: &str) -> String {
-        self.authority().apex(domain)
+/// Returns the names in the NS and SOA records of a transferred zone.
+pub(super) fn authority_of(settings: &ZoneSettings) -> Authority {
+    Authority {
+        datacenter: settings.is_of_datacenter.then(|| settings.datacenter.to_string()),
+        name_servers: settings.name_servers.iter().map(Text::to_string).collect(),
+        mailbox: settings.mailbox.as_deref().map(String::from),
+        serial: None,
     }
 }
 
 /// Returns the SOA record of a version in one of its domains.
 pub fn soa(ZoneVersion { serial, settings, .. }: &ZoneVersion, domain: &str) -> ZoneRecord {
-    let ([refresh, retry, expire, minimum], authority) = (settings.soa_secs, settings.authority());
+    let ([refresh, retry, expire, minimum], authority) = (settings.soa_secs, authority_of(settings));
     let data = (authority.soa_names(domain), [*serial, refresh, retry, expire, minimum]);
     ZoneRecord { owner: authority.apex(domain).into(), ttl_secs: minimum, data: ZoneData::Soa(data.into()) }
 }
@@ -166,7 +161,7 @@ impl Layout {
         }
         // A zone without NS records cannot be loaded.
         targets.extend(targets.is_empty().then(|| common_name.clone()));
-        let apex = Text::from(settings.apex(&self.domain));
+        let apex = Text::from(authority_of(settings).apex(&self.domain));
         part.add(&apex, ttl_secs, targets.into_iter().map(ZoneData::Ns));
         if !settings.is_of_datacenter {
             let addresses = nodes.flat_map(|node| ips(&address::of_node(node, Lan)));

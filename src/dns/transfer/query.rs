@@ -7,7 +7,7 @@ use hickory_proto::{
 };
 
 use super::{
-    layout::soa,
+    layout::{authority_of, soa},
     primary::Primary,
     stream::{Messages, Transfer},
     tsig::{self, Signer, find_record},
@@ -178,7 +178,7 @@ fn is_for_zone(query: &Query, settings: &Settings) -> bool {
 
 /// Returns the domain in which a version has the queried apex. `None` if the leader has other settings than this server.
 fn queried_domain(ZoneVersion { settings, .. }: &ZoneVersion, query: &Query) -> Option<Text> {
-    settings.domains.iter().find(|domain| has_name(query, &settings.apex(domain))).cloned()
+    settings.domains.iter().find(|domain| has_name(query, &authority_of(settings).apex(domain))).cloned()
 }
 
 fn has_name(query: &Query, name: &str) -> bool {
