@@ -83,8 +83,6 @@ mod suggest;
 pub mod syntax;
 mod task;
 pub mod telemetry;
-#[cfg(test)]
-mod test_folder;
 mod threads;
 mod watch;
 mod xds;

@@ -105,8 +105,8 @@ mod tests {
 
     #[test]
     fn data_file_beyond_the_limit_is_refused_without_reading_it() {
-        let folder = crate::test_folder::Folder::new();
-        let path = folder.0.join("sparse");
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("sparse");
         fs::File::create(&path).unwrap().set_len(DATA_BYTES_MAX + 1).unwrap();
         assert_eq!(read_data_file(&path).unwrap_err().kind(), ErrorKind::FileTooLarge);
         assert_eq!(read_data_file("/dev/null".as_ref()).unwrap(), b"");

@@ -126,18 +126,18 @@ fn lock(path: &Path) -> Result<Flock<File>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_folder::Folder;
+    use tempfile::TempDir;
 
-    fn open_error(folder: &Folder) -> String {
-        DataDir::open(&folder.0).unwrap_err().replace(&folder.0.display().to_string(), "DIR")
+    fn open_error(folder: &TempDir) -> String {
+        DataDir::open(folder.path()).unwrap_err().replace(&folder.path().display().to_string(), "DIR")
     }
 
     #[test]
     fn new_directory_is_locked_by_one_agent() {
-        let folder = Folder::new();
-        fs::create_dir(folder.0.join("lost+found")).unwrap();
-        let held = DataDir::open(&folder.0).unwrap();
-        assert_eq!(fs::read_to_string(folder.0.join("format")).unwrap(), "lictor data 1\n");
+        let folder = TempDir::new().unwrap();
+        fs::create_dir(folder.path().join("lost+found")).unwrap();
+        let held = DataDir::open(folder.path()).unwrap();
+        assert_eq!(fs::read_to_string(folder.path().join("format")).unwrap(), "lictor data 1\n");
         let own = std::process::id();
         assert_eq!(
             open_error(&folder),
@@ -146,32 +146,32 @@ mod tests {
             )
         );
         drop(held);
-        DataDir::open(&folder.0).unwrap();
+        DataDir::open(folder.path()).unwrap();
     }
 
     #[test]
     fn missing_directory_is_created() {
-        let folder = Folder::new();
-        let held = DataDir::open(&folder.0.join("a/b")).unwrap();
+        let folder = TempDir::new().unwrap();
+        let held = DataDir::open(&folder.path().join("a/b")).unwrap();
         assert!(held.path().join("format").is_file());
     }
 
     #[test]
     fn directories_of_other_programs_are_rejected_and_not_changed() {
-        let folder = Folder::new();
-        fs::create_dir(folder.0.join("raft")).unwrap();
+        let folder = TempDir::new().unwrap();
+        fs::create_dir(folder.path().join("raft")).unwrap();
         assert!(
             open_error(&folder)
                 .starts_with("data_dir DIR looks like Consul's: it contains \"raft\" and no file")
         );
-        fs::remove_dir(folder.0.join("raft")).unwrap();
-        fs::write(folder.0.join("photos.zip"), "").unwrap();
+        fs::remove_dir(folder.path().join("raft")).unwrap();
+        fs::write(folder.path().join("photos.zip"), "").unwrap();
         assert!(
             open_error(&folder)
                 .starts_with("data_dir DIR was not created by lictor: it contains \"photos.zip\"")
         );
-        assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1, "no file was created");
-        fs::remove_file(folder.0.join("photos.zip")).unwrap();
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "no file was created");
+        fs::remove_file(folder.path().join("photos.zip")).unwrap();
         for (text, message) in [
             (
                 "lictor data 2\n",
@@ -183,7 +183,7 @@ mod tests {
             ),
             ("lictor data 0\n", "was not created by lictor"),
         ] {
-            fs::write(folder.0.join("format"), text).unwrap();
+            fs::write(folder.path().join("format"), text).unwrap();
             assert!(
                 open_error(&folder).starts_with(&format!("data_dir DIR {message}")),
                 "{}",

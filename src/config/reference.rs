@@ -3,6 +3,8 @@
 
 use std::{collections::BTreeMap, fs, sync::Arc};
 
+use tempfile::TempDir;
+
 use super::{
     Config, config_entries, connect, load, parse_flags,
     reader::Diagnostics,
@@ -13,7 +15,6 @@ use crate::{
     dns::PrivateKey,
     reference_page::{self as page, table},
     syntax::{Kind, hcl},
-    test_folder::Folder,
 };
 
 const DESCRIPTIONS: &str = "src/config/keys.txt";
@@ -30,17 +31,17 @@ struct Keys {
 
 #[test]
 fn page_has_all_keys() {
-    let (mut keys, folder) = (Keys::default(), Folder::new());
+    let (mut keys, folder) = (Keys::default(), TempDir::new().unwrap());
     keys.add_block("");
     keys.effective.insert(config_entries::KEY.into(), "");
     keys.without_effect.extend(connect::IGNORED.map(|key| (format!("connect.{key}"), "")));
-    fs::write(folder.0.join("zone.pem"), PrivateKey::generate_pem().unwrap()).unwrap();
-    fs::write(folder.0.join("other.pem"), PrivateKey::generate_pem().unwrap()).unwrap();
+    fs::write(folder.path().join("zone.pem"), PrivateKey::generate_pem().unwrap()).unwrap();
+    fs::write(folder.path().join("other.pem"), PrivateKey::generate_pem().unwrap()).unwrap();
     for name in ["one", "two"] {
         let key = format!("key \"{name}\" {{ algorithm hmac-sha256; secret \"{}\"; }};", "abcd".repeat(11));
-        fs::write(folder.0.join(format!("{name}.key")), key).unwrap();
+        fs::write(folder.path().join(format!("{name}.key")), key).unwrap();
     }
-    let in_folder = |text: &String| text.replace("$FOLDER", folder.0.to_str().unwrap());
+    let in_folder = |text: &String| text.replace("$FOLDER", folder.path().to_str().unwrap());
     let (mut text, mut faults, mut described) = (String::new(), Vec::new(), Vec::new());
     for section in page::sections(DESCRIPTIONS) {
         let (mut rows, mut context) = (Vec::new(), String::new());

@@ -229,13 +229,13 @@ pub fn display_io_error(error: &io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_folder::Folder;
+    use tempfile::TempDir;
 
     #[test]
     fn directory_with_too_many_entries_is_refused() {
-        let folder = Folder::new();
-        ["a.hcl", "b.hcl", "c"].iter().for_each(|name| fs::write(folder.0.join(name), "").unwrap());
-        assert_eq!(list(&folder.0, 3).unwrap().len(), 3);
-        assert_eq!(list(&folder.0, 2).unwrap_err().to_string(), "the directory has more than 2 entries");
+        let folder = TempDir::new().unwrap();
+        ["a.hcl", "b.hcl", "c"].iter().for_each(|name| fs::write(folder.path().join(name), "").unwrap());
+        assert_eq!(list(folder.path(), 3).unwrap().len(), 3);
+        assert_eq!(list(folder.path(), 2).unwrap_err().to_string(), "the directory has more than 2 entries");
     }
 }

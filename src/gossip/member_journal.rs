@@ -118,10 +118,11 @@ mod tests {
     use std::{fs, path::PathBuf};
 
     use super::*;
-    use crate::{journal::LENGTH_MAX, test_folder::Folder};
+    use crate::journal::LENGTH_MAX;
+    use tempfile::TempDir;
 
-    fn file_of(folder: &Folder) -> PathBuf {
-        folder.0.join("serf/local.snapshot")
+    fn file_of(folder: &TempDir) -> PathBuf {
+        folder.path().join("serf/local.snapshot")
     }
 
     fn present(name: &str, port: u16) -> JournalEntry {
@@ -130,7 +131,7 @@ mod tests {
 
     #[test]
     fn saved_members_are_restored_at_the_next_start() {
-        let folder = Folder::new();
+        let folder = TempDir::new().unwrap();
         let mut journal = MemberJournal::open(&file_of(&folder), false);
         assert_eq!(journal.saved_state(), &SavedState::default());
         journal
@@ -170,7 +171,7 @@ mod tests {
 
     #[test]
     fn file_size_is_limited() {
-        let folder = Folder::new();
+        let folder = TempDir::new().unwrap();
         let mut journal = MemberJournal::open(&file_of(&folder), false);
         for port in 0..40_000 {
             journal.append(&[present("oak", port)]).unwrap();
@@ -182,7 +183,7 @@ mod tests {
     /// A file that is cut or changed at any position can still be loaded, without the damaged lines.
     #[test]
     fn only_damaged_lines_are_lost() {
-        let folder = Folder::new();
+        let folder = TempDir::new().unwrap();
         let mut journal = MemberJournal::open(&file_of(&folder), false);
         journal.append(&[]).unwrap();
         journal.append(&[present("oak", 1), present("elm", 2), JournalEntry::Clock(9)]).unwrap();
@@ -212,14 +213,14 @@ mod tests {
 
     #[test]
     fn file_of_an_unknown_format_is_renamed() {
-        let folder = Folder::new();
+        let folder = TempDir::new().unwrap();
         for bytes in [&b"lictor members 2\nwhatever\n"[..], b"alive: oak 10.0.0.1:8301\n", b"\0\xff"] {
-            fs::create_dir_all(folder.0.join("serf")).unwrap();
+            fs::create_dir_all(folder.path().join("serf")).unwrap();
             fs::write(file_of(&folder), bytes).unwrap();
             let mut journal = MemberJournal::open(&file_of(&folder), false);
             assert_eq!(journal.saved_state(), &SavedState::default());
             assert!(!file_of(&folder).exists());
-            assert_eq!(fs::read(folder.0.join("serf/local.snapshot.unreadable")).unwrap(), bytes);
+            assert_eq!(fs::read(folder.path().join("serf/local.snapshot.unreadable")).unwrap(), bytes);
             journal.append(&[present("oak", 1)]).unwrap();
         }
     }

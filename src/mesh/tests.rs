@@ -2,6 +2,7 @@
 
 use std::{os::unix::fs::PermissionsExt, path::Path, sync::Arc, time::Duration};
 
+use tempfile::TempDir;
 use tokio::{
     sync::watch,
     task::JoinHandle,
@@ -20,7 +21,6 @@ use crate::{
     mutex::lock,
     rpc::Pending,
     task::spawn,
-    test_folder::Folder,
 };
 
 const LIFE_SECS: i64 = 3600;
@@ -265,8 +265,8 @@ async fn leaf_that_cannot_be_renewed_is_reported_and_used_until_it_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn deleted_token_loses_its_data_at_once_and_also_on_disk() {
-    let (servers, folder) = (Servers::default(), Folder::new());
-    let agent = servers.start_agent(Some(&folder.0), None);
+    let (servers, folder) = (Servers::default(), TempDir::new().unwrap());
+    let agent = servers.start_agent(Some(folder.path()), None);
     let ((_, index), deadline) = (agent.leaf(None).await, Instant::now() + MINUTE);
     assert_eq!(agent.allows("web").await, Ok(false));
     let waiting = agent.read(Kind::Leaf, "web", Wait::Change { index, deadline });
@@ -282,36 +282,36 @@ async fn deleted_token_loses_its_data_at_once_and_also_on_disk() {
     agent.stop().await;
 
     servers.change(|world| world.is_down = true).await;
-    let agent = servers.start_agent(Some(&folder.0), None);
+    let agent = servers.start_agent(Some(folder.path()), None);
     assert_eq!(agent.allows("web").await, error("No known Consul servers"));
     assert!(agent.read(Kind::Leaf, "web", Wait::Current).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn restarted_agent_without_servers_serves_only_the_tokens_that_had_the_right() {
-    let (servers, folder) = (Servers::default(), Folder::new());
+    let (servers, folder) = (Servers::default(), TempDir::new().unwrap());
     servers.change(|world| (world.allows, world.token_expires_secs) = (true, Some(unix_secs() + 600))).await;
-    let agent = servers.start_agent(Some(&folder.0), None);
+    let agent = servers.start_agent(Some(folder.path()), None);
     let (leaf, _) = agent.leaf(None).await;
     for token in ["web", "s3cret"] {
         assert_eq!(agent.allows(token).await, Ok(true));
     }
     agent.stop().await;
     let files: Vec<_> =
-        folder.0.join("mesh").read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+        folder.path().join("mesh").read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
     assert_eq!(files.len(), 3);
     for file in files {
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert!(!String::from_utf8_lossy(&std::fs::read(file).unwrap()).contains("s3cret"));
     }
-    let damaged = folder.0.join("mesh/leaf-0");
+    let damaged = folder.path().join("mesh/leaf-0");
     std::fs::write(&damaged, "no feed").unwrap();
 
     servers.change(|world| world.is_down = true).await;
-    let strict = servers.start_agent(Some(&folder.0), Some(MINUTE));
+    let strict = servers.start_agent(Some(folder.path()), Some(MINUTE));
     assert!(strict.allows("web").await.unwrap_err().contains("acl.down_policy") && !damaged.exists());
     strict.stop().await;
-    let agent = servers.start_agent(Some(&folder.0), None);
+    let agent = servers.start_agent(Some(folder.path()), None);
     assert_eq!((agent.allows("web").await, agent.leaf(None).await.0), (Ok(true), leaf));
     assert_eq!(agent.allows("other").await, error("No known Consul servers"));
     let remembers = async |token: &str| agent.mesh.remembers("web", &Secret(token.into())).await;

@@ -189,12 +189,12 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::test_folder::Folder;
+    use tempfile::TempDir;
 
     /// Returns the messages in all files, sorted by the names of the files.
-    fn messages_of(folder: &Folder) -> Vec<String> {
+    fn messages_of(folder: &TempDir) -> Vec<String> {
         let mut paths: Vec<PathBuf> =
-            fs::read_dir(&folder.0).unwrap().map(|entry| entry.unwrap().path()).collect();
+            fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
         paths.sort();
         let messages = |path: &PathBuf| {
             let text = fs::read_to_string(path).unwrap();
@@ -203,8 +203,8 @@ mod tests {
         paths.iter().map(messages).collect()
     }
 
-    fn settings_of(folder: &Folder) -> LogFileSettings {
-        let path = folder.0.join("a.log");
+    fn settings_of(folder: &TempDir) -> LogFileSettings {
+        let path = folder.path().join("a.log");
         LogFileSettings { path, bytes_max: None, age_max: Duration::from_secs(3600), archives_max: None }
     }
 
@@ -217,9 +217,9 @@ mod tests {
 
     #[test]
     fn full_file_is_replaced_and_the_oldest_archives_are_deleted() {
-        let folder = Folder::new();
+        let folder = TempDir::new().unwrap();
         let now = Utc::now();
-        fs::write(folder.0.join("a-audit.log"), "other").unwrap();
+        fs::write(folder.path().join("a-audit.log"), "other").unwrap();
         let settings = LogFileSettings { bytes_max: Some(80), archives_max: Some(1), ..settings_of(&folder) };
         let mut file = LogFile::open(settings.clone(), false, now).unwrap();
         let mode = fs::metadata(&settings.path).unwrap().permissions().mode();
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn old_file_is_replaced() {
-        let folder = Folder::new();
+        let folder = TempDir::new().unwrap();
         let now = Utc::now();
         let mut file = LogFile::open(settings_of(&folder), false, now).unwrap();
         write(&mut file, now, &["one", "two"]);
@@ -245,18 +245,18 @@ mod tests {
 
     #[test]
     fn moved_file_is_created_again() {
-        let folder = Folder::new();
+        let folder = TempDir::new().unwrap();
         let now = Utc::now();
         let mut file = LogFile::open(settings_of(&folder), false, now).unwrap();
         write(&mut file, now, &["one"]);
-        fs::rename(folder.0.join("a.log"), folder.0.join("b")).unwrap();
+        fs::rename(folder.path().join("a.log"), folder.path().join("b")).unwrap();
         write(&mut file, now + TimeDelta::minutes(1), &["two"]);
         assert_eq!(messages_of(&folder), ["two", "one"]);
     }
 
     #[test]
     fn link_to_a_device_is_not_replaced() {
-        let folder = Folder::new();
+        let folder = TempDir::new().unwrap();
         let (now, settings) = (Utc::now(), settings_of(&folder));
         std::os::unix::fs::symlink("/dev/null", &settings.path).unwrap();
         let mut file = LogFile::open(settings.clone(), false, now).unwrap();
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn full_disk_is_an_error() {
         let now = Utc::now();
-        let settings = LogFileSettings { path: "/dev/full".into(), ..settings_of(&Folder::new()) };
+        let settings = LogFileSettings { path: "/dev/full".into(), ..settings_of(&TempDir::new().unwrap()) };
         let mut file = LogFile::open(settings, false, now).unwrap();
         let error = file.write(&Line::at(now, "one")).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);

@@ -197,8 +197,8 @@ mod tests {
             Metric::count("lictor.queries", "", 3).with("form", "a,b|c"),
         ];
         let format = Format::Tagged { tags: vec!["env:test".into()], node: Some("oak".into()) };
-        let folder = crate::test_folder::Folder::new();
-        let path = folder.0.join("dsd.socket");
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("dsd.socket");
         let (server, mut packet) = (UnixDatagram::bind(&path).unwrap(), [0; PACKET_BYTES_MAX]);
         send_one(&format!("unix://{}", path.display()), packets(&interval(metrics), &format)).await.unwrap();
         let length = server.recv(&mut packet).await.unwrap();

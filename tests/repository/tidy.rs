@@ -43,7 +43,6 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("plain_text.rs", &[]),
     ("suggest.rs", &[]),
     ("task.rs", &[]),
-    ("test_folder.rs", &[]),
     ("threads.rs", &[]),
     ("lib.rs", &[]),
     ("main.rs", &["cli"]),

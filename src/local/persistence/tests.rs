@@ -6,6 +6,8 @@ use std::{
     sync::Arc,
 };
 
+use tempfile::TempDir;
+
 use super::{
     Store, file_format,
     registrations::{Files, RegistrationFiles},
@@ -19,11 +21,10 @@ use crate::{
         change::Change,
         persisted::{PersistedEntry, RegisteredService},
     },
-    test_folder::Folder,
 };
 
-fn files_of(folder: &Folder, part: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder.0.join(part)).into_iter().flatten();
+fn files_of(folder: &TempDir, part: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder.path().join(part)).into_iter().flatten();
     let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     files.sort();
     files
@@ -161,9 +162,9 @@ fn files_of_version_1_are_read() {
     assert_eq!(read_states(bytes.as_bytes()), (example_states(), Ok(())));
     let node_id = formats.join("node-id");
     write_where_asked(&node_id, b"7b1f0d3e-52c4-4a0c-9a53-6f1f4b0f9a11");
-    let data = Folder::new();
-    fs::copy(node_id, data.0.join("node-id")).unwrap();
-    let id = super::node_id(Some(&data.0), None).unwrap();
+    let data = TempDir::new().unwrap();
+    fs::copy(node_id, data.path().join("node-id")).unwrap();
+    let id = super::node_id(Some(data.path()), None).unwrap();
     assert_eq!(id.to_string(), "7b1f0d3e-52c4-4a0c-9a53-6f1f4b0f9a11");
 }
 
@@ -344,30 +345,30 @@ fn example_states() -> TtlStates {
 /// If the process dies between two writes, both files have the check. The later write wins.
 #[test]
 fn moved_check_belongs_to_the_service_that_was_written_last() {
-    let data = Folder::new();
-    let (mut files, _) = RegistrationFiles::open(&data.0).unwrap();
+    let data = TempDir::new().unwrap();
+    let (mut files, _) = RegistrationFiles::open(data.path()).unwrap();
     let mut local = Local::default();
     local.apply(register("a", 1, &["c"])).unwrap();
     local.apply(register("b", 1, &[])).unwrap();
     files.write(changed_files(&mut local)).unwrap();
-    let before = fs::read(data.0.join(file_format::service_path("a"))).unwrap();
+    let before = fs::read(data.path().join(file_format::service_path("a"))).unwrap();
     local.apply(register("b", 1, &["c"])).unwrap();
     files.write(changed_files(&mut local)).unwrap();
-    fs::write(data.0.join(file_format::service_path("a")), before).unwrap();
+    fs::write(data.path().join(file_format::service_path("a")), before).unwrap();
 
     let mut again = Local::default();
-    drop(Store::open(&data.0, &mut again).unwrap());
+    drop(Store::open(data.path(), &mut again).unwrap());
     assert_eq!(&*again.definition("c").unwrap().service_id, "b");
     assert_eq!(saved_entries(&again), saved_entries(&local));
     let mut third = Local::default();
-    Store::open(&data.0, &mut third).unwrap();
+    Store::open(data.path(), &mut third).unwrap();
     assert_eq!(saved_entries(&third), saved_entries(&local), "the files are updated, too");
 }
 
 #[test]
 fn unchanged_entries_are_not_written_again() {
-    let data = Folder::new();
-    let (mut files, _) = RegistrationFiles::open(&data.0).unwrap();
+    let data = TempDir::new().unwrap();
+    let (mut files, _) = RegistrationFiles::open(data.path()).unwrap();
     let mut local = registered();
     files.write(changed_files(&mut local)).unwrap();
     let bytes = |data: &Folder| -> Vec<_> {
@@ -380,7 +381,7 @@ fn unchanged_entries_are_not_written_again() {
     files.write(changed_files(&mut local)).unwrap();
     assert_eq!(bytes(&data), before);
     let mut again = Local::default();
-    Store::open(&data.0, &mut again).unwrap();
+    Store::open(data.path(), &mut again).unwrap();
     assert_eq!(bytes(&data), before, "a restart does not write them again");
     local.apply(register("web", 81, &["c1"])).unwrap();
     files.write(changed_files(&mut local)).unwrap();
@@ -390,12 +391,12 @@ fn unchanged_entries_are_not_written_again() {
 /// If the second of two files cannot be replaced, the first one already has the new content.
 #[test]
 fn partial_write_is_reverted() {
-    let data = Folder::new();
-    let (mut files, _) = RegistrationFiles::open(&data.0).unwrap();
+    let data = TempDir::new().unwrap();
+    let (mut files, _) = RegistrationFiles::open(data.path()).unwrap();
     let mut local = Local::default();
     local.apply(register("a", 1, &["c"])).unwrap();
     files.write(changed_files(&mut local)).unwrap();
-    let path = |id: &str| data.0.join(file_format::service_path(id));
+    let path = |id: &str| data.path().join(file_format::service_path(id));
     let content = |id: &str| file_format::decode(&fs::read(path(id)).unwrap()).unwrap().1;
     let before = content("a");
 
@@ -421,12 +422,12 @@ fn partial_write_is_reverted() {
 
 #[test]
 fn saved_ttl_status_is_restored_until_it_expires() {
-    let data = Folder::new();
-    let (mut files, _) = RegistrationFiles::open(&data.0).unwrap();
+    let data = TempDir::new().unwrap();
+    let (mut files, _) = RegistrationFiles::open(data.path()).unwrap();
     let mut local = Local::default();
     local.apply(register("web", 80, &["late", "Good", "none"])).unwrap();
     files.write(changed_files(&mut local)).unwrap();
-    let mut states = TtlJournal::open(&data.0);
+    let mut states = TtlJournal::open(data.path());
     let state = |check: &str, expires| TtlState {
         check: check.into(),
         expires,
@@ -436,7 +437,7 @@ fn saved_ttl_status_is_restored_until_it_expires() {
     states.append(vec![state("late", 1), state("good", u64::MAX), state("stray", u64::MAX)]).unwrap();
 
     let mut again = Local::default();
-    let store = Store::open(&data.0, &mut again).unwrap();
+    let store = Store::open(data.path(), &mut again).unwrap();
     let status_of = |id: &str| {
         let check = again.check(&fold(id)).unwrap();
         format!("{} {}", check.status, check.output)
@@ -448,8 +449,8 @@ fn saved_ttl_status_is_restored_until_it_expires() {
 
 #[test]
 fn journal_stays_small_and_valid_lines_of_a_damaged_one_are_read() {
-    let data = Folder::new();
-    let mut states = TtlJournal::open(&data.0);
+    let data = TempDir::new().unwrap();
+    let mut states = TtlJournal::open(data.path());
     let state = |check: &str, number: u64| {
         let output = format!("{number} {}", "x".repeat(1000)).as_str().into();
         TtlState { check: check.into(), expires: number, output, status: Status::Passing }
@@ -459,7 +460,7 @@ fn journal_stays_small_and_valid_lines_of_a_damaged_one_are_read() {
     }
     states.append(vec![TtlState { check: "gone".into(), ..TtlState::default() }]).unwrap();
     states.sync().unwrap();
-    let bytes = fs::read(data.0.join(ttl_journal::JOURNAL)).unwrap();
+    let bytes = fs::read(data.path().join(ttl_journal::JOURNAL)).unwrap();
     assert!(bytes.len() < (1 << 20) + 4096, "{}", bytes.len());
     let (read, outcome) = read_states(&bytes);
     assert_eq!((read.len(), read["a"].expires, outcome), (1, 2999, Ok(())));
@@ -476,14 +477,14 @@ fn journal_stays_small_and_valid_lines_of_a_damaged_one_are_read() {
 
 #[test]
 fn failed_journal_write_is_repeated_by_the_next_sync() {
-    let data = Folder::new();
-    let mut journal = TtlJournal::open(&data.0);
+    let data = TempDir::new().unwrap();
+    let mut journal = TtlJournal::open(data.path());
     // A directory with the name of the temporary file makes the write fail.
-    let obstacle = data.0.join(ttl_journal::JOURNAL).with_extension("tmp");
+    let obstacle = data.path().join(ttl_journal::JOURNAL).with_extension("tmp");
     fs::create_dir_all(&obstacle).unwrap();
     journal.append(example_states().into_values().collect()).unwrap_err();
     journal.sync().unwrap_err();
     fs::remove_dir(obstacle).unwrap();
     journal.sync().unwrap();
-    assert_eq!(TtlJournal::open(&data.0).states(), &example_states());
+    assert_eq!(TtlJournal::open(data.path()).states(), &example_states());
 }

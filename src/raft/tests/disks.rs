@@ -10,15 +10,13 @@ use std::{
 };
 
 use openraft::EntryPayload;
+use tempfile::TempDir;
 
 use super::{
     simulated::{Image, Simulated},
     *,
 };
-use crate::{
-    catalog::{Row, Status},
-    test_folder::Folder,
-};
+use crate::catalog::{Row, Status};
 
 pub(super) fn settings(folder: &Path) -> Settings {
     Settings { folder: Some(folder.into()), ..Settings::in_memory(ADDRESS, 1 << 20) }
@@ -41,19 +39,24 @@ pub(super) async fn lead(settings: Settings) -> TestServer {
 /// space.
 async fn open_on(
     disk: &Simulated,
-    folder: &Folder,
+    folder: &TempDir,
     log_bytes_max: usize,
     free: impl Fn() -> u64 + Send + Sync + 'static,
 ) -> Result<TestServer, String> {
     let shutdown = CancellationToken::new();
     let path = PathBuf::from("simulated");
     let (disk, found) =
-        disk::Disk::open_with(disk.open_files(), path, &folder.0).map_err(|error| error.to_string())?;
+        disk::Disk::open_with(disk.open_files(), path, folder.path()).map_err(|error| error.to_string())?;
     let space = disk_space::FreeSpace::simulated(1_000, free);
-    let snapshots = snapshot_store::Snapshots::open(&folder.0.join("snapshots"), space.clone())
+    let snapshots = snapshot_store::Snapshots::open(&folder.path().join("snapshots"), space.clone())
         .map_err(|error| error.to_string())?;
-    let storage = Storage { log: log::Log::on_disk(disk, found), snapshots, space, folder: folder.0.clone() };
-    let settings = Settings { log_bytes_max, ..settings(&folder.0) };
+    let storage = Storage {
+        log: log::Log::on_disk(disk, found),
+        snapshots,
+        space,
+        folder: folder.path().to_path_buf(),
+    };
+    let settings = Settings { log_bytes_max, ..settings(folder.path()) };
     let (raft, task) = Raft::open_with(settings, storage, Arc::new(NoPeers), shutdown.clone()).await?;
     Ok(TestServer { raft, task, shutdown })
 }
@@ -84,8 +87,8 @@ pub(super) fn register_with_check(node: &str, port: u16) -> Command {
 
 #[tokio::test]
 async fn restarted_server_has_the_same_catalog() {
-    let folder = Folder::new();
-    let raft = lead(settings(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let raft = lead(settings(folder.path())).await;
     for turn in 0..50 {
         raft.propose(register_with_check(&format!("node-{}", turn % 7), turn)).await.unwrap().unwrap();
     }
@@ -93,7 +96,7 @@ async fn restarted_server_has_the_same_catalog() {
     let term = raft.consensus.metrics().borrow().current_term;
     raft.stop().await;
 
-    let raft = open(settings(&folder.0)).await.unwrap();
+    let raft = open(settings(folder.path())).await.unwrap();
     assert!(!raft.fresh().load(Ordering::Relaxed), "the server does not lead yet");
     assert!(!raft.is_leader());
     raft.lead().await.unwrap();
@@ -110,8 +113,8 @@ async fn restarted_server_has_the_same_catalog() {
 
 #[tokio::test]
 async fn other_users_cannot_read_the_stored_catalog() {
-    let folder = Folder::new();
-    let raft = folder.0.join("raft");
+    let folder = TempDir::new().unwrap();
+    let raft = folder.path().join("raft");
     fs::create_dir(&raft).unwrap();
     let server = lead(settings(&raft)).await;
     let mode = std::os::unix::fs::PermissionsExt::mode(&fs::metadata(&raft).unwrap().permissions());
@@ -123,26 +126,26 @@ async fn other_users_cannot_read_the_stored_catalog() {
 #[test]
 fn files_that_root_adds_to_the_log_belong_to_the_owner_of_its_folder() {
     use std::os::unix::fs::{MetadataExt, chown};
-    let folder = Folder::new();
-    if chown(&folder.0, Some(1234), None).is_err() {
+    let folder = TempDir::new().unwrap();
+    if chown(folder.path(), Some(1234), None).is_err() {
         return eprintln!("SKIPPED: only root can give a folder to another user");
     }
-    let _log = crate::raft::disk::Disk::open(&folder.0).unwrap();
-    assert_eq!(fs::metadata(folder.0.join("log.wal")).unwrap().uid(), 1234);
+    let _log = crate::raft::disk::Disk::open(folder.path()).unwrap();
+    assert_eq!(fs::metadata(folder.path().join("log.wal")).unwrap().uid(), 1234);
 }
 
 #[tokio::test]
 async fn server_keeps_its_id_as_long_as_its_log() {
-    let folder = Folder::new();
+    let folder = TempDir::new().unwrap();
     let id_after_start = async || {
-        let raft = lead(settings(&folder.0)).await;
+        let raft = lead(settings(folder.path())).await;
         let id = raft.id();
         raft.stop().await;
         id
     };
     let id = id_after_start().await;
     assert_eq!(id_after_start().await, id);
-    fs::remove_dir_all(&folder.0).unwrap();
+    fs::remove_dir_all(folder.path()).unwrap();
     assert_ne!(id_after_start().await, id, "a server that lost its log has a new ID");
 }
 
@@ -150,10 +153,11 @@ async fn server_keeps_its_id_as_long_as_its_log() {
 #[test]
 fn disk_storage_passes_the_openraft_tests() {
     struct OnDisk;
-    impl StoreBuilder<Types, log::Log, state_machine::StateMachine, Folder> for OnDisk {
-        async fn build(&self) -> Result<(Folder, log::Log, state_machine::StateMachine), StorageError<u64>> {
-            let folder = Folder::new();
-            let storage = Storage::open(folder.0.clone(), 0).expect("an empty folder can be opened");
+    impl StoreBuilder<Types, log::Log, state_machine::StateMachine, TempDir> for OnDisk {
+        async fn build(&self) -> Result<(TempDir, log::Log, state_machine::StateMachine), StorageError<u64>> {
+            let folder = TempDir::new().unwrap();
+            let storage =
+                Storage::open(folder.path().to_path_buf(), 0).expect("an empty folder can be opened");
             let machine = storage.state_machine(Published::default(), Arc::default()).await;
             Ok((folder, storage.log, machine.expect("an empty folder has no damaged snapshot")))
         }
@@ -165,8 +169,8 @@ fn disk_storage_passes_the_openraft_tests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disk_usage_is_bounded() {
     const BYTES_MAX: usize = 64 << 10;
-    let folder = Folder::new();
-    let bounded = Settings { log_bytes_max: BYTES_MAX, ..settings(&folder.0) };
+    let folder = TempDir::new().unwrap();
+    let bounded = Settings { log_bytes_max: BYTES_MAX, ..settings(folder.path()) };
     let raft = lead(bounded.clone()).await;
     let (mut written, mut most) = (0, 0);
     for turn in 0..2_000 {
@@ -174,13 +178,13 @@ async fn disk_usage_is_bounded() {
         written += bytes_of(&command);
         raft.propose(command).await.unwrap().unwrap();
         if turn % 100 == 0 {
-            most = most.max(bytes_of_folder(&folder.0));
+            most = most.max(bytes_of_folder(folder.path()));
         }
     }
     assert!(written > 3 << 20 && most < 2 << 20, "{most} bytes on disk for {written} written");
     let before = rows_as_text(&raft.catalog());
     raft.stop().await;
-    let snapshots = fs::read_dir(folder.0.join("snapshots")).unwrap().count();
+    let snapshots = fs::read_dir(folder.path().join("snapshots")).unwrap().count();
     // The server may have stopped between saving a snapshot and deleting the former one.
     assert!((1..=2).contains(&snapshots), "old snapshots are deleted: {snapshots}");
     let raft = lead(bounded).await;
@@ -206,7 +210,7 @@ fn bytes_of_folder(folder: &Path) -> u64 {
 async fn confirmed_writes_survive_a_power_cut() {
     for seed in 0..4 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let folder = Folder::new();
+        let folder = TempDir::new().unwrap();
         let mut image = Image::default();
         let mut acknowledged: BTreeMap<String, u16> = BTreeMap::new();
         for round in 0..8u16 {
@@ -270,7 +274,7 @@ fn check(catalog: &Catalog, acknowledged: &BTreeMap<String, u16>, seed: u64, rou
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_sync_stops_all_writes() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
+    let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
@@ -296,7 +300,7 @@ async fn failed_sync_stops_all_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_disk_delays_only_writes() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
+    let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
@@ -324,7 +328,7 @@ async fn slow_disk_delays_only_writes() {
 
 #[tokio::test]
 async fn write_to_a_hanging_disk_times_out() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
+    let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
@@ -344,7 +348,8 @@ async fn write_to_a_hanging_disk_times_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_rejected_while_the_disk_is_full() {
-    let (disk, folder, free) = (Simulated::default(), Folder::new(), Arc::new(AtomicU64::new(u64::MAX)));
+    let (disk, folder, free) =
+        (Simulated::default(), TempDir::new().unwrap(), Arc::new(AtomicU64::new(u64::MAX)));
     let seen = free.clone();
     let raft = open_on(&disk, &folder, 1 << 20, move || seen.load(Ordering::Relaxed)).await.unwrap();
     raft.lead().await.unwrap();
@@ -369,7 +374,7 @@ async fn writes_are_rejected_while_the_disk_is_full() {
 /// write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn confirmed_writes_survive_a_disk_that_becomes_full() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
+    let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 30, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     disk.leave_free(256 << 10);
@@ -396,12 +401,12 @@ async fn confirmed_writes_survive_a_disk_that_becomes_full() {
 /// Earlier versions read only the database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn database_is_complete_after_an_orderly_stop() {
-    let folder = Folder::new();
-    let raft = lead(settings(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let raft = lead(settings(folder.path())).await;
     raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
     raft.stop().await;
-    fs::remove_file(folder.0.join("log.wal")).unwrap();
-    let raft = lead(settings(&folder.0)).await;
+    fs::remove_file(folder.path().join("log.wal")).unwrap();
+    let raft = lead(settings(folder.path())).await;
     assert!(raft.catalog().node("ash").is_some());
     raft.stop().await;
 }
@@ -410,7 +415,7 @@ async fn database_is_complete_after_an_orderly_stop() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn confirmed_writes_survive_a_power_cut_during_each_sync() {
     for syncs in 0..12 {
-        let (disk, folder) = (Simulated::default(), Folder::new());
+        let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
         let raft = open_on(&disk, &folder, 1 << 30, || u64::MAX).await.unwrap();
         raft.lead().await.unwrap();
         disk.refuse_syncs_after(syncs);
@@ -431,7 +436,7 @@ async fn confirmed_writes_survive_a_power_cut_during_each_sync() {
 /// The commands have filled their part of the write-ahead file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn election_does_not_write_to_the_database() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
+    let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 30, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     while disk.image()[1][wal::COMMAND_BYTES_MAX - 4096..][..4] == [0; 4] {
@@ -448,19 +453,19 @@ async fn election_does_not_write_to_the_database() {
 
 #[tokio::test]
 async fn last_committed_entry_is_saved_when_the_log_is_closed() {
-    let folder = Folder::new();
+    let folder = TempDir::new().unwrap();
     let committed = Some(openraft::testing::log_id(1, 0, 7));
-    let (disk, _) = disk::Disk::open(&folder.0).unwrap();
+    let (disk, _) = disk::Disk::open(folder.path()).unwrap();
     disk.save_committed(committed);
     disk.close().await;
-    let (_disk, found) = disk::Disk::open(&folder.0).unwrap();
+    let (_disk, found) = disk::Disk::open(folder.path()).unwrap();
     assert_eq!(found.committed, committed);
 }
 
 /// There is no limit on the size of a node, so snapshots must work with any size.
 #[tokio::test]
 async fn snapshot_can_contain_a_very_large_node() {
-    let folder = Folder::new();
+    let folder = TempDir::new().unwrap();
     let mut catalog = Catalog::default();
     for turn in 0..17 {
         let check =
@@ -469,7 +474,7 @@ async fn snapshot_can_contain_a_very_large_node() {
         catalog.apply(command).0.unwrap();
     }
     let space = disk_space::FreeSpace::unlimited();
-    let snapshots = snapshot_store::Snapshots::open(&folder.0, space).unwrap();
+    let snapshots = snapshot_store::Snapshots::open(folder.path(), space).unwrap();
     snapshots.save(&openraft::SnapshotMeta::default(), &catalog).await.unwrap();
     let newest = snapshots.newest().await.unwrap().unwrap();
     let read = newest.snapshot.into_catalog().await.unwrap();
@@ -479,9 +484,9 @@ async fn snapshot_can_contain_a_very_large_node() {
 /// The log still contains everything, so the server continues, and tries again later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_continues_if_a_snapshot_cannot_be_written() {
-    let folder = Folder::new();
-    let small = Settings { log_bytes_max: 8 << 10, ..settings(&folder.0) };
-    let snapshots = folder.0.join("snapshots");
+    let folder = TempDir::new().unwrap();
+    let small = Settings { log_bytes_max: 8 << 10, ..settings(folder.path()) };
+    let snapshots = folder.path().join("snapshots");
     let raft = lead(small.clone()).await;
     fs::remove_dir(&snapshots).unwrap();
     fs::write(&snapshots, "in the way").unwrap();
@@ -510,25 +515,25 @@ async fn server_continues_if_a_snapshot_cannot_be_written() {
 /// An incomplete snapshot would waste disk space.
 #[tokio::test]
 async fn failed_snapshot_leaves_no_file() {
-    let folder = Folder::new();
+    let folder = TempDir::new().unwrap();
     let space = disk_space::FreeSpace::unlimited();
-    let snapshots = snapshot_store::Snapshots::open(&folder.0, space).unwrap();
+    let snapshots = snapshot_store::Snapshots::open(folder.path(), space).unwrap();
     // A directory with the name of the new snapshot makes the rename fail.
-    fs::create_dir(folder.0.join("00000000000000000000-0.snapshot")).unwrap();
+    fs::create_dir(folder.path().join("00000000000000000000-0.snapshot")).unwrap();
     let failed = snapshots.save(&openraft::SnapshotMeta::default(), &Catalog::default()).await;
     assert!(failed.is_err());
-    assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
 }
 
 /// A leader that restarts must win a new election before it leads again.
 #[tokio::test]
 async fn restarted_leader_must_be_elected_again() {
-    let folder = Folder::new();
-    let raft = lead(settings(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let raft = lead(settings(folder.path())).await;
     let won = raft.consensus.metrics().borrow().vote;
     assert!(won.committed);
     raft.stop().await;
-    let Storage { mut log, .. } = Storage::open(folder.0.clone(), 0).unwrap();
+    let Storage { mut log, .. } = Storage::open(folder.path().to_path_buf(), 0).unwrap();
     let saved = openraft::storage::RaftLogStorage::read_vote(&mut log).await.unwrap().unwrap();
     assert_eq!((saved.leader_id, saved.committed), (won.leader_id, false));
 }
@@ -538,13 +543,13 @@ async fn restarted_leader_must_be_elected_again() {
 #[tokio::test]
 async fn restarted_follower_keeps_its_promise_to_the_leader() {
     use openraft::{Vote, storage::RaftLogStorage};
-    let folder = Folder::new();
-    let Storage { mut log, .. } = Storage::open(folder.0.clone(), 0).unwrap();
+    let folder = TempDir::new().unwrap();
+    let Storage { mut log, .. } = Storage::open(folder.path().to_path_buf(), 0).unwrap();
     let other = log.id() ^ 1;
     for vote in [Vote::new_committed(3, other), Vote::new(4, other)] {
         log.save_vote(&vote).await.unwrap();
         log.close().await;
-        Storage { log, .. } = Storage::open(folder.0.clone(), 0).unwrap();
+        Storage { log, .. } = Storage::open(folder.path().to_path_buf(), 0).unwrap();
         assert_eq!(log.read_vote().await.unwrap(), Some(vote));
     }
 }
@@ -552,8 +557,8 @@ async fn restarted_follower_keeps_its_promise_to_the_leader() {
 #[tokio::test]
 async fn entries_for_other_servers_are_read_in_small_parts() {
     use openraft::{RaftLogReader, storage::RaftLogStorageExt};
-    let folder = Folder::new();
-    for mut log in [log::Log::in_memory(), Storage::open(folder.0.clone(), 0).unwrap().log] {
+    let folder = TempDir::new().unwrap();
+    for mut log in [log::Log::in_memory(), Storage::open(folder.path().to_path_buf(), 0).unwrap().log] {
         // Sizes of the entries in KiB.
         let entries = [10, 600, 300, 200, 2_000, 10, 10].into_iter().enumerate().map(|(index, kib)| {
             let payload = EntryPayload::Normal(vec![register_with_output("ash", kib << 10)]);
@@ -576,8 +581,8 @@ async fn entries_for_other_servers_are_read_in_small_parts() {
 /// The other voter is lost, so this server cannot lead before the recovery.
 #[tokio::test]
 async fn recovered_server_is_the_only_voter() {
-    let folder = Folder::new();
-    let raft = lead(settings(&folder.0)).await;
+    let folder = TempDir::new().unwrap();
+    let raft = lead(settings(folder.path())).await;
     for port in 0..20 {
         raft.propose(register("ash", port)).await.unwrap().unwrap();
     }
@@ -590,11 +595,11 @@ async fn recovered_server_is_the_only_voter() {
     let id = raft.id();
     raft.stop().await;
 
-    let recovery = Recovery::open(folder.0.clone()).await.unwrap();
+    let recovery = Recovery::open(folder.path().to_path_buf()).await.unwrap();
     assert_eq!(recovery.servers.len(), 2);
     assert_eq!(rows_as_text(&recovery.catalog), before);
     recovery.make_only_voter(Peer::default()).await.unwrap();
-    let raft = lead(settings(&folder.0)).await;
+    let raft = lead(settings(folder.path())).await;
     let voters: Vec<ServerId> = raft.servers().into_iter().map(|server| server.id).collect();
     // The first row has the indexes.
     assert_eq!((voters, &rows_as_text(&raft.catalog())[1..]), (vec![id], &before[1..]));

@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use tempfile::TempDir;
+
 use super::{
     disks::{lead, register_with_check, settings},
     formats_mesh::{mesh_commands, zone_settings},
@@ -19,7 +21,6 @@ use crate::{
         Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Table, Text,
         TokenWrite,
     },
-    test_folder::Folder,
 };
 
 /// Number of times that the commands were written, each time with other names.
@@ -106,12 +107,12 @@ fn check_rows_of_every_kind(catalog: &Catalog, newer: &[&str]) {
 #[tokio::test]
 async fn write_ahead_file_is_readable() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/v5/raft-killed");
-    let folder = Folder::new();
+    let folder = TempDir::new().unwrap();
     for name in ["log.redb", "log.wal", "log.note"] {
         let mut file = flate2::read::GzDecoder::new(fs::File::open(path.join(format!("{name}.gz"))).unwrap());
-        std::io::copy(&mut file, &mut fs::File::create(folder.0.join(name)).unwrap()).unwrap();
+        std::io::copy(&mut file, &mut fs::File::create(folder.path().join(name)).unwrap()).unwrap();
     }
-    let raft = lead(settings(&folder.0)).await;
+    let raft = lead(settings(folder.path())).await;
     let values: Vec<_> = raft.catalog().entries_under(b"").map(|entry| entry.value.to_vec()).collect();
     assert_eq!(values, [b"ash", b"elm", b"oak"]);
     raft.stop().await;
@@ -138,14 +139,14 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
         raft.stop().await;
         panic!("{} was missing and has been written; check it and commit it", path.display());
     }
-    let folder = Folder::new();
-    fs::create_dir(folder.0.join("snapshots")).unwrap();
-    fs::copy(path.join("log.redb"), folder.0.join("log.redb")).unwrap();
+    let folder = TempDir::new().unwrap();
+    fs::create_dir(folder.path().join("snapshots")).unwrap();
+    fs::copy(path.join("log.redb"), folder.path().join("log.redb")).unwrap();
     let snapshots: Vec<PathBuf> =
         fs::read_dir(path.join("snapshots")).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert_eq!(snapshots.len(), 1);
-    fs::copy(&snapshots[0], folder.0.join("snapshots").join(snapshots[0].file_name().unwrap())).unwrap();
-    let raft = lead(settings(&folder.0)).await;
+    fs::copy(&snapshots[0], folder.path().join("snapshots").join(snapshots[0].file_name().unwrap())).unwrap();
+    let raft = lead(settings(folder.path())).await;
     let membership = raft.consensus.metrics().borrow().membership_config.clone();
     let peers = membership.nodes().map(|(id, stored)| (*id, stored.peer.clone())).collect();
     let state = (raft.id(), peers, raft.catalog());

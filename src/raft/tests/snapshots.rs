@@ -10,15 +10,14 @@ use openraft::{
 
 use std::collections::BTreeMap;
 
+use tempfile::TempDir;
+
 use super::*;
-use crate::{
-    raft::{
-        sim_disk::SimDisk,
-        snapshot::Meta,
-        snapshot_store::{SnapshotData, SnapshotError, Snapshots},
-        snapshot_transfer::{Reader, Receiver},
-    },
-    test_folder::Folder,
+use crate::raft::{
+    sim_disk::SimDisk,
+    snapshot::Meta,
+    snapshot_store::{SnapshotData, SnapshotError, Snapshots},
+    snapshot_transfer::{Reader, Receiver},
 };
 
 /// Raft IDs of the first leader, which wrote the old entries, and of the next one, which sends the snapshot.
@@ -147,8 +146,8 @@ async fn crash_while_a_snapshot_arrives_leaves_the_old_or_the_new_state() {
 #[tokio::test]
 async fn received_snapshot_is_durable_before_the_log_is_cut() {
     for end in [OLD_ENTRIES - 5, 2 * OLD_ENTRIES] {
-        let folder = Folder::new();
-        let storage = Storage::open(folder.0.clone(), 0).unwrap();
+        let folder = TempDir::new().unwrap();
+        let storage = Storage::open(folder.path().to_path_buf(), 0).unwrap();
         let snapshots = storage.snapshots.clone();
         let raft = open(storage).await;
         append_old_entries(&raft).await;
@@ -169,7 +168,7 @@ async fn received_snapshot_is_durable_before_the_log_is_cut() {
         raft.stop().await;
 
         for (copy, is_new) in [(before_rename, false), (after_rename, true), (after_cut, true)] {
-            let raft = open(Storage::open(copy.0.clone(), 0).unwrap()).await;
+            let raft = open(Storage::open(copy.path().to_path_buf(), 0).unwrap()).await;
             assert_eq!(has_new_state(&raft, end).await, is_new);
             raft.stop().await;
             assert_eq!(
@@ -181,18 +180,18 @@ async fn received_snapshot_is_durable_before_the_log_is_cut() {
     }
 }
 
-fn snapshot_names(folder: &Folder) -> Vec<std::ffi::OsString> {
-    fs::read_dir(folder.0.join("snapshots")).unwrap().map(|entry| entry.unwrap().file_name()).collect()
+fn snapshot_names(folder: &TempDir) -> Vec<std::ffi::OsString> {
+    fs::read_dir(folder.path().join("snapshots")).unwrap().map(|entry| entry.unwrap().file_name()).collect()
 }
 
 /// Copies all files of a server, while it is running.
-fn copy(from: &Folder) -> Folder {
-    let to = Folder::new();
-    fs::create_dir(to.0.join("snapshots")).unwrap();
+fn copy(from: &TempDir) -> TempDir {
+    let to = TempDir::new().unwrap();
+    fs::create_dir(to.path().join("snapshots")).unwrap();
     for folder in ["", "snapshots"] {
-        for entry in fs::read_dir(from.0.join(folder)).unwrap().map(|entry| entry.unwrap()) {
+        for entry in fs::read_dir(from.path().join(folder)).unwrap().map(|entry| entry.unwrap()) {
             if entry.file_type().unwrap().is_file() {
-                fs::copy(entry.path(), to.0.join(folder).join(entry.file_name())).unwrap();
+                fs::copy(entry.path(), to.path().join(folder).join(entry.file_name())).unwrap();
             }
         }
     }
@@ -201,8 +200,8 @@ fn copy(from: &Folder) -> Folder {
 
 #[tokio::test]
 async fn damaged_or_incomplete_snapshot_from_another_server_is_rejected() {
-    let folder = Folder::new();
-    let snapshots = Snapshots::open(&folder.0, disk_space::FreeSpace::unlimited()).unwrap();
+    let folder = TempDir::new().unwrap();
+    let snapshots = Snapshots::open(folder.path(), disk_space::FreeSpace::unlimited()).unwrap();
     let mut bytes = Vec::new();
     let mut reader = Reader::new(new_snapshot(7)).await.unwrap();
     while let Some(part) = reader.next(usize::MAX).await.unwrap() {
@@ -217,14 +216,14 @@ async fn damaged_or_incomplete_snapshot_from_another_server_is_rejected() {
         assert!(text.starts_with("the snapshot from another server is damaged: "), "{text}");
     }
     drop(Receiver::new(&snapshots).await.unwrap());
-    assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 0, "all received parts are deleted");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "all received parts are deleted");
 }
 
 #[tokio::test]
 async fn snapshot_is_not_received_if_the_disk_has_too_little_space() {
-    let folder = Folder::new();
+    let folder = TempDir::new().unwrap();
     let space = disk_space::FreeSpace::simulated(1_000, || 200_000);
-    let snapshots = Snapshots::open(&folder.0, space).unwrap();
+    let snapshots = Snapshots::open(folder.path(), space).unwrap();
     let mut receiver = Receiver::new(&snapshots).await.unwrap();
     receiver.write(&[0; 150_000]).await.unwrap();
     assert!(matches!(receiver.write(&[0; 150_000]).await, Err(SnapshotError::NoSpace(_))));

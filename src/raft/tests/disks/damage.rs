@@ -6,7 +6,7 @@ use super::*;
 /// unused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flipped_bits_in_the_log_are_detected() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
+    let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     for turn in 0..40 {
@@ -36,7 +36,7 @@ async fn flipped_bits_in_the_log_are_detected() {
 /// The process was killed, so that only the write-ahead file has the newest entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_damaged_record_of_the_write_ahead_file_is_detected() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
+    let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     for turn in 0..5 {
@@ -64,7 +64,7 @@ async fn each_damaged_record_of_the_write_ahead_file_is_detected() {
 /// `log.note` detects the loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_without_its_last_transaction_is_rejected() {
-    let (disk, folder) = (Simulated::default(), Folder::new());
+    let (disk, folder) = (Simulated::default(), TempDir::new().unwrap());
     let raft = open_on(&disk, &folder, 1 << 20, || u64::MAX).await.unwrap();
     raft.lead().await.unwrap();
     raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
@@ -79,15 +79,15 @@ async fn log_without_its_last_transaction_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_snapshot_is_rejected_and_incomplete_one_is_deleted() {
-    let folder = Folder::new();
-    let small = Settings { log_bytes_max: 8 << 10, ..settings(&folder.0) };
+    let folder = TempDir::new().unwrap();
+    let small = Settings { log_bytes_max: 8 << 10, ..settings(folder.path()) };
     let raft = lead(small.clone()).await;
     for turn in 0..200 {
         raft.propose(register_with_check(&format!("node-{}", turn % 90), turn)).await.unwrap().unwrap();
     }
     let before = rows_as_text(&raft.catalog());
     raft.stop().await;
-    let path = fs::read_dir(folder.0.join("snapshots")).unwrap().next().unwrap().unwrap().path();
+    let path = fs::read_dir(folder.path().join("snapshots")).unwrap().next().unwrap().unwrap().path();
     let (bytes, mut random) = (fs::read(&path).unwrap(), fastrand::Rng::with_seed(5));
     for turn in 0..60 {
         let mut damaged = bytes.clone();
@@ -112,23 +112,23 @@ async fn damaged_snapshot_is_rejected_and_incomplete_one_is_deleted() {
 /// If the log and the snapshot are from different times, confirmed writes may be missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_and_snapshot_of_different_times_are_rejected() {
-    let folder = Folder::new();
-    let small = Settings { log_bytes_max: 8 << 10, ..settings(&folder.0) };
+    let folder = TempDir::new().unwrap();
+    let small = Settings { log_bytes_max: 8 << 10, ..settings(folder.path()) };
     let raft = lead(small.clone()).await;
     for turn in 0..200 {
         raft.propose(register_with_check(&format!("node-{}", turn % 9), turn)).await.unwrap().unwrap();
     }
     raft.stop().await;
-    let (snapshots, aside) = (folder.0.join("snapshots"), folder.0.join("aside"));
+    let (snapshots, aside) = (folder.path().join("snapshots"), folder.path().join("aside"));
     fs::rename(&snapshots, &aside).unwrap();
     let text = open(small.clone()).await.err().expect("confirmed writes are missing");
-    let expected = format!("{} is damaged: the log starts after entry ", folder.0.display());
+    let expected = format!("{} is damaged: the log starts after entry ", folder.path().display());
     assert!(text.starts_with(&expected), "{text}");
     fs::remove_dir_all(&snapshots).unwrap();
     fs::rename(&aside, &snapshots).unwrap();
-    fs::remove_file(folder.0.join("log.redb")).unwrap();
-    fs::remove_file(folder.0.join("log.note")).unwrap();
+    fs::remove_file(folder.path().join("log.redb")).unwrap();
+    fs::remove_file(folder.path().join("log.note")).unwrap();
     let text = open(small).await.err().expect("confirmed writes after the snapshot are missing");
-    let expected = format!("{} is damaged: the snapshot ends at entry ", folder.0.display());
+    let expected = format!("{} is damaged: the snapshot ends at entry ", folder.path().display());
     assert!(text.starts_with(&expected), "{text}");
 }
