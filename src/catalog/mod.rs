@@ -46,7 +46,7 @@ mod meta;
 mod named_nodes;
 mod network;
 #[cfg(test)]
-pub(crate) mod note;
+mod note;
 mod overview;
 mod permitted;
 mod proxy;

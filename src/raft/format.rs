@@ -243,7 +243,7 @@ impl StoredVoters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Catalog, Node, Register, note::Note};
+    use crate::catalog::{Catalog, Node, RecordKey, Register};
 
     fn entries() -> Vec<Entry<Types>> {
         let at = |index| LogId::new(CommittedLeaderId::new(3, 1), index);
@@ -318,7 +318,9 @@ mod tests {
 
     #[test]
     fn entry_has_the_version_of_its_newest_table() {
-        let command = Command::Permitted { command: Note::write("web", "a").into(), rights: vec![] };
+        let deleted = vec![RecordKey::VirtualAddresses("web".into())];
+        let command = Command::Records { deleted, records: vec![] };
+        let command = Command::Permitted { command: command.into(), rights: vec![] };
         let original = Entry { log_id: LogId::default(), payload: EntryPayload::Normal(vec![command]) };
         let mut bytes = entry_bytes(&original).unwrap();
         assert_eq!((&bytes[..4], entry(0, &bytes)), (&b"\x81\xa2V5"[..], Ok(original)));

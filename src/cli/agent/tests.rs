@@ -1,18 +1,38 @@
-//! Tests of whole agents in this process. They can use the table `Notes`, which exists only in unit tests, and can
-//! write to the catalog without the delay of an HTTP request.
+//! Tests of whole agents in this process. They can write to the catalog without the delay of an HTTP request.
 
 use std::net::TcpListener;
 
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    catalog::{Command, Node, Register, Subscribe, Table, note::Note},
+    catalog::{
+        Catalog, Command, Node, Register, Subscribe, Table,
+        config_entry::{EntryChange, EntryKind, EntryWrite},
+    },
     config::parse_flags,
 };
 
 const DEADLINE: Duration = Duration::from_secs(120);
 const SECRET: &str = "11111111-0000-4000-8000-000000000000";
+
+/// Returns the command that writes the defaults of a service, with a text in their metadata.
+fn write_entry(service: &str, text: &str) -> Command {
+    let entry = json!({"Kind": "service-defaults", "Name": service, "Meta": {"text": text}});
+    Command::ConfigEntries(EntryWrite::parse("north", &entry.to_string()).unwrap())
+}
+
+fn delete_entry(service: &str) -> Command {
+    let changes = vec![EntryChange::delete(EntryKind::ServiceDefaults, service)];
+    Command::ConfigEntries(EntryWrite { datacenter: "north".into(), changes })
+}
+
+/// Returns the service and the text of each entry.
+fn entries(catalog: &Catalog) -> Vec<String> {
+    let entries = catalog.config_entries(EntryKind::ServiceDefaults);
+    entries.map(|entry| format!("{}:{}", entry.name, entry.meta["text"])).collect()
+}
 
 /// Starts the only server of a datacenter whose primary one is `north`. Also returns its port for other datacenters.
 async fn start(datacenter: &str, more: &str) -> (Agent, u16) {
@@ -34,22 +54,22 @@ async fn start(datacenter: &str, more: &str) -> (Agent, u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn secondary_datacenter_copies_a_new_table() {
+async fn secondary_datacenter_copies_a_declared_table() {
     let (north, wan) = start("north", "").await;
     let (south, _) = start("south", &format!(r#"retry_join_wan = ["127.0.0.1:{wan}"]"#)).await;
     let [primary, secondary] = [&north, &south].map(|agent| agent.cluster().raft().unwrap());
     timeout(DEADLINE, north.cluster().ready().wait_for(|ready| *ready)).await.unwrap().unwrap();
-    for command in [Note::write("web", "a"), Note::write("db", "b"), Note::delete("web")] {
+    for command in [write_entry("web", "a"), write_entry("db", "b"), delete_entry("web")] {
         primary.propose(command).await.unwrap().unwrap();
         loop {
-            let changed = secondary.subscribe(vec![Table::Notes.topic()]);
-            if Note::list(&secondary.catalog()) == Note::list(&primary.catalog()) {
+            let changed = secondary.subscribe(vec![Table::ConfigEntries.topic()]);
+            if entries(&secondary.catalog()) == entries(&primary.catalog()) {
                 break;
             }
             timeout(DEADLINE, changed).await.expect("the change is copied");
         }
     }
-    assert_eq!(Note::list(&secondary.catalog()), ["db:b:ann"]);
+    assert_eq!(entries(&secondary.catalog()), ["db:b"]);
     south.stop().await;
     north.stop().await;
 }

@@ -205,17 +205,18 @@ mod tests {
 
     use super::*;
     use crate::{
-        catalog::{Check, Node, Register, Service, Text, note::Note},
+        catalog::{Check, Command, EntryWrite, Node, Register, Service, Text},
         telemetry::Value,
     };
 
     #[test]
-    fn records_of_a_new_table_are_counted() {
+    fn records_of_a_declared_table_are_counted() {
         let mut catalog = Catalog::default();
-        catalog.apply(Note::write("web", "a")).0.unwrap();
+        let write = EntryWrite::parse("dc1", r#"{"Kind": "service-defaults", "Name": "web"}"#).unwrap();
+        catalog.apply(Command::ConfigEntries(write)).0.unwrap();
         let metrics = RowCounts::of(&catalog).metrics("dc1");
-        let notes = metrics.iter().find(|metric| metric.labels == [("table", "Notes".to_string())]);
-        assert_eq!(notes.unwrap().value, Value::Gauge(1.0));
+        let entries = metrics.iter().find(|metric| metric.labels == [("table", "ConfigEntries".to_string())]);
+        assert_eq!(entries.unwrap().value, Value::Gauge(1.0));
     }
 
     #[test]

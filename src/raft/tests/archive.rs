@@ -10,8 +10,8 @@ use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 
 use super::*;
 use crate::catalog::{
-    AclWrite, Autopilot, COMMAND_VERSION, Coordinate, Indexes, KvVerb, KvWrite, NodeCoordinate, Query,
-    QueryWrite, Row, ServiceQuery, Session, SessionWrite, SetAutopilot, Template, note::Note,
+    AclWrite, Autopilot, COMMAND_VERSION, Coordinate, EntryWrite, Indexes, KvVerb, KvWrite, NodeCoordinate,
+    Query, QueryWrite, Row, ServiceQuery, Session, SessionWrite, SetAutopilot, Template,
 };
 
 const BYTES_MAX: u64 = 1 << 20;
@@ -222,12 +222,13 @@ fn archive_of_a_released_version_is_readable() {
 #[test]
 fn archive_with_a_new_table_has_its_version() {
     let mut catalog = Catalog::default();
-    catalog.apply(Note::write("web", "a")).0.unwrap();
+    let write = EntryWrite::parse("dc1", r#"{"Kind": "service-defaults", "Name": "web"}"#).unwrap();
+    catalog.apply(Command::ConfigEntries(write)).0.unwrap();
     let mut bytes = Vec::new();
     write_archive(&mut bytes, &head(), &catalog).unwrap();
     let summary = inspect_archive(&bytes[..]).unwrap();
-    let notes = summary.tables.iter().find(|table| table.name == "Notes").unwrap();
-    assert_eq!((summary.version, notes.rows), (5, 1));
+    let entries = summary.tables.iter().find(|table| table.name == "ConfigEntries").unwrap();
+    assert_eq!((summary.version, entries.rows), (5, 1));
     assert_eq!(rows(&read_archive(&bytes[..], BYTES_MAX).unwrap().1), rows(&catalog));
 }
 

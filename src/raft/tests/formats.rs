@@ -18,7 +18,7 @@ use crate::{
     catalog::{
         AclWrite, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION, Coordinate, Indexes, KvOp,
         KvVerb, KvWrite, Link, NodeCoordinate, Op, OwnedRight, Policy, Query, QueryWrite, Restore, RoleWrite,
-        Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Table, Text,
+        Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Text,
         TokenWrite,
     },
 };
@@ -66,7 +66,7 @@ async fn files_of_released_versions_are_readable() {
             expected.apply(command).0.unwrap();
         }
     }
-    for table in TABLES.iter().filter(|table| table.version == 5 && table.table != Table::Notes) {
+    for table in TABLES.iter().filter(|table| table.version == 5) {
         let records: Vec<_> = (table.records)(&fifth).collect();
         assert!(!records.is_empty(), "the files have no record of {}", table.id);
         assert_eq!(records, (table.records)(&expected).collect::<Vec<_>>());

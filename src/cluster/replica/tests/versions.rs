@@ -1,7 +1,29 @@
-//! Tests of followers with different versions and tokens, while the server has the new table `Notes`.
+//! Tests of followers with different versions and tokens, while the server has config entries, which are new in version 5.
+
+use serde_json::json;
 
 use super::*;
-use crate::{catalog::note::Note, rpc::ReplicaParts};
+use crate::{
+    catalog::config_entry::{EntryChange, EntryKind, EntryWrite},
+    rpc::ReplicaParts,
+};
+
+/// Returns the command that writes the defaults of a service, with a text in their metadata.
+fn write_entry(service: &str, text: &str) -> Command {
+    let entry = json!({"Kind": "service-defaults", "Name": service, "Meta": {"text": text}});
+    Command::ConfigEntries(EntryWrite::parse("dc1", &entry.to_string()).unwrap())
+}
+
+fn delete_entry(service: &str) -> Command {
+    let changes = vec![EntryChange::delete(EntryKind::ServiceDefaults, service)];
+    Command::ConfigEntries(EntryWrite { datacenter: "dc1".into(), changes })
+}
+
+/// Returns the service and the text of each entry.
+fn entries(catalog: &Catalog) -> Vec<String> {
+    let entries = catalog.config_entries(EntryKind::ServiceDefaults);
+    entries.map(|entry| format!("{}:{}", entry.name, entry.meta["text"])).collect()
+}
 
 /// Receives batches until the follower has the server's index.
 async fn catch_up(follower: &mut Follower, parts: &mut ReplicaParts, server: &Server, version: u32) {
@@ -18,16 +40,16 @@ async fn catch_up(follower: &mut Follower, parts: &mut ReplicaParts, server: &Se
     }
 }
 
-/// Released agents send no version, which is decoded as 0.
+/// Agents before version 5 send no version, which is decoded as 0.
 #[tokio::test(start_paused = true)]
 async fn follower_receives_only_rows_that_its_version_can_read() {
-    for (version, expected) in [(0, ""), (4, ""), (5, "db:b:"), (u32::MAX, "db:b:")] {
+    for (version, expected) in [(0, ""), (4, ""), (5, "db:b"), (u32::MAX, "db:b")] {
         let (server, mut follower) = (Server::start().await, Follower::default());
         // The follower receives a complete copy, and then twice what it has missed. Further changes follow each time.
         for (missed, later) in [
-            (Note::write("web", "a"), Note::write("db", "a")),
-            (Note::write("db", "b"), register(1, "critical")),
-            (register(2, "passing"), Note::delete("web")),
+            (write_entry("web", "a"), write_entry("db", "a")),
+            (write_entry("db", "b"), register(1, "critical")),
+            (register(2, "passing"), delete_entry("web")),
         ] {
             server.raft.propose(missed).await.unwrap().unwrap();
             let mut parts = server.feed.serve(&ReplicaRequest { version, ..follower.request() }).unwrap();
@@ -35,7 +57,7 @@ async fn follower_receives_only_rows_that_its_version_can_read() {
             server.raft.propose(later).await.unwrap().unwrap();
             catch_up(&mut follower, &mut parts, &server, version).await;
         }
-        assert_eq!((Note::list(&follower.copy).join(" "), follower.copy.node_count()), (expected.into(), 2));
+        assert_eq!((entries(&follower.copy).join(" "), follower.copy.node_count()), (expected.into(), 2));
         assert_eq!((follower.complete_copies, follower.digests), (1, (2, 0)), "version {version}");
         server.stop().await;
     }
@@ -45,7 +67,7 @@ async fn follower_receives_only_rows_that_its_version_can_read() {
 #[tokio::test(start_paused = true)]
 async fn digest_shows_an_upgraded_follower_that_it_lacks_a_table() {
     let (server, mut follower) = (Server::start().await, Follower::default());
-    server.raft.propose(Note::write("web", "a")).await.unwrap().unwrap();
+    server.raft.propose(write_entry("web", "a")).await.unwrap().unwrap();
     for version in [0, 5] {
         let mut parts = server.feed.serve(&ReplicaRequest { version, ..follower.request() }).unwrap();
         follower.receive(timeout(DEADLINE, parts.next()).await.unwrap().unwrap());
@@ -66,10 +88,10 @@ async fn follower_receives_only_records_that_its_token_may_read() {
     let mut parts = part.feed.serve(&ReplicaRequest { version: 5, ..follower.request() }).unwrap();
     for text in ["a", "b"] {
         for service in ["db", "web"] {
-            server.raft.propose(Note::write(service, text)).await.unwrap().unwrap();
+            server.raft.propose(write_entry(service, text)).await.unwrap().unwrap();
         }
         catch_up(&mut follower, &mut parts, &server, 5).await;
-        assert_eq!(Note::list(&follower.copy), [format!("web:{text}:")], "replicas have no authors");
+        assert_eq!(entries(&follower.copy), [format!("web:{text}")]);
     }
     server.stop().await;
 }
