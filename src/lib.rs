@@ -46,19 +46,19 @@
 
 #![forbid(unsafe_code)]
 
-pub mod acl;
+pub use lictor_catalog::acl;
 pub mod agent;
 mod atomic_file;
 mod auth;
 mod backoff;
-pub mod catalog;
+pub use lictor_catalog as catalog;
 pub mod check;
 pub mod cli;
 pub mod cluster;
 pub mod config;
 pub mod dns;
 mod file_watch;
-mod filter;
+use lictor_catalog::filter;
 #[cfg(test)]
 #[path = "../tests/fuzz/shared/mod.rs"]
 mod fuzz;
@@ -67,10 +67,10 @@ pub mod http;
 mod journal;
 pub mod local;
 mod mesh;
-mod msgpack;
+use lictor_catalog::msgpack;
 mod mutex;
 pub mod net;
-mod pattern;
+use lictor_catalog::pattern;
 mod pki;
 mod plain_text;
 mod publish;
@@ -79,8 +79,8 @@ pub mod raft;
 #[path = "../tests/cases/reference/page.rs"]
 mod reference_page;
 pub mod rpc;
-mod suggest;
-pub mod syntax;
+use lictor_catalog::suggest;
+pub use lictor_catalog::syntax;
 mod task;
 pub mod telemetry;
 mod threads;

@@ -97,7 +97,7 @@ impl Eq for AddressEntry {}
 
 /// Returns the IP address in a registered address. Scripts often leave white space, brackets, a port or the length of
 /// the network there. Such a text is never a host name.
-pub(crate) fn registered_ip(text: &str) -> Option<IpAddr> {
+pub fn registered_ip(text: &str) -> Option<IpAddr> {
     let text = text.trim_ascii();
     let bare = match text.split_once('/') {
         Some((address, length)) if length.parse::<u8>().is_ok() => address,

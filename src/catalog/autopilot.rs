@@ -96,7 +96,7 @@ impl Write<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Answer, Command};
+    use crate::{Answer, Command};
 
     #[test]
     fn configuration_is_written_only_if_cas_matches() {

@@ -53,7 +53,7 @@ fn entries<'a>(id: &'a Key, instance: Option<&'a Instance>) -> impl Iterator<Ite
 
 #[cfg(test)]
 mod tests {
-    use crate::catalog::{Catalog, Check, Command, Node, Register, Service, Target};
+    use crate::{Catalog, Check, Command, Node, Register, Service, Target};
 
     fn register(catalog: &mut Catalog, service: &str, check: &str) {
         let node = Node { name: "oak".into(), ..Node::default() };

@@ -38,7 +38,7 @@ pub struct NodeCoordinate {
 }
 
 /// Copy of a [`NodeCoordinate`] whose numbers are stored in place, so that many of them can be compared quickly.
-pub(crate) struct Position {
+pub struct Position {
     /// `None` for the default segment.
     segment: Option<Text>,
     vec: [f64; Coordinate::DIMENSIONS],
@@ -47,7 +47,7 @@ pub(crate) struct Position {
 }
 
 /// The coordinates of a catalog, for data that is valid until one of them changes.
-pub(crate) struct CoordinatesVersion(Stored<NodeCoordinate>);
+pub struct CoordinatesVersion(Stored<NodeCoordinate>);
 
 impl Record for NodeCoordinate {
     /// Lower-cased node name, and segment.
@@ -111,7 +111,7 @@ impl Coordinate {
 impl Position {
     /// Returns the estimated round-trip time between two nodes, as [`Catalog::sort_by_distance`] computes it.
     #[inline]
-    pub(crate) fn distance(from: &[Position], to: &[Position]) -> f64 {
+    pub fn distance(from: &[Position], to: &[Position]) -> f64 {
         let between = |to: &Position| {
             let own = from.iter().find(|own| own.segment == to.segment)?;
             Some(round_trip([&own.vec, &to.vec], [own.height, to.height], [own.adjustment, to.adjustment]))
@@ -122,7 +122,7 @@ impl Position {
 
 impl CoordinatesVersion {
     /// Returns whether a catalog has these coordinates.
-    pub(crate) fn is_of(&self, catalog: &Catalog) -> bool {
+    pub fn is_of(&self, catalog: &Catalog) -> bool {
         self.0.ptr_eq(&catalog.coordinates)
     }
 }
@@ -153,7 +153,7 @@ impl Catalog {
     }
 
     /// Returns the valid coordinates of one node, sorted by segment. `node` must be lower-cased.
-    pub(crate) fn positions_of(&self, node: &str) -> impl Iterator<Item = Position> {
+    pub fn positions_of(&self, node: &str) -> impl Iterator<Item = Position> {
         self.coordinates_of(node).filter(|stored| stored.coordinate.is_valid()).filter_map(|stored| {
             let Coordinate { vec, height, adjustment, .. } = &stored.coordinate;
             let segment = (!stored.segment.is_empty()).then(|| stored.segment.clone());
@@ -161,7 +161,7 @@ impl Catalog {
         })
     }
 
-    pub(crate) fn coordinates_version(&self) -> CoordinatesVersion {
+    pub fn coordinates_version(&self) -> CoordinatesVersion {
         CoordinatesVersion(self.coordinates.clone())
     }
 
@@ -210,7 +210,7 @@ impl Write<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Command, Node, Register, Table, Target, Topic};
+    use crate::{Command, Node, Register, Table, Target, Topic};
 
     fn at(x: f64) -> Coordinate {
         Coordinate { vec: Arc::new([x, 0., 0., 0., 0., 0., 0., 0.]), ..Coordinate::default() }

@@ -12,7 +12,7 @@ use super::{Catalog, Check, HashMap, Key, Map, NodeEntry, Service, Status, Text,
 
 /// Computes the digests of successive versions of a catalog. It reads only the nodes that differ from the last version.
 #[derive(Default)]
-pub(crate) struct Digester {
+pub struct Digester {
     /// The nodes of the last version.
     nodes: HashMap<Key, Arc<NodeEntry>>,
     /// Sum of their digests.
@@ -21,12 +21,12 @@ pub(crate) struct Digester {
 
 impl Digester {
     /// Returns the digest of a catalog. A replica has the same digest as its original.
-    pub(crate) fn digest(&mut self, catalog: &Catalog) -> u64 {
+    pub fn digest(&mut self, catalog: &Catalog) -> u64 {
         self.digest_for(catalog, u32::MAX)
     }
 
     /// Returns the digest that the replica of a follower with this version has. It lacks the newer tables.
-    pub(crate) fn digest_for(&mut self, catalog: &Catalog, version: u32) -> u64 {
+    pub fn digest_for(&mut self, catalog: &Catalog, version: u32) -> u64 {
         let mut fields = Fields::default();
         if !self.nodes.ptr_eq(&catalog.nodes) {
             for entry in missing_in(&self.nodes, &catalog.nodes) {

@@ -13,24 +13,24 @@ use super::{Health, Instance, Key, Node, ServiceEntry, fold};
 pub struct FailedHosts(Arc<AHashMap<Key, Option<Uuid>>>);
 
 impl FailedHosts {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns whether one value is a clone of the other.
-    pub(crate) fn is_clone_of(&self, other: &FailedHosts) -> bool {
+    pub fn is_clone_of(&self, other: &FailedHosts) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
     /// Returns whether the agent of a node has failed. A node with another ID is another host with the same name.
-    pub(crate) fn contains(&self, node: &Node) -> bool {
+    pub fn contains(&self, node: &Node) -> bool {
         let is_same = |id: &Option<Uuid>| id.zip(node.id).is_none_or(|(failed, own)| failed == own);
         self.0.get(&*fold(&node.name)).is_some_and(is_same)
     }
 
     /// Returns a copy of a service in which the instances on these hosts are critical. It shares all other chunks with
     /// the original. `None` if nothing would change.
-    pub(crate) fn mark(&self, service: &ServiceEntry) -> Option<ServiceEntry> {
+    pub fn mark(&self, service: &ServiceEntry) -> Option<ServiceEntry> {
         let mut instances: Vec<&Arc<Instance>> = match self.0.len() < service.health_counts().total() {
             true => self.0.keys().flat_map(|name| service.on_node(name)).collect(),
             false => service.instances().collect(),

@@ -11,19 +11,19 @@ use super::{
 use crate::filter::{Field, Found, Kind, Predicate, Shape};
 
 /// A node, as listed by `/catalog/nodes`.
-pub(crate) struct NodeRecord;
+pub struct NodeRecord;
 /// An instance, as listed by `/catalog/service` and `/catalog/services`. Fields of the service begin with `Service`.
-pub(crate) struct CatalogService;
+pub struct CatalogService;
 /// A service, as listed by `/catalog/node` and `/agent/services`.
-pub(crate) struct ServiceRecord;
+pub struct ServiceRecord;
 /// A check, as listed by `/health/checks`, `/health/node`, `/health/state` and `/agent/checks`.
-pub(crate) struct HealthCheck;
+pub struct HealthCheck;
 /// An instance with its node and checks, as listed by `/health/service`.
-pub(crate) struct HealthService;
+pub struct HealthService;
 
 impl<V: 'static> Map<V> {
     /// Returns a field for the keys of a map, or for one of its values.
-    pub(crate) fn field<T: 'static>(
+    pub fn field<T: 'static>(
         path: &[&str],
         get: fn(&T) -> Option<&Map<V>>,
         value: impl FnOnce(&[&str]) -> Option<Field<V>>,

@@ -14,17 +14,17 @@ pub struct FormerCatalog {
 }
 
 impl FormerCatalog {
-    pub(crate) fn new(replica: &Catalog) -> FormerCatalog {
+    pub fn new(replica: &Catalog) -> FormerCatalog {
         let catalog = Arc::new(Catalog { former: None, ..replica.clone() });
         FormerCatalog { catalog, replaced: Default::default() }
     }
 
-    pub(crate) fn catalog(&self) -> &Catalog {
+    pub fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
     /// Returns whether this has a node, service or prepared query whose name the new catalog has never had.
-    pub(crate) fn is_only_source_of(&self, key: &RowKey) -> bool {
+    pub fn is_only_source_of(&self, key: &RowKey) -> bool {
         let exists = match key {
             RowKey::Node(name) => self.catalog.nodes.contains_key(name),
             RowKey::Service(name) => self.catalog.services.contains_key(name),
@@ -36,7 +36,7 @@ impl FormerCatalog {
     }
 
     /// Records that the new catalog `current` has these rows, or has had them.
-    pub(crate) fn replace_names(&mut self, current: &Catalog, rows: impl IntoIterator<Item = RowKey>) {
+    pub fn replace_names(&mut self, current: &Catalog, rows: impl IntoIterator<Item = RowKey>) {
         for mut key in rows {
             // A prepared query that is created again has another ID.
             if let RowKey::Query(id) = key
@@ -54,13 +54,13 @@ impl FormerCatalog {
 
 impl Catalog {
     /// Returns the replica that the agent had before this one, if it is still in use. It is not part of any row.
-    pub(crate) fn former(&self) -> Option<&FormerCatalog> {
+    pub fn former(&self) -> Option<&FormerCatalog> {
         self.former.as_deref()
     }
 
     /// Returns this replica together with the one that the agent had before, so that both are published at once.
     #[must_use]
-    pub(crate) fn with_former(self, former: Option<FormerCatalog>) -> Catalog {
+    pub fn with_former(self, former: Option<FormerCatalog>) -> Catalog {
         Catalog { former: former.map(Arc::new), ..self }
     }
 }

@@ -77,10 +77,7 @@ impl ServiceEntry {
     }
 
     /// Returns a copy with other chunks, which are in the order of their instances.
-    pub(crate) fn with_chunks(
-        &self,
-        parts: impl Iterator<Item = (Arc<Chunk>, HealthCounts)>,
-    ) -> ServiceEntry {
+    pub fn with_chunks(&self, parts: impl Iterator<Item = (Arc<Chunk>, HealthCounts)>) -> ServiceEntry {
         let mut copy = ServiceEntry::of(self.key.clone(), self.name.clone(), self.index, Vec::new());
         for (chunk, HealthCounts { passing, warning, unknown, critical }) in parts {
             copy.chunks.push(chunk);
@@ -93,7 +90,7 @@ impl ServiceEntry {
     }
 
     /// Returns a copy with other instances, which are sorted.
-    pub(crate) fn with_instances(&self, instances: Vec<Arc<Instance>>) -> ServiceEntry {
+    pub fn with_instances(&self, instances: Vec<Arc<Instance>>) -> ServiceEntry {
         ServiceEntry::of(self.key.clone(), self.name.clone(), self.index, instances)
     }
 
@@ -276,7 +273,7 @@ impl Chunk {
     }
 
     /// Creates a chunk from sorted instances. There must be at least one, and not more than in another chunk.
-    pub(crate) fn new(instances: Vec<Arc<Instance>>) -> Self {
+    pub fn new(instances: Vec<Arc<Instance>>) -> Self {
         Chunk { instances, tags: OnceLock::new(), dns: Slot::new(), http: Slot::new() }
     }
 
@@ -342,7 +339,7 @@ mod tests {
     fn instance(node: &str) -> Arc<Instance> {
         let node = Node { name: node.into(), ..Node::default() };
         let service = Service { id: "s".into(), name: "s".into(), ..Service::default() };
-        crate::catalog::NodeEntry::new(Arc::new(node), Arc::new([]), 0).join(Arc::new(service), Arc::new([]))
+        crate::NodeEntry::new(Arc::new(node), Arc::new([]), 0).join(Arc::new(service), Arc::new([]))
     }
 
     /// Chunks stay sorted, and each has between 1 and `CHUNK_MAX` instances.

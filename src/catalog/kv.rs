@@ -102,19 +102,19 @@ impl Catalog {
     }
 
     /// Returns the keys and tombstones with this prefix, each with the index of its last change.
-    pub(crate) fn key_changes<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a Blob, u64)> {
+    pub fn key_changes<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a Blob, u64)> {
         let entries = self.entries_under(prefix).map(|entry| (&entry.key, entry.modified));
         entries.chain(with_prefix(&self.kv.tombstones, prefix).map(|(key, index)| (key, *index)))
     }
 
     /// Returns whether a shorter prefix of this one was deleted after an index.
-    pub(crate) fn is_parent_deleted_after(&self, prefix: &[u8], index: u64) -> bool {
+    pub fn is_parent_deleted_after(&self, prefix: &[u8], index: u64) -> bool {
         let mut deletions = (1..prefix.len()).filter_map(|length| self.kv.tombstones.get(&prefix[..length]));
         deletions.any(|deleted| *deleted > index)
     }
 
     /// Returns the index of the last change of any key.
-    pub(crate) fn kv_index(&self) -> u64 {
+    pub fn kv_index(&self) -> u64 {
         self.table_index(Table::Kv).max(self.table_index(Table::Tombstones))
     }
 

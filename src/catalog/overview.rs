@@ -128,7 +128,7 @@ impl<'a> Overview<'a> {
 
 impl ListRange<'_> {
     /// Returns this part of a list of instances, the worst first. The search also finds addresses and tags.
-    pub(crate) fn of_instances<'a>(&self, all: &[&'a Arc<Instance>]) -> ListPart<&'a Arc<Instance>> {
+    pub fn of_instances<'a>(&self, all: &[&'a Arc<Instance>]) -> ListPart<&'a Arc<Instance>> {
         let matches = |instance: &&Arc<Instance>| {
             let (service, node) = (&instance.service, &instance.node);
             let address = if service.address.is_empty() { &node.address } else { &service.address };

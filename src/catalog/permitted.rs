@@ -33,7 +33,7 @@ impl PermittedCatalog {
 
     /// Returns the topics after which an update is needed, if the token may read only a few nodes. Such an update finds
     /// the changed rows itself, so an empty set is enough for [`PermittedCatalog::update`].
-    pub(crate) fn own_topics(&self) -> Option<Vec<Topic>> {
+    pub fn own_topics(&self) -> Option<Vec<Topic>> {
         self.named_nodes.as_ref().map(NamedNodes::topics)
     }
 

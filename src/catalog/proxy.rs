@@ -25,7 +25,7 @@ pub struct InvalidMesh(Vec<String>);
 keys! {
     /// The contents of a `Proxy` object. Empty texts and the port 0 mean that a key is not set.
     #[derive(Clone, Debug, Serialize)]
-    pub(crate) struct ProxySettings {
+    pub struct ProxySettings {
         envoy_extensions: Vec<EnvoyExtension> = "EnvoyExtensions|envoy_extensions*",
         destination_service_name: String = "DestinationServiceName|destination_service_name",
         destination_service_id: String = "DestinationServiceID|destination_service_id",
@@ -43,7 +43,7 @@ keys! {
     }
 
     #[derive(Clone, Debug, Serialize)]
-    pub(crate) struct EnvoyExtension {
+    pub struct EnvoyExtension {
         name: String,
         required: bool,
         arguments: Settings,
@@ -54,7 +54,7 @@ keys! {
 
     /// A service or a prepared query that the proxy offers at a local address.
     #[derive(Clone, Debug, Serialize)]
-    pub(crate) struct Upstream {
+    pub struct Upstream {
         destination_type: String = "DestinationType|destination_type",
         destination_name: String = "DestinationName|destination_name",
         /// Only set in files, whose reader accepts nothing but the default namespace. It is not stored.
@@ -73,18 +73,18 @@ keys! {
     }
 
     #[derive(Clone, Debug, Serialize)]
-    pub(crate) struct MeshGateway { mode: String, _enterprise: Ignored = "$enterprise" }
+    pub struct MeshGateway { mode: String, _enterprise: Ignored = "$enterprise" }
 
     /// The paths that can be reached without mutual TLS.
     #[derive(Clone, Debug, Serialize)]
-    pub(crate) struct Expose {
+    pub struct Expose {
         checks: bool,
         paths: Vec<ExposedPath> = "Paths*",
         _enterprise: Ignored = "$enterprise",
     }
 
     #[derive(Clone, Debug, Serialize)]
-    pub(crate) struct ExposedPath {
+    pub struct ExposedPath {
         listener_port: u16 = "ListenerPort|listener_port",
         path: String,
         local_path_port: u16 = "LocalPathPort|local_path_port",
@@ -94,14 +94,14 @@ keys! {
     }
 
     #[derive(Clone, Debug, Serialize)]
-    pub(crate) struct TransparentProxy {
+    pub struct TransparentProxy {
         outbound_listener_port: u16 = "OutboundListenerPort|outbound_listener_port",
         dialed_directly: bool = "DialedDirectly|dialed_directly",
         _enterprise: Ignored = "$enterprise",
     }
 
     #[derive(Clone, Debug, Serialize)]
-    pub(crate) struct AccessLogs {
+    pub struct AccessLogs {
         enabled: bool,
         disable_listener_logs: bool = "DisableListenerLogs|disable_listener_logs",
         r#type: String,
@@ -116,7 +116,7 @@ const PROXY: &str = "connect-proxy";
 
 impl InvalidMesh {
     /// Returns the texts of the rules that are violated, if there are any.
-    pub(crate) fn check(rules: &[(bool, &str)]) -> Result<(), InvalidMesh> {
+    pub fn check(rules: &[(bool, &str)]) -> Result<(), InvalidMesh> {
         let faults: Vec<String> = rules.iter().filter(|rule| rule.0).map(|rule| rule.1.into()).collect();
         if faults.is_empty() { Ok(()) } else { Err(InvalidMesh(faults)) }
     }
@@ -124,7 +124,7 @@ impl InvalidMesh {
 
 impl Proxy {
     /// Decodes the stored JSON.
-    pub(crate) fn settings(&self) -> Result<ProxySettings, Malformed> {
+    pub fn settings(&self) -> Result<ProxySettings, Malformed> {
         from_body(self.json.as_bytes())
     }
 }

@@ -139,7 +139,7 @@ pub struct Locality {
 
 impl Node {
     /// Removes the white space around its addresses, which scripts often leave there.
-    pub(crate) fn with_trimmed_addresses(mut self) -> Node {
+    pub fn with_trimmed_addresses(mut self) -> Node {
         self.address = self.address.trim().into();
         let trim =
             |all: Map<Text>| all.iter().map(|(tag, it)| (tag.clone(), Text::from(it.trim()))).collect();
@@ -150,7 +150,7 @@ impl Node {
 
 impl Service {
     /// Removes the white space around its addresses, which scripts often leave there.
-    pub(crate) fn with_trimmed_addresses(mut self) -> Service {
+    pub fn with_trimmed_addresses(mut self) -> Service {
         self.address = self.address.trim().into();
         let trim = |it: &ServiceAddress| ServiceAddress { address: it.address.trim().into(), port: it.port };
         let trim = |all: Map<ServiceAddress>| all.iter().map(|(tag, it)| (tag.clone(), trim(it))).collect();
@@ -199,7 +199,7 @@ impl Status {
 
     /// Returns the status that a user means. Letter case and surrounding spaces do not count. Stored and sent statuses
     /// are read with `from`, so that all versions have the same catalog.
-    pub(crate) fn of_input(text: &str) -> Status {
+    pub fn of_input(text: &str) -> Status {
         Status::standard(text).unwrap_or_else(|| Status::Other(text.into()))
     }
 

@@ -167,14 +167,14 @@ impl RowKey {
     }
 
     /// Returns the version that a follower needs to read this row.
-    pub(crate) fn version(&self) -> u32 {
+    pub fn version(&self) -> u32 {
         self.record().map_or(0, |key| key.table().version).max(RELEASED_VERSION)
     }
 }
 
 impl Topic {
     /// Returns the topics of all changes that replicas receive.
-    pub(crate) fn of_replicas() -> Vec<Topic> {
+    pub fn of_replicas() -> Vec<Topic> {
         let own = [Topic::Nodes, Topic::Services, Topic::Checks, Topic::DatacenterId];
         own.into_iter().chain(replicated().map(|table| table.table.topic())).collect()
     }

@@ -182,14 +182,14 @@ impl Catalog {
 
     /// Returns whether a table of this replica has a lower index than in an earlier version of it. Only a catalog with
     /// other writes can cause that.
-    pub(crate) fn is_behind(&self, earlier: &Catalog) -> bool {
+    pub fn is_behind(&self, earlier: &Catalog) -> bool {
         let mut tables =
             [Table::Nodes, Table::Services, Table::Checks].into_iter().chain(replicated().map(|it| it.table));
         tables.any(|table| self.table_index(table) < earlier.table_index(table))
     }
 
     /// Returns the lowest version of snapshots and commands that has all rows of the catalog.
-    pub(crate) fn version(&self) -> u32 {
+    pub fn version(&self) -> u32 {
         let tables = TABLES.iter().filter(|table| (table.len)(self) > 0).map(|table| table.version);
         let others = self.single_rows().map(|row| row.command_version());
         tables.chain(others).chain(self.staged_rows().map(Row::command_version)).fold(2, u32::max)

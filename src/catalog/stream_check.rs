@@ -11,7 +11,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 impl Check {
     /// Returns how long the check passes without a stream: `Definition.Timeout` if that is positive, or else 30 s.
     /// `None` for other types of checks.
-    pub(crate) fn stream_timeout(&self) -> Option<Duration> {
+    pub fn stream_timeout(&self) -> Option<Duration> {
         let configured = || {
             let definition: serde_json::Value = serde_json::from_str(self.definition.as_ref()?).ok()?;
             let nanos = parse_duration(definition["Timeout"].as_str()?).ok()?.nanos;

@@ -13,7 +13,7 @@ use super::{
 use crate::acl::Resource;
 
 /// The neighbours of one service.
-pub(crate) struct Topology<'a> {
+pub struct Topology<'a> {
     view: &'a View,
     datacenter: &'a Text,
     service: Text,
@@ -25,7 +25,7 @@ pub(crate) struct Topology<'a> {
 
 /// A service at the other end of a connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Neighbour {
+pub struct Neighbour {
     pub name: Text,
     pub datacenter: Text,
     /// Whether a proxy has this connection among its upstreams. Otherwise only an intention names it.
@@ -33,7 +33,7 @@ pub(crate) struct Neighbour {
 }
 
 /// A target to which the traffic rules of a service send a part of its traffic.
-pub(crate) struct Branch {
+pub struct Branch {
     pub target: Target,
     pub kind: BranchKind,
     /// Share of the traffic that takes the same route.
@@ -41,7 +41,7 @@ pub(crate) struct Branch {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BranchKind {
+pub enum BranchKind {
     /// The target gets traffic that no route with a condition selects.
     Split,
     /// The target gets traffic that a route with a condition selects.

@@ -48,7 +48,7 @@ impl View {
     }
 
     /// Returns a view that notes separately whether objects are left out, see [`Authorization::with_new_flag`].
-    pub(crate) fn with_new_flag(&self) -> View {
+    pub fn with_new_flag(&self) -> View {
         View::new(self.catalog.clone(), self.authorization.as_ref().map(Authorization::with_new_flag))
     }
 

@@ -17,7 +17,7 @@ use super::{
 use crate::acl::{Operation, Resource, Right};
 
 /// Key of the tagged address in which responses contain the virtual address.
-pub(crate) const VIRTUAL_TAG: &str = "consul-virtual";
+pub const VIRTUAL_TAG: &str = "consul-virtual";
 
 /// The network whose addresses are assigned, except its first and its last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -192,12 +192,12 @@ impl Lookups<VirtualAddress> for Assigned {
 
 impl Catalog {
     /// Returns the virtual address of a service.
-    pub(crate) fn virtual_address(&self, service: &str) -> Option<Ipv4Addr> {
+    pub fn virtual_address(&self, service: &str) -> Option<Ipv4Addr> {
         self.virtual_addresses.get(&*fold(service)).map(|record| Ipv4Addr::from_bits(record.address))
     }
 
     /// Returns the range of the virtual addresses. `None` until a leader has stored it.
-    pub(crate) fn virtual_range(&self) -> Option<VirtualRange> {
+    pub fn virtual_range(&self) -> Option<VirtualRange> {
         self.virtual_pool.get(&()).map(|pool| pool.range)
     }
 
@@ -292,7 +292,7 @@ impl Write<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Command, Node, Register, Target};
+    use crate::{Command, Node, Register, Target};
 
     fn apply(catalog: &mut Catalog, command: Command) -> bool {
         let changed = catalog.apply(command).0.unwrap().changed;

@@ -68,7 +68,7 @@ struct ReadRule {
 }
 
 /// Compiled [`ReadRules`].
-pub(crate) struct ReadFilter(Option<Authorizer>);
+pub struct ReadFilter(Option<Authorizer>);
 
 /// The serial of the last mark, as snapshots have it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ pub struct ZoneSerial {
 }
 
 /// One marked catalog.
-pub(crate) struct ZoneVersion {
+pub struct ZoneVersion {
     pub serial: u32,
     pub settings: Arc<ZoneSettings>,
     /// Has only the nodes, services and config entries.
@@ -101,21 +101,21 @@ const VERSIONS_MAX: usize = 64;
 
 impl Catalog {
     /// Returns the version of the last mark. `None` if this catalog was loaded from a later snapshot.
-    pub(crate) fn zone_version(&self) -> Option<&Arc<ZoneVersion>> {
+    pub fn zone_version(&self) -> Option<&Arc<ZoneVersion>> {
         self.zone_versions.as_ref()?.kept.back()
     }
 
-    pub(crate) fn zone_version_with(&self, serial: u32) -> Option<&Arc<ZoneVersion>> {
+    pub fn zone_version_with(&self, serial: u32) -> Option<&Arc<ZoneVersion>> {
         self.zone_versions.as_ref()?.kept.iter().find(|version| version.serial == serial)
     }
 
     /// Returns the serial of the last mark. `None` if there was none, or if the leader has stopped marking.
-    pub(crate) fn zone_serial(&self) -> Option<u32> {
+    pub fn zone_serial(&self) -> Option<u32> {
         self.zone_versions.as_ref().filter(|it| !it.last.is_stopped).map(|it| it.last.serial)
     }
 
     /// Returns whether a server has asked for a mark since the last one.
-    pub(crate) fn is_zone_mark_requested(&self) -> bool {
+    pub fn is_zone_mark_requested(&self) -> bool {
         self.zone_versions.as_ref().is_some_and(|it| it.is_mark_requested)
     }
 
@@ -167,7 +167,7 @@ impl From<ZoneSerial> for ZoneVersions {
 
 impl ReadRules {
     /// Returns the rules of a token. `None` if it may read all nodes and services.
-    pub(crate) fn of(authorization: &Authorization) -> Option<ReadRules> {
+    pub fn of(authorization: &Authorization) -> Option<ReadRules> {
         if authorization.may_read_services() {
             return None;
         }
@@ -219,7 +219,7 @@ impl ReadFilter {
 }
 
 /// Returns whether a serial is greater than another one (RFC 1982 §3.2).
-pub(crate) fn is_newer_serial(serial: u32, other: u32) -> bool {
+pub fn is_newer_serial(serial: u32, other: u32) -> bool {
     serial.wrapping_sub(other).cast_signed() > 0
 }
 
@@ -235,7 +235,7 @@ fn next_serial(last: Option<u32>, unix_secs: u64) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Command, Mismatch, Restore, Row};
+    use crate::{Command, Mismatch, Restore, Row};
 
     fn mark(catalog: &mut Catalog, unix_secs: u64) -> u32 {
         catalog.apply(Command::Zone(ZoneWrite::Mark { unix_secs, settings: Arc::default() })).0.unwrap();

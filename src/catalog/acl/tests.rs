@@ -1,502 +1,427 @@
-//! Tests of tokens, policies, roles, auth methods and binding rules.
+//! Tests of rules and decisions. A naive evaluator is the reference for random rules.
 
-mod export;
+use std::{sync::Arc, time::Instant};
+
+use fastrand::Rng;
 
 use super::*;
-use crate::{
-    acl::{Authorizer, Builtin, DefaultPolicy, Operation, Resource, Right},
-    catalog::{Answer, Command, Mismatch, Refusal, Restore, Table, Topic},
-};
 
-const MINUTE: u64 = 60_000_000_000;
-const NOW: u64 = 1_800_000_000_000_000_000;
-
-/// Returns an ID outside the reserved range.
-fn id(number: u128) -> Uuid {
-    Uuid::from_u128(number << 64)
+/// Policies of a token, and what it may do: `+` before what is allowed and `-` before what is denied.
+struct Case {
+    title: &'static str,
+    policies: &'static [&'static str],
+    rights: &'static [&'static str],
 }
 
-fn secret(number: u128) -> Secret {
-    Secret(id(number).to_string().into())
+const fn case(
+    title: &'static str,
+    policies: &'static [&'static str],
+    rights: &'static [&'static str],
+) -> Case {
+    Case { title, policies, rights }
 }
 
-/// A catalog whose leader has prepared access control.
-struct Acls(Catalog);
+const TREE: &[&str] = &[r#"key_prefix "a/" { policy = "write" } key "a/x" { policy = "deny" }
+                           key_prefix "a/y/" { policy = "read" }"#];
 
-impl Acls {
-    fn new() -> Acls {
-        let mut acls = Acls(Catalog::default());
-        acls.write(AclWrite::prepare(NOW)).unwrap();
-        acls
-    }
+#[rustfmt::skip]
+const CASES: &[Case] = &[
+    case("a write rule permits reading the service and its intentions", &[r#"service "web" { policy = "write" }"#],
+        &["+service:read web", "+service:write web", "-service:read webx", "+intention:read web", "-intention:write web"]),
+    case("a prefix also matches itself", &[r#"service_prefix "web" { policy = "read" }"#],
+        &["+service:read web", "+service:read webx", "-service:read we", "-service:write web"]),
+    case("an exact rule comes first, then the longest prefix",
+        &[r#"service_prefix "" { policy = "read" } service_prefix "we" { policy = "deny" } service "web" { policy = "write" }"#],
+        &["+service:read a", "-service:read wex", "-service:read web2", "+service:write web"]),
+    case("keys are matched by segment", TREE,
+        &["-key:write a", "+key:write a/", "+key:write a/b", "-key:write a/x", "+key:write a/xx", "-key:write a/y/z"]),
+    case("a tree may be written only if all rules below permit it", TREE,
+        &["-key:write-prefix a/", "+key:write-prefix a/b", "-key:write-prefix a/y/", "-key:write-prefix"]),
+    case("an exact rule does not permit writing a tree", &[r#"key "kv/" { policy = "write" }"#],
+        &["+key:write kv/", "-key:write-prefix kv/"]),
+    case("list includes read", &[r#"key_prefix "k" { policy = "list" }"#],
+        &["+key:read k1", "+key:list k1", "-key:write k1"]),
+    case("read does not include list", &[r#"key_prefix "k" { policy = "read" }"#], &["+key:read k1", "-key:list k1"]),
+    case("intentions have their own level", &[r#"service "a" { policy = "write" intentions = "write" }
+        service "b" { policy = "write" intentions = "deny" }"#],
+        &["+intention:read a", "+intention:write a", "-intention:read b", "-intention:write b",
+          "+intention:read *", "-intention:write *"]),
+    case("all intentions may be written if no rule forbids one",
+        &[r#"service_prefix "" { policy = "read" intentions = "write" } service "a" { policy = "read" intentions = "write" }"#],
+        &["+intention:write *"]),
+    case("mesh and peering follow the operator", &[r#"operator = "write""#],
+        &["+mesh:read", "+mesh:write", "+peering:read", "+peering:write", "-acl:read", "-keyring:read"]),
+    case("own rules of mesh and peering come first", &[r#"operator = "write" mesh = "read" peering = "deny""#],
+        &["+mesh:read", "-mesh:write", "-peering:read", "-peering:write"]),
+    case("names are compared by case", &[r#"service "Web" { policy = "write" } node "N" { policy = "write" }"#],
+        &["+service:read Web", "+service:write Web", "-service:write web", "+node:write N", "-node:write n"]),
+    case("another spelling does not evade a rule",
+        &[r#"service_prefix "" { policy = "write" } service "pay" { policy = "deny" } service "Db" { policy = "deny" }"#],
+        &["-service:write PAY", "-service:write pay", "-service:write DB", "-service:write db", "+service:write WEB"]),
+    case("an empty name is a name", &[r#"service "" { policy = "write" }"#], &["-service:write a"]),
+    case("there are no wildcards", &[r#"service "*" { policy = "write" }"#], &["-service:write a"]),
+    case("no rules permit nothing", &[""], &["-service:read a", "-key:read a", "-acl:read", "-operator:read"]),
+    case("rules may be JSON",
+        &[r#"{"service":{"a":{"policy":"write"}},"key_prefix":{"":{"policy":"read"}},"acl":"read"}"#],
+        &["+service:write a", "+key:read x", "+acl:read", "-acl:write"]),
+    case("JSON may have lists of blocks", &[r#"{"service":[{"a":[{"policy":"write"}]},{"b":{"policy":"read"}}]}"#],
+        &["+service:write a", "+service:read b", "-service:write b"]),
+    case("repeated keys in JSON are merged",
+        &[r#"{"service":{"a":{"policy":"deny"},"a":{"policy":"write"}},"service":{"b":{"policy":"read"}}}"#],
+        &["-service:read a", "+service:read b"]),
+    case("comments are ignored", &["# a\n// b\n/* c */ service \"a\" { policy = \"read\" } service \"b\" { policy = \"read\" }"],
+        &["+service:read a", "+service:read b"]),
+    case("repeated names are merged", &[r#"service "a" { policy = "read" } service "a" { policy = "write" }
+        service "b" { policy = "write" } service "b" { policy = "deny" }"#],
+        &["+service:write a", "-service:read b"]),
+    case("the last of repeated resources counts", &["acl = \"write\"\nacl = \"read\""], &["+acl:read", "-acl:write"]),
+    case("resources of several policies are merged", &[r#"acl = "write""#, r#"acl = "read""#], &["+acl:write"]),
+    case("deny comes before write, list and read",
+        &[r#"key "a" { policy = "read" } key "b" { policy = "write" } key "c" { policy = "list" }"#,
+          r#"key "a" { policy = "write" } key "b" { policy = "deny" } key "c" { policy = "read" }"#],
+        &["+key:read a", "+key:list a", "+key:write a", "-key:read b", "-key:list b", "-key:write b",
+          "+key:read c", "+key:list c", "-key:write c"]),
+    case("precedence applies to the rules of all policies",
+        &[r#"service "web" { policy = "write" }"#, r#"service_prefix "" { policy = "deny" }"#],
+        &["+service:write web", "-service:read a"]),
+    case("levels in capital letters are equal", &[r#"SERVICE "x" { Policy = "DENY" }"#, r#"service "x" { policy = "write" }"#],
+        &["-service:read x"]),
+    case("resources of other editions are ignored",
+        &[r#"namespace "a" { policy = "write" } identity_prefix "" { policy = "read" } partition "b" { acl = "read" } acl = "read""#],
+        &["+acl:read"]),
+];
 
-    /// Applies a command, and checks that a snapshot contains the result.
-    fn write(&mut self, write: AclWrite) -> Result<Answer, String> {
-        let (reply, changes) = self.0.apply(Command::Acl(write));
-        self.0.assert_consistent();
-        let rows: Vec<Row> = self.0.rows().collect();
-        let restored = Catalog::from_rows(rows.iter().cloned().map(Ok::<_, Mismatch>)).unwrap();
-        assert_eq!(restored.rows().collect::<Vec<_>>(), rows, "a snapshot contains all objects");
-        assert!(reply.is_ok() || changes.topics.is_empty(), "a rejected command changes nothing");
-        reply.map(|applied| applied.answer).map_err(|refusal| refusal.to_string())
-    }
-
-    fn error(&mut self, write: AclWrite) -> String {
-        self.write(write).unwrap_err()
-    }
-
-    fn policy(&mut self, number: u128, name: &str, rules: &str) {
-        self.write(AclWrite::CreatePolicy(policy(number, name, rules).into())).unwrap();
-    }
-
-    fn token(&self, number: u128) -> Token {
-        Token::clone(self.0.token(id(number)).unwrap())
-    }
-
-    fn may(&self, number: u128, resource: Resource, operation: Operation, name: &str) -> bool {
-        let mut authorizers = Authorizers::new("dc1".into(), DefaultPolicy::Deny);
-        let authorizer = authorizers.get(&self.0, self.0.token(id(number)).unwrap()).unwrap();
-        authorizer.may(&Right::new(resource, operation, name)).allowed
-    }
+fn authorizer(policies: &[&str], default_policy: DefaultPolicy) -> Authorizer {
+    let policies = policies.iter().enumerate().map(|(at, text)| NamedRules {
+        policy: format!("p{at}").into(),
+        rules: Arc::new(Rules::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"))),
+    });
+    Authorizer::new(&policies.collect::<Vec<_>>(), default_policy)
 }
 
-fn policy(number: u128, name: &str, rules: &str) -> Policy {
-    Policy { id: id(number), name: name.into(), rules: rules.into(), ..Policy::default() }
-}
-
-fn token(number: u128) -> TokenWrite {
-    TokenWrite { accessor: id(number), secret: secret(number), now: NOW, ..TokenWrite::default() }
-}
-
-fn create(token: TokenWrite) -> AclWrite {
-    AclWrite::CreateToken(token.into())
-}
-
-fn update(token: TokenWrite) -> AclWrite {
-    AclWrite::UpdateToken(token.into())
-}
-
-fn by_name(name: &str) -> Vec<Link> {
-    vec![Link::Name(name.into())]
-}
-
-fn service(name: &str, datacenters: &[&str]) -> ServiceIdentity {
-    ServiceIdentity {
-        service: name.into(),
-        datacenters: datacenters.iter().map(|name| Text::from(*name)).collect(),
-    }
-}
-
-fn node(name: &str, datacenter: &str) -> NodeIdentity {
-    NodeIdentity { node: name.into(), datacenter: datacenter.into() }
-}
-
-#[test]
-fn ids_and_secrets_of_tokens_are_unique() {
-    let mut acls = Acls::new();
-    acls.write(create(token(1))).unwrap();
-    let with_secret = |text: &str| TokenWrite { secret: Secret(text.into()), ..token(2) };
-    let errors = [
-        (token(1), "Invalid Token: AccessorID is already in use"),
-        (TokenWrite { secret: secret(1), ..token(2) }, "Invalid Token: SecretID is already in use"),
-        (with_secret("abc"), "Invalid Token: SecretID - not a valid UUID"),
-        (with_secret(&id(2).simple().to_string()), "Invalid Token: SecretID - not a valid UUID"),
-        (
-            with_secret("00000000-0000-0000-0000-000000000099"),
-            "Invalid Token: SecretID - UUIDs with the prefix \"00000000-0000-0000-0000-0000000000\" are reserved",
-        ),
-        (TokenWrite { policies: by_name("nope"), ..token(2) }, "No such ACL policy with name \"nope\""),
-        (TokenWrite { roles: by_name("nope"), ..token(2) }, "No such ACL role with name \"nope\""),
-        (
-            TokenWrite { policies: vec![Link::Id(id(9))], ..token(2) },
-            "No such ACL policy with ID \"00000000-0000-0009-0000-000000000000\"",
-        ),
-        (TokenWrite { expires_at: Some(NOW), ..token(2) }, "ExpirationTime cannot be before CreateTime"),
-        (
-            TokenWrite { auth_method: "m".into(), ..token(2) },
-            "AuthMethod field is disallowed outside of login",
-        ),
-    ];
-    for (token, expected) in errors {
-        assert_eq!(acls.error(create(token)), expected);
+/// Checks rights such as `+service:read web`.
+fn check(title: &str, authorizer: &Authorizer, rights: &[&str]) {
+    for line in rights {
+        let (expected, right) = line.split_at(1);
+        let (words, name) = right.split_once(' ').unwrap_or((right, ""));
+        let (resource, operation) = words.split_once(':').unwrap();
+        let right = Right::parse(resource, operation, name).unwrap();
+        let decision = authorizer.may(&right);
+        assert_eq!(decision.allowed, expected == "+", "{title}: {line}, decided by {:?}", decision.rule);
     }
 }
 
 #[test]
-fn update_replaces_a_token_but_not_its_secret() {
-    let mut acls = Acls::new();
-    acls.policy(5, "web", "");
-    acls.write(create(TokenWrite { policies: by_name("WEB"), ..token(1) })).unwrap();
-    assert_eq!(acls.token(1).links.policies, [id(5)], "links are stored as IDs");
-    let later = TokenWrite { secret: Secret::default(), now: NOW + 5, description: "new".into(), ..token(1) };
-    acls.write(update(later)).unwrap();
-    let updated = acls.token(1);
-    assert_eq!((updated.secret, updated.created_at, &*updated.description), (secret(1), NOW, "new"));
-    assert!(updated.links.policies.is_empty(), "an update removes the links that it does not contain");
-    let name = id(1);
-    let errors = [
-        (TokenWrite { secret: secret(2), ..token(1) }, "Changing a token's SecretID is not permitted".into()),
-        (TokenWrite { is_local: true, ..token(1) }, format!("Cannot toggle local mode of {name}")),
-        (
-            TokenWrite { expires_at: Some(NOW + 9), ..token(1) },
-            format!("Cannot change expiration time of {name}"),
-        ),
-        (TokenWrite { auth_method: "m".into(), ..token(1) }, format!("Cannot change AuthMethod of {name}")),
-        (token(2), format!("Cannot find token \"{}\"", id(2))),
-    ];
-    for (token, expected) in errors {
-        assert_eq!(acls.error(update(token)), expected);
+fn rules_determine_the_rights() {
+    for Case { title, policies, rights } in CASES {
+        check(title, &authorizer(policies, DefaultPolicy::Deny), rights);
+        let reversed: Vec<&str> = policies.iter().rev().copied().collect();
+        check(title, &authorizer(&reversed, DefaultPolicy::Deny), rights);
     }
 }
 
 #[test]
-fn only_the_description_of_a_clone_is_new() {
-    let mut acls = Acls::new();
-    acls.policy(5, "a", "key \"a\" { policy = \"read\" }");
-    let expires_at = Some(NOW + MINUTE);
-    acls.write(create(TokenWrite { policies: by_name("a"), is_local: true, expires_at, ..token(1) }))
-        .unwrap();
-    let clone = |original, number| {
-        let (accessor, secret) = (id(number), secret(number));
-        let clone =
-            CloneToken { original: id(original), accessor, secret, description: "copy".into(), now: NOW };
-        AclWrite::CloneToken(clone.into())
-    };
-    acls.write(clone(1, 2)).unwrap();
-    let copy = acls.token(2);
-    assert_eq!((copy.links, copy.is_local, copy.expires_at), (acls.token(1).links, true, expires_at));
-    assert!(acls.may(2, Resource::Key, Operation::Read, "a"));
-    assert_eq!(acls.error(clone(7, 8)), "token does not exist: ACL not found");
-}
-
-#[test]
-fn own_token_and_the_anonymous_one_cannot_be_deleted() {
-    let mut acls = Acls::new();
-    acls.write(create(token(1))).unwrap();
-    let delete = |accessor, caller| AclWrite::DeleteToken { accessor, caller };
-    assert_eq!(
-        acls.error(delete(id(1), Some(id(1)))),
-        "Deletion of the request's authorization token is not permitted"
+fn default_policy_allow_never_permits_acl_rights() {
+    let denied = authorizer(&[r#"key_prefix "a" { policy = "deny" }"#], DefaultPolicy::Allow);
+    let rights = ["-key:write a1", "+key:write b", "-key:write-prefix", "+key:write-prefix b"];
+    check("default policy allow", &denied, &rights);
+    check("default policy allow", &denied, &["+operator:write", "+mesh:write", "-acl:read", "-acl:write"]);
+    check(
+        "default policy allow",
+        &denied,
+        &["+intention:read *", "+intention:write *", "+service:write Web"],
     );
-    assert_eq!(acls.error(delete(ANONYMOUS, None)), "Delete operation not permitted on the anonymous token");
-    assert_eq!(acls.write(delete(id(1), None)), Ok(Answer::Done));
-    assert_eq!(acls.write(delete(id(1), None)), Ok(Answer::NotDone));
 }
 
 #[test]
-fn expired_tokens_are_invalid_and_then_deleted() {
-    let mut acls = Acls::new();
-    let expires_at = Some(NOW + MINUTE);
-    acls.write(create(TokenWrite { expires_at, is_local: true, ..token(1) })).unwrap();
-    acls.write(create(TokenWrite { expires_at, ..token(2) })).unwrap();
-    acls.write(create(token(3))).unwrap();
-    assert_eq!(acls.0.next_token_expiry(false), expires_at);
-    let resolve = |acls: &Acls, now| acls.0.resolve_token(&secret(1).0, now).map(|token| token.accessor);
-    assert_eq!(resolve(&acls, NOW + MINUTE - 1), Ok(id(1)));
-    assert_eq!(resolve(&acls, NOW + MINUTE), Err(AclRefusal::NotFound));
-    let mut count = |now, only_local| {
-        acls.write(AclWrite::ExpireTokens { now, only_local }).unwrap();
-        acls.0.tokens().count()
-    };
-    assert_eq!([count(NOW, false), count(NOW + MINUTE, true), count(NOW + MINUTE, false)], [4, 3, 2]);
-}
-
-#[test]
-fn bootstrap_needs_the_reset_index_the_second_time() {
-    let mut acls = Acls::new();
-    let bootstrap = |number, reset_index| {
-        let (accessor, secret) = (id(number), secret(number));
-        AclWrite::Bootstrap(
-            Bootstrap { accessor, secret, now: NOW, reset_index, ..Bootstrap::default() }.into(),
-        )
-    };
-    let unknown = |acls: &Acls| acls.0.resolve_token("x", NOW).unwrap_err().to_string();
-    assert!(unknown(&acls).starts_with("ACL system must be bootstrapped before"));
-    acls.write(bootstrap(1, None)).unwrap();
-    assert_eq!(unknown(&acls), "ACL not found");
-    assert!(acls.may(1, Resource::Acl, Operation::Write, ""));
-    let index = acls.0.acl_reset_index().unwrap();
-    assert_eq!(index, acls.0.index());
-    let again = format!("Permission denied: ACL bootstrap no longer allowed (reset index: {index})");
-    assert_eq!(acls.error(bootstrap(2, None)), again);
-    let wrong = format!("Invalid bootstrap reset index (specified 99, reset index: {index})");
-    assert_eq!(acls.error(bootstrap(2, Some(99))), wrong);
-    assert_eq!(
-        acls.error(bootstrap(1, Some(index))),
-        "Provided token cannot be used because a token with that secret already exists."
-    );
-    acls.write(bootstrap(2, Some(index))).unwrap();
-    assert!(acls.may(1, Resource::Acl, Operation::Write, ""), "the earlier token stays valid");
-    assert!(acls.0.acl_reset_index().unwrap() > index);
-}
-
-/// Without this, any client could bootstrap a datacenter that has copied its tokens from another one.
-#[test]
-fn existing_tokens_count_as_a_bootstrap() {
-    let mut acls = Acls::new();
-    acls.write(AclWrite::CreateToken(Box::new(TokenWrite {
-        accessor: id(1),
-        secret: secret(1),
-        ..TokenWrite::default()
-    })))
-    .unwrap();
-    let bootstrap = Bootstrap { accessor: id(2), secret: secret(2), now: NOW, ..Bootstrap::default() };
-    let error = acls.error(AclWrite::Bootstrap(bootstrap.clone().into()));
-    assert_eq!(error, "Permission denied: ACL bootstrap no longer allowed (reset index: 1)");
-    acls.write(AclWrite::Bootstrap(Bootstrap { reset_index: Some(1), ..bootstrap }.into())).unwrap();
-}
-
-#[test]
-fn requests_without_a_secret_are_anonymous() {
-    let acls = Acls::new();
-    for secret in ["", "anonymous"] {
-        assert_eq!(acls.0.resolve_token(secret, NOW).unwrap().accessor, ANONYMOUS);
-    }
-    for secret in ["allow", "deny", "manage"] {
-        assert_eq!(acls.0.resolve_token(secret, NOW).unwrap_err().to_string(), "Cannot resolve root ACL");
-    }
-    assert!(!format!("{:?}", acls.0.token(ANONYMOUS)).contains("\"anonymous\""), "secrets are not logged");
-}
-
-#[test]
-fn policy_names_are_validated_and_unique() {
-    let mut acls = Acls::new();
-    acls.policy(1, "One", "");
-    acls.policy(2, "team/a", "");
-    let create = |name: &str| AclWrite::CreatePolicy(policy(3, name, "").into());
-    let errors = [
-        ("ONE", "A Policy with Name \"ONE\" already exists"),
-        ("", "no Name is set"),
-        ("a b", "invalid Name. Only alphanumeric characters, a single '/', '-' and '_' are allowed"),
-        ("a/b/c", "invalid Name. Only alphanumeric characters, a single '/', '-' and '_' are allowed"),
-        ("builtin/x", "invalid Name. Names cannot be prefixed with '/' or 'builtin/'"),
-        (&"a".repeat(129), "invalid Name. Length must be greater than 0 and less than 128"),
-    ];
-    for (name, expected) in errors {
-        assert_eq!(acls.error(create(name)), format!("Invalid Policy: {expected}"));
-    }
-    let update = |policy: Policy| AclWrite::UpdatePolicy(policy.into());
-    assert_eq!(
-        acls.error(update(policy(2, "one", ""))),
-        "Invalid Policy: A policy with name \"one\" already exists"
-    );
-    assert_eq!(acls.error(update(policy(3, "x", ""))), format!("cannot find policy {}", id(3)));
-}
-
-#[test]
-fn builtin_policies_can_only_be_renamed() {
-    let mut acls = Acls::new();
-    let management = Policy::clone(acls.0.policy(Builtin::GlobalManagement.id()).unwrap());
-    let update = |policy: Policy| AclWrite::UpdatePolicy(policy.into());
-    assert_eq!(
-        acls.error(update(Policy { rules: "".into(), ..management.clone() })),
-        "Changing the Rules for the builtin global-management policy is not permitted"
-    );
-    assert_eq!(
-        acls.error(update(Policy { datacenters: vec!["dc1".into()], ..management.clone() })),
-        "Changing the Datacenters of the global-management policy is not permitted"
-    );
-    assert_eq!(
-        acls.error(AclWrite::DeletePolicy(management.id)),
-        "Delete operation not permitted on the builtin global-management policy"
-    );
-    acls.write(update(Policy { name: "admin".into(), ..management })).unwrap();
-    let index = acls.0.index();
-    acls.write(AclWrite::prepare(NOW + 1)).unwrap();
-    assert!(acls.0.policy_by_name("admin").is_some(), "the next leader keeps the name");
-    assert_eq!(acls.0.index(), index, "the next leader changes nothing");
-}
-
-#[test]
-fn deleted_policies_and_roles_disappear_from_tokens() {
-    let mut acls = Acls::new();
-    acls.policy(1, "read", "key \"r\" { policy = \"read\" }");
-    acls.policy(2, "write", "key \"r\" { policy = \"write\" }");
-    let role = RoleWrite { id: id(3), name: "dev".into(), policies: by_name("read"), ..RoleWrite::default() };
-    acls.write(AclWrite::CreateRole(role.clone().into())).unwrap();
-    let taken =
-        AclWrite::CreateRole(RoleWrite { id: id(4), name: "DEV".into(), ..RoleWrite::default() }.into());
-    assert_eq!(acls.error(taken), "Invalid Role: A Role with Name \"DEV\" already exists");
-    acls.write(create(TokenWrite { policies: by_name("write"), roles: by_name("dev"), ..token(1) })).unwrap();
-    let rights =
-        |acls: &Acls| [Operation::Read, Operation::Write].map(|op| acls.may(1, Resource::Key, op, "r"));
-    assert_eq!(rights(&acls), [true, true], "the rights of roles and policies add up");
-    acls.write(AclWrite::DeletePolicy(id(2))).unwrap();
-    assert_eq!(rights(&acls), [true, false]);
-    acls.write(AclWrite::DeletePolicy(id(1))).unwrap();
-    assert_eq!(rights(&acls), [false, false], "the role has lost its policy");
-    assert_eq!(acls.write(AclWrite::DeleteRole(id(3))), Ok(Answer::Done));
-    assert!(acls.token(1).roles.is_empty());
-    assert_eq!(acls.write(AclWrite::DeleteRole(id(3))), Ok(Answer::NotDone));
-    assert_eq!(acls.error(AclWrite::UpdateRole(role.into())), format!("cannot find role {}", id(3)));
-}
-
-#[test]
-fn policies_and_identities_may_be_limited_to_datacenters() {
-    let mut acls = Acls::new();
-    let elsewhere =
-        Policy { datacenters: vec!["dc9".into()], ..policy(1, "p", "key \"a\" { policy = \"read\" }") };
-    acls.write(AclWrite::CreatePolicy(elsewhere.into())).unwrap();
-    let services = vec![service("web", &[]), service("web", &["dc9"]), service("db", &["dc9"])];
-    let nodes = vec![node("n", "dc1"), node("m", "dc9")];
-    acls.write(create(TokenWrite { policies: by_name("p"), services, nodes, ..token(1) })).unwrap();
-    assert!(!acls.may(1, Resource::Key, Operation::Read, "a"));
+fn builtin_policies_and_identities_have_their_rules() {
+    let [management, read_only] = Builtin::ALL.map(Builtin::rules);
     assert!(
-        acls.may(1, Resource::Service, Operation::Write, "web"),
-        "an identity for all datacenters stays valid"
+        management
+            .starts_with("\nacl = \"write\"\nagent_prefix \"\" {\n\tpolicy = \"write\"\n}\nevent_prefix")
     );
-    assert!(!acls.may(1, Resource::Service, Operation::Write, "db"));
-    assert!(acls.may(1, Resource::Node, Operation::Write, "n"));
-    assert!(!acls.may(1, Resource::Node, Operation::Write, "m"));
-}
-
-#[test]
-fn rules_are_compiled_again_only_after_a_change() {
-    let mut acls = Acls::new();
-    acls.policy(1, "a", "key \"a\" { policy = \"read\" }");
-    let role = |name: &str| RoleWrite {
-        id: id(2),
-        name: name.into(),
-        policies: by_name("a"),
-        ..RoleWrite::default()
-    };
-    acls.write(AclWrite::CreateRole(role("r").into())).unwrap();
-    acls.write(create(TokenWrite { roles: by_name("r"), ..token(1) })).unwrap();
-    let mut authorizers = Authorizers::new("dc1".into(), DefaultPolicy::Deny);
-    let mut get = |acls: &Acls| authorizers.get(&acls.0, acls.0.token(id(1)).unwrap()).unwrap();
-    let may_write =
-        |authorizer: &Authorizer| authorizer.may(&Right::new(Resource::Key, Operation::Write, "a")).allowed;
-    let first = get(&acls);
-    acls.write(create(token(3))).unwrap();
-    assert!(Arc::ptr_eq(&first, &get(&acls)), "another token has no effect");
-    let changed = policy(1, "a", "key \"a\" { policy = \"write\" }");
-    acls.write(AclWrite::UpdatePolicy(changed.into())).unwrap();
-    let second = get(&acls);
-    assert!(!may_write(&first) && may_write(&second));
-    acls.write(AclWrite::DeleteRole(id(2))).unwrap();
-    assert!(!may_write(&get(&acls)));
-    let damaged = policy(4, "damaged", "unknown = \"write\"");
-    acls.write(AclWrite::CreatePolicy(damaged.into())).unwrap();
-    acls.write(update(TokenWrite { policies: by_name("damaged"), ..token(1) })).unwrap();
-    let error = authorizers.get(&acls.0, acls.0.token(id(1)).unwrap()).unwrap_err().to_string();
-    assert!(error.starts_with("Failed to parse ACL rules: At 1:"), "unknown rules are not skipped: {error}");
-}
-
-#[test]
-fn rights_of_one_token_do_not_reach_another() {
-    let mut acls = Acls::new();
-    acls.policy(1, "a", "service \"x\" { policy = \"read\" }");
-    acls.write(create(TokenWrite { policies: by_name("a"), services: vec![service("x", &[])], ..token(1) }))
-        .unwrap();
-    acls.write(create(TokenWrite { policies: by_name("a"), ..token(2) })).unwrap();
-    assert!(acls.may(1, Resource::Service, Operation::Write, "x"));
-    assert!(!acls.may(2, Resource::Service, Operation::Write, "x"));
-}
-
-#[test]
-fn invalid_identities_are_rejected() {
-    let mut acls = Acls::new();
-    let service_errors = [
-        (
-            service("Web", &[]),
-            "Service identity \"Web\" has an invalid name. Only lowercase alphanumeric characters, '-' and '_' are allowed",
-        ),
-        (service("", &[]), "Service identity is missing the service name field on this token"),
-        (
-            service("web", &["dc1"]),
-            "Service identity \"web\" cannot specify a list of datacenters on a local token",
-        ),
+    assert!(management.ends_with("}\nsession_prefix \"\" {\n\tpolicy = \"write\"\n}"));
+    let all = ["+acl:write", "+keyring:write", "+key:write-prefix", "+intention:write *", "+service:write A"];
+    check("global-management", &authorizer(&[&management], DefaultPolicy::Deny), &all);
+    let denied = [&*management, r#"service "web" { policy = "deny" }"#];
+    let rights = ["-service:read web", "+service:write a"];
+    check("global-management is no exception", &authorizer(&denied, DefaultPolicy::Deny), &rights);
+    let rights =
+        ["+key:read a", "-key:write a", "+acl:read", "+operator:read", "+node:read n", "+intention:read a"];
+    check("read only", &authorizer(&[&read_only], DefaultPolicy::Deny), &rights);
+    let rights = [
+        "+service:write web",
+        "+service:write web-sidecar-proxy",
+        "+service:read db",
+        "+node:read n",
+        "-key:read a",
+        "-node:write n",
+        "-service:write db",
     ];
-    for (identity, expected) in service_errors {
-        let token = TokenWrite { services: vec![identity], is_local: true, ..token(1) };
-        assert_eq!(acls.error(create(token)), expected);
-    }
-    let node_errors = [
-        (node("n", ""), "Node identity is missing the datacenter field on this token"),
+    check("service identity", &authorizer(&[&service_identity_rules("web")], DefaultPolicy::Deny), &rights);
+    let rights = ["+node:write n", "+service:read a", "-node:read m", "-session:write n", "-agent:read n"];
+    check("node identity", &authorizer(&[&node_identity_rules("n")], DefaultPolicy::Deny), &rights);
+    assert!(
+        is_identity_name("a-b_1")
+            && !is_identity_name("Web")
+            && !is_identity_name("")
+            && !is_identity_name("a.b")
+    );
+}
+
+#[test]
+fn decision_names_the_rule_and_its_policy() {
+    let policies = [r#"service_prefix "" { policy = "read" }"#, r#"service_prefix "" { policy = "deny" }"#];
+    let authorizer = authorizer(&policies, DefaultPolicy::Deny);
+    let rule = |resource, name| {
+        let decision = authorizer.may(&Right::new(resource, Operation::Read, name));
+        decision.rule.map(|(rule, policy)| format!("{policy}: {rule}"))
+    };
+    assert_eq!(rule(Resource::Service, "web").unwrap(), r#"p1: service_prefix "" { policy = "deny" }"#);
+    assert_eq!(rule(Resource::Node, "oak"), None);
+}
+
+#[test]
+fn invalid_rules_are_rejected() {
+    let errors = [
         (
-            node("N", "dc1"),
-            "Node identity has an invalid name. Only lowercase alphanumeric characters, '-' and '_' are allowed",
+            r#"service "a" { policy = "read""#,
+            "Failed to parse ACL rules: At 1:31: object expected closing RBRACE got: EOF",
         ),
+        (
+            "acl = \"read\"\nservices \"a\" { policy = \"read\" }",
+            "Failed to parse ACL rules: At 2:1: unknown resource \"services\"",
+        ),
+        (
+            r#"service "a" { policy = "read" polcy = "x" }"#,
+            "Failed to parse ACL rules: At 1:39: unknown key \"polcy\" in the rule service \"a\"",
+        ),
+        (
+            r#"service { policy = "read" }"#,
+            "Failed to parse ACL rules: At 1:20: expected service \"NAME\" { policy = \"LEVEL\" }, found a string",
+        ),
+        (
+            r#"key "a" { intentions = "read" }"#,
+            "Failed to parse ACL rules: At 1:24: unknown key \"intentions\"",
+        ),
+        (r#"service "a" { }"#, "Failed to parse ACL rules: At 1:1: the rule service \"a\" has no policy"),
+        (r#"{"acl": "read""#, "Failed to parse ACL rules: At 1:"),
+        (
+            r#"service "a" { policy = "bad" }"#,
+            "Invalid service policy: \"bad\" of \"a\" at 1:24; expected read, write or deny",
+        ),
+        (r#"service "a" { policy = "list" }"#, "Invalid service policy: \"list\""),
+        (r#"service "a" { policy = "read" intentions = "x" }"#, "Invalid service intentions policy: \"x\""),
+        (
+            r#"key_prefix "a" { policy = "x" }"#,
+            "Invalid key_prefix policy: \"x\" of \"a\" at 1:27; expected read, list, write or deny",
+        ),
+        (r#"acl = "list""#, "Invalid acl policy: \"list\""),
+        (r#"keyring = "x""#, "Invalid keyring policy: \"x\""),
+        ("acl = 1", "Failed to parse ACL rules: At 1:7: expected acl = \"LEVEL\", found a int"),
     ];
-    for (identity, expected) in node_errors {
-        assert_eq!(acls.error(create(TokenWrite { nodes: vec![identity], ..token(1) })), expected);
+    for (text, expected) in errors {
+        let error = Rules::parse(text).expect_err(text).to_string();
+        assert!(error.starts_with(expected), "{text}\n{error}\n{expected}");
     }
 }
 
 #[test]
-fn deleted_auth_method_takes_its_rules_and_tokens_along() {
-    let mut acls = Acls::new();
-    let method = |kind: &str| AuthMethod { name: "m".into(), kind: kind.into(), ..AuthMethod::default() };
-    let set = |method: AuthMethod| AclWrite::SetAuthMethod(method.into());
-    assert_eq!(
-        acls.error(set(method("oidc"))),
-        "Invalid Auth Method: Type should be one of: [aws-iam jwt kubernetes]"
-    );
-    acls.write(set(method("jwt"))).unwrap();
-    assert_eq!(acls.error(set(method("kubernetes"))), "the Type field of an Auth Method is immutable");
-    let rule = |method: &str, bind_type: &str| BindingRule {
-        id: id(2),
-        auth_method: method.into(),
-        bind_type: bind_type.into(),
-        bind_name: "web".into(),
-        ..BindingRule::default()
+fn rights_are_parsed_and_formatted_like_in_consul() {
+    let error = |resource, operation| Right::parse(resource, operation, "").unwrap_err().to_string();
+    assert_eq!(error("foo", "read"), "Invalid ACL resource requested: \"foo\"");
+    assert_eq!(error("service", "list"), "Invalid access level for service resource: list");
+    let text = |resource, operation, name| Right::parse(resource, operation, name).unwrap().to_string();
+    assert_eq!(text("service", "write", "web"), "'service:write' on \"web\"");
+    assert_eq!(text("key", "write-prefix", "kv/"), "'key:write' on \"kv/\"");
+    assert_eq!(text("key", "list", ""), "'key:list'");
+    assert_eq!(text("acl", "read", ""), "'acl:read'");
+}
+
+/// Decides like [`Authorizer::may`], but searches all rules each time.
+fn naive_may(rules: &[Rule], default_policy: DefaultPolicy, right: &Right<'_>) -> bool {
+    let as_written = naive_decide(rules, default_policy, right, |name| name.to_vec());
+    as_written
+        && (!right.resource.ignores_case()
+            || naive_decide(rules, default_policy, right, <[u8]>::to_ascii_lowercase))
+}
+
+fn naive_decide(
+    rules: &[Rule],
+    default: DefaultPolicy,
+    right: &Right<'_>,
+    spell: fn(&[u8]) -> Vec<u8>,
+) -> bool {
+    let mut resource = right.resource;
+    let has_rules = |resource| rules.iter().any(|rule| rule.resource == resource);
+    if matches!(resource, Resource::Mesh | Resource::Peering) && !has_rules(resource) {
+        resource = Resource::Operator;
+    }
+    let default = default == DefaultPolicy::Allow && resource != Resource::Acl;
+    let source = if resource == Resource::Intention { Resource::Service } else { resource };
+    let rules: Vec<(&Rule, Vec<u8>)> = rules
+        .iter()
+        .filter(|rule| rule.resource == source)
+        .map(|rule| (rule, spell(rule.name.as_bytes())))
+        .collect();
+    let name = if resource.has_names() { spell(right.name) } else { vec![] };
+    let level = |matches: Match, name: &[u8]| {
+        let same = || {
+            rules.iter().filter(|(rule, own)| rule.matches == matches && own == name).map(|(rule, _)| rule)
+        };
+        let level = same().map(|rule| rule.level).max()?;
+        if resource != Resource::Intention {
+            return Some(level);
+        }
+        let derived = if level == Level::Deny { Level::Deny } else { Level::Read };
+        Some(same().filter_map(|rule| rule.intentions).max().unwrap_or(derived))
     };
-    let create_rule = |rule: BindingRule| AclWrite::CreateBindingRule(rule.into());
-    assert_eq!(acls.error(create_rule(rule("", "x"))), "Invalid Binding Rule: no AuthMethod is set");
-    assert_eq!(acls.error(create_rule(rule("m", "x"))), "Invalid Binding Rule: unknown BindType \"x\"");
-    assert_eq!(acls.error(create_rule(rule("q", "role"))), "cannot find auth method with name \"q\"");
-    acls.write(create_rule(rule("m", "role"))).unwrap();
-    let other = AclWrite::UpdateBindingRule(rule("q", "role").into());
-    assert_eq!(acls.error(other), "the AuthMethod field of an Binding Rule is immutable");
-    let login = |number, method: &str| {
-        AclWrite::Login(TokenWrite { auth_method: method.into(), ..token(number) }.into())
+    let longest_prefix =
+        |name: &[u8]| (0..=name.len()).rev().find_map(|end| level(Match::Prefix, &name[..end]));
+    let mut all_levels = rules.iter().map(|(rule, own)| (own, level(rule.matches, own).unwrap()));
+    let is_any = resource == Resource::Intention && right.name == b"*";
+    if right.operation == Operation::WritePrefix || is_any && right.operation == Operation::Write {
+        let prefix = if is_any { vec![] } else { name };
+        return longest_prefix(&prefix).map_or(default, |level| level == Level::Write)
+            && all_levels.all(|(own, level)| !own.starts_with(&prefix) || level == Level::Write);
+    }
+    if is_any {
+        return all_levels.any(|(_, level)| level != Level::Deny)
+            || level(Match::Prefix, b"").is_none() && default;
+    }
+    match level(Match::Exact, &name).or_else(|| longest_prefix(&name)) {
+        None => default,
+        Some(Level::Deny) => false,
+        Some(Level::Read) => right.operation == Operation::Read,
+        Some(Level::List) => matches!(right.operation, Operation::Read | Operation::List),
+        Some(Level::Write) => true,
+    }
+}
+
+fn random_name(rng: &mut Rng) -> String {
+    (0..rng.usize(..5)).map(|_| rng.choice(['a', 'a', 'b', 'A', '/']).unwrap()).collect()
+}
+
+fn random_rules(rng: &mut Rng) -> String {
+    let named = ["agent", "event", "key", "node", "query", "service", "session"];
+    let rule = |rng: &mut Rng| {
+        let level = rng.choice(["read", "write", "write", "deny"]).unwrap();
+        if rng.u8(..10) == 0 {
+            let resource = rng.choice(["acl", "keyring", "operator", "mesh", "peering"]).unwrap();
+            return format!("{resource} = \"{level}\"\n");
+        }
+        let (resource, suffix) = (rng.choice(named).unwrap(), rng.choice(["", "_prefix"]).unwrap());
+        let level = if resource == "key" && rng.bool() { "list" } else { level };
+        let intentions = match resource == "service" && rng.bool() {
+            true => format!(" intentions = \"{}\"", rng.choice(["read", "write", "deny"]).unwrap()),
+            false => String::new(),
+        };
+        format!("{resource}{suffix} \"{}\" {{ policy = \"{level}\"{intentions} }}\n", random_name(rng))
     };
-    assert_eq!(acls.error(login(1, "q")), "ACL not found: auth method \"q\" not found");
-    acls.write(login(1, "m")).unwrap();
-    let clone = CloneToken { original: id(1), accessor: id(3), secret: secret(3), ..CloneToken::default() };
-    assert_eq!(
-        acls.error(AclWrite::CloneToken(clone.into())),
-        "Cannot clone a token created from an auth method"
-    );
-    assert_eq!(
-        acls.write(AclWrite::DeleteAuthMethod { name: "m".into(), only_local: false }),
-        Ok(Answer::Done)
-    );
-    assert_eq!((acls.0.binding_rules().count(), acls.0.token(id(1))), (0, None));
-    assert_eq!(
-        acls.write(AclWrite::DeleteAuthMethod { name: "m".into(), only_local: false }),
-        Ok(Answer::NotDone)
-    );
+    (0..rng.usize(..30)).map(|_| rule(rng)).collect()
 }
 
 #[test]
-fn old_servers_receive_no_acl_commands() {
-    assert_eq!(Command::Acl(AclWrite::prepare(NOW)).version(), 4);
-    let acls = Acls::new();
-    assert!(acls.0.has_acls() && !Catalog::default().has_acls());
-    assert!(acls.0.row_keys().next().is_none(), "replicas on client agents contain no tokens");
+fn damaged_rules_cause_no_panic() {
+    let mut rng = Rng::with_seed(7);
+    for _ in 0..3000 {
+        let mut text: Vec<char> = random_rules(&mut rng).chars().collect();
+        for _ in 0..rng.usize(1..4) {
+            let at = rng.usize(..=text.len());
+            let inserted = rng.choice(['{', '}', '"', '=', '[', '\n', '<', 'é']);
+            text.splice(at..(at + rng.usize(..3)).min(text.len()), inserted);
+        }
+        let text: String = text.into_iter().collect();
+        if let Err(error) = Rules::parse(&text) {
+            assert!(error.to_string().contains("nvalid") || error.to_string().contains(" At "), "{error}");
+        }
+    }
+}
+
+/// The variable `LICTOR_ACL_SEED` repeats a run.
+#[test]
+fn compiled_rules_decide_like_a_naive_evaluator() {
+    let seed = std::env::var("LICTOR_ACL_SEED").ok().and_then(|seed| seed.parse().ok());
+    let seed = seed.unwrap_or_else(|| fastrand::u64(..));
+    println!("LICTOR_ACL_SEED={seed}");
+    let mut rng = Rng::with_seed(seed);
+    for _ in 0..1000 {
+        let texts: Vec<String> = (0..rng.usize(1..4)).map(|_| random_rules(&mut rng)).collect();
+        let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
+        let default_policy = if rng.bool() { DefaultPolicy::Allow } else { DefaultPolicy::Deny };
+        let authorizer = authorizer(&texts, default_policy);
+        let rules: Vec<Rule> = texts.iter().flat_map(|text| Rules::parse(text).unwrap().0).collect();
+        for _ in 0..50 {
+            let resource = rng.choice(Resource::ALL).unwrap();
+            let mut operations = vec![Operation::Read, Operation::Write];
+            if resource == Resource::Key {
+                operations.extend([Operation::List, Operation::WritePrefix]);
+            }
+            let operation = rng.choice(operations).unwrap();
+            let name = if rng.u8(..10) == 0 { "*".into() } else { random_name(&mut rng) };
+            let right = Right::new(resource, operation, &name);
+            let (decision, expected) = (authorizer.may(&right), naive_may(&rules, default_policy, &right));
+            assert_eq!(
+                decision.allowed,
+                expected,
+                "{right} {default_policy:?} {:?}\n{}",
+                decision.rule,
+                texts.concat()
+            );
+            if matches!(operation, Operation::Read | Operation::Write)
+                && authorizer.may_all(resource, operation)
+            {
+                assert!(decision.allowed, "may_all permits {right} {default_policy:?}\n{}", texts.concat());
+            }
+        }
+    }
 }
 
 #[test]
-fn commands_that_write_acls_are_recognized() {
-    let restore = |rows: Vec<Row>| Command::Restore(Restore::Rows { id: id(1), rows: rows.into() });
-    let rows: Vec<Row> = Acls::new().0.rows().collect();
-    let nested = Row::Staged { id: id(1), rows: rows.clone().into() };
-    assert!(Command::Acl(AclWrite::prepare(NOW)).writes_acls());
-    assert!(restore(rows).writes_acls() && restore(vec![nested]).writes_acls());
-    assert!(!restore(Catalog::default().rows().collect()).writes_acls());
-    assert!(!Command::SetDatacenterId(id(1)).writes_acls());
+fn equal_read_rules_permit_the_same_reads() {
+    let read_rules = |text: &str| {
+        let authorizer = authorizer(&[text], DefaultPolicy::Deny);
+        authorizer.read_rules(Resource::Service).len()
+    };
+    assert_eq!(read_rules(r#"service_prefix "" { policy = "read" } service "web" { policy = "write" }"#), 2);
+    let mut rng = Rng::with_seed(3);
+    for _ in 0..1000 {
+        let text = random_rules(&mut rng);
+        let original = authorizer(&[&text], DefaultPolicy::Deny);
+        for resource in [Resource::Node, Resource::Service] {
+            let name = if resource == Resource::Node { "node" } else { "service" };
+            let rule = |(own, matches, is_allowed): (&str, Match, bool)| {
+                let suffix = if matches == Match::Prefix { "_prefix" } else { "" };
+                let level = if is_allowed { "read" } else { "deny" };
+                format!("{name}{suffix} \"{own}\" {{ policy = \"{level}\" }}\n")
+            };
+            // The first one is the default policy.
+            let rules: String = original.read_rules(resource).into_iter().skip(1).map(rule).collect();
+            let copy = authorizer(&[&rules], DefaultPolicy::Deny);
+            for _ in 0..20 {
+                let name = random_name(&mut rng);
+                let [original, copy] = [&original, &copy]
+                    .map(|authorizer| authorizer.may(&Right::new(resource, Operation::Read, &name)).allowed);
+                assert_eq!(original, copy, "{resource:?} {name:?}\n{text}\n{rules}");
+            }
+        }
+    }
 }
 
+/// Prints how long a decision takes. Run it with `--release --ignored --nocapture`.
 #[test]
-fn changes_wake_readers_of_the_table_and_of_the_object() {
-    let mut acls = Acls::new();
-    let (reply, changes) = acls.0.apply(Command::Acl(create(token(1))));
-    assert!(reply.unwrap().changed);
-    assert_eq!(changes.topics, [Topic::Acl(Table::AclTokens), Topic::AclObject(id(1))]);
-    assert_eq!(acls.0.table_index(Table::AclTokens), acls.0.index());
-    let (reply, changes) = acls.0.apply(Command::Acl(update(token(1))));
-    assert!(!reply.unwrap().changed && changes.topics.is_empty(), "an equal token is not a change");
-    let (reply, _) = acls.0.apply(Command::Acl(create(token(1))));
-    assert!(matches!(reply, Err(Refusal::Acl(AclRefusal::IdInUse(_)))));
+#[ignore = "it measures and checks nothing"]
+#[allow(clippy::disallowed_methods, reason = "it measures time")]
+fn time_of_a_decision() {
+    let rule = |at: usize| format!("service_prefix \"team{at}-\" {{ policy = \"write\" }}\n");
+    for count in [1, 20, 1000] {
+        let rules: String = (0..count).map(rule).collect();
+        let authorizer = authorizer(&[&rules, &service_identity_rules("web")], DefaultPolicy::Deny);
+        let names: Vec<String> = (0..1000).map(|at| format!("team{at}-service")).collect();
+        let start = Instant::now();
+        let rights =
+            (0..1000).flat_map(|_| &names).map(|name| Right::new(Resource::Service, Operation::Read, name));
+        let allowed = rights.filter(|right| authorizer.may(std::hint::black_box(right)).allowed).count();
+        println!("{count} rules: {} ns, {allowed} allowed", start.elapsed().as_nanos() / 1_000_000);
+    }
 }

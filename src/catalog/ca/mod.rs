@@ -103,7 +103,7 @@ impl Catalog {
         self.ca.roots.get(&())
     }
 
-    pub(crate) fn ca_state(&self) -> Option<&Arc<CaState>> {
+    pub fn ca_state(&self) -> Option<&Arc<CaState>> {
         self.ca.state.get(&())
     }
 
@@ -113,7 +113,7 @@ impl Catalog {
     }
 
     /// Returns the index of the last write to the authority.
-    pub(crate) fn ca_index(&self) -> u64 {
+    pub fn ca_index(&self) -> u64 {
         self.table_index(Table::CaState)
     }
 

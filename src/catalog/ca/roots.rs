@@ -3,11 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    Catalog, Mismatch, Text,
     acl::{Operation, Resource, Right},
-    catalog::{
-        Catalog, Mismatch, Text,
-        table::{Distribution, Reader, Record},
-    },
+    table::{Distribution, Reader, Record},
 };
 
 /// All trusted roots.

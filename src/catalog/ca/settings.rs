@@ -4,8 +4,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    catalog::{Secret, Text},
-    suggest,
+    Secret, Text, suggest,
     syntax::{DurationText, Kind, Member, Value, format_duration, parse_duration},
 };
 
@@ -79,10 +78,10 @@ impl Default for CaSettings {
 
 impl CaSettings {
     /// Maximum life of a leaf. Settings with a longer one are rejected.
-    pub(crate) const LEAF_SECS_MAX: i64 = 8760 * HOUR_SECS;
+    pub const LEAF_SECS_MAX: i64 = 8760 * HOUR_SECS;
 
     /// Reads and checks settings whose keys are in Pascal case or in snake case. Missing keys have their defaults.
-    pub(crate) fn read(members: &[Member]) -> Result<CaSettings, String> {
+    pub fn read(members: &[Member]) -> Result<CaSettings, String> {
         let (mut settings, mut key_type, mut bits) = (CaSettings::default(), "", 0);
         for Member { key, value } in members {
             let plain = key.replace('_', "");
@@ -157,22 +156,22 @@ impl CaSettings {
         })
     }
 
-    pub(crate) fn leaf_secs(&self) -> i64 {
+    pub fn leaf_secs(&self) -> i64 {
         self.leaf_ttl.nanos / SECOND_NANOS
     }
 
-    pub(crate) fn intermediate_secs(&self) -> i64 {
+    pub fn intermediate_secs(&self) -> i64 {
         self.intermediate_ttl.nanos / SECOND_NANOS
     }
 
-    pub(crate) fn root_secs(&self) -> i64 {
+    pub fn root_secs(&self) -> i64 {
         self.root_ttl.nanos / SECOND_NANOS
     }
 }
 
 impl KeyKind {
     /// Returns the values of `PrivateKeyType` and `PrivateKeyBits`.
-    pub(crate) fn type_and_bits(self) -> (&'static str, u16) {
+    pub fn type_and_bits(self) -> (&'static str, u16) {
         match self {
             KeyKind::Ec(bits) => ("ec", bits),
             KeyKind::Rsa(bits) => ("rsa", bits),

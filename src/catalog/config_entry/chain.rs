@@ -19,13 +19,14 @@ use super::{
     splitter::{Split, Weight},
 };
 use crate::{
-    catalog::{Catalog, HealthService, Key, Text, Topic, fold_key},
+    Catalog, HealthService, Key, Text, Topic,
     filter::{Filter, Invalid},
+    fold_key,
 };
 
 /// The datacenter of a client, and the settings of its upstream. Empty values have no effect.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct ChainOptions {
+pub struct ChainOptions {
     pub datacenter: Text,
     /// Replaces the protocol of the chain. If it has no requests, routers and splitters do not apply.
     pub protocol: Text,
@@ -34,7 +35,7 @@ pub(crate) struct ChainOptions {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Chain {
+pub struct Chain {
     pub service: Text,
     pub protocol: Text,
     /// Whether an option other than the datacenter has changed the chain.
@@ -50,7 +51,7 @@ pub(crate) struct Chain {
 
 /// The step that follows a route.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Next {
+pub enum Next {
     /// The splitter of a service.
     Split(Text, Vec<Share>),
     Resolve(Box<Resolution>),
@@ -58,7 +59,7 @@ pub(crate) enum Next {
 
 /// One part of the traffic of a splitter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Share {
+pub struct Share {
     /// The innermost split, with the header changes of the outer ones.
     pub definition: Split,
     /// The product of the weights of all these splits.
@@ -68,7 +69,7 @@ pub(crate) struct Share {
 
 /// What the resolver of a service says about one target.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Resolution {
+pub struct Resolution {
     pub target: Target,
     /// The targets to use in this order while the earlier ones have no healthy instance.
     pub failover: Vec<Target>,
@@ -81,7 +82,7 @@ pub(crate) struct Resolution {
 /// The instances of a service, or of one of its subsets, in one datacenter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Target {
+pub struct Target {
     pub service: Text,
     /// Name of the subset. Empty for all instances.
     pub subset_name: Text,
@@ -97,7 +98,7 @@ pub(crate) struct Target {
 
 /// Reason why entries contradict each other. Most texts equal Consul's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ChainError {
+pub enum ChainError {
     #[error(
         "discovery chain {chain:?} uses a protocol {protocol:?} that does not permit advanced routing or splitting behavior"
     )]
@@ -149,7 +150,7 @@ impl Catalog {
     /// # Errors
     /// If entries contradict each other. Writes prevent that, so it needs a catalog that lacks some entries: a replica
     /// with limited rights, or a datacenter that is still copying them.
-    pub(crate) fn chain(&self, service: &str, options: &ChainOptions) -> Result<Chain, ChainError> {
+    pub fn chain(&self, service: &str, options: &ChainOptions) -> Result<Chain, ChainError> {
         let (service, own_protocol) = (Text::from(service), self.protocol(service));
         let protocol = if options.protocol.is_empty() { own_protocol } else { &options.protocol };
         let routes_requests = options.protocol.is_empty() || is_http(protocol);
@@ -218,19 +219,19 @@ impl Catalog {
 
 impl Chain {
     /// Returns the parts into which the traffic without a special route is divided.
-    pub(crate) fn splits(&self) -> Vec<(Weight, &Resolution)> {
+    pub fn splits(&self) -> Vec<(Weight, &Resolution)> {
         self.next.splits()
     }
 
     /// Returns whether no router, splitter or resolver applies.
-    pub(crate) fn is_default(&self) -> bool {
+    pub fn is_default(&self) -> bool {
         let is_own =
             |resolution: &Resolution| resolution.is_default && resolution.target.service == self.service;
         self.routes.is_empty() && matches!(&self.next, Next::Resolve(resolution) if is_own(resolution))
     }
 
     /// Returns the topics of all entries on which this chain depends, whether they exist or not.
-    pub(crate) fn topics(&self) -> Vec<Topic> {
+    pub fn topics(&self) -> Vec<Topic> {
         let kinds = [EntryKind::ServiceDefaults, EntryKind::Resolver, EntryKind::Splitter];
         let of_services = self.services.iter().flat_map(|service| kinds.map(|kind| kind.topic(service)));
         of_services
@@ -240,7 +241,7 @@ impl Chain {
 }
 
 impl Next {
-    pub(crate) fn splits(&self) -> Vec<(Weight, &Resolution)> {
+    pub fn splits(&self) -> Vec<(Weight, &Resolution)> {
         match self {
             Next::Split(_, shares) => shares.iter().map(|share| (share.weight, &share.resolution)).collect(),
             Next::Resolve(resolution) => vec![(Weight::ALL, &**resolution)],
@@ -250,19 +251,19 @@ impl Next {
 
 impl Resolution {
     /// Returns the target, and then those of its failover.
-    pub(crate) fn targets(&self) -> impl Iterator<Item = &Target> {
+    pub fn targets(&self) -> impl Iterator<Item = &Target> {
         [&self.target].into_iter().chain(&self.failover)
     }
 }
 
 impl Target {
     /// Returns the ID in Consul's form, such as `v1.web.default.default.dc1`.
-    pub(crate) fn id(&self) -> String {
+    pub fn id(&self) -> String {
         format!("{}{}.default.default.{}", self.subset_label(), self.service, self.datacenter)
     }
 
     /// Returns the server name that a proxy sends in TLS.
-    pub(crate) fn sni(&self, trust_domain: &str) -> String {
+    pub fn sni(&self, trust_domain: &str) -> String {
         match &*self.external_sni {
             "" => format!(
                 "{}{}.default.{}.internal.{trust_domain}",
@@ -275,7 +276,7 @@ impl Target {
     }
 
     /// Returns the filter that selects the instances of the subset. It does not look at `subset.only_passing`.
-    pub(crate) fn filter(&self) -> Result<Filter<HealthService>, Invalid> {
+    pub fn filter(&self) -> Result<Filter<HealthService>, Invalid> {
         if self.subset.filter.is_empty() {
             Ok(Filter::everything())
         } else {

@@ -10,7 +10,7 @@ use super::{
     fields::{DefaultOnly, error_list},
 };
 use crate::{
-    catalog::Text,
+    Text,
     syntax::{
         Diagnostic, Kind, SourceLocation, Value,
         decode::{Decoder, Ignored, Malformed, Source, keys},
@@ -20,7 +20,7 @@ use crate::{
 
 /// Reason why a value is not a config entry. Most texts equal Consul's.
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub(crate) enum DecodeError {
+pub enum DecodeError {
     #[error("Payload does not contain a kind/Kind key at the top level")]
     NoKind,
     #[error("Kind value in payload is not a string")]
@@ -53,7 +53,7 @@ const ERRORS_MAX: usize = 20;
 
 impl DecodeError {
     /// Returns each error with its position. `location` is that of the entry.
-    pub(crate) fn into_diagnostics(self, location: &SourceLocation) -> Vec<Diagnostic> {
+    pub fn into_diagnostics(self, location: &SourceLocation) -> Vec<Diagnostic> {
         match self {
             DecodeError::Fields(errors) => errors,
             other => vec![Diagnostic { location: location.clone(), text: other.to_string() }],
@@ -66,7 +66,7 @@ impl ConfigEntry {
     ///
     /// # Errors
     /// Each line of the text has the position of an error.
-    pub(crate) fn parse_file(name: &str, text: &str) -> Result<Vec<ConfigEntry>, String> {
+    pub fn parse_file(name: &str, text: &str) -> Result<Vec<ConfigEntry>, String> {
         let is_json = text.trim_start_matches('\u{feff}').trim_start().starts_with(['{', '[']);
         let parsed = if is_json { json::parse(&name.into(), text) } else { hcl::parse(&name.into(), text) };
         let parsed = parsed.map_err(|error| error.to_string())?;
@@ -85,7 +85,7 @@ impl ConfigEntry {
     }
 
     /// Decodes an object whose keys are in Pascal case or in snake case. The caller then normalizes the entry.
-    pub(crate) fn decode(value: &Value) -> Result<ConfigEntry, DecodeError> {
+    pub fn decode(value: &Value) -> Result<ConfigEntry, DecodeError> {
         let Kind::Object(members) = &value.kind else { return Err(DecodeError::NoKind) };
         let members = members.iter().filter(|member| member.value.kind != Kind::Null);
         let is_header = |key: &str| {
@@ -131,7 +131,7 @@ impl ConfigEntry {
     }
 
     /// Returns the entry as the API shows it.
-    pub(crate) fn to_json(&self) -> String {
+    pub fn to_json(&self) -> String {
         let mut json = self.content();
         let hash = digest(&SHA256, json.as_bytes())
             .as_ref()
@@ -142,7 +142,7 @@ impl ConfigEntry {
     }
 
     /// Returns the entry as JSON, without the keys that servers compute. Equal entries have equal text.
-    pub(crate) fn content(&self) -> String {
+    pub fn content(&self) -> String {
         let body = match &self.body {
             EntryBody::Mesh(body) => to_json(body),
             EntryBody::ProxyDefaults(body) => to_json(body),
@@ -162,7 +162,7 @@ impl ConfigEntry {
     }
 }
 
-pub(crate) fn to_json(value: &impl Serialize) -> String {
+pub fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("all keys of maps are texts")
 }
 

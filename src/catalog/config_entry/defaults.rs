@@ -6,12 +6,12 @@ use serde_json::Value;
 
 use super::fields::{DefaultOnly, Nanos, error_list, fields};
 use crate::{
-    catalog::{Text, fold},
+    Text, fold,
     syntax::decode::{Settings, Unsupported},
 };
 
 fields! {
-    pub(crate) struct ServiceDefaults {
+    pub struct ServiceDefaults {
         /// Empty if the service has the protocol of the `proxy-defaults`.
         protocol: Text,
         mode: Text,
@@ -31,7 +31,7 @@ fields! {
         _rate_limits: Unsupported = "RateLimits",
     }
 
-    pub(crate) struct ProxyDefaults {
+    pub struct ProxyDefaults {
         config: Settings,
         mode: Text,
         transparent_proxy: TransparentProxy,
@@ -44,14 +44,14 @@ fields! {
         _prioritize_by_locality: Unsupported = "PrioritizeByLocality",
     }
 
-    pub(crate) struct TransparentProxy { outbound_listener_port: u16, dialed_directly: bool }
+    pub struct TransparentProxy { outbound_listener_port: u16, dialed_directly: bool }
 
-    pub(crate) struct MeshGateway { mode: Text }
+    pub struct MeshGateway { mode: Text }
 
     /// The paths that can be reached without mutual TLS.
-    pub(crate) struct Expose { checks: bool, paths: Vec<ExposedPath> }
+    pub struct Expose { checks: bool, paths: Vec<ExposedPath> }
 
-    pub(crate) struct ExposedPath {
+    pub struct ExposedPath {
         listener_port: u16,
         path: Text,
         local_path_port: u16,
@@ -59,7 +59,7 @@ fields! {
         parsed_from_check: bool,
     }
 
-    pub(crate) struct AccessLogs {
+    pub struct AccessLogs {
         enabled: bool,
         disable_listener_logs: bool,
         kind: Text = "Type",
@@ -68,14 +68,14 @@ fields! {
         text_format: Text,
     }
 
-    pub(crate) struct FailoverPolicy { mode: Text, _regions: Unsupported = "Regions" }
+    pub struct FailoverPolicy { mode: Text, _regions: Unsupported = "Regions" }
 
-    pub(crate) struct ExternalDestination { addresses: Vec<Text>, port: i64 }
+    pub struct ExternalDestination { addresses: Vec<Text>, port: i64 }
 
     /// Settings for the upstreams of a service. Those in `overrides` apply to one upstream each.
-    pub(crate) struct UpstreamDefaults { overrides: Vec<UpstreamConfig>, defaults: Option<UpstreamConfig> }
+    pub struct UpstreamDefaults { overrides: Vec<UpstreamConfig>, defaults: Option<UpstreamConfig> }
 
-    pub(crate) struct UpstreamConfig {
+    pub struct UpstreamConfig {
         name: Text,
         protocol: Text,
         connect_timeout_ms: u32,
@@ -90,13 +90,13 @@ fields! {
         _envoy_cluster_json: Unsupported = "EnvoyClusterJSON",
     }
 
-    pub(crate) struct UpstreamLimits {
+    pub struct UpstreamLimits {
         max_connections: Option<u32>,
         max_pending_requests: Option<u32>,
         max_concurrent_requests: Option<u32>,
     }
 
-    pub(crate) struct PassiveHealthCheck {
+    pub struct PassiveHealthCheck {
         interval: Nanos,
         max_failures: u32,
         enforcing_consecutive_5xx: Option<u32> = "EnforcingConsecutive5xx",

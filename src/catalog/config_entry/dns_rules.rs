@@ -11,11 +11,7 @@ use ahash::AHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigEntry, EntryKind, Resolution, Target, chain::ChainError, splitter::Weight};
-use crate::{
-    acl::Resource,
-    catalog::{Catalog, HealthService, Instance, Key, Text, View, fold_key},
-    filter::Filter,
-};
+use crate::{Catalog, HealthService, Instance, Key, Text, View, acl::Resource, filter::Filter, fold_key};
 
 /// The services that have opted in, and their compiled rules.
 #[derive(Clone, Default)]
@@ -39,7 +35,7 @@ type SubsetRoute = (Text, OnceLock<DnsRoute>);
 
 /// Where one DNS name leads.
 #[derive(Debug, Default)]
-pub(crate) struct DnsRoute {
+pub struct DnsRoute {
     service: Key,
     /// Empty for the plain name of the service.
     subset: Text,
@@ -51,7 +47,7 @@ pub(crate) struct DnsRoute {
 }
 
 #[derive(Debug)]
-pub(crate) struct DnsSplit {
+pub struct DnsSplit {
     pub weight: u32,
     pub target: DnsTarget,
     /// The targets to use in this order while the earlier ones have no healthy instance.
@@ -63,17 +59,17 @@ pub(crate) struct DnsSplit {
 #[serde(default)]
 pub struct DnsTarget {
     /// Name of the service in lower case. If it is empty, the target has no instances.
-    pub(crate) service: Key,
+    pub service: Key,
     /// Name of the subset. Empty for all instances.
-    pub(crate) subset: Text,
+    pub subset: Text,
     /// Name in lower case. Empty for the datacenter of the queried name.
-    pub(crate) datacenter: Text,
+    pub datacenter: Text,
     /// The expression that selects the instances. Empty for all.
-    pub(crate) filter: Text,
-    pub(crate) only_passing: bool,
+    pub filter: Text,
+    pub only_passing: bool,
     /// Whether the catalog lacks the definition of the subset, because its token may not read it or it is still being
     /// copied. The target has no instances then.
-    pub(crate) is_undefined: bool,
+    pub is_undefined: bool,
 }
 
 impl DnsServices {
@@ -114,7 +110,7 @@ impl Catalog {
     /// Returns the route of a service's plain name, or of the name with `subset`. Both are in lower case. `None` if the
     /// service has not opted in, or has no such subset.
     #[inline]
-    pub(crate) fn dns_route(&self, service: &[u8], subset: Option<&[u8]>) -> Option<&DnsRoute> {
+    pub fn dns_route(&self, service: &[u8], subset: Option<&[u8]>) -> Option<&DnsRoute> {
         let routes = self.config_entries.lookups.dns.get(service)?;
         match subset {
             None => Some(routes.plain.get_or_init(|| self.compile_route(&routes.service, Text::default()))),
@@ -123,13 +119,13 @@ impl Catalog {
     }
 
     /// Returns the services that have opted in, in lower case. One may occur twice.
-    pub(crate) fn dns_services(&self) -> impl Iterator<Item = &Key> {
+    pub fn dns_services(&self) -> impl Iterator<Item = &Key> {
         self.config_entries.lookups.dns.names.iter().map(|(name, _)| name)
     }
 
     /// Returns the targets of a service's names if splitters and failover do not apply: that of the plain name with the
     /// empty text, and that of each subset with its name. There are none unless the service has opted in.
-    pub(crate) fn dns_targets_without_splits(&self, service: &Key) -> Vec<(Text, DnsTarget)> {
+    pub fn dns_targets_without_splits(&self, service: &Key) -> Vec<(Text, DnsTarget)> {
         if self.config_entries.lookups.dns.get(service.as_bytes()).is_none() {
             return Vec::new();
         }
@@ -184,7 +180,7 @@ impl Catalog {
 
     /// Returns a sentence for each step of a route. Steps from the entries of a service that `reader` may not read are
     /// left out.
-    pub(crate) fn dns_steps(&self, route: &DnsRoute, reader: &View) -> Vec<String> {
+    pub fn dns_steps(&self, route: &DnsRoute, reader: &View) -> Vec<String> {
         let mut steps = Steps { catalog: self, reader, texts: Vec::new() };
         match self.next_for_dns(&route.service, route.subset.clone(), true) {
             Ok(_) => steps.add_next(&route.service, &route.subset, true),
@@ -289,17 +285,17 @@ impl DnsSplit {
 }
 
 impl DnsTarget {
-    pub(crate) fn is_readable_by(&self, reader: &View) -> bool {
+    pub fn is_readable_by(&self, reader: &View) -> bool {
         reader.has(Resource::Service, &*self.service)
     }
 
     /// Returns whether the filter is within the limits for filters in entries.
-    pub(crate) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.filter.is_empty() || Filter::<HealthService>::parse(&self.filter).is_ok()
     }
 
     /// Compiles the filter. The result says whether an instance of the service belongs to the target, healthy or not.
-    pub(crate) fn selector(&self) -> impl Fn(&Instance) -> bool + use<> {
+    pub fn selector(&self) -> impl Fn(&Instance) -> bool + use<> {
         let filter = match &*self.filter {
             _ if self.is_undefined => None,
             "" => Some(Filter::everything()),
@@ -316,7 +312,7 @@ impl fmt::Display for DnsTarget {
 }
 
 /// Returns a text such as `the subset v2 of web in south`. `subset` and `datacenter` may be empty.
-pub(crate) fn describe(service: &str, subset: &str, datacenter: &str) -> String {
+pub fn describe(service: &str, subset: &str, datacenter: &str) -> String {
     let place = if datacenter.is_empty() { "" } else { " in " };
     match subset {
         "" => format!("the service {service}{place}{datacenter}"),

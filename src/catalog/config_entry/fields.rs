@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::{
-    catalog::Text,
+    Text,
     syntax::{
         decode::{Settings, Unsupported},
         format_duration, parse_duration,
@@ -24,11 +24,11 @@ macro_rules! fields {
         $visibility struct $name {$(
             $(#[$field_attribute])*
             $(#[serde(rename = $key)])?
-            #[serde(skip_serializing_if = "crate::catalog::config_entry::fields::Omit::is_omitted")]
+            #[serde(skip_serializing_if = "crate::config_entry::fields::Omit::is_omitted")]
             $visibility $field: $type,
         )*}
 
-        impl crate::catalog::config_entry::fields::Omit for $name {}
+        impl crate::config_entry::fields::Omit for $name {}
     )*};
 }
 pub(super) use fields;
@@ -72,19 +72,19 @@ omit! {
 
 /// A duration in nanoseconds, which JSON shows as a text such as `1m30s`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Span(pub i64);
+pub struct Span(pub i64);
 
 /// A duration that JSON shows as a number of nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Nanos(pub i64);
+pub struct Nanos(pub i64);
 
 /// A namespace or a partition. Only the default one is accepted, and it is not stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct DefaultOnly;
+pub struct DefaultOnly;
 
 fields! {
     /// Changes to the headers of requests or responses.
-    pub(crate) struct HeaderChanges {
+    pub struct HeaderChanges {
         add: BTreeMap<Text, Text>,
         set: BTreeMap<Text, Text>,
         remove: Vec<Text>,
@@ -128,7 +128,7 @@ fn is_header_name(name: &str) -> bool {
 
 impl Span {
     /// Rejects a negative duration in the field with this name.
-    pub(crate) fn check(self, field: &str) -> Result<(), String> {
+    pub fn check(self, field: &str) -> Result<(), String> {
         if self.0 < 0 { Err(format!("Bad {field} '{self}', must be >= 0")) } else { Ok(()) }
     }
 }

@@ -17,26 +17,22 @@ use super::{
     ConfigEntry, EntryBody, EntryKind,
     fields::{DefaultOnly, Omit, fields},
 };
-use crate::{
-    catalog::{Catalog, Text},
-    syntax::decode::Unsupported,
-};
+use crate::{Catalog, Text, syntax::decode::Unsupported};
 
-pub(crate) use check::check_intention_name;
-pub(crate) use decision::{Intention, IntentionList};
-pub use write::IntentionWrite;
-pub(crate) use write::SourceChange;
+pub use check::check_intention_name;
+pub use decision::{Intention, IntentionList};
+pub use write::{IntentionWrite, SourceChange};
 
 fields! {
     /// The intentions of the destination that the entry names.
-    pub(crate) struct ServiceIntentions {
+    pub struct ServiceIntentions {
         /// The sources in the order in which they were written, except that the wildcard is last.
         sources: Vec<IntentionSource>,
         _jwt: Unsupported = "JWT",
     }
 
     /// What one service, or each service, may do at the destination.
-    pub(crate) struct IntentionSource {
+    pub struct IntentionSource {
         name: Text,
         /// It is missing if the permissions decide.
         action: Action,
@@ -57,14 +53,14 @@ fields! {
     }
 
     /// An action for the HTTP requests that match. The first matching permission decides.
-    pub(crate) struct Permission {
+    pub struct Permission {
         action: Action,
         http: Option<RequestMatch> = "HTTP",
         _jwt: Unsupported = "JWT",
     }
 
     /// Conditions for an HTTP request. All of them must be met.
-    pub(crate) struct RequestMatch {
+    pub struct RequestMatch {
         path_exact: Text,
         path_prefix: Text,
         path_regex: Text,
@@ -72,7 +68,7 @@ fields! {
         methods: Vec<String>,
     }
 
-    pub(crate) struct HeaderCondition {
+    pub struct HeaderCondition {
         name: Text,
         present: bool,
         exact: Text,
@@ -84,7 +80,7 @@ fields! {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Action {
+pub enum Action {
     #[default]
     Missing,
     Allow,
@@ -94,7 +90,7 @@ pub(crate) enum Action {
 }
 
 /// The name that matches all services.
-pub(crate) const WILDCARD: &str = "*";
+pub const WILDCARD: &str = "*";
 /// The only type of source.
 const SOURCE_TYPE: &str = "consul";
 
@@ -112,39 +108,39 @@ impl ServiceIntentions {
 
 impl Catalog {
     /// Returns the intentions that apply to a destination, by precedence. They include those of the wildcard.
-    pub(crate) fn intentions_to(&self, destination: &str) -> Vec<Intention> {
+    pub fn intentions_to(&self, destination: &str) -> Vec<Intention> {
         let names = [destination, WILDCARD].into_iter().skip(usize::from(destination == WILDCARD));
         select(names.filter_map(|name| self.config_entry(EntryKind::Intentions, name)), &|_| true)
     }
 
     /// Returns the intentions that apply to a source, by precedence. They include those of the wildcard.
-    pub(crate) fn intentions_from(&self, name: &str) -> Vec<Intention> {
+    pub fn intentions_from(&self, name: &str) -> Vec<Intention> {
         select(self.config_entries(EntryKind::Intentions), &|source| {
             [name, WILDCARD].contains(&&*source.name)
         })
     }
 
     /// Returns the intentions of the destinations that `is_wanted` accepts, by precedence.
-    pub(crate) fn all_intentions(&self, is_wanted: &dyn Fn(&str) -> bool) -> Vec<Intention> {
+    pub fn all_intentions(&self, is_wanted: &dyn Fn(&str) -> bool) -> Vec<Intention> {
         select(self.config_entries(EntryKind::Intentions).filter(|entry| is_wanted(&entry.name)), &|_| true)
     }
 
     /// Returns the intention with exactly these names, which may be wildcards.
-    pub(crate) fn intention(&self, name: &str, destination: &str) -> Option<Intention> {
+    pub fn intention(&self, name: &str, destination: &str) -> Option<Intention> {
         let entry = self.config_entry(EntryKind::Intentions, destination);
         select(entry.into_iter(), &|source| &*source.name == name).pop()
     }
 
     /// Returns the intentions with an ID of the deprecated routes. There are several if a client has copied the ID into
     /// another entry. The time is proportional to the number of all intentions.
-    pub(crate) fn intentions_with_id(&self, id: Uuid) -> Vec<Intention> {
+    pub fn intentions_with_id(&self, id: Uuid) -> Vec<Intention> {
         let id = id.to_string();
         select(self.config_entries(EntryKind::Intentions), &|source| *source.legacy_id == *id)
     }
 }
 
 impl Action {
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Action::Missing => "",
             Action::Allow => "allow",

@@ -6,14 +6,11 @@ use super::{
     EntryKind, GLOBAL, ProxyDefaults, ServiceDefaults,
     defaults::{AccessLogs, Expose, TransparentProxy, UpstreamConfig},
 };
-use crate::{
-    catalog::{Catalog, ProxySettings, Text, Topic, proxy},
-    syntax::decode::Settings,
-};
+use crate::{Catalog, ProxySettings, Text, Topic, proxy, syntax::decode::Settings};
 
 impl Catalog {
     /// Adds the central defaults to the settings of a `connect-proxy`.
-    pub(crate) fn merge_central_config(&self, proxy: &mut ProxySettings) {
+    pub fn merge_central_config(&self, proxy: &mut ProxySettings) {
         proxy.merge_defaults(self.service_defaults(&proxy.destination_service_name), self.proxy_defaults());
         for upstream in proxy.upstreams.iter_mut().filter(|upstream| is_service(upstream)) {
             if let Some(protocol) = self.configured_protocol(&upstream.destination_name) {
@@ -25,11 +22,7 @@ impl Catalog {
 
 impl ProxySettings {
     /// Adds the defaults of the proxy's own service, and those of all proxies.
-    pub(crate) fn merge_defaults(
-        &mut self,
-        service: Option<&ServiceDefaults>,
-        global: Option<&ProxyDefaults>,
-    ) {
+    pub fn merge_defaults(&mut self, service: Option<&ServiceDefaults>, global: Option<&ProxyDefaults>) {
         if let Some(service) = service {
             let config = json!({
                 "protocol": service.protocol,
@@ -69,7 +62,7 @@ impl ProxySettings {
     }
 
     /// Returns the topics of the entries that [`Catalog::merge_central_config`] reads.
-    pub(crate) fn central_config_topics(&self) -> Vec<Topic> {
+    pub fn central_config_topics(&self) -> Vec<Topic> {
         let upstreams = self.upstreams.iter().filter(|upstream| is_service(upstream));
         let services =
             upstreams.map(|upstream| &upstream.destination_name).chain([&self.destination_service_name]);

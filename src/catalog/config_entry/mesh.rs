@@ -1,10 +1,10 @@
 //! The kind `mesh`: settings for all proxies, which a service cannot change.
 
 use super::fields::fields;
-use crate::{catalog::Text, syntax::decode::Unsupported};
+use crate::{Text, syntax::decode::Unsupported};
 
 fields! {
-    pub(crate) struct Mesh {
+    pub struct Mesh {
         transparent_proxy: MeshTransparentProxy,
         allow_enabling_permissive_mutual_tls: bool = "AllowEnablingPermissiveMutualTLS",
         tls: Option<MeshTls> = "TLS",
@@ -12,17 +12,17 @@ fields! {
         _peering: Unsupported = "Peering",
     }
 
-    pub(crate) struct MeshTransparentProxy { mesh_destinations_only: bool }
+    pub struct MeshTransparentProxy { mesh_destinations_only: bool }
 
-    pub(crate) struct MeshTls { incoming: Option<TlsLimits>, outgoing: Option<TlsLimits> }
+    pub struct MeshTls { incoming: Option<TlsLimits>, outgoing: Option<TlsLimits> }
 
-    pub(crate) struct TlsLimits {
+    pub struct TlsLimits {
         min_version: Text = "TLSMinVersion",
         max_version: Text = "TLSMaxVersion",
         cipher_suites: Vec<Text>,
     }
 
-    pub(crate) struct MeshHttp { sanitize_x_forwarded_client_cert: bool }
+    pub struct MeshHttp { sanitize_x_forwarded_client_cert: bool }
 }
 
 const TLS_VERSIONS: [&str; 6] = ["", "TLS_AUTO", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3"];

@@ -32,32 +32,32 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, RecordKey, Table, Text, Topic, check_meta, fold};
 use crate::acl::{Operation, Resource, Right};
 
-pub(crate) use chain::{Chain, ChainOptions, Next, Resolution, Share, Target};
-pub(crate) use codec::to_json;
-pub(crate) use defaults::{MeshGateway, ProxyDefaults, ServiceDefaults};
-pub use dns_rules::DnsTarget;
-pub(crate) use dns_rules::{DnsRoute, DnsSplit, describe};
-pub(crate) use fields::{HeaderChanges, Span};
-pub use intentions::IntentionWrite;
-pub(crate) use intentions::{
-    Action, HeaderCondition, Intention, IntentionList, IntentionSource, Permission, RequestMatch,
-    ServiceIntentions, SourceChange, WILDCARD, check_intention_name,
+pub use chain::{Chain, ChainOptions, Next, Resolution, Share, Target};
+pub use codec::to_json;
+pub use defaults::{MeshGateway, ProxyDefaults, ServiceDefaults};
+pub use dns_rules::{DnsRoute, DnsSplit, DnsTarget, describe};
+pub use fields::{HeaderChanges, Span};
+pub(crate) use intentions::ServiceIntentions;
+pub use intentions::{
+    Action, HeaderCondition, Intention, IntentionList, IntentionSource, IntentionWrite, Permission,
+    RequestMatch, SourceChange, WILDCARD, check_intention_name,
 };
-pub(crate) use mesh::Mesh;
-pub(crate) use resolver::{HashPolicy, LoadBalancer, Resolver};
-pub(crate) use router::{HttpMatch, Route, RouteDestination, Router};
+pub use mesh::Mesh;
+pub(crate) use resolver::Resolver;
+pub use resolver::{HashPolicy, LoadBalancer};
+pub(crate) use router::Router;
+pub use router::{HttpMatch, Route, RouteDestination};
 pub(crate) use splitter::Splitter;
 pub(crate) use tables::IntentionsEntry;
-pub(crate) use write::EntryChange;
-pub use write::EntryWrite;
+pub use write::{EntryChange, EntryWrite};
 
 /// The settings of one kind for one service, or for all services.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConfigEntry {
-    pub(crate) name: Text,
+    pub name: Text,
     #[serde(default)]
     pub(crate) meta: BTreeMap<Text, Text>,
-    pub(crate) body: EntryBody,
+    pub body: EntryBody,
     #[serde(default)]
     pub(crate) created: u64,
     #[serde(default)]
@@ -65,7 +65,7 @@ pub struct ConfigEntry {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum EntryBody {
+pub enum EntryBody {
     Mesh(Mesh),
     ProxyDefaults(ProxyDefaults),
     ServiceDefaults(ServiceDefaults),
@@ -89,7 +89,7 @@ pub enum EntryKind {
 
 /// Reason why a text is not the name of an [`EntryKind`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum KindError {
+pub enum KindError {
     #[error("invalid config entry kind: {0}")]
     Unknown(String),
     /// Consul has this kind.
@@ -98,7 +98,7 @@ pub(crate) enum KindError {
 }
 
 /// Name of the only entry of the kind `proxy-defaults`.
-pub(crate) const GLOBAL: &str = "global";
+pub const GLOBAL: &str = "global";
 /// Key in `Meta` with which a service lets its resolver and its splitter decide about DNS responses.
 const DNS_RULES_KEY: &str = "lictor-dns";
 /// Maximum length of the name of an entry, or of a service or datacenter in it. Longer ones are rejected.
@@ -120,12 +120,12 @@ const UNSUPPORTED_KINDS: [(&str, &str); 11] = [
 ];
 
 impl EntryKind {
-    pub(crate) const ALL: [EntryKind; 7] = {
+    pub const ALL: [EntryKind; 7] = {
         use EntryKind::*;
         [Mesh, ProxyDefaults, ServiceDefaults, Intentions, Resolver, Router, Splitter]
     };
 
-    pub(crate) fn parse(text: &str) -> Result<EntryKind, KindError> {
+    pub fn parse(text: &str) -> Result<EntryKind, KindError> {
         EntryKind::ALL.into_iter().find(|kind| kind.as_str() == text).ok_or_else(|| {
             match UNSUPPORTED_KINDS.into_iter().find(|(kind, _)| *kind == text) {
                 Some((kind, feature)) => KindError::Unsupported { kind, feature },
@@ -146,17 +146,17 @@ impl EntryKind {
         }
     }
 
-    pub(crate) fn table(self) -> Table {
+    pub fn table(self) -> Table {
         if self == EntryKind::Intentions { Table::Intentions } else { Table::ConfigEntries }
     }
 
     /// Returns the topic of the changes of the entry with this name.
-    pub(crate) fn topic(self, name: &str) -> Topic {
+    pub fn topic(self, name: &str) -> Topic {
         Topic::Record(self.key(name))
     }
 
     /// Returns the right to read, or to write and delete, the entry with this name. `None` if every client may.
-    pub(crate) fn right(self, operation: Operation, name: &str) -> Option<Right<'_>> {
+    pub fn right(self, operation: Operation, name: &str) -> Option<Right<'_>> {
         match self {
             EntryKind::Mesh | EntryKind::ProxyDefaults if operation == Operation::Read => None,
             EntryKind::Mesh | EntryKind::ProxyDefaults => Some(Right::new(Resource::Mesh, operation, "")),
@@ -184,7 +184,7 @@ impl ConfigEntry {
         ConfigEntry { name, meta: BTreeMap::new(), body, created: 0, modified: 0 }
     }
 
-    pub(crate) fn kind(&self) -> EntryKind {
+    pub fn kind(&self) -> EntryKind {
         match self.body {
             EntryBody::Mesh(_) => EntryKind::Mesh,
             EntryBody::ProxyDefaults(_) => EntryKind::ProxyDefaults,
@@ -200,7 +200,7 @@ impl ConfigEntry {
     ///
     /// # Errors
     /// With Consul's text, if Consul has the rule.
-    pub(crate) fn normalize(&mut self) -> Result<(), String> {
+    pub fn normalize(&mut self) -> Result<(), String> {
         let (kind, name) = (self.kind(), &*self.name);
         if name.is_empty() {
             return Err("Name is required".into());
@@ -281,7 +281,7 @@ macro_rules! body {
 }
 
 impl Catalog {
-    pub(crate) fn config_entry(&self, kind: EntryKind, name: &str) -> Option<&ConfigEntry> {
+    pub fn config_entry(&self, kind: EntryKind, name: &str) -> Option<&ConfigEntry> {
         match kind {
             EntryKind::Intentions => self.intentions.get(&*fold(name)).map(|entry| &entry.0),
             _ => self.config_entries.get(&(kind, Text::from(fold(name)))).map(|entry| &**entry),
@@ -289,7 +289,7 @@ impl Catalog {
     }
 
     /// Returns the entries of one kind, sorted by name.
-    pub(crate) fn config_entries(&self, kind: EntryKind) -> Box<dyn Iterator<Item = &ConfigEntry> + '_> {
+    pub fn config_entries(&self, kind: EntryKind) -> Box<dyn Iterator<Item = &ConfigEntry> + '_> {
         if kind == EntryKind::Intentions {
             return Box::new(self.intentions.values().map(|entry| &entry.0));
         }
@@ -297,15 +297,15 @@ impl Catalog {
         Box::new(rest.take_while(move |(key, _)| key.0 == kind).map(|(_, entry)| &**entry))
     }
 
-    pub(crate) fn proxy_defaults(&self) -> Option<&ProxyDefaults> {
+    pub fn proxy_defaults(&self) -> Option<&ProxyDefaults> {
         body!(self, ProxyDefaults, GLOBAL)
     }
 
-    pub(crate) fn service_defaults(&self, service: &str) -> Option<&ServiceDefaults> {
+    pub fn service_defaults(&self, service: &str) -> Option<&ServiceDefaults> {
         body!(self, ServiceDefaults, service)
     }
 
-    pub(crate) fn service_resolver(&self, service: &str) -> Option<&Resolver> {
+    pub fn service_resolver(&self, service: &str) -> Option<&Resolver> {
         body!(self, Resolver, service)
     }
 
@@ -333,7 +333,7 @@ impl Catalog {
     }
 
     /// Returns whether a service has opted in to DNS responses that obey its resolver and its splitter.
-    pub(crate) fn has_dns_rules(&self, service: &str) -> bool {
+    pub fn has_dns_rules(&self, service: &str) -> bool {
         let kinds = [EntryKind::ServiceDefaults, EntryKind::Resolver, EntryKind::Splitter];
         let mut entries = kinds.into_iter().filter_map(|kind| self.config_entry(kind, service));
         entries.any(ConfigEntry::opts_in_to_dns)

@@ -7,14 +7,10 @@ use super::{
     defaults::FailoverPolicy,
     fields::{DefaultOnly, Nanos, Span, fields},
 };
-use crate::{
-    catalog::{HealthService, Text},
-    filter::Filter,
-    syntax::decode::Unsupported,
-};
+use crate::{HealthService, Text, filter::Filter, syntax::decode::Unsupported};
 
 fields! {
-    pub(crate) struct Resolver {
+    pub struct Resolver {
         default_subset: Text,
         subsets: BTreeMap<Text, Subset>,
         redirect: Option<Reference>,
@@ -26,7 +22,7 @@ fields! {
         _prioritize_by_locality: Unsupported = "PrioritizeByLocality",
     }
 
-    pub(crate) struct Subset {
+    pub struct Subset {
         /// An expression for `/v1/health/service`. If it is empty, the subset has all instances.
         filter: Text,
         /// Whether instances with a warning are left out, too.
@@ -34,7 +30,7 @@ fields! {
     }
 
     /// The target of a redirect or a failover. An empty field keeps its value.
-    pub(crate) struct Reference {
+    pub struct Reference {
         service: Text,
         service_subset: Text,
         datacenter: Text,
@@ -44,7 +40,7 @@ fields! {
         _sameness_group: Unsupported = "SamenessGroup",
     }
 
-    pub(crate) struct Failover {
+    pub struct Failover {
         service: Text,
         service_subset: Text,
         datacenters: Vec<Text>,
@@ -54,18 +50,18 @@ fields! {
         _sameness_group: Unsupported = "SamenessGroup",
     }
 
-    pub(crate) struct LoadBalancer {
+    pub struct LoadBalancer {
         policy: Text,
         ring_hash_config: Option<RingHashConfig>,
         least_request_config: Option<LeastRequestConfig>,
         hash_policies: Vec<HashPolicy>,
     }
 
-    pub(crate) struct RingHashConfig { minimum_ring_size: u64, maximum_ring_size: u64 }
+    pub struct RingHashConfig { minimum_ring_size: u64, maximum_ring_size: u64 }
 
-    pub(crate) struct LeastRequestConfig { choice_count: u32 }
+    pub struct LeastRequestConfig { choice_count: u32 }
 
-    pub(crate) struct HashPolicy {
+    pub struct HashPolicy {
         field: Text,
         field_value: Text,
         cookie_config: Option<CookieConfig>,
@@ -73,7 +69,7 @@ fields! {
         terminal: bool,
     }
 
-    pub(crate) struct CookieConfig { session: bool, ttl: Nanos = "TTL", path: Text }
+    pub struct CookieConfig { session: bool, ttl: Nanos = "TTL", path: Text }
 }
 
 /// Maximum number of subsets of a service, because the filter of each one is compiled. More are rejected.
@@ -184,7 +180,7 @@ impl Failover {
 }
 
 impl LoadBalancer {
-    pub(crate) fn uses_hash(&self) -> bool {
+    pub fn uses_hash(&self) -> bool {
         matches!(&*self.policy, "ring_hash" | "maglev")
     }
 

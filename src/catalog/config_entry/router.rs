@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use super::fields::{DefaultOnly, HeaderChanges, Span, fields};
-use crate::{catalog::Text, pattern::Budget};
+use crate::{Text, pattern::Budget};
 
 fields! {
     /// The first route that matches is used. A request without one goes to the service itself.
-    pub(crate) struct Router { routes: Vec<Arc<Route>> }
+    pub struct Router { routes: Vec<Arc<Route>> }
 
-    pub(crate) struct Route { condition: Option<RouteMatch> = "Match", destination: Option<RouteDestination> }
+    pub struct Route { condition: Option<RouteMatch> = "Match", destination: Option<RouteDestination> }
 
-    pub(crate) struct RouteMatch { http: Option<HttpMatch> = "HTTP" }
+    pub struct RouteMatch { http: Option<HttpMatch> = "HTTP" }
 
-    pub(crate) struct HttpMatch {
+    pub struct HttpMatch {
         path_exact: Text,
         path_prefix: Text,
         path_regex: Text,
@@ -22,7 +22,7 @@ fields! {
         methods: Vec<Text>,
     }
 
-    pub(crate) struct HeaderMatch {
+    pub struct HeaderMatch {
         name: Text,
         present: bool,
         exact: Text,
@@ -32,9 +32,9 @@ fields! {
         invert: bool,
     }
 
-    pub(crate) struct ParameterMatch { name: Text, present: bool, exact: Text, regex: Text }
+    pub struct ParameterMatch { name: Text, present: bool, exact: Text, regex: Text }
 
-    pub(crate) struct RouteDestination {
+    pub struct RouteDestination {
         /// Empty for the service of the router.
         service: Text,
         service_subset: Text,

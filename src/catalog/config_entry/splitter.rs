@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, sync::Arc};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::fields::{DefaultOnly, HeaderChanges, Omit, fields};
-use crate::catalog::{Text, fold};
+use crate::{Text, fold};
 
 fields! {
-    pub(crate) struct Splitter { splits: Vec<Split> }
+    pub struct Splitter { splits: Vec<Split> }
 
-    pub(crate) struct Split {
+    pub struct Split {
         weight: Weight,
         /// Empty for the service of the splitter.
         service: Text,
@@ -24,7 +24,7 @@ fields! {
 
 /// A share of the traffic, in hundredths of a percent. It is encoded in percent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Weight(pub u32);
+pub struct Weight(pub u32);
 
 impl Splitter {
     pub(super) fn check(&self, name: &str) -> Result<(), String> {
@@ -55,7 +55,7 @@ impl Splitter {
 impl Weight {
     pub(crate) const ALL: Weight = Weight(10_000);
 
-    pub(crate) fn percent(self) -> f64 {
+    pub fn percent(self) -> f64 {
         f64::from(self.0) / 100.0
     }
 

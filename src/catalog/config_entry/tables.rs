@@ -5,11 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConfigEntry, EntryKind, dns_rules::DnsServices};
 use crate::{
+    AnyRecord, Catalog, Key, Mismatch,
     acl::{Operation, Resource, Right},
-    catalog::{
-        AnyRecord, Catalog, Key, Mismatch, fold_key,
-        table::{Distribution, Lookups, Origin, Reader, Record, ToReplicas, indexes_in_fields},
-    },
+    fold_key,
+    table::{Distribution, Lookups, Origin, Reader, Record, ToReplicas, indexes_in_fields},
 };
 
 /// An entry of the kind `service-intentions`.
@@ -89,7 +88,7 @@ impl Record for IntentionsEntry {
 }
 
 impl AnyRecord {
-    pub(in crate::catalog) fn config_entry(&self) -> Option<&ConfigEntry> {
+    pub(crate) fn config_entry(&self) -> Option<&ConfigEntry> {
         match self {
             AnyRecord::ConfigEntries(entry) => Some(entry),
             AnyRecord::Intentions(entry) => Some(&entry.0),

@@ -6,10 +6,7 @@ use nix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{
-    catalog::{Changes, Command, Mismatch, Refusal, RowKey},
-    msgpack,
-};
+use crate::{Changes, Command, Mismatch, Refusal, RowKey, msgpack};
 
 fn entry(json: &Value) -> ConfigEntry {
     let mut entry = ConfigEntry::parse_file("test", &json.to_string()).unwrap().remove(0);

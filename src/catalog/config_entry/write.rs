@@ -6,8 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ChainOptions, ConfigEntry, EntryKind, IntentionsEntry, ServiceIntentions, is_http};
 use crate::{
+    Answer, Catalog, Key, OwnedRight, Refusal, Text,
     acl::{Operation, Resource},
-    catalog::{Answer, Catalog, Key, OwnedRight, Refusal, Text, fold_key, write::Write},
+    fold_key,
+    write::Write,
 };
 
 /// Changes that are applied together. If a condition is not met or the result is invalid, none has an effect.
@@ -15,13 +17,13 @@ use crate::{
 #[serde(default)]
 pub struct EntryWrite {
     /// Name of this datacenter, for which chains are compiled.
-    pub(crate) datacenter: Text,
-    pub(crate) changes: Vec<EntryChange>,
+    pub datacenter: Text,
+    pub changes: Vec<EntryChange>,
 }
 
 /// Writes or deletes one entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct EntryChange {
+pub struct EntryChange {
     pub kind: EntryKind,
     pub name: Text,
     /// The new entry, which is normalized. `None` deletes the entry.
@@ -31,11 +33,11 @@ pub(crate) struct EntryChange {
 }
 
 impl EntryChange {
-    pub(crate) fn put(entry: ConfigEntry) -> EntryChange {
+    pub fn put(entry: ConfigEntry) -> EntryChange {
         EntryChange { kind: entry.kind(), name: entry.name.clone(), entry: Some(entry.into()), cas: None }
     }
 
-    pub(crate) fn delete(kind: EntryKind, name: &str) -> EntryChange {
+    pub fn delete(kind: EntryKind, name: &str) -> EntryChange {
         EntryChange { kind, name: name.into(), entry: None, cas: None }
     }
 
@@ -80,14 +82,14 @@ impl EntryWrite {
         rights
     }
 
-    pub(crate) fn only_deletes(&self) -> bool {
+    pub fn only_deletes(&self) -> bool {
         self.changes.iter().all(|change| change.entry.is_none())
     }
 }
 
 impl Write<'_> {
     /// Applies changes together. The answer is [`Answer::NotDone`] if the condition of one is not met.
-    pub(in crate::catalog) fn change_entries(
+    pub(crate) fn change_entries(
         &mut self,
         datacenter: Text,
         changes: Vec<EntryChange>,
@@ -115,7 +117,7 @@ impl Write<'_> {
     }
 
     /// Writes an entry without looking at the others.
-    pub(in crate::catalog) fn put_config_entry(&mut self, entry: ConfigEntry) {
+    pub(crate) fn put_config_entry(&mut self, entry: ConfigEntry) {
         let (kind, name) = (entry.kind(), fold_key(&entry.name));
         if kind == EntryKind::Intentions {
             let former = self.catalog.intentions.get(&name).cloned();

@@ -4,7 +4,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use super::{Query, ServiceQuery};
-use crate::catalog::{Access, Caller, Catalog, Health, Instance, Map, Text, fold};
+use crate::{Access, Caller, Catalog, Health, Instance, Map, Text, fold};
 
 /// Who runs a prepared query, and near which node.
 #[derive(Clone, Debug, Default)]
@@ -54,7 +54,7 @@ impl Catalog {
     }
 
     /// Runs a prepared query for a caller that may read only some instances.
-    pub(in crate::catalog) fn execute_for(
+    pub(crate) fn execute_for(
         &self,
         query: &Query,
         source: &Source,
@@ -87,7 +87,7 @@ impl Catalog {
 
     /// Returns the name of the node by whose distance instances are sorted. `near` is the setting of a query, `agent` the
     /// node whose agent received the request, and `address` that of the client.
-    pub(crate) fn near_node<'a>(
+    pub fn near_node<'a>(
         &'a self,
         near: &'a str,
         agent: &'a str,
@@ -110,19 +110,19 @@ impl Catalog {
 
 impl ServiceQuery {
     /// Returns how clients connect to the instances.
-    pub(crate) fn access(&self) -> Access {
+    pub fn access(&self) -> Access {
         if self.connect { Access::Mesh } else { Access::Direct }
     }
 
     /// Returns whether all instances of the service match, and all of their checks count.
-    pub(crate) fn selects_all(&self) -> bool {
+    pub fn selects_all(&self) -> bool {
         [&self.tags, &self.ignore_checks].iter().all(|list| list.as_ref().is_none_or(|list| list.is_empty()))
             && [&self.node_meta, &self.service_meta].iter().all(|map| map.as_ref().is_none_or(Map::is_empty))
             && self.peer.is_empty()
     }
 
     /// Returns whether the same instances of a service match both queries, and the same checks count.
-    pub(crate) fn selects_same(&self, other: &ServiceQuery) -> bool {
+    pub fn selects_same(&self, other: &ServiceQuery) -> bool {
         let ServiceQuery {
             tags,
             node_meta,
@@ -163,7 +163,7 @@ impl ServiceQuery {
     }
 
     /// Returns the health of an instance without the checks that the query ignores.
-    pub(crate) fn health(&self, instance: &Instance) -> Health {
+    pub fn health(&self, instance: &Instance) -> Health {
         let Some(ignored) = &self.ignore_checks else { return instance.health };
         let counted = instance.all_checks().filter(|check| !ignored.contains(&check.id));
         counted.map(|check| check.status.health()).max().unwrap_or(Health::Passing)

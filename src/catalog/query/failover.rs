@@ -1,7 +1,7 @@
 //! The order in which other datacenters are searched if no instance here matches a prepared query.
 
 use super::Failover;
-use crate::catalog::Text;
+use crate::Text;
 
 impl Failover {
     /// Returns the datacenters to search, in this order. `others` contains all known datacenters except this one, the

@@ -9,7 +9,7 @@ use std::{borrow::Cow, sync::Arc};
 use uuid::Uuid;
 
 use super::{PREFIX, Query, ServiceQuery, patterns};
-use crate::catalog::{Catalog, Map, Text, fold};
+use crate::{Catalog, Map, Text, fold};
 
 /// Reason why no query was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +45,7 @@ impl Catalog {
     }
 
     /// Returns the same as [`Catalog::find_query`], without a write to memory that other threads share.
-    pub(crate) fn borrow_query(&self, name_or_id: &str) -> Result<Cow<'_, Query>, QueryNotFound> {
+    pub fn borrow_query(&self, name_or_id: &str) -> Result<Cow<'_, Query>, QueryNotFound> {
         let query = self.stored_query(name_or_id)?;
         Ok(if query.is_template() { Cow::Owned(query.expand(name_or_id)) } else { Cow::Borrowed(&**query) })
     }

@@ -1,7 +1,7 @@
 //! Tests of how prepared queries are stored, found by name, and run.
 
 use super::*;
-use crate::catalog::{
+use crate::{
     Caller, Check, Command, Coordinate, Node, NodeCoordinate, Refusal, Register, Service, Session,
     SessionWrite, Table, Topic,
 };

@@ -10,14 +10,11 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use serde::{Deserialize, Serialize};
 
 use super::{ACLS, AnyRecord, Declaration, Listed, Origin, Record, RecordKey, TABLES, Table, with_type};
-use crate::{
-    catalog::{AclExport, Catalog, Text},
-    msgpack,
-};
+use crate::{AclExport, Catalog, Text, msgpack};
 
 /// The records of the tables with one name that other datacenters copy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Export {
+pub struct Export {
     /// Index of the last change of each table.
     pub indexes: Vec<u64>,
     /// The keys of all records, each with the index of its last change.
@@ -32,7 +29,7 @@ pub(crate) struct Export {
 impl Catalog {
     /// Exports the tables with this name. Of the table `hidden`, it includes only the built-in records. Returns `None`
     /// if nothing has changed since the index `since`.
-    pub(crate) fn export(&self, name: &str, since: u64, hidden: Option<Table>) -> Option<Export> {
+    pub fn export(&self, name: &str, since: u64, hidden: Option<Table>) -> Option<Export> {
         let indexes = Export::tables(name).map(|table| self.table_index(table.table)).collect();
         let mut export = Export { indexes, keys: vec![], records: vec![], tokens_denied: Text::default() };
         if since > 0 && export.index() == since {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Declaration, Record, Stored};
-use crate::catalog::Catalog;
+use crate::Catalog;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Table {
@@ -34,9 +34,9 @@ pub enum Table {
 }
 
 impl Table {
-    pub(in crate::catalog) const UNDECLARED: [Table; 6] =
+    pub(crate) const UNDECLARED: [Table; 6] =
         [Table::Nodes, Table::Services, Table::Checks, Table::Kv, Table::Tombstones, Table::Sessions];
-    pub(in crate::catalog) const COUNT: usize = Table::UNDECLARED.len() + TABLES.len();
+    pub(crate) const COUNT: usize = Table::UNDECLARED.len() + TABLES.len();
 }
 
 /// A type of records that is in the list. Only `tables!` implements this.
@@ -107,19 +107,19 @@ macro_rules! tables {
 // Each line has the variant of `Table`, the type of the records, and their field in `Catalog`. The name of the variant
 // is stored. `serde(skip)` marks the tables that have rows and commands of their own, see `released`.
 tables! {
-    #[serde(skip)] Coordinates(crate::catalog::NodeCoordinate) in coordinates,
-    #[serde(skip)] Queries(crate::catalog::Query) in queries,
-    #[serde(skip)] Autopilot(crate::catalog::Autopilot) in autopilot,
-    #[serde(skip)] AclPolicies(crate::catalog::Policy) in acls.policies,
-    #[serde(skip)] AclRoles(crate::catalog::Role) in acls.roles,
-    #[serde(skip)] AclAuthMethods(crate::catalog::AuthMethod) in acls.auth_methods,
-    #[serde(skip)] AclBindingRules(crate::catalog::BindingRule) in acls.binding_rules,
-    #[serde(skip)] AclTokens(crate::catalog::Token) in acls.tokens,
-    CaRoots(crate::catalog::CaRoots) in ca.roots,
-    CaState(crate::catalog::CaState) in ca.state,
-    ConfigEntries(crate::catalog::config_entry::ConfigEntry) in config_entries,
-    Intentions(crate::catalog::config_entry::IntentionsEntry) in intentions,
-    VirtualPool(crate::catalog::virtual_ip::VirtualPool) in virtual_pool,
-    VirtualAddresses(crate::catalog::virtual_ip::VirtualAddress) in virtual_addresses,
-    #[cfg(test)] Notes(crate::catalog::note::Note) in notes,
+    #[serde(skip)] Coordinates(crate::NodeCoordinate) in coordinates,
+    #[serde(skip)] Queries(crate::Query) in queries,
+    #[serde(skip)] Autopilot(crate::Autopilot) in autopilot,
+    #[serde(skip)] AclPolicies(crate::Policy) in acls.policies,
+    #[serde(skip)] AclRoles(crate::Role) in acls.roles,
+    #[serde(skip)] AclAuthMethods(crate::AuthMethod) in acls.auth_methods,
+    #[serde(skip)] AclBindingRules(crate::BindingRule) in acls.binding_rules,
+    #[serde(skip)] AclTokens(crate::Token) in acls.tokens,
+    CaRoots(crate::CaRoots) in ca.roots,
+    CaState(crate::CaState) in ca.state,
+    ConfigEntries(crate::config_entry::ConfigEntry) in config_entries,
+    Intentions(crate::config_entry::IntentionsEntry) in intentions,
+    VirtualPool(crate::virtual_ip::VirtualPool) in virtual_pool,
+    VirtualAddresses(crate::virtual_ip::VirtualAddress) in virtual_addresses,
+    #[cfg(test)] Notes(crate::note::Note) in notes,
 }

@@ -13,11 +13,10 @@ use std::{ops::Deref, sync::Arc};
 use super::{Answer, Catalog, Mismatch, Refusal, digest::Fields, write::Write};
 use crate::acl::{Operation, Right};
 
-pub(crate) use export::Export;
-pub use list::Table;
-pub(crate) use list::{AnyRecord, RecordKey, TABLES};
+pub use export::Export;
+pub use list::{AnyRecord, RecordKey, TABLES, Table};
 use list::{Listed, with_type};
-pub(crate) use released::{ACLS, RELEASED_VERSION};
+pub use released::{ACLS, RELEASED_VERSION};
 pub(super) use rights::Reader;
 
 /// Declares the table of a type of records. Nothing has a default, so that a new table must decide each point.
@@ -198,14 +197,14 @@ pub(super) const fn newest_version() -> u32 {
 }
 
 impl RecordKey {
-    pub(crate) fn table(&self) -> &'static Declaration {
+    pub fn table(&self) -> &'static Declaration {
         with_type!(RecordKey, self, _ => const { &Declaration::of::<R>() })
     }
 }
 
 impl AnyRecord {
     #[allow(clippy::unit_arg, reason = "the key of a table with one record is `()`")]
-    pub(crate) fn key(&self) -> RecordKey {
+    pub fn key(&self) -> RecordKey {
         with_type!(AnyRecord, self, record => R::any_key(record.key()))
     }
 

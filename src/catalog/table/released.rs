@@ -4,7 +4,7 @@
 //! These functions only choose an encoding. They do not decide who receives a record.
 
 use super::{AnyRecord, Export, RecordKey, Table};
-use crate::catalog::{AclExport, AclId, AclRow, AclWrite, Command, Indexes, ReplicaRow, Row, RowKey, Topic};
+use crate::{AclExport, AclId, AclRow, AclWrite, Command, Indexes, ReplicaRow, Row, RowKey, Topic};
 
 /// The last version whose tables have encodings of their own. Every follower understands it.
 pub const RELEASED_VERSION: u32 = 4;
@@ -13,7 +13,7 @@ pub const ACLS: &str = "ACLs";
 
 impl Table {
     /// Returns the topic of all changes of a declared table.
-    pub(crate) fn topic(self) -> Topic {
+    pub fn topic(self) -> Topic {
         use Table::*;
         match self {
             Coordinates => Topic::Coordinates,
@@ -40,7 +40,7 @@ impl RecordKey {
         }
     }
 
-    pub(in crate::catalog) fn acl_id(&self) -> Option<AclId> {
+    pub(crate) fn acl_id(&self) -> Option<AclId> {
         match *self {
             RecordKey::AclPolicies(id) => Some(AclId::Policy(id)),
             RecordKey::AclRoles(id) => Some(AclId::Role(id)),
@@ -62,7 +62,7 @@ impl From<AclId> for RecordKey {
 
 impl Indexes {
     /// Returns the field of a table. `None` for a later table, whose index is in `tables`.
-    pub(in crate::catalog) fn field(&mut self, table: Table) -> Option<&mut u64> {
+    pub(crate) fn field(&mut self, table: Table) -> Option<&mut u64> {
         Some(match table {
             Table::Nodes => &mut self.nodes,
             Table::Services => &mut self.services,
@@ -101,7 +101,7 @@ impl From<AnyRecord> for Row {
 
 impl Row {
     /// Returns the record in this row, if it belongs to a declared table.
-    pub(crate) fn record(&self) -> Option<AnyRecord> {
+    pub fn record(&self) -> Option<AnyRecord> {
         match self {
             Row::Coordinate(coordinate) => Some(AnyRecord::Coordinates(coordinate.clone())),
             Row::Query(query) => Some(AnyRecord::Queries(query.clone())),
@@ -114,7 +114,7 @@ impl Row {
 }
 
 impl AclRow {
-    pub(in crate::catalog) fn into_record(self) -> Option<AnyRecord> {
+    pub(crate) fn into_record(self) -> Option<AnyRecord> {
         match self {
             AclRow::Policy(policy) => Some(AnyRecord::AclPolicies(policy)),
             AclRow::Role(role) => Some(AnyRecord::AclRoles(role)),
@@ -125,7 +125,7 @@ impl AclRow {
         }
     }
 
-    pub(in crate::catalog) fn of(record: AnyRecord) -> Option<AclRow> {
+    pub(crate) fn of(record: AnyRecord) -> Option<AclRow> {
         if let Row::Acl(row) = record.into() { Some(row) } else { None }
     }
 }
@@ -138,7 +138,7 @@ impl From<RecordKey> for RowKey {
 
 impl ReplicaRow {
     /// Returns the row of a record, or the row that says that it does not exist.
-    pub(in crate::catalog) fn of_record(key: &RecordKey, record: Option<AnyRecord>) -> ReplicaRow {
+    pub(crate) fn of_record(key: &RecordKey, record: Option<AnyRecord>) -> ReplicaRow {
         match (key, record) {
             (_, Some(AnyRecord::Queries(query))) => ReplicaRow::Query(query),
             (_, Some(later)) => ReplicaRow::Record(later),
@@ -150,7 +150,7 @@ impl ReplicaRow {
 
 impl Command {
     /// Returns the command that deletes and replaces copies in the tables with this name.
-    pub(crate) fn copy(name: &str, deleted: Vec<RecordKey>, records: Vec<AnyRecord>) -> Command {
+    pub fn copy(name: &str, deleted: Vec<RecordKey>, records: Vec<AnyRecord>) -> Command {
         if name != ACLS {
             return Command::Records { deleted, records };
         }

@@ -2,8 +2,8 @@
 
 use super::{AnyRecord, Declaration, replicated};
 use crate::{
+    Authorization, Denied, ReadScope,
     acl::{Operation, Resource, Right},
-    catalog::{Authorization, Denied, ReadScope},
 };
 
 /// A kind of right that permits reading records.
@@ -28,7 +28,7 @@ impl Reader {
     }
 
     /// Returns whether a caller may read all records of this kind.
-    pub(in crate::catalog) fn is_met_by(self, caller: &Authorization) -> bool {
+    pub(crate) fn is_met_by(self, caller: &Authorization) -> bool {
         self.right_to_all().is_none_or(|(resource, operation)| caller.may_all(resource, operation))
     }
 
@@ -41,7 +41,7 @@ impl Reader {
     }
 
     /// Returns the rights on which [`ReadScope::queries`] depends.
-    pub(in crate::catalog) fn beyond_services() -> Vec<Reader> {
+    pub(crate) fn beyond_services() -> Vec<Reader> {
         let tables = replicated().filter(|table| !table.follows_services());
         tables.flat_map(|table| table.readers).copied().collect()
     }
@@ -56,12 +56,12 @@ impl Declaration {
     }
 
     /// Returns whether a scope includes all records of this table, which must be one that replicas have.
-    pub(in crate::catalog) fn is_whole_in(&self, scope: ReadScope) -> bool {
+    pub(crate) fn is_whole_in(&self, scope: ReadScope) -> bool {
         if self.follows_services() { scope.services.is_nil() } else { scope.queries.is_nil() }
     }
 
     /// Returns `false` if the caller may read no record, whatever the table contains.
-    pub(in crate::catalog) fn is_partly_readable_by(&self, caller: &Authorization) -> bool {
+    pub(crate) fn is_partly_readable_by(&self, caller: &Authorization) -> bool {
         self.readers.iter().any(|reader| match *reader {
             Reader::Each(resource) => caller.readable_names(resource).is_none_or(|names| !names.is_empty()),
             Reader::Everyone | Reader::All(..) => reader.is_met_by(caller),
@@ -71,19 +71,19 @@ impl Declaration {
 
 impl Authorization {
     /// Checks the rights to read all records of a table.
-    pub(crate) fn check_table(&self, table: &Declaration) -> Result<(), Denied> {
+    pub fn check_table(&self, table: &Declaration) -> Result<(), Denied> {
         let mut rights = table.readers.iter().filter_map(|reader| reader.right_to_all());
         rights.try_for_each(|(resource, operation)| self.check_all(resource, operation))
     }
 
     /// Returns whether a list may contain a record.
-    pub(in crate::catalog) fn may_list_record(&self, record: &AnyRecord) -> bool {
+    pub(crate) fn may_list_record(&self, record: &AnyRecord) -> bool {
         let right = record.right(Operation::Read);
         record.key().table().readers.contains(&Reader::of(right)) && self.may_list_with(right)
     }
 
     /// Returns whether a list may contain a record that needs this right.
-    pub(in crate::catalog) fn may_list_with(&self, right: Option<Right<'_>>) -> bool {
+    pub(crate) fn may_list_with(&self, right: Option<Right<'_>>) -> bool {
         match (Reader::of(right), right) {
             (Reader::Each(resource), Some(right)) => self.may_list(resource, right.name),
             (reader, _) => reader.is_met_by(self),

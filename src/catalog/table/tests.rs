@@ -6,11 +6,8 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    catalog::{
-        Command, Indexes, Journal, PermittedCatalog, Restore, Row, RowKey, Topic, note::Note,
-        tests::permitted::authorization,
-    },
-    msgpack,
+    Command, Indexes, Journal, PermittedCatalog, Restore, Row, RowKey, Topic, msgpack, note::Note,
+    tests::permitted::authorization,
 };
 
 fn with_notes(services: &[&str]) -> Catalog {
@@ -105,8 +102,8 @@ fn token_sees_only_its_records_and_not_even_the_keys_of_others() {
 #[test]
 fn replicas_get_no_row_of_a_table_that_only_servers_have() {
     let mut catalog = Catalog::default();
-    let (_, changes) = catalog.apply(Command::Acl(crate::catalog::AclWrite::prepare(1)));
-    let token = RowKey::Record(RecordKey::AclTokens(crate::catalog::ANONYMOUS));
+    let (_, changes) = catalog.apply(Command::Acl(crate::AclWrite::prepare(1)));
+    let token = RowKey::Record(RecordKey::AclTokens(crate::ANONYMOUS));
     assert_eq!((changes.rows, catalog.replica_row(&token)), (vec![], None));
 }
 

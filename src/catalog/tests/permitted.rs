@@ -8,7 +8,7 @@ use crate::acl::{DefaultPolicy, Resource, Right};
 const SECRET: &str = "11111111-0000-4000-8000-000000000000";
 
 /// Returns what a token with these rules may do.
-pub(in crate::catalog) fn authorization(rules: &str) -> Authorization {
+pub(crate) fn authorization(rules: &str) -> Authorization {
     let policy =
         Policy { id: Uuid::from_u128(1), name: "p".into(), rules: rules.into(), ..Policy::default() };
     let token = TokenWrite {

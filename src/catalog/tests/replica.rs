@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{model::any_command, *};
-use crate::catalog::{Query, QueryWrite};
+use crate::{Query, QueryWrite};
 
 const DATACENTER: Uuid = Uuid::from_u128(7);
 

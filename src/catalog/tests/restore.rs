@@ -1,7 +1,7 @@
 //! Tests of restores: the new catalog becomes visible only when all rows have arrived.
 
 use super::*;
-use crate::catalog::{Coordinate, NodeCoordinate, Restore, SetAutopilot};
+use crate::{Coordinate, NodeCoordinate, Restore, SetAutopilot};
 
 fn id(number: u128) -> Uuid {
     Uuid::from_u128(number)

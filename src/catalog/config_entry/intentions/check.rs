@@ -8,11 +8,7 @@ use super::{
     Action, HeaderCondition, IntentionSource, Permission, RequestMatch, SOURCE_TYPE, ServiceIntentions,
     WILDCARD,
 };
-use crate::{
-    catalog::{Text, check_meta},
-    msgpack,
-    pattern::Budget,
-};
+use crate::{Text, check_meta, msgpack, pattern::Budget};
 
 /// Maximum number of sources of one destination. Further ones are rejected.
 const SOURCES_MAX: usize = 16_384;
@@ -26,7 +22,7 @@ const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CO
 
 impl ServiceIntentions {
     /// Checks the entry for `destination`, computes the precedences, and sorts the sources.
-    pub(in crate::catalog::config_entry) fn normalize(&mut self, destination: &str) -> Result<(), String> {
+    pub(in crate::config_entry) fn normalize(&mut self, destination: &str) -> Result<(), String> {
         check_intention_name("Name", destination)?;
         if self.sources.is_empty() {
             return Err("At least one source is required".into());
@@ -57,7 +53,7 @@ impl ServiceIntentions {
 
 impl IntentionSource {
     /// Checks one source, and sets the fields that servers compute. An error starts with the name of its field.
-    pub(crate) fn normalize(&mut self, destination: &str) -> Result<(), String> {
+    pub fn normalize(&mut self, destination: &str) -> Result<(), String> {
         check_intention_name("Name", &self.name)?;
         if !matches!(&*self.r#type, "" | SOURCE_TYPE) {
             return Err("Type must be set to 'consul'".into());
@@ -117,7 +113,7 @@ impl Permission {
 }
 
 /// Checks the name of a source or a destination. `key` is its field, for the error.
-pub(crate) fn check_intention_name(key: &str, name: &str) -> Result<(), String> {
+pub fn check_intention_name(key: &str, name: &str) -> Result<(), String> {
     if name.is_empty() {
         Err(format!("{key} is required"))
     } else if name != WILDCARD && name.contains('*') {

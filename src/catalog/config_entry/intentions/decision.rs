@@ -7,16 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Action, IntentionSource, Permission, WILDCARD};
 use crate::{
-    catalog::{
-        Text,
-        config_entry::{ConfigEntry, fields::fields},
-    },
+    Text,
+    config_entry::{ConfigEntry, fields::fields},
     filter::{Field, Found, Kind, Shape},
 };
 
 fields! {
     /// One source together with its destination, as the API shows it.
-    pub(crate) struct Intention {
+    pub struct Intention {
         id: Text = "ID",
         description: Text,
         source_namespace: Text = "SourceNS",
@@ -39,7 +37,7 @@ fields! {
 /// `/v1/agent/connect/intentions/:service`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", from = "ListFields")]
-pub(crate) struct IntentionList {
+pub struct IntentionList {
     default_allow: bool,
     /// Sorted by precedence.
     intentions: Vec<Intention>,
@@ -58,7 +56,7 @@ struct ListFields {
 
 /// Whether a connection is allowed, and why.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Verdict<'a> {
+pub struct Verdict<'a> {
     pub is_allowed: bool,
     /// The intention that decided. `None` if the default policy did.
     pub intention: Option<&'a Intention>,

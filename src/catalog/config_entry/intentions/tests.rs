@@ -1,7 +1,7 @@
 //! Tests of the validation of intentions, and of decisions with them.
 
 use super::*;
-use crate::{catalog::Command, msgpack, syntax::decode::from_body};
+use crate::{Command, msgpack, syntax::decode::from_body};
 
 fn parse(destination: &str, sources: &str) -> Result<ServiceIntentions, String> {
     let body = format!(r#"{{"Sources": [{sources}]}}"#);
@@ -88,8 +88,8 @@ fn sources_of_one_destination_are_limited() {
     };
     assert!(sources(4000, &"a".repeat(512)).unwrap_err().contains("bytes; at most 2097152"));
     let (mut catalog, full) = (Catalog::default(), EntryBody::Intentions(sources(16_384, "").unwrap()));
-    let changes = vec![crate::catalog::config_entry::EntryChange::put(ConfigEntry::new("db".into(), full))];
-    let write = crate::catalog::config_entry::EntryWrite { datacenter: "north".into(), changes };
+    let changes = vec![crate::config_entry::EntryChange::put(ConfigEntry::new("db".into(), full))];
+    let write = crate::config_entry::EntryWrite { datacenter: "north".into(), changes };
     catalog.apply(Command::ConfigEntries(write)).0.unwrap();
     assert_eq!(put(&mut catalog, "s7 db allow"), Ok(()));
     assert!(put(&mut catalog, "web db allow").unwrap_err().contains("16385 sources; at most 16384"));

@@ -4,26 +4,24 @@ use serde::{Deserialize, Serialize};
 
 use super::{IntentionSource, ServiceIntentions};
 use crate::{
+    Answer, OwnedRight, Refusal, Text,
     acl::{Operation, Resource},
-    catalog::{
-        Answer, OwnedRight, Refusal, Text,
-        config_entry::{ConfigEntry, EntryBody, EntryChange, EntryKind},
-        write::Write,
-    },
+    config_entry::{ConfigEntry, EntryBody, EntryChange, EntryKind},
+    write::Write,
 };
 
 /// Changes one intention. Two clients that change different sources of a destination do not overwrite each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct IntentionWrite {
     /// Name of this datacenter, for which the entry is checked.
-    pub(crate) datacenter: Text,
-    pub(crate) destination: Text,
-    pub(crate) change: SourceChange,
+    pub datacenter: Text,
+    pub destination: Text,
+    pub change: SourceChange,
 }
 
 /// A change of the sources of a destination. New sources are normalized.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum SourceChange {
+pub enum SourceChange {
     /// Adds a source, or replaces the one with its name.
     Put(Box<IntentionSource>),
     /// Deletes the source with this name, if it exists.
@@ -40,14 +38,14 @@ impl IntentionWrite {
         OwnedRight::new(Resource::Intention, Operation::Write, &*self.destination)
     }
 
-    pub(crate) fn only_deletes(&self) -> bool {
+    pub fn only_deletes(&self) -> bool {
         matches!(self.change, SourceChange::Delete(_) | SourceChange::DeleteById(_))
     }
 }
 
 impl Write<'_> {
     /// Applies a change. The entry is deleted with its last source.
-    pub(in crate::catalog) fn change_intention(&mut self, write: IntentionWrite) -> Result<Answer, Refusal> {
+    pub(crate) fn change_intention(&mut self, write: IntentionWrite) -> Result<Answer, Refusal> {
         let IntentionWrite { datacenter, destination, change } = write;
         let new =
             || ConfigEntry::new(destination.clone(), EntryBody::Intentions(ServiceIntentions::default()));

@@ -18,10 +18,7 @@ use super::{
     },
     refusal::{IdField, LinkKind, LinkOwner, Named},
 };
-use crate::{
-    acl::Builtin,
-    catalog::{Answer, Catalog, RecordKey, Text, fold, write::Write},
-};
+use crate::{Answer, Catalog, RecordKey, Text, acl::Builtin, fold, write::Write};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AclWrite {

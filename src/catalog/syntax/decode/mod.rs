@@ -39,12 +39,12 @@ use serde::{
 use super::{Diagnostic, Kind, SourceLocation, Value};
 use deserializer::{Node, Step};
 
-pub(crate) use deserializer::unknown_key;
-pub use object::Object;
-pub(crate) use object::parse as parse_body;
+pub use deserializer::unknown_key;
+pub use object::{Object, parse as parse_body};
 
 /// Declares structs that derive `Deserialize` and `Default`. All keys are optional. The name of a field is its
 /// identifier in Pascal case, unless `= "Name"` follows its type. Fields have the visibility of their struct.
+#[macro_export]
 macro_rules! keys {
     ($($(#[$attribute:meta])* $visibility:vis struct $name:ident {
         $($(#[$field_attribute:meta])* $field:ident: $type:ty $(= $key:tt)?),* $(,)?
@@ -57,11 +57,11 @@ macro_rules! keys {
         }
     )*};
 }
-pub(crate) use keys;
+pub use keys;
 
 /// The options with which a tree is decoded.
 #[derive(Clone, Copy)]
-pub(crate) struct Decoder<'a> {
+pub struct Decoder<'a> {
     pub source: Source<'a>,
     /// Whether keys may be in Pascal case or in snake case, and numbers and booleans may be texts and the reverse. In a
     /// file, all lists and maps may then be repeated.
@@ -70,7 +70,7 @@ pub(crate) struct Decoder<'a> {
 
 /// The origin of a tree.
 #[derive(Clone, Copy)]
-pub(crate) enum Source<'a> {
+pub enum Source<'a> {
     Body,
     /// A configuration file, and the list to which errors are added. A wrong value is replaced by the default one, so
     /// the caller must look at this list even if decoding succeeds.
@@ -84,39 +84,39 @@ pub struct Malformed(pub String);
 
 /// The members of an object in their order, including repeated keys.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Pairs<T>(pub Vec<(String, T)>);
+pub struct Pairs<T>(pub Vec<(String, T)>);
 
 /// An object with any keys and values, such as settings for Envoy. It is `null` if its key is missing. In a file, the
 /// values of a repeated key become a list.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "$Settings")]
-pub(crate) struct Settings(pub serde_json::Value);
+pub struct Settings(pub serde_json::Value);
 
 /// The type of a field whose keys are accepted with any value, and have no effect.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Ignored;
+pub struct Ignored;
 
 /// The type of a field for a feature that is not supported. Only empty values are accepted, because others would be lost.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "$Unsupported")]
-pub(crate) struct Unsupported;
+pub struct Unsupported;
 
 /// The type of a field whose keys are rejected as unknown, although the field `..` would accept them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename = "$Unknown")]
-pub(crate) struct Unknown;
+pub struct Unknown;
 
 impl Decoder<'_> {
     pub(crate) const BODY: Decoder<'static> = Decoder { source: Source::Body, is_weak: false };
 
     /// Decodes a value. `path` is its name in errors.
-    pub(crate) fn decode<T: DeserializeOwned>(&self, path: &str, value: &Value) -> Result<T, Malformed> {
+    pub fn decode<T: DeserializeOwned>(&self, path: &str, value: &Value) -> Result<T, Malformed> {
         Node::new(self, None, Step::Root(path), (path, value)).decode()
     }
 
     /// Decodes the members of an object that the caller has not read itself. `known` has the keys that the caller
     /// accepts, for suggestions.
-    pub(crate) fn decode_rest<T: DeserializeOwned>(
+    pub fn decode_rest<T: DeserializeOwned>(
         &self,
         (path, location): (&str, &SourceLocation),
         members: Vec<(&str, &Value)>,
@@ -134,13 +134,13 @@ impl Decoder<'_> {
 
 impl Malformed {
     /// Returns the error for a number that does not fit into its type, such as `uint16`.
-    pub(crate) fn out_of_range(number: i64, field: &str, type_name: &str) -> Malformed {
+    pub fn out_of_range(number: i64, field: &str, type_name: &str) -> Malformed {
         Malformed(format!("json: cannot unmarshal number {number} into field {field} of type {type_name}"))
     }
 }
 
 /// Decodes a JSON body. Text after the first value is ignored.
-pub(crate) fn from_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Malformed> {
+pub fn from_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Malformed> {
     Decoder::BODY.decode(object::BODY, &object::parse(body)?)
 }
 

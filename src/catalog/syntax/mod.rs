@@ -1,13 +1,15 @@
 //! Parsers for HCL 1 and JSON, the two languages of configuration files and of access rules. Both return the same tree,
 //! which `decode` turns into typed values.
 
-pub(crate) mod decode;
+pub mod decode;
 mod duration;
 mod flag;
 pub mod hcl;
 pub mod json;
+mod json_value;
 mod tree;
 
 pub use duration::{DurationText, format_duration, parse_duration};
-pub(crate) use flag::parse_flag;
+pub use flag::parse_flag;
+pub use json_value::Json;
 pub use tree::{Diagnostic, Kind, Member, SourceLocation, Value};

@@ -67,7 +67,7 @@ impl Value {
     }
 
     /// Returns the name of the type in errors about the body of a request.
-    pub(crate) fn json_type_name(&self) -> &'static str {
+    pub fn json_type_name(&self) -> &'static str {
         match self.kind {
             Kind::Object(_) => "object",
             Kind::List(_) => "array",
@@ -77,7 +77,7 @@ impl Value {
     }
 
     /// Returns the error for a value in a file that does not have the expected type.
-    pub(crate) fn wrong_type(&self, path: &str, expected: &str) -> String {
+    pub fn wrong_type(&self, path: &str, expected: &str) -> String {
         let (type_name, shown) = (self.type_name(), self.display_short());
         match expected {
             "list" => format!("'{path}': source data must be an array or slice, got {type_name}"),

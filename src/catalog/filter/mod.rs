@@ -2,7 +2,7 @@
 //! on each record without encoding it. The module of a record defines its fields by implementing [`Shape`].
 
 mod field;
-pub(crate) mod parse;
+pub mod parse;
 
 use std::sync::{LazyLock, OnceLock};
 
@@ -68,12 +68,12 @@ impl<S: Shape> Filter<S> {
 
     /// Parses an expression of a caller that may read no record. Its regular expressions are checked, but not compiled
     /// unless the caller gets rights while its request waits.
-    pub(crate) fn parse_deferred(text: &str) -> Result<Self, Invalid> {
+    pub fn parse_deferred(text: &str) -> Result<Self, Invalid> {
         Self::parse_with(text, Patterns { budget: Some(Budget::default()), is_deferred: true })
     }
 
     /// Parses a stored expression. It may exceed the limits for new ones, because an earlier version may have stored it.
-    pub(crate) fn parse_stored(text: &str) -> Result<Self, Invalid> {
+    pub fn parse_stored(text: &str) -> Result<Self, Invalid> {
         Self::parse_with(text, Patterns { budget: None, is_deferred: false })
     }
 

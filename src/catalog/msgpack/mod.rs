@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use self::reader::Reader;
 
-pub(crate) fn encode(value: &impl Serialize) -> Result<Vec<u8>, String> {
+pub fn encode(value: &impl Serialize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     append(&mut bytes, value).map(|()| bytes)
 }
 
 /// Encodes a value at the end of `bytes`.
-pub(crate) fn append(bytes: &mut Vec<u8>, value: &impl Serialize) -> Result<(), String> {
+pub fn append(bytes: &mut Vec<u8>, value: &impl Serialize) -> Result<(), String> {
     rmp_serde::encode::write_named(&mut Writer::Bytes(bytes), value).map_err(|error| error.to_string())
 }
 
@@ -27,19 +27,19 @@ pub fn bytes_of<T: Serialize>(value: &T) -> usize {
 }
 
 /// Returns the size of a value when it is encoded, but stops counting above `bytes_max`.
-pub(crate) fn count_bytes(value: &impl Serialize, bytes_max: usize) -> usize {
+pub fn count_bytes(value: &impl Serialize, bytes_max: usize) -> usize {
     let mut bytes = 0;
     // If a value cannot be encoded, the part before the error is counted.
     drop(rmp_serde::encode::write_named(&mut Writer::Count { bytes: &mut bytes, bytes_max }, value));
     bytes
 }
 
-pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
+pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
     T::deserialize(&mut Reader::new(bytes)).map_err(|error| error.to_string())
 }
 
 /// Decodes values that follow each other until the end of `bytes`.
-pub(crate) fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Vec<T>, String> {
+pub fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Vec<T>, String> {
     let (mut reader, mut values) = (Reader::new(bytes), Vec::new());
     while !reader.is_at_end() {
         values.push(T::deserialize(&mut reader).map_err(|error| error.to_string())?);

@@ -11,10 +11,10 @@ use uuid::Uuid;
 
 use super::{Policy, Token};
 use crate::{
+    Catalog, Text,
     acl::{
         Authorizer, DefaultPolicy, NamedRules, Rules, RulesError, node_identity_rules, service_identity_rules,
     },
-    catalog::{Catalog, Text},
 };
 
 /// The compiled rules of the tokens that are in use.
@@ -173,8 +173,8 @@ impl Hash for Source {
 mod tests {
     use super::*;
     use crate::{
+        AclRow, Links, NodeIdentity,
         acl::{Operation, Resource, Right},
-        catalog::{AclRow, Links, NodeIdentity},
     };
 
     /// Returns a policy that permits reading 300 keys.

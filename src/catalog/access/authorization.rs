@@ -11,14 +11,12 @@ use uuid::Uuid;
 
 use super::{ANONYMOUS, AclRefusal, Authorizers, Need, OwnedRight, Token};
 use crate::{
+    Catalog, OpError, Query, Text,
     acl::{
         Authorizer, Decision, DefaultPolicy, Level, Match, NamedRules, Operation, Resource, Right, Rule,
         Rules, RulesError,
     },
-    catalog::{
-        Catalog, OpError, Query, Text,
-        table::{Reader, Record},
-    },
+    table::{Reader, Record},
 };
 
 /// What the caller of a request may do. Clones belong to the same request and share `is_filtered`.
@@ -95,7 +93,7 @@ impl Authorizers {
 
 impl Authorization {
     /// Replaces the accessor ID in errors if the rights of a token are not known because no server answers.
-    pub(crate) const NO_SERVER: &str = "primary-dc-down";
+    pub const NO_SERVER: &str = "primary-dc-down";
 
     /// Returns the authorization of a caller that has no rights, whatever the default policy is.
     pub fn without_rights() -> Authorization {
@@ -137,7 +135,7 @@ impl Authorization {
     }
 
     /// Returns whether no server has described the token, so that only a default policy applies.
-    pub(crate) fn is_unchecked(&self) -> bool {
+    pub fn is_unchecked(&self) -> bool {
         self.name.as_deref() == Some(Authorization::NO_SERVER)
     }
 
@@ -186,7 +184,7 @@ impl Authorization {
     }
 
     /// Returns prefixes that include the names of all objects of a resource that the caller may read.
-    pub(crate) fn readable_prefixes(&self, resource: Resource) -> Vec<&str> {
+    pub fn readable_prefixes(&self, resource: Resource) -> Vec<&str> {
         self.allowing_rules(resource).map(|(name, _)| name).collect()
     }
 
@@ -243,7 +241,7 @@ impl Authorization {
     }
 
     /// Makes the response say that a list is incomplete.
-    pub(crate) fn mark_as_filtered(&self) {
+    pub fn mark_as_filtered(&self) {
         self.is_filtered.store(true, Ordering::Relaxed);
     }
 
@@ -289,7 +287,7 @@ impl Authorization {
     }
 
     /// Returns whether the caller may read no node and no service.
-    pub(crate) fn reads_no_records(&self) -> bool {
+    pub fn reads_no_records(&self) -> bool {
         [Resource::Node, Resource::Service]
             .into_iter()
             .all(|resource| !self.authorizer.may_read_any(resource))

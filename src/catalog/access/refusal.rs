@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::catalog::Text;
+use crate::Text;
 
 /// Reason why a command for access control is rejected. The catalog has not changed. The texts equal Consul's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -21,7 +21,7 @@ pub fn parse(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
 
 /// Parses a configuration file. Unlike in access rules, `${…}` in a string may contain quotes, as in `"${X:-"a"}"`.
 /// Servers of all versions must agree on which access rules are valid, so their syntax cannot grow.
-pub(crate) fn parse_config(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
+pub fn parse_config(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
     parse_with(file, text, true)
 }
 

@@ -4,11 +4,10 @@ use uuid::Uuid;
 
 use super::{ANONYMOUS, AuthMethod, BindingRule, Links, Policy, Role, Token, checks::is_reserved};
 use crate::{
+    Catalog, HashMap, Key, Mismatch, Text,
     acl::{Operation, Resource, Right},
-    catalog::{
-        Catalog, HashMap, Key, Mismatch, Text, fold_key,
-        table::{ACLS, Distribution, Lookups, Origin, Reader, Record, indexes_in_fields},
-    },
+    fold_key,
+    table::{ACLS, Distribution, Lookups, Origin, Reader, Record, indexes_in_fields},
 };
 
 /// IDs by lower-cased name.

@@ -520,7 +520,7 @@ impl From<Error> for Malformed {
 }
 
 /// Returns the error for an unknown key in the block with this path, with the most similar known key.
-pub(crate) fn unknown_key(path: &str, key: &str, known: &[String]) -> String {
+pub fn unknown_key(path: &str, key: &str, known: &[String]) -> String {
     let hint = nearest(key, known.iter().map(String::as_str)).map(|known| format!("; did you mean {known}?"));
     format!("invalid config key {}{}", join(path, key), hint.unwrap_or_default())
 }

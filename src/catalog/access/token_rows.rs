@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{AclRow, Authorization, Authorizers, Secret, Token, TokenError};
-use crate::{
-    acl::DefaultPolicy,
-    catalog::{Catalog, Mismatch, Text},
-};
+use crate::{Catalog, Mismatch, Text, acl::DefaultPolicy};
 
 impl Catalog {
     /// Returns the rows that determine the rights of a token. They do not contain its secret.
@@ -42,7 +39,7 @@ impl Authorization {
 impl Authorizers {
     /// Returns the same as [`Authorization::from_rows`], with cached rules. Policies in `rows` are replaced by equal ones
     /// that other tokens have, so that each is in memory only once.
-    pub(crate) fn authorize_rows(&mut self, rows: &mut [AclRow]) -> Result<Authorization, TokenError> {
+    pub fn authorize_rows(&mut self, rows: &mut [AclRow]) -> Result<Authorization, TokenError> {
         let mut catalog = Catalog::default();
         for row in rows {
             if let AclRow::Policy(policy) = row {
@@ -66,8 +63,8 @@ mod tests {
 
     use super::*;
     use crate::{
+        AclWrite, Command, Link, Policy, RoleWrite, TokenWrite,
         acl::{Operation, Resource, Right},
-        catalog::{AclWrite, Command, Link, Policy, RoleWrite, TokenWrite},
     };
 
     #[test]

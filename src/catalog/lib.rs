@@ -22,18 +22,20 @@
 //! Cloning a catalog is cheap, because its maps share structure. A change copies only the parts that it
 //! modifies.
 
-mod acl;
+pub mod access;
+pub mod acl;
 mod address_index;
 mod apply;
 mod autopilot;
 mod blob;
 mod ca;
 mod check_owners;
-pub(crate) mod config_entry;
+pub mod config_entry;
 mod coordinate;
 mod digest;
 mod failed_hosts;
 mod failing;
+pub mod filter;
 mod filter_fields;
 mod former;
 mod group;
@@ -43,11 +45,13 @@ mod locality;
 mod maintenance;
 mod map;
 mod meta;
+pub mod msgpack;
 mod named_nodes;
 mod network;
 #[cfg(test)]
 mod note;
 mod overview;
+pub mod pattern;
 mod permitted;
 mod proxy;
 mod query;
@@ -58,6 +62,8 @@ mod rows;
 mod session;
 mod stream_check;
 mod subscribe;
+pub mod suggest;
+pub mod syntax;
 mod table;
 mod topology;
 mod txn;
@@ -72,12 +78,12 @@ use std::{borrow::Cow, sync::Arc};
 use ahash::{AHashMap, AHashSet};
 use uuid::Uuid;
 
-pub use acl::{
+pub use access::{
     ANONYMOUS, AclDifference, AclExport, AclId, AclRefusal, AclRow, AclWrite, AuthMethod, Authorization,
     Authorizers, BindingRule, Bootstrap, CloneToken, Denied, Link, Links, Need, NodeIdentity, OwnedRight,
     Policy, ReadScope, Role, RoleWrite, Secret, ServiceIdentity, Token, TokenError, TokenWrite,
 };
-pub(crate) use address_index::registered_ip;
+pub use address_index::registered_ip;
 pub use apply::{
     Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, Refusal, Register, Reply,
     SERF_HEALTH, Tables, Target, Topic,
@@ -85,13 +91,11 @@ pub use apply::{
 pub use autopilot::{Autopilot, SetAutopilot};
 pub use blob::Blob;
 pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
-pub(crate) use config_entry::{DnsRoute, DnsSplit};
-pub use config_entry::{DnsTarget, EntryWrite};
-pub use coordinate::{Coordinate, NodeCoordinate};
-pub(crate) use coordinate::{CoordinatesVersion, Position};
-pub(crate) use digest::Digester;
+pub use config_entry::{DnsRoute, DnsSplit, DnsTarget, EntryWrite};
+pub use coordinate::{Coordinate, CoordinatesVersion, NodeCoordinate, Position};
+pub use digest::Digester;
 pub use failed_hosts::FailedHosts;
-pub(crate) use filter_fields::{CatalogService, HealthCheck, HealthService, NodeRecord, ServiceRecord};
+pub use filter_fields::{CatalogService, HealthCheck, HealthService, NodeRecord, ServiceRecord};
 pub use former::FormerCatalog;
 pub use group::{Chunk, HealthCounts, Instance, ServiceEntry};
 pub use kv::{Entry, KvVerb, KvWrite, LockDelay};
@@ -101,8 +105,7 @@ pub use meta::{InvalidMeta, check_meta};
 pub use network::{Network, ParseNetworkError};
 pub use overview::{ListPart, ListRange, Overview};
 pub use permitted::PermittedCatalog;
-pub use proxy::{InvalidMesh, Proxy, check_mesh};
-pub(crate) use proxy::{ProxySettings, Upstream as ProxyUpstream};
+pub use proxy::{InvalidMesh, Proxy, ProxySettings, Upstream as ProxyUpstream, check_mesh};
 pub use query::{
     Exclusion, Failover, FailoverTarget, InvalidTemplate, Query, QueryNotFound, QueryResult, QueryWrite,
     ServiceQuery, Source, Template,
@@ -113,15 +116,14 @@ pub use restore::Restore;
 pub use rows::{Indexes, Mismatch, NodeRow, Row, ServiceRow};
 pub use session::{Behavior, Session, SessionCheck, SessionWrite};
 pub use subscribe::{Subscribe, Subscription, WakeReason};
-pub use table::Table;
-pub(crate) use table::{ACLS, AnyRecord, Export, RELEASED_VERSION, RecordKey, TABLES};
-pub(crate) use topology::{Branch, BranchKind, Neighbour, Topology};
+pub use table::{ACLS, AnyRecord, Export, RELEASED_VERSION, RecordKey, TABLES, Table};
+pub use topology::{Branch, BranchKind, Neighbour, Topology};
 pub use txn::{KvOp, Op, OpError, OpResult, RowVerb};
 pub use view::{Caller, View};
-pub(crate) use virtual_ip::VIRTUAL_TAG;
-pub use virtual_ip::VirtualRange;
-pub(crate) use zone_versions::{ReadFilter, ZoneVersion, is_newer_serial};
-pub use zone_versions::{ReadRules, ZoneSerial, ZoneSettings, ZoneWrite};
+pub use virtual_ip::{VIRTUAL_TAG, VirtualRange};
+pub use zone_versions::{
+    ReadFilter, ReadRules, ZoneSerial, ZoneSettings, ZoneVersion, ZoneWrite, is_newer_serial,
+};
 
 use address_index::AddressEntry;
 use check_owners::CheckOwners;
@@ -154,7 +156,7 @@ pub struct Catalog {
     sessions: session::Sessions,
     coordinates: Stored<NodeCoordinate>,
     queries: Stored<Query>,
-    acls: acl::Acls,
+    acls: access::Acls,
     /// The autopilot configuration. Without a record, all settings have their defaults.
     autopilot: Stored<Autopilot>,
     ca: ca::Ca,
@@ -309,7 +311,7 @@ impl Catalog {
 
     /// Returns the slot in which `http` stores data that it has computed from the records of all instances and their
     /// nodes. A change of such a record or of a service's name empties it, but a change of a check does not.
-    pub(crate) fn http_slot(&self) -> &group::Slot {
+    pub fn http_slot(&self) -> &group::Slot {
         &self.http
     }
 
@@ -376,7 +378,7 @@ impl NodeEntry {
     }
 
     /// Returns the checks with these IDs, by lower-cased ID. It reads the checks of the node only once.
-    pub(crate) fn find_checks<'a>(
+    pub fn find_checks<'a>(
         &'a self,
         ids: impl IntoIterator<Item = &'a str>,
     ) -> AHashMap<Cow<'a, str>, &'a Arc<Check>> {
@@ -416,7 +418,7 @@ pub fn fold(name: &str) -> Cow<'_, str> {
 }
 
 /// Returns a name in lower case as an owned key. If the name is lower-cased already, both share memory.
-pub(crate) fn fold_key(name: &Text) -> Key {
+pub fn fold_key(name: &Text) -> Key {
     match fold(name) {
         Cow::Borrowed(_) => name.clone(),
         Cow::Owned(folded) => folded.into(),

@@ -19,7 +19,7 @@ pub(super) const BODY: &str = "the body";
 /// An object of a body that is not decoded yet. As the type of a field, it costs a copy of the object.
 #[derive(Debug, Deserialize)]
 #[serde(rename = "$Object")]
-pub struct Object(pub(crate) Value);
+pub struct Object(pub Value);
 
 impl Object {
     /// Parses a body. Text after the first value is ignored, and `null` is an empty object.
@@ -29,18 +29,18 @@ impl Object {
         Ok(object)
     }
 
-    pub(crate) fn decode<T: DeserializeOwned>(&self) -> Result<T, Malformed> {
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Malformed> {
         self.node().decode()
     }
 
     /// Decodes the value of one key, and does not look at the others.
-    pub(crate) fn get<T: DeserializeOwned>(&self, key: &'static str) -> Result<Option<T>, Malformed> {
+    pub fn get<T: DeserializeOwned>(&self, key: &'static str) -> Result<Option<T>, Malformed> {
         let root = self.node();
         root.field(key, &mut root.members()?, &mut Vec::new()).map(|node| node.decode()).transpose()
     }
 
     /// Returns whether the key is present and its value is `null`. The other methods treat such a key as missing.
-    pub(crate) fn is_null(&self, key: &str) -> bool {
+    pub fn is_null(&self, key: &str) -> bool {
         let mut found =
             self.members().iter().filter(|member| member.key.eq_ignore_ascii_case(key)).peekable();
         found.peek().is_some() && found.all(|member| member.value.kind == Kind::Null)
@@ -66,7 +66,7 @@ impl Default for Object {
 }
 
 /// Parses a body that may be any JSON value.
-pub(crate) fn parse(body: &[u8]) -> Result<Value, Malformed> {
+pub fn parse(body: &[u8]) -> Result<Value, Malformed> {
     let text = String::from_utf8_lossy(body);
     if text.trim_ascii().is_empty() {
         return Err(Malformed("EOF".into()));

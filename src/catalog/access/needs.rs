@@ -15,11 +15,11 @@ use ahash::AHashSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    Authorization, Blob, Catalog, Check, Command, KvOp, KvVerb, Node, NodeEntry, Op, OpError, Query,
+    QueryWrite, Register, RowVerb, Service, SessionWrite, Target,
     acl::{Operation, Resource, Right},
-    catalog::{
-        Authorization, Blob, Catalog, Check, Command, KvOp, KvVerb, Node, NodeEntry, Op, OpError, Query,
-        QueryWrite, Register, RowVerb, Service, SessionWrite, Target, fold, table::Record,
-    },
+    fold,
+    table::Record,
 };
 
 /// A [`Right`] that owns the name of its object, so that it can be part of a command.
@@ -111,7 +111,7 @@ impl Catalog {
     }
 
     /// Returns whether a command still needs only these rights.
-    pub(in crate::catalog) fn is_permitted(&self, command: &Command, rights: &[OwnedRight]) -> bool {
+    pub(crate) fn is_permitted(&self, command: &Command, rights: &[OwnedRight]) -> bool {
         let key = |right: &OwnedRight| (right.resource as u8, right.operation as u8, right.name.clone());
         let rights: AHashSet<_> = rights.iter().map(key).collect();
         self.needs(command).iter().all(|need| need.any_of.iter().any(|right| rights.contains(&key(right))))
@@ -190,7 +190,7 @@ impl Catalog {
 
     /// Returns the operations of a transaction for which the caller lacks a right. They are not tried, so that a caller
     /// without rights causes little work.
-    pub(crate) fn denied_ops(&self, ops: &[Op], caller: &Authorization) -> Vec<OpError> {
+    pub fn denied_ops(&self, ops: &[Op], caller: &Authorization) -> Vec<OpError> {
         caller.denied_ops(&self.needs_if(ops, |need| caller.meet(need).is_ok()))
     }
 
@@ -344,7 +344,7 @@ fn write_session(node: &str) -> OwnedRight {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Answer, Refusal, Session};
+    use crate::{Answer, Refusal, Session};
 
     const OAK: &str = "10.0.0.1";
 

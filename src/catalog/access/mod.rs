@@ -1,0 +1,323 @@
+//! Tokens, policies and roles, and the auth methods and binding rules that create tokens at a login.
+//!
+//! ```text
+//! Token ──> Policy             BindingRule ──> AuthMethod
+//!   └─────> Role ──> Policy                        ^
+//!   └── a token that was created at a login ───────┘
+//! ```
+//!
+//! Links are stored as IDs. When a policy or role is deleted, its links are removed from all tokens and roles. The
+//! module `tables` declares the tables, `write` applies commands, `checks` validates names, and `authorize` compiles the
+//! rules of tokens. `needs` finds out which rights a command needs. `export` copies objects to other datacenters, and
+//! `token_rows` describes a token to other agents.
+
+mod authorization;
+mod authorize;
+mod checks;
+mod export;
+mod needs;
+mod refusal;
+mod tables;
+mod token_rows;
+mod write;
+
+use std::{fmt, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{
+    Catalog, Row, Text,
+    table::{ACLS, Stored, TABLES},
+};
+
+use checks::check_auth_method;
+
+pub use authorization::{Authorization, Denied, ReadScope, TokenError};
+pub use authorize::Authorizers;
+pub use export::{AclDifference, AclExport, AclId};
+pub use needs::{Need, OwnedRight};
+pub use refusal::AclRefusal;
+pub use write::{AclWrite, Bootstrap, CloneToken, Link, RoleWrite, TokenWrite};
+
+/// Accessor ID of the token that is used for requests without a token.
+pub const ANONYMOUS: Uuid = Uuid::from_u128(2);
+
+/// Proves that a client owns a token. Usually a UUID, but the configuration may contain any text.
+///
+/// Its debug format hides it, so that it does not appear in logs.
+#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(pub Text);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Token {
+    /// Public ID, used in paths, logs and errors.
+    pub accessor: Uuid,
+    /// The accessor ID as the client has written it, if it has capital letters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accessor_spelling: Option<Text>,
+    pub secret: Secret,
+    pub description: Text,
+    pub links: Links,
+    /// IDs of roles.
+    pub roles: Vec<Uuid>,
+    /// Whether the token is valid only in this datacenter.
+    pub is_local: bool,
+    /// Name of the auth method at which the token was created. Empty for other tokens.
+    pub auth_method: Text,
+    /// Nanoseconds since 1970 at which the token expires.
+    pub expires_at: Option<u64>,
+    /// Nanoseconds since 1970 at which the token was created.
+    pub created_at: u64,
+    pub created: u64,
+    pub modified: u64,
+}
+
+/// What gives rights to both tokens and roles.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Links {
+    /// IDs of policies.
+    pub policies: Vec<Uuid>,
+    pub services: Vec<ServiceIdentity>,
+    pub nodes: Vec<NodeIdentity>,
+}
+
+/// The rights that a service needs to register itself and to find others.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceIdentity {
+    pub service: Text,
+    /// Datacenters in which the identity is valid. If empty, it is valid in all.
+    pub datacenters: Vec<Text>,
+}
+
+/// The rights that the agent on a node needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeIdentity {
+    pub node: Text,
+    pub datacenter: Text,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Policy {
+    pub id: Uuid,
+    pub name: Text,
+    pub description: Text,
+    /// Text of the rules, which [`Rules::parse`](crate::acl::Rules::parse) accepts.
+    pub rules: Text,
+    /// Datacenters in which the policy is valid. If empty, it is valid in all.
+    pub datacenters: Vec<Text>,
+    pub created: u64,
+    pub modified: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Role {
+    pub id: Uuid,
+    pub name: Text,
+    pub description: Text,
+    pub links: Links,
+    pub created: u64,
+    pub modified: u64,
+}
+
+/// A way to log in, for example with a JWT.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AuthMethod {
+    pub name: Text,
+    /// Type of the credentials, such as `jwt`. It cannot be changed.
+    pub kind: Text,
+    pub display_name: Text,
+    pub description: Text,
+    /// Lifetime of the created tokens in nanoseconds. 0 means that they do not expire.
+    pub token_ttl_nanos: u64,
+    /// Where the created tokens are valid: `local`, `global`, or empty for `local`.
+    pub token_locality: Text,
+    /// The `Config` object as canonical JSON.
+    pub config: Text,
+    pub created: u64,
+    pub modified: u64,
+}
+
+/// Gives rights to the tokens of an auth method.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BindingRule {
+    pub id: Uuid,
+    pub description: Text,
+    pub auth_method: Text,
+    /// Condition for the credentials. If empty, the rule applies to every login.
+    pub selector: Text,
+    /// What the token gets: `service`, `node` or `role`.
+    pub bind_type: Text,
+    /// Name of the service, node or role, possibly with variables such as `${value.user}`.
+    pub bind_name: Text,
+    pub created: u64,
+    pub modified: u64,
+}
+
+/// A row of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AclRow {
+    Policy(Arc<Policy>),
+    Role(Arc<Role>),
+    AuthMethod(Arc<AuthMethod>),
+    BindingRule(Arc<BindingRule>),
+    Token(Arc<Token>),
+    /// Index at which the ACLs were bootstrapped.
+    Bootstrapped(u64),
+}
+
+/// The tables for access control.
+#[derive(Clone, Default)]
+pub(super) struct Acls {
+    pub tokens: Stored<Token>,
+    pub policies: Stored<Policy>,
+    pub roles: Stored<Role>,
+    pub auth_methods: Stored<AuthMethod>,
+    pub binding_rules: Stored<BindingRule>,
+    /// Index at which the ACLs were bootstrapped.
+    pub bootstrapped: Option<u64>,
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<hidden>")
+    }
+}
+
+impl Token {
+    /// Returns the accessor ID in the spelling with which the token was created.
+    pub fn accessor_text(&self) -> String {
+        self.accessor_spelling.as_deref().map_or_else(|| self.accessor.to_string(), String::from)
+    }
+
+    /// Returns whether the token has expired at this time, in nanoseconds since 1970.
+    pub fn is_expired(&self, now: u64) -> bool {
+        self.expires_at.is_some_and(|at| at <= now)
+    }
+}
+
+impl Catalog {
+    pub fn token(&self, accessor: Uuid) -> Option<&Arc<Token>> {
+        self.acls.tokens.get(&accessor)
+    }
+
+    /// Returns the token with this secret, which may have expired.
+    pub fn token_by_secret(&self, secret: &str) -> Option<&Arc<Token>> {
+        self.token(*self.acls.tokens.lookups.by_secret.get(secret)?)
+    }
+
+    /// Returns all tokens, sorted by accessor ID.
+    pub fn tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
+        self.acls.tokens.values()
+    }
+
+    /// Returns the time at which the next token expires, in nanoseconds since 1970. With `only_local`, this concerns
+    /// only local tokens.
+    pub fn next_token_expiry(&self, only_local: bool) -> Option<u64> {
+        let is_wanted = |id: Uuid| !only_local || self.token(id).is_some_and(|token| token.is_local);
+        self.acls.tokens.lookups.by_expiry.iter().find(|(_, id)| is_wanted(*id)).map(|(at, _)| *at)
+    }
+
+    pub fn policy(&self, id: Uuid) -> Option<&Arc<Policy>> {
+        self.acls.policies.get(&id)
+    }
+
+    /// Returns a policy by name. `name` must be lower-cased (see [`fold`](super::fold)).
+    pub fn policy_by_name(&self, name: &str) -> Option<&Arc<Policy>> {
+        self.policy(*self.acls.policies.lookups.get(name)?)
+    }
+
+    /// Returns all policies, sorted by ID.
+    pub fn policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
+        self.acls.policies.values()
+    }
+
+    pub fn role(&self, id: Uuid) -> Option<&Arc<Role>> {
+        self.acls.roles.get(&id)
+    }
+
+    /// Returns a role by name. `name` must be lower-cased (see [`fold`](super::fold)).
+    pub fn role_by_name(&self, name: &str) -> Option<&Arc<Role>> {
+        self.role(*self.acls.roles.lookups.get(name)?)
+    }
+
+    /// Returns all roles, sorted by ID.
+    pub fn roles(&self) -> impl Iterator<Item = &Arc<Role>> {
+        self.acls.roles.values()
+    }
+
+    pub fn auth_method(&self, name: &str) -> Option<&Arc<AuthMethod>> {
+        self.acls.auth_methods.get(name)
+    }
+
+    /// Checks whether an auth method can be created, or can replace the one with the same name. The configuration of
+    /// its type is not checked.
+    ///
+    /// # Errors
+    /// If it cannot.
+    pub fn check_new_auth_method(&self, method: &AuthMethod) -> Result<(), AclRefusal> {
+        check_auth_method(method)?;
+        match self.auth_method(&method.name).is_some_and(|stored| stored.kind != method.kind) {
+            true => Err(AclRefusal::AuthMethodTypeChanged),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns all auth methods, sorted by name.
+    pub fn auth_methods(&self) -> impl Iterator<Item = &Arc<AuthMethod>> {
+        self.acls.auth_methods.values()
+    }
+
+    pub fn binding_rule(&self, id: Uuid) -> Option<&Arc<BindingRule>> {
+        self.acls.binding_rules.get(&id)
+    }
+
+    /// Returns all binding rules, sorted by ID.
+    pub fn binding_rules(&self) -> impl Iterator<Item = &Arc<BindingRule>> {
+        self.acls.binding_rules.values()
+    }
+
+    /// Returns the index at which the ACLs were bootstrapped. An operator needs it to bootstrap them again. Tokens that
+    /// were copied from another datacenter count as a bootstrap at index 1, because otherwise any client could
+    /// bootstrap the ACLs.
+    pub fn acl_reset_index(&self) -> Option<u64> {
+        let has_tokens = || self.acls.tokens.keys().any(|id| *id != ANONYMOUS);
+        self.acls.bootstrapped.or_else(|| has_tokens().then_some(1))
+    }
+
+    /// Returns whether the catalog has any objects for access control, so that snapshots need rows for them.
+    pub fn has_acls(&self) -> bool {
+        let has_records = TABLES.iter().any(|table| table.name == ACLS && (table.len)(self) > 0);
+        has_records || self.acls.bootstrapped.is_some() || self.staged_rows().any(Row::has_acls)
+    }
+
+    /// Returns the token of a request. `now` is the time in nanoseconds since 1970.
+    ///
+    /// # Errors
+    /// If no valid token has this secret. An empty secret belongs to the anonymous token.
+    pub fn resolve_token(&self, secret: &str, now: u64) -> Result<Arc<Token>, AclRefusal> {
+        if secret.is_empty() || secret == "anonymous" {
+            return Ok(self.token(ANONYMOUS).cloned().unwrap_or_default());
+        }
+        if checks::is_root_word(secret) {
+            return Err(AclRefusal::RootAcl);
+        }
+        match self.token_by_secret(secret).filter(|token| !token.is_expired(now)) {
+            Some(token) => Ok(token.clone()),
+            None if self.acl_reset_index().is_none() => Err(AclRefusal::NotBootstrapped),
+            None => Err(AclRefusal::NotFound),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
