@@ -48,31 +48,31 @@
 
 pub use lictor_catalog::acl;
 pub mod agent;
-mod atomic_file;
+use lictor_io::atomic_file;
 mod auth;
-mod backoff;
+use lictor_io::backoff;
 pub use lictor_catalog as catalog;
 pub mod check;
 pub mod cli;
 pub mod cluster;
 pub mod config;
 pub mod dns;
-mod file_watch;
+use lictor_io::file_watch;
 use lictor_catalog::filter;
 #[cfg(test)]
 #[path = "../tests/fuzz/shared/mod.rs"]
 mod fuzz;
 pub mod gossip;
 pub mod http;
-mod journal;
+use lictor_io::journal;
 pub mod local;
 mod mesh;
 use lictor_catalog::msgpack;
-mod mutex;
-pub mod net;
+use lictor_io::mutex;
+pub use lictor_io::net;
 use lictor_catalog::pattern;
 mod pki;
-mod plain_text;
+use lictor_io::plain_text;
 mod publish;
 pub mod raft;
 #[cfg(test)]
@@ -81,9 +81,9 @@ mod reference_page;
 pub mod rpc;
 use lictor_catalog::suggest;
 pub use lictor_catalog::syntax;
-mod task;
-pub mod telemetry;
-mod threads;
+use lictor_io::task;
+pub use lictor_io::telemetry;
+use lictor_io::threads;
 mod watch;
 mod xds;
 

@@ -14,8 +14,8 @@ use tokio::{
 };
 
 use tolerant::Tolerant;
-#[cfg(any(test, fuzzing))]
-pub(crate) use tolerant::with_standard_status_line;
+#[cfg(any(test, feature = "fuzz"))]
+pub use tolerant::with_standard_status_line;
 
 /// Reason why no response arrived.
 pub enum RequestError {

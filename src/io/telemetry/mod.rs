@@ -33,7 +33,7 @@ use chrono::{DateTime, DurationRound, TimeDelta, Utc};
 use tokio::sync::watch;
 
 pub use counter::{Counter, Summary, SummaryValue, nanos};
-pub(crate) use escape::escape_controls;
+pub use escape::escape_controls;
 pub use filter::{Filter, InvalidRule};
 pub use histogram::{Histogram, HistogramValue};
 pub use interval::Interval;

@@ -4,7 +4,7 @@ use std::{borrow::Cow, fmt::Write};
 
 /// Returns a text in which control characters are escaped as in JSON, such as `\n` and `\u001b`. JSON on one line keeps its
 /// value.
-pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
+pub fn escape_controls(text: &str) -> Cow<'_, str> {
     if !text.contains(is_control) {
         return text.into();
     }

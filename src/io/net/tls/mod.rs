@@ -33,11 +33,10 @@ use crate::{
 };
 use automatic::AgentVerifier;
 
-pub use automatic::AutoEncrypt;
-pub(crate) use automatic::{Automatic, MeshAgents, mesh_identity};
+pub(crate) use automatic::Automatic;
+pub use automatic::{AutoEncrypt, MeshAgents, mesh_identity};
 pub use client::{RecursorClients, TrustedServers, client_config};
-pub(crate) use handshake::explain_unsupported;
-pub use handshake::{HandshakeLog, explain};
+pub use handshake::{HandshakeLog, explain, explain_unsupported};
 pub use names::{certificate_error, check_name};
 pub use settings::{
     AuthorityFiles, CipherSuiteError, ConnectionSettings, IdentityFiles, Missing, Settings, Version,
@@ -51,7 +50,7 @@ pub struct Tls {
     /// It outlasts reloads. Its lock is held while `loaded` is replaced.
     automatic: Mutex<Automatic>,
     /// Notified when a server rejects the automatic certificate.
-    pub(crate) rejected: Notify,
+    pub rejected: Notify,
 }
 
 /// A complete set of certificates and keys, and the settings from which it was loaded.
@@ -120,12 +119,12 @@ impl Tls {
         self.publish(&lock(&self.automatic), new);
     }
 
-    pub(crate) fn automatic(&self) -> Automatic {
+    pub fn automatic(&self) -> Automatic {
         lock(&self.automatic).clone()
     }
 
     /// Changes what the authority of the mesh has provided. New connections use it.
-    pub(crate) fn change_automatic(&self, change: impl FnOnce(&mut Automatic)) {
+    pub fn change_automatic(&self, change: impl FnOnce(&mut Automatic)) {
         let mut automatic = lock(&self.automatic);
         change(&mut automatic);
         self.publish(&automatic, Loaded::clone(&self.current()));
@@ -228,7 +227,7 @@ impl Loaded {
     }
 
     /// Returns the configuration for a connection to a server on which this agent presents no certificate.
-    pub(crate) fn anonymous_client(&self) -> Option<Arc<ClientConfig>> {
+    pub fn anonymous_client(&self) -> Option<Arc<ClientConfig>> {
         outgoing_config(&self.settings.internal_rpc, self.internal_rpc.authorities.clone()?, None).ok()
     }
 

@@ -101,7 +101,7 @@ pub fn explain(error: &io::Error) -> String {
 }
 
 /// Returns a sentence for an error whose cause may be a certificate, version or algorithm that lictor does not support.
-pub(crate) fn explain_unsupported(error: &Error) -> Option<String> {
+pub fn explain_unsupported(error: &Error) -> Option<String> {
     let text = match error {
         Error::InvalidCertificate(
             CertificateError::UnsupportedSignatureAlgorithmContext { .. }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// A rule for the pauses between attempts.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     /// The pause before the first retry.
     pub first: Duration,
     /// The longest pause, before jitter.

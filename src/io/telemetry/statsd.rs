@@ -47,7 +47,7 @@ pub async fn send(address: String, intervals: Intervals, stop: CancellationToken
 
 impl Dogstatsd {
     /// Sends each interval until `stop`. `node` is the name of the node if the names of gauges contain it.
-    pub(crate) async fn send(self, node: Option<String>, intervals: Intervals, stop: CancellationToken) {
+    pub async fn send(self, node: Option<String>, intervals: Intervals, stop: CancellationToken) {
         send_as(self.address, Format::Tagged { tags: self.tags, node }, intervals, stop).await;
     }
 }

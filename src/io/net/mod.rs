@@ -3,7 +3,7 @@
 
 mod client_limit;
 pub mod http1;
-pub(crate) mod http2;
+pub mod http2;
 mod listen;
 mod lookup;
 pub mod tls;
@@ -22,14 +22,14 @@ use tokio::{
 
 pub use client_limit::{ClientLimiter, ClientLimits, LimitReached, Permit};
 pub use listen::{Accept, bind, serve};
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub use lookup::fuzz;
 pub use lookup::{connect_to_host, lookup, lookup_blocking};
 
 /// A connection of any kind. Protocols are compiled for each type of stream, so they should get only this one.
-pub(crate) type AnyStream = Box<dyn ReadWrite>;
+pub type AnyStream = Box<dyn ReadWrite>;
 
-pub(crate) trait ReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait ReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for T {}
 

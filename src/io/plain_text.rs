@@ -15,7 +15,7 @@ const DATA_BYTES_MAX: u64 = 1 << 30;
 ///
 /// # Errors
 /// The kind is [`ErrorKind::FileTooLarge`] if the file has more than `bytes_max` bytes.
-pub(crate) fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let found = fs::metadata(path)?;
     if !found.is_file() {
         return Err(io::Error::other("not a regular file"));
@@ -35,7 +35,7 @@ pub(crate) fn read_small(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Works like [`read_small`] for any source, and requires valid text.
-pub(crate) fn read_small_text(from: &mut dyn Read) -> io::Result<String> {
+pub fn read_small_text(from: &mut dyn Read) -> io::Result<String> {
     let text = String::from_utf8(normalize(read_limited(from, SMALL_BYTES_MAX)?));
     text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the text is neither UTF-8 nor UTF-16"))
 }
@@ -44,12 +44,12 @@ pub(crate) fn read_small_text(from: &mut dyn Read) -> io::Result<String> {
 ///
 /// # Errors
 /// The kind is [`ErrorKind::FileTooLarge`] beyond [`DATA_BYTES_MAX`].
-pub(crate) fn read_data(from: &mut dyn Read) -> io::Result<Vec<u8>> {
+pub fn read_data(from: &mut dyn Read) -> io::Result<Vec<u8>> {
     read_limited(from, DATA_BYTES_MAX)
 }
 
 /// Works like [`read_data`] for a file, which may be a pipe.
-pub(crate) fn read_data_file(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read_data_file(path: &Path) -> io::Result<Vec<u8>> {
     if fs::metadata(path)?.is_file() {
         read(path, DATA_BYTES_MAX)
     } else {
@@ -69,7 +69,7 @@ fn too_large(bytes_max: u64) -> io::Error {
 
 /// Returns a text without a byte order mark, in UTF-8 instead of UTF-16, and with LF instead of CR as its line end. Other
 /// bytes stay as they are, also if they are not UTF-8.
-pub(crate) fn normalize(bytes: Vec<u8>) -> Vec<u8> {
+pub fn normalize(bytes: Vec<u8>) -> Vec<u8> {
     let mut text = match &bytes[..] {
         [0xef, 0xbb, 0xbf, rest @ ..] => rest.to_vec(),
         [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),

@@ -6,6 +6,33 @@ use std::str::FromStr;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 
+/// The parts of lictor that are not a whole crate of the same name, and their Rust modules. Operators see the names in
+/// the log, and can give a part its own level, as in `INFO,lictor::rpc=DEBUG`.
+const PARTS: [(&str, &str); 8] = [
+    ("http", "lictor_api"),
+    ("config", "lictor_agent::config"),
+    ("auth", "lictor_cluster::auth"),
+    ("local", "lictor_cluster::local"),
+    ("net", "lictor_io::net"),
+    ("telemetry", "lictor_io::telemetry"),
+    ("xds", "lictor_mesh::xds"),
+    ("rpc", "lictor_raft::rpc"),
+];
+
+/// Returns the part of lictor, or the library, to which a Rust module belongs.
+pub(super) fn part_of(module: &str) -> &str {
+    let own = module.strip_prefix("lictor_io::").or(module.strip_prefix("lictor_")).unwrap_or(module);
+    let listed = PARTS.iter().find(|(_, path)| module.starts_with(path));
+    listed.map(|(part, _)| *part).or(own.split("::").next()).unwrap_or(own)
+}
+
+/// Returns the Rust module for a name such as `lictor::rpc`. The names of libraries do not change.
+fn module_of(name: &str) -> String {
+    let Some(path) = name.strip_prefix("lictor::") else { return name.into() };
+    let listed = PARTS.iter().find_map(|(part, module)| Some([module, path.strip_prefix(part)?].concat()));
+    listed.unwrap_or_else(|| format!("lictor_{path}"))
+}
+
 /// Parses a log level such as `INFO` or `DEBUG,openraft=WARN`. Libraries that are not named log nothing.
 ///
 /// # Errors
@@ -22,7 +49,7 @@ pub fn log_filter(text: &str) -> Result<Targets, String> {
     let libraries = libraries.into_iter().flat_map(|libraries| libraries.split(','));
     let named = libraries.map(|named| {
         let (library, name) = named.split_once('=')?;
-        Some((library.trim().to_string(), level(name)?))
+        Some((module_of(library.trim()), level(name)?))
     });
     let filter = level(own).zip(named.collect::<Option<Vec<_>>>());
     let filter = filter.map(|(own, named)| Targets::new().with_target("lictor", own).with_targets(named));
@@ -52,6 +79,14 @@ mod tests {
             !filter.would_enable("openraft::core", &Level::INFO)
                 && !filter.would_enable("hyper", &Level::ERROR)
         );
+    }
+
+    #[test]
+    fn parts_of_lictor_can_have_their_own_level() {
+        let filter = log_filter("warn,lictor::dns=debug,lictor::rpc::listen=debug").unwrap();
+        let is_detailed = |module| filter.would_enable(module, &Level::DEBUG);
+        assert!(is_detailed("lictor_dns::server") && is_detailed("lictor_raft::rpc::listen"));
+        assert!(!is_detailed("lictor_raft::rpc::call") && filter.would_enable("lictor_raft", &Level::WARN));
     }
 
     #[test]

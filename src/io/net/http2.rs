@@ -17,24 +17,24 @@ use tonic::body::Body;
 use super::AnyStream;
 
 /// The response to a request that is being handled.
-pub(crate) type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+pub type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
 /// Starts the task of each request.
 #[derive(Clone)]
-pub(crate) struct Spawner(Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>);
+pub struct Spawner(Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>);
 
 /// Answers the requests of a connection.
-pub(crate) struct Responder(Box<dyn Fn(Request<Incoming>) -> Answer + Send>);
+pub struct Responder(Box<dyn Fn(Request<Incoming>) -> Answer + Send>);
 
 /// Returns the default settings of a connection whose tasks `spawn` starts.
-pub(crate) fn builder(spawn: impl Fn(BoxFuture<'static, ()>) + Send + Sync + 'static) -> Builder<Spawner> {
+pub fn builder(spawn: impl Fn(BoxFuture<'static, ()>) + Send + Sync + 'static) -> Builder<Spawner> {
     let mut builder = Builder::new(Spawner(Arc::new(spawn)));
     builder.timer(TokioTimer::new());
     builder
 }
 
 /// Returns a future that serves a connection.
-pub(crate) fn serve(
+pub fn serve(
     builder: &Builder<Spawner>,
     stream: AnyStream,
     respond: impl Fn(Request<Incoming>) -> Answer + Send + 'static,

@@ -10,6 +10,7 @@ use tracing::{
 };
 
 use super::escape::{escape_controls, is_control};
+use super::level::part_of;
 
 /// One line of the log. Control characters in its texts are escaped in each format.
 pub struct Line {
@@ -29,8 +30,7 @@ struct Content {
 /// Returns whether a client that follows the log at this level receives an event. Events of libraries are
 /// never sent.
 pub fn is_followed(level: LevelFilter, metadata: &Metadata) -> bool {
-    let is_ours = metadata.target() == "lictor" || metadata.target().starts_with("lictor::");
-    is_ours && *metadata.level() <= level
+    metadata.target().starts_with("lictor") && *metadata.level() <= level
 }
 
 impl Line {
@@ -107,14 +107,14 @@ impl Line {
     }
 }
 
-/// Maps a Rust module to the name that Consul uses in its log. For example, `lictor::dns::tcp` becomes
+/// Maps a Rust module to the name that Consul uses in its log. For example, `lictor_dns::server::tcp` becomes
 /// `agent.dns`.
 fn module(target: &str) -> String {
-    match target.strip_prefix("lictor::").unwrap_or(target).split("::").next() {
-        Some(name @ ("dns" | "http" | "raft" | "check")) => format!("agent.{name}"),
-        Some("cluster") => "agent.server".to_string(),
-        Some("agent" | "cli" | "config" | "local" | "telemetry") | None => "agent".to_string(),
-        Some(other) => other.to_string(),
+    match part_of(target) {
+        name @ ("dns" | "http" | "raft" | "check") => format!("agent.{name}"),
+        "cluster" => "agent.server".to_string(),
+        "agent" | "cli" | "config" | "local" | "telemetry" => "agent".to_string(),
+        other => other.to_string(),
     }
 }
 
@@ -174,7 +174,27 @@ mod tests {
             line(Level::WARN).json(),
             r#"{"@level":"warn","@message":"Deregistered service","@module":"agent","@timestamp":"2024-05-06T07:08:09.123456Z","count":3,"error":"no such host","service":"z"}"#
         );
-        assert_eq!(module(&["lictor", "dns", "tcp"].join("::")), "agent.dns");
+    }
+
+    #[test]
+    fn modules_have_the_same_name_in_every_crate() {
+        for (target, name) in [
+            ("lictor_dns::server::tcp", "agent.dns"),
+            ("lictor_api::http::router", "agent.http"),
+            ("lictor_api::grpc::listen", "agent.http"),
+            ("lictor_raft", "agent.raft"),
+            ("lictor_raft::rpc::listen", "rpc"),
+            ("lictor_cluster::leader", "agent.server"),
+            ("lictor_cluster::local::sync_loop", "agent"),
+            ("lictor_mesh::feed", "mesh"),
+            ("lictor_mesh::xds::stream", "xds"),
+            ("lictor_io::net::listen", "net"),
+            ("lictor_gossip::driver", "gossip"),
+            ("lictor_cli::agent", "agent"),
+            ("openraft::core", "openraft"),
+        ] {
+            assert_eq!(module(target), name, "{target}");
+        }
     }
 
     #[test]

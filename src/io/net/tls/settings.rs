@@ -24,7 +24,7 @@ pub struct Settings {
 
 impl Settings {
     /// Returns whether HTTPS and DNS over TLS have a certificate, or will receive one.
-    pub(crate) fn has_https_certificate(&self) -> bool {
+    pub fn has_https_certificate(&self) -> bool {
         self.https.identity.is_some() || self.auto_encrypt.requests
     }
 }

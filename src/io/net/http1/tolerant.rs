@@ -106,7 +106,7 @@ fn ignore_close<T>(result: io::Result<T>, done: T) -> io::Result<T> {
 /// Returns the start of a response with one space before the status code, and without control characters in the reason.
 /// The version becomes 1.1, because hyper rejects other ones, and chunks in version 1.0. Returns `None` if the response
 /// does not start with a status line.
-pub(crate) fn with_standard_status_line(start: &[u8]) -> Option<Vec<u8>> {
+pub fn with_standard_status_line(start: &[u8]) -> Option<Vec<u8>> {
     let (line, rest) = start.split_at(start.iter().position(|byte| *byte == b'\n')?);
     let [b'0'..=b'9', b'.', b'0'..=b'9', b' ', status @ ..] = line.strip_prefix(PROTOCOL)? else {
         return None;

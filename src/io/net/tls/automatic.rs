@@ -37,7 +37,7 @@ pub struct AutoEncrypt {
 
 /// What this agent has received from the authority of the mesh.
 #[derive(Clone, Default)]
-pub(crate) struct Automatic {
+pub struct Automatic {
     /// The certificate of this client agent.
     pub own: Option<Arc<CertifiedKey>>,
     /// Why the last request for that certificate failed. `None` if it did not.
@@ -48,7 +48,7 @@ pub(crate) struct Automatic {
 
 /// Recognizes the certificates of the client agents of one datacenter.
 #[derive(Clone, Debug)]
-pub(crate) struct MeshAgents {
+pub struct MeshAgents {
     /// The beginning of their identities, up to the name of the node.
     prefix: String,
     verifier: Arc<dyn ClientCertVerifier>,
@@ -76,7 +76,7 @@ impl MeshAgents {
 }
 
 /// Returns the identity that a certificate has in a mesh, such as `spiffe://ID.consul/ns/default/dc/dc1/svc/web`.
-pub(crate) fn mesh_identity(certificate: &CertificateDer) -> Option<String> {
+pub fn mesh_identity(certificate: &CertificateDer) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     parsed.subject_alternative_name().ok()??.value.general_names.iter().find_map(|name| {
         let GeneralName::URI(uri) = name else { return None };

@@ -64,7 +64,7 @@ impl LogFile {
     }
 
     /// Returns a log that opens its file with the first line. While that fails, it tries again every second.
-    pub(crate) fn new(settings: LogFileSettings, json: bool) -> LogFile {
+    pub fn new(settings: LogFileSettings, json: bool) -> LogFile {
         LogFile { settings, json, current: None, checked: DateTime::UNIX_EPOCH }
     }
 

@@ -8,12 +8,12 @@ use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Starts a task on the runtime of the caller.
-pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(task.boxed())
 }
 
 /// Starts work that blocks its thread. It runs to its end, also if the result is dropped.
-pub(crate) fn spawn_blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+pub fn spawn_blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
     work: F,
 ) -> impl Future<Output = Result<T, JoinError>> + Send + Unpin + use<T, F> {
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
@@ -23,7 +23,7 @@ pub(crate) fn spawn_blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'stati
 
 /// Starts a task that does `work` until `stop`, and may drop it at any `await`. If the work ends earlier, the task still
 /// waits for `stop`, because the owner of the group takes a task that has ended for a fault.
-pub(crate) fn spawn_until(
+pub fn spawn_until(
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
     work: impl Future<Output = ()> + Send + 'static,
@@ -36,7 +36,7 @@ pub(crate) fn spawn_until(
 }
 
 /// A group of tasks.
-pub(crate) trait SpawnBoxed<T> {
+pub trait SpawnBoxed<T> {
     type Handle;
 
     /// Starts a task in this group.

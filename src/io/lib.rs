@@ -1,0 +1,12 @@
+//! X
+
+pub mod atomic_file;
+pub mod backoff;
+pub mod file_watch;
+pub mod journal;
+pub mod mutex;
+pub mod net;
+pub mod plain_text;
+pub mod task;
+pub mod telemetry;
+pub mod threads;
