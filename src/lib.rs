@@ -56,7 +56,7 @@ pub mod check;
 pub mod cli;
 pub mod cluster;
 pub mod config;
-pub mod dns;
+pub use lictor_dns as dns;
 use lictor_io::file_watch;
 use lictor_catalog::filter;
 #[cfg(test)]

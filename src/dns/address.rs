@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::wire::name_of;
-use crate::catalog::{Health, Instance, Node, Service, Text, Weights, registered_ip};
+use lictor_catalog::{Health, Instance, Node, Service, Text, Weights, registered_ip};
 
 /// A registered address.
 #[derive(Clone, Debug, PartialEq, Eq)]

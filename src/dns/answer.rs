@@ -11,7 +11,7 @@ use super::{
     record::{Answer, Data, Item, Owner, Record},
     wire::name_of,
 };
-use crate::catalog::{Access, DnsTarget, Exclusion, Instance, Node, NodeEntry, ServiceEntry, Text, fold};
+use lictor_catalog::{Access, DnsTarget, Exclusion, Instance, Node, NodeEntry, ServiceEntry, Text, fold};
 
 const NO_SUCH_DATACENTER: Ede = Ede { code: 0, text: "no datacenter has this name" };
 /// Maximum number of name servers in a response.

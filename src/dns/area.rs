@@ -4,7 +4,7 @@ use std::{cmp::Reverse, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{Instance, Locality};
+use lictor_catalog::{Instance, Locality};
 
 /// Size of an area around an agent. The variants are sorted from smallest to largest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ impl Level {
         Level::ALL.into_iter().find(|level| level.as_str().eq_ignore_ascii_case(name))
     }
 
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Level::Node => "node",
             Level::Zone => "zone",

@@ -12,7 +12,7 @@ use super::{
     response_writer::{ResponseWriter, put_refusal},
     rules::{Order, Rules, Step},
 };
-use crate::catalog::DnsTarget;
+use lictor_catalog::DnsTarget;
 
 const TARGET_UNREACHABLE: Ede = Ede { code: 22, text: "no server of the datacenter of a target responds" };
 /// Maximum number of targets in an explanation. Further ones are left out.

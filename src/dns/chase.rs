@@ -16,7 +16,7 @@ use super::{
     rules::Rules,
     zones::{Found, RecordSet, StaticZones},
 };
-use crate::catalog::Catalog;
+use lictor_catalog::Catalog;
 
 /// Maximum number of instances of another service that are read for a response.
 pub const INSTANCES_MAX: usize = 512;

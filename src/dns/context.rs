@@ -17,7 +17,7 @@ use super::{
     wire::name_of,
     zones::StaticZones,
 };
-use crate::catalog::{Access, Catalog, DnsTarget, FailedHosts, Health, Instance, Node, Query, ServiceEntry};
+use lictor_catalog::{Access, Catalog, DnsTarget, FailedHosts, Health, Instance, Node, Query, ServiceEntry};
 
 const SVCB: u16 = 64;
 const HTTPS: u16 = 65;

@@ -5,10 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use arc_swap::ArcSwapOption;
 
 use super::{freshness::Freshness, name::DatacenterLabels};
-use crate::{
-    catalog::{Catalog, Text},
-    telemetry::Counter,
-};
+use lictor_catalog::{Catalog, Text};
+use lictor_io::telemetry::Counter;
 
 /// The other datacenters that this agent knows.
 #[derive(Default)]

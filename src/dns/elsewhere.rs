@@ -15,7 +15,7 @@ use super::{
     settings::Settings,
     wire,
 };
-use crate::catalog::{Query, Text};
+use lictor_catalog::{Query, Text};
 
 const DATACENTERS_NOT_READY: Ede =
     Ede { code: 14, text: "this server has not reached the other datacenters yet" };

@@ -6,7 +6,7 @@
 use std::{ops::Deref, ptr};
 
 use super::{context::AnswerContext, fast};
-use crate::catalog::{Instance, ServiceEntry};
+use lictor_catalog::{Instance, ServiceEntry};
 
 impl AnswerContext<'_> {
     /// Returns whether an instance is on a failed host that responses should leave out.

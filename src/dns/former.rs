@@ -7,7 +7,7 @@ use super::{
     name::{Lookup, Name, NamePart, unescaped},
     request::{Rights, View},
 };
-use crate::catalog::{FormerCatalog, Node, Query, RowKey, Service, fold_key};
+use lictor_catalog::{FormerCatalog, Node, Query, RowKey, Service, fold_key};
 
 impl<'a> View<'a> {
     /// Returns the data for a name that only the former replica has, and the prepared query with this name. `None` for

@@ -26,10 +26,7 @@ use super::{
     settings::Settings,
     zones::StaticZones,
 };
-use crate::{
-    catalog::{Catalog, DnsTarget, Query, Secret, Text},
-    msgpack,
-};
+use lictor_catalog::{Catalog, DnsTarget, Query, Secret, Text, msgpack};
 
 /// Sends queries to a server.
 pub trait Forwarder: Send + Sync + 'static {

@@ -488,7 +488,7 @@ mod tests {
     /// The kinds of names are the variants of `Lookup` in this file.
     #[test]
     fn every_kind_of_name_is_documented() {
-        let page = std::fs::read_to_string("docs/names.md").unwrap();
+        let page = std::fs::read_to_string("../../docs/names.md").unwrap();
         let names = page.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0));
         let kinds: Vec<String> =
             names.filter_map(|name| Some(read(name).split([' ', '(']).next()?.to_string())).collect();

@@ -5,7 +5,7 @@ use super::{
     context::AnswerContext,
     fast,
 };
-use crate::catalog::{Instance, ServiceEntry};
+use lictor_catalog::{Instance, ServiceEntry};
 
 /// The areas that were tried for a response, from the smallest one.
 pub struct Choice<'a>(Vec<(Area<'a>, Count)>);

@@ -11,7 +11,7 @@ use super::{
     request::Rights,
     service_query::ServiceQuery,
 };
-use crate::catalog::{Caller, Instance, Query, QueryNotFound, SERF_HEALTH, ServiceEntry, Source, fold};
+use lictor_catalog::{Caller, Instance, Query, QueryNotFound, SERF_HEALTH, ServiceEntry, Source, fold};
 
 const TEMPLATE_BY_ID: Ede = Ede { code: 0, text: "a query template can only be executed by name, not by ID" };
 

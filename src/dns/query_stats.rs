@@ -14,7 +14,7 @@ use super::{
     history::{History, Report},
     message::{Rcode, kind},
 };
-use crate::telemetry::{
+use lictor_io::telemetry::{
     Counter, Histogram, HistogramValue, Metric, ReadSummary, Summary, SummaryValue, nanos,
 };
 

@@ -22,7 +22,7 @@ use super::{
     wire,
     zones::StaticZones,
 };
-use crate::catalog::{Catalog, DnsTarget, FailedHosts, FormerCatalog, Query as PreparedQuery, Secret, Text};
+use lictor_catalog::{Catalog, DnsTarget, FailedHosts, FormerCatalog, Query as PreparedQuery, Secret, Text};
 
 /// Transport protocol of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -33,10 +33,8 @@ use super::{
     wire,
     zones::Served,
 };
-use crate::{
-    catalog::{Catalog, Secret},
-    telemetry::Counter,
-};
+use lictor_catalog::{Catalog, Secret};
+use lictor_io::telemetry::Counter;
 
 /// Answers queries. Each thread has its own, because it contains a random number generator and reused
 /// buffers.

@@ -10,7 +10,7 @@ use super::{
     record::{Answer, Data, Item, Owner, Record},
     wire::name_of,
 };
-use crate::catalog::{Network, Node, Service};
+use lictor_catalog::{Network, Node, Service};
 
 /// Private, shared and link-local networks (RFC 1918, 3927, 4193, 4291, 6598).
 pub const PRIVATE_NETWORKS: [&str; 7] = [

@@ -4,7 +4,7 @@
 //! drawn from the remaining ones. So a name has records as long as any of its targets does.
 
 use super::name::{DatacenterPosition, Lookup, Name, NamePart};
-use crate::catalog::{Catalog, DnsRoute, DnsSplit, DnsTarget};
+use lictor_catalog::{Catalog, DnsRoute, DnsSplit, DnsTarget};
 
 /// The traffic rules of a queried name.
 #[derive(Clone, Copy)]

@@ -8,7 +8,7 @@ use super::{
     response_writer::put_question,
     wire,
 };
-use crate::catalog::ServiceEntry;
+use lictor_catalog::ServiceEntry;
 
 /// A query for a service, and what its response depends on.
 pub struct ServiceQuery<'a, 'q> {

@@ -16,10 +16,8 @@ use super::{
     address::AddressKind, area::Prefer, authority::Authority, sign::keys::ZoneKeys,
     transfer::settings::TransferSettings, wire::name_of,
 };
-use crate::{
-    catalog::{Locality, Network},
-    net::ClientLimits,
-};
+use lictor_catalog::{Locality, Network};
+use lictor_io::net::ClientLimits;
 
 /// Settings for responses and listeners. All of them can be reloaded except the domains, the datacenter and
 /// `udp_batch`.

@@ -16,7 +16,7 @@ use super::{
     settings::Settings,
     sign::{self, Draw, keys::ZoneKeys},
 };
-use crate::catalog::{Catalog, fold};
+use lictor_catalog::{Catalog, fold};
 
 const DNSKEY_TTL_SECS: u32 = 300;
 /// A response with less free space may lack instances that did not fit.

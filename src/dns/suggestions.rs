@@ -3,14 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    catalog::{Catalog, ServiceEntry, View},
-    dns::{
-        context::AnswerContext,
-        name::{DatacenterPosition, Lookup, NamePart},
-        zones::display_name,
-    },
-    suggest::similar,
+    context::AnswerContext,
+    name::{DatacenterPosition, Lookup, NamePart},
+    zones::display_name,
 };
+use lictor_catalog::{Catalog, ServiceEntry, View, suggest::similar};
 
 /// Maximum number of suggestions.
 const SUGGESTIONS_MAX: usize = 5;

@@ -6,19 +6,17 @@ use std::{net::IpAddr, ptr, sync::Arc};
 use ahash::AHashSet;
 
 use crate::{
-    catalog::{Access, Catalog, DnsRoute, DnsTarget, Exclusion, Instance, Query, Text, View, fold},
-    dns::{
-        address::{self, AddressKind},
-        answer::wanted_tags,
-        context::AnswerContext,
-        message::kind,
-        name::{DatacenterLabels, Lookup, Name, NamePart},
-        prepared::ignores_failed_hosts,
-        raw_record::{RawRecord, name_at, records},
-        record::{Data, Owner},
-        suggestions,
-    },
+    address::{self, AddressKind},
+    answer::wanted_tags,
+    context::AnswerContext,
+    message::kind,
+    name::{DatacenterLabels, Lookup, Name, NamePart},
+    prepared::ignores_failed_hosts,
+    raw_record::{RawRecord, name_at, records},
+    record::{Data, Owner},
+    suggestions,
 };
+use lictor_catalog::{Access, Catalog, DnsRoute, DnsTarget, Exclusion, Instance, Query, Text, View, fold};
 
 /// Receives the data from which a responder builds a response.
 pub struct Trace {

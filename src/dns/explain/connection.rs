@@ -6,17 +6,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ExplainedConnection {
-    pub(crate) from: String,
-    pub(crate) to: String,
+    pub from: String,
+    pub to: String,
     /// The worst status of the conditions. Warnings do not count.
-    pub(crate) status: ConditionStatus,
-    pub(crate) conditions: Vec<Condition>,
+    pub status: ConditionStatus,
+    pub conditions: Vec<Condition>,
 }
 
 /// One thing that a connection needs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Condition {
+pub struct Condition {
     /// One of `authority`, `source`, `route`, `intention`, `destination` and `certificate`.
     pub subject: String,
     pub status: ConditionStatus,
@@ -25,7 +25,7 @@ pub(crate) struct Condition {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum ConditionStatus {
+pub enum ConditionStatus {
     #[default]
     Ok,
     /// Connections work, but the operator should act.
@@ -37,7 +37,7 @@ pub(crate) enum ConditionStatus {
 }
 
 impl ExplainedConnection {
-    pub(crate) fn add(&mut self, subject: &str, status: ConditionStatus, text: String) {
+    pub fn add(&mut self, subject: &str, status: ConditionStatus, text: String) {
         let condition = Condition { subject: subject.into(), status, text };
         if !self.conditions.contains(&condition) {
             self.conditions.push(condition);

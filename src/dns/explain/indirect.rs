@@ -8,17 +8,15 @@ use ahash::AHashSet;
 
 use super::query::ExplainedQuery;
 use crate::{
-    catalog::View as Reader,
-    dns::{
-        chase::zone_file_answer,
-        message::kind,
-        name::{CatalogZones, Name},
-        raw_record::{name_at, records},
-        request::{Outcome, View, WaitsFor},
-        responder::{Forwarding, Responder},
-        trace::{Finding, Trace},
-    },
+    chase::zone_file_answer,
+    message::kind,
+    name::{CatalogZones, Name},
+    raw_record::{name_at, records},
+    request::{Outcome, View, WaitsFor},
+    responder::{Forwarding, Responder},
+    trace::{Finding, Trace},
 };
+use lictor_catalog::View as Reader;
 
 /// Maximum number of names in the catalog that are examined. Further ones count as unreadable.
 const NAMES_MAX: usize = 64;

@@ -27,14 +27,13 @@ use super::{
     wire,
     zones::{display_name, type_name},
 };
-use crate::catalog::{Check, Exclusion, Instance, View as Reader, output_or_reason};
+use lictor_catalog::{Check, Exclusion, Instance, View as Reader, output_or_reason};
 
-pub use connection::ExplainedConnection;
-pub(crate) use connection::{Condition, ConditionStatus};
+pub use connection::{Condition, ConditionStatus, ExplainedConnection};
 pub use explanation::{ExplainedCheck, ExplainedInstance, Explanation};
 pub use query::ExplainedQuery;
 pub use response::{ExtendedError, Response, ResponseRecord};
-pub(crate) use viewpoint::Viewpoint;
+pub use viewpoint::Viewpoint;
 
 /// Maximum number of instances in an explanation.
 const INSTANCES_MAX: usize = 200;

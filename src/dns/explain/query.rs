@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::dns::{
+use crate::{
     message::{HEADER_BYTES, Opt, RD, Rcode, class, kind},
     request::{Client, Transport},
     wire,

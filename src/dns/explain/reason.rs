@@ -1,13 +1,13 @@
 //! Writes why an instance is not in a response, as a sentence for people who do not know lictor.
 
 use crate::{
-    catalog::{Check, Exclusion, Health, Instance, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, Text},
-    dns::{
-        message::kind,
-        settings::Settings,
-        trace::{Finding, InstanceResult},
-        zones::type_name,
-    },
+    message::kind,
+    settings::Settings,
+    trace::{Finding, InstanceResult},
+    zones::type_name,
+};
+use lictor_catalog::{
+    Check, Exclusion, Health, Instance, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, Text,
 };
 
 /// What the reasons depend on, besides the instance.

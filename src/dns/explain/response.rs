@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::dns::{
+use crate::{
     message::{AA, AD, CD, HEADER_BYTES, RA, RD, TC, kind},
     query_stats::{QueryKind, code_name},
     raw_record::{RawRecord, extended_errors, name_at, records},

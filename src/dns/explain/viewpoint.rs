@@ -2,15 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    catalog::{Locality, fold},
-    dns::{area::Level, settings::Settings},
-};
+use crate::{area::Level, settings::Settings};
+use lictor_catalog::{Locality, fold};
 
 /// Where an agent is, and which instances of one service it prefers.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Viewpoint {
+pub struct Viewpoint {
     datacenter: String,
     node: String,
     locality: Locality,

@@ -1,10 +1,8 @@
 //! Counts the instances that match a queried tag, without reading them.
 
 use super::table::Table;
-use crate::{
-    catalog::ServiceEntry,
-    dns::{address::AddressKind, area::Count, name::labels_of},
-};
+use crate::{address::AddressKind, area::Count, name::labels_of};
+use lictor_catalog::ServiceEntry;
 
 /// Counts the instances for one queried name in copies of its service.
 pub struct Counter<'q> {

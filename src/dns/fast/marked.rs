@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwapOption, Guard};
 
-use crate::catalog::{FailedHosts, ServiceEntry};
+use lictor_catalog::{FailedHosts, ServiceEntry};
 
 /// Where a service stores its copy.
 pub type MarkedSlot = ArcSwapOption<MarkedCopy>;

@@ -32,7 +32,7 @@ pub use subsets::{Selected, Selection};
 use table::{ChunkData, ServiceData};
 pub use writer::{Writer, draw};
 
-use crate::catalog::{FailedHosts, ServiceEntry};
+use lictor_catalog::{FailedHosts, ServiceEntry};
 
 /// Returns the copy of a service in which the instances on failed hosts are critical.
 pub fn mark_failed(service: &ServiceEntry, hosts: &FailedHosts) -> Marked {

@@ -6,10 +6,8 @@ use super::{
     ranking::{Layout, Place},
     table::{ServiceData, Source, Table},
 };
-use crate::{
-    catalog::{Catalog, Health, ServiceEntry},
-    dns::address::AddressKind,
-};
+use crate::address::AddressKind;
+use lictor_catalog::{Catalog, Health, ServiceEntry};
 
 /// Returns the candidates of a service with the coordinates that their nodes have in `catalog`.
 pub fn layout(

@@ -12,10 +12,8 @@ use super::{
     sampling::{Candidate, Weights},
     table::{Lists, Source, Table, Tagged, Whole},
 };
-use crate::{
-    catalog::{Chunk, ServiceEntry},
-    dns::{address::AddressKind, name::labels_of},
-};
+use crate::{address::AddressKind, name::labels_of};
+use lictor_catalog::{Chunk, ServiceEntry};
 
 /// One chunk of instances, its table of precomputed records, and the candidates among its instances.
 pub struct Part<'a> {

@@ -13,7 +13,7 @@ use ahash::{AHashMap, AHashSet};
 use arc_swap::ArcSwap;
 
 use super::sampling::sort_some;
-use crate::catalog::{Catalog, CoordinatesVersion, Key, Node, Position, fold, fold_key};
+use lictor_catalog::{Catalog, CoordinatesVersion, Key, Node, Position, fold, fold_key};
 
 /// The node from which distances are measured, and the catalog with the coordinates.
 #[derive(Clone, Copy)]
@@ -134,7 +134,7 @@ impl Layout {
         let from: Vec<Position> = catalog.positions_of(node).collect();
         let hosts = if from.is_empty() { &[][..] } else { &self.hosts[..] };
         #[cfg(test)]
-        crate::dns::address::INSTANCES_READ.with(|read| read.set(read.get() + hosts.len()));
+        crate::address::INSTANCES_READ.with(|read| read.set(read.get() + hosts.len()));
         let mut by_distance: Vec<(f64, &Host)> = Vec::with_capacity(hosts.len());
         for host in hosts.iter().filter(|host| !host.positions.is_empty()) {
             by_distance.push((Position::distance(&from, &self.positions[host.positions.clone()]), host));

@@ -4,13 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{request::Request, table::Record};
 use crate::{
-    catalog::{Chunk, Instance},
-    dns::{
-        message::{HEAD_BYTES, NAME_BYTES_MAX, POINTER_END, QUESTION_AT, class, kind},
-        record_writer::PRIORITY,
-        txt, wire,
-    },
+    message::{HEAD_BYTES, NAME_BYTES_MAX, POINTER_END, QUESTION_AT, class, kind},
+    record_writer::PRIORITY,
+    txt, wire,
 };
+use lictor_catalog::{Chunk, Instance};
 
 pub const SRV_NUMBER_BYTES: usize = 6;
 pub const ADDRESS_V4_BYTES: usize = 4;

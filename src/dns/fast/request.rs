@@ -1,10 +1,8 @@
 //! What a query asks of a service, and the result of writing its response.
 
 use super::ranking::Origin;
-use crate::{
-    catalog::{Instance, ServiceEntry},
-    dns::{address::AddressKind, message::kind},
-};
+use crate::{address::AddressKind, message::kind};
+use lictor_catalog::{Instance, ServiceEntry};
 
 /// What a queried name asks of the instances of a service.
 pub struct Wanted<'q> {

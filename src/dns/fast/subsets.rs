@@ -11,14 +11,12 @@ use std::{
 use arc_swap::{ArcSwap, Guard};
 
 use crate::{
-    catalog::{
-        Chunk, DnsTarget, Exclusion, Health, HealthCounts, Instance, Locality, Service, ServiceEntry,
-        ServiceQuery, Text, Weights,
-    },
-    dns::{
-        address,
-        area::{Area, Level},
-    },
+    address,
+    area::{Area, Level},
+};
+use lictor_catalog::{
+    Chunk, DnsTarget, Exclusion, Health, HealthCounts, Instance, Locality, Service, ServiceEntry,
+    ServiceQuery, Text, Weights,
 };
 
 /// Which instances a copy has, healthy or not.

@@ -24,12 +24,10 @@ use super::{
     subsets::{BySelection, ChunkPart},
 };
 use crate::{
-    catalog::{Chunk, Health, Instance, ServiceEntry, Text, fold},
-    dns::{
-        address::{self, AddressKind, SrvTarget},
-        wire::put_labels,
-    },
+    address::{self, AddressKind, SrvTarget},
+    wire::put_labels,
 };
+use lictor_catalog::{Chunk, Health, Instance, ServiceEntry, Text, fold};
 
 /// Which data of the instances the response needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

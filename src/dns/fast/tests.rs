@@ -7,12 +7,10 @@ mod outages;
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use crate::{
-    catalog::{Catalog, Check, Command, Node, Register, Service, Text, Weights},
-    dns::{
-        CatalogState, Client, Responder, Settings, StaticZones, Transport, View, address::INSTANCES_READ,
-        message::kind,
-    },
+    CatalogState, Client, Responder, Settings, StaticZones, Transport, View, address::INSTANCES_READ,
+    message::kind,
 };
+use lictor_catalog::{Catalog, Check, Command, Node, Register, Service, Text, Weights};
 
 const CLIENT: Client = Client { transport: Transport::Udp, ip: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST) };
 

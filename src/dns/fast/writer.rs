@@ -19,13 +19,11 @@ use super::{
     table::{ServiceData, Source},
 };
 use crate::{
-    catalog::ServiceEntry,
-    dns::{
-        address::AddressKind,
-        message::{HEAD_BYTES, NAME_BYTES_MAX, kind},
-        record::HOSTS_MAX,
-    },
+    address::AddressKind,
+    message::{HEAD_BYTES, NAME_BYTES_MAX, kind},
+    record::HOSTS_MAX,
 };
+use lictor_catalog::ServiceEntry;
 
 /// Buffers that are reused for all queries of a thread.
 #[derive(Default)]

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use crate::{
-    catalog::Catalog,
-    dns::{
-        datacenters::Datacenters,
-        name::{CatalogZones, DatacenterLabels, DatacenterPosition, KEYWORDS, Lookup, Name, NamePart},
-    },
+    datacenters::Datacenters,
+    name::{CatalogZones, DatacenterLabels, DatacenterPosition, KEYWORDS, Lookup, Name, NamePart},
 };
+use lictor_catalog::Catalog;
 
 /// What a reader learns from a name.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Disclosure {
+pub enum Disclosure {
     Nothing,
     Service(String),
     Node(String),
@@ -31,16 +29,16 @@ pub(crate) enum Disclosure {
 }
 
 /// The data that give names their meaning.
-pub(crate) struct NameReader {
-    pub(in crate::dns) zones: CatalogZones,
-    pub(in crate::dns) datacenters: Arc<Datacenters>,
-    pub(in crate::dns) catalog: Option<Arc<Catalog>>,
+pub struct NameReader {
+    pub(crate) zones: CatalogZones,
+    pub(crate) datacenters: Arc<Datacenters>,
+    pub(crate) catalog: Option<Arc<Catalog>>,
 }
 
 impl NameReader {
     /// Returns what a name in wire form reveals. A name of an unknown form may reveal anything, because resolvers append
     /// their search domains to the names of the catalog.
-    pub(crate) fn disclosure(&self, name: &[u8]) -> Disclosure {
+    pub fn disclosure(&self, name: &[u8]) -> Disclosure {
         let name = &Name::new(name);
         let labels = || (0..name.count()).map(|at| name.label(at));
         let has_query = labels().any(|label| label == b"query");
@@ -102,7 +100,7 @@ fn of_node(text: String, catalog: Option<&Catalog>) -> Disclosure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dns::{
+    use crate::{
         datacenters::{Datacenter, UnknownDatacenters},
         settings::Settings,
         wire::name_of,

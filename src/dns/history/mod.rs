@@ -10,15 +10,16 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-pub(crate) use disclosure::{Disclosure, NameReader};
-pub(crate) use names::NameCount;
+pub use disclosure::Disclosure;
+pub(crate) use disclosure::NameReader;
+pub use names::NameCount;
 use names::{INTERVALS, NameCounter};
 
 use super::message::Rcode;
-use crate::mutex::lock;
+use lictor_io::mutex::lock;
 
 /// Length of an interval. Intervals start at multiples of it on the wall clock.
-pub(crate) const INTERVAL_SECS: u64 = 60;
+pub const INTERVAL_SECS: u64 = 60;
 
 /// History of the queries of an agent. `CODES` is the number of response codes that are counted separately.
 #[derive(Default)]
@@ -40,7 +41,7 @@ struct Intervals<const CODES: usize> {
 
 /// The responses of one interval.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Interval {
+pub struct Interval {
     /// Seconds since 1970.
     pub start_secs: u64,
     /// Number of responses for each code that has occurred.
@@ -48,7 +49,7 @@ pub(crate) struct Interval {
 }
 
 /// The history at one time.
-pub(crate) struct Report {
+pub struct Report {
     /// The oldest interval is first. The last one is not complete.
     pub intervals: Vec<Interval>,
     /// The most frequent name is first, as in `missing_names`.

@@ -16,12 +16,10 @@ use std::{
 use ahash::AHashMap;
 
 use crate::{
-    dns::{
-        message::{NAME_BYTES_MAX, QUESTION_AT},
-        wire,
-    },
-    mutex::lock,
+    message::{NAME_BYTES_MAX, QUESTION_AT},
+    wire,
 };
+use lictor_io::mutex::lock;
 
 /// Number of intervals for which the queries of a name are remembered, including the current one.
 pub const INTERVALS: usize = 60;
@@ -39,7 +37,7 @@ const NAMES_MAX: usize = 1000;
 const SURVIVORS: usize = NAMES_MAX / 4;
 
 /// A name in wire form and lower case, and the number of its queries.
-pub(crate) type NameCount = (Box<[u8]>, u64);
+pub type NameCount = (Box<[u8]>, u64);
 
 #[derive(Default)]
 pub struct NameCounter {

@@ -15,7 +15,7 @@ use super::{
     extended_error::ReportedError,
     response::{Age, Response, STALE},
 };
-use crate::dns::{
+use crate::{
     message::{CD, Opt, PLAIN_UDP_BYTES, Query, RD, Rcode, TC, class, kind},
     raw_record::records,
     record::{Data, Owner},

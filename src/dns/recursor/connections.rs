@@ -20,12 +20,10 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::encrypted::{Connection, Exchange};
-use crate::{
-    dns::settings::{Protocol, Recursor},
-    net::{
-        self,
-        tls::{self, HandshakeLog, Tls},
-    },
+use crate::settings::{Protocol, Recursor};
+use lictor_io::net::{
+    self,
+    tls::{self, HandshakeLog, Tls},
 };
 
 /// The open connections to recursors.

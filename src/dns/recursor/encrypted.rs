@@ -190,7 +190,7 @@ mod tests {
     use tokio_rustls::{TlsAcceptor, server};
 
     use super::*;
-    use crate::net::tls::{TrustedServers, client_config, provider};
+    use lictor_io::net::tls::{TrustedServers, client_config, provider};
 
     const QUERY: &[u8] = b"\0\0\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
     const RESPONSE: &[u8] = b"\0\0\x81\x80\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";

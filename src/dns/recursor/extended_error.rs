@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::dns::{
+use crate::{
     message::{Ede, Query, Rcode, kind, option},
     raw_record::{extended_errors, records},
     request::ResponseLimits,

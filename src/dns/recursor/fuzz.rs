@@ -9,7 +9,7 @@ use super::{
     aliases::{self, Aliases},
     codec::{ParsedResponse, Question},
 };
-use crate::dns::{
+use crate::{
     Client, Settings, Transport,
     message::{NAME_BYTES_MAX, Parsed},
     record::{Data, Owner},

@@ -8,10 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{
-    backoff::Backoff,
-    dns::settings::{Recursor, Strategy},
-};
+use crate::settings::{Recursor, Strategy};
+use lictor_io::backoff::Backoff;
 
 pub struct Health {
     recursors: HashMap<Recursor, RecursorHealth, ahash::RandomState>,

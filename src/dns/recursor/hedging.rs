@@ -10,7 +10,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::dns::settings::Recursor;
+use crate::settings::Recursor;
 
 pub struct HedgedQuery {
     attempts: Vec<Attempt>,

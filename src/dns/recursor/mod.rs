@@ -15,7 +15,7 @@ mod codec;
 mod connections;
 mod encrypted;
 mod extended_error;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod health;
 mod hedging;
@@ -51,7 +51,7 @@ use super::{
     query_stats::Counters,
     settings::{DomainRecursors, Recursion, Recursor},
 };
-use crate::{net::tls::Tls, task::SpawnBoxed};
+use lictor_io::{net::tls::Tls, task::SpawnBoxed};
 
 pub use aliases::{Aliases, encode_query};
 pub use cache::{Failure, LookupResult};

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use super::extended_error::ReportedError;
-use crate::dns::{
+use crate::{
     message::{AA, AD, CD, Ede, HEADER_BYTES, QR, QUESTION_AT, Query, RA, RD, Rcode, TC, class, kind},
     raw_record::{RawRecord, name_at, records},
     record::{Data, Owner, Record},

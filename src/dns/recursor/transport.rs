@@ -17,12 +17,10 @@ use super::{
     response::Response,
 };
 use crate::{
-    dns::{
-        padding::{self, QUERY_BLOCK_BYTES},
-        settings::{Protocol, Recursor},
-    },
-    net::unspecified_address,
+    padding::{self, QUERY_BLOCK_BYTES},
+    settings::{Protocol, Recursor},
 };
+use lictor_io::net::unspecified_address;
 
 /// Reason why a recursor has no usable response.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,29 +18,26 @@ use super::{
     signing::{self, SigningQueue, TOO_MANY_SIGNATURES},
 };
 use crate::{
-    catalog::{Catalog, Secret, Text},
-    dns::{
-        forward::{
-            ForwardError, ForwardedQuery, ForwardedResponse, Forwarder, NO_SERVER, PartialAnswer,
-            forward_in_order,
-        },
-        freshness::CatalogState,
-        message::{Ede, Parsed},
-        query_log,
-        query_stats::{Counters, QueryKind, QueryStats, QueryTransport, Stopwatch},
-        recursor::{LoopMarker, Recursors},
-        request::{
-            COMPLETION_TIMEOUT, Client, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN,
-            NOT_READY, Outcome, Published, ResponseLimits, Rights, Transport, View, WaitsFor,
-        },
-        responder::{Forwarding, Responder},
-        response_writer::{ResponseWriter, put_servfail},
-        settings::Settings,
-        wire,
+    forward::{
+        ForwardError, ForwardedQuery, ForwardedResponse, Forwarder, NO_SERVER, PartialAnswer,
+        forward_in_order,
     },
-    msgpack,
-    net::{ClientLimiter, ClientLimits, Permit, tls::Tls},
+    freshness::CatalogState,
+    message::{Ede, Parsed},
+    query_log,
+    query_stats::{Counters, QueryKind, QueryStats, QueryTransport, Stopwatch},
+    recursor::{LoopMarker, Recursors},
+    request::{
+        COMPLETION_TIMEOUT, Client, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN, NOT_READY,
+        Outcome, Published, ResponseLimits, Rights, Transport, View, WaitsFor,
+    },
+    responder::{Forwarding, Responder},
+    response_writer::{ResponseWriter, put_servfail},
+    settings::Settings,
+    wire,
 };
+use lictor_catalog::{Catalog, Secret, Text, msgpack};
+use lictor_io::net::{ClientLimiter, ClientLimits, Permit, tls::Tls};
 
 /// Runs deferred queries. Clones share their tasks and limits.
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::dns::{
+use crate::{
     message::{Ede, Query},
     query_stats::Counters,
     recursor::{Failure, LookupResult, LoopMarker, Question, Recursors, is_from_fallback},
@@ -97,15 +97,13 @@ mod tests {
 
     use super::{super::DeferredQueries, *};
     use crate::{
-        dns::{
-            forward::{ForwardError, ForwardedQuery, ForwardedResponse, Forwarder},
-            query_stats::{QueryKind, QueryTransport},
-            request::{Client, DeferredQuery, Published, Transport},
-            responder::Forwarding,
-            settings::Recursor,
-        },
-        net::ClientLimits,
+        forward::{ForwardError, ForwardedQuery, ForwardedResponse, Forwarder},
+        query_stats::{QueryKind, QueryTransport},
+        request::{Client, DeferredQuery, Published, Transport},
+        responder::Forwarding,
+        settings::Recursor,
     };
+    use lictor_io::net::ClientLimits;
 
     /// Server that does not have any name.
     struct EmptyServer;

@@ -13,24 +13,22 @@ use tokio::{
 
 use super::deferred::DeferredQueries;
 use crate::{
-    catalog,
-    dns::{
-        explain::{ExplainedQuery, Explanation, Viewpoint, explain, subject},
-        forward::NO_SERVER,
-        freshness::CatalogState,
-        history::{NameReader, Report, wall_clock},
-        message::Parsed,
-        name::CatalogZones,
-        padding::{self, RESPONSE_BLOCK_BYTES},
-        query_stats::{QueryStats, Stopwatch},
-        recursor::Question,
-        request::{Client, Outcome, Published, Transport, View},
-        responder::{Forwarding, Responder},
-        trace::Subject,
-        wire,
-    },
-    task::spawn_blocking,
+    explain::{ExplainedQuery, Explanation, Viewpoint, explain, subject},
+    forward::NO_SERVER,
+    freshness::CatalogState,
+    history::{NameReader, Report, wall_clock},
+    message::Parsed,
+    name::CatalogZones,
+    padding::{self, RESPONSE_BLOCK_BYTES},
+    query_stats::{QueryStats, Stopwatch},
+    recursor::Question,
+    request::{Client, Outcome, Published, Transport, View},
+    responder::{Forwarding, Responder},
+    trace::Subject,
+    wire,
 };
+use lictor_catalog as catalog;
+use lictor_io::task::spawn_blocking;
 
 /// Answers DNS messages from the body of a request, with the limits and rules of the other transports.
 pub struct HttpsQueries {
@@ -114,7 +112,7 @@ impl HttpsQueries {
     }
 
     /// Returns the queries of the last hour over all transports, and a reader for their names.
-    pub(crate) fn history(&self) -> (Report, NameReader) {
+    pub fn history(&self) -> (Report, NameReader) {
         let Published { counters, settings, datacenters, catalog, .. } = &self.published;
         let zones = CatalogZones::new(&settings.load());
         let reader = NameReader { zones, datacenters: datacenters.load_full(), catalog: catalog.load_full() };
@@ -122,12 +120,12 @@ impl HttpsQueries {
     }
 
     /// Returns what a server needs to explain a response of this agent for a service.
-    pub(crate) fn viewpoint(&self, service: &str) -> Viewpoint {
+    pub fn viewpoint(&self, service: &str) -> Viewpoint {
         Viewpoint::new(&self.published.settings.load(), service)
     }
 
     /// Does the same as [`HttpsQueries::explain`]. `viewpoint` is set if another agent has sent the response.
-    pub(crate) async fn explain_from(
+    pub async fn explain_from(
         &self,
         viewpoint: Option<Viewpoint>,
         query: ExplainedQuery,
@@ -165,7 +163,7 @@ impl HttpsQueries {
 
     /// Returns the response to a message. `None` if it is not a query. The response is empty if the agent stops or the
     /// time limit passes before there is one.
-    pub(crate) async fn respond(&self, message: &[u8], client: &Client) -> Option<Vec<u8>> {
+    pub async fn respond(&self, message: &[u8], client: &Client) -> Option<Vec<u8>> {
         let mut response = Vec::new();
         match self.answer_now(message, client, &mut response) {
             Attempt::NoResponse => return None,

@@ -30,7 +30,7 @@ use super::{
     responder::Forwarding,
     settings::Settings,
 };
-use crate::{
+use lictor_io::{
     net::{self, tls::Tls},
     task::SpawnBoxed,
 };

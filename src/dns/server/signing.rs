@@ -5,18 +5,16 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time};
 
 use crate::{
-    dns::{
-        message::{Ede, Query},
-        name::{CatalogZones, Name},
-        query_stats::QueryStats,
-        request::{Client, Published, ResponseLimits, Rights, Transport},
-        response_writer::put_servfail,
-        settings::Settings,
-        sign::{self, Outcome},
-        signed::{is_parent, signed_depth},
-    },
-    net::{ClientLimiter, ClientLimits},
+    message::{Ede, Query},
+    name::{CatalogZones, Name},
+    query_stats::QueryStats,
+    request::{Client, Published, ResponseLimits, Rights, Transport},
+    response_writer::put_servfail,
+    settings::Settings,
+    sign::{self, Outcome},
+    signed::{is_parent, signed_depth},
 };
+use lictor_io::net::{ClientLimiter, ClientLimits};
 
 /// The queries that wait for a signature.
 #[derive(Default)]

@@ -23,18 +23,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
 use crate::{
-    dns::{
-        padding::{self, RESPONSE_BLOCK_BYTES},
-        query_stats::{QueryStats, Stopwatch},
-        request::{Client, Outcome, Published, Transport, WaitsFor},
-        responder::Responder,
-        transfer::stream::Transfer,
-        wire,
-    },
-    net::{
-        self, ClientLimiter, ClientLimits,
-        tls::{self, HandshakeLog, Tls},
-    },
+    padding::{self, RESPONSE_BLOCK_BYTES},
+    query_stats::{QueryStats, Stopwatch},
+    request::{Client, Outcome, Published, Transport, WaitsFor},
+    responder::Responder,
+    transfer::stream::Transfer,
+    wire,
+};
+use lictor_io::net::{
+    self, ClientLimiter, ClientLimits,
+    tls::{self, HandshakeLog, Tls},
 };
 
 /// Limits for TCP connections.

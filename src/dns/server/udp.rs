@@ -12,7 +12,7 @@ use tokio::{net::UdpSocket, time};
 use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
-use crate::dns::{
+use crate::{
     query_stats::{QueryTransport, Stopwatch},
     request::{Client, Outcome, Published, Transport},
     responder::Responder,

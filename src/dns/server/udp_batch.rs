@@ -32,7 +32,7 @@ use socket2::Socket;
 use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
-use crate::dns::{
+use crate::{
     query_stats::{QueryTransport, Stopwatch},
     request::{Client, Outcome, Published, Transport},
     responder::Responder,

@@ -40,7 +40,7 @@ mod tests {
     fn signatures_get_their_share_of_a_busy_thread() {
         const COST: Duration = Duration::from_micros(25);
         let mut budget = Budget::new(4, Duration::from_millis(5));
-        let (start, mut signing) = (crate::dns::sign::now().instant, Duration::ZERO);
+        let (start, mut signing) = (crate::sign::now().instant, Duration::ZERO);
         let mut now = start;
         while now < start + Duration::from_secs(1) {
             if budget.wait(now).is_none() {

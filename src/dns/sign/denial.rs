@@ -3,7 +3,7 @@
 //!
 //! All names are in wire form and lower case, and include the root.
 
-use crate::dns::{
+use crate::{
     context::HOST_TYPES,
     message::{NAME_BYTES_MAX, kind},
 };

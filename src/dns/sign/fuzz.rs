@@ -7,7 +7,7 @@ use super::{
     keys::{PrivateKey, PublicKey, ZoneKeys},
     now, with_signer,
 };
-use crate::dns::{
+use crate::{
     message::{HEADER_BYTES, Opt, Parsed, Rcode},
     name::Name,
     request::{Client, ResponseLimits, Transport},

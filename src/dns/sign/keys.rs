@@ -14,7 +14,7 @@ use hickory_proto::{
 };
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, pem::PemObject};
 
-use crate::dns::wire::name_of;
+use crate::wire::name_of;
 
 /// The key that signs responses, and the keys in the zone's DNSKEY record set.
 pub struct ZoneKeys {
@@ -145,7 +145,7 @@ impl PublicKey {
         point.map(PublicKey).ok_or(KeyError::Unsupported)
     }
 
-    pub(crate) fn pem(&self) -> String {
+    pub fn pem(&self) -> String {
         pem("PUBLIC KEY", &[PUBLIC_KEY_PREFIX, &self.0].concat())
     }
 
@@ -155,7 +155,7 @@ impl PublicKey {
     }
 
     /// Returns the DS record for the parent of a zone, as a line of a zone file. `None` if `zone` is not a host name.
-    pub(crate) fn ds_record(&self, zone: &str) -> Option<String> {
+    pub fn ds_record(&self, zone: &str) -> Option<String> {
         let zone = zone.strip_suffix('.').unwrap_or(zone).to_ascii_lowercase();
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
         let labels = name_of(&format!("{zone}.")).filter(|_| zone.bytes().all(is_plain))?;

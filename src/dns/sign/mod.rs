@@ -16,7 +16,7 @@
 mod budget;
 mod canonical;
 mod denial;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod keys;
 mod reuse;

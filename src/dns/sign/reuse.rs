@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn seed_is_limited_in_uses_and_time() {
         let (mut reuse, mut random) = (Reuse::default(), fastrand::Rng::with_seed(1));
-        let now = crate::dns::sign::now().instant;
+        let now = crate::sign::now().instant;
         assert!(reuse.next(7, now, &mut random).is_none());
         for (query, records, uses) in [(7, 70, 64), (8, 3, 9)] {
             reuse.add(query, records, now);

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::canonical;
-use crate::dns::{
+use crate::{
     message::{POINTER_END, QUESTION_AT, kind},
     name::Name,
     raw_record::RawRecord,

@@ -19,7 +19,7 @@ use super::{
     budget::Budget,
     keys::{ALGORITHM, ZoneKeys},
 };
-use crate::dns::{name::Name, query_stats::Stopwatch, wire};
+use crate::{name::Name, query_stats::Stopwatch, wire};
 
 /// The current time.
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use super::{
     sections::{Answer, Sections, put_owner},
     signatures::{RecordSet, SignError, Signatures, Signing, Time},
 };
-use crate::dns::{
+use crate::{
     message::{AA, AD, Ede, HEAD_BYTES, POINTER_END, Query, Rcode, TC, kind},
     name::Name,
     request::ResponseLimits,

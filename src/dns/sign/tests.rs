@@ -16,18 +16,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Outcome, Request, Signer, fuzz, keys::*, now, signatures::Time};
 use crate::{
-    catalog::{Catalog, Command, EntryWrite, Node, Register, Service},
-    dns::{
-        CatalogState, Client, DeferredQueries, Forwarding, Published, Responder, Settings, StaticZones,
-        Transport, View,
-        context::NONE_HEALTHY,
-        message::{Opt, Parsed, Rcode, kind},
-        name::{CatalogZones, Name},
-        request::{self, ResponseLimits},
-        signed::is_parent,
-        wire,
-    },
+    CatalogState, Client, DeferredQueries, Forwarding, Published, Responder, Settings, StaticZones,
+    Transport, View,
+    context::NONE_HEALTHY,
+    message::{Opt, Parsed, Rcode, kind},
+    name::{CatalogZones, Name},
+    request::{self, ResponseLimits},
+    signed::is_parent,
+    wire,
 };
+use lictor_catalog::{Catalog, Command, EntryWrite, Node, Register, Service};
 
 const DO: u8 = 0x80;
 const CO: u8 = 0x40;

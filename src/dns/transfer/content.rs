@@ -14,7 +14,7 @@ use super::{
     layout::{Layout, Part, ServiceSource},
     record::ZoneRecord,
 };
-use crate::catalog::{Catalog, Node, Text};
+use lictor_catalog::{Catalog, Node, Text};
 
 /// The records of a zone, except its SOA record.
 pub struct Content {

@@ -14,17 +14,15 @@ use super::{
     settings::TransferSettings,
 };
 use crate::{
-    catalog::{Catalog, Command, ReadRules, ZoneWrite},
-    dns::{
-        freshness::CatalogState,
-        message::Parsed,
-        request::{Client, Transport, View},
-        responder::Responder,
-        settings::Settings,
-        wire,
-        zones::StaticZones,
-    },
+    freshness::CatalogState,
+    message::Parsed,
+    request::{Client, Transport, View},
+    responder::Responder,
+    settings::Settings,
+    wire,
+    zones::StaticZones,
 };
+use lictor_catalog::{Catalog, Command, ReadRules, ZoneWrite};
 
 pub(super) const KEY_FILE: &str =
     r#"key "xfr" { algorithm hmac-sha256; secret "c2l4dGVlbiBieXRlcyBvciBtb3Jl"; };"#;

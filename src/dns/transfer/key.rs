@@ -7,7 +7,7 @@ use std::fmt;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use hickory_proto::rr::{Name, TSigner, rdata::tsig::TsigAlgorithm};
 
-use crate::dns::address::is_host_name;
+use crate::address::is_host_name;
 
 /// A named secret that this agent shares with secondary DNS servers.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ impl TsigKey {
     ///
     /// # Errors
     /// Returns the line of the first error, and what is expected there.
-    pub(crate) fn parse_file(text: &str) -> Result<Vec<TsigKey>, String> {
+    pub fn parse_file(text: &str) -> Result<Vec<TsigKey>, String> {
         let (mut tokens, mut keys) = (Tokens { text, at: 0 }, Vec::<TsigKey>::new());
         loop {
             match tokens.next() {

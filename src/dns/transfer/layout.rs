@@ -12,17 +12,15 @@ use std::{
 
 use super::record::{ZoneData, ZoneRecord};
 use crate::{
-    catalog::{
-        Catalog, DnsTarget, Health, Instance, Node, ReadFilter, ReadRules, ServiceEntry, Text, ZoneSettings,
-        ZoneVersion, fold,
-    },
-    dns::{
-        address::{self, AddressKind::Lan, Addresses, SrvTarget, is_host_name},
-        authority::{Authority, NAME_SERVER_TTL_SECS, NEGATIVE_TTL_SECS},
-        settings::{ServiceTtl, Settings},
-        txt,
-        wire::name_of,
-    },
+    address::{self, AddressKind::Lan, Addresses, SrvTarget, is_host_name},
+    authority::{Authority, NAME_SERVER_TTL_SECS, NEGATIVE_TTL_SECS},
+    settings::{ServiceTtl, Settings},
+    txt,
+    wire::name_of,
+};
+use lictor_catalog::{
+    Catalog, DnsTarget, Health, Instance, Node, ReadFilter, ReadRules, ServiceEntry, Text, ZoneSettings,
+    ZoneVersion, fold,
 };
 
 /// Version of the rules in this file. Servers with different rules must not serve the same serial.
@@ -73,7 +71,7 @@ struct Endpoint<'a> {
 
 impl Settings {
     /// Returns the settings for a mark. `None` if transfers are off.
-    pub(crate) fn for_zone(&self, readable: Option<ReadRules>) -> Option<ZoneSettings> {
+    pub fn for_zone(&self, readable: Option<ReadRules>) -> Option<ZoneSettings> {
         let records_max = self.transfer.as_ref()?.records_max;
         let soa = &self.soa;
         let exact = self.service_ttl.exact.iter().map(|(name, it)| (name.as_str().into(), whole_secs(*it)));

@@ -15,7 +15,7 @@
 //! ```
 
 mod content;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod key;
 mod layout;

@@ -17,7 +17,8 @@ use hickory_proto::{
 use tokio::{net::UdpSocket, task::JoinSet, time::timeout};
 
 use super::{key::TsigKey, layout::soa, record::ZoneRecord, settings::TransferSettings, tsig::unix_secs};
-use crate::{catalog::ZoneVersion, mutex::lock, task::SpawnBoxed};
+use lictor_catalog::ZoneVersion;
+use lictor_io::{mutex::lock, task::SpawnBoxed};
 
 /// Sends the NOTIFY messages of the leader. Dropping it ends all repetitions.
 pub struct Notifier {
@@ -34,12 +35,12 @@ pub struct Notifier {
 const WAITS_SECS: [u64; 6] = [1, 1, 2, 4, 8, 8];
 
 impl Notifier {
-    pub(crate) fn new(listeners: Vec<IpAddr>) -> Notifier {
+    pub fn new(listeners: Vec<IpAddr>) -> Notifier {
         Notifier { listeners, last: None, tasks: JoinSet::new(), failing: Arc::default() }
     }
 
     /// Starts to report a version, unless that was done with these settings. Earlier versions are not repeated any more.
-    pub(crate) fn report(&mut self, version: &ZoneVersion, settings: &Arc<TransferSettings>) {
+    pub fn report(&mut self, version: &ZoneVersion, settings: &Arc<TransferSettings>) {
         let current = Some((version.serial, settings.clone()));
         let Some(key) = settings.keys.first().filter(|_| self.last != current) else { return };
         (self.last, self.tasks) = (current, JoinSet::new());

@@ -16,10 +16,8 @@ use super::{
     content::{Content, Difference},
     layout::{FORMAT, Layout},
 };
-use crate::{
-    catalog::{Catalog, Text, ZoneSettings, ZoneVersion},
-    mutex::lock,
-};
+use lictor_catalog::{Catalog, Text, ZoneSettings, ZoneVersion};
+use lictor_io::mutex::lock;
 
 /// This server as the primary DNS server of its zone.
 pub struct Primary {
@@ -46,13 +44,13 @@ impl Default for Primary {
 }
 
 impl Primary {
-    pub(crate) fn new(catalog: Arc<ArcSwapOption<Catalog>>) -> Primary {
+    pub fn new(catalog: Arc<ArcSwapOption<Catalog>>) -> Primary {
         let permits = Arc::new(Semaphore::new(TRANSFERS_MAX));
         Primary { catalog, contents: Mutex::default(), permits, warned_at_secs: AtomicU64::new(0) }
     }
 
     /// Returns whether a catalog has other records than a version. This may take long.
-    pub(crate) fn has_changed(&self, version: &ZoneVersion, catalog: &Catalog) -> bool {
+    pub fn has_changed(&self, version: &ZoneVersion, catalog: &Catalog) -> bool {
         version.settings.domains.iter().any(|domain| {
             let marked = self.content(version, domain);
             self.build(None, catalog, &version.settings, domain).since(&marked) != Difference::default()
@@ -60,7 +58,7 @@ impl Primary {
     }
 
     /// Frees the computed contents, unless a transfer is computing one.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         if let Ok(mut contents) = self.contents.try_lock() {
             contents.clear();
         }

@@ -13,15 +13,13 @@ use super::{
     tsig::{self, Signer, find_record},
 };
 use crate::{
-    catalog::{Text, ZoneVersion, is_newer_serial},
-    dns::{
-        message::{AA, Ede, PLAIN_UDP_BYTES, Query, Rcode, TC, class, kind},
-        request::{Client, ResponseLimits},
-        response_writer::{put_question, put_refusal},
-        settings::Settings,
-        wire::{self, name_of},
-    },
+    message::{AA, Ede, PLAIN_UDP_BYTES, Query, Rcode, TC, class, kind},
+    request::{Client, ResponseLimits},
+    response_writer::{put_question, put_refusal},
+    settings::Settings,
+    wire::{self, name_of},
 };
+use lictor_catalog::{Text, ZoneVersion, is_newer_serial};
 
 /// A query with its circumstances.
 pub struct Request<'a> {

@@ -11,7 +11,8 @@ use hickory_proto::{
     },
 };
 
-use crate::{catalog::Text, dns::record_writer::PRIORITY};
+use crate::record_writer::PRIORITY;
+use lictor_catalog::Text;
 
 /// A record. Names are in lower case, without a final dot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

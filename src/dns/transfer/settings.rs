@@ -3,19 +3,19 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::key::TsigKey;
-use crate::catalog::Network;
+use lictor_catalog::Network;
 
 /// The settings of `lictor.dns.transfer`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TransferSettings {
     /// The keys with which queries may be signed. The first one signs NOTIFY messages.
-    pub(crate) keys: Vec<TsigKey>,
+    pub keys: Vec<TsigKey>,
     /// Networks whose hosts may transfer the zone.
-    pub(crate) from: Vec<Network>,
+    pub from: Vec<Network>,
     /// The secondary DNS servers that are notified of each version.
-    pub(crate) notify: Vec<SocketAddr>,
+    pub notify: Vec<SocketAddr>,
     /// Maximum number of records of one name and type. Further instances are left out.
-    pub(crate) records_max: u32,
+    pub records_max: u32,
 }
 
 impl TransferSettings {

@@ -12,13 +12,11 @@ use super::{
     tsig::{Signer, unix_secs},
 };
 use crate::{
-    catalog::{Text, ZoneVersion},
-    dns::{
-        message::{Ede, Opt, Rcode},
-        wire,
-    },
-    task::spawn_blocking,
+    message::{Ede, Opt, Rcode},
+    wire,
 };
+use lictor_catalog::{Text, ZoneVersion};
+use lictor_io::task::spawn_blocking;
 
 /// A permitted transfer that has not begun.
 pub struct Transfer {

@@ -23,12 +23,10 @@ use super::{
     query::Decision,
     settings::TransferSettings,
 };
-use crate::{
-    catalog::{
-        Authorization, Check, Command, KvVerb, KvWrite, Node, ReadRules, Register, Service, Status, Target,
-        config_entry::{ConfigEntry, EntryChange, EntryWrite},
-    },
-    dns::request::{Client, Transport},
+use crate::request::{Client, Transport};
+use lictor_catalog::{
+    Authorization, Check, Command, KvVerb, KvWrite, Node, ReadRules, Register, Service, Status, Target,
+    config_entry::{ConfigEntry, EntryChange, EntryWrite},
 };
 
 const OVER_UDP: Client = Client { transport: Transport::Udp, ..SECONDARY };

@@ -13,7 +13,7 @@ use hickory_proto::{
 };
 
 use super::key::{FUDGE_SECS, TsigKey};
-use crate::dns::{
+use crate::{
     message::{HEADER_BYTES, Query},
     wire,
 };

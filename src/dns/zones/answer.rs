@@ -5,7 +5,7 @@ use super::{
     static_zones::StaticZones,
     zone::{Data, EmbeddedName, Found, RecordSet, Zone},
 };
-use crate::dns::{
+use crate::{
     message::{NAME_BYTES_MAX, POINTER_END, QUESTION_AT, Rcode, kind},
     name::Name,
     wire,

@@ -1,5 +1,5 @@
 //! Zones of `localhost` and its addresses (RFC 6761). Agents without recursors serve them. Their zone files
-//! are in `zones/`.
+//! are in `zones/`. The folder `builtin` has links to them, because a package contains only files below its own folder.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,9 +12,9 @@ pub fn zones() -> &'static [Arc<Zone>] {
 }
 
 const FILES: [&str; 3] = [
-    include_str!("../../../zones/localhost.zone"),
-    include_str!("../../../zones/loopback-v4.zone"),
-    include_str!("../../../zones/loopback-v6.zone"),
+    include_str!("builtin/localhost.zone"),
+    include_str!("builtin/loopback-v4.zone"),
+    include_str!("builtin/loopback-v6.zone"),
 ];
 
 fn zone(text: &str) -> Zone {
@@ -28,7 +28,7 @@ mod tests {
     #[test]
     fn built_in_zones_are_valid() {
         let names: Vec<String> =
-            super::zones().iter().map(|zone| crate::dns::zones::zone::display_name(&zone.name)).collect();
+            super::zones().iter().map(|zone| crate::zones::zone::display_name(&zone.name)).collect();
         assert_eq!(names[..2], ["localhost.", "127.in-addr.arpa."]);
         assert_eq!(names.len(), 3);
     }

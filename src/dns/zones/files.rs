@@ -15,10 +15,8 @@ use super::{
     static_zones::{Served, StaticZones},
     zone::{Zone, display_name, key_in},
 };
-use crate::{
-    dns::{settings::Settings, wire::name_of},
-    file_watch::{FileStates, file_state},
-};
+use crate::{settings::Settings, wire::name_of};
+use lictor_io::file_watch::{FileStates, file_state};
 
 /// Maximum number of zone files in a directory.
 const FILES_MAX: usize = 4096;
@@ -62,7 +60,7 @@ pub enum LoadEvent {
 
 impl ZoneFiles {
     /// Sets the files that are read in addition to the paths of each call: those of [`Settings::zone_files`].
-    pub(crate) fn configure(&mut self, settings: &Settings) {
+    pub fn configure(&mut self, settings: &Settings) {
         let source = |(name, path): &(String, PathBuf)| {
             Some(Source { path: path.clone(), origin: Some(origin::parse(name)?.to_ascii_lowercase()) })
         };

@@ -8,7 +8,7 @@ mod answer;
 mod builtin;
 mod display;
 mod files;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod generate;
 mod lex;
@@ -25,7 +25,7 @@ mod zone;
 pub use answer::{WriteOptions, ZoneAnswer, write_answer};
 pub use display::data_text;
 pub use files::{LoadEvent, ZoneFiles};
-pub(crate) use origin::parse as parse_origin;
+pub use origin::parse as parse_origin;
 pub use rdata::{type_name, type_number};
 pub use static_zones::{Served, StaticZones};
 pub use zone::{Found, RecordSet, Zone, display_name};

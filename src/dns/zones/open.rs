@@ -12,7 +12,7 @@ use super::{
     origin,
     zone::{display_name, key_in},
 };
-use crate::{
+use lictor_io::{
     file_watch::{FileStates, file_state},
     plain_text,
 };

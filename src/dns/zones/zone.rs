@@ -4,7 +4,7 @@
 use ahash::{AHashMap, AHashSet};
 
 use super::rdata::{self, Rdata};
-use crate::dns::{
+use crate::{
     message::{NAME_BYTES_MAX, kind},
     name::Name,
 };
@@ -181,7 +181,7 @@ impl Zone {
         Found::NoSuchName
     }
 
-    #[cfg(any(test, fuzzing))]
+    #[cfg(any(test, feature = "fuzz"))]
     pub fn nodes(&self) -> impl Iterator<Item = (&[u8], &Node)> {
         self.nodes.iter().map(|(key, node)| (&**key, node))
     }

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{
-    catalog::{Coordinate, FailedHosts, Locality, NodeCoordinate, Query, QueryWrite, ServiceQuery},
-    dns::Level,
-};
+use crate::Level;
+use lictor_catalog::{Coordinate, FailedHosts, Locality, NodeCoordinate, Query, QueryWrite, ServiceQuery};
 
 const INSTANCES: u16 = 1200;
 

@@ -1,9 +1,9 @@
 //! Tests of responses while the servers are down or have lost their data, with and without precomputed tables.
 
 use super::*;
-use crate::{
-    catalog::{FailedHosts, FormerCatalog, Query, QueryWrite, SERF_HEALTH, ServiceQuery, View as Reader},
-    dns::{ExplainedQuery, Forwarding, Response, explain},
+use crate::{ExplainedQuery, Forwarding, Response, explain};
+use lictor_catalog::{
+    FailedHosts, FormerCatalog, Query, QueryWrite, SERF_HEALTH, ServiceQuery, View as Reader,
 };
 
 fn failed(numbers: impl IntoIterator<Item = u16>) -> FailedHosts {
@@ -115,7 +115,7 @@ fn responses_without_failed_hosts_use_the_same_tables_each_time() {
         let numbers = instances(&packet, &response);
         assert!(numbers.len() > 10 && numbers.iter().all(|number| number % 4 == 0), "{numbers:?}");
         assert_eq!(INSTANCES_READ.get(), 0, "the records come from tables");
-        let marked = crate::dns::fast::mark_failed(catalog.service("web").unwrap(), &hosts);
+        let marked = crate::fast::mark_failed(catalog.service("web").unwrap(), &hosts);
         assert!(marked.service().unwrap().dns_slot().get().is_some(), "a new copy would have no tables");
     }
 }

@@ -10,21 +10,19 @@ use tokio::{task::JoinSet, time};
 
 use super::Shared;
 use crate::{
-    dns::{
-        chase::{host_types, zone_file_answer},
-        message::{Ede, Opt, Parsed, Query, Rcode},
-        name::{CatalogZones, Name},
-        query_stats::QueryKind,
-        record::{Answer, HOSTS_MAX, HostRecords, Record},
-        recursor::{Age, Aliases, Failure, LookupResult, Question, encode_query},
-        request::{Client, DeferredQuery, FORWARD_TIMEOUT, Outcome, Published, ResponseLimits, Transport},
-        responder::Responder,
-        response_writer::put_servfail,
-        settings::Settings,
-        wire,
-    },
-    task::SpawnBoxed,
+    chase::{host_types, zone_file_answer},
+    message::{Ede, Opt, Parsed, Query, Rcode},
+    name::{CatalogZones, Name},
+    query_stats::QueryKind,
+    record::{Answer, HOSTS_MAX, HostRecords, Record},
+    recursor::{Age, Aliases, Failure, LookupResult, Question, encode_query},
+    request::{Client, DeferredQuery, FORWARD_TIMEOUT, Outcome, Published, ResponseLimits, Transport},
+    responder::Responder,
+    response_writer::put_servfail,
+    settings::Settings,
+    wire,
 };
+use lictor_io::task::SpawnBoxed;
 
 /// Maximum number of hops for one query of a client. A CNAME that needs more is SERVFAIL.
 const HOPS_MAX: u8 = 8;

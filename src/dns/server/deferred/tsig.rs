@@ -4,26 +4,24 @@ use std::sync::{Arc, Mutex};
 
 use super::DeferredQueries;
 use crate::{
-    dns::{
-        authority::Authority,
-        freshness::CatalogState,
-        query_log,
-        request::{DeferredQuery, Outcome, View},
-        responder::Responder,
-        settings::Settings,
-        transfer::{
-            query::{Decision, Request},
-            stream::Transfer,
-            tsig::unix_secs,
-        },
+    authority::Authority,
+    freshness::CatalogState,
+    query_log,
+    request::{DeferredQuery, Outcome, View},
+    responder::Responder,
+    settings::Settings,
+    transfer::{
+        query::{Decision, Request},
+        stream::Transfer,
+        tsig::unix_secs,
     },
-    mutex::lock,
 };
+use lictor_io::mutex::lock;
 
 impl DeferredQueries {
     /// Completes a query as [`DeferredQueries::run`] does, or returns the transfer that the caller must send. That
     /// happens only with `can_stream`.
-    pub(in crate::dns::server) fn run_tsig(
+    pub(in crate::server) fn run_tsig(
         &self,
         deferred: &DeferredQuery,
         can_stream: bool,

@@ -70,18 +70,17 @@ mod txt;
 mod wire;
 mod zones;
 
-pub(crate) use address::is_host_name;
+pub use address::is_host_name;
 pub use area::{Level, Prefer};
 pub use authority::Authority;
 pub use datacenters::{Datacenter, Datacenters, UnknownDatacenters};
-pub(crate) use explain::{Condition, ConditionStatus, Viewpoint};
 pub use explain::{
-    ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation, ExtendedError,
-    Response, ResponseRecord, explain,
+    Condition, ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery,
+    Explanation, ExtendedError, Response, ResponseRecord, Viewpoint, explain,
 };
 pub use forward::{AnswerError, ForwardError, ForwardHandler, ForwardedQuery, ForwardedResponse, Forwarder};
 pub use freshness::{CatalogState, Freshness};
-pub(crate) use history::{
+pub use history::{
     Disclosure, INTERVAL_SECS as HISTORY_INTERVAL_SECS, Interval as HistoryInterval, NameCount,
 };
 pub use query_stats::{Counters, QueryCount, QueryKind, QueryTransport};
@@ -100,11 +99,9 @@ pub use settings::{
 };
 pub use sign::keys::{KeyError, PrivateKey, PublicKey, ZoneKeys};
 pub use trace::Subject;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub use transfer::fuzz as transfer_fuzz;
-pub(crate) use transfer::{key::TsigKey, notify::Notifier};
-pub use transfer::{primary::Primary, settings::TransferSettings};
-pub use zones::{LoadEvent as ZoneLoadEvent, StaticZones, ZoneFiles};
-pub(crate) use zones::{display_name, parse_origin};
-#[cfg(any(test, fuzzing))]
+pub use transfer::{key::TsigKey, notify::Notifier, primary::Primary, settings::TransferSettings};
+pub use zones::{LoadEvent as ZoneLoadEvent, StaticZones, ZoneFiles, display_name, parse_origin};
+#[cfg(any(test, feature = "fuzz"))]
 pub use {recursor::fuzz as recursor_fuzz, sign::fuzz as sign_fuzz, zones::fuzz as zone_fuzz};
