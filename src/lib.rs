@@ -62,7 +62,7 @@ use lictor_catalog::filter;
 #[cfg(test)]
 #[path = "../tests/fuzz/shared/mod.rs"]
 mod fuzz;
-pub mod gossip;
+pub use lictor_gossip as gossip;
 pub mod http;
 use lictor_io::journal;
 pub mod local;

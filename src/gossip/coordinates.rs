@@ -4,7 +4,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use crate::catalog::Coordinate;
+use lictor_catalog::Coordinate;
 
 /// Coordinates of this member in one pool.
 pub struct Coordinates {

@@ -1,6 +1,6 @@
 //! Counters of a gossip pool's state machine.
 
-use crate::telemetry::Counter;
+use lictor_io::telemetry::Counter;
 
 #[derive(Debug, Default)]
 pub struct Counters {

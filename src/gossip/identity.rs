@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut};
 use serde::{Deserialize, Serialize};
 
 use super::wire::Malformed;
-use crate::catalog::fold;
+use lictor_catalog::fold;
 
 /// Identity of a member: 20 bytes in a packet, or 32 with an IPv6 address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use std::{
 use base64::{DecodeError, Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::Text;
+use lictor_catalog::Text;
 
 /// A secret of 16, 24 or 32 bytes that all members share.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
 
-use crate::catalog::{Key, Text};
+use lictor_catalog::{Key, Text};
 
 /// The members of a pool, by lower-case name.
 pub type Members = imbl::OrdMap<Key, Arc<Member>>;
@@ -58,16 +58,16 @@ impl Member {
     }
 
     /// Returns the value of a tag, or an empty text if the member does not have it.
-    pub(crate) fn tag_or_empty(&self, name: &str) -> &str {
+    pub fn tag_or_empty(&self, name: &str) -> &str {
         self.tag(name).map_or("", |value| value)
     }
 
-    pub(crate) fn is_server(&self) -> bool {
+    pub fn is_server(&self) -> bool {
         self.tag_or_empty("role") == "consul"
     }
 
     /// Returns the address at which a server receives RPCs.
-    pub(crate) fn rpc_address(&self) -> Option<SocketAddr> {
+    pub fn rpc_address(&self) -> Option<SocketAddr> {
         Some((self.address.ip(), self.tag("port")?.parse().ok()?).into())
     }
 }

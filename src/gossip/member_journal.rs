@@ -10,9 +10,9 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::Path};
 
 use super::settings::{JournalEntry, SavedState};
-use crate::{
+use lictor_catalog::Text;
+use lictor_io::{
     atomic_file,
-    catalog::Text,
     journal::{self, Journal},
 };
 
@@ -118,7 +118,7 @@ mod tests {
     use std::{fs, path::PathBuf};
 
     use super::*;
-    use crate::journal::LENGTH_MAX;
+    use lictor_io::journal::LENGTH_MAX;
     use tempfile::TempDir;
 
     fn file_of(folder: &TempDir) -> PathBuf {

@@ -17,7 +17,7 @@ use super::{
         stream::{Row, State},
     },
 };
-use crate::catalog::{Key, Text, fold};
+use lictor_catalog::{Key, Text, fold};
 
 /// All that is known about one member.
 #[derive(Clone, Debug)]

@@ -22,11 +22,8 @@ use super::{
     settings,
     traffic::Traffic,
 };
-use crate::{
-    catalog::{Coordinate, Network, Text},
-    mutex::lock,
-    threads::ReservedThread,
-};
+use lictor_catalog::{Coordinate, Network, Text};
+use lictor_io::{mutex::lock, threads::ReservedThread};
 
 /// Handle of a running pool. The pool keeps running if all handles are dropped.
 #[derive(Clone)]
@@ -158,12 +155,12 @@ impl Pool {
 
     /// Returns whether the other members have accepted this one. This is false while it has met none, and after they
     /// have refused its name or node ID.
-    pub(crate) fn admitted(&self) -> watch::Receiver<bool> {
+    pub fn admitted(&self) -> watch::Receiver<bool> {
         self.shared.admitted.clone()
     }
 
     /// Returns whether a member responds to a ping over TCP within the probe interval. It may be a failed member.
-    pub(crate) async fn ping(&self, name: Text) -> bool {
+    pub async fn ping(&self, name: Text) -> bool {
         self.request(|reply| Request::Ping { name, reply }).await.unwrap_or_default()
     }
 

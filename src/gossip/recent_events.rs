@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use super::identity::mix;
-use crate::catalog::Text;
+use lictor_catalog::Text;
 
 /// Events that are this much older than the clock are ignored.
 const WINDOW: u64 = 512;

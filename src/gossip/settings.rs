@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::member::Tags;
-use crate::catalog::Text;
+use lictor_catalog::Text;
 
 #[derive(Clone, Debug)]
 pub struct Settings {

@@ -1,7 +1,7 @@
 //! Counters of a gossip pool's packets and streams.
 
 use super::seal::OpenError;
-use crate::telemetry::Counter;
+use lictor_io::telemetry::Counter;
 
 /// Packets, streams and bytes of one pool. Bytes include encryption, but no IP, UDP or TCP headers.
 #[derive(Debug, Default)]

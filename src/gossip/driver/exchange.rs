@@ -10,14 +10,10 @@ use super::{
     stream::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX, Stream, StreamError},
 };
 use crate::{
-    gossip::{
-        machine::{RequestError, RequestId},
-        seal::Direction,
-    },
-    mutex::lock,
-    net,
-    task::SpawnBoxed,
+    machine::{RequestError, RequestId},
+    seal::Direction,
 };
+use lictor_io::{mutex::lock, net, task::SpawnBoxed};
 
 impl Driver {
     pub(super) fn send(&mut self, to: SocketAddr, plain: &[u8]) {

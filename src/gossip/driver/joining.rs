@@ -4,7 +4,7 @@ use std::{collections::HashMap, net::SocketAddr};
 
 use tokio::sync::oneshot;
 
-use crate::gossip::pool::JoinOutcome;
+use crate::pool::JoinOutcome;
 
 /// Join requests that wait for their outcome.
 #[derive(Default)]

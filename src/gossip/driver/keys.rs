@@ -11,14 +11,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::{
-    atomic_file,
-    catalog::Text,
-    gossip::{
-        keyring::{Key, Keyring, KeyringReply, Operation, Report},
-        machine::Query,
-        pool::Encryption,
-    },
+    keyring::{Key, Keyring, KeyringReply, Operation, Report},
+    machine::Query,
+    pool::Encryption,
 };
+use lictor_catalog::Text;
+use lictor_io::atomic_file;
 
 /// Name of the queries that carry keyring operations.
 pub const QUERY: &str = "keyring";

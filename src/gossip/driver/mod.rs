@@ -51,10 +51,8 @@ use super::{
     seal::{self, Seal},
     settings::JournalEntry,
 };
-use crate::{
-    catalog::{Network, Text},
-    mutex::lock,
-};
+use lictor_catalog::{Network, Text};
+use lictor_io::mutex::lock;
 
 /// Maximum size of a packet including encryption. It is small enough to avoid IP fragmentation.
 const PACKET_BYTES_MAX: usize = 1400;

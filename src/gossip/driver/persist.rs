@@ -9,10 +9,8 @@ use std::{
 use tokio::time::timeout_at;
 
 use super::{Driver, TaskResult, now};
-use crate::{
-    gossip::{member_journal::MemberJournal, pool::EndReason, settings::JournalEntry},
-    task::spawn_blocking,
-};
+use crate::{member_journal::MemberJournal, pool::EndReason, settings::JournalEntry};
+use lictor_io::task::spawn_blocking;
 
 /// Interval at which changes are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,7 +91,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::gossip::{
+    use crate::{
         keyring::Keyring,
         pool::{Encryption, Settings},
         settings::{self, Kind, SavedState, Timing},

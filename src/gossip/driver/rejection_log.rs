@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::gossip::seal::OpenError;
+use crate::seal::OpenError;
 
 /// Messages that were decrypted but rejected, counted since the start.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

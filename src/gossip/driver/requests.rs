@@ -1,4 +1,4 @@
-//! Handles the requests of a [`Pool`](crate::gossip::Pool) handle.
+//! Handles the requests of a [`Pool`](crate::Pool) handle.
 
 use tokio::sync::oneshot;
 
@@ -8,14 +8,11 @@ use super::{
     now,
 };
 use crate::{
-    atomic_file,
-    gossip::{
-        keyring::{Operation, Report},
-        member::Status,
-        pool::Request,
-    },
-    mutex::lock,
+    keyring::{Operation, Report},
+    member::Status,
+    pool::Request,
 };
+use lictor_io::{atomic_file, mutex::lock};
 
 impl Driver {
     pub(super) fn request(&mut self, request: Request) {

@@ -9,7 +9,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, UdpSocket};
 
-use crate::net;
+use lictor_io::net;
 
 pub struct Sockets {
     pub udp: UdpSocket,

@@ -17,12 +17,10 @@ use tokio::{
 };
 
 use crate::{
-    gossip::{
-        seal::{CHUNK_BYTES, CHUNK_SEALED_BYTES_MAX, Direction, OpenError, Seal},
-        traffic::Traffic,
-    },
-    mutex::lock,
+    seal::{CHUNK_BYTES, CHUNK_SEALED_BYTES_MAX, Direction, OpenError, Seal},
+    traffic::Traffic,
 };
+use lictor_io::mutex::lock;
 
 /// Maximum size of a decrypted request.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;

@@ -9,7 +9,7 @@ use std::{net::SocketAddr, time::Instant};
 use super::{
     Machine, PoolEvent, identity_renewal::conflict_message, join_leave::Stage, stream_requests::Purpose,
 };
-use crate::gossip::{
+use crate::{
     identity::{Id, key},
     settings::Kind,
     wire::{

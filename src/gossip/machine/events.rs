@@ -8,16 +8,14 @@ use super::{
     JournalEntry, Machine, PoolEvent, Query, TimerEvent, TooLarge, UserEvent, stream_requests::Purpose,
 };
 use crate::{
-    catalog::Text,
-    gossip::{
-        identity::{Id, mix},
-        recent_events::{EventStatus, hash},
-        wire::{
-            item::{ITEM_BYTES_MAX, Item},
-            stream::{self, Request},
-        },
+    identity::{Id, mix},
+    recent_events::{EventStatus, hash},
+    wire::{
+        item::{ITEM_BYTES_MAX, Item},
+        stream::{self, Request},
     },
 };
+use lictor_catalog::Text;
 
 const QUERIES_MAX: usize = 64;
 /// The saved clock is ahead of the current one by this much, so that it need not be saved for every event.

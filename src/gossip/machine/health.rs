@@ -8,17 +8,15 @@ use foca::{Header, Member, State, Timer};
 
 use super::{Machine, TimerEvent, join_leave::Stage, stream_requests::Purpose};
 use crate::{
-    catalog::Coordinate,
-    gossip::{
-        identity::Id,
-        suspicion::{Suspicion, Votes},
-        wire::{
-            item::{Item, Vote},
-            packet::{Body, Packet},
-            stream::{self, Request},
-        },
+    identity::Id,
+    suspicion::{Suspicion, Votes},
+    wire::{
+        item::{Item, Vote},
+        packet::{Body, Packet},
+        stream::{self, Request},
     },
 };
+use lictor_catalog::Coordinate;
 
 /// A probe of another member, from its first ping to the start of the next probe.
 pub(super) struct Probe {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{Machine, PoolEvent, TimerEvent, join_leave::Stage};
-use crate::gossip::{
+use crate::{
     identity::Id,
     settings::JournalEntry,
     wire::{

@@ -14,18 +14,16 @@ use super::{
     rejoin::Contacts, stream_requests::Purpose,
 };
 use crate::{
-    catalog::{Coordinate, Text},
-    gossip::{
-        identity::{Id, key},
-        member_table::{Entry, StoredRecord, TWO_DATACENTERS},
-        settings::{DATACENTER_ID, JournalEntry, Kind, Settings},
-        wire::{
-            item::{Item, Record},
-            packet::{Body, Packet},
-            stream::{self, Reply, Request, Row, State},
-        },
+    identity::{Id, key},
+    member_table::{Entry, StoredRecord, TWO_DATACENTERS},
+    settings::{DATACENTER_ID, JournalEntry, Kind, Settings},
+    wire::{
+        item::{Item, Record},
+        packet::{Body, Packet},
+        stream::{self, Reply, Request, Row, State},
     },
 };
+use lictor_catalog::{Coordinate, Text};
 
 /// State of this node's own membership.
 pub(super) struct LocalState {

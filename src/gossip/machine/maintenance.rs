@@ -6,7 +6,7 @@ use foca::Timer;
 use rand::{RngExt, seq::IteratorRandom};
 
 use super::{Machine, PoolEvent, TimerEvent, join_leave::Stage, stream_requests::Purpose};
-use crate::gossip::{
+use crate::{
     member_table::{Entry, StoredRecord},
     settings::JournalEntry,
     wire::stream::{Row, State},

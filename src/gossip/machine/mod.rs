@@ -53,7 +53,7 @@ use super::{
         swim::Swim,
     },
 };
-use crate::catalog::{Coordinate, Text};
+use lictor_catalog::{Coordinate, Text};
 
 /// State machine of one gossip pool.
 pub struct Machine {

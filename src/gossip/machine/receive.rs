@@ -6,7 +6,7 @@ use std::{net::SocketAddr, time::Instant};
 use foca::{Member, Message};
 
 use super::{Machine, join_leave::Stage};
-use crate::gossip::{
+use crate::{
     identity::Id,
     wire::{
         Malformed,

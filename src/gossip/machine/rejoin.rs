@@ -11,13 +11,11 @@ use rand::{RngExt, seq::IteratorRandom};
 
 use super::{Machine, PoolEvent, TimerEvent, join_leave::Stage, stream_requests::Purpose};
 use crate::{
-    catalog::Text,
-    gossip::{
-        identity::key,
-        member_table::Entry,
-        settings::{JournalEntry, Settings},
-    },
+    identity::key,
+    member_table::Entry,
+    settings::{JournalEntry, Settings},
 };
+use lictor_catalog::Text;
 
 /// Addresses through which this node can find the pool again.
 pub(super) struct Contacts {

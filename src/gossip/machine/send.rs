@@ -6,7 +6,7 @@ use std::time::Instant;
 use foca::{Codec, Header, Message, State};
 
 use super::{Effect, Machine, TimerEvent};
-use crate::gossip::{
+use crate::{
     broadcast_queue::Topic,
     identity::Id,
     recent_events::hash,

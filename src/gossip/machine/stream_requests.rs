@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{Effect, Machine, PoolEvent, RequestError, RequestId, join_leave::Stage};
-use crate::gossip::{
+use crate::{
     identity::Id,
     settings::Kind,
     wire::{

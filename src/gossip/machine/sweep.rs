@@ -7,7 +7,7 @@ use foca::State;
 use rand::seq::SliceRandom;
 
 use super::{Machine, join_leave::Stage, stream_requests::Purpose};
-use crate::gossip::{identity::Id, settings::Kind};
+use crate::{identity::Id, settings::Kind};
 
 /// Other members must suspect this many members, and this percentage of all, before this node sends further pings.
 const SUSPECTED_MIN: usize = 2;

@@ -10,7 +10,7 @@ use foca::Member;
 use rand::seq::IteratorRandom;
 
 use super::{Machine, join_leave::Stage, stream_requests::Purpose};
-use crate::gossip::{
+use crate::{
     identity::Id,
     member_table::{Entry, StoredRecord},
     wire::{

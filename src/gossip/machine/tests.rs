@@ -5,19 +5,19 @@ use std::time::Instant;
 use foca::Member;
 
 use super::{Machine, PoolEvent};
-use crate::gossip::{
+use crate::{
     JournalEntry,
     member_table::{Entry, MemberTable},
 };
 
 impl Machine {
     /// Returns this node's own entry.
-    pub(in crate::gossip) fn own_entry(&self) -> Entry {
+    pub(crate) fn own_entry(&self) -> Entry {
         self.table.get(self.me().key).expect("the table contains this node").clone()
     }
 
     /// Replaces the table, as if this node had known all these members before.
-    pub(in crate::gossip) fn set_members(&mut self, everyone: MemberTable, now: Instant) {
+    pub(crate) fn set_members(&mut self, everyone: MemberTable, now: Instant) {
         let me = self.me();
         let others: Vec<_> = everyone.entries().map(|it| it.id).filter(|id| *id != me).collect();
         for entry in everyone.entries().filter(|it| it.id != me) {
@@ -30,24 +30,24 @@ impl Machine {
         self.finish();
     }
 
-    pub(in crate::gossip) fn renew_for_test(&mut self, generation: u64, now: Instant) {
+    pub(crate) fn renew_for_test(&mut self, generation: u64, now: Instant) {
         self.renew(generation, now);
         self.finish();
     }
 
-    pub(in crate::gossip) fn is_admitted(&self) -> bool {
+    pub(crate) fn is_admitted(&self) -> bool {
         self.local.is_admitted
     }
 
-    pub(in crate::gossip) fn local_health(&self) -> u32 {
+    pub(crate) fn local_health(&self) -> u32 {
         self.local_health
     }
 
-    pub(in crate::gossip) fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         self.table.digest()
     }
 
-    pub(in crate::gossip) fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         self.foca.updates_backlog()
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use foca::Timer;
 
-use crate::gossip::identity::Id;
+use crate::identity::Id;
 
 /// What to do when a timer is due.
 #[derive(Debug)]

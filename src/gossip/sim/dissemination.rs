@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Latencies, Sim, nodes};
-use crate::gossip::{Status, Timing};
+use crate::{Status, Timing};
 
-fn known(name: &str, status: Status) -> impl Fn(&crate::gossip::Members) -> bool + use<> {
+fn known(name: &str, status: Status) -> impl Fn(&crate::Members) -> bool + use<> {
     let name = name.to_owned();
     move |members| members.get(name.as_str()).is_some_and(|it| it.status == status)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::Sim;
-use crate::gossip::{
+use crate::{
     Effect, Members, Timing,
     identity::GENERATION_MAX,
     wire::{
@@ -48,16 +48,15 @@ fn invalid_packets_change_nothing() {
     let now = sim.now;
     let machine = sim.nodes[0].machine.as_mut().unwrap();
     let from = "10.0.0.9:8301".parse().unwrap();
-    let state = |machine: &crate::gossip::Machine| -> (Members, u64) {
-        (machine.members().clone(), machine.digest())
-    };
+    let state =
+        |machine: &crate::Machine| -> (Members, u64) { (machine.members().clone(), machine.digest()) };
     let before = state(machine);
-    let count_invalid = |machine: &crate::gossip::Machine| {
+    let count_invalid = |machine: &crate::Machine| {
         let counters = machine.counters();
         counters.malformed.get() + counters.unknown_version.get() + counters.misaddressed.get()
     };
     let inputs = std::cell::Cell::new(0);
-    let send = |machine: &mut crate::gossip::Machine, bytes: &[u8]| {
+    let send = |machine: &mut crate::Machine, bytes: &[u8]| {
         machine.on_packet(from, bytes, now);
         assert_eq!(machine.on_request(from, bytes, now), None);
         inputs.set(inputs.get() + 2);

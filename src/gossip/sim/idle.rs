@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Sim, nodes};
-use crate::gossip::Timing;
+use crate::Timing;
 
 #[test]
 fn idle_traffic_does_not_depend_on_the_pool_size() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Sim, has, nodes};
-use crate::gossip::{PoolEvent, Status, Timing, UnknownMember};
+use crate::{PoolEvent, Status, Timing, UnknownMember};
 
 #[test]
 fn leaving_member_is_shown_as_left() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Sim, nodes};
-use crate::gossip::{Status, Timing};
+use crate::{Status, Timing};
 
 fn timing(floor: u64) -> Timing {
     Timing { refused_floor: Some(Duration::from_secs(floor)), ..Timing::lan() }
@@ -50,7 +50,7 @@ fn run_with_loss(count: usize, seed: u64, loss: f64, time: u64) -> Sim {
 fn packet_loss_causes_no_false_failures() {
     for (count, loss, time) in [(100, 0.01, 120), (100, 0.05, 120), (100, 0.2, 200), (nodes(200), 0.2, 60)] {
         let sim = run_with_loss(count, 7, loss, time);
-        let sum = |of: fn(&crate::gossip::Counters) -> &crate::telemetry::Counter| -> u64 {
+        let sum = |of: fn(&crate::Counters) -> &lictor_io::telemetry::Counter| -> u64 {
             sim.nodes.iter().filter_map(|it| it.machine.as_ref()).map(|it| of(it.counters()).get()).sum()
         };
         println!(
@@ -165,11 +165,7 @@ fn failed_member_does_not_worsen_the_local_health_of_others() {
     for _ in 0..200 {
         sim.run(Duration::from_millis(100));
         for at in sim.alive() {
-            assert_eq!(
-                sim.nodes[at].machine.as_ref().map(crate::gossip::Machine::local_health),
-                Some(0),
-                "{at}"
-            );
+            assert_eq!(sim.nodes[at].machine.as_ref().map(crate::Machine::local_health), Some(0), "{at}");
         }
     }
     assert!(sim.members(0)["node-9"].status == Status::Failed);

@@ -3,17 +3,28 @@
 //!
 //! `LICTOR_GOSSIP_NODES` sets the number of members in scenarios that support it.
 
+#[cfg(test)]
 mod dissemination;
+#[cfg(test)]
 mod fuzz;
+#[cfg(test)]
 mod idle;
+#[cfg(test)]
 mod leave;
+#[cfg(test)]
 mod loss;
+#[cfg(test)]
 mod names;
 mod network;
+#[cfg(test)]
 mod partition;
+#[cfg(test)]
 mod reconnect;
+#[cfg(test)]
 mod rename;
+#[cfg(test)]
 mod restart;
+#[cfg(test)]
 mod stale_updates;
 
 use std::{
@@ -35,7 +46,7 @@ const PACKET_OVERHEAD: u64 = 57;
 /// Bytes of the segments that open and close a connection.
 const STREAM_OVERHEAD: u64 = 9 * 52;
 
-pub(crate) struct Sim {
+pub struct Sim {
     pub now: Instant,
     pub nodes: Vec<Node>,
     pub net: Network,

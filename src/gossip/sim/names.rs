@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use uuid::Uuid;
 
 use super::Sim;
-use crate::gossip::{DATACENTER_ID, Kind, PoolEvent, Settings, Status, Timing};
+use crate::{DATACENTER_ID, Kind, PoolEvent, Settings, Status, Timing};
 
 /// Starts an agent that joins through `seed`, and returns the outcome.
 fn join_outcome(sim: &mut Sim, seed: usize, change: impl FnOnce(&mut Settings)) -> Result<usize, String> {

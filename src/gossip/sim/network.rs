@@ -6,7 +6,7 @@ use imbl::ordmap::DiffItem;
 use rand::RngExt;
 
 use super::{Event, PACKET_OVERHEAD, STREAM_OVERHEAD, Sim};
-use crate::gossip::{Effect, JournalEntry, PoolEvent, RequestError, Status};
+use crate::{Effect, JournalEntry, PoolEvent, RequestError, Status};
 
 impl Sim {
     pub(super) fn push(&mut self, at: Instant, event: Event) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Sim, nodes};
-use crate::gossip::{Members, Status, Timing};
+use crate::{Members, Status, Timing};
 
 fn all_alive(count: usize) -> impl Fn(&Members) -> bool {
     move |members| members.len() == count && members.values().all(|it| it.status == Status::Alive)

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, ops::Range, time::Duration};
 use uuid::Uuid;
 
 use super::Sim;
-use crate::gossip::{DATACENTER_ID, Kind, SavedState, Timing};
+use crate::{DATACENTER_ID, Kind, SavedState, Timing};
 
 const SEEDS: Range<u64> = 0..4;
 

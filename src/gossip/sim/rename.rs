@@ -5,7 +5,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::Sim;
-use crate::gossip::{PoolEvent, SavedState, Status, Timing};
+use crate::{PoolEvent, SavedState, Status, Timing};
 
 fn has_stopped(sim: &Sim, at: usize) -> bool {
     sim.nodes[at].pool_events.iter().any(|(_, event)| matches!(event, PoolEvent::Conflict(_)))

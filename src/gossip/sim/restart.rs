@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Sim, has};
-use crate::gossip::{Counters, PoolEvent, Status, Timing};
+use crate::{Counters, PoolEvent, Status, Timing};
 
-fn counted(sim: &Sim, at: usize, of: fn(&Counters) -> &crate::telemetry::Counter) -> u64 {
+fn counted(sim: &Sim, at: usize, of: fn(&Counters) -> &lictor_io::telemetry::Counter) -> u64 {
     of(sim.nodes[at].machine.as_ref().expect("the process runs").counters()).get()
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use foca::{Header, Member, Message, State};
 
 use super::Sim;
-use crate::gossip::{
+use crate::{
     Members, Status, Timing,
     wire::packet::{Body, Packet},
 };

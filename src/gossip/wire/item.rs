@@ -4,12 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Malformed;
 use crate::{
-    catalog::Text,
-    gossip::{
-        identity::{Id, generation},
-        member::Tags,
-    },
+    identity::{Id, generation},
+    member::Tags,
 };
+use lictor_catalog::Text;
 
 /// Information for all members, encoded with postcard: one byte for the variant, then the fields. New
 /// variants are added at the end; older members count and ignore them.

@@ -11,10 +11,8 @@ use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Member};
 
 use super::{Malformed, PACKET_MAX, VERSION, swim::Swim};
-use crate::{
-    catalog::Coordinate,
-    gossip::identity::{GENERATION_MAX, Id},
-};
+use crate::identity::{GENERATION_MAX, Id};
+use lictor_catalog::Coordinate;
 
 const KIND: u8 = 0b0000_0111;
 const COORDINATE: u8 = 0b0001_0000;

@@ -7,7 +7,8 @@ use super::{
     Malformed, VERSION,
     item::{Record, byte_string},
 };
-use crate::{catalog::Text, gossip::identity::Id};
+use crate::identity::Id;
+use lictor_catalog::Text;
 
 /// A request over a stream. New variants and fields need a new version, because postcard cannot skip unknown
 /// data.

@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Member, Message, State};
 
 use super::Malformed;
-use crate::gossip::identity::Id;
+use crate::identity::Id;
 
 pub(crate) struct Swim;
 

@@ -25,7 +25,7 @@ mod broadcast_queue;
 mod coordinates;
 mod counters;
 mod driver;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod identity;
 mod keyring;
@@ -37,8 +37,8 @@ mod pool;
 mod recent_events;
 mod seal;
 mod settings;
-#[cfg(test)]
-pub(crate) mod sim;
+#[cfg(any(test, feature = "sim"))]
+pub mod sim;
 mod suspicion;
 mod traffic;
 mod wire;
