@@ -52,7 +52,7 @@ use lictor_io::atomic_file;
 mod auth;
 use lictor_io::backoff;
 pub use lictor_catalog as catalog;
-pub mod check;
+pub use lictor_check as check;
 pub mod cli;
 pub mod cluster;
 pub mod config;

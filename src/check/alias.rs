@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use super::{Alias, probe::ProbeResult};
-use crate::catalog::{Catalog, Check, Key, SERF_HEALTH, Status, Text, Topic, fold};
+use lictor_catalog::{Catalog, Check, Key, SERF_HEALTH, Status, Text, Topic, fold};
 
 /// The alias checks of this agent, by lower-case ID.
 pub type Aliases = HashMap<Key, Alias>;
@@ -118,7 +118,7 @@ fn failing(name: &str, output: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Command, Node, Register, Service};
+    use lictor_catalog::{Command, Node, Register, Service};
 
     /// Builds a catalog. Each check has a node, an ID, the ID of its service or none, a status and an output.
     fn catalog(checks: &[(&str, &str, &str, &str, &str)]) -> Catalog {

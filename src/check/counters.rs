@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use super::Kind;
-use crate::{
-    catalog::Status,
-    telemetry::{Counter, Metric, ReadSummary, Summary},
-};
+use lictor_catalog::Status;
+use lictor_io::telemetry::{Counter, Metric, ReadSummary, Summary};
 
 /// Numbers and durations of the runs for each kind of check.
 #[derive(Default)]

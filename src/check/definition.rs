@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::CheckSpec;
-use crate::catalog::{self, Secret, Service, Status, Text};
+use lictor_catalog::{self as catalog, Secret, Service, Status, Text};
 
 /// A valid check, ready to run.
 #[derive(Clone, Debug, PartialEq)]

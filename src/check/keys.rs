@@ -4,8 +4,8 @@
 use serde::{Deserialize, Deserializer};
 
 use super::{CheckSpec, ServiceSpec};
-use crate::{
-    catalog::{ProxySettings, Secret},
+use lictor_catalog::{
+    ProxySettings, Secret,
     syntax::{
         DurationText,
         decode::{Ignored, Pairs, Unsupported, keys},
@@ -17,7 +17,7 @@ type Header = Option<Vec<(String, Vec<String>)>>;
 
 keys! {
     /// A service without its name, token and checks.
-    pub(crate) struct ServiceKeys {
+    pub struct ServiceKeys {
         id: Option<String> = "ID",
         kind: Option<String>,
         tags: Option<Vec<String>>,
@@ -36,7 +36,7 @@ keys! {
     pub(crate) struct WeightKeys { passing: Option<i64>, warning: Option<i64> }
 
     /// A check without its ID and token.
-    pub(crate) struct CheckKeys {
+    pub struct CheckKeys {
         _proxy: Unsupported = "ProxyHTTP|ProxyGRPC;",
         _enterprise: Ignored = "$enterprise",
         #[serde(with = "SpecKeys")]
@@ -89,7 +89,7 @@ keys! {
 
 impl ServiceKeys {
     /// Returns the definition, and the settings of its proxy.
-    pub(crate) fn split(self) -> (ServiceSpec, Option<ProxySettings>) {
+    pub fn split(self) -> (ServiceSpec, Option<ProxySettings>) {
         let tagged = self.tagged_addresses.0.into_iter().map(|(key, it)| (key, it.address, it.port));
         let spec = ServiceSpec {
             id: self.id,

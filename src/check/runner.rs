@@ -23,11 +23,8 @@ use super::{
     alias::{self, AliasResult, Aliases},
     probe::{self, ProbeContext},
 };
-use crate::{
-    catalog::{Key, Status, Subscribe, Text, fold},
-    net::tls::Tls,
-    task::SpawnBoxed,
-};
+use lictor_catalog::{Key, Status, Subscribe, Text, fold};
+use lictor_io::{net::tls::Tls, task::SpawnBoxed};
 
 /// Result of a check: its status, which may be unchanged, and its output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -406,10 +403,8 @@ fn expired(last_output: &str) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::{
-        catalog::{Catalog, Subscription, Topic},
-        check::{CheckSpec, DurationText},
-    };
+    use crate::CheckSpec;
+    use lictor_catalog::{Catalog, Subscription, Topic, syntax::DurationText};
 
     /// An empty catalog that never changes.
     pub struct EmptyCatalog;

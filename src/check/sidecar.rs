@@ -3,15 +3,15 @@
 use std::{net::IpAddr, time::Duration};
 
 use super::{CheckSpec, Definition, Kind, ServiceDefinition, ServiceKeys};
-use crate::{
-    catalog::{InvalidMesh, ProxySettings, Service, Status, check_mesh},
+use lictor_catalog::{
+    InvalidMesh, ProxySettings, Service, Status, check_mesh,
     syntax::{DurationText, decode::Pairs},
 };
 
 /// Ending of the ID and the default name of a sidecar. The ID or name of its service comes before it.
-pub(crate) const SIDECAR_SUFFIX: &str = "-sidecar-proxy";
+pub const SIDECAR_SUFFIX: &str = "-sidecar-proxy";
 /// Name of the check that connects to a sidecar. Nomad uses the same name for the sidecars that it registers.
-pub(crate) const SIDECAR_CHECK: &str = "Connect Sidecar Listening";
+pub const SIDECAR_CHECK: &str = "Connect Sidecar Listening";
 const LISTENING_INTERVAL: Duration = Duration::from_secs(10);
 const LOOPBACK: &str = "127.0.0.1";
 
@@ -21,7 +21,7 @@ impl ServiceKeys {
     ///
     /// # Errors
     /// If the sidecar has a key that it must not have, or if the service is a proxy itself.
-    pub(crate) fn complete_sidecar(
+    pub fn complete_sidecar(
         &mut self,
         name: &mut Option<String>,
         is_nested: bool,
@@ -56,7 +56,7 @@ impl ServiceDefinition {
     ///
     /// # Errors
     /// If the mesh settings of the sidecar are invalid.
-    pub(crate) fn set_sidecar(&mut self, mut sidecar: ServiceDefinition) -> Result<(), InvalidMesh> {
+    pub fn set_sidecar(&mut self, mut sidecar: ServiceDefinition) -> Result<(), InvalidMesh> {
         check_mesh(&Service { port: sidecar.service.port.max(1), ..sidecar.service.clone() })?;
         sidecar.service.locality = sidecar.service.locality.or_else(|| self.service.locality.clone());
         if sidecar.token.0.is_empty() {
@@ -67,18 +67,18 @@ impl ServiceDefinition {
     }
 
     /// Returns this definition, followed by that of its sidecar if it has one.
-    pub(crate) fn with_sidecar(&self) -> impl Iterator<Item = &ServiceDefinition> {
+    pub fn with_sidecar(&self) -> impl Iterator<Item = &ServiceDefinition> {
         [self].into_iter().chain(self.sidecar.as_deref())
     }
 
     /// Returns whether the agent must assign a port to this sidecar.
-    pub(crate) fn needs_port(&self) -> bool {
+    pub fn needs_port(&self) -> bool {
         self.service.port == 0 && self.service.socket_path.is_empty()
     }
 
     /// Returns the sidecar as it is registered. `port` is used if it has none. Without checks of its own, it gets one
     /// that connects to it and one that has the health of the service.
-    pub(crate) fn registered_sidecar(&self, port: u16) -> Option<ServiceDefinition> {
+    pub fn registered_sidecar(&self, port: u16) -> Option<ServiceDefinition> {
         let mut sidecar = ServiceDefinition::clone(self.sidecar.as_deref()?);
         if sidecar.needs_port() {
             sidecar.service.port = port;
@@ -118,7 +118,7 @@ impl Definition {
 }
 
 /// Returns the IDs of the checks that a sidecar gets if it has none of its own.
-pub(crate) fn default_check_ids(sidecar_id: &str) -> [String; 2] {
+pub fn default_check_ids(sidecar_id: &str) -> [String; 2] {
     [1, 2].map(|number| format!("service:{sidecar_id}:{number}"))
 }
 

@@ -8,9 +8,8 @@ use std::{sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{Alias, Definition, Kind, ServiceDefinition, Thresholds, Tls};
-use crate::{
-    catalog::{InvalidMeta, Secret, Service, ServiceAddress, Status, Text, Weights, check_meta},
-    syntax::DurationText,
+use lictor_catalog::{
+    InvalidMeta, Secret, Service, ServiceAddress, Status, Text, Weights, check_meta, syntax::DurationText,
 };
 
 /// A check definition as written in a file or an HTTP request. Durations are already parsed.

@@ -22,12 +22,12 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use crate::net::tls::TrustedServers;
-
 use super::{
-    CheckSpec, DurationText,
+    CheckSpec,
     probe::{self, ProbeContext},
 };
+use lictor_catalog::syntax::DurationText;
+use lictor_io::net::tls::TrustedServers;
 
 /// Timeout of the operations in these tests. None of them takes this long.
 const LIMIT: Duration = Duration::from_secs(20);
@@ -245,7 +245,7 @@ async fn tcp_check_passes_if_the_target_accepts_connections() {
 /// Serves TLS with a self-signed certificate for `check.test`.
 fn tls_acceptor(protocols: &[&[u8]]) -> TlsAcceptor {
     let (certificate, key) = certificate();
-    let builder = ServerConfig::builder_with_provider(crate::net::tls::provider());
+    let builder = ServerConfig::builder_with_provider(lictor_io::net::tls::provider());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let mut config = builder.with_single_cert(vec![certificate], key).unwrap();
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();

@@ -2,7 +2,7 @@
 //! row, so that one lost packet does not remove an instance from DNS responses.
 
 use super::Thresholds;
-use crate::catalog::Status;
+use lictor_catalog::Status;
 
 /// Counts consecutive results and compares them with the thresholds.
 /// ```text

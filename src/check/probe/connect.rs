@@ -16,10 +16,8 @@ use super::{
     error_cause,
     tls::{Protocol, Trust},
 };
-use crate::{
-    check::Tls,
-    net::{self, tls::explain_unsupported},
-};
+use crate::Tls;
+use lictor_io::net::{self, tls::explain_unsupported};
 
 /// A plain or TLS connection.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;

@@ -23,8 +23,7 @@ use super::{
     output::Tail,
     script::{ProgramExit, timeout_message},
 };
-
-use crate::net::http1::{RequestError, send_request};
+use lictor_io::net::http1::{RequestError, send_request};
 
 /// Path of Docker's socket, or the reason why it is unknown.
 pub struct Host(Result<PathBuf, String>);

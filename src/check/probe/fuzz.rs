@@ -4,7 +4,7 @@ use super::{
     grpc::decode_status,
     target::{parse_url, request_target, without_password},
 };
-use crate::net::http1::with_standard_status_line;
+use lictor_io::net::http1::with_standard_status_line;
 
 /// Decodes a message. A status that follows valid fields must count.
 pub fn grpc_status(message: &[u8]) -> bool {

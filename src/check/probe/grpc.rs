@@ -16,7 +16,7 @@ use super::{
     target::split,
     tls::{Protocol, Trust},
 };
-use crate::check::Tls;
+use crate::Tls;
 
 /// Runs the probe. `target` is `host:port` or `host:port/service`.
 pub async fn run_probe(target: &str, tls: Option<&Tls>, trust: &Trust, limit: Duration) -> ProbeResult {

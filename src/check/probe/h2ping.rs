@@ -12,7 +12,7 @@ use super::{
     target::split,
     tls::{Protocol, Trust},
 };
-use crate::check::Tls;
+use crate::Tls;
 
 pub async fn run_probe(address: &str, tls: Option<&Tls>, trust: &Trust, limit: Duration) -> ProbeResult {
     let deadline = Instant::now() + limit;

@@ -24,11 +24,9 @@ use super::{
     target::{parse_url, request_target, without_password},
     tls::{Protocol, Trust},
 };
-use crate::{
-    catalog::Status,
-    check::Tls,
-    net::http1::{RequestError, send_request},
-};
+use crate::Tls;
+use lictor_catalog::Status;
+use lictor_io::net::http1::{RequestError, send_request};
 
 /// The request of a check, as defined by the operator.
 pub struct HttpProbe<'a> {

@@ -3,7 +3,7 @@
 
 mod connect;
 mod docker;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod grpc;
 mod h2;
@@ -20,9 +20,8 @@ use std::{ffi::OsString, time::Duration};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::catalog::Status;
-
 use super::{Definition, Kind, output};
+use lictor_catalog::Status;
 
 pub use docker::Host as DockerHost;
 pub use http::HttpProbe;
@@ -96,7 +95,7 @@ impl ProbeResult {
 
 /// Formats a timeout for a message, such as `30s`.
 fn display_timeout(timeout: Duration) -> String {
-    super::format_duration(i64::try_from(timeout.as_nanos()).unwrap_or(i64::MAX))
+    lictor_catalog::syntax::format_duration(i64::try_from(timeout.as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// Returns the innermost cause of an error, in Go's wording. The outer errors only repeat the request.

@@ -5,7 +5,7 @@ use std::{ffi::OsStr, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 use super::{ProbeResult, script};
-use crate::catalog::Status;
+use lictor_catalog::Status;
 
 /// Maximum size of the output of `systemctl`, which is normally much shorter.
 const OUTPUT_BYTES_MAX: usize = 4096;

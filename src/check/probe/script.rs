@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{ProbeResult, display_timeout, output};
-use crate::catalog::Status;
+use lictor_catalog::Status;
 
 /// How long to wait for a killed program to exit.
 const REAP_LIMIT: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use super::{
     ProbeResult, connect, target,
     tls::{Protocol, Trust},
 };
-use crate::check::Tls;
+use crate::Tls;
 
 pub async fn run_probe(address: &str, tls: Option<&Tls>, trust: &Trust, limit: Duration) -> ProbeResult {
     let on_timeout = |_: Elapsed| Err(format!("dial tcp {address}: i/o timeout"));

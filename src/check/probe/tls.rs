@@ -8,10 +8,8 @@ use rustls::{
     crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup},
 };
 
-use crate::{
-    check::Tls,
-    net::tls::{self, TrustedServers, client_config, provider},
-};
+use crate::Tls;
+use lictor_io::net::tls::{self, TrustedServers, client_config, provider};
 
 /// The servers that probes trust, and the client configurations. Each configuration is built when it is first used.
 pub struct Trust {

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::{CheckSpec, text};
-use crate::check::{DurationText, Kind};
+use crate::Kind;
+use lictor_catalog::syntax::DurationText;
 
 fn duration(secs: i64) -> Option<DurationText> {
     Some(DurationText { nanos: secs * 1_000_000_000, text: format!("{secs}s") })

@@ -64,7 +64,8 @@ fn process(wanted: &str) -> Option<Pid> {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn running_script_survives_its_agent_but_not_its_check() {
-    use crate::check::{DurationText, Runner, Settings, runner};
+    use crate::{Runner, Settings, runner};
+    use lictor_catalog::syntax::DurationText;
     for agent_stops in [true, false] {
         let argument = format!("31536000.{}{:09}", std::process::id(), fastrand::u32(..1_000_000_000));
         let (updates, _receiver) = tokio::sync::mpsc::channel(8);

@@ -11,18 +11,15 @@ mod sidecar;
 mod spec;
 mod verdict;
 
-pub use crate::catalog::{NODE_MAINTENANCE, SERVICE_MAINTENANCE, output_or_reason};
-
-pub use crate::syntax::{DurationText, format_duration, parse_duration};
 pub use counters::Counters;
 pub use definition::{Alias, Definition, Kind, ServiceDefinition, Thresholds, Tls};
-pub(crate) use keys::{CheckKeys, ServiceKeys};
+pub use keys::{CheckKeys, ServiceKeys};
 pub use output::cut_output;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub use probe::fuzz;
 pub use probe::{HttpProbe, Trust, run_command};
 pub use runner::{CheckUpdate, Runner, Settings};
-pub(crate) use sidecar::{SIDECAR_CHECK, SIDECAR_SUFFIX, default_check_ids};
+pub use sidecar::{SIDECAR_CHECK, SIDECAR_SUFFIX, default_check_ids};
 pub use spec::{CheckSpec, Invalid, ServiceSpec};
 pub use verdict::Verdict;
 
