@@ -73,12 +73,12 @@ pub use lictor_io::net;
 use lictor_catalog::pattern;
 mod pki;
 use lictor_io::plain_text;
-mod publish;
-pub mod raft;
+use lictor_raft::publish;
+pub use lictor_raft as raft;
 #[cfg(test)]
 #[path = "../tests/cases/reference/page.rs"]
 mod reference_page;
-pub mod rpc;
+pub use lictor_raft::rpc;
 use lictor_catalog::suggest;
 pub use lictor_catalog::syntax;
 use lictor_io::task;

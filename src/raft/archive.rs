@@ -13,9 +13,8 @@ use super::{
     peer::{ServerId, VersionedPeer},
     snapshot::{self, Fault},
 };
-use crate::{
-    catalog::{ACLS, Blob, Catalog, NodeRow, RELEASED_VERSION, Row, ServiceRow, TABLES},
-    msgpack::bytes_of,
+use lictor_catalog::{
+    ACLS, Blob, Catalog, NodeRow, RELEASED_VERSION, Row, ServiceRow, TABLES, msgpack::bytes_of,
 };
 
 /// Position in the Raft log at which an archive was taken.
@@ -29,7 +28,7 @@ pub struct ArchiveHead {
 
 /// What an archive contains below its compression. Both forms can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ArchiveForm {
+pub enum ArchiveForm {
     /// Only the snapshot. All versions of lictor read this form.
     Plain,
     /// A tar file with the snapshot, which Consul's commands and client libraries can verify.
@@ -77,7 +76,7 @@ pub fn write_archive(out: impl Write, head: &ArchiveHead, catalog: &Catalog) -> 
 }
 
 /// Writes an archive in this form, as [`write_archive`] does.
-pub(crate) fn write_archive_as(
+pub fn write_archive_as(
     form: ArchiveForm,
     out: impl Write,
     head: &ArchiveHead,

@@ -12,10 +12,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Counters, Leadership, Raft, disk_space::Space, reserve::may_use_reserve};
-use crate::{
-    catalog::{Command, Reply, Subscribe},
-    msgpack::bytes_of,
-};
+use lictor_catalog::{Command, Reply, Subscribe, msgpack::bytes_of};
 
 /// Reason why a command was not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,11 +6,11 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use super::{Raft, ServerId};
-use crate::catalog::{COMMAND_VERSION, COMMAND_VERSION_MIN, Subscribe};
+use lictor_catalog::{COMMAND_VERSION, COMMAND_VERSION_MIN, Subscribe};
 
 impl Raft {
     /// Returns the newest command version that a leader may write.
-    pub(crate) fn command_version(&self) -> u32 {
+    pub fn command_version(&self) -> u32 {
         let fixed = self.fixed_command_version.load(Ordering::Relaxed);
         if fixed != 0 {
             return fixed;
@@ -22,12 +22,12 @@ impl Raft {
 
     /// Returns the command version that a server needs for the data that the catalog already has. An older server
     /// cannot follow the leader in any case, so it is no reason to reject such commands.
-    pub(crate) fn required_command_version(&self) -> u32 {
+    pub fn required_command_version(&self) -> u32 {
         self.catalog().version().max(COMMAND_VERSION_MIN)
     }
 
     /// Returns the command version of each server in the Raft configuration, if it is stored there.
-    pub(crate) fn command_versions(&self) -> BTreeMap<ServerId, Option<u32>> {
+    pub fn command_versions(&self) -> BTreeMap<ServerId, Option<u32>> {
         let metrics = self.consensus.server_metrics();
         let metrics = metrics.borrow();
         metrics.membership_config.nodes().map(|(id, stored)| (*id, stored.command_version)).collect()

@@ -11,7 +11,8 @@ use super::{
     messages::{Request, Response},
     peer::VersionedPeer,
 };
-use crate::{catalog::COMMAND_VERSION, rpc::Lane};
+use crate::rpc::Lane;
+use lictor_catalog::COMMAND_VERSION;
 
 /// A server in the Raft configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,7 +112,7 @@ impl Raft {
 
     /// Changes the configuration like [`Raft::change_configuration`]. A server that is added or updated also gets this
     /// command version. With `None`, its stored version remains.
-    pub(crate) async fn change_with_version(
+    pub async fn change_with_version(
         &self,
         change: Change,
         command_version: Option<u32>,

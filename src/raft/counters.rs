@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::ProposeError;
-use crate::telemetry::{Counter, Summary};
+use lictor_io::telemetry::{Counter, Summary};
 
 #[derive(Default)]
 pub struct Counters {

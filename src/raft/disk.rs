@@ -47,7 +47,7 @@ use super::{
     peer::{self, ServerId},
     wal::{Update, Wal},
 };
-use crate::{task::spawn_blocking, telemetry::Summary};
+use lictor_io::{task::spawn_blocking, telemetry::Summary};
 
 /// The log file and its writer thread.
 pub struct Disk {

@@ -25,7 +25,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::ServerId;
-use crate::backoff::Backoff;
+use lictor_io::backoff::Backoff;
 
 /// Times of heartbeats and elections. All of them are multiplied by `raft_multiplier`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

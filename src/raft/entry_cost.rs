@@ -4,10 +4,7 @@
 use openraft::{Entry, EntryPayload};
 
 use super::Types;
-use crate::{
-    catalog::{Command, KvVerb},
-    msgpack::count_bytes,
-};
+use lictor_catalog::{Command, KvVerb, msgpack::count_bytes};
 
 /// Entries above this size are encoded, copied, sent, applied and freed on another thread.
 pub(super) const INLINE_BYTES_MAX: usize = 32 << 10;

@@ -15,10 +15,7 @@ use super::{
     Types,
     peer::{Peer, ServerId, VersionedPeer},
 };
-use crate::{
-    catalog::{COMMAND_VERSION, Command, Text},
-    msgpack,
-};
+use lictor_catalog::{COMMAND_VERSION, Command, Text, msgpack};
 
 /// Version of a stored value.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -243,7 +240,7 @@ impl StoredVoters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Catalog, Node, RecordKey, Register};
+    use lictor_catalog::{Catalog, Node, RecordKey, Register};
 
     fn entries() -> Vec<Entry<Types>> {
         let at = |index| LogId::new(CommittedLeaderId::new(3, 1), index);

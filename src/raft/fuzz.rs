@@ -7,7 +7,7 @@ use super::{
     messages::{self, Envelope, Response},
     read_archive, snapshot, wal,
 };
-use crate::catalog::{Catalog, Status, fold};
+use lictor_catalog::{Catalog, Status, fold};
 
 /// Decodes the input as each stored format and message. Parts of files get correct checksums, so that the decoders behind
 /// them run, too.

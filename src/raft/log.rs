@@ -23,7 +23,7 @@ use super::{
     format,
     peer::{self, ServerId},
 };
-use crate::{task::spawn_blocking, telemetry::Summary};
+use lictor_io::{task::spawn_blocking, telemetry::Summary};
 
 /// The Raft log. Clones share the same log.
 #[derive(Clone)]

@@ -11,7 +11,7 @@ use super::{
     ServerId,
     format::{StoredLogId, StoredVote},
 };
-use crate::msgpack;
+use lictor_catalog::msgpack;
 
 /// A request with its sender and receiver. The address of a server can change, so a request may reach the wrong server.
 #[derive(Debug, Serialize, Deserialize)]

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
-    APPEND_WAIT, Peer, Published, ServerId, Types,
+    APPEND_WAIT, Peer, ServerId, Types,
     commit_delay::{COMMIT_DELAY, CommitDelay},
     election::Election,
     entry_cost::{INLINE_BYTES_MAX, command_bytes},
@@ -35,10 +35,10 @@ use super::{
     stop_reason::StopReason,
 };
 use crate::{
+    publish::Published,
     rpc::{Lane, LaneError, Pending},
-    task::spawn,
-    threads::Executor,
 };
+use lictor_io::{task::spawn, threads::Executor};
 
 /// Carries messages to other servers. Tests simulate it.
 pub trait Transport: Send + Sync + 'static {

@@ -16,10 +16,8 @@ use super::{
     snapshot_store::SnapshotData,
     state_machine::{CatalogSnapshot, StateMachine},
 };
-use crate::{
-    catalog::{Catalog, Reply},
-    threads::Executor,
-};
+use lictor_catalog::{Catalog, Reply};
+use lictor_io::threads::Executor;
 
 pub struct OnWorkers {
     /// openraft makes one call at a time, so this lock never waits.

@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::catalog::Text;
+use lictor_catalog::Text;
 
 /// Identifies a server in Raft. It is chosen at random when the log is created, and stored in the log. So a server that
 /// lost its log returns with another ID, because it no longer knows what it has confirmed.

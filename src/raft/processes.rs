@@ -15,7 +15,8 @@ use super::{
     messages::{Request, Response},
     network::Network,
 };
-use crate::{rpc::Lane, task::spawn};
+use crate::rpc::Lane;
+use lictor_io::task::spawn;
 
 /// The address at which each Raft ID is in use. Clones share their state.
 #[derive(Clone, Default)]

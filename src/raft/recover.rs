@@ -8,8 +8,9 @@ use openraft::{
 };
 use uuid::Uuid;
 
-use super::{Peer, Published, ServerId, bytes_of, peer::VersionedPeer, storage::Storage};
-use crate::catalog::{Catalog, Command, Indexes, Restore, Row};
+use super::{Peer, ServerId, peer::VersionedPeer, storage::Storage};
+use crate::publish::Published;
+use lictor_catalog::{Catalog, Command, Indexes, Restore, Row, msgpack::bytes_of};
 
 /// The data of a stopped server.
 pub struct Recovery {

@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 use super::{ServerId, disk_space::Space, messages::Receiver};
-use crate::catalog::{
+use lictor_catalog::{
     AclWrite, Catalog, Check, Command, KvVerb, Node, Op, QueryWrite, Register, Restore, RowVerb, SERF_HEALTH,
     Service, SessionWrite, Status, fold,
 };
@@ -132,7 +132,7 @@ fn changes_health(node: &str, check: &Check, catalog: &Catalog) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{KvOp, KvWrite, Target};
+    use lictor_catalog::{KvOp, KvWrite, Target};
 
     #[test]
     fn servers_that_do_not_respond_do_not_count_towards_a_majority() {

@@ -9,10 +9,7 @@ use super::{
     format::{self, FormatError},
     peer::{ServerId, VersionedPeer},
 };
-use crate::{
-    catalog::{COMMAND_VERSION, Catalog, Mismatch, Row},
-    msgpack,
-};
+use lictor_catalog::{COMMAND_VERSION, Catalog, Mismatch, Row, msgpack};
 
 /// Position of a snapshot in the Raft log, and the Raft configuration there.
 pub type Meta = SnapshotMeta<ServerId, VersionedPeer>;

@@ -23,7 +23,8 @@ use super::{
     disk_space::FreeSpace,
     snapshot::{self, FRAME_BYTES, Fault, Meta},
 };
-use crate::{catalog::Catalog, task::spawn_blocking};
+use lictor_catalog::Catalog;
+use lictor_io::task::spawn_blocking;
 
 /// The snapshots of this server. There is one, or two for a short time. Clones share the same state.
 #[derive(Clone)]

@@ -26,7 +26,7 @@ use super::{
         SYNCED_BYTES, SnapshotData, SnapshotError, Snapshots, encode, run_blocking, run_in_background,
     },
 };
-use crate::catalog::Catalog;
+use lictor_catalog::Catalog;
 
 /// Receives a snapshot from another server. If it is dropped before the end, the received part is deleted.
 pub struct Receiver {

@@ -17,12 +17,9 @@ use super::{
     snapshot::Meta,
     snapshot_store::{SnapshotData, SnapshotError, Snapshots},
 };
-use crate::{
-    catalog::{Catalog, Command, Journal, Reply, Restore, Topic},
-    publish::{Published, Publisher, Waiters},
-    task::spawn_blocking,
-    telemetry::Counter,
-};
+use crate::publish::{Published, Publisher, Waiters};
+use lictor_catalog::{Catalog, Command, Journal, Reply, Restore, Topic};
+use lictor_io::{task::spawn_blocking, telemetry::Counter};
 
 pub struct StateMachine {
     catalog: Catalog,

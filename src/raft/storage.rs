@@ -8,9 +8,10 @@ use std::{
 };
 
 use super::{
-    Published, Waiters, damage::Damage, disk::Disk, disk_space::FreeSpace, log::Log,
-    snapshot_store::Snapshots, state_machine::StateMachine,
+    damage::Damage, disk::Disk, disk_space::FreeSpace, log::Log, snapshot_store::Snapshots,
+    state_machine::StateMachine,
 };
+use crate::publish::{Published, Waiters};
 
 /// The log and the snapshots of this server.
 pub struct Storage {

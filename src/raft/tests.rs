@@ -22,7 +22,7 @@ use openraft::{
 };
 
 use super::*;
-use crate::catalog::{Check, Node, Register, Service, Topic};
+use lictor_catalog::{Check, Node, Register, Service, Topic};
 
 #[tokio::test]
 async fn command_is_applied_and_published() {
@@ -190,7 +190,7 @@ fn large_commands_are_applied_outside_the_runtime() {
 }
 
 async fn apply_while_the_only_blocking_thread_is_busy() {
-    use crate::catalog::Restore;
+    use lictor_catalog::Restore;
     use openraft::{
         EntryPayload,
         storage::{RaftLogStorageExt, RaftStateMachine},

@@ -14,10 +14,8 @@ use bytes::Bytes;
 use redb::{Database, Durability};
 
 use super::{COMMITTED, DiskError, Job, LOG, META, NUMBER, PURGED, Shared, VOTE, Work, lock};
-use crate::{
-    raft::wal::{self, Update, Wal},
-    telemetry::Summary,
-};
+use crate::wal::{self, Update, Wal};
+use lictor_io::telemetry::Summary;
 
 /// State of the writer thread.
 pub(super) struct Writer {

@@ -9,7 +9,7 @@ use std::{
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 
 use super::*;
-use crate::catalog::{
+use lictor_catalog::{
     AclWrite, Autopilot, COMMAND_VERSION, Coordinate, EntryWrite, Indexes, KvVerb, KvWrite, NodeCoordinate,
     Query, QueryWrite, Row, ServiceQuery, Session, SessionWrite, SetAutopilot, Template,
 };
@@ -73,7 +73,7 @@ fn tar_file_has_the_same_contents_as_the_plain_archive() {
         inspect_archive(&archive()[..]).unwrap()
     );
     let stored =
-        fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/v4/archive-tar")).unwrap();
+        fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/formats/v4/archive-tar")).unwrap();
     let (_, read) = read_archive(&stored[..], BYTES_MAX).unwrap();
     assert_eq!(read.entry_count(), 1);
 }
@@ -200,7 +200,7 @@ fn one_of_each() -> Catalog {
 /// Archives of released versions must stay readable. If the file is missing, this test writes it.
 #[test]
 fn archive_of_a_released_version_is_readable() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/v2/archive");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/formats/v2/archive");
     if !path.exists() {
         let mut bytes = Vec::new();
         write_archive(&mut bytes, &head(), &one_of_each()).unwrap();
@@ -279,7 +279,7 @@ fn with_row(row: &Row) -> Vec<u8> {
     let mut plain = Vec::new();
     snapshot::write(&mut plain, &openraft::SnapshotMeta::default(), &Catalog::default()).unwrap();
     plain.truncate(plain.len() - 8);
-    let frame = crate::msgpack::encode(row).unwrap();
+    let frame = lictor_catalog::msgpack::encode(row).unwrap();
     for (number, frame) in [(2, &frame[..]), (3, &[])] {
         plain.extend((frame.len() as u32).to_le_bytes());
         plain.extend(snapshot::checksum(number, frame).to_le_bytes());

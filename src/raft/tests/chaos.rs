@@ -28,7 +28,7 @@ use super::{
     cluster::{Cluster, Network},
     *,
 };
-use crate::catalog::{Answer, KvVerb, KvWrite};
+use lictor_catalog::{Answer, KvVerb, KvWrite};
 
 /// State that all clients of a cluster share.
 struct Clients {

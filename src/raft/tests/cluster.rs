@@ -11,8 +11,8 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::{
-    raft::sim_disk::SimDisk,
     rpc::{Lane, LaneError, Pending, RaftConnection},
+    sim_disk::SimDisk,
 };
 
 /// A network between simulated servers, which are identified by numbers. Clones share the same network.

@@ -4,7 +4,7 @@ use super::{
     cluster::{Cluster, peer},
     *,
 };
-use crate::catalog::{AclWrite, COMMAND_VERSION};
+use lictor_catalog::{AclWrite, COMMAND_VERSION};
 
 /// Starts three servers, and stores these versions for them.
 async fn cluster_with(versions: [Option<u32>; 3]) -> Cluster {

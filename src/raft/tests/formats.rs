@@ -13,14 +13,11 @@ use super::{
     formats_mesh::{mesh_commands, zone_settings},
     *,
 };
-use crate::{
+use lictor_catalog::{
+    AclWrite, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION, Coordinate, Indexes, KvOp,
+    KvVerb, KvWrite, Link, NodeCoordinate, Op, OwnedRight, Policy, Query, QueryWrite, Restore, RoleWrite,
+    Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Text, TokenWrite,
     acl::{Operation, Resource},
-    catalog::{
-        AclWrite, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION, Coordinate, Indexes, KvOp,
-        KvVerb, KvWrite, Link, NodeCoordinate, Op, OwnedRight, Policy, Query, QueryWrite, Restore, RoleWrite,
-        Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Text,
-        TokenWrite,
-    },
 };
 
 /// Number of times that the commands were written, each time with other names.
@@ -106,7 +103,7 @@ fn check_rows_of_every_kind(catalog: &Catalog, newer: &[&str]) {
 /// The files are those of a server that was killed after it had confirmed three keys.
 #[tokio::test]
 async fn write_ahead_file_is_readable() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/v5/raft-killed");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/formats/v5/raft-killed");
     let folder = TempDir::new().unwrap();
     for name in ["log.redb", "log.wal", "log.note"] {
         let mut file = flate2::read::GzDecoder::new(fs::File::open(path.join(format!("{name}.gz"))).unwrap());
@@ -126,7 +123,7 @@ fn learner() -> Peer {
 /// Reads the files of a format version. Returns the ID of the server, the servers in the Raft configuration, and
 /// the catalog. If the files are missing, writes them and fails.
 async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>, Arc<Catalog>) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/formats/{version}/raft"));
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/formats/{version}/raft"));
     if !path.exists() {
         let raft = lead(Settings { log_bytes_max: 4 << 10, ..settings(&path) }).await;
         raft.set_command_version(COMMAND_VERSION);

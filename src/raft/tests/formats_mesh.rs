@@ -1,6 +1,6 @@
 //! The commands of version 5 for the files in `tests/formats`: those of the service mesh and of zone transfers.
 
-use crate::catalog::{
+use lictor_catalog::{
     AnyRecord, Authorization, CaRoot, CaRoots, CaSettings, CaState, Catalog, Command, Intermediate, KeyKind,
     ReadRules, RecordKey, Secret, SetCa, Text, ZoneSettings, ZoneWrite,
     config_entry::{

@@ -6,7 +6,7 @@ use super::{
     cluster::{Cluster, wait_for},
     *,
 };
-use crate::catalog::{Status as Health, Target};
+use lictor_catalog::{Status as Health, Target};
 
 const SECOND: Duration = Duration::from_secs(1);
 

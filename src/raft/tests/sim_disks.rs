@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::raft::sim_disk::SimDisk;
+use crate::sim_disk::SimDisk;
 
 /// Starts a server on this disk.
 async fn start(disk: &SimDisk, log_bytes_max: usize) -> TestServer {
@@ -17,7 +17,7 @@ async fn start(disk: &SimDisk, log_bytes_max: usize) -> TestServer {
 
 /// Returns the port of the service on each node.
 fn ports(catalog: &Catalog) -> BTreeMap<String, u16> {
-    let port = |node: &crate::catalog::NodeEntry| node.instance("web").unwrap().service.port;
+    let port = |node: &lictor_catalog::NodeEntry| node.instance("web").unwrap().service.port;
     catalog.nodes().map(|node| (node.node().name.to_string(), port(node))).collect()
 }
 

@@ -7,11 +7,8 @@ use openraft::{
 use tokio::time::sleep;
 
 use super::{cluster::Cluster, *};
-use crate::{
-    catalog::{KvVerb, KvWrite},
-    raft::commit_delay::COMMIT_DELAY,
-    rpc::Lane,
-};
+use crate::{commit_delay::COMMIT_DELAY, rpc::Lane};
+use lictor_catalog::{KvVerb, KvWrite};
 
 /// Simulated time in which a message arrives, but a delayed one does not.
 const DELIVERY: Duration = Duration::from_millis(6);

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use tempfile::TempDir;
 
 use super::*;
-use crate::raft::{
+use crate::{
     sim_disk::SimDisk,
     snapshot::Meta,
     snapshot_store::{SnapshotData, SnapshotError, Snapshots},

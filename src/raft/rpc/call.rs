@@ -39,10 +39,8 @@ use super::{
     rows::{NodeResponse, Rows},
     servers::{Address, Servers},
 };
-use crate::{
-    backoff::Backoff,
-    catalog::{Command, NodeCoordinate, Reply, Secret, Text},
-};
+use lictor_catalog::{Command, NodeCoordinate, Reply, Secret, Text};
+use lictor_io::backoff::Backoff;
 
 /// Settings of the RPC client. A server listens on the same local address.
 #[derive(Clone, Debug)]
@@ -231,7 +229,7 @@ impl Client {
     }
 
     /// Asks for a replica as [`Client::replica`] does. The servers in `avoided` are tried last, in this order.
-    pub(crate) async fn replica_avoiding(
+    pub async fn replica_avoiding(
         &self,
         request: ReplicaRequest,
         avoided: &[SocketAddr],
@@ -299,7 +297,7 @@ impl Client {
     }
 
     /// Returns the server that the next call would use without some servers.
-    pub(crate) fn server_except(&self, tried: &[SocketAddr]) -> Option<SocketAddr> {
+    pub fn server_except(&self, tried: &[SocketAddr]) -> Option<SocketAddr> {
         self.shared.servers().pick(tried, Instant::now().into_std()).map(|server| server.address)
     }
 
@@ -337,7 +335,7 @@ impl Client {
     }
 
     /// Asks the server at this address for the proxies that have a stream to it. `version` is that of its last list.
-    pub(crate) async fn proxy_streams(
+    pub async fn proxy_streams(
         &self,
         address: SocketAddr,
         version: uuid::Uuid,

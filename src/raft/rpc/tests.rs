@@ -28,7 +28,7 @@ use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::catalog::{
+use lictor_catalog::{
     Answer, Applied, Catalog, Check, Command, Node, NodeCoordinate, NodeEntry, Register, Reply, Secret,
     Service, Status, Target, Text, fold,
 };
@@ -458,8 +458,9 @@ fn messages_tolerate_unknown_and_missing_fields() {
         more: Vec<u64>,
     }
     let tomorrow = Tomorrow { packet: "q".into(), tcp: true, more: vec![1, 2] };
-    let read: DnsRequest = crate::msgpack::decode(&crate::msgpack::encode(&tomorrow).unwrap()).unwrap();
+    let read: DnsRequest =
+        lictor_catalog::msgpack::decode(&lictor_catalog::msgpack::encode(&tomorrow).unwrap()).unwrap();
     assert_eq!(read, DnsRequest { packet: "q".into(), tcp: true, ..DnsRequest::default() });
-    let empty: HttpResponse = crate::msgpack::decode(&[0x80]).unwrap();
+    let empty: HttpResponse = lictor_catalog::msgpack::decode(&[0x80]).unwrap();
     assert_eq!(empty, HttpResponse::default());
 }

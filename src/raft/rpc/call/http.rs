@@ -20,7 +20,7 @@ use crate::rpc::{
 impl Client {
     /// Returns a client for requests of the HTTP API that the leader must answer. While there are many, it sends them to
     /// the leader directly.
-    pub(crate) fn preferring_leader(&self) -> Client {
+    pub fn preferring_leader(&self) -> Client {
         Client { prefers_leader: true, ..self.clone() }
     }
 
@@ -37,7 +37,7 @@ impl Client {
 
     /// Forwards a request as [`Client::http`] does, but calls `request` for each attempt. So a blocking query can
     /// subtract the time that it has waited at a failed server.
-    pub(crate) async fn http_with(
+    pub async fn http_with(
         &self,
         request: &(dyn Fn() -> HttpRequest + Sync),
         body: Body,

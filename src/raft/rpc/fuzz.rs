@@ -5,7 +5,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::AsyncReadExt;
 
 use super::{ReplicaPart, ReplicaRequest, frame, message::*, rows::NodeResponse};
-use crate::msgpack;
+use lictor_catalog::msgpack;
 
 /// Reads the input as frames, and what follows the first header as each message with nested values.
 pub fn frames(input: &[u8]) -> bool {

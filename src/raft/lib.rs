@@ -31,7 +31,7 @@ mod entry_cost;
 mod entry_sizes;
 mod format;
 mod freshness;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod leadership;
 mod log;
@@ -40,8 +40,10 @@ mod network;
 mod on_workers;
 mod peer;
 mod processes;
+pub mod publish;
 mod recover;
 mod reserve;
+pub mod rpc;
 #[cfg(test)]
 mod sim_disk;
 mod snapshot;
@@ -72,19 +74,18 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::{stop_reason::StopReason, storage::Storage};
-use crate::{
-    catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic},
+use crate::publish::{Published, Waiters};
+use lictor_catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic};
+use lictor_io::{
     task::{spawn, spawn_blocking},
     threads::{Executor, ReservedThread},
 };
 
-pub use crate::msgpack::bytes_of;
-pub use crate::publish::{Published, Publisher, Waiter, Waiters};
 pub use answer::Connection;
 pub use archive::{
-    ArchiveError, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive, write_archive,
+    ArchiveError, ArchiveForm, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive,
+    write_archive, write_archive_as,
 };
-pub(crate) use archive::{ArchiveForm, write_archive_as};
 pub use batch::ProposeError;
 pub use configuration::{Change, Server};
 pub use counters::Counters;
@@ -473,7 +474,7 @@ impl Raft {
     }
 
     /// Returns whether this server accepts no commands from the leader, because not even the reserve of its disk is left.
-    pub(crate) fn is_disk_exhausted(&self) -> bool {
+    pub fn is_disk_exhausted(&self) -> bool {
         self.space.level() == disk_space::Space::Exhausted
     }
 
@@ -513,11 +514,11 @@ impl Raft {
     }
 
     /// Returns whether the disk has less free space than `free_bytes_min`.
-    pub(crate) fn is_disk_full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         self.space.is_insufficient_for(0)
     }
 
-    pub(crate) fn timing(&self) -> Timing {
+    pub fn timing(&self) -> Timing {
         *self.network.election().timing()
     }
 

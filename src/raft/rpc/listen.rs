@@ -33,7 +33,7 @@ use super::{
     message::Handler,
     raft_connection, replica_connection,
 };
-use crate::{
+use lictor_io::{
     net::{self, ClientLimiter, ClientLimits, Permit, http2},
     threads::{Executor, ReservedThread},
 };

@@ -13,7 +13,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
 use super::agent_tls::{AgentTls, check_not_of_mesh};
-use crate::{
+use lictor_io::{
     net::{
         self,
         tls::{certificate_error, explain},

@@ -16,7 +16,7 @@ use super::{
     connect::{ACCEPTED, Stream},
     frame,
 };
-use crate::net::tls::{HandshakeLog, explain};
+use lictor_io::net::tls::{HandshakeLog, explain};
 
 /// Accepts connections according to the current TLS settings.
 #[derive(Default)]

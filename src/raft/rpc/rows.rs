@@ -5,8 +5,8 @@ use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    catalog::{Check, Node, NodeEntry, Service},
+use lictor_catalog::{
+    Check, Node, NodeEntry, Service,
     msgpack::{self, bytes_of},
 };
 

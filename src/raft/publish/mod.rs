@@ -9,10 +9,8 @@ use std::sync::Arc;
 use ahash::AHashSet;
 use arc_swap::ArcSwapOption;
 
-use crate::{
-    catalog::{Catalog, Topic},
-    task::spawn_blocking,
-};
+use lictor_catalog::{Catalog, Topic};
+use lictor_io::task::spawn_blocking;
 
 pub use waiters::{Waiter, Waiters};
 

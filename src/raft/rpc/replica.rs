@@ -12,10 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio_stream::Stream;
 use uuid::Uuid;
 
-use crate::{
-    catalog::{Indexes, ReadScope, ReplicaRow, Secret, Text},
-    msgpack,
-};
+use lictor_catalog::{Indexes, ReadScope, ReplicaRow, Secret, Text, msgpack};
 
 /// Requests the changes of the catalog since an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,10 +74,10 @@ pub struct ReplicaEnd {
 
 /// A server sends a batch at least at this interval, even if nothing has changed. Clients rely on it, so later versions
 /// must not raise it.
-pub(crate) const REPLICA_REPORT_INTERVAL: Duration = Duration::from_secs(3);
+pub const REPLICA_REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// Longest delay of an expected message or confirmation, for example because of an election. After that, a catalog or
 /// replica is stale.
-pub(crate) const REPLICA_LAG_MAX: Duration = Duration::from_secs(4);
+pub const REPLICA_LAG_MAX: Duration = Duration::from_secs(4);
 
 /// The parts that a server sends. Each one is created when the connection can send it.
 pub type ReplicaParts = Pin<Box<dyn Stream<Item = ReplicaPart> + Send>>;

@@ -14,7 +14,7 @@ use super::{
     frame::{self, Frame, Opening},
     message::{Handler, SignRequest, SignResponse},
 };
-use crate::{catalog::Secret, msgpack};
+use lictor_catalog::{Secret, msgpack};
 
 pub const OPENING: Opening = *b"sign\x01";
 
@@ -24,7 +24,7 @@ const REQUEST_BYTES_MAX: u64 = 64 << 10;
 /// Asks a server to sign the certificate of a client agent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct EnrollRequest {
+pub struct EnrollRequest {
     /// The certificate signing request, as PEM.
     pub csr: String,
     /// A token with the right to write the node that the request names.

@@ -8,7 +8,7 @@ use tonic::{
     codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-use crate::msgpack;
+use lictor_catalog::msgpack;
 
 /// A codec for messages that are encoded already.
 pub struct Encoded;

@@ -1,6 +1,6 @@
 //! Counters of the RPC client and of the RPC server.
 
-use crate::telemetry::{Counter, Metric};
+use lictor_io::telemetry::{Counter, Metric};
 
 #[derive(Debug, Default)]
 pub struct Counters {
@@ -9,7 +9,7 @@ pub struct Counters {
     /// Calls to servers that failed.
     pub failed: Counter,
     /// Reads that got the response of an identical one, and needed no call.
-    pub(crate) shared_reads: Counter,
+    pub shared_reads: Counter,
     /// Connections that were accepted.
     pub accepted: Counter,
     /// Connections that were rejected because of a limit.

@@ -19,7 +19,7 @@ use super::{
     message::{Failure, Handler},
     replica::{ReplicaPart, ReplicaRequest},
 };
-use crate::msgpack;
+use lictor_catalog::msgpack;
 
 /// The parts that a server sends to this agent. Dropping it closes the connection.
 pub struct ReplicaStream {
@@ -62,7 +62,7 @@ impl ReplicaStream {
     }
 
     /// Returns the ID of the server's own datacenter. `None` if it has sent none.
-    pub(crate) fn datacenter_id(&self) -> Option<Uuid> {
+    pub fn datacenter_id(&self) -> Option<Uuid> {
         self.datacenter_id
     }
 

@@ -13,7 +13,7 @@ use super::{
     frame::{self, CONTENT_BYTES_MAX, Frame, Opening},
     message::{Handler, RaftConnection},
 };
-use crate::threads::Executor;
+use lictor_io::threads::Executor;
 
 pub const OPENING: Opening = *b"raft\x01";
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::leader_route::LeaderRoute;
-use crate::catalog::Text;
+use lictor_catalog::Text;
 
 /// A server and its address for RPCs.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,10 +14,11 @@ use tokio_stream::Stream;
 use uuid::Uuid;
 
 use super::replica::{ReplicaParts, ReplicaRequest};
-use crate::catalog::{
-    AclRefusal, AclRow, CaRoots, Command, DnsTarget, NodeCoordinate, NodeEntry, Query, Reply, Secret, Text,
+use lictor_catalog::{
+    AclRefusal, AclRow, CaRoots, Command, Denied, DnsTarget, NodeCoordinate, NodeEntry, Query, Reply, Secret,
+    Text, TokenError,
 };
-use crate::threads::Executor;
+use lictor_io::threads::Executor;
 
 /// The result of a request that is being handled.
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -116,6 +117,24 @@ pub enum Failure {
     /// Any other error, with a text for the client.
     #[error("{0}")]
     Other(String),
+}
+
+impl From<Denied> for Failure {
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::Unknown(text) => Failure::Other(text),
+            denied => Failure::Forbidden(denied.to_string()),
+        }
+    }
+}
+
+impl From<TokenError> for Failure {
+    fn from(error: TokenError) -> Self {
+        match error.is_unknown_token() {
+            true => Failure::Forbidden(error.to_string()),
+            false => Failure::Other(error.to_string()),
+        }
+    }
 }
 
 /// The body of a request that is forwarded.

@@ -15,8 +15,8 @@ use super::{
     lanes::{lanes_with_tls, wait_for},
     *,
 };
-use crate::catalog::Secret;
-use crate::net::tls::{
+use lictor_catalog::Secret;
+use lictor_io::net::tls::{
     AuthorityFiles, AutoEncrypt, ConnectionSettings, IdentityFiles, Loaded, MeshAgents, Tls,
 };
 use tokio::sync::Notify;
@@ -78,7 +78,7 @@ const SERVER: &str = "server.dc1.consul";
 const CLIENT: &str = "client.dc1.consul";
 
 fn agent_tls(internal_rpc: ConnectionSettings) -> AgentTls {
-    let settings = crate::net::tls::Settings { internal_rpc, ..Default::default() };
+    let settings = lictor_io::net::tls::Settings { internal_rpc, ..Default::default() };
     let certificates: Tls = Loaded::load(&settings).unwrap().into();
     AgentTls::new(Arc::new(certificates), "consul.", &"dc1".into())
 }
@@ -183,7 +183,7 @@ async fn certificate_of_the_mesh_never_identifies_a_server() {
     let of_mesh = |uri| authority.identity_with(SERVER, 4000, Some(uri));
     let auto_encrypt = AutoEncrypt { allows: true, ..AutoEncrypt::default() };
     let internal_rpc = incoming(authority.identity(SERVER));
-    let settings = crate::net::tls::Settings { internal_rpc, auto_encrypt, ..Default::default() };
+    let settings = lictor_io::net::tls::Settings { internal_rpc, auto_encrypt, ..Default::default() };
     let tls = Arc::new(Tls::from(Loaded::load(&settings).unwrap()));
     let root = authority.issuer.der().clone();
     tls.change_automatic(|automatic| automatic.agents = MeshAgents::new(AGENTS.into(), [root]));
@@ -334,7 +334,7 @@ async fn cancelled_request_does_not_interrupt_the_handshake() {
 #[tokio::test]
 async fn plain_connections_end_when_a_reload_requires_tls() {
     let (authority, memory) = (Authority::new(), Memory::new());
-    let settings = |internal_rpc| crate::net::tls::Settings { internal_rpc, ..Default::default() };
+    let settings = |internal_rpc| lictor_io::net::tls::Settings { internal_rpc, ..Default::default() };
     let load = |internal_rpc| Loaded::load(&settings(internal_rpc)).unwrap();
     let certificates: Arc<Tls> = Arc::new(load(authority.identity(SERVER)).into());
     let tls = AgentTls::new(certificates.clone(), "consul.", &"dc1".into());
@@ -359,7 +359,7 @@ async fn plain_connections_end_when_a_reload_requires_tls() {
 #[tokio::test]
 async fn new_connections_use_reloaded_certificates() {
     let (authority, memory) = (Authority::new(), Memory::new());
-    let settings = |internal_rpc| crate::net::tls::Settings { internal_rpc, ..Default::default() };
+    let settings = |internal_rpc| lictor_io::net::tls::Settings { internal_rpc, ..Default::default() };
     let load = |internal_rpc| Loaded::load(&settings(internal_rpc)).unwrap();
     let server: Arc<Tls> = Arc::new(load(authority.identity(CLIENT)).into());
     let tls = AgentTls::new(server.clone(), "consul.", &"dc1".into());

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use super::*;
-use crate::threads::{Executor, ReservedThread};
+use lictor_io::threads::{Executor, ReservedThread};
 
 /// Returns each request as its response, except for those that name another behaviour.
 pub struct Echo(pub DropRecorder);

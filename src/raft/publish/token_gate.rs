@@ -4,22 +4,20 @@ use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    catalog::{ANONYMOUS, Catalog},
-    mutex::lock,
-};
+use lictor_catalog::{ANONYMOUS, Catalog};
+use lictor_io::mutex::lock;
 
 /// Decides whether a catalog may be published. It is open until [`TokenGate::close`] is called.
 #[derive(Default)]
-pub(crate) struct TokenGate {
+pub struct TokenGate {
     is_closed: Mutex<bool>,
     /// Cancelled when the closed gate has seen a catalog with tokens.
-    pub(crate) refused: CancellationToken,
+    pub refused: CancellationToken,
 }
 
 impl TokenGate {
     /// Refuses all further catalogs with tokens. `published` returns the current catalog, which counts, too.
-    pub(crate) fn close(&self, published: impl FnOnce() -> Arc<Catalog>) {
+    pub fn close(&self, published: impl FnOnce() -> Arc<Catalog>) {
         *lock(&self.is_closed) = true;
         if has_tokens(&published()) {
             self.refused.cancel();

@@ -5,10 +5,8 @@ use std::{fmt, sync::Arc, time::Duration};
 use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
 use tokio::time::timeout;
 
-use crate::{
-    catalog::Text,
-    net::tls::{Tls, check_name, mesh_identity},
-};
+use lictor_catalog::Text;
+use lictor_io::net::tls::{Tls, check_name, mesh_identity};
 
 /// TLS settings of the connections to the servers of one datacenter.
 #[derive(Clone)]
@@ -41,7 +39,7 @@ impl AgentTls {
     }
 
     /// Returns whether a certificate of this agent has expired, also one for HTTPS or gRPC.
-    pub(crate) fn has_expired_certificate(&self) -> bool {
+    pub fn has_expired_certificate(&self) -> bool {
         let (current, now_secs) = (self.certificates.current(), chrono::Utc::now().timestamp());
         current.certificates().iter().any(|certificate| certificate.expires_secs <= now_secs)
     }
@@ -88,7 +86,7 @@ impl AgentTls {
     }
 
     /// Returns why the last request for the automatic certificate of this agent failed. `None` if it did not.
-    pub(crate) fn enrollment_problem(&self) -> Option<String> {
+    pub fn enrollment_problem(&self) -> Option<String> {
         self.certificates.automatic().problem
     }
 

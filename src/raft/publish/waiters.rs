@@ -14,10 +14,8 @@ use std::{
 use tokio::sync::Notify;
 
 use super::token_gate::TokenGate;
-use crate::{
-    catalog::{Blob, Topic, WakeReason},
-    telemetry::Counter,
-};
+use lictor_catalog::{Blob, Topic, WakeReason};
+use lictor_io::telemetry::Counter;
 
 #[derive(Default)]
 pub struct Waiters {
@@ -32,7 +30,7 @@ pub struct Waiters {
     dropped: Counter,
     woken: Counter,
     /// Decides which catalogs the readers get.
-    pub(crate) token_gate: TokenGate,
+    pub token_gate: TokenGate,
 }
 
 /// Waits for a change to certain topics. To miss no change, register first, then read the catalog, then wait.

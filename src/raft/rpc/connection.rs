@@ -23,7 +23,7 @@ use super::{
     connect::{ConnectError, Connector},
     message::ServerIdentity,
 };
-use crate::task::SpawnBoxed;
+use lictor_io::task::SpawnBoxed;
 
 pub struct ServerConnection {
     address: SocketAddr,

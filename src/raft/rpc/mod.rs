@@ -26,7 +26,7 @@ mod counters;
 mod dispatch;
 mod enrollment;
 mod frame;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod lanes;
 mod leader_route;
@@ -43,10 +43,10 @@ mod tests;
 pub use agent_tls::AgentTls;
 pub use call::{Client, Settings};
 pub use call_error::CallError;
-pub(crate) use codec::Encoded;
+pub use codec::Encoded;
 pub use connect::Connector;
 pub use counters::Counters;
-pub(crate) use enrollment::EnrollRequest;
+pub use enrollment::EnrollRequest;
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{
@@ -54,8 +54,10 @@ pub use message::{
     Handler, HttpRequest, HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ServerIdentity,
     SignRequest, SignResponse, Signed, StreamList, TokenRequest, TokenResponse,
 };
-pub(crate) use replica::{REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL};
-pub use replica::{ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, pack_rows, unpack_rows};
+pub use replica::{
+    REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest,
+    pack_rows, unpack_rows,
+};
 pub use replica_connection::ReplicaStream;
 pub use rows::Rows;
 pub use servers::Address;
