@@ -5,10 +5,10 @@ use std::{sync::OnceLock, time::Duration};
 
 use tokio::{sync::watch, time::timeout};
 
-use crate::raft::Leadership;
+use lictor_raft::Leadership;
 
 /// Whether the gossip pool has admitted this agent.
-pub(crate) struct Admission {
+pub struct Admission {
     admitted: OnceLock<watch::Receiver<bool>>,
     /// `None` on a client agent.
     leadership: Option<watch::Receiver<Leadership>>,

@@ -9,11 +9,11 @@ use super::{
     state::{Cluster, Role},
     write_error::WriteError,
 };
-use crate::{
-    catalog::{Command, NodeCoordinate, Reply, RowKey, Secret, Subscribe},
+use lictor_catalog::{Command, NodeCoordinate, Reply, RowKey, Secret, Subscribe};
+use lictor_io::telemetry::{Metric, ReadSummary};
+use lictor_raft::{
     publish::Published,
     rpc::{CallError, Failure},
-    telemetry::{Metric, ReadSummary},
 };
 
 impl Cluster {
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     /// Returns the source in which alias checks find their targets. On a client agent it has only these nodes.
-    pub(crate) fn alias_targets(&self) -> Arc<dyn Subscribe> {
+    pub fn alias_targets(&self) -> Arc<dyn Subscribe> {
         match &self.role {
             Role::Server(server) => Arc::new(server.raft().clone()),
             Role::Client(client) => client.alias_targets(),

@@ -20,15 +20,15 @@ use super::{
     tokens::resolver::TokenScope,
     write_error::WriteError,
 };
-use crate::{
-    catalog::{
-        Authorization, Catalog, Command, Reply, Secret, Subscribe, Subscription, Text, TokenError, Topic,
-        View, fold,
-    },
+use lictor_catalog::{
+    Authorization, Catalog, Command, Reply, Secret, Subscribe, Subscription, Text, TokenError, Topic, View,
+    fold,
+};
+use lictor_io::telemetry::Metric;
+use lictor_raft::{
+    ArchiveForm, ProposeError, Raft,
     publish::Published,
-    raft::{ArchiveForm, ProposeError, Raft},
     rpc::{self, CallError, Failure, ReplicaParts, ReplicaRequest, TokenRequest, TokenResponse},
-    telemetry::Metric,
 };
 
 /// Tokens.

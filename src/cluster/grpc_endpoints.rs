@@ -3,13 +3,11 @@
 use std::net::IpAddr;
 
 use super::{leader::Member, state::Cluster};
-use crate::{
-    catalog::Text,
-    gossip::{self, Status},
-};
+use lictor_catalog::Text;
+use lictor_gossip::{self as gossip, Status};
 
 /// A server that is alive and has a gRPC port.
-pub(crate) struct GrpcEndpoint {
+pub struct GrpcEndpoint {
     pub name: Text,
     pub id: uuid::Uuid,
     pub address: IpAddr,
@@ -19,7 +17,7 @@ pub(crate) struct GrpcEndpoint {
 
 impl Cluster {
     /// Returns the servers of this datacenter that serve gRPC, sorted by ID.
-    pub(crate) fn grpc_endpoints(&self) -> Vec<GrpcEndpoint> {
+    pub fn grpc_endpoints(&self) -> Vec<GrpcEndpoint> {
         let has_port =
             |member: &gossip::Member| member.tag("grpc_port").or(member.tag("grpc_tls_port")).is_some();
         let members = self.members.borrow().clone();

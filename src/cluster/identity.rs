@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use uuid::Uuid;
 
-use crate::catalog::Text;
+use lictor_catalog::Text;
 
 /// Version of Consul with which lictor is compatible. Clients compare it.
 pub const COMPATIBLE_VERSION: &str = "1.16.4";

@@ -3,10 +3,8 @@
 use std::{collections::HashSet, net::SocketAddr, sync::Arc};
 
 use super::{identity::Identity, server_member::server_members, state::Cluster};
-use crate::{
-    gossip::{Members, Status},
-    rpc::Address,
-};
+use lictor_gossip::{Members, Status};
+use lictor_raft::rpc::Address;
 
 /// Updates the list of other servers whenever the members change.
 pub async fn follow_servers(cluster: Arc<Cluster>) {
@@ -33,7 +31,7 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
 
 impl Cluster {
     /// Returns the servers of this datacenter that are alive, except this agent.
-    pub(crate) fn other_live_servers(&self) -> Vec<Address> {
+    pub fn other_live_servers(&self) -> Vec<Address> {
         other_servers(&self.members.borrow(), &self.identity)
     }
 }

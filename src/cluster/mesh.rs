@@ -1,10 +1,8 @@
 //! The service mesh on any agent: whether it is enabled, and the signing of certificates.
 
 use super::{mesh_settings::MeshSettings, router::Sender, sign_error::SignError, state::Cluster};
-use crate::{
-    catalog::Secret,
-    rpc::{SignRequest, Signed},
-};
+use lictor_catalog::Secret;
+use lictor_raft::rpc::{SignRequest, Signed};
 
 impl Cluster {
     /// Sets the settings of the service mesh, which is disabled until then. Call this once, before [`Cluster::start`].
@@ -25,18 +23,13 @@ impl Cluster {
     }
 
     /// Returns whether the proxies that are registered at this agent get the defaults of the config entries.
-    pub(crate) fn merges_central_config(&self) -> bool {
+    pub fn merges_central_config(&self) -> bool {
         self.ignores_central_config.get() != Some(&true)
     }
 
     /// Has the leader of a datacenter sign a request in PEM. An empty `datacenter` means that of this agent. The token
     /// needs the right to write the service, or the node of the agent.
-    pub(crate) async fn sign(
-        &self,
-        request: &str,
-        token: &Secret,
-        datacenter: &str,
-    ) -> Result<Signed, SignError> {
+    pub async fn sign(&self, request: &str, token: &Secret, datacenter: &str) -> Result<Signed, SignError> {
         let (request, token, datacenter) = (request.into(), token.clone(), datacenter.into());
         let request = SignRequest { request, token, datacenter, ..SignRequest::default() };
         let response = match self.server() {

@@ -1,6 +1,6 @@
 //! The settings of the service mesh that an agent is started with.
 
-use crate::catalog::{CaSettings, Text, config_entry::ConfigEntry};
+use lictor_catalog::{CaSettings, Text, config_entry::ConfigEntry};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MeshSettings {
@@ -14,7 +14,7 @@ pub struct MeshSettings {
     /// The settings with which a new authority starts. Later, only its API changes them.
     pub authority: CaSettings,
     /// Range of the virtual addresses. With `None`, a leader keeps the range that the datacenter has.
-    pub virtual_range: Option<crate::catalog::VirtualRange>,
+    pub virtual_range: Option<lictor_catalog::VirtualRange>,
     /// The datacenter that owns the config entries and the root. Empty if it is this one.
     pub primary_datacenter: Text,
     /// The config entries that a leader of the primary datacenter writes if they are missing.

@@ -22,13 +22,12 @@ use super::{
     state::{Cluster, Role},
     tokens::{acls::AclSettings, agent::AgentTokens, dns::DnsToken, resolver::TokenResolver},
 };
-use crate::{
-    gossip::Members,
+use lictor_gossip::Members;
+use lictor_io::{
     mutex::lock,
-    raft::Raft,
-    rpc,
     task::{SpawnBoxed, spawn_until},
 };
+use lictor_raft::{Raft, rpc};
 
 /// Settings of the replicas on an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -140,10 +139,8 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        catalog::Secret,
-        cluster::{Resolution, TokenPurpose, TokenScope},
-    };
+    use crate::{Resolution, TokenPurpose, TokenScope};
+    use lictor_catalog::Secret;
 
     #[tokio::test]
     async fn recovery_token_is_valid_only_for_requests_to_this_agent() {

@@ -9,11 +9,12 @@ use super::{
     leader::{CopyState, Fault},
     state::Cluster,
 };
-use crate::{catalog::Text, mutex::lock, telemetry::Metric};
+use lictor_catalog::Text;
+use lictor_io::{mutex::lock, telemetry::Metric};
 
 /// A fault that needs the attention of an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub struct Problem {
     /// One of [`KINDS`], or [`NOT_RENEWED`].
     pub kind: &'static str,
     /// The agent that has the fault. Empty if it concerns the datacenter.
@@ -26,7 +27,7 @@ const CERTIFICATE: &str = "certificate_expired";
 const DISK: &str = "disk_full";
 const MASS_FAILURE: &str = "mass_failure";
 /// A certificate of the service mesh is not renewed in time. Agents count their leaves in the same metric.
-pub(crate) const NOT_RENEWED: &str = "certificate_not_renewed";
+pub const NOT_RENEWED: &str = "certificate_not_renewed";
 const REPLICA: &str = "replica_lags";
 const SERVER: &str = "server_unhealthy";
 const SECURITY: &str = "security_ignored";
@@ -38,7 +39,7 @@ const CATALOG_AGE_MAX: Duration = Duration::from_secs(10);
 const REPLICA_AGE_MAX: Duration = Duration::from_secs(25);
 
 /// Returns the problems of this agent. It needs no other agent for this.
-pub(crate) fn own(cluster: &Cluster) -> Vec<Problem> {
+pub fn own(cluster: &Cluster) -> Vec<Problem> {
     let node = &cluster.identity.node_name;
     let mut problems = Vec::new();
     if cluster.rpc.connector().tls.as_ref().is_some_and(|tls| tls.has_expired_certificate()) {
@@ -63,7 +64,7 @@ pub(crate) fn own(cluster: &Cluster) -> Vec<Problem> {
 }
 
 /// Returns the problems of this agent. On the leader, it adds those of the other servers and of the datacenter.
-pub(crate) fn known(cluster: &Cluster) -> Vec<Problem> {
+pub fn known(cluster: &Cluster) -> Vec<Problem> {
     let mut problems = own(cluster);
     let Some(server) = cluster.server().filter(|server| server.raft().is_leader()) else { return problems };
     let health = server.health();
@@ -106,7 +107,7 @@ pub(super) fn metrics(cluster: &Cluster) -> [Metric; KINDS.len()] {
 }
 
 /// Returns the number of the problems of one kind.
-pub(crate) fn metric(kind: &'static str, problems: &[Problem]) -> Metric {
+pub fn metric(kind: &'static str, problems: &[Problem]) -> Metric {
     let help = "Problems of this agent, by kind. The leader also counts those of the other servers and of the datacenter.";
     let count = problems.iter().filter(|problem| problem.kind == kind).count();
     Metric::gauge("lictor.problems", help, count as f64).with("kind", kind)

@@ -6,11 +6,13 @@ use ahash::AHashMap;
 use ring::digest::{SHA256, digest};
 use uuid::Uuid;
 
-use crate::{catalog::fold, mutex::lock, rpc::StreamList};
+use lictor_catalog::fold;
+use lictor_io::mutex::lock;
+use lictor_raft::rpc::StreamList;
 
 /// The open streams of a server. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct ProxyStreams(Arc<Mutex<Open>>);
+pub struct ProxyStreams(Arc<Mutex<Open>>);
 
 #[derive(Default)]
 struct Open {
@@ -21,7 +23,7 @@ struct Open {
 }
 
 /// A stream that counts as open until this is dropped.
-pub(crate) struct OpenStream {
+pub struct OpenStream {
     streams: ProxyStreams,
     proxy: Uuid,
 }

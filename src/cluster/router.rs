@@ -10,10 +10,10 @@ use tokio::{
 use uuid::Uuid;
 
 use super::server_member::ServerAddresses;
-use crate::{
-    backoff::Backoff,
-    catalog::Subscribe,
-    raft::{Leadership, Raft},
+use lictor_catalog::Subscribe;
+use lictor_io::backoff::Backoff;
+use lictor_raft::{
+    Leadership, Raft,
     rpc::{CallError, Failure},
 };
 

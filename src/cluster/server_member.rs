@@ -5,11 +5,9 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Mutex};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::{
-    catalog::Text,
-    gossip::{Member, Members, Status},
-    mutex::lock,
-};
+use lictor_catalog::Text;
+use lictor_gossip::{Member, Members, Status};
+use lictor_io::mutex::lock;
 
 /// A server in the gossip pool.
 #[derive(Clone, Debug, PartialEq)]
@@ -78,7 +76,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::catalog::Key;
+    use lictor_catalog::Key;
 
     #[test]
     fn servers_of_the_datacenter_are_found_by_node_id() {

@@ -10,10 +10,11 @@ use super::{
     identity::Identity,
     tokens::{acls::AclSettings, agent::AgentTokens},
 };
-use crate::{gossip::Members, rpc};
+use lictor_gossip::Members;
+use lictor_raft::rpc;
 
 /// Handles that exist before the server or the client agent does. Each part clones those that it needs.
-pub(super) struct Setup {
+pub struct Setup {
     pub identity: Arc<Identity>,
     pub members: watch::Receiver<Members>,
     /// Client for requests to the servers of this datacenter.

@@ -1,10 +1,10 @@
 //! The reasons why a certificate was not signed.
 
-use crate::rpc::{CallError, Failure};
+use lictor_raft::rpc::{CallError, Failure};
 
 /// Error returned when the authority of the service mesh has not signed a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SignError {
+pub enum SignError {
     /// The token is unknown or lacks a right.
     #[error("{0}")]
     Forbidden(String),

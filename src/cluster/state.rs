@@ -13,9 +13,9 @@ use super::{
     server::Server,
     tokens::{acls::Acls, agent::AgentTokens, resolver::TokenResolver},
 };
-use crate::{
-    gossip::Members,
-    raft::Raft,
+use lictor_gossip::Members;
+use lictor_raft::{
+    Raft,
     rpc::{self, Failure},
 };
 
@@ -51,22 +51,22 @@ impl Cluster {
     }
 
     /// Sets the keys of the ignored security settings, which are reported as problems.
-    pub(crate) fn set_ignored_keys(&self, keys: Vec<String>) {
-        *crate::mutex::lock(&self.ignored_keys) = keys;
+    pub fn set_ignored_keys(&self, keys: Vec<String>) {
+        *lictor_io::mutex::lock(&self.ignored_keys) = keys;
     }
 
     /// Returns the server. `None` on a client agent.
-    pub(crate) fn server(&self) -> Option<&Arc<Server>> {
+    pub fn server(&self) -> Option<&Arc<Server>> {
         if let Role::Server(server) = &self.role { Some(server) } else { None }
     }
 
     /// Returns the server. On a client agent it returns an error for the client of the API.
-    pub(crate) fn require_server(&self) -> Result<&Arc<Server>, Failure> {
+    pub fn require_server(&self) -> Result<&Arc<Server>, Failure> {
         self.server().ok_or_else(|| Failure::Other("this agent is not a server".into()))
     }
 
     /// Returns the client agent. `None` on a server.
-    pub(crate) fn client(&self) -> Option<&ClientAgent> {
+    pub fn client(&self) -> Option<&ClientAgent> {
         if let Role::Client(client) = &self.role { Some(client) } else { None }
     }
 
@@ -81,11 +81,11 @@ impl Cluster {
     }
 
     /// Returns the entry point for finding out what a token may do.
-    pub(crate) fn token_resolver(&self) -> &TokenResolver {
+    pub fn token_resolver(&self) -> &TokenResolver {
         &self.resolver
     }
 
-    pub(crate) fn admission(&self) -> &Admission {
+    pub fn admission(&self) -> &Admission {
         &self.admission
     }
 

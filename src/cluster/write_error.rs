@@ -1,8 +1,8 @@
 //! Errors of writes to the catalog, and what they mean for the caller.
 
-use crate::{
-    catalog::{Denied, TokenError},
-    raft::ProposeError,
+use lictor_catalog::{Denied, TokenError};
+use lictor_raft::{
+    ProposeError,
     rpc::{CallError, Failure},
 };
 
@@ -54,24 +54,6 @@ impl From<WriteError> for Failure {
             WriteError::Denied(denied) => denied.into(),
             WriteError::Token(error) => error.into(),
             other => Failure::Other(other.to_string()),
-        }
-    }
-}
-
-impl From<Denied> for Failure {
-    fn from(denied: Denied) -> Self {
-        match denied {
-            Denied::Unknown(text) => Failure::Other(text),
-            denied => Failure::Forbidden(denied.to_string()),
-        }
-    }
-}
-
-impl From<TokenError> for Failure {
-    fn from(error: TokenError) -> Self {
-        match error.is_unknown_token() {
-            true => Failure::Forbidden(error.to_string()),
-            false => Failure::Other(error.to_string()),
         }
     }
 }

@@ -7,10 +7,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
 use super::node_cache::NodeCache;
-use crate::{
-    catalog::{Catalog, Key, Subscribe, Subscription, Topic, WakeReason},
-    cluster::replica::Replica,
-};
+use crate::replica::Replica;
+use lictor_catalog::{Catalog, Key, Subscribe, Subscription, Topic, WakeReason};
 
 /// The node of this agent and those that subscribers wait for. Its catalog has no other node.
 #[derive(Clone)]

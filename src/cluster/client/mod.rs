@@ -24,17 +24,17 @@ use super::{
     setup::Setup,
     tokens::{agent::AgentTokens, dns::DnsToken},
 };
-use crate::{
-    catalog::{Command, NodeCoordinate, NodeEntry, Service, Subscribe, Text},
+use followed_nodes::FollowedNodes;
+use lictor_catalog::{Command, NodeCoordinate, NodeEntry, Service, Subscribe, Text};
+use lictor_io::{
     mutex::lock,
-    rpc::{self, CallError},
     task::{SpawnBoxed, spawn_until},
 };
-use followed_nodes::FollowedNodes;
+use lictor_raft::rpc::{self, CallError};
 use node_cache::NodeCache;
 
 /// An agent that reaches the catalog over RPC.
-pub(crate) struct ClientAgent {
+pub struct ClientAgent {
     node_name: Text,
     rpc: rpc::Client,
     tokens: AgentTokens,

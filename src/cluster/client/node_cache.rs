@@ -10,12 +10,10 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::{
-    catalog::{Catalog, Command, Key, NodeEntry, Register, RowKey, Service, Target, Text, fold},
-    cluster::tokens::agent::AgentTokens,
-    mutex::lock,
-    rpc::{self, CallError, Rows},
-};
+use crate::tokens::agent::AgentTokens;
+use lictor_catalog::{Catalog, Command, Key, NodeEntry, Register, RowKey, Service, Target, Text, fold};
+use lictor_io::mutex::lock;
+use lictor_raft::rpc::{self, CallError, Rows};
 
 /// Handle to the cache. Clones share the same cache.
 #[derive(Clone)]
@@ -179,7 +177,7 @@ fn removed(entry: &NodeEntry, rows: &Rows) -> Vec<Target> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Check, Node, Status};
+    use lictor_catalog::{Check, Node, Status};
 
     fn register(catalog: &mut Catalog, service: &str, checks: &[&str]) {
         let check = |id: &&str| Check {

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::ClientAgent;
-use crate::{catalog::Subscribe, cluster::replica::ReplicaState};
+use crate::replica::ReplicaState;
+use lictor_catalog::Subscribe;
 
 /// Longest time that a write is delayed until the replica of this agent shows it.
 const WRITE_WAIT: Duration = Duration::from_secs(1);

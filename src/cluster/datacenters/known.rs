@@ -20,15 +20,15 @@ use tokio::{
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{
-    catalog::Text,
-    cluster::replica::{Feed, Replica},
+use crate::replica::{Feed, Replica};
+use lictor_catalog::Text;
+use lictor_io::{
     mutex::lock,
-    rpc::{
-        self, Address, CallError, DnsRequest, DnsResponse, Failure, Pending, ReplicaParts, ReplicaRequest,
-    },
     task::spawn,
     telemetry::{Counter, Metric},
+};
+use lictor_raft::rpc::{
+    self, Address, CallError, DnsRequest, DnsResponse, Failure, Pending, ReplicaParts, ReplicaRequest,
 };
 
 /// The other datacenters that this agent knows.

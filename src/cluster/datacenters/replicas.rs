@@ -20,15 +20,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::known::{Datacenter, Datacenters};
 use crate::{
+    replica::{Action, Observed, Replica, ReplicaSettings, Selection},
+    tokens::dns::DnsToken,
+};
+use lictor_catalog::Text;
+use lictor_io::{
     atomic_file,
-    catalog::Text,
-    cluster::{
-        replica::{Action, Observed, Replica, ReplicaSettings, Selection},
-        tokens::dns::DnsToken,
-    },
-    rpc,
     task::{spawn, spawn_blocking},
 };
+use lictor_raft::rpc;
 
 /// Starts and drops replicas of other datacenters.
 pub struct DatacenterReplicas {

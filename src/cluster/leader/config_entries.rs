@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use super::{from_primary::FromPrimary, term::Term, tokens::propose};
-use crate::catalog::{
+use lictor_catalog::{
     Answer, Command, Refusal, Subscribe, Text,
     config_entry::{ConfigEntry, EntryChange, EntryWrite},
 };

@@ -28,13 +28,11 @@ use super::{
     virtual_range::store_virtual_range,
     voters_task::VotersTask,
 };
-use crate::{
-    catalog::{ANONYMOUS, Subscribe, VirtualRange},
-    cluster::{proxy_streams::ProxyStreams, tokens::acls::AclSettings},
-    gossip::Members,
-    raft::{Leadership, Raft},
-    task::{SpawnBoxed, spawn_until},
-};
+use crate::{proxy_streams::ProxyStreams, tokens::acls::AclSettings};
+use lictor_catalog::{ANONYMOUS, Subscribe, VirtualRange};
+use lictor_gossip::Members;
+use lictor_io::task::{SpawnBoxed, spawn_until};
+use lictor_raft::{Leadership, Raft};
 
 /// Tasks that run only while this server leads. Clones share the same state, which is empty under another leader.
 #[derive(Clone)]

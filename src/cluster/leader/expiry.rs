@@ -8,7 +8,7 @@ use std::{
 
 use uuid::Uuid;
 
-use crate::catalog::{Blob, Catalog, Command, SessionWrite, Table};
+use lictor_catalog::{Blob, Catalog, Command, SessionWrite, Table};
 
 /// How long the tombstone of a deleted key stays. Until then, blocking queries on its prefix notice the
 /// deletion.
@@ -151,7 +151,7 @@ impl Timers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{KvVerb, KvWrite, Node, Register, Session};
+    use lictor_catalog::{KvVerb, KvWrite, Node, Register, Session};
 
     const SECOND: Duration = Duration::from_secs(1);
 

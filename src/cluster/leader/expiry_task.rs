@@ -10,13 +10,10 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{expiry::Timers, term::Term};
-use crate::{
-    catalog::{Subscribe, Subscription, Topic},
-    cluster::clock::now,
-    mutex::lock,
-    raft::ProposeError,
-    task::SpawnBoxed,
-};
+use crate::clock::now;
+use lictor_catalog::{Subscribe, Subscription, Topic};
+use lictor_io::{mutex::lock, task::SpawnBoxed};
+use lictor_raft::ProposeError;
 
 /// Minimum time between two checks of the catalog for new or removed entries.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);

@@ -24,15 +24,15 @@ use super::{
     tokens::{now, propose},
 };
 use crate::{
-    backoff::Backoff,
-    catalog::{ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic},
-    cluster::{
-        datacenters::known::{Datacenter, Datacenters},
-        tokens::{agent::AgentTokens, purpose::TokenPurpose},
-    },
-    msgpack::bytes_of,
-    rpc::{Body, HttpRequest, Pieces},
+    datacenters::known::{Datacenter, Datacenters},
+    tokens::{agent::AgentTokens, purpose::TokenPurpose},
 };
+use lictor_catalog::{
+    ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic,
+    msgpack::bytes_of,
+};
+use lictor_io::backoff::Backoff;
+use lictor_raft::rpc::{Body, HttpRequest, Pieces};
 
 /// Copies tables of the primary datacenter. Clones share the status, which is that of the ACLs.
 #[derive(Clone)]
@@ -359,7 +359,7 @@ fn batches(rows: Vec<AnyRecord>) -> impl Iterator<Item = Vec<AnyRecord>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::Policy;
+    use lictor_catalog::Policy;
 
     #[test]
     fn large_objects_are_written_in_several_commands() {

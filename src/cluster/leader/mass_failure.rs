@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::catalog::Key;
+use lictor_catalog::Key;
 
 /// Settings of the detection. It is off if any of them is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,11 +5,9 @@ use std::net::IpAddr;
 
 use uuid::Uuid;
 
-use crate::{
-    catalog::Text,
-    cluster::identity::{COMPATIBLE_VERSION, Identity},
-    gossip,
-};
+use crate::identity::{COMPATIBLE_VERSION, Identity};
+use lictor_catalog::Text;
+use lictor_gossip as gossip;
 
 /// Another agent, or this server itself.
 #[derive(Clone, Debug, PartialEq)]

@@ -16,10 +16,8 @@ use super::{
         FailureConfidence, is_healthy, is_server, reap, reconcile, reconcile_own, serf_health, unknown,
     },
 };
-use crate::{
-    catalog::{Catalog, Command, Key, NodeEntry, fold},
-    gossip::{self, Members},
-};
+use lictor_catalog::{Catalog, Command, Key, NodeEntry, fold};
+use lictor_gossip::{self as gossip, Members};
 
 /// Suspicion settings of the gossip pool. They define which failures happen at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,14 +19,11 @@ use super::{
     member_reconciler::{MemberReconciler, Notice, Suspicion},
     term::Term,
 };
-use crate::{
-    catalog::{Key, Subscribe, Topic, fold},
-    cluster::clock::now,
-    gossip::{Members, Pool},
-    mutex::lock,
-    raft::ProposeError,
-    task::SpawnBoxed,
-};
+use crate::clock::now;
+use lictor_catalog::{Key, Subscribe, Topic, fold};
+use lictor_gossip::{Members, Pool};
+use lictor_io::{mutex::lock, task::SpawnBoxed};
+use lictor_raft::ProposeError;
 
 /// Interval at which all members are compared with the catalog, to revert changes by others.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,15 +1,11 @@
 //! Compares a member with its rows in the catalog, and returns the next command that corrects them, or `None`
 //! if they match.
 
-use crate::{
-    catalog::{
-        Catalog, Check, Command, Map, Node, NodeEntry, Register, SERF_HEALTH, Service, Status, Target, Text,
-        fold,
-    },
-    gossip,
-};
-
 use super::member::Member;
+use lictor_catalog::{
+    Catalog, Check, Command, Map, Node, NodeEntry, Register, SERF_HEALTH, Service, Status, Target, Text, fold,
+};
+use lictor_gossip as gossip;
 
 /// Whether the failure of a member is certain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,10 +4,7 @@
 use uuid::Uuid;
 
 use super::term::Term;
-use crate::{
-    catalog::{Catalog, Command, Restore, Row, Subscribe},
-    raft::bytes_of,
-};
+use lictor_catalog::{Catalog, Command, Restore, Row, Subscribe, msgpack::bytes_of};
 
 /// Size in bytes of encoded rows at which a command is complete.
 const ROWS_BYTES_MAX: usize = 256 << 10;

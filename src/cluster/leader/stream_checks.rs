@@ -16,10 +16,8 @@ use std::{
 use ahash::{AHashMap, AHashSet};
 use uuid::Uuid;
 
-use crate::{
-    catalog::{Catalog, Check, Command, Key, NodeEntry, Op, RowKey, RowVerb, Status, fold_key},
-    cluster::proxy_streams::proxy_digest,
-};
+use crate::proxy_streams::proxy_digest;
+use lictor_catalog::{Catalog, Check, Command, Key, NodeEntry, Op, RowKey, RowVerb, Status, fold_key};
 
 /// The nodes that have such checks, by lower-cased name.
 #[derive(Default)]
@@ -145,7 +143,7 @@ fn proxies(entry: &NodeEntry) -> Vec<(Uuid, [Instances; 2])> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Node, Proxy, Register, Service, Target};
+    use lictor_catalog::{Node, Proxy, Register, Service, Target};
 
     struct Scene {
         catalog: Catalog,

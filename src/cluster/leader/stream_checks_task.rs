@@ -8,11 +8,11 @@ use tokio::{sync::watch, time::sleep};
 use uuid::Uuid;
 
 use super::{stream_checks::StreamChecks, term::Term};
-use crate::{
-    catalog::{Subscribe, Text, Topic},
-    cluster::{clock::now, proxy_streams::ProxyStreams, server_member::server_members},
-    gossip::Members,
-    raft::{ProposeError, Raft},
+use crate::{clock::now, proxy_streams::ProxyStreams, server_member::server_members};
+use lictor_catalog::{Subscribe, Text, Topic};
+use lictor_gossip::Members;
+use lictor_raft::{
+    ProposeError, Raft,
     rpc::{self, StreamList},
 };
 

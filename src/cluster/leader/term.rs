@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::{
-    catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic},
-    raft::{Leadership, ProposeError, Raft},
-};
+use lictor_catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic};
+use lictor_raft::{Leadership, ProposeError, Raft};
 
 /// One leadership of this server. Its commands are written in this term only, and never forwarded. A deposed leader
 /// therefore cannot end a session that was renewed at the new leader.

@@ -19,16 +19,13 @@ use uuid::Uuid;
 use super::{
     expiry_task::ExpiryTask, member_sync::MemberSync, reconcile::reconcile_own, restore::give_up, *,
 };
-use crate::{
-    catalog::{
-        ANONYMOUS, AclWrite, Catalog, Check, Command, Health, Map, Node, Register, Restore, SERF_HEALTH,
-        Secret, Service, Session, SessionWrite, Status, Subscribe, Table, Target, TokenWrite, Topic,
-        WakeReason,
-    },
-    cluster::clock::now,
-    gossip::{self, Members},
-    raft::{self, Raft},
+use crate::clock::now;
+use lictor_catalog::{
+    ANONYMOUS, AclWrite, Catalog, Check, Command, Health, Map, Node, Register, Restore, SERF_HEALTH, Secret,
+    Service, Session, SessionWrite, Status, Subscribe, Table, Target, TokenWrite, Topic, WakeReason,
 };
+use lictor_gossip::{self as gossip, Members};
+use lictor_raft::{self as raft, Raft};
 
 #[test]
 fn new_server_is_registered_once() {

@@ -6,11 +6,11 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::term::Term;
-use crate::{
-    catalog::{AclRefusal, AclWrite, Bootstrap, Command, Refusal, Reply, Secret, Subscribe, Table, Topic},
-    cluster::clock::unix_nanos,
-    raft::ProposeError,
+use crate::clock::unix_nanos;
+use lictor_catalog::{
+    AclRefusal, AclWrite, Bootstrap, Command, Refusal, Reply, Secret, Subscribe, Table, Topic,
 };
+use lictor_raft::ProposeError;
 
 /// Minimum time between two commands, so that tokens that expire at about the same time are deleted together.
 const PAUSE: Duration = Duration::from_secs(1);

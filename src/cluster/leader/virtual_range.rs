@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::term::Term;
-use crate::catalog::{Command, Subscribe, Topic, VirtualRange};
+use lictor_catalog::{Command, Subscribe, Topic, VirtualRange};
 
 /// Pause between attempts. They fail until all servers understand the command.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -14,11 +14,9 @@ use std::{
 
 use uuid::Uuid;
 
-use crate::{
-    catalog::{Autopilot, COMMAND_VERSION, Text},
-    cluster::server_member::{ServerMember, ServerMembers},
-    gossip::Status,
-};
+use crate::server_member::{ServerMember, ServerMembers};
+use lictor_catalog::{Autopilot, COMMAND_VERSION, Text};
+use lictor_gossip::Status;
 
 /// The health of all servers, and what follows from it.
 pub struct Voters {

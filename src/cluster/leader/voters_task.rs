@@ -16,15 +16,11 @@ use super::{
     term::Term,
     voters::{Action, Description, Health, Input, Server, Voters},
 };
-use crate::{
-    catalog::{Autopilot, Command, SetAutopilot, Subscribe, Text, fold_key},
-    cluster::server_member::server_members,
-    gossip::{Members, Pool},
-    mutex::lock,
-    raft::{Change, Peer, Raft},
-    rpc,
-    task::SpawnBoxed,
-};
+use crate::server_member::server_members;
+use lictor_catalog::{Autopilot, Command, SetAutopilot, Subscribe, Text, fold_key};
+use lictor_gossip::{Members, Pool};
+use lictor_io::{mutex::lock, task::SpawnBoxed};
+use lictor_raft::{Change, Peer, Raft, rpc};
 
 /// Manages the Raft configuration. Clones share the health of the servers.
 #[derive(Clone)]
@@ -202,7 +198,7 @@ impl VotersTask {
 /// Returns the Raft configuration.
 fn servers(raft: &Raft) -> Vec<Server> {
     let versions = raft.command_versions();
-    let server = |crate::raft::Server { id, peer, votes }| {
+    let server = |lictor_raft::Server { id, peer, votes }| {
         let (Peer { node_id, name, address }, command_version) = (peer, versions.get(&id).copied().flatten());
         Server { id, node_id, name, address, votes, command_version }
     };

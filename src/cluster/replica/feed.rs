@@ -24,17 +24,17 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{pace::Pace, source::Source};
-use crate::{
-    catalog::{
-        COMMAND_VERSION, Catalog, Digester, Indexes, RELEASED_VERSION, ReadScope, RowKey, Text, Topic,
-    },
+use lictor_catalog::{
+    COMMAND_VERSION, Catalog, Digester, Indexes, RELEASED_VERSION, ReadScope, RowKey, Text, Topic,
+};
+use lictor_io::{
     mutex::lock,
-    rpc::{
-        Failure, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL, ReplicaEnd, ReplicaPart,
-        ReplicaParts, ReplicaRequest, pack_rows,
-    },
     task::spawn_blocking,
     telemetry::{Counter, Metric},
+};
+use lictor_raft::rpc::{
+    Failure, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL, ReplicaEnd, ReplicaPart,
+    ReplicaParts, ReplicaRequest, pack_rows,
 };
 
 /// Sends changes to followers. Clones share their state.

@@ -4,12 +4,10 @@ use std::{path::Path, time::Duration};
 
 use uuid::Uuid;
 
-use crate::{
-    atomic_file,
-    catalog::{Catalog, ReadScope, Secret},
-    cluster::tokens::dns::DnsToken,
-    raft::{ArchiveHead, read_archive, write_archive},
-};
+use crate::tokens::dns::DnsToken;
+use lictor_catalog::{Catalog, ReadScope, Secret};
+use lictor_io::atomic_file;
+use lictor_raft::{ArchiveHead, read_archive, write_archive};
 
 /// A replica that was read from a file.
 pub struct Stored {
@@ -23,7 +21,7 @@ pub struct Label {
     salt: String,
     /// See [`DnsToken::fingerprint`].
     fingerprint: Option<String>,
-    /// See [`ReplicaEnd::scope`](crate::rpc::ReplicaEnd::scope).
+    /// See [`ReplicaEnd::scope`](lictor_raft::rpc::ReplicaEnd::scope).
     pub scope: ReadScope,
 }
 
@@ -92,7 +90,7 @@ pub fn save(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::tokens::agent::AgentTokens;
+    use crate::tokens::agent::AgentTokens;
 
     #[test]
     fn stored_replica_belongs_to_the_token_with_which_it_was_received() {

@@ -25,21 +25,17 @@ use super::{
     retention::{RETENTION_TIME, Retention},
 };
 use crate::{
-    atomic_file,
-    backoff::Backoff,
-    catalog::{
-        COMMAND_VERSION, Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe,
-        Subscription, Target, Text, Topic, fold,
-    },
-    cluster::{
-        client::node_cache::NodeCache,
-        tokens::dns::{DnsToken, MissingRights},
-    },
-    msgpack::bytes_of,
+    client::node_cache::NodeCache,
+    tokens::dns::{DnsToken, MissingRights},
+};
+use lictor_catalog::{
+    COMMAND_VERSION, Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe,
+    Subscription, Target, Text, Topic, fold, msgpack::bytes_of,
+};
+use lictor_io::{atomic_file, backoff::Backoff, task::spawn_blocking, telemetry::Metric};
+use lictor_raft::{
     publish::{Published, Publisher, Waiters},
     rpc::{self, CallError, REPLICA_LAG_MAX, ReplicaRequest},
-    task::spawn_blocking,
-    telemetry::Metric,
 };
 
 /// Settings of a replica.

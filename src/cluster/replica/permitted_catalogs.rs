@@ -15,11 +15,9 @@ use super::{
     permitted_source::{PermittedSource, WideParts, lock},
     source::Source,
 };
-use crate::{
-    catalog::{Authorization, Journal, PermittedCatalog, ReadScope, Subscribe},
-    raft::Raft,
-    task::spawn,
-};
+use lictor_catalog::{Authorization, Journal, PermittedCatalog, ReadScope, Subscribe};
+use lictor_io::task::spawn;
+use lictor_raft::Raft;
 
 /// The parts of the catalog that are in use.
 pub struct PermittedCatalogs {

@@ -20,14 +20,14 @@ use tokio::{
 use uuid::Uuid;
 
 use super::source::Source;
-use crate::{
-    catalog::{
-        Catalog, Journal, Mismatch, PermittedCatalog, ReadScope, RowKey, Subscribe, Subscription, Topic,
-        WakeReason,
-    },
+use lictor_catalog::{
+    Catalog, Journal, Mismatch, PermittedCatalog, ReadScope, RowKey, Subscribe, Subscription, Topic,
+    WakeReason,
+};
+use lictor_io::task::spawn_blocking;
+use lictor_raft::{
+    Raft,
     publish::{Published, Publisher, Waiters},
-    raft::Raft,
-    task::spawn_blocking,
 };
 
 /// Publishes a part of the catalog.

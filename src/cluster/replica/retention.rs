@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::catalog::{Catalog, FormerCatalog, RowKey};
+use lictor_catalog::{Catalog, FormerCatalog, RowKey};
 
 /// The former replica, and the time at which it expires.
 #[derive(Default)]
@@ -70,7 +70,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::catalog::{Command, Node, Register, Restore, Service, Target};
+    use lictor_catalog::{Command, Node, Register, Restore, Service, Target};
 
     fn catalog(id: u128, services: &[&str]) -> Catalog {
         let mut catalog = Catalog::default();

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::catalog::Text;
+use lictor_catalog::Text;
 
 /// Usage of the other datacenters, and the limit for their replicas.
 pub struct Selection {

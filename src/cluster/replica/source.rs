@@ -6,11 +6,8 @@ use std::{collections::BTreeSet, time::Duration};
 use uuid::Uuid;
 
 use super::follower::{OLD_REPORT_INTERVAL, Replica};
-use crate::{
-    catalog::{ReadScope, RowKey, Subscribe},
-    publish::Published,
-    raft::Raft,
-};
+use lictor_catalog::{ReadScope, RowKey, Subscribe};
+use lictor_raft::{Raft, publish::Published};
 
 /// A catalog whose changes are sent to followers.
 pub trait Source: Subscribe {

@@ -13,14 +13,13 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{Feed, permitted_catalogs::PermittedCatalogs};
-use crate::{
-    acl::DefaultPolicy,
-    catalog::{
-        AclWrite, Authorization, Authorizers, COMMAND_VERSION, Catalog, Check, Command, Digester, Indexes,
-        Link, Node, Policy, Query, QueryWrite, ReadScope, Register, ReplicaRow, Restore, RowKey, Secret,
-        Service, Subscribe, Target, TokenWrite,
-    },
-    raft::{NoPeers, Raft, Settings},
+use lictor_catalog::{
+    AclWrite, Authorization, Authorizers, COMMAND_VERSION, Catalog, Check, Command, Digester, Indexes, Link,
+    Node, Policy, Query, QueryWrite, ReadScope, Register, ReplicaRow, Restore, RowKey, Secret, Service,
+    Subscribe, Target, TokenWrite, acl::DefaultPolicy,
+};
+use lictor_raft::{
+    NoPeers, Raft, Settings,
     rpc::{ReplicaPart, ReplicaRequest, pack_rows, unpack_rows},
 };
 

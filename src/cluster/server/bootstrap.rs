@@ -26,10 +26,8 @@ use std::{
 
 use uuid::Uuid;
 
-use crate::{
-    cluster::server_member::{ServerMember, ServerMembers},
-    gossip::Status,
-};
+use crate::server_member::{ServerMember, ServerMembers};
+use lictor_gossip::Status;
 
 /// The creation of a datacenter, as seen by a server without data.
 pub struct Bootstrap {

@@ -15,16 +15,15 @@ use uuid::Uuid;
 
 use super::bootstrap::{Action, Bootstrap, Event};
 use crate::{
-    cluster::{
-        identity::Identity,
-        server_member::{ServerMember, ServerMembers, server_members},
-        setup::Setup,
-    },
-    gossip::Members,
-    mutex::lock,
-    raft::{Peer, Raft},
+    identity::Identity,
+    server_member::{ServerMember, ServerMembers, server_members},
+    setup::Setup,
+};
+use lictor_gossip::Members;
+use lictor_io::{mutex::lock, task::SpawnBoxed};
+use lictor_raft::{
+    Peer, Raft,
     rpc::{self, FollowRequest, FollowResponse},
-    task::SpawnBoxed,
 };
 
 /// The creation of a datacenter. Clones share the same state.

@@ -5,10 +5,8 @@ use std::{collections::BTreeMap, mem::take, sync::Mutex, time::Duration};
 
 use tokio::sync::Notify;
 
-use crate::{
-    catalog::{Catalog, NodeCoordinate, Text, fold},
-    mutex::lock,
-};
+use lictor_catalog::{Catalog, NodeCoordinate, Text, fold};
+use lictor_io::mutex::lock;
 
 /// Coordinates that are not written yet. If there are too many, those of further nodes are dropped, because
 /// agents send them again.
@@ -60,7 +58,7 @@ impl CoordinateUpdates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Command, Coordinate, Node, Register};
+    use lictor_catalog::{Command, Coordinate, Node, Register};
 
     fn coordinate_of(node: &str, height: f64) -> NodeCoordinate {
         let coordinate = Coordinate { vec: [0.0; 8].into(), height, ..Coordinate::default() };

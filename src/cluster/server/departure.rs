@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Server;
-use crate::cluster::clock::now;
+use crate::clock::now;
 
 /// Time limit for another server to become the leader before this one stops.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);

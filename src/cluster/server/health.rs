@@ -7,7 +7,8 @@ use std::{
 
 use uuid::Uuid;
 
-use crate::{catalog::Text, telemetry::Metric};
+use lictor_catalog::Text;
+use lictor_io::telemetry::Metric;
 
 /// The status of a server in the Raft cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,7 +46,7 @@ pub(super) struct ReportedHealth {
 
 /// The health of all servers together. The default says that it is not known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HealthSummary {
+pub struct HealthSummary {
     /// Whether there are servers and all of them are healthy.
     pub is_healthy: bool,
     /// Number of servers that can fail before the quorum is lost.

@@ -2,11 +2,9 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use crate::{
-    catalog::{Catalog, Command, ListRange, RELEASED_VERSION, Status, TABLES, View},
-    raft::{ProposeError, Raft},
-    telemetry::{Metric, ReadSummary, Summary},
-};
+use lictor_catalog::{Catalog, Command, ListRange, RELEASED_VERSION, Status, TABLES, View};
+use lictor_io::telemetry::{Metric, ReadSummary, Summary};
+use lictor_raft::{ProposeError, Raft};
 
 /// Durations of writes in nanoseconds, by the type of the command.
 #[derive(Default)]
@@ -204,10 +202,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::{
-        catalog::{Check, Command, EntryWrite, Node, Register, Service, Text},
-        telemetry::Value,
-    };
+    use lictor_catalog::{Check, Command, EntryWrite, Node, Register, Service, Text};
+    use lictor_io::telemetry::Value;
 
     #[test]
     fn records_of_a_declared_table_are_counted() {

@@ -48,24 +48,26 @@ use super::{
     setup::Setup,
     tokens::resolver::TokenResolver,
 };
-use crate::{
-    catalog::{Autopilot, NodeCoordinate, Subscribe, Text, Topic, View, config_entry::ConfigEntry},
-    gossip::{Members, Pool},
-    raft::{self, ArchiveForm, Raft},
-    rpc::{self, Failure, Lanes, ServerIdentity},
-    task::{SpawnBoxed, spawn_until},
-    telemetry::{Metric, ReadSummary},
-};
 use bootstrap_task::BootstrapTask;
 use coordinates::CoordinateUpdates;
 use health::ReportedHealth;
+use lictor_catalog::{Autopilot, NodeCoordinate, Subscribe, Text, Topic, View, config_entry::ConfigEntry};
+use lictor_gossip::{Members, Pool};
+use lictor_io::{
+    task::{SpawnBoxed, spawn_until},
+    telemetry::{Metric, ReadSummary},
+};
+use lictor_raft::{
+    self as raft, ArchiveForm, Raft,
+    rpc::{self, Failure, Lanes, ServerIdentity},
+};
 use metrics::{RowCounter, WriteDurations};
 use signing::Signing;
 use snapshot::{Archive, SnapshotTasks};
 use transport::RaftTransport;
 
 /// An agent that stores the catalog and takes part in Raft.
-pub(crate) struct Server {
+pub struct Server {
     identity: Arc<Identity>,
     members: watch::Receiver<Members>,
     /// Client for requests to the other servers.
@@ -286,7 +288,7 @@ impl Server {
     }
 
     /// Returns an archive of the current catalog in this form.
-    pub(crate) fn save(&self, form: ArchiveForm) -> Result<Archive, Failure> {
+    pub fn save(&self, form: ArchiveForm) -> Result<Archive, Failure> {
         self.snapshots.save(&self.raft, form)
     }
 

@@ -3,10 +3,7 @@
 
 use uuid::Uuid;
 
-use crate::{
-    raft::{Change, Server, ServerId},
-    rpc::Failure,
-};
+use lictor_raft::{Change, Server, ServerId, rpc::Failure};
 
 /// How an operator names a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +90,7 @@ fn has_node_id(server: &Server, node_id: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Peer;
+    use lictor_raft::Peer;
 
     fn server(id: ServerId, votes: bool) -> Server {
         let node_id = Uuid::from_u128(id.into());

@@ -13,19 +13,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::Server;
 use crate::{
-    catalog::{Authorization, Catalog, Secret, Subscribe, Table, TokenError, Topic},
-    cluster::{
-        replica::{
-            Source,
-            permitted_catalogs::{PermittedCatalogs, Readable, TooManyParts},
-            permitted_source::catalog_topics,
-        },
-        tokens::{
-            acls::{Resolution, now_nanos},
-            dns::{DnsToken, MissingRights},
-            resolver::TokenScope,
-        },
+    replica::{
+        Source,
+        permitted_catalogs::{PermittedCatalogs, Readable, TooManyParts},
+        permitted_source::catalog_topics,
     },
+    tokens::{
+        acls::{Resolution, now_nanos},
+        dns::{DnsToken, MissingRights},
+        resolver::TokenScope,
+    },
+};
+use lictor_catalog::{Authorization, Catalog, Secret, Subscribe, Table, TokenError, Topic};
+use lictor_raft::{
     publish::Published,
     rpc::{Failure, ReplicaPart, ReplicaParts, ReplicaRequest},
 };

@@ -14,27 +14,26 @@ use super::{
     signing::{Current, Signing},
 };
 use crate::{
-    acl::{Operation, Resource, Right},
-    catalog::{Answer, CaSettings, Catalog, Subscribe},
-    cluster::{
-        clock::now,
-        leader::{Authority, AuthorityTask, IntermediateBody, IntermediateResponse, unix_secs},
-        mesh_settings::MeshSettings,
-        router::{Consistency, Place, Repeat, Rules, Sender},
-        tokens::resolver::TokenScope,
-    },
-    mutex::lock,
+    clock::now,
+    leader::{Authority, AuthorityTask, IntermediateBody, IntermediateResponse, unix_secs},
+    mesh_settings::MeshSettings,
     pki::{LeafRequest, SpiffeId},
-    rpc::{CallError, Failure, SignRequest, SignResponse, Signed},
-    task::spawn_blocking,
+    router::{Consistency, Place, Repeat, Rules, Sender},
+    tokens::resolver::TokenScope,
 };
+use lictor_catalog::{
+    Answer, CaSettings, Catalog, Subscribe,
+    acl::{Operation, Resource, Right},
+};
+use lictor_io::{mutex::lock, task::spawn_blocking};
+use lictor_raft::rpc::{CallError, Failure, SignRequest, SignResponse, Signed};
 
 const NOT_CREATED: &str = "CA has not finished initializing";
 /// Maximum number of attempts to change the authority. An attempt fails if the leader changes it at the same time.
 const ATTEMPTS_MAX: usize = 4;
 
 impl Server {
-    pub(in crate::cluster) fn enable_mesh(&self, settings: MeshSettings) {
+    pub(crate) fn enable_mesh(&self, settings: MeshSettings) {
         self.duties.authority.get_or_init(|| {
             let (own, primary) = (self.identity.datacenter.clone(), self.tokens.primary_datacenter().clone());
             let tokens = self.tokens.agent_tokens().clone();

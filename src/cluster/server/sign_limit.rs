@@ -34,7 +34,7 @@ impl SignLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::clock::now;
+    use crate::clock::now;
 
     #[test]
     fn requests_beyond_the_rate_wait_and_are_then_rejected() {

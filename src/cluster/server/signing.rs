@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Semaphore;
 
 use super::sign_limit::SignLimit;
-use crate::{catalog::CaState, cluster::mesh_settings::MeshSettings, pki::Signer};
+use crate::{mesh_settings::MeshSettings, pki::Signer};
+use lictor_catalog::CaState;
 
 pub(super) struct Signing {
     pub settings: MeshSettings,

@@ -17,13 +17,10 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use crate::{
-    catalog::Subscribe,
-    cluster::leader::{Term, restore},
-    raft::{ArchiveForm, ArchiveHead, Raft, read_archive, write_archive_as},
-    rpc::Failure,
-    task::SpawnBoxed,
-};
+use crate::leader::{Term, restore};
+use lictor_catalog::Subscribe;
+use lictor_io::task::SpawnBoxed;
+use lictor_raft::{ArchiveForm, ArchiveHead, Raft, read_archive, rpc::Failure, write_archive_as};
 
 /// An archive that is being sent.
 #[derive(Debug)]

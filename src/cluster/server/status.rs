@@ -6,13 +6,10 @@ use super::{
     Server,
     health::{HealthSummary, ReportedHealth, ServerStatus},
 };
-use crate::{
-    catalog::COMMAND_VERSION,
-    cluster::{clock::now, identity::COMPATIBLE_VERSION, leader::Health, server_member::server_members},
-    mutex::lock,
-    raft::{self, Leadership, ServerId},
-    rpc,
-};
+use crate::{clock::now, identity::COMPATIBLE_VERSION, leader::Health, server_member::server_members};
+use lictor_catalog::COMMAND_VERSION;
+use lictor_io::mutex::lock;
+use lictor_raft::{self as raft, Leadership, ServerId, rpc};
 
 /// Interval at which a follower asks the leader for the summary, and the age at which it does not count any more.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -20,7 +17,7 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 impl Server {
     /// Returns the health of each server in the Raft configuration. It is empty unless this server leads.
-    pub(in crate::cluster) fn health(&self) -> BTreeMap<ServerId, Health> {
+    pub(crate) fn health(&self) -> BTreeMap<ServerId, Health> {
         let (health, now) = (lock(&self.duties.voters.health), now());
         health.iter().map(|(id, health)| (*id, health.at(now))).collect()
     }

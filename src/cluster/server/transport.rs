@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{
-    cluster::server_member::ServerAddresses,
-    raft::{Peer, Transport},
+use crate::server_member::ServerAddresses;
+use lictor_raft::{
+    Peer, Transport,
     rpc::{Lane, LaneError, Lanes, Pending},
 };
 

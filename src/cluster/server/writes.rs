@@ -4,16 +4,13 @@ use std::sync::Arc;
 
 use super::Server;
 use crate::{
-    catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe},
-    cluster::{
-        clock::now,
-        router::{Consistency, Place, Repeat, Rules, Sender},
-        tokens::resolver::TokenScope,
-        write_error::WriteError,
-    },
-    raft::ProposeError,
-    rpc::CallError,
+    clock::now,
+    router::{Consistency, Place, Repeat, Rules, Sender},
+    tokens::resolver::TokenScope,
+    write_error::WriteError,
 };
+use lictor_catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe};
+use lictor_raft::{ProposeError, rpc::CallError};
 
 /// Maximum number of attempts to write a command. An attempt fails if another write changes the needed rights after
 /// their check.
@@ -102,7 +99,7 @@ impl Server {
     }
 
     /// Writes network coordinates through the leader. If this fails, agents send their coordinates again.
-    pub(in crate::cluster) async fn write_coordinates(self: Arc<Self>) {
+    pub(crate) async fn write_coordinates(self: Arc<Self>) {
         loop {
             self.coordinates.collect().await;
             for batch in self.coordinates.batches(&self.raft.catalog()) {

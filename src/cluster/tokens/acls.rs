@@ -9,13 +9,12 @@ use super::{
     cache::{LookupError, Reuse},
     remote::{RemoteToken, RemoteTokens, Settings},
 };
-use crate::{
-    acl::DefaultPolicy,
-    catalog::{AclRefusal, Authorization, Authorizers, Catalog, Secret, Text, Token, TokenError},
-    cluster::{clock::unix_nanos, datacenters::known::Datacenters},
-    mutex::lock,
-    rpc::{self, Pending},
+use crate::{clock::unix_nanos, datacenters::known::Datacenters};
+use lictor_catalog::{
+    AclRefusal, Authorization, Authorizers, Catalog, Secret, Text, Token, TokenError, acl::DefaultPolicy,
 };
+use lictor_io::mutex::lock;
+use lictor_raft::rpc::{self, Pending};
 
 /// Settings of access control. Only a restart can change them.
 #[derive(Clone, Debug, PartialEq, Eq)]

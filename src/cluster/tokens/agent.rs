@@ -5,7 +5,8 @@ use std::{path::PathBuf, sync::Arc};
 use tokio::sync::{Mutex, watch};
 
 use super::{purpose::TokenPurpose, saved::SavedTokens};
-use crate::{catalog::Secret, task::spawn_blocking};
+use lictor_catalog::Secret;
+use lictor_io::task::spawn_blocking;
 
 /// A secret for each [`TokenPurpose`], in the order of [`TokenPurpose::ALL`]. An empty secret means that there is none.
 pub type AgentSecrets = [Secret; TokenPurpose::ALL.len()];

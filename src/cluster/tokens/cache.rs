@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::catalog::{Secret, TokenError};
+use lictor_catalog::{Secret, TokenError};
 
 /// The tokens that were used last. `T` describes a valid one, and `L` is a handle of a running lookup.
 pub struct TokenCache<T, L> {
@@ -165,7 +165,8 @@ impl<T, L> Entry<T, L> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{catalog::AclRefusal, cluster::clock::now};
+    use crate::clock::now;
+    use lictor_catalog::AclRefusal;
 
     const TTL: Duration = Duration::from_secs(30);
     const UNKNOWN: TokenError = TokenError::Refused(AclRefusal::NotFound);

@@ -8,10 +8,8 @@ use std::{
 use ring::digest::{Context, SHA256};
 
 use super::{agent::AgentTokens, purpose::TokenPurpose};
-use crate::{
-    catalog::{Catalog, Secret, Subscribe},
-    raft::Raft,
-};
+use lictor_catalog::{Catalog, Secret, Subscribe};
+use lictor_raft::Raft;
 
 /// The token for DNS of this agent. Clones share it.
 #[derive(Clone, Default)]

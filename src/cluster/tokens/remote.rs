@@ -9,13 +9,10 @@ use std::{
 use tokio::{sync::watch, time::timeout};
 
 use super::cache::{LookupError, Reuse, Step, TokenCache};
-use crate::{
-    acl::DefaultPolicy,
-    catalog::{AclRow, Authorization, Authorizers, Secret, Text, TokenError},
-    cluster::{clock::now, datacenters::known::Datacenters, write_error::affects_all_calls},
-    mutex::lock,
-    rpc::{self, CallError, Pending, TokenRequest, TokenResponse},
-};
+use crate::{clock::now, datacenters::known::Datacenters, write_error::affects_all_calls};
+use lictor_catalog::{AclRow, Authorization, Authorizers, Secret, Text, TokenError, acl::DefaultPolicy};
+use lictor_io::mutex::lock;
+use lictor_raft::rpc::{self, CallError, Pending, TokenRequest, TokenResponse};
 
 /// The tokens that other agents have.
 pub struct RemoteTokens {

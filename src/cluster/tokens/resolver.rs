@@ -19,18 +19,16 @@ use super::{
     remote::RemoteTokens,
 };
 use crate::{
-    catalog::{AclRefusal, AclRow, Authorization, Secret, Subscribe, Text, TokenError},
-    cluster::{
-        identity::Identity,
-        router::{Consistency, Place, Repeat, Router, Rules, Sender},
-        setup::Setup,
-        write_error::affects_all_calls,
-    },
-    rpc::{self, CallError, Failure, TokenRequest, TokenResponse},
+    identity::Identity,
+    router::{Consistency, Place, Repeat, Router, Rules, Sender},
+    setup::Setup,
+    write_error::affects_all_calls,
 };
+use lictor_catalog::{AclRefusal, AclRow, Authorization, Secret, Subscribe, Text, TokenError};
+use lictor_raft::rpc::{self, CallError, Failure, TokenRequest, TokenResponse};
 
 /// The entry point of all protocols for the rights of a token.
-pub(crate) struct TokenResolver {
+pub struct TokenResolver {
     identity: Arc<Identity>,
     agent_tokens: AgentTokens,
     /// `None` if access control is disabled.
@@ -48,7 +46,7 @@ pub(crate) struct TokenResolver {
 
 /// Which tokens are valid for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TokenScope {
+pub enum TokenScope {
     /// The tokens in the catalog.
     Catalog,
     /// These, and the recovery token. With it, an operator administers this agent while no server can be reached.
@@ -65,7 +63,7 @@ const LEADER_TIME_LIMIT: Duration = Duration::from_secs(2);
 const PERMIT_WAIT: Duration = Duration::from_millis(500);
 
 impl TokenResolver {
-    pub(in crate::cluster) fn new(
+    pub(crate) fn new(
         setup: &Setup,
         source: Arc<dyn Subscribe>,
         router: Option<Arc<Router>>,
@@ -109,7 +107,7 @@ impl TokenResolver {
         self.acls().map_or(of_mesh, |acls| &acls.settings().primary_datacenter)
     }
 
-    pub(in crate::cluster) fn set_primary_datacenter(&self, name: Text) {
+    pub(crate) fn set_primary_datacenter(&self, name: Text) {
         self.primary_datacenter.get_or_init(|| name);
     }
 
@@ -135,7 +133,7 @@ impl TokenResolver {
     }
 
     /// Returns what the owner of this agent's recovery token may do. `None` if `secret` belongs to another token.
-    pub(in crate::cluster) fn recovery_authorization(&self, secret: &Secret) -> Option<Authorization> {
+    pub(crate) fn recovery_authorization(&self, secret: &Secret) -> Option<Authorization> {
         let is_own = !secret.0.is_empty() && self.agent_tokens.get(TokenPurpose::AgentRecovery) == *secret;
         is_own.then(|| Authorization::of_recovery_token(&self.identity.node_name))
     }

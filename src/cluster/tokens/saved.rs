@@ -6,7 +6,8 @@ use std::{
 };
 
 use super::purpose::TokenPurpose;
-use crate::{atomic_file, catalog::Secret};
+use lictor_catalog::Secret;
+use lictor_io::atomic_file;
 
 /// The saved tokens, by purpose.
 #[derive(Default)]

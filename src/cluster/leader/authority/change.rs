@@ -9,9 +9,9 @@
 
 use uuid::Uuid;
 
-use crate::{
-    catalog::{CaRoot, CaRoots, CaSettings, CaState, Catalog, Command, Intermediate, Secret, SetCa, Text},
-    pki::{CertificateInfo, IntermediateRequest, Signer, create_key, is_key_of},
+use crate::pki::{CertificateInfo, IntermediateRequest, Signer, create_key, is_key_of};
+use lictor_catalog::{
+    CaRoot, CaRoots, CaSettings, CaState, Catalog, Command, Intermediate, Secret, SetCa, Text,
 };
 
 /// One version of the authority. Its methods change a copy, which [`Authority::command`] then writes.

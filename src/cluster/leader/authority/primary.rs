@@ -7,13 +7,11 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
 use crate::{
-    catalog::{CaRoots, Text},
-    cluster::{
-        datacenters::known::Datacenters,
-        tokens::{agent::AgentTokens, purpose::TokenPurpose},
-    },
-    rpc::{Body, HttpRequest},
+    datacenters::known::Datacenters,
+    tokens::{agent::AgentTokens, purpose::TokenPurpose},
 };
+use lictor_catalog::{CaRoots, Text};
+use lictor_raft::rpc::{Body, HttpRequest};
 
 /// The primary datacenter, as another one sees it.
 #[derive(Clone)]
@@ -26,7 +24,7 @@ pub(super) struct Primary {
 /// Body of a request for an intermediate.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct IntermediateBody {
+pub struct IntermediateBody {
     pub datacenter: Text,
     /// The signing request as PEM.
     pub request: String,
@@ -36,7 +34,7 @@ pub(crate) struct IntermediateBody {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct IntermediateResponse {
+pub struct IntermediateResponse {
     pub certificate: String,
     /// The roots, of which the active one has signed the certificate.
     pub roots: CaRoots,

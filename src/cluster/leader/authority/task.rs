@@ -15,18 +15,14 @@ use super::{
     primary::{IntermediateBody, Primary},
 };
 use crate::{
-    backoff::Backoff,
-    catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic},
-    cluster::{
-        datacenters::known::Datacenters,
-        leader::{from_primary::CopyState, term::Term},
-        tokens::agent::AgentTokens,
-    },
-    mutex::lock,
+    datacenters::known::Datacenters,
+    leader::{from_primary::CopyState, term::Term},
     pki::{IntermediateRequest, create_key},
-    raft::Raft,
-    task::spawn_blocking,
+    tokens::agent::AgentTokens,
 };
+use lictor_catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic};
+use lictor_io::{backoff::Backoff, mutex::lock, task::spawn_blocking};
+use lictor_raft::Raft;
 
 /// The duty of the leader for the authority. Clones share the last error.
 #[derive(Clone)]

@@ -1,14 +1,12 @@
 //! Tests of the life of a certificate authority in two datacenters, with a simulated clock.
 
 use super::Authority;
-use crate::{
-    catalog::{
-        Answer, CaSettings, Catalog, Command, KeyKind, Restore, Row, Secret, Table, config_entry::EntryWrite,
-    },
-    pki::{
-        CertificateInfo, IntermediateRequest, LeafRequest, Signer, SpiffeId, create_key, create_request,
-        verify_chain,
-    },
+use crate::pki::{
+    CertificateInfo, IntermediateRequest, LeafRequest, Signer, SpiffeId, create_key, create_request,
+    verify_chain,
+};
+use lictor_catalog::{
+    Answer, CaSettings, Catalog, Command, KeyKind, Restore, Row, Secret, Table, config_entry::EntryWrite,
 };
 
 const START: i64 = 1_800_000_000;

@@ -1,11 +1,9 @@
 //! Tests of how the duties follow the leadership of this server.
 
 use super::*;
-use crate::{
-    acl::Builtin,
-    cluster::{leader::tokens::prepare_acls, tokens::acls::AclSettings},
-    raft::{Leadership, ProposeError},
-};
+use crate::{leader::tokens::prepare_acls, tokens::acls::AclSettings};
+use lictor_catalog::acl::Builtin;
+use lictor_raft::{Leadership, ProposeError};
 
 /// A server whose role is set by the test, and which runs the duties of the leader. Raft leads all the time.
 struct Scene {
@@ -22,7 +20,7 @@ struct Scene {
 
 /// Manages the only server.
 fn voters_task(shutdown: &CancellationToken) -> VotersTask {
-    let rpc = crate::rpc::Client::new(crate::rpc::Settings::default(), shutdown.clone());
+    let rpc = lictor_raft::rpc::Client::new(lictor_raft::rpc::Settings::default(), shutdown.clone());
     VotersTask {
         node_id: uuid::Uuid::nil(),
         datacenter: "dc1".into(),

@@ -6,14 +6,12 @@ use std::{
 };
 
 use super::*;
-use crate::{
-    catalog::{Key, Text, fold},
-    cluster::leader::{
-        member_reconciler::{MemberReconciler, Notice},
-        reconcile::{FailureConfidence, reconcile},
-    },
-    gossip::Status as MemberStatus,
+use crate::leader::{
+    member_reconciler::{MemberReconciler, Notice},
+    reconcile::{FailureConfidence, reconcile},
 };
+use lictor_catalog::{Key, Text, fold};
+use lictor_gossip::Status as MemberStatus;
 
 const ALIVE: &str = "Agent alive and reachable";
 const NOT_ALIVE: &str = "Agent not live or unreachable";

@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{
-    catalog::Key,
-    cluster::leader::{member_reconciler::MemberReconciler, reconcile::is_healthy},
-    gossip::{PoolEvent, Timing, sim::Sim},
-};
+use crate::leader::{member_reconciler::MemberReconciler, reconcile::is_healthy};
+use lictor_catalog::Key;
+use lictor_gossip::{PoolEvent, Timing, sim::Sim};
 
 const SERVERS: usize = 3;
 const SEEDS: std::ops::Range<u64> = 0..6;

@@ -8,11 +8,11 @@ use tokio::time::{Instant, timeout};
 use super::{
     Fault, MEMORY_FACTOR, OLD_REPORT_INTERVAL, Replica, ReplicaData, ReplicaState, Retry, SERVER_TIMEOUT,
 };
-use crate::{
-    catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic},
-    cluster::replica::choice::Followed,
-    rpc::{CallError, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaStream, unpack_rows},
-    task::spawn_blocking,
+use crate::replica::choice::Followed;
+use lictor_catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic};
+use lictor_io::task::spawn_blocking;
+use lictor_raft::rpc::{
+    CallError, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaStream, unpack_rows,
 };
 
 const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";

@@ -6,10 +6,12 @@ use tokio_stream::StreamExt;
 use uuid::Uuid;
 
 use super::*;
-use crate::{
+use lictor_catalog::{
+    AclRow, Catalog, Command, Links, Node, Policy, Register, ReplicaRow, RowKey, Service, Token,
     acl::{DefaultPolicy, node_identity_rules},
-    catalog::{AclRow, Catalog, Command, Links, Node, Policy, Register, ReplicaRow, RowKey, Service, Token},
-    raft::{NoPeers, Settings},
+};
+use lictor_raft::{
+    NoPeers, Settings,
     rpc::{ReplicaParts, ReplicaRequest, unpack_rows},
 };
 

@@ -6,8 +6,8 @@ use nix::time::ClockId;
 use tokio::time::Instant;
 
 use super::{super::Source, *};
-use crate::{
-    catalog::{Subscription, Topic},
+use lictor_catalog::{Subscription, Topic};
+use lictor_raft::{
     publish::Published,
     rpc::{Failure, ReplicaEnd, ReplicaParts},
 };

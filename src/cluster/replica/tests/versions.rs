@@ -3,10 +3,8 @@
 use serde_json::json;
 
 use super::*;
-use crate::{
-    catalog::config_entry::{EntryChange, EntryKind, EntryWrite},
-    rpc::ReplicaParts,
-};
+use lictor_catalog::config_entry::{EntryChange, EntryKind, EntryWrite};
+use lictor_raft::rpc::ReplicaParts;
 
 /// Returns the command that writes the defaults of a service, with a text in their metadata.
 fn write_entry(service: &str, text: &str) -> Command {

@@ -3,7 +3,7 @@
 mod sim;
 
 use super::*;
-use crate::cluster::clock::now;
+use crate::clock::now;
 
 fn id(number: u128) -> Uuid {
     Uuid::from_u128(number)

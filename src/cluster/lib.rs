@@ -1,0 +1,70 @@
+//! The servers of the datacenter, as an agent uses them. [`Cluster`] hands out the types that do the work:
+//!
+//! | folder | type | job |
+//! |---|---|---|
+//! | `tokens` | `TokenResolver`, [`AgentTokens`] | what a token may do; the tokens that this agent uses |
+//! | `datacenters` | [`Datacenters`] | the other datacenters, and replicas of their catalogs |
+//! | `server`, `leader` | `Server` | Raft and the tasks of a server; duties of the leader |
+//! | `client` | `ClientAgent` | the cached nodes and the replica of a client agent |
+//! | `replica` | [`Replica`] | sends and receives replicas |
+//!
+//! The operations that work on both kinds of agent are in `any_agent`, and `open` connects the parts.
+
+mod admission;
+mod any_agent;
+pub mod auth;
+mod client;
+mod clock;
+mod datacenters;
+#[cfg(not(test))]
+mod delegates;
+mod grpc_endpoints;
+mod identity;
+mod known_servers;
+mod leader;
+pub mod local;
+mod mesh;
+mod mesh_settings;
+mod open;
+pub mod pki;
+pub mod problems;
+mod proxy_streams;
+mod replica;
+mod router;
+mod server;
+mod server_member;
+mod setup;
+mod sign_error;
+mod state;
+mod tokens;
+pub mod watch;
+mod write_error;
+
+pub use client::{ClientAgent, node_cache::NodeCache};
+pub use clock::{now, unix_nanos};
+pub use datacenters::known::{Datacenter, DatacenterError, Datacenters, RemoteServer};
+pub use identity::{COMPATIBLE_VERSION, Identity};
+pub use leader::{AclReplicationStatus, MassFailure, Suspicion};
+pub use mesh_settings::MeshSettings;
+pub use open::{ClusterTasks, ReplicaLimits};
+pub use replica::{Replica, ReplicaSettings, ReplicaState};
+pub use router::{Consistency, Contact, Place, Repeat, Rules, Sender};
+pub use server::{
+    Server, ServerSettings,
+    health::{HealthSummary, ServerStatus},
+    operator::PeerName,
+    snapshot::Archive,
+};
+pub use state::Cluster;
+pub use tokens::{
+    acls::{AclSettings, Acls, DownPolicy, Resolution},
+    agent::{AgentSecrets, AgentTokens},
+    purpose::TokenPurpose,
+    resolver::TokenScope,
+};
+pub use write_error::{WriteError, affects_all_calls};
+
+pub use grpc_endpoints::GrpcEndpoint;
+pub use lictor_raft::ArchiveForm;
+pub use proxy_streams::OpenStream;
+pub use sign_error::SignError;

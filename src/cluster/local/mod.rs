@@ -1,0 +1,37 @@
+//! Services and checks that are registered on this agent. [`Registrations`] changes and saves them, runs their checks,
+//! and keeps the catalog up to date.
+//!
+//! ```text
+//! configuration files, HTTP API ─> registry <─results─ checks
+//! registry ─anti-entropy─> commands ─> Cluster
+//! ```
+//!
+//! - `registry`: services and checks, without I/O
+//! - `refusals`, `write_token`: writes that lack a right, and the tokens of all writes
+//! - `state`: the registry with the checks that run
+//! - `persistence`: files in the data directory
+//! - `anti_entropy`, `sync_loop`: comparison with the catalog, and the task that writes the differences
+//! - `schedule`, `own_writes`: when everything is compared; confirmed writes that a server has not applied yet
+
+mod anti_entropy;
+mod own_writes;
+mod persistence;
+mod refusals;
+mod registrations;
+mod registry;
+mod schedule;
+mod state;
+mod sync_loop;
+mod write_token;
+
+#[cfg(any(test, feature = "fuzz"))]
+pub use persistence::fuzz;
+pub use persistence::node_id;
+pub use registrations::{Registrations, StorageThread};
+pub use registry::{
+    Local, Source, Unknown,
+    change::{Change, Owner},
+    sidecars::SIDECAR_PORTS,
+};
+pub use state::{ChangeError, Settings};
+pub use sync_loop::{process_check_results, run};

@@ -1,0 +1,86 @@
+//! Selects the token with which a registration is written to the catalog or removed, and repeats refused writes.
+
+use super::{Local, LocalService, Source};
+use crate::{
+    AgentTokens,
+    local::{
+        refusals::Item,
+        write_token::{TokenOrigin, WriteToken},
+    },
+};
+use lictor_catalog::{Key, fold};
+
+impl Local {
+    /// Returns the token for writing a service. `id` is in lower case.
+    pub fn token_of_service(&self, id: &str, tokens: &AgentTokens) -> Option<WriteToken> {
+        self.services.get(id).map(|own| own.write_token(tokens))
+    }
+
+    /// Returns the token with which a removed service was written, if it is still known. `id` is in lower case.
+    pub fn token_of_removed_service(&self, id: &str, tokens: &AgentTokens) -> Option<WriteToken> {
+        self.removed_services.get(id).map(|removed| removed.write_token(tokens))
+    }
+
+    /// Returns the token for writing a check. A check of a service without its own token uses that of the service. `id`
+    /// is in lower case.
+    pub fn token_of_check(&self, id: &str, tokens: &AgentTokens) -> WriteToken {
+        let Some(own) = self.checks.get(id) else { return WriteToken::own(tokens) };
+        let secret = own.definition.as_ref().map(|definition| &definition.token);
+        // As in Consul, a check that a file defines inside a service cannot have another token than the service.
+        let secret = secret.filter(|secret| !secret.0.is_empty() && own.source != Source::FileService);
+        if let Some(secret) = secret {
+            return WriteToken { secret: secret.clone(), origin: TokenOrigin::Check };
+        }
+        match self.token_of_service(&fold(&own.record.service_id), tokens) {
+            Some(token) => token,
+            // The agent itself creates the check for maintenance mode of the node.
+            None if own.definition.is_none() => WriteToken::own(tokens),
+            None => WriteToken::for_registration(own.source != Source::Api, tokens),
+        }
+    }
+
+    /// Forgets the tokens of removed services that are not in the catalog any more.
+    pub fn forget_removed_services(&mut self, is_in_catalog: impl Fn(&Key) -> bool) {
+        self.removed_services.retain(|id, _| is_in_catalog(id));
+    }
+
+    /// Tries refused writes of a service and its checks again at once, because the service was registered again or
+    /// removed.
+    pub(super) fn repeat_service(&mut self, id: &Key) {
+        if self.refusals.is_empty() {
+            return;
+        }
+        let is_refused = self.refusals.remove(&Item::Service(id.clone()));
+        if is_refused {
+            self.changed.services.insert(id.clone());
+        }
+        for check in self.checks_of(id) {
+            if self.refusals.remove(&Item::Check(check.clone())) || is_refused {
+                self.changed.checks.insert(check);
+            }
+        }
+    }
+
+    /// Returns the IDs of the checks of a service, in lower case.
+    pub fn checks_of(&self, service: &Key) -> Vec<Key> {
+        let following = self.checks_by_service.range((service.clone(), Key::default())..);
+        following.take_while(|(owner, _)| owner == service).map(|(_, id)| id.clone()).collect()
+    }
+
+    /// Records that a write succeeded.
+    pub fn written(&mut self, item: &Item) {
+        self.refusals.remove(item);
+        if let Item::Service(id) = item {
+            self.removed_services.remove(id);
+        }
+    }
+}
+
+impl LocalService {
+    fn write_token(&self, tokens: &AgentTokens) -> WriteToken {
+        match self.token.0.is_empty() {
+            true => WriteToken::for_registration(self.source != Source::Api, tokens),
+            false => WriteToken { secret: self.token.clone(), origin: TokenOrigin::Service },
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The registry of this agent together with the checks that run for it. Changes restart checks and notify the tasks
+//! that update the catalog.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use arc_swap::ArcSwap;
+use tokio::sync::watch;
+
+use super::registry::{
+    Local, Registration, Unknown,
+    change::{Change, Owner},
+};
+use crate::now;
+use lictor_catalog::{Status, fold};
+use lictor_check::{CheckUpdate, Definition, Runner, cut_output};
+use lictor_io::mutex::lock;
+
+/// Settings of this agent's registrations, except the definitions in files.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// If only the output of a check changes, it is written to the catalog after 0.5 to 1.5 times this
+    /// interval.
+    pub check_update_interval: Duration,
+    /// Whether checks that were registered over the HTTP API may run programs.
+    pub remote_scripts: bool,
+}
+
+/// Registrations of this agent and the checks that run for them.
+pub struct LocalState {
+    state: Mutex<State>,
+    settings: ArcSwap<Settings>,
+    /// Number of local changes that may have to be written to the catalog.
+    pub changes: watch::Sender<u64>,
+    /// Number of changes to services and checks.
+    pub registration_changes: watch::Sender<u64>,
+}
+
+/// The registry and the runner of its checks. One lock guards both.
+pub struct State {
+    pub local: Local,
+    pub runner: Runner,
+}
+
+/// Why the registrations of this agent were not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeError {
+    #[error(transparent)]
+    Unknown(#[from] Unknown),
+    /// The text is Consul's.
+    #[error(
+        "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true"
+    )]
+    ScriptsDisabled,
+    #[error("{0}")]
+    NotSaved(String),
+}
+
+impl LocalState {
+    pub fn new(local: Local, runner: Runner, settings: Settings) -> LocalState {
+        LocalState {
+            state: Mutex::new(State { local, runner }),
+            settings: ArcSwap::from_pointee(settings),
+            changes: watch::channel(0).0,
+            registration_changes: watch::channel(0).0,
+        }
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Applies new settings. Checks that run programs are restarted if they are now allowed or forbidden.
+    pub fn set(&self, settings: Settings) {
+        let previous = self.settings.swap(Arc::new(settings));
+        if previous.remote_scripts != settings.remote_scripts {
+            let mut state = self.lock();
+            state.local.rerun_programs();
+            self.restart_checks(&mut state);
+        }
+    }
+
+    /// Applies a change that is already saved or need not be saved, and logs what it registered or removed.
+    pub fn apply(&self, change: Change) -> Result<(), Unknown> {
+        let mut state = self.lock();
+        let previous = state.local.clone();
+        state.local.apply(change)?;
+        log_registrations(&state.local, &previous);
+        state.local.take_unsaved();
+        self.restart_checks(&mut state);
+        Ok(())
+    }
+
+    /// Starts the checks of the registrations from files and from the data directory.
+    pub fn start_checks(&self) {
+        let mut state = self.lock();
+        log_registrations(&state.local, &Local::default());
+        self.restart_checks(&mut state);
+    }
+
+    /// Starts, restarts or stops changed checks, and triggers an update of the catalog.
+    fn restart_checks(&self, state: &mut State) {
+        let State { local, runner } = state;
+        for id in local.take_rerun() {
+            let Some(definition) = local.definition(&id) else {
+                runner.remove(&id);
+                continue;
+            };
+            if local.is_from_file(&id) || self.may_run(definition).is_ok() {
+                runner.put(definition);
+            } else {
+                // Scripts were allowed when this check was registered. It is critical until they are allowed again.
+                runner.remove(&id);
+                let output = ChangeError::ScriptsDisabled.to_string();
+                let _exists = self.record_result(local, &id, Status::Critical, &output);
+            }
+        }
+        if local.has_changes() {
+            self.registration_changes.send_modify(|count| *count += 1);
+            self.changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Returns an error if the check runs a program and was registered over the API, unless
+    /// `enable_script_checks` is on.
+    pub fn may_run(&self, check: &Definition) -> Result<(), ChangeError> {
+        match check.kind.runs_program() && !self.settings.load().remote_scripts {
+            true => Err(ChangeError::ScriptsDisabled),
+            false => Ok(()),
+        }
+    }
+
+    /// Stores the result of a check run, unless the check was changed or removed in the meantime.
+    pub fn store_result(&self, result: CheckUpdate) {
+        let mut state = self.lock();
+        if state.runner.is_current(&result) {
+            let _removed = self.record_result(&mut state.local, &result.id, result.status, &result.output);
+        }
+    }
+
+    /// Stores the status that a client reports for a check with a TTL.
+    ///
+    /// # Errors
+    /// If there is no such check, or if it belongs to another owner than `owner`.
+    pub fn store_report(
+        &self,
+        id: &str,
+        status: Status,
+        output: &str,
+        owner: Option<&Owner>,
+    ) -> Result<(), Unknown> {
+        let mut state = self.lock();
+        if owner.is_some() && state.local.owner_of_check(id).as_ref() != owner {
+            return Err(Unknown::OtherOwners);
+        }
+        let own_max = state.local.ttl_check(id)?.output_bytes_max;
+        let output =
+            state.runner.limit_output(|max| cut_output(output, own_max.map_or(max, |own| own.min(max))));
+        state.runner.record_report(id, &output);
+        self.record_result(&mut state.local, id, status, &output)
+    }
+
+    /// Stores a result and logs whether the check now fails or has recovered.
+    fn record_result(
+        &self,
+        local: &mut Local,
+        id: &str,
+        status: Status,
+        output: &str,
+    ) -> Result<(), Unknown> {
+        let (status_text, former) = (status.to_string(), local.failure(id));
+        let is_changed = local.update_check(id, status, output, now(), self.output_delay())?;
+        let (failure, check) = (local.failure(id), local.check(&fold(id)));
+        let service = check.map(|check| &*check.service_id).filter(|id| !id.is_empty());
+        if failure.is_some() && failure != former {
+            tracing::warn!(check = id, service, output, "Check is now {status_text}");
+        } else if failure.is_none() && former.is_some() {
+            tracing::info!(check = id, service, "Check is now {status_text}");
+        } else if is_changed {
+            tracing::debug!(check = id, status = status_text, "Check status updated");
+        }
+        if is_changed {
+            self.changes.send_modify(|count| *count += 1);
+        }
+        Ok(())
+    }
+
+    /// Returns how long to wait before writing a change of only the output of a check. The time is random, so
+    /// that agents do not write together.
+    fn output_delay(&self) -> Duration {
+        let interval = self.settings.load().check_update_interval;
+        interval / 2 + interval.mul_f64(fastrand::f64())
+    }
+}
+
+/// Logs the services and checks that were registered, changed or removed since `previous`.
+fn log_registrations(local: &Local, previous: &Local) {
+    for Registration { is_removed, service, check } in local.registrations_since(previous) {
+        let verb = if is_removed { "Deregistered" } else { "Registered" };
+        let kind = if check.is_some() { "check" } else { "service" };
+        let service = Some(&*service).filter(|id| !id.is_empty());
+        tracing::info!(service, check = check.as_deref(), "{verb} {kind}");
+    }
+}

@@ -1,0 +1,346 @@
+//! Writes the registrations of this agent and the results of its checks to the catalog. `anti_entropy`
+//! decides what must be written; this file does the I/O.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    anti_entropy::{self, Scope, Write},
+    own_writes::OwnWrites,
+    refusals::Item,
+    registrations::Registrations,
+    registry::change::Change,
+    schedule::{Outcome, Schedule},
+    write_token::WriteToken,
+};
+use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, now};
+use lictor_catalog::{Command, Key, Reply, Service, Subscribe, Topic, WakeReason, fold};
+use lictor_check::CheckUpdate;
+use lictor_raft::rpc::CallError;
+
+/// Interval at which services that are critical for too long are removed.
+const REAP_EVERY: Duration = Duration::from_secs(30);
+/// Minimum time to wait for a leader, so that an agent without one is idle.
+const LEADER_WAIT_MIN: Duration = Duration::from_secs(1);
+/// Minimum time between two log messages about failed requests.
+const LOG_INTERVAL: Duration = Duration::from_secs(15);
+
+/// What anti-entropy remembers from one comparison to the next.
+#[derive(Default)]
+struct SyncState {
+    own_writes: OwnWrites,
+    /// Time of the last log message about a failed request.
+    logged: Option<Instant>,
+    /// Whether the last comparison has reached no server. The next one is then a full one, because a changed check may
+    /// belong to a service that was not written.
+    was_cut_off: bool,
+}
+
+impl SyncState {
+    /// Returns whether to log a failed request.
+    fn must_log(&mut self, now: Instant) -> bool {
+        self.logged.take_if(|logged| now.saturating_duration_since(*logged) >= LOG_INTERVAL);
+        let is_due = self.logged.is_none();
+        self.logged.get_or_insert(now);
+        is_due
+    }
+}
+
+impl Registrations {
+    /// Compares the registrations with the catalog and writes the differences.
+    ///
+    /// A client agent compares with its node cache. Before a full comparison it refreshes the cache, which
+    /// transfers nothing if the node is unchanged. The cache assumes that writes succeed; it is corrected after
+    /// refused ones, and by the next refresh.
+    async fn sync(&self, mut scope: Scope, sync: &mut SyncState) -> Outcome {
+        let (mut outcome, mut servers_reachable) = (Outcome::Written, true);
+        let (raft, client) = (self.cluster.raft(), self.cluster.client());
+        if sync.was_cut_off {
+            scope = Scope::Everything;
+        }
+        if scope == Scope::Everything
+            && let Some(client) = client
+            && let Err(error) = client.refresh_own_node().await
+        {
+            let is_forbidden = matches!(error, CallError::Forbidden(_));
+            let token = is_forbidden.then(|| WriteToken::own(self.cluster.tokens()).origin.to_string());
+            if is_forbidden || sync.must_log(now()) {
+                tracing::warn!(
+                    token,
+                    %error,
+                    "failed to read this node from a server before comparing registrations"
+                );
+            }
+            outcome = if is_forbidden { Outcome::Rejected } else { Outcome::Failed };
+            // If a server responded, local changes can still be written.
+            (scope, servers_reachable) = (Scope::Changed, !affects_all_calls(&error));
+        }
+        let name = fold(&self.cluster.identity().node_name);
+        let entry = match raft {
+            Some(raft) => sync.own_writes.catalog(raft.catalog()).node(&name).cloned(),
+            None => client.and_then(ClientAgent::own_node),
+        };
+        let entry = entry.as_deref();
+        let writes = {
+            let mut state = self.state.lock();
+            if scope == Scope::Everything {
+                let modified =
+                    |service: &Service| client.map_or(service.modified, |it| it.modified_on_servers(service));
+                anti_entropy::adopt_tags(&mut state.local, entry, modified, now());
+            }
+            let (node, tokens) = (self.node(), self.cluster.tokens());
+            let mut writes = anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, now());
+            // A server without disk space does not see what the leader has removed, so it writes everything again.
+            if scope == Scope::Everything && raft.is_some_and(|raft| raft.is_disk_exhausted()) {
+                writes.extend(anti_entropy::difference(&mut state.local, &node, None, scope, tokens, now()));
+            }
+            writes
+        };
+        if scope == Scope::Everything && writes.is_empty() {
+            tracing::debug!("compared with the catalog: nothing differs");
+        }
+        let commands: Vec<Command> = writes.iter().map(|write| write.command.clone()).collect();
+        let are_copied = client.map_or_else(|| vec![false; commands.len()], |it| it.expect_writes(&commands));
+        let (mut last_index, mut refused) = (0, BTreeSet::new());
+        for (write, is_in_replica) in writes.iter().zip(are_copied) {
+            if write.needs_service && refused.contains(&Item::Service(fold(&write.service).into())) {
+                refused.insert(write.item());
+                continue;
+            }
+            self.sync_writes.add(1);
+            if !servers_reachable {
+                self.sync_failures.add(1);
+                continue;
+            }
+            let reply = self.write(write).await;
+            self.sync_failures.add((!matches!(reply, Ok(Ok(_)))).into());
+            match reply {
+                Ok(Ok(applied)) => {
+                    self.written(write, applied.index, sync);
+                    last_index = applied.index;
+                    if is_in_replica && applied.changed {
+                        self.written_index.fetch_max(applied.index, Ordering::SeqCst);
+                    }
+                }
+                Ok(Err(rejection)) => {
+                    tracing::error!(%rejection, "the catalog rejected a registration of this agent");
+                    outcome = outcome.max(Outcome::Rejected);
+                }
+                Err(error) if error.is_forbidden() => {
+                    self.refused(write, &error);
+                    refused.insert(write.item());
+                }
+                Err(error) if error.is_stopping() => return Outcome::Failed,
+                Err(error) => {
+                    if sync.must_log(now()) {
+                        tracing::warn!(%error, "failed to write registrations to the catalog, will retry");
+                    }
+                    if let Some(service) = write.written_service() {
+                        self.state.lock().local.tags_failed(&fold(&service.id).into(), service, now());
+                    }
+                    (outcome, servers_reachable) = (Outcome::Failed, !error.affects_all_calls());
+                    // Servers with almost full disks still accept changes of health.
+                    if servers_reachable && let Some(checks) = write.only_checks(entry) {
+                        let _retried_later = self.cluster.propose(checks, &write.token.secret).await;
+                    }
+                }
+            }
+        }
+        sync.was_cut_off = !servers_reachable;
+        let Some(client) = client else { return outcome };
+        if !refused.is_empty() {
+            let accepted = writes.into_iter().filter(|write| !refused.contains(&write.item()));
+            client.correct_writes(entry, &accepted.map(|write| write.command).collect::<Vec<_>>());
+        }
+        if outcome == Outcome::Written && scope == Scope::Everything {
+            client.replica().registrations_written(last_index);
+        }
+        outcome
+    }
+
+    /// Records that the leader has applied a write at `index`.
+    fn written(&self, write: &Write, index: u64, sync: &mut SyncState) {
+        self.state.lock().local.written(&write.item());
+        if let Some(raft) = self.cluster.raft() {
+            sync.own_writes.add(&write.command, index, raft.catalog());
+        }
+        let Some(service) = write.written_service() else { return };
+        let id: Key = fold(&service.id).into();
+        let is_unsaved = self.state.lock().local.tags_written(&id, service, index);
+        if is_unsaved && let Some(store) = &self.store {
+            store.save_service_later(id);
+        }
+    }
+
+    /// Sends a command with its token. If that is refused, the other token may have the right.
+    async fn write(&self, write: &Write) -> Result<Reply, WriteError> {
+        let reply = self.cluster.propose(write.command.clone(), &write.token.secret).await;
+        match (&reply, &write.other_token) {
+            (Err(error), Some(other)) if error.is_forbidden() => {
+                match self.cluster.propose(write.command.clone(), &other.secret).await {
+                    // The operator should correct the first token.
+                    Err(error) if error.is_forbidden() => reply,
+                    other_reply => other_reply,
+                }
+            }
+            _ => reply,
+        }
+    }
+
+    /// Records that the servers refused a write, because its token lacks a right. It is tried again later.
+    fn refused(&self, write: &Write, error: &WriteError) {
+        let refusal = write.refusal(match error {
+            WriteError::Rpc(CallError::Forbidden(text)) => text.clone(),
+            other => other.to_string(),
+        });
+        let (registration, token, error) = (refusal.subject(), refusal.token, refusal.error.clone());
+        if self.state.lock().local.refusals.add(write.item(), refusal, now()) {
+            tracing::warn!(
+                registration,
+                %token,
+                error,
+                "access control blocks a registration of this agent: grant the right to this token, or use another one"
+            );
+        }
+    }
+}
+
+/// Stores the results of checks, and deregisters services that are critical for too long.
+pub async fn process_check_results(
+    registrations: Arc<Registrations>,
+    mut results: mpsc::Receiver<CheckUpdate>,
+    stop: CancellationToken,
+) {
+    let mut reap = tokio::time::interval(REAP_EVERY);
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            result = results.recv() => {
+                let Some(result) = result else { return };
+                registrations.state.store_result(result);
+            }
+            _ = reap.tick() => {
+                let overdue = registrations.state.lock().local.overdue(now());
+                for id in overdue {
+                    tracing::info!(service = &*id, "deregistering a service, because it was critical for longer than deregister_critical_service_after");
+                    registrations.change_later(Change::DeregisterService(id.to_string()));
+                }
+            }
+        }
+    }
+}
+
+/// Writes local changes at once, and compares everything with the catalog every one to two minutes. When the agent
+/// leaves the datacenter or stops, running writes are abandoned, and clients no longer wait for them.
+pub async fn run(registrations: Arc<Registrations>, leaving: CancellationToken, stop: CancellationToken) {
+    tokio::select! {
+        biased;
+        () = stop.cancelled() => {}
+        () = leaving.cancelled() => {}
+        () = anti_entropy_loop(&registrations) => {}
+    }
+    registrations.synced_changes.send_replace(u64::MAX);
+    stop.cancelled().await;
+}
+
+async fn anti_entropy_loop(registrations: &Registrations) {
+    let Registrations { cluster, state, .. } = registrations;
+    let (mut schedule, mut sync) = (Schedule::new(now()), SyncState::default());
+    let mut changed = state.changes.subscribe();
+    let next_restore = || match cluster.raft() {
+        Some(raft) => raft.subscribe(vec![Topic::Everything]),
+        None => Box::pin(std::future::pending()),
+    };
+    let mut catalog_replaced = next_restore();
+    let (mut servers_changed, mut tokens_changed) = (cluster.server_changes(), cluster.tokens().subscribe());
+    let mut node_replaced = Box::pin(own_node_replaced(cluster));
+    let (mut ready, mut is_missing_logged) = (cluster.ready(), false);
+    loop {
+        let due = state.lock().local.next_due().map_or(schedule.due(), |due| due.min(schedule.due()));
+        tokio::select! {
+            // `registrations` owns the sender, so this cannot fail.
+            _ = changed.changed() => {}
+            () = tokio::time::sleep_until(due.into()) => {}
+            // `cluster` owns the sender, so this cannot fail.
+            _ = servers_changed.changed() => {
+                schedule.servers_changed(now(), fastrand::f64(), cluster.member_count());
+                continue;
+            }
+            // `cluster` owns the sender, so this cannot fail.
+            _ = tokens_changed.changed() => {
+                state.lock().local.refusals.repeat_all(now());
+                schedule = Schedule::new(now());
+            }
+            () = &mut node_replaced => {
+                node_replaced = Box::pin(own_node_replaced(cluster));
+                state.lock().local.refusals.repeat_all(now());
+                schedule.servers_changed(now(), fastrand::f64(), cluster.member_count());
+                continue;
+            }
+            // A restored snapshot may lack the registrations of this agent.
+            _ = &mut catalog_replaced => {
+                catalog_replaced = next_restore();
+                (schedule, sync) = (Schedule::new(now()), SyncState::default());
+            }
+        };
+        let has_leader = wait_for_leader(&mut ready, cluster.rpc().leader_wait().max(LEADER_WAIT_MIN)).await;
+        let change_count = *changed.borrow_and_update();
+        if !has_leader {
+            if !is_missing_logged {
+                tracing::warn!(
+                    "there is no cluster leader, or this server does not have its data yet: the registrations of this agent are written to the catalog later"
+                );
+            }
+            is_missing_logged = true;
+            // Clients do not wait any longer. A full comparison follows as soon as there is a leader.
+            registrations.synced_changes.send_replace(change_count);
+            schedule.by(now());
+            continue;
+        }
+        is_missing_logged = false;
+        if !cluster.admission().is_admitted() {
+            // Clients do not wait. A full comparison follows as soon as the gossip pool has admitted this agent.
+            registrations.synced_changes.send_replace(change_count);
+            tokio::select! {
+                () = cluster.admission().wait() => {}
+                _ = changed.changed() => {}
+            }
+            schedule.by(now());
+            continue;
+        }
+        let start = now();
+        let scope = if schedule.due() <= start { Scope::Everything } else { Scope::Changed };
+        let outcome = registrations.sync(scope, &mut sync).await;
+        schedule.done(outcome, start, now(), fastrand::f64(), cluster.member_count());
+        registrations.synced_changes.send_replace(change_count);
+    }
+}
+
+/// Returns a future that completes when the node of this agent may have lost its registrations: when it is created again
+/// after a removal, or when the whole catalog or replica is replaced.
+fn own_node_replaced(cluster: &Cluster) -> impl Future<Output = ()> + Send {
+    let (source, name): (_, Key) = (cluster.read_source(), fold(&cluster.identity().node_name).into());
+    let topic = Topic::Node(name.clone());
+    let created = move || source.catalog().node(&name).map(|entry| entry.node().created);
+    let (mut changed, former) = (source.subscribe(vec![topic.clone()]), created());
+    async move {
+        while changed.await == WakeReason::Change {
+            changed = source.subscribe(vec![topic.clone()]);
+            if created().is_some_and(|created| Some(created) != former) {
+                return;
+            }
+        }
+    }
+}
+
+/// Waits until there is a leader. Returns `false` if there is none within `limit`.
+async fn wait_for_leader(ready: &mut watch::Receiver<bool>, limit: Duration) -> bool {
+    // `cluster` owns the sender, so only the timeout can fail.
+    tokio::time::timeout(limit, ready.wait_for(|ready| *ready)).await.is_ok()
+}

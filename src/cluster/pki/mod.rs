@@ -1,0 +1,27 @@
+//! Creates and signs certificates. The caller provides the time, and stores the results.
+//!
+//! There are two authorities: `files` has that of `lictor tls`, and `signer` has that of the service mesh.
+
+mod files;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+mod key;
+mod request;
+mod signer;
+mod spiffe;
+#[cfg(test)]
+mod tests;
+mod x509;
+
+pub use files::{Authority, AuthorityRequest, CertificateRequest, Issued, create_authority};
+
+pub use key::check_key;
+pub(crate) use key::create_key;
+pub use request::create_request;
+pub(crate) use request::{IntermediateRequest, LeafRequest};
+pub use signer::Signer;
+pub(crate) use signer::is_key_of;
+#[cfg(test)]
+pub(crate) use signer::verify_chain;
+pub use spiffe::SpiffeId;
+pub use x509::CertificateInfo;
