@@ -66,7 +66,7 @@ pub use lictor_gossip as gossip;
 pub mod http;
 use lictor_io::journal;
 pub use lictor_cluster::local;
-mod mesh;
+use lictor_mesh as mesh;
 use lictor_catalog::msgpack;
 use lictor_io::mutex;
 pub use lictor_io::net;
@@ -85,7 +85,7 @@ use lictor_io::task;
 pub use lictor_io::telemetry;
 use lictor_io::threads;
 use lictor_cluster::watch;
-mod xds;
+use lictor_mesh::xds;
 
 #[cfg(any(test, fuzzing))]
 pub use auth::fuzz as auth_fuzz;

@@ -15,7 +15,8 @@ use super::{
     source::{Known, MeshError, Update},
     subject::{Kind, Value},
 };
-use crate::{backoff::Backoff, catalog::Text};
+use lictor_catalog::Text;
+use lictor_io::backoff::Backoff;
 
 /// The agent's copy of one subject for one token.
 #[derive(Debug)]
@@ -50,7 +51,7 @@ pub(super) struct Content {
 
 /// What a request gets.
 #[derive(Clone, Debug)]
-pub(crate) struct Snapshot {
+pub struct Snapshot {
     pub value: Value,
     /// Set if the subject is a leaf.
     pub leaf: Option<Arc<Leaf>>,

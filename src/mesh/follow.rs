@@ -14,7 +14,8 @@ use super::{
     subject::{Kind, Subject},
     table::{FeedKey, SharedFeed},
 };
-use crate::{catalog::Secret, mutex::lock, task::SpawnBoxed};
+use lictor_catalog::Secret;
+use lictor_io::{mutex::lock, task::SpawnBoxed};
 
 /// The task of one feed.
 struct Follower {

@@ -6,7 +6,8 @@ use super::{
     state::Mesh,
     subject::{Kind, Value},
 };
-use crate::{catalog::config_entry::IntentionList, mutex::lock};
+use lictor_catalog::config_entry::IntentionList;
+use lictor_io::mutex::lock;
 
 impl Mesh {
     /// Returns the time until the first leaf of a service expires, in seconds. `None` if this agent has none.

@@ -5,16 +5,16 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{source::MeshError, subject::Subject};
-use crate::{
-    catalog::{Secret, Text},
-    cluster::{Cluster, SignError},
+use lictor_catalog::{Secret, Text};
+use lictor_cluster::{
+    Cluster, SignError,
     pki::{self, CertificateInfo, SpiffeId},
 };
 
 /// A certificate of a service. Its debug format hides the key.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Leaf {
+pub struct Leaf {
     /// Hexadecimal bytes with colons between them.
     pub serial: String,
     /// The certificate and its intermediates as PEM.

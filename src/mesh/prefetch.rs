@@ -12,13 +12,9 @@ use super::{
     state::{Mesh, Wait},
     subject::{Kind, Subject},
 };
-use crate::{
-    backoff::Backoff,
-    catalog::{Secret, Service},
-    cluster::AgentTokens,
-    local::Registrations,
-    task::SpawnBoxed,
-};
+use lictor_catalog::{Secret, Service};
+use lictor_cluster::{AgentTokens, local::Registrations};
+use lictor_io::{backoff::Backoff, task::SpawnBoxed};
 
 /// Pauses after a subject could not be read.
 const RETRY: Backoff =

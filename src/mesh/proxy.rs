@@ -6,24 +6,21 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{serve::require, subject::Subject};
-use crate::{
+use lictor_catalog::{
+    Catalog, Instance, Service, Text, Topic, View,
     acl::{Operation, Resource, Right},
-    catalog::{
-        Catalog, Instance, Service, Text, Topic, View,
-        config_entry::{
-            self, Chain, EntryBody, EntryKind, GLOBAL, IntentionList, ProxyDefaults, ServiceDefaults,
-            WILDCARD,
-        },
-        fold, fold_key,
+    config_entry::{
+        self, Chain, EntryBody, EntryKind, GLOBAL, IntentionList, ProxyDefaults, ServiceDefaults, WILDCARD,
     },
-    rpc::Failure,
+    fold, fold_key,
 };
+use lictor_raft::rpc::Failure;
 
 /// Everything that a proxy needs and that only a token with `service:write` for its service gets, except the leaf. It
 /// is one value, because each feed of a token costs a task and a blocking query.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ProxyData {
+pub struct ProxyData {
     /// The name of the node, and the proxy. `None` for a proxy that is registered on the agent.
     pub registration: Option<(Text, Arc<Service>)>,
     pub service_defaults: Option<Box<ServiceDefaults>>,
@@ -36,7 +33,7 @@ pub(crate) struct ProxyData {
 
 /// The discovery chain of an upstream, or why there is none.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Routes {
+pub enum Routes {
     Chain(Arc<Chain>),
     /// The token may not read the service.
     Denied,

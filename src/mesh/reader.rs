@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Reads a feed. The feed counts as used while a reader exists.
-pub(crate) struct Reader {
+pub struct Reader {
     pub(super) feed: watch::Receiver<Feed>,
     /// Keeps the channel open, also after the feed was removed.
     _shared: SharedFeed,

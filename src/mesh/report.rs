@@ -3,16 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::{state::Mesh, subject::Kind, table::KIND_MAX};
-use crate::{
-    catalog::Text,
-    cluster::{
-        Cluster,
-        problems::{self, NOT_RENEWED, Problem},
-    },
+use lictor_catalog::Text;
+use lictor_cluster::{
+    Cluster,
     local::Registrations,
-    mutex::lock,
-    telemetry::Metric,
+    problems::{self, NOT_RENEWED, Problem},
 };
+use lictor_io::{mutex::lock, telemetry::Metric};
 
 /// The end of each service's last leaf whose token was rejected, in seconds since 1970.
 #[derive(Default)]
@@ -20,7 +17,7 @@ pub(super) struct Refusals(BTreeMap<Text, i64>);
 
 /// A leaf that is not replaced in time.
 #[derive(Debug, PartialEq)]
-pub(crate) struct StuckLeaf {
+pub struct StuckLeaf {
     pub service: Text,
     /// Time until the certificate expires. It is negative afterwards.
     pub left_secs: i64,

@@ -12,19 +12,15 @@ use super::{
     table::short_digest,
     upstream::{ChainSplit, ChainTarget, Endpoint},
 };
-use crate::{
+use lictor_catalog::{
+    Access, AclRow, Authorization, Catalog, HealthService, Table, Topic, View,
     acl::{DefaultPolicy, Resource, Right},
-    auth::Rights,
-    catalog::{
-        Access, AclRow, Authorization, Catalog, HealthService, Table, Topic, View,
-        config_entry::{Chain, ChainOptions, EntryKind, IntentionList, Resolution, Span, Target, WILDCARD},
-        fold_key,
-    },
-    cluster::{Cluster, Sender, unix_nanos},
+    config_entry::{Chain, ChainOptions, EntryKind, IntentionList, Resolution, Span, Target, WILDCARD},
     filter::Filter,
-    msgpack,
-    rpc::Failure,
+    fold_key, msgpack,
 };
+use lictor_cluster::{Cluster, Sender, auth::Rights, unix_nanos};
+use lictor_raft::rpc::Failure;
 
 /// Shortest time between two checks of a token that only another datacenter has.
 const TOKEN_CHECK_PAUSE: Duration = Duration::from_secs(1);
@@ -34,7 +30,7 @@ const TOKEN_CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// # Errors
 /// [`Failure::Forbidden`] as soon as the token is deleted or loses its right. [`Failure::NoLeader`] if this server may
 /// miss changes, so that the agent asks another one.
-pub(crate) async fn serve(
+pub async fn serve(
     cluster: &Cluster,
     mut rights: Rights,
     subject: &Subject,
@@ -92,7 +88,7 @@ pub(crate) async fn serve(
 }
 
 /// Returns whether connections are allowed if no intention applies.
-pub(crate) fn allows_by_default(cluster: &Cluster) -> bool {
+pub fn allows_by_default(cluster: &Cluster) -> bool {
     cluster.acls().is_none_or(|acls| acls.settings().default_policy == DefaultPolicy::Allow)
 }
 

@@ -6,13 +6,11 @@ use super::{
     leaf::Leaf,
     subject::{Subject, Value},
 };
-use crate::{
-    catalog::{Secret, Text},
-    rpc::Pending,
-};
+use lictor_catalog::{Secret, Text};
+use lictor_raft::rpc::Pending;
 
 /// The servers. `http` implements this, because it knows how to reach the leader and other datacenters.
-pub(crate) trait Source: Send + Sync {
+pub trait Source: Send + Sync {
     /// Reads a subject. Without `known`, the leader responds at once. With it, any current server waits some minutes for
     /// a change.
     fn fetch(
@@ -30,7 +28,7 @@ pub(crate) trait Source: Send + Sync {
 /// Identifies the value that an agent has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Known {
+pub struct Known {
     pub digest: u64,
     /// Index of the catalog from which the value was read. A server with an older catalog must not respond.
     pub index: u64,
@@ -39,7 +37,7 @@ pub(crate) struct Known {
 /// The response of a server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Update {
+pub struct Update {
     pub known: Known,
     /// `None` if the agent has the current value.
     pub value: Option<Value>,
@@ -51,7 +49,7 @@ pub(crate) struct Update {
 
 /// Reason why an agent cannot respond. The texts are for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MeshError {
+pub enum MeshError {
     /// The token is unknown or lacks the right. The agent forgets what it had for this token.
     #[error("{0}")]
     Forbidden(String),

@@ -28,16 +28,12 @@ use super::{
     table::{FeedKey, KIND_MAX, SERVER_KIND_MAX, SharedFeed, Table},
     upstream::Upstream,
 };
-use crate::{
-    acl::DefaultPolicy,
-    catalog::{Secret, Text},
-    cluster::{Acls, Cluster, DownPolicy, unix_nanos},
-    mutex::lock,
-    telemetry::Counter,
-};
+use lictor_catalog::{Secret, Text, acl::DefaultPolicy};
+use lictor_cluster::{Acls, Cluster, DownPolicy, unix_nanos};
+use lictor_io::{mutex::lock, telemetry::Counter};
 
 /// The feeds of an agent. [`Mesh::run`] keeps them current.
-pub(crate) struct Mesh {
+pub struct Mesh {
     pub(super) settings: Settings,
     pub(super) table: Mutex<Table>,
     /// Feeds whose task must be started, with their tokens. The table limits their number.
@@ -71,7 +67,7 @@ pub(super) struct Settings {
 
 /// How current a response must be.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Wait {
+pub enum Wait {
     /// The agent responds with what it has. It asks a server only if it does not follow the subject yet.
     Cached,
     /// The agent asks the leader first, unless no server responds.

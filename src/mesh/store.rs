@@ -12,7 +12,8 @@ use super::{
     subject::{Kind, Subject},
     table::{FeedKey, short_digest},
 };
-use crate::{atomic_file, msgpack, mutex::lock, task::spawn_blocking};
+use lictor_catalog::msgpack;
+use lictor_io::{atomic_file, mutex::lock, task::spawn_blocking};
 
 #[derive(Serialize, Deserialize)]
 enum StoredFeed {
@@ -146,11 +147,11 @@ fn file_name(key: &FeedKey) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::{Routes, Value};
+    use crate::{Routes, Value};
 
     #[test]
     fn files_of_the_first_version_can_be_read() {
-        let files = fs::read_dir("tests/formats/v5/mesh").unwrap();
+        let files = fs::read_dir("../../tests/formats/v5/mesh").unwrap();
         let feeds: Vec<_> = files.map(|file| load_file(&file.unwrap().path()).unwrap()).collect();
         let content =
             |kind| &feeds.iter().find(|(key, _)| key.subject.kind == kind).expect("a file of each kind").1;

@@ -9,15 +9,16 @@ use super::{
     proxy::{ProxyData, Routes},
     upstream::{ChainSplit, Endpoint, QueryEndpoints},
 };
-use crate::{
+use lictor_catalog::{
+    CaRoots, Text,
     acl::{Operation, Resource, Right},
-    catalog::{CaRoots, Text, config_entry::IntentionList},
+    config_entry::IntentionList,
 };
 
 /// Something that an agent follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Subject {
+pub struct Subject {
     pub kind: Kind,
     /// Name of the service or of the prepared query. Empty for the roots. With `node`, the ID of a proxy.
     pub name: Text,
@@ -39,7 +40,7 @@ pub(crate) struct Subject {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Kind {
+pub enum Kind {
     #[default]
     Roots,
     /// The certificate of a service. Servers send the roots for it, because their change causes a renewal.
@@ -62,7 +63,7 @@ pub(crate) enum Kind {
 
 /// What a server sends for a subject. Clones share their memory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Value {
+pub enum Value {
     Roots(Arc<CaRoots>),
     Intentions(Arc<IntentionList>),
     Chain(Arc<[ChainSplit]>),

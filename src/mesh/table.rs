@@ -13,7 +13,7 @@ use super::{
     source::MeshError,
     subject::{Kind, Subject},
 };
-use crate::catalog::Secret;
+use lictor_catalog::Secret;
 
 /// Identifies a feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -16,12 +16,9 @@ use super::{
     upstream::{ChainSplit, ChainTarget},
     *,
 };
-use crate::{
-    catalog::{CaRoot, CaRoots, Secret, Text, config_entry::IntentionList},
-    mutex::lock,
-    rpc::Pending,
-    task::spawn,
-};
+use lictor_catalog::{CaRoot, CaRoots, Secret, Text, config_entry::IntentionList};
+use lictor_io::{mutex::lock, task::spawn};
+use lictor_raft::rpc::Pending;
 
 const LIFE_SECS: i64 = 3600;
 const MINUTE: Duration = Duration::from_secs(60);

@@ -8,18 +8,18 @@ use super::{
     leaf::service_id,
     subject::{Subject, Value},
 };
-use crate::catalog::{Health, Instance, Text};
+use lictor_catalog::{Health, Instance, Text};
 
 /// The response of `/v1/agent/connect/upstream/:name`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Upstream {
+pub struct Upstream {
     pub splits: Vec<Split>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Split {
+pub struct Split {
     /// Share of the connections in percent.
     pub weight: f64,
     /// The targets in the order of failover.
@@ -28,7 +28,7 @@ pub(crate) struct Split {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct UpstreamTarget {
+pub struct UpstreamTarget {
     pub service: Text,
     pub datacenter: Text,
     /// The identity that the endpoints must have.
@@ -43,7 +43,7 @@ pub(crate) struct UpstreamTarget {
 /// A proxy or a native instance that accepts mesh connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     /// IP address or host name.
     pub address: Text,
     pub port: u16,
@@ -53,14 +53,14 @@ pub(crate) struct Endpoint {
 /// A split of a discovery chain, without endpoints.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ChainSplit {
+pub struct ChainSplit {
     pub weight: f64,
     pub targets: Vec<ChainTarget>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ChainTarget {
+pub struct ChainTarget {
     /// Selects the endpoints. Its datacenter is never empty.
     pub subject: Subject,
     pub sni: Text,
@@ -70,7 +70,7 @@ pub(crate) struct ChainTarget {
 /// The result of a prepared query.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct QueryEndpoints {
+pub struct QueryEndpoints {
     pub service: Text,
     /// The datacenter that has the endpoints.
     pub datacenter: Text,

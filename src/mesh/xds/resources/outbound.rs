@@ -24,7 +24,7 @@ use super::{
     proto::{Address, count, label},
     routes,
 };
-use crate::catalog::{ProxyUpstream, config_entry::Next};
+use lictor_catalog::{ProxyUpstream, config_entry::Next};
 
 /// Number of endpoints that Envoy tries for one TCP connection.
 const CONNECT_ATTEMPTS: u32 = 3;

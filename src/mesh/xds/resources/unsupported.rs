@@ -1,7 +1,7 @@
 //! Names the settings of a proxy's registration that lictor does not pass to Envoy.
 
 use super::config::Config;
-use crate::catalog::ProxySettings;
+use lictor_catalog::ProxySettings;
 
 const PUBLIC_LISTENER_KEY: &str = "envoy_public_listener_json";
 /// Keys of `Config` with which Consul replaces or extends resources.
@@ -9,7 +9,7 @@ const RESOURCE_KEYS: [&str; 4] =
     ["envoy_local_cluster_json", "envoy_listener_tracing_json", "envoy_listener_json", "envoy_cluster_json"];
 
 /// Returns a warning for each setting that has no effect, or that keeps the public listener closed.
-pub(crate) fn unsupported(proxy: &ProxySettings) -> Vec<String> {
+pub fn unsupported(proxy: &ProxySettings) -> Vec<String> {
     let closed =
         "is not supported; the proxy accepts no connections, because that setting may restrict access";
     let mut warnings = Vec::from_iter(restriction(proxy).map(|setting| format!("{setting} {closed}")));

@@ -10,11 +10,9 @@ use futures_util::{
 };
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::{
-    backoff::Backoff,
-    catalog::Secret,
-    mesh::{Kind, Mesh, MeshError, Reader, Snapshot, Subject, Wait},
-};
+use crate::{Kind, Mesh, MeshError, Reader, Snapshot, Subject, Wait};
+use lictor_catalog::Secret;
+use lictor_io::backoff::Backoff;
 
 /// The feeds of one stream, all read with its token.
 pub(super) struct Inputs {

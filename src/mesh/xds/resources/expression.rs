@@ -8,7 +8,7 @@ use regex_syntax::{
     hir::{Class, Hir, HirKind, Look},
 };
 
-use crate::pattern::translate;
+use lictor_catalog::pattern::translate;
 
 /// Maximum count of a repetition in RE2. The counts of nested ones are multiplied.
 const REPEATS_MAX: u32 = 1000;

@@ -16,7 +16,7 @@ use super::{
     resources::ResourceType::{self, Cluster, Endpoints, Listener, Route, Secret},
     wire::{Encoded, Request, Response},
 };
-use crate::catalog::Text;
+use lictor_catalog::Text;
 
 #[cfg(test)]
 mod tests;

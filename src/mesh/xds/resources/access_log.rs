@@ -14,7 +14,7 @@ use prost::Message;
 use serde_json::{Map, Value, json};
 
 use super::proto::{extension, field, inline, map_entry};
-use crate::catalog::ProxySettings;
+use lictor_catalog::ProxySettings;
 
 /// Numbers of fields in the messages of Envoy and of Protocol Buffers.
 const FILE_PATH: u32 = 1;

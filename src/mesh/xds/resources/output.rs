@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::catalog::{Text, config_entry::Target};
+use lictor_catalog::{Text, config_entry::Target};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Resources {

@@ -26,12 +26,10 @@ use super::{
     status::StreamState,
     wire::{Decoder, Identity, Request, Response},
 };
-use crate::{
-    catalog::{Secret, Service, Text},
-    cluster::OpenStream,
-    mesh::Subject,
-    mutex::lock,
-};
+use crate::Subject;
+use lictor_catalog::{Secret, Service, Text};
+use lictor_cluster::OpenStream;
+use lictor_io::mutex::lock;
 
 pub(super) struct Stream {
     xds: Arc<Xds>,

@@ -15,7 +15,7 @@ use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use super::resources::{Resource, ResourceType};
-use crate::catalog::Text;
+use lictor_catalog::Text;
 
 /// Splits the body of a gRPC request into requests.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::syntax::parse_duration;
+use lictor_catalog::syntax::parse_duration;
 
 /// An object or a value in a `Config`. A value of the wrong type counts as missing.
 #[derive(Clone, Copy)]

@@ -1,11 +1,9 @@
 //! The data from which the resources of a proxy follow.
 
-use crate::{
-    catalog::{
-        CaRoots, ProxySettings,
-        config_entry::{Chain, IntentionList},
-    },
-    mesh::{Leaf, QueryEndpoints},
+use crate::{Leaf, QueryEndpoints};
+use lictor_catalog::{
+    CaRoots, ProxySettings,
+    config_entry::{Chain, IntentionList},
 };
 
 pub(crate) struct Input<'a> {

@@ -15,7 +15,7 @@ use super::{
     output::Output,
     proto::{extension, field, map_entry},
 };
-use crate::catalog::config_entry::{Action, Intention, IntentionList, Permission, WILDCARD};
+use lictor_catalog::config_entry::{Action, Intention, IntentionList, Permission, WILDCARD};
 
 pub(super) const NETWORK_FILTER: &str = "envoy.filters.network.rbac";
 pub(super) const HTTP_FILTER: &str = "envoy.filters.http.rbac";

@@ -15,17 +15,16 @@ use tonic::body::Body;
 use super::{
     delta::Wanted, inputs::Reading, shared_endpoints::SharedEndpoints, status::Registry, stream::Stream,
 };
-use crate::{
-    catalog::{Secret, Text},
-    cluster::Cluster,
-    local::Registrations,
-    mesh::{Mesh, Value},
+use crate::{Mesh, Value};
+use lictor_catalog::{Secret, Text};
+use lictor_cluster::{Cluster, local::Registrations};
+use lictor_io::{
     mutex::lock,
     telemetry::{Counter, Metric},
 };
 
 /// Sends Envoy proxies their configuration.
-pub(crate) struct Xds {
+pub struct Xds {
     pub(super) cluster: Arc<Cluster>,
     pub(super) registrations: Arc<Registrations>,
     pub(super) mesh: Arc<Mesh>,

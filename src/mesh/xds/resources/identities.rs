@@ -17,7 +17,7 @@ use super::{
     expression::escape,
     proto::{regex, text_matcher},
 };
-use crate::pki::SpiffeId;
+use lictor_cluster::pki::SpiffeId;
 
 /// Some services of the own trust domain. Client agents and other trust domains are never among them.
 pub(super) enum Services<'a> {

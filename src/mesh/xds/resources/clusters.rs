@@ -46,12 +46,10 @@ use super::{
     proto::{Address, count, duration, label, positive, same_stream, socket_address},
     tls,
 };
-use crate::{
-    catalog::{
-        Text,
-        config_entry::{LoadBalancer, Resolution, Target},
-    },
-    mesh::{Endpoint, QueryEndpoints},
+use crate::{Endpoint, QueryEndpoints};
+use lictor_catalog::{
+    Text,
+    config_entry::{LoadBalancer, Resolution, Target},
 };
 
 /// The upstream for which clusters are added.

@@ -15,7 +15,7 @@ use super::{
     expression::{check_length, escape, for_re2, literal},
     proto::{header_matcher, regex, text_matcher},
 };
-use crate::catalog::config_entry::{HeaderCondition, RequestMatch};
+use lictor_catalog::config_entry::{HeaderCondition, RequestMatch};
 
 /// Matches the paths that some servers divide differently: with an empty segment, a parameter, or an escaped slash,
 /// backslash or semicolon. Envoy has already removed dot segments, and decoded letters and digits.

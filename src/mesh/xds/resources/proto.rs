@@ -17,7 +17,7 @@ use envoy_types::pb::{
     google::protobuf::{self, Any, BoolValue, UInt32Value},
 };
 
-use crate::catalog::config_entry::Span;
+use lictor_catalog::config_entry::Span;
 
 /// An address at which Envoy listens, or to which it connects.
 #[derive(Clone, Copy)]

@@ -14,12 +14,10 @@ use super::{
     service::Xds,
     wire::{Encoded, Identity},
 };
-use crate::{
-    catalog::{
-        ProxySettings, Service, Text,
-        config_entry::{Chain, Target},
-    },
-    mesh::{Kind, MeshError, ProxyData, QueryEndpoints, Routes, Subject, Value},
+use crate::{Kind, MeshError, ProxyData, QueryEndpoints, Routes, Subject, Value};
+use lictor_catalog::{
+    ProxySettings, Service, Text,
+    config_entry::{Chain, Target},
 };
 
 /// One pass over the inputs of a stream.

@@ -15,16 +15,13 @@ use super::{
     service::Xds,
     wire::Identity,
 };
-use crate::{
-    acl::Resource,
-    catalog::{Key, SERF_HEALTH, Service, Text, View, fold_key},
-    mutex::lock,
-};
+use lictor_catalog::{Key, SERF_HEALTH, Service, Text, View, acl::Resource, fold_key};
+use lictor_io::mutex::lock;
 
 /// One proxy in the response of `/v1/agent/connect/proxies`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct ProxyStatus {
+pub struct ProxyStatus {
     #[serde(rename = "ProxyID")]
     pub id: Text,
     /// The service for which it accepts connections. Empty if the proxy is not known.
@@ -42,7 +39,7 @@ pub(crate) struct ProxyStatus {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum State {
+pub enum State {
     /// Envoy has accepted the current configuration.
     UpToDate,
     /// Envoy has not answered the last change yet.
@@ -58,7 +55,7 @@ pub(crate) enum State {
 
 /// Which proxies are listed.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Selection {
+pub enum Selection {
     /// Those that are registered on this agent, and all that are connected to it.
     Own,
     /// Those on nodes without an agent, and those of the catalog that are connected to this server.

@@ -1,7 +1,7 @@
 //! Leaves out an access log that Envoy rejects. Only Envoy can check its variables and its file, and a rejected public
 //! listener would keep newer intentions back.
 
-use crate::catalog::{ProxySettings, Text};
+use lictor_catalog::{ProxySettings, Text};
 
 /// What one stream knows about its access log.
 #[derive(Default)]

@@ -32,7 +32,7 @@ use super::{
         text_matcher,
     },
 };
-use crate::catalog::config_entry::{
+use lictor_catalog::config_entry::{
     self, Chain, HeaderChanges, HttpMatch, Next, RouteDestination, Share, Span,
 };
 

@@ -29,7 +29,7 @@ pub(crate) use clusters::endpoints;
 pub(crate) use config::Config;
 pub(crate) use input::{Destination, Input};
 pub(crate) use output::{Resource, ResourceType, Resources};
-pub(crate) use unsupported::unsupported;
+pub use unsupported::unsupported;
 
 /// Returns all resources of a proxy, except the endpoints of [`Resources::targets`].
 pub(crate) fn resources(input: &Input) -> Resources {

@@ -8,7 +8,7 @@
 //! Client agents and servers run the same code. `stream` is the only loop, and `status` reports what it has reached.
 
 mod delta;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod gather;
 mod inputs;
@@ -20,6 +20,6 @@ mod status;
 mod stream;
 mod wire;
 
-pub(crate) use resources::unsupported;
-pub(crate) use service::Xds;
-pub(crate) use status::{ProxyStatus, Selection, State};
+pub use resources::unsupported;
+pub use service::Xds;
+pub use status::{ProxyStatus, Selection, State};

@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, Weak};
 use ahash::AHashMap;
 
 use super::{resources, wire::Encoded};
-use crate::{catalog::Text, mesh::Endpoint, mutex::lock, telemetry::Counter};
+use crate::Endpoint;
+use lictor_catalog::Text;
+use lictor_io::{mutex::lock, telemetry::Counter};
 
 /// The encoded endpoints that streams use.
 #[derive(Default)]

@@ -32,13 +32,14 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod upstream;
+pub mod xds;
 
-pub(crate) use feed::Snapshot;
-pub(crate) use leaf::Leaf;
+pub use feed::Snapshot;
+pub use leaf::Leaf;
 pub(crate) use proxy::{ProxyData, Routes};
 pub(crate) use reader::Reader;
-pub(crate) use serve::{allows_by_default, serve};
-pub(crate) use source::{Known, MeshError, Source, Update};
-pub(crate) use state::{Mesh, Wait};
-pub(crate) use subject::{Kind, Subject, Value};
-pub(crate) use upstream::{Endpoint, QueryEndpoints, Upstream, UpstreamTarget};
+pub use serve::{allows_by_default, serve};
+pub use source::{Known, MeshError, Source, Update};
+pub use state::{Mesh, Wait};
+pub use subject::{Kind, Subject, Value};
+pub use upstream::{Endpoint, QueryEndpoints, Upstream, UpstreamTarget};
