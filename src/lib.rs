@@ -63,7 +63,7 @@ use lictor_catalog::filter;
 #[path = "../tests/fuzz/shared/mod.rs"]
 mod fuzz;
 pub use lictor_gossip as gossip;
-pub mod http;
+pub use lictor_api::http;
 use lictor_io::journal;
 pub use lictor_cluster::local;
 use lictor_mesh as mesh;

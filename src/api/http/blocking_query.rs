@@ -1,0 +1,402 @@
+//! Reads of the catalog, including blocking queries.
+
+use std::{sync::Arc, time::Duration};
+
+use hyper::{
+    StatusCode,
+    header::{HeaderName, HeaderValue},
+};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::{
+    agent::Pending,
+    call::{Api, Call, Options},
+    empty_prefix::{self, may_read},
+    encode::Json,
+    instance_list::{Form, List},
+    reply::{Body, HttpError, Outcome, Reply, header},
+};
+use lictor_catalog::{
+    Access, Authorization, Blob, Catalog, Export, Health, Instance, Key, NodeEntry, Status, Table, Topic,
+    View, filter::Shape, fold,
+};
+use lictor_cluster::{
+    Consistency,
+    auth::Rights,
+    watch::{Topics, Until, watch},
+};
+use lictor_raft::rpc::Failure;
+
+/// What a read returns. This determines its index and the changes that wake it.
+pub enum Scope {
+    Nodes,
+    Services {
+        /// Whether only services on nodes with certain metadata are requested.
+        by_node: bool,
+    },
+    Service {
+        key: Key,
+        access: Access,
+        /// Whether the response contains the checks of the instances.
+        checks: bool,
+    },
+    /// A node by name, ID or the start of an ID.
+    Node(String),
+    NodeChecks(Key),
+    ServiceChecks(Key),
+    State(String),
+    /// All nodes, services and checks.
+    Overview,
+    Coordinates,
+    Coordinate(Key),
+    Queries,
+    Query(Uuid),
+    /// Something that never exists.
+    Absent,
+    /// The entry of one key.
+    Entry(Blob),
+    /// All entries whose keys have this prefix.
+    Entries {
+        prefix: Blob,
+        /// Changes of keys that the caller may not read do not count. `None` if access control is disabled.
+        authorization: Option<Authorization>,
+    },
+    /// Records of declared tables. The index is that of the tables, but only changes with these topics end a wait.
+    Records {
+        tables: &'static [Table],
+        topics: Vec<Topic>,
+    },
+    /// Another scope, and all config entries except intentions.
+    WithConfigEntries(Box<Scope>),
+    Sessions,
+    Session(Uuid),
+    NodeSessions(Key),
+    /// Objects in one of the tables for access control.
+    Acl(Table),
+    /// The tables with this name that other datacenters copy.
+    Copied(&'static str),
+    /// All records of a declared table.
+    Table(Table),
+}
+
+impl Scope {
+    /// Returns the scope of a read of config entries. All kinds have one index.
+    pub(super) fn config_entries(topics: Vec<Topic>) -> Scope {
+        Scope::Records { tables: &[Table::ConfigEntries, Table::Intentions], topics }
+    }
+}
+
+impl Call {
+    /// Waits for a change if requested, then writes JSON from one version of the catalog.
+    ///
+    /// # Errors
+    /// Fails if a parameter is invalid, or if there is no leader and the response must not be stale.
+    pub async fn read(&self, scope: Scope, mut write: impl FnMut(&View, &mut Json) + Send) -> Outcome {
+        let mut answer = |view: &View| {
+            let mut json = self.json();
+            write(view, &mut json);
+            Reply::new(StatusCode::OK, Body::Json(json.into_bytes()))
+        };
+        self.blocking_query(scope)?.respond(&mut answer).await
+    }
+
+    /// Responds with the instances of a service that the parameters select, from the cached lists. With `passing`, they
+    /// must also pass. `S` has the fields of the parameter `filter`. Waits as `read` does.
+    pub fn read_list<S: Shape<Record = Instance> + 'static>(
+        &self,
+        access: Access,
+        form: Form,
+        passing: bool,
+    ) -> Result<Pending<'static, Outcome>, HttpError> {
+        let (key, test): (Key, _) = (fold(&self.rest).into(), self.instance_test::<S>()?);
+        let scope = Scope::Service { key: key.clone(), access, checks: form == Form::Health };
+        self.read_without_call(scope, move |view| {
+            let list = view.unfiltered().service_by(access, &key).map(|service| {
+                let may_read_all = view.authorization().is_none_or(Authorization::may_read_services);
+                if may_read_all && test.is_none() && !(passing && service.health_counts().is_failing()) {
+                    return List::of_all(service, form);
+                }
+                // The rights come first, so that no parameter reveals anything about hidden instances.
+                List::of_selected(service, form, |instance| {
+                    (may_read_all || view.has_instance(instance))
+                        && (!passing || instance.health == Health::Passing)
+                        && test.as_ref().is_none_or(|test| test(instance))
+                })
+            });
+            Reply::new(StatusCode::OK, Body::List(list.unwrap_or_default()))
+        })
+    }
+
+    /// Works like `read`, but returns any reply. The result does not borrow the call, so it waits with less memory.
+    pub fn read_without_call(
+        &self,
+        scope: Scope,
+        mut answer: impl FnMut(&View) -> Reply + Send + 'static,
+    ) -> Result<Pending<'static, Outcome>, HttpError> {
+        let mut blocking_query = self.blocking_query(scope)?;
+        Ok(Box::pin(async move { blocking_query.respond(&mut answer).await }))
+    }
+
+    /// Works like `read`, but returns any reply and no header with the consistency mode. Used for keys and sessions.
+    pub async fn read_plain(&self, scope: Scope, mut answer: impl FnMut(&View) -> Reply + Send) -> Outcome {
+        let mut blocking_query = self.blocking_query(scope)?;
+        blocking_query.has_consistency_header = false;
+        blocking_query.respond(&mut answer).await
+    }
+
+    fn blocking_query(&self, scope: Scope) -> Result<BlockingQuery, HttpError> {
+        let options = self.options()?;
+        let has_consistency_header =
+            !matches!(scope, Scope::Coordinates | Scope::Coordinate(_) | Scope::Entry(_));
+        Ok(BlockingQuery {
+            api: self.api.clone(),
+            rights: self.rights(),
+            scope,
+            options,
+            only_waits: self.only_waits,
+            cached: self.may_be_cached,
+            has_consistency_header,
+        })
+    }
+}
+
+/// Returns the work of a handler, or its error as work.
+pub fn or_error(work: Result<Pending<'static, Outcome>, HttpError>) -> Pending<'static, Outcome> {
+    work.unwrap_or_else(|error| Box::pin(std::future::ready(Err(error))))
+}
+
+/// A read with parsed parameters. It is small, because thousands of requests may wait at the same time.
+struct BlockingQuery {
+    api: Arc<Api>,
+    rights: Rights,
+    scope: Scope,
+    options: Options,
+    only_waits: bool,
+    cached: bool,
+    /// Whether the response has a header with the consistency mode.
+    has_consistency_header: bool,
+}
+
+/// Builds the response from one version of the catalog. All routes share the code that waits, so this is not generic.
+type Answer<'a> = &'a mut (dyn FnMut(&View) -> Reply + Send);
+
+/// Lowest index of the list of nodes at which Consul's Go test server takes an agent as ready.
+const READY_INDEX: u64 = 2;
+
+impl BlockingQuery {
+    async fn respond(&mut self, answer: Answer<'_>) -> Outcome {
+        if self.options.index >= READY_INDEX && self.is_list_hidden() {
+            self.options.index = self.scope.index(&self.catalog()).max(READY_INDEX);
+        }
+        let known = self.known_digest(answer);
+        let mut deadline = None;
+        let (view, reply) = loop {
+            if deadline.is_none()
+                && let Some(wait) = self.wait_on_empty_prefix()
+            {
+                let view = wait.await?;
+                let reply = answer(&view);
+                break (view, reply);
+            }
+            let view = match self.view_without_wait() {
+                Some(view) => view,
+                None => {
+                    let Options { consistency, index, wait } = self.options;
+                    let deadline = *deadline.get_or_insert_with(|| Instant::now() + wait + jitter(wait));
+                    let until = Until { index, deadline, stop: &self.api.stop };
+                    let consistency = if self.cached { Consistency::STALE } else { consistency };
+                    watch(&self.api.cluster, &mut self.rights, &self.scope, until, consistency).await?
+                }
+            };
+            let reply = if self.only_waits { Reply::empty() } else { answer(&view) };
+            let index = self.scope.index(view.unfiltered());
+            if known.is_none()
+                || reply.digest() != known
+                || index <= self.options.index
+                || self.is_over(deadline)
+            {
+                break (view, reply);
+            }
+            // Something has changed that the caller may not read, so the wait continues.
+            self.options.index = index;
+        };
+        let contact = self.api.cluster.contact();
+        let index = match self.is_list_hidden() {
+            true => view.unfiltered().index().clamp(1, READY_INDEX),
+            false => self.scope.index(view.unfiltered()),
+        };
+        let mut reply = reply
+            .with_header((const { HeaderName::from_static("x-consul-index") }, index.into()))
+            .with_contact(contact)
+            .with_header(const { header("x-consul-query-backend", "blocking-query") });
+        if self.has_consistency_header {
+            let name = const { HeaderName::from_static("x-consul-effective-consistency") };
+            reply = reply.with_header((name, HeaderValue::from_static(self.options.consistency.as_str())));
+        }
+        let is_from_copy = self.api.cluster.replica().is_some();
+        Ok(match self.cached {
+            true => reply.mark_as_cached(contact.age),
+            false if is_from_copy => reply.with_number("age", contact.age.as_secs()),
+            false => reply,
+        })
+    }
+
+    /// Returns whether this is a list of which an anonymous caller may read nothing. Its index is then constant, so
+    /// that it does not show the changes of hidden objects.
+    fn is_list_hidden(&self) -> bool {
+        matches!(self.scope, Scope::Nodes | Scope::Services { .. } | Scope::State(_))
+            && self.rights.authorization.as_ref().is_some_and(|it| it.is_anonymous() && it.reads_no_records())
+    }
+
+    /// Returns the wait of a blocking query for a key prefix in which the caller sees neither keys nor deletions.
+    /// `None` for all other requests.
+    fn wait_on_empty_prefix(&mut self) -> Option<Pending<'_, Result<View, Failure>>> {
+        let Options { consistency, index, wait } = self.options;
+        let Scope::Entries { prefix, authorization } = &self.scope else { return None };
+        if index == 0 || prefix.is_empty() {
+            return None;
+        }
+        let catalog = self.catalog();
+        let is_visible = catalog.key_changes(prefix).any(|(key, _)| may_read(authorization.as_ref(), key));
+        if is_visible || catalog.is_parent_deleted_after(prefix, index) {
+            return None;
+        }
+        let until = Until { index, deadline: Instant::now() + wait + jitter(wait), stop: &self.api.stop };
+        Some(Box::pin(empty_prefix::wait(&self.api.cluster, &mut self.rights, prefix, until, consistency)))
+    }
+
+    /// Returns the digest of the response that the client has already, if it lacks something that the caller may not
+    /// read. Otherwise, each change must end the wait.
+    fn known_digest(&self, answer: Answer<'_>) -> Option<u64> {
+        let authorization =
+            self.rights.authorization.as_ref().filter(|_| self.options.index > 0)?.with_new_flag();
+        let catalog = self.catalog();
+        if self.scope.index(&catalog) > self.options.index {
+            return None;
+        }
+        let view = View::new(catalog, Some(authorization.clone()));
+        let reply = answer(&view);
+        authorization.is_filtered().then(|| reply.digest())?
+    }
+
+    /// Returns whether the query must respond now, even if nothing has changed.
+    fn is_over(&self, deadline: Option<Instant>) -> bool {
+        self.api.stop.is_cancelled() || deadline.is_some_and(|deadline| deadline <= Instant::now())
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        self.api.cluster.read_source().catalog()
+    }
+
+    /// Returns the current catalog, unless the query must wait for a change.
+    fn view_without_wait(&self) -> Option<View> {
+        let (catalog, index) = (self.catalog(), self.options.index);
+        (index == 0 || self.scope.index(&catalog) > index)
+            .then(|| View::new(catalog, self.rights.authorization.clone()))
+    }
+}
+
+/// Returns a random duration up to a sixteenth of `wait`, so that clients which started together do not return
+/// together.
+pub fn jitter(wait: Duration) -> Duration {
+    wait.mul_f64(fastrand::f64() / 16.0)
+}
+
+impl Topics for Scope {
+    /// Returns the index for the response header. It is never 0, because clients take that as a missing index.
+    fn index(&self, catalog: &Catalog) -> u64 {
+        let newest = |tables: &[Table]| tables.iter().map(|table| catalog.table_index(*table)).max();
+        let index = match self {
+            Scope::Nodes => match catalog.table_index(Table::Nodes) {
+                // No change of a node is missed, because each later one has a higher index than the catalog.
+                1 => Some(catalog.index().min(READY_INDEX)),
+                index => Some(index),
+            },
+            Scope::Services { by_node: false } => newest(&[Table::Services]),
+            Scope::Services { by_node: true } => newest(&[Table::Services, Table::Nodes]),
+            Scope::Service { key, access, checks } => match catalog.service_by(*access, key) {
+                Some(group) => Some(group.index()),
+                None if *access == Access::Mesh => Some(catalog.mesh_service_gone()),
+                None if catalog.service_gone() > 0 => Some(catalog.service_gone()),
+                None if *checks => newest(&[Table::Nodes, Table::Services, Table::Checks]),
+                None => newest(&[Table::Nodes, Table::Services]),
+            },
+            Scope::Node(name) => {
+                Some(find_node(catalog, name).map_or(catalog.node_gone(), |entry| entry.index()))
+            }
+            Scope::Absent => None,
+            Scope::Records { tables, .. } => newest(tables),
+            Scope::WithConfigEntries(scope) => {
+                newest(&[Table::ConfigEntries]).max(Some(scope.index(catalog)))
+            }
+            Scope::NodeChecks(_) | Scope::ServiceChecks(_) | Scope::State(_) => newest(&[Table::Checks]),
+            Scope::Overview => newest(&[Table::Nodes, Table::Services, Table::Checks]),
+            Scope::Coordinates | Scope::Coordinate(_) => newest(&[Table::Coordinates]),
+            Scope::Queries | Scope::Query(_) => newest(&[Table::Queries]),
+            Scope::Entry(key) => Some(catalog.entry_index(key)),
+            Scope::Entries { prefix, authorization } => {
+                Some(catalog.entries_index(prefix, |key| may_read(authorization.as_ref(), key)))
+            }
+            Scope::Sessions | Scope::Session(_) | Scope::NodeSessions(_) => newest(&[Table::Sessions]),
+            Scope::Acl(table) | Scope::Table(table) => newest(&[*table]),
+            Scope::Copied(name) => Export::tables(name).map(|it| catalog.table_index(it.table)).max(),
+        };
+        index.unwrap_or(0).max(1)
+    }
+
+    fn topics(&self, catalog: &Catalog) -> Vec<Topic> {
+        match self {
+            Scope::Nodes => vec![Topic::Nodes],
+            Scope::Services { by_node: false } => vec![Topic::Services],
+            Scope::Services { by_node: true } => vec![Topic::Services, Topic::Nodes],
+            Scope::Service { key, access: Access::Mesh, .. } => vec![Topic::MeshService(key.clone())],
+            Scope::Service { key, .. } if catalog.service(key).is_some() => vec![Topic::Service(key.clone())],
+            Scope::Service { key, .. } => vec![Topic::Service(key.clone()), Topic::ServiceGone],
+            Scope::Node(name) => match find_node(catalog, name) {
+                Some(entry) => vec![Topic::Node(fold(&entry.node().name).into())],
+                // A node with this ID may be registered under any name.
+                None => vec![Topic::Nodes, Topic::NodeGone],
+            },
+            Scope::Absent => vec![],
+            Scope::Records { topics, .. } => topics.clone(),
+            Scope::WithConfigEntries(scope) => {
+                [scope.topics(catalog), vec![Table::ConfigEntries.topic()]].concat()
+            }
+            Scope::NodeChecks(node) => vec![Topic::NodeChecks(node.clone())],
+            Scope::ServiceChecks(key) => vec![Topic::Service(key.clone())],
+            Scope::State(state) if state == ANY => vec![Topic::Checks],
+            Scope::State(state) => vec![Topic::State(Status::from(state.as_str()))],
+            Scope::Overview => vec![Topic::Nodes, Topic::Services, Topic::Checks],
+            Scope::Coordinates => vec![Topic::Coordinates],
+            Scope::Coordinate(node) => vec![Topic::Coordinate(node.clone())],
+            Scope::Queries => vec![Topic::Queries],
+            Scope::Query(id) => vec![Topic::Query(*id)],
+            Scope::Entry(key) => vec![Topic::Kv(key.clone())],
+            Scope::Entries { prefix, .. } => vec![Topic::KvTree(prefix.clone())],
+            Scope::Sessions => vec![Topic::Sessions],
+            Scope::Session(id) => vec![Topic::Session(*id)],
+            Scope::NodeSessions(node) => vec![Topic::NodeSessions(node.clone())],
+            Scope::Acl(table) => vec![Topic::Acl(*table)],
+            Scope::Table(table) => vec![table.topic()],
+            Scope::Copied(name) => Export::tables(name).map(|it| it.table.topic()).collect(),
+        }
+    }
+}
+
+/// Selects checks in any state.
+pub const ANY: &str = "any";
+
+/// Finds a node as [`find_node`] does, if the caller may read it.
+pub fn visible_node<'a>(view: &'a View, name: &str) -> Option<&'a Arc<NodeEntry>> {
+    find_node(view.unfiltered(), name).filter(|entry| view.has_node(entry.node()))
+}
+
+/// Finds a node by name, then by ID, then by the start of an ID if only one node matches.
+fn find_node<'a>(catalog: &'a Catalog, name: &str) -> Option<&'a Arc<NodeEntry>> {
+    let by_prefix = || {
+        let digits = name.replace('-', "");
+        (digits.len() >= 2).then(|| catalog.node_by_id_prefix(&digits)).flatten()
+    };
+    catalog.node(&fold(name)).or_else(by_prefix)
+}

@@ -1,0 +1,225 @@
+//! Serves the requests of one connection: HTTP/1.1, and on TLS connections also HTTP/2.
+
+use std::{
+    convert::Infallible,
+    net::IpAddr,
+    pin::{Pin, pin},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use futures_util::future::{BoxFuture, Either};
+use hyper::{
+    Request, Response, StatusCode, Uri,
+    body::{Body as _, Incoming},
+    header::{CONNECTION, EXPECT, HOST, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::rt::TokioIo;
+use tokio::{task::JoinSet, time::timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+
+use super::{
+    counters::{Counters, Refused},
+    dns_query,
+    head_timer::HeadTimer,
+    request_body::RequestBody,
+    requests::Requests,
+    response_body::ResponseBody,
+    router::{Origin, Router},
+    settings::Limits,
+    unread_body::{SharedBody, discard_body, discard_input},
+};
+use lictor_dns::HttpsQueries;
+use lictor_io::net::{AnyStream, ClientLimiter, ClientLimits, LimitReached, http2};
+
+/// What a connection needs to serve its requests.
+pub struct Connection {
+    pub router: Arc<Router>,
+    /// Answers DNS queries. `None` without TLS.
+    pub dns: Option<Arc<HttpsQueries>>,
+    pub counters: Arc<Counters>,
+    /// Address of the client. A Unix socket has none.
+    pub from: Option<IpAddr>,
+    pub limits: Limits,
+    /// Limits the connections, and the requests of HTTP/2 connections.
+    pub limiter: Arc<ClientLimiter>,
+    pub client_limits: ClientLimits,
+    pub shutdown: CancellationToken,
+}
+
+/// The smallest header buffer that hyper accepts.
+const HEADER_BYTES_MIN: usize = 8192;
+/// Maximum size of an unread body that is discarded before the response. After a larger one the connection is closed.
+const SMALL_BODY_BYTES_MAX: u64 = 64 << 10;
+/// Maximum number of requests that an HTTP/2 connection can have at the same time. Clients wait before they send more.
+const STREAMS_MAX: u32 = 100;
+
+impl Connection {
+    /// Serves HTTP/1.1 until the client closes the connection or this server stops.
+    pub async fn serve_http1(self, stream: AnyStream) {
+        let (router, dns, from) = (self.router, self.dns, self.from);
+        // Whether the last request was answered before the end of its body.
+        let has_unread_body = &AtomicBool::new(false);
+        let respond = service_fn(move |request: Request<Incoming>| {
+            let waits_to_send = request.headers().contains_key(EXPECT);
+            let (request, body) = SharedBody::share(request);
+            let response = respond_to(request, &router, dns.as_ref(), from);
+            async move {
+                let mut response = response.await;
+                let mut is_unread = false;
+                if let Some(rest) = body.take_unread() {
+                    // Reading a small body costs less than a new connection.
+                    let is_small =
+                        rest.size_hint().exact().is_some_and(|bytes| bytes <= SMALL_BODY_BYTES_MAX);
+                    let stays_open =
+                        is_small && !waits_to_send && !response.headers().contains_key(CONNECTION);
+                    is_unread = !(stays_open && Box::pin(discard_body(rest)).await);
+                }
+                has_unread_body.store(is_unread, Relaxed);
+                if is_unread {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response)
+            }
+        });
+        let mut connection = http1::Builder::new()
+            .timer(HeadTimer::default())
+            .header_read_timeout(self.limits.request_wait)
+            .max_buf_size(self.limits.header_bytes_max.max(HEADER_BYTES_MIN))
+            .title_case_headers(true)
+            .serve_connection(TokioIo::new(stream), respond);
+        // Other errors than an invalid request are ignored, because a client may close its connection at any time.
+        let is_invalid = tokio::select! {
+            biased;
+            result = &mut connection => Some(result.is_err_and(|error| error.is_parse())),
+            () = self.shutdown.cancelled() => None,
+        };
+        let Some(is_invalid) = is_invalid else {
+            Pin::new(&mut connection).graceful_shutdown();
+            let _ = Box::pin(timeout(self.limits.stop_wait, &mut connection)).await;
+            return;
+        };
+        if is_invalid || has_unread_body.load(Relaxed) {
+            let mut stream = connection.into_parts().io.into_inner();
+            Box::pin(self.shutdown.run_until_cancelled(discard_input(&mut *stream))).await;
+        }
+    }
+
+    /// Serves HTTP/2 until the client closes the connection, stops using it, or this server stops.
+    pub async fn serve_http2(self, stream: AnyStream) {
+        let (tasks, requests) = (Tasks::default(), Arc::<Requests>::default());
+        let (shutdown, limits) = (self.shutdown.clone(), self.limits.clone());
+        let spawned = tasks.clone();
+        let mut http = http2::builder(move |task| spawned.spawn(task));
+        http.max_concurrent_streams(STREAMS_MAX)
+            .max_header_list_size(u32::try_from(limits.header_bytes_max).unwrap_or(u32::MAX))
+            .keep_alive_interval(limits.request_wait / 2)
+            .keep_alive_timeout(limits.send_wait);
+        let (this, open) = (Arc::new(self), requests.clone());
+        let respond =
+            move |request| -> http2::Answer { Box::pin(this.clone().answer_http2(request, open.clone())) };
+        let mut connection = pin!(http2::serve(&http, stream, respond));
+        let finished = tokio::select! {
+            biased;
+            _ = connection.as_mut() => true,
+            () = shutdown.cancelled() => false,
+            () = requests.wait_until_unused(limits.request_wait, limits.send_wait) => false,
+        };
+        if !finished {
+            connection.as_mut().graceful_shutdown();
+            let _ = timeout(limits.stop_wait, connection).await;
+        }
+        tasks.stop().await;
+    }
+
+    /// Answers a request. If a connection has several at the same time, each further one counts as a connection.
+    async fn answer_http2(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        requests: Arc<Requests>,
+    ) -> Result<Response<Body>, Infallible> {
+        let (is_first, tracked) = requests.start();
+        let permit =
+            if is_first { Ok(None) } else { self.limiter.acquire(self.from, self.client_limits).map(Some) };
+        let (request, body) = SharedBody::share(with_host(request));
+        let (response, permit) = match permit {
+            Ok(permit) => (respond_to(request, &self.router, self.dns.as_ref(), self.from).await, permit),
+            Err(reached) => {
+                self.counters.refused(Refused::from(reached));
+                let (status, text) = rejection(reached);
+                let mut response = Response::new(ResponseBody::One(text.into()));
+                *response.status_mut() = status;
+                (response, None)
+            }
+        };
+        // The stream is reset after the response, so the client must have sent everything by then.
+        if let Some(body) = body.take_unread() {
+            Box::pin(self.shutdown.run_until_cancelled(discard_body(body))).await;
+        }
+        Ok(response.map(|body| Body::new(tracked.body(body, permit))))
+    }
+}
+
+/// Passes a request to the DNS server or to the router.
+fn respond_to(
+    request: Request<SharedBody>,
+    router: &Arc<Router>,
+    dns: Option<&Arc<HttpsQueries>>,
+    from: Option<IpAddr>,
+) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
+    match (dns, from) {
+        (Some(dns), Some(client)) if request.uri().path() == dns_query::PATH => {
+            let settings = router.api().settings.load_full();
+            Either::Left(Box::pin(dns_query::answer(request, client, dns.clone(), settings)))
+        }
+        _ => Either::Right(router.answer(request.map(RequestBody::Connected), Origin::Client(from))),
+    }
+}
+
+/// Returns the response to a client that exceeds a limit.
+pub fn rejection(reached: LimitReached) -> (StatusCode, &'static str) {
+    match reached {
+        LimitReached::Client => (
+            StatusCode::TOO_MANY_REQUESTS,
+            "Your IP is issuing too many concurrent connections, please rate limit your calls\n",
+        ),
+        LimitReached::All => {
+            (StatusCode::SERVICE_UNAVAILABLE, "Too many connections are open, try again later\n")
+        }
+    }
+}
+
+/// Gives an HTTP/2 request the form of an HTTP/1.1 request: the host is in a header, and the URL is only a path.
+fn with_host(mut request: Request<Incoming>) -> Request<Incoming> {
+    let host = request.uri().authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok());
+    if let Some(host) = host {
+        request.headers_mut().entry(HOST).or_insert(host);
+    }
+    if let Some(path) = request.uri().path_and_query().cloned() {
+        *request.uri_mut() = Uri::from(path);
+    }
+    request
+}
+
+/// The tasks of one HTTP/2 connection, one for each request.
+#[derive(Clone, Default)]
+pub(super) struct Tasks(Arc<Mutex<JoinSet<()>>>);
+
+impl Tasks {
+    pub fn spawn(&self, task: BoxFuture<'static, ()>) {
+        let mut tasks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(task);
+    }
+
+    /// Ends all tasks.
+    pub async fn stop(self) {
+        let mut tasks = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        tasks.shutdown().await;
+    }
+}

@@ -1,0 +1,74 @@
+//! Writes a token with all policies and roles that give rights to it.
+
+use ring::digest::{SHA256, digest};
+use uuid::Uuid;
+
+use super::encode::{self, Secrets};
+use crate::http::reply::Reply;
+use lictor_catalog::{
+    Catalog, Links, Policy, Role, Text, Token,
+    acl::{DefaultPolicy, node_identity_rules, service_identity_rules},
+};
+use lictor_cluster::DownPolicy;
+
+/// Returns the response to a request for an expanded token. It contains the name and the settings of the agent.
+pub fn reply(
+    catalog: &Catalog,
+    token: &Token,
+    secrets: Secrets,
+    agent: &str,
+    (default_policy, down_policy): (DefaultPolicy, DownPolicy),
+) -> Reply {
+    let roles: Vec<&Role> =
+        token.roles.iter().filter_map(|id| catalog.role(*id)).map(AsRef::as_ref).collect();
+    let links: Vec<&Links> = [&token.links].into_iter().chain(roles.iter().map(|role| &role.links)).collect();
+    let mut policies: Vec<Policy> = Vec::new();
+    let linked = links.iter().flat_map(|links| &links.policies).filter_map(|id| catalog.policy(*id));
+    let linked = linked.map(|policy| Policy::clone(policy));
+    for policy in linked.chain(links.iter().copied().flat_map(identity_policies)) {
+        if policies.iter().all(|known| known.id != policy.id) {
+            policies.push(policy);
+        }
+    }
+    Reply::json(|json| {
+        json.object(|json| {
+            encode::token_fields(json, catalog, token, secrets);
+            json.key("ExpandedPolicies")
+                .list(|json| policies.iter().for_each(|policy| encode::policy(json, policy)));
+            json.key("ExpandedRoles")
+                .list(|json| roles.iter().for_each(|role| encode::role(json, catalog, role)));
+            json.key("NamespaceDefaultPolicyIDs").null();
+            json.key("NamespaceDefaultRoleIDs").null();
+            json.key("AgentACLDefaultPolicy").text(default_policy.as_str());
+            json.key("AgentACLDownPolicy").text(down_policy.as_str());
+            json.key("ResolvedByAgent").text(agent);
+        });
+    })
+}
+
+/// Returns policies with the rules of all identities.
+fn identity_policies(links: &Links) -> impl Iterator<Item = Policy> {
+    let services = links.services.iter().map(|identity| {
+        let rules = service_identity_rules(&identity.service);
+        identity_policy("service", &identity.service, rules, &identity.datacenters)
+    });
+    let nodes = links.nodes.iter().map(|identity| {
+        let datacenters = std::slice::from_ref(&identity.datacenter);
+        identity_policy("node", &identity.node, node_identity_rules(&identity.node), datacenters)
+    });
+    services.chain(nodes)
+}
+
+/// Returns a policy with the rules of an identity. Its ID depends only on its content.
+fn identity_policy(kind: &str, name: &str, rules: String, datacenters: &[Text]) -> Policy {
+    let hash = digest(&SHA256, format!("{kind} {name} {datacenters:?}").as_bytes());
+    let id = Uuid::from_slice(&hash.as_ref()[..16]).unwrap_or_default();
+    Policy {
+        id,
+        name: format!("synthetic-policy-{}", id.simple()).into(),
+        description: format!("synthetic policy for {kind} identity {name:?}").into(),
+        rules: rules.into(),
+        datacenters: datacenters.to_vec(),
+        ..Policy::default()
+    }
+}

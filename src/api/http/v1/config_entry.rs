@@ -1,0 +1,177 @@
+//! `/v1/config`: reads, writes and deletes config entries. The primary datacenter executes all writes.
+
+use std::collections::BTreeSet;
+
+use hyper::StatusCode;
+
+use crate::http::{
+    blocking_query::Scope,
+    call::Call,
+    reply::{Body, HttpError, Outcome, Reply},
+    route::{DatacenterIn, Requirement::Objects, Route},
+};
+use lictor_catalog::{
+    Answer, Command, View,
+    acl::{Operation, Resource},
+    config_entry::{ConfigEntry, EntryChange, EntryKind, EntryWrite, KindError},
+    filter::Filter,
+    fold,
+    syntax::{Kind, Value, decode::parse_body},
+};
+use lictor_cluster::Repeat;
+
+#[rustfmt::skip]
+pub const ROUTES: &[Route] = &[
+    Route::put("/v1/config", Objects, Repeat::IfNotExecuted, |call| Box::pin(write(call)))
+        .datacenter_in(DatacenterIn::Primary),
+    Route::new("/v1/config/", &["GET", "DELETE"], Objects, Objects, Repeat::IfNotExecuted, |call| Box::pin(entry(call)))
+        .datacenter_in(DatacenterIn::Primary),
+];
+
+/// Key with which an item of a list requests the deletion of its entry.
+const DELETE_KEY: &str = "Delete";
+
+async fn entry(call: Call) -> Outcome {
+    let rest = call.rest.clone();
+    let (kind, name) = rest.split_once('/').unwrap_or((&rest, ""));
+    if !call.is_get() {
+        return delete(&call, kind, name).await;
+    }
+    let kinds = match (kind, EntryKind::parse(kind)) {
+        ("", _) if name.is_empty() => EntryKind::ALL.to_vec(),
+        (_, Ok(kind)) => vec![kind],
+        // Clients that list all of Consul's kinds continue to work.
+        ("", _) | (_, Err(KindError::Unsupported { .. })) => Vec::new(),
+        (_, Err(error)) => return Err(HttpError::failed(error.to_string())),
+    };
+    match name {
+        "" => list(&call, &kinds).await,
+        _ => read(call, kinds.first().copied(), (kind, name)).await,
+    }
+}
+
+/// Lists the entries that the caller may read, sorted by kind and name.
+async fn list(call: &Call, kinds: &[EntryKind]) -> Outcome {
+    let filter: Filter<ConfigEntry> = call.filter()?;
+    let topics = kinds.iter().map(|kind| kind.table().topic()).collect();
+    call.read_plain(Scope::config_entries(topics), |view| {
+        let is_readable = |entry: &&ConfigEntry| {
+            let right = entry.kind().right(Operation::Read, &entry.name);
+            right.is_none_or(|right| view.has(right.resource, right.name))
+        };
+        let entries = kinds.iter().flat_map(|kind| view.unfiltered().config_entries(*kind));
+        let entries = entries.filter(is_readable).filter(|entry| filter.matches(entry));
+        Reply::json(|json| json.list(|json| entries.for_each(|entry| json.raw(&entry.to_json()))))
+    })
+    .await
+}
+
+/// Returns one entry. `kind` is `None` if lictor does not have the kind in the path.
+async fn read(mut call: Call, kind: Option<EntryKind>, (kind_name, name): (&str, &str)) -> Outcome {
+    if let Some(right) = kind.and_then(|kind| kind.right(Operation::Read, name)) {
+        call.require(right.resource, right.operation, right.name)?;
+    }
+    let respond = |view: &View| match kind.and_then(|kind| view.unfiltered().config_entry(kind, name)) {
+        Some(entry) => Reply::json(|json| json.raw(&entry.to_json())),
+        None => {
+            let text = format!("Config entry not found for {kind_name:?} / {name:?}");
+            Reply::new(StatusCode::NOT_FOUND, Body::Text(text))
+        }
+    };
+    call.read_plain(Scope::config_entries(kind.iter().map(|kind| kind.topic(name)).collect()), respond).await
+}
+
+/// Writes one entry, or a list of entries together.
+async fn write(call: Call) -> Outcome {
+    if !call.api.cluster.is_mesh_enabled() {
+        call.check(Resource::Mesh, Operation::Write, "")?;
+        return Err(HttpError::failed("Config entries are not supported by this agent"));
+    }
+    let undecodable = |text: String| HttpError::bad(format!("Request decoding failed: {text}"));
+    let (body, cas) = (parse_body(&call.body).map_err(|error| undecodable(error.0))?, cas(&call)?);
+    let Kind::List(items) = body.kind else {
+        let entry = ConfigEntry::decode(&body).map_err(|error| undecodable(error.to_string()))?;
+        check_right(&call, entry.kind(), &entry.name)?;
+        let change = EntryChange { cas, ..normalized(entry).map_err(HttpError::failed)? };
+        return propose(&call, vec![change]).await.map(Reply::flag);
+    };
+    if cas.is_some() {
+        return Err(HttpError::bad("the parameter cas needs a single entry, but the body is a list"));
+    }
+    let (mut changes, mut keys) = (Vec::new(), BTreeSet::new());
+    for (at, mut item) in items.into_iter().enumerate() {
+        let is_deleted = take_delete_key(&mut item);
+        let entry = ConfigEntry::decode(&item).map_err(|error| undecodable(format!("item {at}: {error}")))?;
+        let (kind, name) = (entry.kind(), entry.name.clone());
+        if !keys.insert((kind, fold(&name).into_owned())) {
+            return Err(HttpError::bad(format!(
+                "item {at}: the list has the {kind} {name:?} more than once"
+            )));
+        }
+        check_right(&call, kind, &name)?;
+        let change = if is_deleted && !name.is_empty() {
+            Ok(EntryChange::delete(kind, &name))
+        } else {
+            normalized(entry)
+        };
+        changes.push(change.map_err(|error| HttpError::failed(format!("{kind} {name:?}: {error}")))?);
+    }
+    propose(&call, changes).await.map(Reply::flag)
+}
+
+async fn delete(call: &Call, kind: &str, name: &str) -> Outcome {
+    if kind.is_empty() || name.is_empty() {
+        return Err(HttpError::missing("Must provide both a kind and name to delete"));
+    }
+    let cas = cas(call)?;
+    // Only a command shows that this server still leads. It would fail while a server has an older version, but then
+    // there is neither an entry nor an authority.
+    let needs_command = |kind| {
+        let view = call.catalog();
+        view.unfiltered().ca_roots().is_some() || view.unfiltered().config_entry(kind, name).is_some()
+    };
+    let is_deleted = match EntryKind::parse(kind) {
+        Ok(kind) if needs_command(kind) => {
+            propose(call, vec![EntryChange { cas, ..EntryChange::delete(kind, name) }]).await?
+        }
+        Ok(kind) if call.api.cluster.is_mesh_enabled() => check_right(call, kind, name).map(|()| false)?,
+        Ok(_) | Err(KindError::Unsupported { .. }) => {
+            call.check(Resource::Mesh, Operation::Write, "").map(|()| false)?
+        }
+        Err(error) => return Err(HttpError::bad(error.to_string())),
+    };
+    Ok(if cas.is_some() { Reply::flag(is_deleted) } else { Reply::json(|json| json.object(|_| {})) })
+}
+
+/// Removes the key `Delete` from an item if it is true, and returns whether it was.
+fn take_delete_key(item: &mut Value) -> bool {
+    let Kind::Object(members) = &mut item.kind else { return false };
+    let flags = members.extract_if(.., |it| {
+        it.key.eq_ignore_ascii_case(DELETE_KEY) && matches!(it.value.kind, Kind::Bool(_))
+    });
+    flags.fold(false, |_, member| member.value.kind == Kind::Bool(true))
+}
+
+fn normalized(mut entry: ConfigEntry) -> Result<EntryChange, String> {
+    entry.normalize().map(|()| EntryChange::put(entry))
+}
+
+/// Checks the right to write an entry. It comes before the validation, which compiles regular expressions.
+fn check_right(call: &Call, kind: EntryKind, name: &str) -> Result<(), HttpError> {
+    let right = kind.right(Operation::Write, name);
+    right.map_or(Ok(()), |right| call.check(right.resource, right.operation, right.name))
+}
+
+/// Applies changes, and returns whether their conditions were met.
+async fn propose(call: &Call, changes: Vec<EntryChange>) -> Result<bool, HttpError> {
+    let datacenter = call.require_primary()?;
+    let applied = call.propose(Command::ConfigEntries(EntryWrite { datacenter, changes })).await??;
+    Ok(applied.answer == Answer::Done)
+}
+
+fn cas(call: &Call) -> Result<Option<u64>, HttpError> {
+    let parse = |text: &str| {
+        text.parse().map_err(|_| HttpError::bad(format!("Invalid cas {text:?}; expected an index")))
+    };
+    call.query.all("cas").next().map(parse).transpose()
+}

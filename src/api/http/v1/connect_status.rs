@@ -1,0 +1,86 @@
+//! `/v1/agent/connect/proxies`, which Consul does not have: the state of the Envoy proxies of this agent, and of those
+//! that connect to servers. `lictor connect status` uses it.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hyper::StatusCode;
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::agent_connect::json;
+use crate::http::{
+    call::Call,
+    mesh_source::{body_of, own_request},
+    reply::{HttpError, Outcome, Reply},
+    rights::FILTERED,
+    route::{AnsweredBy, Requirement::Objects, Route},
+};
+use lictor_mesh::xds::{ProxyStatus, Selection};
+use lictor_raft::rpc;
+
+pub const AGENT_ROUTES: &[Route] =
+    &[Route::get("/v1/agent/connect/proxies", Objects, |call| Box::pin(proxies(call)))];
+
+pub const ROUTES: &[Route] =
+    &[Route::get(SERVER_PATH, Objects, |call| Box::pin(of_catalog(call)))
+        .answered_by(AnsweredBy::EachServer)];
+
+const SERVER_PATH: &str = "/v1/internal/connect/proxies";
+/// Time limit for the response of a server. Without it, the list lacks the proxies of that server.
+const SERVER_LIMIT: Duration = Duration::from_secs(3);
+
+async fn proxies(call: Call) -> Outcome {
+    call.require_mesh()?;
+    let (cluster, mut errors, mut is_filtered) = (&call.api.cluster, Vec::new(), false);
+    let mut proxies = call.api.xds.statuses(&call.catalog(), Selection::Own);
+    let servers = cluster.other_live_servers();
+    if cluster.server().is_some() {
+        let mut of_catalog = call.api.xds.statuses(&call.catalog(), Selection::OfCatalog);
+        // The first list has all streams of this server.
+        of_catalog.retain(|proxy| proxy.agent.is_empty());
+        proxies.extend(of_catalog);
+    } else if servers.is_empty() {
+        errors.push("no server is alive, so proxies without an agent are not listed".into());
+    }
+    let results = join_all(servers.iter().map(|server| timeout(SERVER_LIMIT, ask(&call, server)))).await;
+    for (server, result) in servers.iter().zip(results) {
+        match result.unwrap_or_else(|_| Err(HttpError::failed("it has not responded in time"))) {
+            Ok((found, is_incomplete)) => {
+                proxies.extend(found);
+                is_filtered |= is_incomplete;
+            }
+            Err(error) => errors
+                .push(format!("the proxies of the server {} are not known: {}", server.name, error.text)),
+        }
+    }
+    ProxyStatus::merge(&mut proxies);
+    let reply = json(&json!({"Proxies": proxies, "Errors": errors}))?;
+    // If this agent has left out a proxy, the response gets the header anyway.
+    let has_header = call.authorization.as_ref().is_some_and(|authorization| authorization.is_filtered());
+    Ok(if is_filtered && !has_header { reply.with_static(FILTERED, "true") } else { reply })
+}
+
+async fn of_catalog(call: Call) -> Outcome {
+    call.require_mesh()?;
+    let mut proxies = call.api.xds.statuses(&call.current_catalog()?, Selection::OfCatalog);
+    ProxyStatus::merge(&mut proxies);
+    json(&proxies)
+}
+
+/// Returns the list of another server, as the caller may read it, and whether that leaves out a proxy.
+async fn ask(call: &Call, server: &rpc::Address) -> Result<(Vec<ProxyStatus>, bool), HttpError> {
+    let (rpc, request) = (
+        call.api.cluster.rpc().at(server.address),
+        own_request(&call.api, SERVER_PATH.into(), &call.caller.token),
+    );
+    let response = rpc.http(request, rpc::Body::Whole(Default::default()), true, SERVER_LIMIT).await;
+    let reply = Reply::received(response.map_err(|error| HttpError::failed(error.to_string()))?)?;
+    // A server of an earlier version has no proxies.
+    if reply.status == StatusCode::NOT_FOUND {
+        return Ok((Vec::new(), false));
+    }
+    let is_filtered = reply.headers.iter().any(|(name, _)| name == FILTERED);
+    let proxies = serde_json::from_slice(&body_of(reply).await?);
+    Ok((proxies.map_err(|error| HttpError::failed(error.to_string()))?, is_filtered))
+}

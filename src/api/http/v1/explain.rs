@@ -1,0 +1,360 @@
+//! `/v1/agent/explain`: the DNS response to a name, and why each instance is in it or not.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use hyper::StatusCode;
+use tokio::time::{Instant, timeout};
+use tokio_stream::StreamExt;
+
+use super::explain_connection;
+use crate::http::{
+    call::Call,
+    reply::{Body, HttpError, Outcome, Reply},
+    rights::FILTERED,
+    route::{AnsweredBy, Requirement::Objects, Route},
+};
+use lictor_catalog::{
+    Service, Text,
+    acl::{Operation, Resource},
+    fold, msgpack,
+};
+use lictor_dns::{
+    ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
+    Subject, Viewpoint,
+};
+use lictor_io::net::reachable_address;
+use lictor_raft::rpc::{self, HttpRequest};
+
+pub const ROUTES: &[Route] = &[Route::get("/v1/agent/explain", Objects, |call| Box::pin(explain(call)))
+    .answered_by(AnsweredBy::EachAgent)];
+
+/// Time limit for the response of a server. Without one, the explanation lacks the output of checks.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum length of the parameter `from`. A longer one is an error.
+const SERVICE_BYTES_MAX: usize = 256;
+
+async fn explain(call: Call) -> Outcome {
+    let about = call.api.agent.about();
+    let (query, completed) = read_query(&call, &about.dns_domain)?;
+    let subject = call.api.dns.subject(&query);
+    let from = read_source(&call, subject.as_ref())?;
+    check_rights(&call, subject)?;
+    let viewpoint = query.response.is_some().then(|| read_viewpoint(&call)).transpose()?;
+    let mut explanation = call.api.dns.explain_from(viewpoint, query, || call.catalog()).await;
+    add_registrations(&call, &mut explanation);
+    add_own_outputs(&call, &mut explanation);
+    let mut is_filtered = false;
+    let mut is_permitted = may_read_records(&call, &explanation);
+    if explanation.is_of_catalog {
+        let server = ask_server(&call, &explanation).await;
+        is_permitted |= matches!(server, Some(Ok(_)));
+        add_notes(&call, &mut explanation);
+        match server {
+            None => {}
+            Some(Ok((server, is_incomplete))) => {
+                is_filtered = is_incomplete;
+                explanation.add_from_server(server, missing_reason(&call));
+            }
+            Some(Err(error)) if !explanation.has_reasons => {
+                explanation.notes.push(format!("no server could explain why instances are missing: {error}"));
+            }
+            Some(Err(error)) => {
+                let lacks_output = explanation.instances.iter().any(ExplainedInstance::lacks_output);
+                let note = || format!("failed to get the output of the checks from a server: {error}");
+                explanation.notes.extend(lacks_output.then(note));
+            }
+        }
+    }
+    if let Some(from) = from.filter(|_| !explanation.service.is_empty()) {
+        explanation.connection = Some(explain_connection(&call, from, &mut explanation).await);
+    }
+    if !is_permitted {
+        explanation.hide_records();
+    }
+    let completed = completed.map(|name| format!("without dots, the name means a service: {name}"));
+    explanation.notes.extend(completed);
+    explanation.command =
+        about.dns_addrs.first().map(|addr| command(*addr, &explanation)).unwrap_or_default();
+    let json = serde_json::to_vec(&explanation).map_err(|error| HttpError::failed(error.to_string()))?;
+    let reply = Reply::new(StatusCode::OK, Body::Json(json));
+    Ok(if is_filtered { reply.with_static(FILTERED, "true") } else { reply })
+}
+
+/// Returns the query of the parameters. If the name had no dot, also returns the name to which it was completed.
+fn read_query(call: &Call, domain: &str) -> Result<(ExplainedQuery, Option<String>), HttpError> {
+    // A header must not give access to the recursors.
+    let client = call.caller.connection.unwrap_or(Ipv4Addr::LOCALHOST.into());
+    if let Some(encoded) = call.query.get("response") {
+        let response = URL_SAFE_NO_PAD.decode(encoded).ok();
+        let query = response.and_then(|response| ExplainedQuery::answered_by(response, client));
+        let invalid =
+            "the parameter response is invalid; expected a DNS response in base64url without padding";
+        return Ok((query.ok_or_else(|| HttpError::bad(invalid))?, None));
+    }
+    let missing = || HttpError::bad("the parameter name is missing; expected one such as web.service.consul");
+    let name = call.query.get("name").ok_or_else(missing)?;
+    let kind = if call.query.get("from").is_some() { "connect" } else { "service" };
+    let completed = (!name.contains('.')).then(|| format!("{name}.{kind}.{}", domain.trim_end_matches('.')));
+    let record_type = call.query.get("type").unwrap_or("A");
+    let query = ExplainedQuery::new(completed.as_deref().unwrap_or(name), record_type, client);
+    Ok((query.map_err(HttpError::bad)?, completed))
+}
+
+/// Returns the viewpoint of the agent that has sent the parameter `response`. Older agents send none.
+fn read_viewpoint(call: &Call) -> Result<Viewpoint, HttpError> {
+    let Some(encoded) = call.query.get("viewpoint") else { return Ok(Viewpoint::default()) };
+    let viewpoint = URL_SAFE_NO_PAD.decode(encoded).ok().and_then(|bytes| msgpack::decode(&bytes).ok());
+    let invalid = "the parameter viewpoint is invalid; expected MessagePack in base64url without padding";
+    viewpoint.ok_or_else(|| HttpError::bad(invalid))
+}
+
+/// Returns the service in the parameter `from`, which wants to connect to the service of the queried name.
+fn read_source<'a>(call: &'a Call, subject: Option<&Subject>) -> Result<Option<&'a str>, HttpError> {
+    let Some(from) = call.query.get("from") else { return Ok(None) };
+    if !(1..=SERVICE_BYTES_MAX).contains(&from.len()) {
+        let expected = format!("expected the name of a service, with at most {SERVICE_BYTES_MAX} bytes");
+        return Err(HttpError::bad(format!("the parameter from is invalid; {expected}")));
+    }
+    if subject.is_some_and(|subject| !matches!(subject, Subject::MeshService(_))) {
+        return Err(HttpError::bad("the parameter from needs a name in the mesh, such as db.connect.consul"));
+    }
+    Ok(Some(from))
+}
+
+/// Explains whether `from` can connect to the service of an explanation. A client agent asks a server first.
+async fn explain_connection(call: &Call, from: &str, explanation: &mut Explanation) -> ExplainedConnection {
+    let own = &call.api.cluster.identity().datacenter;
+    let is_forwarded = call.query.get("response").is_some();
+    let mut of_server = None;
+    if call.api.cluster.raft().is_none() {
+        let source: String = from.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        match request_explanation(call, own.clone(), explanation, &format!("&from={source}")).await {
+            Ok((server, _)) => of_server = server.connection,
+            Err(error) => explanation.notes.push(format!("no server could explain the connection: {error}")),
+        }
+    }
+    let examine = || explain_connection::examine(call, from, &explanation.service, &explanation.datacenter);
+    let mut connection = of_server.unwrap_or_else(examine);
+    if *explanation.datacenter != **own && explanation.response.status == "NXDOMAIN" {
+        let text = format!("{} has no healthy sidecar in {}", explanation.service, explanation.datacenter);
+        connection.add("destination", ConditionStatus::Problem, text);
+    }
+    if !is_forwarded {
+        explain_connection::add_own_state(call, &mut connection);
+    }
+    connection
+}
+
+/// Returns the command that sends the same query to the DNS server at this address.
+fn command(addr: SocketAddr, explanation: &Explanation) -> String {
+    let ip = reachable_address(addr).ip();
+    let port = if addr.port() == 53 { String::new() } else { format!(" -p {}", addr.port()) };
+    let name = Some(explanation.name.trim_end_matches('.')).filter(|name| !name.is_empty()).unwrap_or(".");
+    // The command must be safe to copy into a shell.
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    let name = if is_plain { name.to_string() } else { format!("'{}'", name.replace('\'', r"'\''")) };
+    format!("dig @{ip}{port} {name} {}", explanation.record_type)
+}
+
+/// Explains how up to date the catalog of this agent is, and where to look for a missing service.
+fn add_notes(call: &Call, explanation: &mut Explanation) {
+    let cluster = &call.api.cluster;
+    let replica = cluster.replica().map(|replica| *replica.state().borrow());
+    match replica {
+        Some(replica)
+            if cluster
+                .client()
+                .and_then(|client| client.connected_until())
+                .is_none_or(|until| until <= Instant::now()) =>
+        {
+            let age = replica.age().map_or(String::new(), |age| format!(" for {} s", age.as_secs()));
+            let problem = cluster.rpc().problem().map_or(String::new(), |problem| format!(" ({problem})"));
+            let what = "the response comes from the last known catalog";
+            explanation.notes.push(format!("no server with a leader has responded{age}{problem}; {what}"));
+        }
+        None if !cluster.contact().has_leader => {
+            let age = cluster.contact().age.as_secs();
+            let what = "the response comes from the last known catalog, and registrations are not possible";
+            explanation.notes.push(format!("the servers have had no leader for {age} s; {what}"));
+        }
+        _ => {}
+    }
+    // The explanation of a connection says more precisely what is missing.
+    let is_missing =
+        explanation.has_reasons && explanation.instances_total == 0 && call.query.get("from").is_none();
+    if !explanation.service.is_empty() && is_missing && !explanation.response.is_successful() {
+        let is_filtered = call.authorization.as_ref().is_some_and(|caller| caller.is_filtered());
+        let service = &explanation.service;
+        explanation.notes.push(match is_filtered {
+            true => format!("your token may not read the instances of the service {service}"),
+            false => format!(
+                "no instance of the service {service} is registered; if an agent should register one, run lictor explain on its host"
+            ),
+        });
+    }
+}
+
+/// Returns whether the caller may read the records of the response, as far as this agent knows.
+fn may_read_records(call: &Call, explanation: &Explanation) -> bool {
+    let Some(authorization) = &call.authorization else { return true };
+    if !explanation.is_of_catalog {
+        // PTR records contain the names of nodes and services.
+        let may_all = |resource| authorization.may_all(resource, Operation::Read);
+        return !explanation.name.to_ascii_lowercase().ends_with(".arpa.")
+            || may_all(Resource::Node) && may_all(Resource::Service);
+    }
+    // Records of a service without any answered instance come from another datacenter.
+    let is_explained =
+        explanation.service.is_empty() || explanation.instances.iter().any(|instance| instance.answered);
+    explanation.has_reasons && (is_explained || explanation.response.answers_total == 0)
+}
+
+/// Returns why the response does not contain an instance that only a server has.
+fn missing_reason(call: &Call) -> &'static str {
+    let is_filtered = call.api.cluster.replica().is_some_and(|replica| replica.state().borrow().is_filtered);
+    match is_filtered {
+        true => "left out: the token for DNS of this agent may not read it",
+        false => "left out: this agent has not received it from the servers yet",
+    }
+}
+
+/// Checks that the caller may read what the name refers to. Instances that it may not read are left out later.
+fn check_rights(call: &Call, subject: Option<Subject>) -> Result<(), HttpError> {
+    match subject {
+        Some(Subject::Service { name, .. } | Subject::MeshService(name)) => {
+            call.check(Resource::Service, Operation::Read, &name)
+        }
+        Some(Subject::Node(name)) => call.check(Resource::Node, Operation::Read, &name),
+        // No prepared query has this name.
+        Some(Subject::Query(_)) => Ok(()),
+        Some(Subject::Other(_)) | None => {
+            call.check(Resource::Agent, Operation::Read, &*call.api.cluster.identity().node_name)
+        }
+    }
+}
+
+/// Adds the instances that are registered on this agent, but not in the catalog. Also explains refused changes.
+fn add_registrations(call: &Call, explanation: &mut Explanation) {
+    let (own, registrations) = (call.api.cluster.identity(), &call.api.registrations);
+    if explanation.service.is_empty() || *explanation.datacenter != *own.datacenter {
+        return;
+    }
+    let catalog = call.catalog();
+    let node = catalog.unfiltered().node(&fold(&own.node_name)).cloned();
+    let is_in_catalog =
+        |service: &Service| node.as_ref().is_some_and(|node| node.instance(&fold(&service.id)).is_some());
+    for service in registrations.services() {
+        let is_wanted = service.name.eq_ignore_ascii_case(&explanation.service);
+        if !is_wanted || !call.may_list(Resource::Service, &*service.name) {
+            continue;
+        }
+        let refusal = registrations.refusal_of(&service.id);
+        if is_in_catalog(&service) {
+            explanation.notes.extend(refusal.map(|refusal| {
+                format!("the catalog has an older registration of {}, because the servers refuse the new one with {refusal}", service.id)
+            }));
+            continue;
+        }
+        let reason = match refusal {
+            Some(refusal) => format!("left out: the servers refuse its registration with {refusal}"),
+            None => "left out: it is registered on this agent, but no server has confirmed that yet".into(),
+        };
+        let node = registrations.node();
+        let address = if service.address.is_empty() { &node.address } else { &service.address };
+        let instance = ExplainedInstance {
+            id: service.id_or_name().to_string(),
+            service: service.name.to_string(),
+            node: own.node_name.to_string(),
+            datacenter: own.datacenter.to_string(),
+            address: address.to_string(),
+            port: service.port,
+            tags: service.tags.iter().map(ToString::to_string).collect(),
+            reason,
+            ..ExplainedInstance::default()
+        };
+        explanation.instances.insert(0, instance);
+        explanation.instances_total += 1;
+    }
+}
+
+/// Adds the output of the checks that run on this agent. Replicas do not have it.
+fn add_own_outputs(call: &Call, explanation: &mut Explanation) {
+    let own = call.api.cluster.identity();
+    let checks: Vec<ExplainedCheck> =
+        call.api.registrations.checks().iter().map(|check| ExplainedCheck::from(&**check)).collect();
+    let is_here = |instance: &&mut ExplainedInstance| {
+        instance.node.eq_ignore_ascii_case(&own.node_name) && *instance.datacenter == *own.datacenter
+    };
+    explanation.instances.iter_mut().filter(is_here).for_each(|instance| instance.add_outputs(&checks));
+}
+
+/// Lets a server explain the same response if this agent lacks data for that: replicas have no output of checks, and
+/// there may be no replica of another datacenter. Also returns whether that explanation lacks instances that the caller
+/// may not read. Returns `None` if no server is needed.
+async fn ask_server(call: &Call, explanation: &Explanation) -> Option<Result<(Explanation, bool), String>> {
+    let cluster = &call.api.cluster;
+    let is_elsewhere = *explanation.datacenter != *cluster.identity().datacenter;
+    let needs_server = cluster.raft().is_none() || is_elsewhere && !call.is_remote;
+    if !needs_server || explanation.has_reasons && explanation.service.is_empty() {
+        return None;
+    }
+    Some(request_explanation(call, Text::from(&*explanation.datacenter), explanation, "").await)
+}
+
+/// Lets a server of a datacenter explain the same response. `parameters` are appended to the URI.
+async fn request_explanation(
+    call: &Call,
+    datacenter: Text,
+    explanation: &Explanation,
+    parameters: &str,
+) -> Result<(Explanation, bool), String> {
+    let cluster = &call.api.cluster;
+    let viewpoint = match call.query.get("response") {
+        Some(_) => read_viewpoint(call).unwrap_or_default(),
+        None => call.api.dns.viewpoint(&explanation.service),
+    };
+    let viewpoint = URL_SAFE_NO_PAD.encode(msgpack::encode(&viewpoint).map_err(|error| error.to_string())?);
+    let request = HttpRequest {
+        method: "GET".into(),
+        uri: format!(
+            "/v1/agent/explain?response={}&viewpoint={viewpoint}{parameters}",
+            URL_SAFE_NO_PAD.encode(&explanation.message)
+        ),
+        headers: call.token_headers(),
+        node: call.caller.node.clone(),
+        source: call.caller.address,
+        ..HttpRequest::default()
+    };
+    let response = async {
+        let body = || rpc::Body::Whole(Bytes::new());
+        let response = match cluster.datacenters() {
+            Some(datacenters) => {
+                let other = datacenters.get(&datacenter).map_err(|error| error.to_string())?;
+                let request = HttpRequest { datacenter, ..request };
+                let attempt = |rpc: rpc::Client| -> rpc::Pending<_> {
+                    let request = request.clone();
+                    Box::pin(async move { rpc.http(request, body(), true, SERVER_TIMEOUT).await })
+                };
+                other.read(attempt).await
+            }
+            None => cluster.rpc().http(request, body(), true, SERVER_TIMEOUT).await,
+        };
+        let (response, mut pieces) = response.map_err(|error| error.to_string())?;
+        let mut json = Vec::new();
+        while let Some(piece) = pieces.next().await {
+            json.extend_from_slice(&piece.map_err(|error| error.to_string())?);
+        }
+        if response.status != 200 {
+            return Err(String::from_utf8_lossy(&json).into_owned());
+        }
+        let explanation = serde_json::from_slice(&json);
+        let explanation = explanation.map_err(|error| format!("unreadable response: {error}"))?;
+        Ok((explanation, response.headers.iter().any(|(name, _)| name == FILTERED)))
+    };
+    timeout(SERVER_TIMEOUT, response).await.unwrap_or_else(|_| Err("timeout".into()))
+}

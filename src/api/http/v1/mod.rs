@@ -1,0 +1,95 @@
+//! The routes under `/v1/`. Each file contains one API group with its table of paths.
+
+mod acl;
+mod agent;
+mod agent_connect;
+mod agent_events;
+mod agent_health;
+mod agent_overview;
+mod catalog;
+mod check_copies;
+mod config_entry;
+mod confirm_failed;
+mod connect_ca;
+mod connect_status;
+mod coordinate;
+pub(super) mod dataplane;
+mod definition;
+mod discovery_chain;
+mod dns_history;
+mod event;
+mod explain;
+mod explain_connection;
+mod export;
+mod failover;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+mod health;
+mod health_history;
+mod intention;
+mod keyring;
+mod kv;
+mod member;
+mod operator;
+mod overview;
+mod problems;
+mod query;
+mod register;
+mod session;
+mod snapshot;
+mod status;
+mod telemetry;
+mod topology;
+mod txn;
+mod txn_results;
+mod unsupported;
+
+use super::route::Route;
+
+/// Routes that the agent which received the request always answers itself.
+pub static AGENT_ROUTES: &[&[Route]] = &[
+    unsupported::ROUTES,
+    acl::AGENT_ROUTES,
+    agent::ROUTES,
+    agent_connect::AGENT_ROUTES,
+    agent_events::ROUTES,
+    agent_health::ROUTES,
+    agent_overview::ROUTES,
+    connect_status::AGENT_ROUTES,
+    dns_history::ROUTES,
+    event::LIST_ROUTES,
+    member::ROUTES,
+    problems::AGENT_ROUTES,
+    telemetry::ROUTES,
+];
+
+/// Routes that only servers answer. Client agents forward them.
+pub static DATACENTER_ROUTES: &[&[Route]] = &[
+    acl::ROUTES,
+    agent_connect::ROUTES,
+    catalog::ROUTES,
+    connect_ca::ROUTES,
+    connect_status::ROUTES,
+    coordinate::ROUTES,
+    dataplane::ROUTES,
+    event::FIRE_ROUTES,
+    explain::ROUTES,
+    export::ROUTES,
+    health::ROUTES,
+    health_history::ROUTES,
+    intention::ROUTES,
+    keyring::ROUTES,
+    kv::ROUTES,
+    operator::ROUTES,
+    overview::ROUTES,
+    problems::ROUTES,
+    query::ROUTES,
+    session::ROUTES,
+    snapshot::ROUTES,
+    status::ROUTES,
+    topology::ROUTES,
+    txn::ROUTES,
+    confirm_failed::ROUTES,
+    config_entry::ROUTES,
+    discovery_chain::ROUTES,
+];

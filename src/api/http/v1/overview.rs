@@ -1,0 +1,152 @@
+//! `/v1/catalog/overview`: numbers of services, nodes and failing checks, and a part of each list. The routes below it
+//! have a part of the instances of one service or node. The web page and `lictor status` use them.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use crate::http::{
+    blocking_query::{Scope, visible_node},
+    call::Call,
+    encode::{self, Json},
+    reply::{HttpError, Outcome},
+    route::{Requirement::Objects, Route},
+};
+use lictor_catalog::{
+    Access, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, fold, output_or_reason,
+};
+use lictor_cluster::watch::Topics;
+
+pub const ROUTES: &[Route] = &[
+    Route::get("/v1/catalog/overview", Objects, |call| Box::pin(overview(call))).in_replica(),
+    Route::get("/v1/catalog/overview/service/", Objects, |call| Box::pin(service(call))).in_replica(),
+    Route::get("/v1/catalog/overview/node/", Objects, |call| Box::pin(node(call))).in_replica(),
+];
+
+/// Number of items in each list, by default and at most.
+const ITEMS: usize = 50;
+const ITEMS_MAX: usize = 500;
+/// Maximum length of a check's output. The rest is left out.
+const OUTPUT_BYTES_MAX: usize = 1024;
+/// Maximum number of tags of a service. Further ones are left out, because each instance may have its own.
+const TAGS_MAX: usize = 20;
+/// Delay of a response if the catalog has already changed since the client's previous request. It limits each client to
+/// five responses per second.
+const COLLECT_TIME: Duration = Duration::from_millis(200);
+
+async fn overview(call: Call) -> Outcome {
+    let search = search_text(&call);
+    let from = |name| range(&call, &search, name);
+    let (services, nodes, checks) = (from("services_from")?, from("nodes_from")?, from("checks_from")?);
+    let known_index = call.index()?;
+    if known_index > 0 && !call.only_waits && Scope::Overview.index(call.catalog().unfiltered()) > known_index
+    {
+        tokio::time::sleep(COLLECT_TIME).await;
+    }
+    call.read(Scope::Overview, |view, json| {
+        let overview = view.overview();
+        json.object(|json| {
+            json.key("Datacenter").text(call.api.datacenter());
+            json.key("Instances").number(overview.instance_count() as u64);
+            list(json.key("Services"), overview.services(services), |json, (service, counts)| {
+                json.key("Name").text(service.name());
+                json.key("Tags").list(|json| service.tags(TAGS_MAX).iter().for_each(|tag| json.text(tag)));
+                write_counts(json, counts);
+            });
+            list(json.key("Nodes"), overview.nodes(nodes), |json, entry| {
+                json.key("Node").text(&entry.node().name);
+                json.key("Address").text(&entry.node().address);
+                json.key("Status").text(status(entry).as_str());
+                json.key("Instances").number(overview.instances_on(entry) as u64);
+            });
+            list(json.key("Checks"), overview.failing_checks(checks), |json, check| {
+                json.key("CheckID").text(&check.id);
+                json.key("Name").text(&check.name);
+                json.key("Status").text(check.status.as_str());
+                let output = output_or_reason(check);
+                json.key("Output").text(&output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)]);
+                json.key("Node").text(&check.node);
+                json.key("ServiceName").text(&check.service_name);
+                json.key("ServiceID").text(&check.service_id);
+            });
+        });
+    })
+    .await
+}
+
+async fn service(call: Call) -> Outcome {
+    let (key, search) = (fold(call.name("Missing service name")?), search_text(&call));
+    let range = range(&call, &search, "from")?;
+    let scope = Scope::Service { key: key.as_ref().into(), access: Access::Direct, checks: true };
+    call.read(scope, |view, json| {
+        let all: Vec<_> = view.instances(Access::Direct, &key).collect();
+        let tags: BTreeSet<&Text> = all.iter().flat_map(|instance| instance.service.tags.iter()).collect();
+        json.object(|json| {
+            json.key("Tags").list(|json| tags.iter().take(ITEMS_MAX).for_each(|tag| json.text(tag)));
+            write_instances(json, &all, range);
+        });
+    })
+    .await
+}
+
+async fn node(call: Call) -> Outcome {
+    let (name, search) = (call.name("Missing node name")?, search_text(&call));
+    let range = range(&call, &search, "from")?;
+    call.read(Scope::Overview, |view, json| {
+        let Some(entry) = visible_node(view, name) else { return json.null() };
+        json.object(|json| {
+            encode::node(json.key("Node"), entry.node());
+            json.key("Checks").list(|json| {
+                entry.checks().iter().for_each(|it| encode::check(json, it, (it.created, it.modified)));
+            });
+            write_instances(json, &view.instances_on(entry).collect::<Vec<_>>(), range);
+        });
+    })
+    .await
+}
+
+fn write_instances(json: &mut Json, all: &[&Arc<Instance>], range: ListRange<'_>) {
+    let (counts, part) = (all.iter().map(|instance| instance.health).collect(), range.of_instances(all));
+    json.key("Health").object(|json| write_counts(json, counts));
+    json.key("Matching").number(part.matching as u64);
+    json.key("Items").list(|json| part.items.iter().for_each(|instance| encode::instance(json, instance)));
+}
+
+/// Writes the keys with the numbers of instances.
+pub(super) fn write_counts(json: &mut Json, counts: HealthCounts) {
+    json.key("Instances").number(counts.total() as u64);
+    json.key("Passing").number(counts.passing as u64);
+    json.key("Warning").number(counts.warning as u64);
+    json.key("Critical").number(counts.critical as u64);
+}
+
+fn search_text(call: &Call) -> String {
+    fold(call.query.get("search").unwrap_or_default()).into_owned()
+}
+
+/// Returns the requested part of a list. The parameter `from` has the number of items before it.
+fn range<'a>(call: &Call, search: &'a str, from: &str) -> Result<ListRange<'a>, HttpError> {
+    let limit = number(call, "limit")?.unwrap_or(ITEMS).min(ITEMS_MAX);
+    Ok(ListRange { search, from: number(call, from)?.unwrap_or(0), limit })
+}
+
+/// Returns a parameter that is a number. `None` if it is missing.
+fn number(call: &Call, name: &str) -> Result<Option<usize>, HttpError> {
+    let parse = |text: &str| text.parse().map_err(|_| HttpError::bad(format!("Invalid value for ?{name}")));
+    call.query.get(name).map(parse).transpose()
+}
+
+fn list<T>(json: &mut Json, listed: ListPart<T>, mut write: impl FnMut(&mut Json, T)) {
+    json.object(|json| {
+        json.key("Total").number(listed.total as u64);
+        json.key("Failing").number(listed.failing as u64);
+        json.key("Matching").number(listed.matching as u64);
+        json.key("Items").list(|json| {
+            listed.items.into_iter().for_each(|item| json.object(|json| write(json, item)));
+        });
+    });
+}
+
+/// Returns the worst status of a node's own checks.
+fn status(entry: &NodeEntry) -> Status {
+    let statuses = entry.checks().iter().map(|check| &check.status);
+    statuses.max_by_key(|status| status.health()).cloned().unwrap_or(Status::Passing)
+}
