@@ -47,7 +47,7 @@
 #![forbid(unsafe_code)]
 
 pub use lictor_catalog::acl;
-pub mod agent;
+pub use lictor_agent as agent;
 use lictor_io::atomic_file;
 use lictor_cluster::auth;
 use lictor_io::backoff;
@@ -55,7 +55,7 @@ pub use lictor_catalog as catalog;
 pub use lictor_check as check;
 pub mod cli;
 pub use lictor_cluster as cluster;
-pub mod config;
+pub use lictor_agent::config;
 pub use lictor_dns as dns;
 use lictor_io::file_watch;
 use lictor_catalog::filter;

@@ -20,16 +20,20 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::shared::Shared;
-use crate::{
+use lictor_catalog::{Subscribe, Table, Topic};
+use lictor_cluster::{
+    Cluster, Identity,
+    pki::{CertificateInfo, SpiffeId, create_request},
+};
+use lictor_io::{
     atomic_file,
     backoff::Backoff,
-    catalog::{Subscribe, Table, Topic},
-    cluster::{Cluster, Identity},
     net::tls::{MeshAgents, Tls, provider},
-    pki::{CertificateInfo, SpiffeId, create_request},
-    raft::Raft,
-    rpc::{CallError, EnrollRequest},
     task::{spawn_blocking, spawn_until},
+};
+use lictor_raft::{
+    Raft,
+    rpc::{CallError, EnrollRequest},
 };
 
 /// Keeps the certificate of a client agent valid.

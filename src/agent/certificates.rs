@@ -5,13 +5,13 @@ use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 use rustls::pki_types::UnixTime;
 use tokio::time::sleep;
 
-use crate::{
+use lictor_io::{
     file_watch::FileWatch,
     net::tls::{Certificate, Tls},
-    rpc::AgentTls,
     task::spawn_blocking,
     telemetry::Metric,
 };
+use lictor_raft::rpc::AgentTls;
 
 /// Interval at which the files are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use nix::{
     fcntl::{Flock, FlockArg},
 };
 
-use crate::atomic_file;
+use lictor_io::atomic_file;
 
 /// Data directory, which stays locked until this is dropped.
 #[derive(Debug)]

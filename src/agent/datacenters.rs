@@ -6,12 +6,10 @@ use arc_swap::ArcSwap;
 use tokio::task::JoinSet;
 
 use super::freshness;
-use crate::{
-    catalog::Text,
-    cluster::{Cluster, Datacenter, Replica},
-    dns::{self, CatalogState, Freshness, UnknownDatacenters},
-    task::SpawnBoxed,
-};
+use lictor_catalog::Text;
+use lictor_cluster::{Cluster, Datacenter, Replica};
+use lictor_dns::{self as dns, CatalogState, Freshness, UnknownDatacenters};
+use lictor_io::task::SpawnBoxed;
 
 /// A datacenter as it was published.
 struct Known {

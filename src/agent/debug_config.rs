@@ -5,10 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use serde_json::{Value, json};
 
 use super::shared::Shared;
-use crate::{
-    check::format_duration,
-    cluster::{Acls, Identity},
-};
+use lictor_catalog::syntax::format_duration;
+use lictor_cluster::{Acls, Identity};
 
 /// Consul's port number of a disabled listener.
 const DISABLED: i32 = -1;

@@ -7,11 +7,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{
-    catalog::{Blob, Service, Text},
-    http::{Event, pattern},
-    msgpack,
-};
+use lictor_api::http::Event;
+use lictor_catalog::{Blob, Service, Text, filter::pattern, msgpack};
 
 #[derive(Debug)]
 pub struct Events {

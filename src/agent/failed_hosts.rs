@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use tokio::{sync::watch, time::sleep};
 
-use crate::{catalog::FailedHosts, gossip::Members};
+use lictor_catalog::FailedHosts;
+use lictor_gossip::Members;
 
 /// Pause after each update, because the DNS server then computes some of its tables again.
 const UPDATE_PAUSE: Duration = Duration::from_millis(500);

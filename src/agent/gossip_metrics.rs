@@ -1,10 +1,8 @@
 //! Metrics of the gossip pool. They have Consul's names where Consul has the same metric.
 
 use super::{members::status_counts, membership::Membership};
-use crate::{
-    gossip::{OpenError, Status},
-    telemetry::Metric,
-};
+use lictor_gossip::{OpenError, Status};
+use lictor_io::telemetry::Metric;
 
 impl Membership {
     pub(super) fn metrics(&self) -> Vec<Metric> {

@@ -3,10 +3,8 @@
 use std::net::SocketAddr;
 
 use super::{port_conflict, settings::Settings};
-use crate::{
-    cluster::Identity,
-    http::{BindError, GrpcServer},
-};
+use lictor_api::http::{BindError, GrpcServer};
+use lictor_cluster::Identity;
 
 /// Binds `ports.grpc`, and `ports.grpc_tls` if it has its default. Call this after the other listeners are bound, so
 /// that these ports never take their addresses.

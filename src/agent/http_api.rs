@@ -5,11 +5,11 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use tracing::Level;
 
 use super::{host, members, metrics, shared::Shared, wan};
-use crate::{
-    catalog::{Coordinate, Text, View},
-    http::{About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, Pending},
-    task::spawn_blocking,
+use lictor_api::http::{
+    About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, Pending,
 };
+use lictor_catalog::{Coordinate, Text, View};
+use lictor_io::task::spawn_blocking;
 
 /// Error for requests about the pool between datacenters.
 const NO_WAN: &str =

@@ -10,10 +10,8 @@ use std::{
 use arc_swap::ArcSwap;
 use tokio::time;
 
-use crate::{
-    catalog::Network,
-    dns::{Settings, is_private},
-};
+use lictor_catalog::Network;
+use lictor_dns::{Settings, is_private};
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -12,11 +12,8 @@ use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use super::join_command;
-use crate::{
-    backoff::Backoff,
-    gossip::{JoinOutcome, Pool, Status},
-    net,
-};
+use lictor_gossip::{JoinOutcome, Pool, Status};
+use lictor_io::{backoff::Backoff, net};
 
 /// Address of a member as the operator wrote it: an IP address or host name, with or without a port. In the
 /// configuration, it may also be a command that prints such addresses.
@@ -214,7 +211,7 @@ impl JoinSettings {
             let pause = self.pause_after(failed);
             tracing::warn!(
                 cluster,
-                retry_interval = crate::check::format_duration(pause.as_nanos() as i64),
+                retry_interval = lictor_catalog::syntax::format_duration(pause.as_nanos() as i64),
                 error = errors.join("; "),
                 "Join cluster failed, will retry"
             );

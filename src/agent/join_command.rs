@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::net;
+use lictor_io::net;
 
 /// Time after which the command is killed with its child processes.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,10 +1,8 @@
 //! Lists and changes the gossip keys of both pools. They start with the same key.
 
 use super::shared::Shared;
-use crate::{
-    gossip::{Key, Operation, Pool},
-    http::{KeyOperation, KeyReport, KeyScope},
-};
+use lictor_api::http::{KeyOperation, KeyReport, KeyScope};
+use lictor_gossip::{Key, Operation, Pool};
 
 impl Shared {
     /// Runs an operation on the members in `scope`.

@@ -3,10 +3,8 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use super::join::{JoinAddress, failure};
-use crate::{
-    gossip::{Member, Pool, Status},
-    http,
-};
+use lictor_api::http;
+use lictor_gossip::{Member, Pool, Status};
 
 /// Joins the member at an address, as `/v1/agent/join` does. `own` is the gossip address of this agent.
 ///

@@ -17,16 +17,16 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{events::Events, history::History, join::JoinSettings, members::http_member, port_conflict};
-use crate::{
-    catalog::{Coordinate, Network, NodeCoordinate, Subscribe, Text, Topic, fold},
-    check::format_duration,
-    cluster::{COMPATIBLE_VERSION, Cluster, Identity, now},
-    gossip::{self, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, Timing, UserEvent},
-    http::{self, AgentEvent},
-    local::Registrations,
-    raft::Leadership,
-    telemetry::Counter,
+use lictor_api::http::{self, AgentEvent};
+use lictor_catalog::{
+    Coordinate, Network, NodeCoordinate, Subscribe, Text, Topic, fold, syntax::format_duration,
 };
+use lictor_cluster::{COMPATIBLE_VERSION, Cluster, Identity, local::Registrations, now};
+use lictor_gossip::{
+    self as gossip, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, Timing, UserEvent,
+};
+use lictor_io::telemetry::Counter;
+use lictor_raft::Leadership;
 
 /// Settings of the gossip pool.
 #[derive(Clone, Debug, PartialEq)]

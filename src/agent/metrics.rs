@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::{certificates, shared::Shared};
-use crate::{
-    catalog::View,
-    cluster::COMPATIBLE_VERSION,
-    http::ByteStream,
+use lictor_api::http::ByteStream;
+use lictor_catalog::View;
+use lictor_cluster::COMPATIBLE_VERSION;
+use lictor_io::{
     task::spawn_blocking,
     telemetry::{Interval, LogLines, Metric, ReadSummary, Summary, process_metrics},
 };

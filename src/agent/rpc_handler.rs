@@ -3,17 +3,17 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use crate::{
+use lictor_api::http::ForwardHandler;
+use lictor_catalog::{
+    Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text, View, ZoneWrite,
     acl::{Operation, Resource, Right},
-    catalog::{Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text, View, ZoneWrite},
-    cluster::{Cluster, Sender, Server, TokenScope},
-    dns::{self, ForwardedQuery},
-    http::ForwardHandler,
-    rpc::{
-        self, Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse, HttpRequest,
-        HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest,
-        ServerIdentity, SignRequest, SignResponse, StreamList, TokenRequest, TokenResponse,
-    },
+};
+use lictor_cluster::{Cluster, Sender, Server, TokenScope};
+use lictor_dns::{self as dns, ForwardedQuery};
+use lictor_raft::rpc::{
+    self, Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse, HttpRequest,
+    HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest,
+    ServerIdentity, SignRequest, SignResponse, StreamList, TokenRequest, TokenResponse,
 };
 
 pub struct RpcHandler {

@@ -6,14 +6,17 @@ use std::{
 };
 
 use super::{data_dir::DataDir, membership::PoolSettings, socket_activation::Activation};
-use crate::{
-    catalog::Autopilot,
-    check::{self, Definition, ServiceDefinition},
-    cluster::{AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits},
-    dns, gossip, http, local,
+use lictor_api::http;
+use lictor_catalog::Autopilot;
+use lictor_check::{self as check, Definition, ServiceDefinition};
+use lictor_cluster::{AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits, local};
+use lictor_dns as dns;
+use lictor_gossip as gossip;
+use lictor_io::{
     net::tls::{self, Tls},
-    rpc, telemetry,
+    telemetry,
 };
+use lictor_raft::rpc;
 
 /// Settings that a reload can change.
 #[derive(Clone, Debug)]

@@ -17,17 +17,16 @@ use super::{
     wan::Wan,
     zones::Zones,
 };
-use crate::{
-    check,
-    cluster::Cluster,
-    dns, http,
-    local::Registrations,
-    mesh::Mesh,
+use lictor_api::http;
+use lictor_check as check;
+use lictor_cluster::{Cluster, local::Registrations};
+use lictor_dns as dns;
+use lictor_io::{
     net::tls::{self, Loaded, Tls},
-    rpc,
     telemetry::{Monitor, Telemetry},
-    xds::Xds,
 };
+use lictor_mesh::{Mesh, xds::Xds};
+use lictor_raft::rpc;
 
 /// The parts of a running agent that its tasks share.
 pub struct Shared {

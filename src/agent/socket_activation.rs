@@ -12,7 +12,7 @@ use std::{
 use listenfd::ListenFd;
 use socket2::SockRef;
 
-use crate::dns;
+use lictor_dns as dns;
 
 /// Inherited sockets by their use.
 #[derive(Default)]

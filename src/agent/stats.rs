@@ -2,13 +2,11 @@
 //! lictor are 0.
 
 use super::{members::status_counts, shared::Shared};
-use crate::{
-    catalog::{Subscribe, Text},
-    check::Kind,
-    cluster::{COMPATIBLE_VERSION, Replica},
-    gossip,
-    raft::{ProposeError, Raft},
-};
+use lictor_catalog::{Subscribe, Text};
+use lictor_check::Kind;
+use lictor_cluster::{COMPATIBLE_VERSION, Replica};
+use lictor_gossip as gossip;
+use lictor_raft::{ProposeError, Raft};
 
 /// Names and values of the statistics, by section.
 type Stats = Vec<(Text, Vec<(Text, Text)>)>;

@@ -8,13 +8,11 @@ use std::{future::pending, net::IpAddr, sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    catalog::{Command, ReadRules, Subscribe, Table, TokenError, Topic, ZoneSettings, ZoneWrite},
-    cluster::{Cluster, Sender, Server, TokenScope, unix_nanos},
-    dns::{self, Notifier, Primary},
-    raft::Leadership,
-    task::spawn_blocking,
-};
+use lictor_catalog::{Command, ReadRules, Subscribe, Table, TokenError, Topic, ZoneSettings, ZoneWrite};
+use lictor_cluster::{Cluster, Sender, Server, TokenScope, unix_nanos};
+use lictor_dns::{self as dns, Notifier, Primary};
+use lictor_io::task::spawn_blocking;
+use lictor_raft::Leadership;
 
 /// The task of one server.
 pub struct Marker {

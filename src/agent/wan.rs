@@ -13,13 +13,13 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::membership::{self, MemberCounters, PoolSettings};
-use crate::{
-    backoff::Backoff,
-    catalog::{Coordinate, Text, fold},
-    cluster::{Cluster, Datacenters, Identity, RemoteServer},
-    gossip::{self, DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags},
-    rpc,
+use lictor_catalog::{Coordinate, Text, fold};
+use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer};
+use lictor_gossip::{
+    self as gossip, DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags,
 };
+use lictor_io::backoff::Backoff;
+use lictor_raft::rpc;
 
 /// This server as a member of the pool.
 pub struct Wan {

@@ -8,11 +8,8 @@ use std::{
 use arc_swap::ArcSwap;
 use tokio::{sync::Notify, time};
 
-use crate::{
-    dns::{Settings, StaticZones, ZoneFiles, ZoneLoadEvent},
-    mutex::lock,
-    task::spawn_blocking,
-};
+use lictor_dns::{Settings, StaticZones, ZoneFiles, ZoneLoadEvent};
+use lictor_io::{mutex::lock, task::spawn_blocking};
 
 /// Interval at which the files are checked. A change is loaded by the second check that sees it, so that the
 /// file is complete.

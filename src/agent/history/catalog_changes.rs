@@ -5,11 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use crate::{
-    catalog::{
-        Catalog, Check, Health, Instance, Node, NodeEntry, RowKey, Status, Text, fold, output_or_reason,
-    },
-    http::AgentEvent,
+use lictor_api::http::AgentEvent;
+use lictor_catalog::{
+    Catalog, Check, Health, Instance, Node, NodeEntry, RowKey, Status, Text, fold, output_or_reason,
 };
 
 /// The catalog as it was at the last update. Changes between two updates count as one.
@@ -230,7 +228,7 @@ fn status_name(health: Health) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Command, Journal, Register, Service, Target};
+    use lictor_catalog::{Command, Journal, Register, Service, Target};
 
     /// A catalog with its journal, and the events that it causes.
     struct Fixture {

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use chrono::{DateTime, SecondsFormat, Utc};
 use tokio::sync::watch;
 
-use crate::http::AgentEvent;
+use lictor_api::http::AgentEvent;
 
 /// A list of the latest events. Clones share it.
 #[derive(Clone)]

@@ -5,13 +5,10 @@ use std::{future::pending, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{catalog_changes::CatalogChanges, latest::History, server_contact::ServerContact};
-use crate::{
-    catalog::{Topic, fold_key},
-    cluster::Cluster,
-    http::AgentEvent,
-    local::Registrations,
-    raft::{Leadership, Raft},
-};
+use lictor_api::http::AgentEvent;
+use lictor_catalog::{Topic, fold_key};
+use lictor_cluster::{Cluster, local::Registrations};
+use lictor_raft::{Leadership, Raft};
 
 /// Minimum time between two comparisons of the catalog. Changes in between are collected.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::http::AgentEvent;
+use lictor_api::http::AgentEvent;
 
 /// State of the connection between this client agent and the servers.
 #[derive(Default)]

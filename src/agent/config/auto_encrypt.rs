@@ -1,0 +1,59 @@
+//! Reads the block `auto_encrypt`, with which client agents get their certificates from the servers.
+
+use super::{reader::Fields, unsupported_keys::warn_of_ignored};
+use lictor_io::net::tls::AutoEncrypt;
+
+/// Reads the block, and reports invalid values.
+pub fn read(top: &mut Fields) -> AutoEncrypt {
+    let Some(mut block) = top.block("auto_encrypt") else { return AutoEncrypt::default() };
+    let mut switch = |key| {
+        let (is_on, path) = (block.bool(key) == Some(true), block.path(key));
+        // Agents that started with the flag must still reach the others.
+        let is_ignored = is_on && block.diagnostics.ignores_security(&path);
+        if is_ignored {
+            warn_of_ignored(block.diagnostics, &path, block.location_of(key));
+        }
+        is_on && !is_ignored
+    };
+    let mut settings =
+        AutoEncrypt { requests: switch("tls"), allows: switch("allow_tls"), ..AutoEncrypt::default() };
+    settings.dns_names = block.texts("dns_san").unwrap_or_default();
+    settings.dns_names.retain(|name| !name.is_empty() && name != "localhost");
+    for text in block.texts("ip_san").unwrap_or_default() {
+        match text.trim().parse() {
+            Ok(address) => settings.addresses.push(address),
+            Err(_) => block.warn("ip_san", format!("Cannot parse ip {text:?} from AutoEncrypt.IPSAN")),
+        }
+    }
+    block.finish();
+    settings
+}
+
+/// Checks the block against the other settings of the agent.
+pub fn check(top: &mut Fields, config: &super::Config) {
+    let Some(block) = top.block("auto_encrypt") else { return };
+    let tls = &config.agent.reloadable.tls;
+    let (AutoEncrypt { requests, allows, .. }, rpc) = (&tls.auto_encrypt, &tls.internal_rpc);
+    if *requests && config.server {
+        block.error("tls", "auto_encrypt.tls can only be used on a client.");
+    } else if *requests && rpc.authorities.is_none() {
+        block.error("tls", "auto_encrypt.tls needs tls.internal_rpc.ca_file, to recognize the servers");
+    }
+    if !*allows {
+        return;
+    }
+    if !config.server {
+        block.error("allow_tls", "auto_encrypt.allow_tls can only be used on a server.");
+    } else if rpc.identity.is_none() || rpc.authorities.is_none() {
+        let text = "auto_encrypt.allow_tls needs ca_file, cert_file and key_file in tls.internal_rpc";
+        block.error("allow_tls", text);
+    } else if !config.agent.mesh.is_enabled {
+        block.error(
+            "allow_tls",
+            "auto_encrypt.allow_tls needs the service mesh, which is off; see the block connect",
+        );
+    } else if !rpc.verify_incoming {
+        let text = "if auto_encrypt.allow_tls is turned on, tls.internal_rpc.verify_incoming should be enabled, because agents without a certificate are admitted otherwise";
+        block.warn("allow_tls", text);
+    }
+}

@@ -1,0 +1,239 @@
+//! Reads the configuration sources into trees, and merges them in the order of their priority.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use ahash::AHashMap;
+
+use super::{
+    Flags,
+    file_text::{self, FILE_BYTES_MAX},
+    reader::Diagnostics,
+};
+use lictor_catalog::syntax::{Diagnostic, Kind, Member, SourceLocation, Value, hcl, json};
+use lictor_io::file_watch::{self, FileStates};
+
+/// Syntax of a configuration file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Hcl,
+    Json,
+}
+
+impl Format {
+    pub fn parse(word: &str) -> Result<Format, &'static str> {
+        match word {
+            "hcl" => Ok(Format::Hcl),
+            "json" => Ok(Format::Json),
+            _ => Err("-config-format must be either 'hcl' or 'json"),
+        }
+    }
+
+    fn from_path(path: &Path) -> Option<Format> {
+        path.extension().and_then(|extension| Format::parse(extension.to_str()?).ok())
+    }
+}
+
+/// Maps whose keys the user chooses. Only these keys are case-sensitive.
+const FREE_MAPS: &[&str] = &["node_meta", "service_ttl", "response_headers"];
+/// Keys whose value is a list of blocks.
+const BLOCK_LISTS: &[&str] = &["watches", "managed_service_provider"];
+/// Maximum size of all files together. Beyond it, no file is parsed.
+const ALL_BYTES_MAX: u64 = 64 << 20;
+/// Maximum number of entries in a directory. A directory with more is an error.
+const ENTRIES_MAX: usize = 50_000;
+
+/// Reads all sources in order of increasing priority: list flags, files, other flags, `-hcl` texts.
+pub fn read(flags: &Flags, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
+    let mut lists = Vec::new();
+    merge(&mut lists, flags.keys.lists.clone());
+    let mut trees = vec![lists];
+    let paths: Vec<PathBuf> =
+        flags.paths.iter().flat_map(|path| files(Path::new(path), flags.format, diagnostics)).collect();
+    // Files above their own limit are reported by name.
+    let sizes = paths.iter().filter_map(|path| Some(fs::metadata(path).ok()?.len()));
+    let bytes: u64 = sizes.filter(|bytes| *bytes <= FILE_BYTES_MAX).sum();
+    if bytes > ALL_BYTES_MAX {
+        let (paths, max) = (flags.paths.join(", "), ALL_BYTES_MAX >> 20);
+        let text =
+            format!("the configuration files in {paths} have {bytes} bytes; expected at most {max} MiB");
+        diagnostics.error(SourceLocation::default(), text);
+    } else {
+        trees.extend(paths.iter().filter_map(|file| read_file(file, flags.format, diagnostics)));
+    }
+    let mut scalars = Vec::new();
+    merge(&mut scalars, flags.keys.scalars.clone());
+    trees.push(scalars);
+    for (at, fragment) in flags.fragments.iter().enumerate() {
+        let file: Arc<str> = format!("flags-{at}.hcl").into();
+        trees.extend(into_members(hcl::parse_config(&file, fragment), diagnostics));
+    }
+    trees
+}
+
+/// Returns the state of all configuration files.
+pub fn file_states(flags: &Flags) -> FileStates {
+    // `read` reports problems.
+    let ignored = Diagnostics::default();
+    file_watch::file_states(
+        flags.paths.iter().flat_map(|path| files(Path::new(path), flags.format, &ignored)),
+    )
+}
+
+/// Replaces each list of one block by this block. Programs that convert HCL to JSON write all blocks as lists.
+pub fn unwrap_blocks(members: &mut [Member]) {
+    for Member { key, value } in members {
+        if BLOCK_LISTS.iter().any(|list| key.eq_ignore_ascii_case(list)) {
+            continue;
+        }
+        if let Kind::List(items) = &mut value.kind
+            && let [Value { kind: Kind::Object(_), .. }] = items[..]
+        {
+            *value = items.remove(0);
+        }
+        if let Kind::Object(inner) = &mut value.kind {
+            unwrap_blocks(inner);
+        }
+    }
+}
+
+/// Merges `later` into `base`. Lists are appended, blocks and maps are merged, and other values are replaced.
+pub fn merge(base: &mut Vec<Member>, later: Vec<Member>) {
+    merge_as(base, later, str::to_lowercase);
+}
+
+fn merge_as(base: &mut Vec<Member>, later: Vec<Member>, name: fn(&str) -> String) {
+    let mut known: AHashMap<String, usize> =
+        base.iter().enumerate().map(|(at, member)| (name(&member.key), at)).collect();
+    for member in later {
+        let key = name(&member.key);
+        let Some(existing) = known.get(&key).and_then(|at| base.get_mut(*at)) else {
+            known.insert(key, base.len());
+            base.push(member);
+            continue;
+        };
+        let normalize = if FREE_MAPS.contains(&key.as_str()) { str::to_string } else { str::to_lowercase };
+        match (&mut existing.value.kind, member.value) {
+            (_, Value { kind: Kind::Null, .. }) => {}
+            (Kind::Object(existing), Value { kind: Kind::Object(members), .. }) => {
+                merge_as(existing, members, normalize)
+            }
+            (Kind::List(existing), Value { kind: Kind::List(values), .. }) => existing.extend(values),
+            (_, later) => existing.value = later,
+        }
+    }
+}
+
+/// Returns a file, or the files in a directory sorted by name. Files with other extensions than `.hcl` and
+/// `.json` are skipped there.
+fn files(path: &Path, format: Option<Format>, diagnostics: &Diagnostics) -> Vec<PathBuf> {
+    let known = |path: &Path| format.is_some() || Format::from_path(path).is_some();
+    let display_path = path.display();
+    let paths = match fs::metadata(path) {
+        Ok(found) if found.is_dir() => list(path, ENTRIES_MAX),
+        Ok(_) if known(path) => return vec![path.to_path_buf()],
+        Ok(_) => {
+            let text = format!(
+                "file {display_path} has unknown extension; must be .hcl or .json, or config format must be set"
+            );
+            diagnostics.error(SourceLocation::default(), text);
+            return vec![];
+        }
+        Err(error) => Err(error),
+    };
+    let paths = paths.unwrap_or_else(|error| {
+        let text = format!(
+            "config: Open failed on {display_path}. open {display_path}: {}",
+            display_io_error(&error)
+        );
+        diagnostics.error(SourceLocation::default(), text);
+        vec![]
+    });
+    let (read, skipped): (Vec<PathBuf>, Vec<PathBuf>) = paths.into_iter().partition(|file| known(file));
+    for file in skipped {
+        let must = "extension must be .hcl or .json, or config format must be set";
+        diagnostics.warn(SourceLocation::default(), format!("skipping file {}, {must}", file.display()));
+    }
+    read
+}
+
+/// Returns the regular files in a directory, sorted by name. Others are left out, because reading a pipe
+/// might never end.
+fn list(directory: &Path, entries_max: usize) -> io::Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(directory)?
+        .map(|entry| entry.map(|entry| entry.path()))
+        .take(entries_max + 1)
+        .collect::<io::Result<Vec<PathBuf>>>()?;
+    if paths.len() > entries_max {
+        return Err(io::Error::other(format!("the directory has more than {entries_max} entries")));
+    }
+    paths.retain(|path| fs::metadata(path).map_or(true, |found| found.is_file()));
+    paths.sort_by(|a, b| a.as_os_str().cmp(b.as_os_str()));
+    Ok(paths)
+}
+
+/// Parses a file. Returns `None` if it is empty or invalid.
+fn read_file(path: &Path, format: Option<Format>, diagnostics: &Diagnostics) -> Option<Vec<Member>> {
+    let file: Arc<str> = path.display().to_string().into();
+    let report = |text: String| {
+        diagnostics.error(SourceLocation { file: file.clone(), line: 0, column: 0 }, text);
+    };
+    let bytes = file_text::read(path);
+    let bytes = bytes
+        .map_err(|error| report(format!("config: ReadFile failed: {}", display_io_error(&error))))
+        .ok()?;
+    let Some(bytes) = bytes else {
+        report(format!("the file is too large; expected at most {} MiB", FILE_BYTES_MAX >> 20));
+        return None;
+    };
+    let text = file_text::decode(bytes).map_err(|error| report(format!("failed to parse: {error}"))).ok()?;
+    if text.trim_start_matches('\u{feff}').trim().is_empty() {
+        return None;
+    }
+    let parsed = match format.or(Format::from_path(path)) {
+        Some(Format::Json) => json::parse(&file, &text),
+        _ => hcl::parse_config(&file, &text),
+    };
+    into_members(parsed, diagnostics)
+}
+
+/// Returns the members of the object that a file contains. Reports an error if it contains something else.
+fn into_members(parsed: Result<Value, Diagnostic>, diagnostics: &Diagnostics) -> Option<Vec<Member>> {
+    let (location, reason) = match parsed {
+        Ok(Value { kind: Kind::Object(members), .. }) => return Some(members),
+        Ok(Value { kind: Kind::Null, .. }) => return None,
+        Ok(value) => {
+            let reason = format!("expected an object, found {}", value.type_name());
+            (value.location, reason)
+        }
+        Err(error) => (error.location, error.text),
+    };
+    diagnostics.error(location, format!("failed to parse: {reason}"));
+    None
+}
+
+/// Returns an I/O error in Consul's wording, which scripts may parse.
+pub fn display_io_error(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => "no such file or directory".into(),
+        io::ErrorKind::PermissionDenied => "permission denied".into(),
+        _ => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tempfile::TempDir;
+
+    #[test]
+    fn directory_with_too_many_entries_is_refused() {
+        let folder = TempDir::new().unwrap();
+        ["a.hcl", "b.hcl", "c"].iter().for_each(|name| fs::write(folder.path().join(name), "").unwrap());
+        assert_eq!(list(folder.path(), 3).unwrap().len(), 3);
+        assert_eq!(list(folder.path(), 2).unwrap_err().to_string(), "the directory has more than 2 entries");
+    }
+}
