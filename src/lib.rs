@@ -3,93 +3,209 @@
 //! A server keeps the catalog of its datacenter in memory and in a Raft log. Client agents answer queries
 //! from a replica of it, and send writes to a server over RPC. Servers of several datacenters are connected by gossip.
 //!
-//! ```text
-//! configuration files, HTTP API ─> local <─results─ check
-//!                                    │ commands
-//!                                    v
-//!                                 cluster ─> raft ─> catalog ─> DNS and HTTP responses
-//! ```
-//!
-//! Each module may depend only on modules that come after it in this list, and `tests/repository/tidy.rs` has the exact rules:
-//! - [`cli`]: command line
-//! - [`config`]: reads files and flags into one validated configuration
-//! - [`agent`]: starts, reloads and stops the other modules; membership in the gossip pool
-//! - [`http`]: HTTP API under `/v1/`
-//! - `xds`: configures Envoy
-//! - `mesh`: roots, leaves, intentions and upstreams that this agent follows and stores
-//! - `watch`: waits for changes of the catalog on behalf of a client
-//! - `auth`: rights of requests; logins with JWTs
-//! - [`local`]: services and checks that are registered on this agent, and their anti-entropy
-//! - [`cluster`]: reads and writes the catalog through the servers of the datacenter; tasks of the leader
-//! - [`dns`]: DNS server: queries for the catalog and for zone files, and forwarding to recursors
-//! - [`raft`]: replicated log and snapshots of the catalog
-//! - [`rpc`]: requests between agents
-//! - [`gossip`]: membership, failure detection and user events
-//! - [`check`]: runs health checks
-//! - `publish`: publishes versions of a catalog, and wakes the readers that wait for changes
-//! - `pki`: creates and signs certificates
-//! - [`telemetry`]: counters, metrics and logs
-//! - [`net`]: TCP listeners and connections, with limits per client; host names
-//! - `journal`, `atomic_file`: append-only files with checksums, and files that are replaced atomically
-//! - `threads`, `task`: threads that are reserved for heartbeats and gossip; starts tasks
-//! - `backoff`: pauses between attempts
-//! - `mutex`: locks that ignore poisoning
-//! - `file_watch`: detects changed files
-//! - `plain_text`: reads text files in UTF-16 or with other line ends
-//! - `suggest`: finds the name that a user probably meant
-//! - [`catalog`]: replicated state and the commands that change it, without I/O
-//! - [`acl`]: rules of access control, and decisions with them
-//! - `msgpack`: encoding of stored records and of messages between agents
-//! - `filter`: expressions that select records
-//! - `pattern`: syntax and limits of the regular expressions that clients send
-//! - [`syntax`]: parsers for HCL, JSON and durations, and decoding by Consul's rules
+//! The code is in the crates `lictor-*`, one in each folder of `src`. `docs/architecture.md` shows how they depend on each
+//! other. This crate is their stable interface: it names each item that a release has published. Other public items of
+//! those crates, and members that are hidden in the documentation, can change in any version.
 
-#![forbid(unsafe_code)]
+/// Rules of access control, and decisions with them.
+pub mod acl {
+    pub use lictor_catalog::acl::{
+        Authorizer, Builtin, Decision, DefaultPolicy, InvalidRight, Level, Match, NamedRules, Operation,
+        Resource, Right, Rule, Rules, RulesError, is_identity_name, node_identity_rules,
+        service_identity_rules,
+    };
+}
 
-pub use lictor_catalog::acl;
-pub use lictor_agent as agent;
-use lictor_io::atomic_file;
-use lictor_cluster::auth;
-use lictor_io::backoff;
-pub use lictor_catalog as catalog;
-pub use lictor_check as check;
-pub mod cli;
-pub use lictor_cluster as cluster;
-pub use lictor_agent::config;
-pub use lictor_dns as dns;
-use lictor_io::file_watch;
-use lictor_catalog::filter;
-#[cfg(test)]
-#[path = "../tests/fuzz/shared/mod.rs"]
-mod fuzz;
-pub use lictor_gossip as gossip;
-pub use lictor_api::http;
-use lictor_io::journal;
-pub use lictor_cluster::local;
-use lictor_mesh as mesh;
-use lictor_catalog::msgpack;
-use lictor_io::mutex;
-pub use lictor_io::net;
-use lictor_catalog::pattern;
-use lictor_cluster::pki;
-use lictor_io::plain_text;
-use lictor_raft::publish;
-pub use lictor_raft as raft;
-#[cfg(test)]
-#[path = "../tests/cases/reference/page.rs"]
-mod reference_page;
-pub use lictor_raft::rpc;
-use lictor_catalog::suggest;
-pub use lictor_catalog::syntax;
-use lictor_io::task;
-pub use lictor_io::telemetry;
-use lictor_io::threads;
-use lictor_cluster::watch;
-use lictor_mesh::xds;
+/// Starts, reloads and stops an agent.
+pub mod agent {
+    pub use lictor_agent::{
+        Activation, Agent, Configured, DataDir, IgnoredSecurity, JoinAddress, JoinSettings,
+        ParseJoinAddressError, PoolSettings, ReadConfig, Reloadable, Resources, Settings,
+    };
 
-#[cfg(any(test, fuzzing))]
-pub use auth::fuzz as auth_fuzz;
-#[cfg(any(test, fuzzing))]
-pub use pki::fuzz as pki_fuzz;
-#[cfg(any(test, fuzzing))]
-pub use xds::fuzz as xds_fuzz;
+    pub mod port_conflict {
+        pub use lictor_agent::port_conflict::{Holder, explain, holders};
+    }
+}
+
+/// The replicated state, and the commands that change it.
+pub mod catalog {
+    pub use lictor_catalog::{
+        ANONYMOUS, Access, AclDifference, AclExport, AclId, AclRefusal, AclRow, AclWrite, Answer, Applied,
+        AuthMethod, Authorization, Authorizers, Autopilot, Behavior, BindingRule, Blob, Bootstrap,
+        COMMAND_VERSION, COMMAND_VERSION_MIN, CaRoot, CaRoots, CaSettings, CaState, Caller, Catalog, Changes,
+        Check, Chunk, CloneToken, Command, Coordinate, Denied, DnsTarget, Entry, EntryWrite, Exclusion,
+        FailedHosts, Failover, FailoverTarget, FormerCatalog, Health, HealthCounts, Indexes, Instance,
+        Intermediate, InvalidMesh, InvalidMeta, InvalidTemplate, Journal, Key, KeyKind, KvOp, KvVerb,
+        KvWrite, Link, Links, ListPart, ListRange, Locality, LockDelay, Map, Mismatch, Need, Network, Node,
+        NodeCoordinate, NodeEntry, NodeIdentity, NodeRow, Op, OpError, OpResult, Overview, OwnedRight,
+        ParseNetworkError, PermittedCatalog, Policy, Proxy, Query, QueryNotFound, QueryResult, QueryWrite,
+        ReadRules, ReadScope, Refusal, Register, ReplicaRow, ReplicaUpdate, Reply, Restore, Role, RoleWrite,
+        Row, RowKey, RowVerb, SERF_HEALTH, Secret, Service, ServiceAddress, ServiceEntry, ServiceIdentity,
+        ServiceQuery, ServiceRow, Session, SessionCheck, SessionWrite, SetAutopilot, SetCa, Source, Status,
+        Subscribe, Subscription, Table, Tables, Target, Template, Text, Token, TokenError, TokenWrite, Topic,
+        View, VirtualRange, WakeReason, Weights, ZoneSerial, ZoneSettings, ZoneWrite, check_mesh, check_meta,
+        fold,
+    };
+}
+
+/// Health checks.
+pub mod check {
+    pub use lictor_catalog::{
+        NODE_MAINTENANCE, SERVICE_MAINTENANCE, output_or_reason,
+        syntax::{DurationText, format_duration, parse_duration},
+    };
+    pub use lictor_check::{
+        Alias, CheckSpec, CheckUpdate, Counters, Definition, HttpProbe, Invalid, Kind, Runner,
+        ServiceDefinition, ServiceSpec, Settings, Thresholds, Tls, Trust, Verdict, cut_output, run_command,
+    };
+}
+
+/// The command line.
+pub mod cli {
+    pub use lictor_cli::main;
+
+    pub mod log {
+        pub use lictor_cli::log::{LevelHandle, start};
+    }
+}
+
+/// The servers of the datacenter, as an agent uses them.
+pub mod cluster {
+    pub use lictor_cluster::{
+        AclReplicationStatus, AclSettings, Acls, AgentSecrets, AgentTokens, Archive, COMPATIBLE_VERSION,
+        Cluster, ClusterTasks, Consistency, Contact, Datacenter, DatacenterError, Datacenters, DownPolicy,
+        Identity, MassFailure, MeshSettings, NodeCache, PeerName, Place, RemoteServer, Repeat, Replica,
+        ReplicaLimits, ReplicaSettings, ReplicaState, Resolution, Rules, Sender, ServerSettings,
+        ServerStatus, Suspicion, TokenPurpose, WriteError, affects_all_calls, unix_nanos,
+    };
+}
+
+/// Reads files and flags into one validated configuration.
+pub mod config {
+    pub use lictor_agent::config::{
+        Config, ConfigErrors, FlagError, Flags, Format, Handler, Log, Scripts, Watch, WatchParameters,
+        WatchTarget, command, file_states, is_switch, load, load_services, parse, parse_bool, parse_flags,
+    };
+}
+
+/// The DNS server.
+pub mod dns {
+    pub use lictor_dns::{
+        AnswerError, Authority, BindError, CatalogState, Client, Counters, Datacenter, Datacenters,
+        DeferredQueries, DomainRecursors, DuplicateAddress, ExplainedCheck, ExplainedConnection,
+        ExplainedInstance, ExplainedQuery, Explanation, ExtendedError, ForwardError, ForwardHandler,
+        ForwardedQuery, ForwardedResponse, Forwarder, Forwarding, Freshness, HttpsQueries, HttpsResponse,
+        InheritedSockets, KeyError, Level, Listeners, Outcome, PRIVATE_NETWORKS, PendingCatalog, Prefer,
+        Primary, PrivateKey, PublicKey, Published, QueryCount, QueryKind, QueryTransport, Recursion,
+        Recursor, RecursorProtocol, Responder, Response, ResponseRecord, Rights, Server, ServiceTtl,
+        Settings, Soa, StaticZones, Strategy, Subject, TcpLimits, TokenCatalogs, TransferSettings, Transport,
+        TransportSettings, UnknownDatacenters, View, ZoneFiles, ZoneKeys, ZoneLoadEvent, covers, explain,
+        is_private, private_networks,
+    };
+
+    #[cfg(target_os = "linux")]
+    pub mod udp_batch {
+        pub use lictor_dns::udp_batch::{Threads, Waiter, exchange};
+    }
+}
+
+/// Membership, failure detection and user events.
+pub mod gossip {
+    pub use lictor_gossip::{
+        BindError, Coordinates, Counters, DATACENTER_ID, Effect, Encryption, EndReason, JoinOutcome,
+        JournalEntry, Key, Keyring, Kind, Machine, Member, Members, OpenError, Operation, ParseKeyError,
+        Pool, PoolEnded, PoolEvent, PoolSettings, Query, Refusal, Report, RequestError, RequestId,
+        SavedState, Seal, SealSettings, Settings, StartError, Status, Tags, Timing, TooLarge, Traffic,
+        UnknownMember, UserEvent,
+    };
+}
+
+/// The HTTP API and the gRPC services.
+pub mod http {
+    pub use lictor_api::http::{
+        About, Agent, AgentEvent, Api, BindError, ByteStream, Counters, Event, ForwardHandler, GrpcServer,
+        Key, KeyOperation, KeyReport, KeyScope, Limits, Member, MemberStatus, Mode, PAGE_PATH, PROXY,
+        PageFiles, Pending, Rates, Refused, Server, Settings, Shape, UnixError, UnixSocket, decode_proxy,
+        response_header,
+    };
+    pub use lictor_catalog::filter::pattern;
+    pub use lictor_catalog::syntax::Json;
+}
+
+/// The services and checks that are registered on an agent.
+pub mod local {
+    pub use lictor_cluster::local::{
+        Change, ChangeError, Local, Owner, Registrations, Settings, Source, StorageThread, Unknown, node_id,
+        process_check_results, run,
+    };
+}
+
+/// Listeners, connections and host names.
+pub mod net {
+    pub use lictor_io::net::{
+        Accept, ClientLimiter, ClientLimits, LimitReached, Permit, bind, close_if_peer_dies,
+        close_if_peer_stalls, connect, connect_to_host, lookup, lookup_blocking, reachable_address, reason,
+        serve, unspecified_address,
+    };
+
+    pub mod http1 {
+        pub use lictor_io::net::http1::{RequestError, send_request};
+    }
+
+    pub mod tls {
+        pub use lictor_io::net::tls::{
+            AuthorityFiles, AutoEncrypt, Certificate, CipherSuiteError, ConnectionSettings, Connections,
+            HandshakeLog, IdentityFiles, Loaded, Missing, RecursorClients, Settings, Tls, TrustedServers,
+            Version, certificate_error, check_name, client_config, explain, parse_cipher_suite, provider,
+        };
+    }
+}
+
+/// The replicated log, and snapshots of the catalog.
+pub mod raft {
+    pub use lictor_catalog::msgpack::bytes_of;
+    pub use lictor_raft::{
+        ArchiveError, ArchiveHead, ArchiveSummary, ArchiveTable, Change, Connection, Counters, Leadership,
+        NoPeers, Peer, ProposeError, Raft, RecentChanges, Recovery, Server, ServerId, Settings, Stats,
+        Status, Timing, Transport, Types, inspect_archive,
+        publish::{Published, Publisher, Waiter, Waiters},
+        read_archive, write_archive,
+    };
+}
+
+/// Requests between agents.
+pub mod rpc {
+    pub use lictor_raft::rpc::{
+        Address, AgentTls, BindError, Body, CallError, Client, Connector, Counters, Description, DnsRequest,
+        DnsResponse, FailoverQuery, Failure, FollowRequest, FollowResponse, Handler, HttpRequest,
+        HttpResponse, Lane, LaneError, Lanes, Limits, Pending, Pieces, ProposeRequest, RaftConnection,
+        ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest, ReplicaStream, Rows, Server, ServerIdentity,
+        Settings, SignRequest, SignResponse, Signed, StreamList, TokenRequest, TokenResponse, pack_rows,
+        unpack_rows,
+    };
+}
+
+/// Parsers for HCL, JSON and durations.
+pub mod syntax {
+    pub use lictor_catalog::syntax::{
+        Diagnostic, DurationText, Kind, Member, SourceLocation, Value, format_duration, parse_duration,
+    };
+
+    pub mod hcl {
+        pub use lictor_catalog::syntax::hcl::parse;
+    }
+
+    pub mod json {
+        pub use lictor_catalog::syntax::json::{parse, parse_repeated};
+    }
+}
+
+/// Metrics and logs.
+pub mod telemetry {
+    pub use lictor_io::telemetry::{
+        Counter, Dogstatsd, Facility, Filter, Histogram, HistogramValue, INTERVAL, Interval, InvalidRule,
+        Line, LogFile, LogFileSettings, LogLines, Metric, Monitor, ReadSummary, SYSLOG_SOCKET, Settings,
+        Summary, SummaryValue, Syslog, Telemetry, Value, log_filter, nanos, process_metrics, send_statsd,
+    };
+}

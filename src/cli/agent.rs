@@ -15,7 +15,6 @@ use tokio::{
     sync::watch,
     time::{Interval, MissedTickBehavior, interval},
 };
-use uuid::Uuid;
 
 use super::{
     failure::{Failure, Outcome},
@@ -23,13 +22,14 @@ use super::{
     output::report,
     watches::Watches,
 };
-use crate::{
-    agent::{Activation, Agent, Configured, DataDir, Reloadable, Resources},
-    cluster::{COMPATIBLE_VERSION, Identity},
+use lictor_agent::{
+    Activation, Agent, Configured, DataDir, Reloadable, Resources,
     config::{Config, Flags, Watch, file_states, load},
+};
+use lictor_api::http::PAGE_PATH;
+use lictor_cluster::{COMPATIBLE_VERSION, Identity, local::node_id};
+use lictor_io::{
     file_watch::{FileStates, FileWatch},
-    http::PAGE_PATH,
-    local::node_id,
     net::{
         reachable_address,
         tls::{Loaded, Tls},
@@ -86,7 +86,7 @@ async fn run_agent(
 ) -> Outcome {
     let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose().map_err(Failure::new)?;
     let node_id = node_id(config.data_dir.as_deref(), config.node_id).map_err(Failure::new)?;
-    let identity = identity(&config, node_id);
+    let identity = config.identity(node_id);
     if !config.log.json {
         banner(&config, &identity);
     }
@@ -192,21 +192,6 @@ fn end(code: u8) -> Outcome {
     if code == 0 { Ok(()) } else { Err(Failure::silent(code)) }
 }
 
-fn identity(config: &Config, node_id: Uuid) -> Identity {
-    Identity {
-        node_name: config.node_name.as_str().into(),
-        node_id,
-        datacenter: config.datacenter.as_str().into(),
-        server: config.server,
-        bootstrap_expect: if config.may_bootstrap { 1 } else { config.bootstrap_expect },
-        advertise: config.advertise,
-        advertise_wan: config.advertise_wan,
-        server_port: config.server_port,
-        serf_lan_port: config.serf_lan_port,
-        serf_wan_port: config.serf_wan_port,
-    }
-}
-
 /// Returns the function that reloads the configuration from its sources. It warns about changed keys that
 /// need a restart, and keeps their old values.
 fn config_reader(
@@ -214,7 +199,7 @@ fn config_reader(
     started: Config,
     level: log::LevelHandle,
     watches: watch::Sender<Vec<Watch>>,
-) -> crate::agent::ReadConfig {
+) -> lictor_agent::ReadConfig {
     Box::new(move || {
         let config = load(&flags).map_err(|errors| errors.to_string())?;
         let ignored = &started.agent.ignored_security.keys;
@@ -230,7 +215,7 @@ fn config_reader(
             tracing::warn!(key, "this key has changed, and takes effect at the next start only");
         }
         let (fixed, reloadable) = (&started.agent.reloadable.dns, config.agent.reloadable);
-        let dns = crate::dns::Settings {
+        let dns = lictor_dns::Settings {
             domain: fixed.domain.clone(),
             alt_domain: fixed.alt_domain.clone(),
             datacenter: fixed.datacenter.clone(),
@@ -404,6 +389,3 @@ impl Drop for PidFile {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

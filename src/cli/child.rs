@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use crate::{net::reason, task::spawn};
+use lictor_io::{net::reason, task::spawn};
 
 /// How long to wait after each signal for the program to exit.
 pub(super) const EXIT_LIMIT: Duration = Duration::from_secs(5);

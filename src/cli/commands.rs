@@ -17,7 +17,7 @@ use super::{
     output::OutputFormat,
     reload, rtt, services, snapshot, status, tls, validate, version, watch,
 };
-use crate::config::{self, Flags};
+use lictor_agent::config::{self, Flags};
 
 #[derive(Subcommand)]
 pub enum Command {

@@ -15,7 +15,8 @@ use super::{
     flags::is_set,
     output::{print_json, print_line},
 };
-use crate::{catalog::config_entry::ConfigEntry, net::reason, plain_text};
+use lictor_catalog::config_entry::ConfigEntry;
+use lictor_io::{net::reason, plain_text};
 
 #[derive(Subcommand)]
 pub enum Config {

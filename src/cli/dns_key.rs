@@ -9,11 +9,9 @@ use super::{
     output::print,
     tls::create,
 };
-use crate::{
-    config::read_key,
-    dns::{PrivateKey, PublicKey},
-    net::reason,
-};
+use lictor_agent::config::read_key;
+use lictor_dns::{PrivateKey, PublicKey};
+use lictor_io::net::reason;
 
 #[derive(Subcommand)]
 pub enum DnsKey {

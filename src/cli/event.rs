@@ -38,7 +38,7 @@ pub async fn event(client: Client, arguments: Event) -> Outcome {
         return Err(Failure::new("Cannot provide tag filter without service filter."));
     }
     for (filter, text) in [("node", &node), ("service", &service), ("tag", &tag)] {
-        Regex::new(&crate::pattern::translate(text.as_deref().unwrap_or("")))
+        Regex::new(&lictor_catalog::pattern::translate(text.as_deref().unwrap_or("")))
             .context(&format!("Failed to compile {filter} filter regexp"))?;
     }
     client.agent_info().await.context("Error querying Consul agent")?;

@@ -7,7 +7,7 @@ use super::{
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, table},
 };
-use crate::dns::{
+use lictor_dns::{
     Condition, ConditionStatus, ExplainedConnection, ExplainedInstance, Explanation, ResponseRecord,
 };
 

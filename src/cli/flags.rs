@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::check;
+use lictor_catalog::syntax;
 
 /// Returns whether a flag has a value that is not empty. Empty values count as missing, as in Consul.
 pub fn is_set(value: &impl AsRef<str>) -> bool {
@@ -18,6 +18,6 @@ pub fn parse_pair(text: &str) -> Result<Pair, &'static str> {
 }
 
 pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    let nanos = check::parse_duration(text).ok().and_then(|duration| u64::try_from(duration.nanos).ok());
+    let nanos = syntax::parse_duration(text).ok().and_then(|duration| u64::try_from(duration.nanos).ok());
     nanos.map(Duration::from_nanos).ok_or("parse error: expected a duration such as 1m30s, not negative")
 }

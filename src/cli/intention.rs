@@ -11,10 +11,8 @@ use super::{
     flags::{Pair, parse_pair},
     output::{count, print, print_line, table},
 };
-use crate::{
-    catalog::config_entry::{Intention, WILDCARD},
-    telemetry::escape_controls,
-};
+use lictor_catalog::config_entry::{Intention, WILDCARD};
+use lictor_io::telemetry::escape_controls;
 
 #[derive(Subcommand)]
 pub enum Intentions {

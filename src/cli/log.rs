@@ -12,10 +12,8 @@ use tracing_subscriber::{
     Layer, Registry, filter::Targets, layer::Context, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
-use crate::{
-    config,
-    telemetry::{Line, LogFile, Monitor, SYSLOG_SOCKET, Syslog, log_filter},
-};
+use lictor_agent::config;
+use lictor_io::telemetry::{Line, LogFile, Monitor, SYSLOG_SOCKET, Syslog, log_filter};
 
 /// Changes the level of a running log.
 #[derive(Clone)]

@@ -11,7 +11,7 @@ use super::{
     failure::{Failure, Outcome, ResultExt},
     output::{print, value_text},
 };
-use crate::telemetry::escape_controls;
+use lictor_io::telemetry::escape_controls;
 
 #[derive(Args)]
 pub struct Maint {

@@ -97,7 +97,7 @@ impl Member {
 }
 
 pub async fn members(client: Client, arguments: Members) -> Outcome {
-    let status = Regex::new(&crate::pattern::translate(arguments.status.as_deref().unwrap_or("")))
+    let status = Regex::new(&lictor_catalog::pattern::translate(arguments.status.as_deref().unwrap_or("")))
         .context("Failed to compile status regexp")?;
     let segment = arguments.segment.filter(is_set).unwrap_or_else(|| "_all".into());
     let request = Request::get("/v1/agent/members")

@@ -12,7 +12,7 @@ use clap::Args;
 use serde_json::Value;
 
 use super::failure::{Failure, Outcome};
-use crate::telemetry::escape_controls;
+use lictor_io::telemetry::escape_controls;
 
 /// The flag of commands that can print JSON.
 #[derive(Args)]

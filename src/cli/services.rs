@@ -10,10 +10,8 @@ use super::{
     flags::{Pair, is_set, parse_pair},
     output::{print, print_error},
 };
-use crate::{
-    check::{CheckSpec, ServiceDefinition},
-    config::{Flags, load_services},
-};
+use lictor_agent::config::{Flags, load_services};
+use lictor_check::{CheckSpec, ServiceDefinition};
 
 #[derive(Args)]
 pub struct Deregister {
@@ -188,7 +186,7 @@ fn to_api_check(check: &CheckSpec) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::DurationText;
+    use lictor_catalog::syntax::DurationText;
 
     #[test]
     fn check_from_a_file_is_converted_for_the_api() {

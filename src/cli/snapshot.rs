@@ -18,13 +18,9 @@ use super::{
     flags::is_set,
     output::{OutputFormat, Progress, print, print_json, wide_table},
 };
-use crate::{
-    atomic_file::create_private,
-    cluster::COMPATIBLE_VERSION,
-    net::reason,
-    plain_text::read_data_file,
-    raft::{ArchiveHead, ArchiveSummary, inspect_archive},
-};
+use lictor_cluster::COMPATIBLE_VERSION;
+use lictor_io::{atomic_file::create_private, net::reason, plain_text::read_data_file};
+use lictor_raft::{ArchiveHead, ArchiveSummary, inspect_archive};
 
 #[derive(Args)]
 pub struct Inspect {

@@ -6,10 +6,8 @@ use super::{
     failure::{Failure, Outcome},
     output::{print, print_error},
 };
-use crate::{
-    config::{Config, Flags, Format, load},
-    dns::{ZoneFiles, ZoneLoadEvent},
-};
+use lictor_agent::config::{Config, Flags, Format, load};
+use lictor_dns::{ZoneFiles, ZoneLoadEvent};
 
 #[derive(Args)]
 pub struct Validate {

@@ -7,7 +7,7 @@ use super::{
 
 /// The version of Consul whose files, DNS and HTTP API lictor supports. Programs that check Consul's version
 /// get this one.
-const COMPATIBLE: &str = crate::cluster::COMPATIBLE_VERSION;
+const COMPATIBLE: &str = lictor_cluster::COMPATIBLE_VERSION;
 
 pub fn version(output: OutputFormat) -> Outcome {
     let own = env!("CARGO_PKG_VERSION");

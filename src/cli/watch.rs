@@ -15,10 +15,8 @@ use super::{
     kv,
     output::{print_error, print_exact, reformat},
 };
-use crate::{
-    backoff::Backoff,
-    config::{WatchParameters, WatchTarget, parse_bool},
-};
+use lictor_agent::config::{WatchParameters, WatchTarget, parse_bool};
+use lictor_io::backoff::Backoff;
 
 #[derive(Args, Default)]
 pub struct Watch {
@@ -250,7 +248,7 @@ mod tests {
     use clap::FromArgMatches;
 
     use super::*;
-    use crate::config;
+    use lictor_agent::config;
 
     fn parse(words: &str) -> Result<WatchTarget, String> {
         let words: Vec<String> = words.split(' ').map(String::from).collect();

@@ -10,12 +10,10 @@ use super::{
     client::{Client, ClientError},
     watch::Changes,
 };
-use crate::{
-    catalog::{Secret, Status},
-    check::{HttpProbe, Tls, Trust, format_duration, run_command},
-    config::{Config, Handler, Watch},
-    net::{reachable_address, tls::IdentityFiles},
-};
+use lictor_agent::config::{Config, Handler, Watch};
+use lictor_catalog::{Secret, Status, syntax::format_duration};
+use lictor_check::{HttpProbe, Tls, Trust, run_command};
+use lictor_io::net::{reachable_address, tls::IdentityFiles};
 
 /// Maximum run time of a program. It is then killed, because its watch cannot report changes while it runs.
 const PROGRAM_LIMIT: Duration = Duration::from_secs(600);
@@ -102,53 +100,45 @@ async fn run_watch(agent: AgentAddress, watch: Watch) -> Infallible {
     };
     loop {
         let (value, index) = changes.next(report).await;
-        match watch.handler.run(&(value + "\n"), index).await {
+        match run_handler(&watch.handler, &(value + "\n"), index).await {
             Ok(output) => tracing::debug!(watch = %watch.target, output, "watch handler completed"),
             Err(error) => tracing::error!(watch = %watch.target, error, "watch handler failed"),
         }
     }
 }
 
-impl Handler {
-    /// Runs the program or sends the request, and returns its output.
-    ///
-    /// # Errors
-    /// Returns how it failed.
-    async fn run(&self, value: &str, index: u64) -> Result<String, String> {
-        match self {
-            Handler::Program(arguments) => {
-                let (program, arguments) = arguments.split_first().ok_or("no program to run")?;
-                let mut command = Command::new(program);
-                command.args(arguments).env("CONSUL_INDEX", index.to_string());
-                let never = CancellationToken::new();
-                let ended =
-                    run_command(command, value.as_bytes(), &never, PROGRAM_LIMIT, OUTPUT_BYTES_MAX).await?;
-                let limit = format_duration(PROGRAM_LIMIT.as_nanos() as i64);
-                let ended = ended
-                    .ok_or_else(|| format!("{program} was killed, because it ran longer than {limit}"))?;
-                let output = String::from_utf8_lossy(&ended.output).trim_end().to_string();
-                match ended.code {
-                    Some(0) => Ok(output),
-                    Some(code) => Err(format!("{program}: exit status {code}: {output}")),
-                    None => Err(format!("{program} was killed: {output}")),
-                }
+/// Runs the program of a handler or sends its request, and returns its output.
+///
+/// # Errors
+/// Returns how it failed.
+async fn run_handler(handler: &Handler, value: &str, index: u64) -> Result<String, String> {
+    match handler {
+        Handler::Program(arguments) => {
+            let (program, arguments) = arguments.split_first().ok_or("no program to run")?;
+            let mut command = Command::new(program);
+            command.args(arguments).env("CONSUL_INDEX", index.to_string());
+            let never = CancellationToken::new();
+            let ended =
+                run_command(command, value.as_bytes(), &never, PROGRAM_LIMIT, OUTPUT_BYTES_MAX).await?;
+            let limit = format_duration(PROGRAM_LIMIT.as_nanos() as i64);
+            let ended =
+                ended.ok_or_else(|| format!("{program} was killed, because it ran longer than {limit}"))?;
+            let output = String::from_utf8_lossy(&ended.output).trim_end().to_string();
+            match ended.code {
+                Some(0) => Ok(output),
+                Some(code) => Err(format!("{program}: exit status {code}: {output}")),
+                None => Err(format!("{program} was killed: {output}")),
             }
-            Handler::Http { url, method, header, timeout, skip_verify } => {
-                let mut header = header.clone();
-                header.push(("Content-Type".into(), vec!["application/json".into()]));
-                header.push(("X-Consul-Index".into(), vec![index.to_string()]));
-                let tls = Tls { server_name: String::new(), skip_verify: *skip_verify };
-                let probe = HttpProbe {
-                    url,
-                    method,
-                    header: &header,
-                    body: value,
-                    follow_redirects: true,
-                    tls: &tls,
-                };
-                let result = probe.run(&Trust::default(), *timeout, OUTPUT_BYTES_MAX).await;
-                if result.status == Status::Passing { Ok(result.output) } else { Err(result.output) }
-            }
+        }
+        Handler::Http { url, method, header, timeout, skip_verify } => {
+            let mut header = header.clone();
+            header.push(("Content-Type".into(), vec!["application/json".into()]));
+            header.push(("X-Consul-Index".into(), vec![index.to_string()]));
+            let tls = Tls { server_name: String::new(), skip_verify: *skip_verify };
+            let probe =
+                HttpProbe { url, method, header: &header, body: value, follow_redirects: true, tls: &tls };
+            let result = probe.run(&Trust::default(), *timeout, OUTPUT_BYTES_MAX).await;
+            if result.status == Status::Passing { Ok(result.output) } else { Err(result.output) }
         }
     }
 }

@@ -78,7 +78,7 @@ impl Running {
 /// Returns `true` in a process where a handler panics if it reads a parameter that its route is described without.
 /// Elsewhere it runs the calling test in such a process, so that other tests are not affected.
 fn checks_parameters() -> bool {
-    let descriptions = std::fs::canonicalize("src/http/v1/routes.txt").unwrap();
+    let descriptions = std::fs::canonicalize("src/api/http/v1/routes.txt").unwrap();
     support::is_own_process(&[("LICTOR_DOCUMENTED_ROUTES", descriptions.display().to_string())])
 }
 

@@ -8,6 +8,8 @@ mod cli;
 mod config;
 mod differential;
 mod dns;
+#[path = "../fuzz/shared/mod.rs"]
+mod fuzz;
 mod gossip_sockets;
 mod http;
 mod leaks;

@@ -1,4 +1,4 @@
-//! Tests rules for the source code that no linter knows: dependencies between modules, module documentation and
+//! Tests rules for the source code that neither Cargo nor a linter knows: cycles of files, module documentation and
 //! wording.
 
 use std::{
@@ -6,126 +6,6 @@ use std::{
     fs,
     path::{Path, PathBuf},
 };
-
-/// Each module of the crate, and the modules that it may use. There are no cycles.
-#[rustfmt::skip]
-const DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("syntax", &[]),
-    ("acl", &["syntax"]),
-    ("filter", &["syntax"]),
-    ("catalog", &["syntax", "acl", "filter", "msgpack"]),
-    ("net", &[]),
-    ("telemetry", &["net"]),
-    ("publish", &["catalog", "telemetry"]),
-    ("check", &["syntax", "catalog", "telemetry", "net"]),
-    ("raft", &["acl", "catalog", "telemetry", "rpc", "msgpack", "publish"]),
-    ("rpc", &["catalog", "telemetry", "net", "msgpack"]),
-    ("gossip", &["catalog", "telemetry", "net"]),
-    ("dns", &["catalog", "telemetry", "net", "msgpack"]),
-    ("cluster", &["pki", "acl", "catalog", "telemetry", "raft", "rpc", "gossip", "msgpack", "publish"]),
-    ("local", &["catalog", "telemetry", "check", "rpc", "cluster"]),
-    ("watch", &["catalog", "rpc", "cluster", "auth"]),
-    ("auth", &["syntax", "acl", "filter", "catalog", "net", "rpc", "cluster"]),
-    ("mesh", &["pki", "acl", "filter", "auth", "catalog", "telemetry", "rpc", "cluster", "local"]),
-    ("xds", &["mesh", "pki", "syntax", "acl", "catalog", "telemetry", "cluster", "local"]),
-    ("http", &["xds", "mesh", "pki", "syntax", "acl", "filter", "auth", "watch", "catalog", "telemetry", "net", "check", "rpc", "dns", "cluster", "local", "msgpack", "publish"]),
-    ("agent", &["xds", "pki", "mesh", "acl", "catalog", "telemetry", "net", "check", "raft", "rpc", "gossip", "dns", "cluster", "local", "http", "msgpack", "publish"]),
-    ("config", &["pki", "syntax", "acl", "catalog", "telemetry", "net", "check", "rpc", "gossip", "dns", "cluster", "local", "http", "agent"]),
-    ("cli", &["xds", "mesh", "pki", "catalog", "telemetry", "net", "check", "raft", "dns", "cluster", "local", "http", "agent", "config"]),
-    ("journal.rs", &["atomic_file"]),
-    ("atomic_file.rs", &[]),
-    ("backoff.rs", &[]),
-    ("file_watch.rs", &[]),
-    ("msgpack", &[]),
-    ("mutex.rs", &[]),
-    ("pattern", &[]),
-    ("pki", &["catalog", "net"]),
-    ("plain_text.rs", &[]),
-    ("suggest.rs", &[]),
-    ("task.rs", &[]),
-    ("threads.rs", &[]),
-    ("lib.rs", &[]),
-    ("main.rs", &["cli"]),
-];
-
-/// Modules without dependencies that every module may use.
-const SHARED: &[&str] = &["msgpack", "pattern"];
-
-#[test]
-fn modules_use_only_their_allowed_dependencies() {
-    let mut errors = Vec::new();
-    let mut modules = Vec::new();
-    for (file, text) in sources("src") {
-        let module = file.components().nth(1).expect("src/…").as_os_str().to_string_lossy().into_owned();
-        let Some((_, allowed)) = DEPENDENCIES.iter().find(|(name, _)| *name == module) else {
-            errors.push(format!("{}: DEPENDENCIES does not contain the module {module}", file.display()));
-            continue;
-        };
-        let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-        let code = join_imports(code);
-        for used in code.iter().flat_map(|line| used_modules(line)) {
-            if used != module && !allowed.contains(&&*used) && !SHARED.contains(&&*used) {
-                errors.push(format!("{}: {module} must not use {used}", file.display()));
-            }
-        }
-        modules.push(module);
-    }
-    let removed = DEPENDENCIES.iter().find(|(name, _)| !modules.iter().any(|module| module == name));
-    assert_eq!(removed, None, "DEPENDENCIES contains a module that does not exist");
-    assert!(errors.is_empty(), "{}", errors.join("\n"));
-}
-
-/// Joins each import of several lines to one line, with the paths in its outermost braces only.
-fn join_imports<'a>(code: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let (mut joined, mut indentation) = (Vec::<String>::new(), None);
-    for line in code {
-        let (start, text) = (line.len() - line.trim_start().len(), line.trim_start());
-        match (indentation, joined.last_mut()) {
-            (Some(outer), _) if start == outer && text.starts_with('}') => indentation = None,
-            (Some(outer), Some(import)) => {
-                if start == outer + 4 && text.starts_with(|c: char| c.is_alphanumeric()) {
-                    *import += &format!("{}, ", text.trim_end_matches(','));
-                }
-            }
-            _ => {
-                indentation = (text == "use crate::{").then_some(start);
-                joined.push(line.into());
-            }
-        }
-    }
-    joined
-}
-
-/// Returns the modules of the crate that a line uses: `crate::x`, `crate::{x, y::z}` or `lictor::x`.
-fn used_modules(line: &str) -> Vec<String> {
-    let mut used = Vec::new();
-    for prefix in ["crate::", "lictor::"] {
-        for (at, _) in line.match_indices(prefix) {
-            let before = line[..at].chars().next_back();
-            if before.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':') {
-                continue;
-            }
-            let rest = &line[at + prefix.len()..];
-            let paths = rest.strip_prefix('{').map_or(vec![rest], |list| list.split(", ").collect());
-            let first_name = |path: &str| {
-                path.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>()
-            };
-            let is_module = |name: &String| DEPENDENCIES.iter().any(|(module, _)| module == name);
-            used.extend(paths.into_iter().map(first_name).filter(is_module));
-        }
-    }
-    used
-}
-
-#[test]
-fn used_modules_are_found() {
-    assert_eq!(used_modules("use crate::catalog::Map;"), ["catalog"]);
-    assert_eq!(used_modules("use crate::{catalog::{Map, Node}, check};"), ["catalog", "check"]);
-    assert_eq!(used_modules("    let x = crate::dns::Settings::default();"), ["dns"]);
-    let import = "use crate::{\n    acl::{\n        check,\n    },\n    dns,\n};\nuse crate::rpc;";
-    let joined = join_imports(import.lines());
-    assert_eq!(joined.iter().flat_map(|line| used_modules(line)).collect::<Vec<_>>(), ["acl", "dns", "rpc"]);
-}
 
 #[test]
 fn files_start_with_module_documentation() {
@@ -170,8 +50,9 @@ fn comments_and_names_are_in_plain_english() {
 fn handlers_check_rights_before_they_write() {
     let unchecked =
         ["propose_as_leader(", ".propose_for(", "registrations.change(", "registrations.update_check("];
-    let without_rights = ["src/http/v1/acl/bootstrap.rs", "src/http/v1/acl/login.rs"].map(Path::new);
-    let handlers = sources("src/http/v1").into_iter().filter(|(file, _)| !without_rights.contains(&&**file));
+    let without_rights = ["src/api/http/v1/acl/bootstrap.rs", "src/api/http/v1/acl/login.rs"].map(Path::new);
+    let handlers =
+        sources("src/api/http/v1").into_iter().filter(|(file, _)| !without_rights.contains(&&**file));
     let uses: Vec<String> = handlers
         .filter(|(_, text)| unchecked.iter().any(|function| text.contains(function)))
         .map(|(file, _)| file.display().to_string())
@@ -240,17 +121,26 @@ fn lossy_branches_are_found() {
 }
 
 #[test]
-fn unsafe_code_is_forbidden() {
-    assert!(fs::read_to_string("src/lib.rs").unwrap().contains("#![forbid(unsafe_code)]"));
+fn unsafe_code_is_forbidden_in_every_crate() {
+    let manifest = |folder: &Path| fs::read_to_string(folder.join("Cargo.toml")).unwrap();
+    assert!(manifest(Path::new(".")).contains("[workspace.lints.rust]\nunsafe_code = \"forbid\""));
+    for folder in crates().iter().chain([&PathBuf::from(".")]) {
+        assert!(manifest(folder).contains("[lints]\nworkspace = true"), "{}", folder.display());
+    }
+}
+
+/// Returns the folders of the crates in `src`.
+fn crates() -> Vec<PathBuf> {
+    let entries = fs::read_dir("src").unwrap().map(|entry| entry.unwrap().path());
+    entries.filter(|path| path.is_dir()).collect()
 }
 
 /// Without cycles, a file can be understood without the files that use it.
 #[test]
 fn files_have_no_import_cycles() {
-    for module in ["agent", "auth", "cli", "cluster", "dns", "filter", "http", "local", "pki", "rpc", "watch"]
-    {
+    for folder in crates() {
         let files =
-            sources(&format!("src/{module}")).into_iter().map(|(file, text)| (module_of(&file), text));
+            sources(folder.to_str().unwrap()).into_iter().map(|(file, text)| (module_of(&file), text));
         let files: BTreeMap<String, String> = files.collect();
         let mut left: BTreeMap<&str, Vec<String>> =
             files.iter().map(|(module, text)| (&**module, imported_files(module, text, &files))).collect();
@@ -269,39 +159,24 @@ fn files_have_no_import_cycles() {
     }
 }
 
-/// An item has one path, so that a reader finds the module that defines it.
+/// An item has one path, so that a reader finds the crate that defines it. The root names what it publishes, so that
+/// an item does not become a part of its interface by accident.
 #[test]
-fn modules_do_not_reexport_items_of_other_modules() {
-    /// Items that have moved since the release, and keep their released path.
-    const RELEASED: &[(&str, &str)] = &[
-        ("src/raft/mod.rs", "pub use crate::msgpack::bytes_of;"),
-        ("src/raft/mod.rs", "pub use crate::publish::{Published, Publisher, Waiter, Waiters};"),
-        ("src/check/mod.rs", "pub use crate::syntax::{DurationText, format_duration, parse_duration};"),
-        ("src/http/mod.rs", "pub use crate::filter::pattern;"),
-        (
-            "src/check/mod.rs",
-            "pub use crate::catalog::{NODE_MAINTENANCE, SERVICE_MAINTENANCE, output_or_reason};",
-        ),
-    ];
-    let mut reexports = Vec::new();
+fn only_the_root_reexports_items_of_other_crates() {
     for (file, text) in sources("src") {
-        let own = module_of(&file);
-        let own = own.split("::").nth(1).unwrap_or_default();
-        for line in text.lines().filter(|line| line.starts_with("pub use ")) {
-            let is_released = RELEASED.contains(&(&file.to_string_lossy(), line));
-            if !is_released && used_modules(line).iter().any(|used| used != own) {
-                reexports.push(format!("{}: {line}", file.display()));
-            }
-        }
+        let mut reexports = text.split("pub use lictor_").skip(1).filter_map(|rest| rest.split(';').next());
+        let is_allowed = |tree: &str| file == Path::new("src/lib.rs") && !tree.contains('*');
+        assert_eq!(reexports.find(|tree| !is_allowed(tree)), None, "{}", file.display());
     }
-    assert!(reexports.is_empty(), "{}", reexports.join("\n"));
 }
 
-/// Returns the module path of a file: `crate::dns::zones::lex` for `src/dns/zones/lex.rs`, `crate::dns` for
-/// `src/dns/mod.rs`.
+/// Returns the module path of a file in its crate: `crate::zones::lex` for `src/dns/zones/lex.rs`, `crate` for
+/// `src/dns/lib.rs`.
 fn module_of(file: &Path) -> String {
-    let path = file.with_extension("").display().to_string().replace('/', "::");
-    path.trim_end_matches("::mod").replacen("src", "crate", 1)
+    let file = file.with_extension("");
+    let names =
+        file.iter().skip(2).filter_map(|name| name.to_str()).filter(|name| !["mod", "lib"].contains(name));
+    names.fold("crate".into(), |path, name| format!("{path}::{name}"))
 }
 
 /// Returns the files that the `use` declarations of a file refer to. Declarations in inline modules are ignored.

@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::lookup::read_secret;
-use crate::cli::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     output::print,

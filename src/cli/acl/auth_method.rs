@@ -11,13 +11,11 @@ use super::{
     requests,
 };
 use crate::{
-    check::format_duration,
-    cli::{
-        client::{Client, ClientError, Request, Response},
-        failure::{Failure, Outcome, ResultExt},
-        flags::{is_set, parse_duration},
-    },
+    client::{Client, ClientError, Request, Response},
+    failure::{Failure, Outcome, ResultExt},
+    flags::{is_set, parse_duration},
 };
+use lictor_catalog::syntax::format_duration;
 
 #[derive(Args)]
 pub struct Create {

@@ -8,7 +8,7 @@ use super::{
     lookup::full_id,
     requests,
 };
-use crate::cli::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,

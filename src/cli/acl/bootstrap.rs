@@ -7,7 +7,7 @@ use super::{
     format::{Format, Kind},
     lookup::read_secret,
 };
-use crate::cli::{
+use crate::{
     client::{Client, Request},
     failure::{Outcome, ResultExt},
 };

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::cli::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     output::{print, value_text},

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::identities::{node_identity, service_identity};
-use crate::cli::output::value_text;
+use crate::output::value_text;
 
 /// Returns the lines after the simple fields of a token.
 pub fn rows(token: &Value) -> Vec<String> {

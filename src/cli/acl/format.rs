@@ -8,7 +8,7 @@ use super::{
     expanded,
     identities::{names, node_identity, service_identity},
 };
-use crate::cli::{
+use crate::{
     client::Response,
     failure::{Outcome, ResultExt},
     output::{OutputFormat, print, print_json, reformat, value_text},

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::cli::output::value_text;
+use crate::output::value_text;
 
 pub fn service_identity(identity: &Value) -> String {
     let datacenters = names(&identity["Datacenters"]);

@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{format::Kind, lookup::full_id};
-use crate::cli::{client::Client, failure::Failure};
+use crate::{client::Client, failure::Failure};
 
 #[derive(Args, Default)]
 pub struct PolicyLinks {

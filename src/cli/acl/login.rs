@@ -7,14 +7,11 @@ use serde_json::{Map, Value, json};
 
 use super::lookup::read_secret;
 use crate::{
-    atomic_file::create_private,
-    cli::{
-        client::{Client, Request},
-        failure::{Failure, Outcome, ResultExt},
-        flags::{Pair, is_set, parse_pair},
-    },
-    net::reason,
+    client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
+    flags::{Pair, is_set, parse_pair},
 };
+use lictor_io::{atomic_file::create_private, net::reason};
 
 #[derive(Args)]
 pub struct Login {

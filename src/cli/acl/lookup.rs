@@ -7,14 +7,11 @@ use serde_json::Value;
 
 use super::format::{Format, Kind};
 use crate::{
-    cli::{
-        client::{Client, ClientError, Request},
-        failure::{Failure, ResultExt},
-        flags::is_set,
-    },
-    net::reason,
-    plain_text::read_small_text,
+    client::{Client, ClientError, Request},
+    failure::{Failure, ResultExt},
+    flags::is_set,
 };
+use lictor_io::{net::reason, plain_text::read_small_text};
 
 /// Flags that select a policy or a role.
 #[derive(Args)]

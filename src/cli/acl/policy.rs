@@ -8,7 +8,7 @@ use super::{
     lookup::{Read, Selected, id_of, text_or_file},
     requests,
 };
-use crate::cli::{
+use crate::{
     client::{Client, ClientError, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,

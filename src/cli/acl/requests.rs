@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::format::{Format, Kind};
-use crate::cli::{
+use crate::{
     client::{Client, Request},
     failure::{Outcome, ResultExt},
     output::print,

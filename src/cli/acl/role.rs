@@ -9,7 +9,7 @@ use super::{
     lookup::{Read, Selected, full_id, id_of},
     requests,
 };
-use crate::cli::{
+use crate::{
     client::{Client, ClientError, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,

@@ -12,14 +12,12 @@ use super::{
     requests,
 };
 use crate::{
-    check::format_duration,
-    cli::{
-        client::{Client, Request},
-        failure::{Failure, Outcome, ResultExt},
-        flags::{is_set, parse_duration},
-        output::print_error,
-    },
+    client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
+    flags::{is_set, parse_duration},
+    output::print_error,
 };
+use lictor_catalog::syntax::format_duration;
 
 #[derive(Args)]
 pub struct Create {

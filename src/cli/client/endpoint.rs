@@ -4,7 +4,9 @@ use std::{fmt::Display, fs, path::PathBuf};
 
 use url::Url;
 
-use crate::{cli::output::print_error, config::parse_bool, net::reason, plain_text::read_small_text};
+use crate::output::print_error;
+use lictor_agent::config::parse_bool;
+use lictor_io::{net::reason, plain_text::read_small_text};
 
 #[derive(Debug, PartialEq)]
 pub enum Endpoint {

@@ -42,7 +42,7 @@ use super::{
     flags::is_set,
     output::print_error,
 };
-use crate::{
+use lictor_io::{
     net::{
         AnyStream, connect_to_host, reason,
         tls::{IdentityFiles, explain},

@@ -15,7 +15,7 @@ use hyper::{
 };
 use url::form_urlencoded;
 
-use crate::cli::output::Progress;
+use crate::output::Progress;
 
 /// Timeout of a request that does not set its own.
 pub const DEADLINE: Duration = Duration::from_secs(60);

@@ -9,10 +9,8 @@ use rustls::{
 };
 
 use super::endpoint::boolean;
-use crate::{
-    cli::flags::is_set,
-    net::tls::{AuthorityFiles, IdentityFiles, TrustedServers, client_config, provider},
-};
+use crate::flags::is_set;
+use lictor_io::net::tls::{AuthorityFiles, IdentityFiles, TrustedServers, client_config, provider};
 
 #[derive(Args, Clone, Default)]
 #[command(next_help_heading = "Connection to the agent")]

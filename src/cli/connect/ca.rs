@@ -5,7 +5,7 @@ use std::{fs::File, io::Read};
 use clap::Args;
 use serde_json::Value;
 
-use crate::cli::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     output::{print, print_bytes, print_exact, reformat, value_text},

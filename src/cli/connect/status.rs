@@ -4,13 +4,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
-    cli::{
-        client::{Client, Request},
-        failure::{Failure, Outcome, ResultExt},
-        output::{OutputFormat, print, print_json, print_line, table},
-    },
-    xds::{ProxyStatus, State},
+    client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
+    output::{OutputFormat, print, print_json, print_line, table},
 };
+use lictor_mesh::xds::{ProxyStatus, State};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

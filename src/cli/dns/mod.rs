@@ -20,11 +20,10 @@ use super::{
     failure::{Failure, Outcome},
     output::{print_error, report},
 };
+use lictor_dns::PRIVATE_NETWORKS;
 use plan::{Change, State};
 use render::{Forwarding, Resolver, Snippet};
 use system::{Host, ToolResult};
-
-use crate::dns::PRIVATE_NETWORKS;
 
 #[derive(Args)]
 pub struct Install {

@@ -23,7 +23,7 @@ use super::{
     plan::{Change, File, Files, State},
     render::{Resolver, Snippet},
 };
-use crate::plain_text;
+use lictor_io::plain_text;
 
 /// Timeout for programs that check or restart a resolver. systemd waits equally long for a service to start.
 const LIMIT: Duration = Duration::from_secs(90);

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::net::unspecified_address;
+use lictor_io::net::unspecified_address;
 
 const REPLY_WAIT: Duration = Duration::from_secs(2);
 /// Number of attempts. A restarted resolver may need a moment.

@@ -1,6 +1,6 @@
 //! The table with which `lictor import` ends: what Consul has, and how much of it lictor has.
 
-use crate::cli::output::table;
+use crate::output::table;
 
 /// Numbers of the objects of one kind.
 #[derive(Debug, Default, PartialEq)]

@@ -18,12 +18,10 @@ use super::{
     rows::{Instance, Node},
 };
 use crate::{
-    backoff::Backoff,
-    cli::{
-        client::{Client, ClientError, Request, Response},
-        output::count,
-    },
+    client::{Client, ClientError, Request, Response},
+    output::count,
 };
+use lictor_io::backoff::Backoff;
 
 /// Follows the catalog of one agent.
 pub struct Follower<'a> {
@@ -343,7 +341,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::cli::client::{TlsFlags, TokenSource};
+    use crate::client::{TlsFlags, TokenSource};
 
     fn client() -> Client {
         let token = TokenSource { token: None, token_file: None };

@@ -7,7 +7,7 @@ use super::{
     plan::{KeptCounts, NodeChange, Plan},
     write::WriteResult,
 };
-use crate::cli::{
+use crate::{
     client::ClientError,
     failure::{Failure, Outcome},
     output::{count, print_error, report},

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use crate::catalog::{InvalidMeta, VIRTUAL_TAG, check_meta};
+use lictor_catalog::{InvalidMeta, VIRTUAL_TAG, check_meta};
 
 /// Metadata of copied nodes and instances. Its value is the datacenter from which they were copied.
 pub const MARKER: &str = "lictor-imported-from";

@@ -1,6 +1,6 @@
 //! Shows how far a long series of writes has come.
 
-use crate::cli::output::report;
+use crate::output::report;
 
 /// Reports each tenth of a long series of writes.
 pub struct Steps {

@@ -9,7 +9,7 @@ use super::{
     plan::{BYTES_MAX, NodeChange, OPERATIONS_MAX},
     steps::Steps,
 };
-use crate::cli::client::{Client, ClientError, Request};
+use crate::client::{Client, ClientError, Request};
 
 /// Result of writing changes.
 #[derive(Debug, Default, PartialEq)]

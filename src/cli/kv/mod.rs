@@ -14,7 +14,7 @@ use super::{
     flags::is_set,
     output::{print, print_bytes, print_exact},
 };
-use crate::{net::reason, plain_text};
+use lictor_io::{net::reason, plain_text};
 
 #[derive(Args)]
 pub struct Get {

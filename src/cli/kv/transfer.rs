@@ -9,14 +9,12 @@ use serde_json::json;
 
 use super::{Entry, QUERY_ERROR, path, read, read_data, without_colon};
 use crate::{
-    cli::{
-        client::{Client, Request},
-        failure::{Failure, Outcome, ResultExt},
-        flags::is_set,
-        output::{Progress, print, print_exact, reformat},
-    },
-    plain_text,
+    client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
+    output::{Progress, print, print_exact, reformat},
 };
+use lictor_io::plain_text;
 
 #[derive(Args)]
 pub struct Export {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::cli::{
+use crate::{
     child::EXIT_LIMIT,
     client::{self, ClientError},
 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cli::{
+use crate::{
     client::{Client, ClientError, Request},
     kv::{self, Entry},
 };

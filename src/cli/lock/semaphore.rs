@@ -15,7 +15,7 @@ use super::{
     lease::CONFIRM_WAIT,
     protocol::{PAUSE, Protocol, Refusal, WAIT, read},
 };
-use crate::cli::{
+use crate::{
     client::{Client, ClientError, Request},
     kv::{Entry, path},
 };

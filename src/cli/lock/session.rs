@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::lease::LOCK_DELAY;
-use crate::cli::client::{Client, ClientError, Request};
+use crate::client::{Client, ClientError, Request};
 
 /// TTL of the session. Servers end it at the latest after twice this time without a renewal.
 const TTL: Duration = Duration::from_secs(15);

@@ -7,14 +7,12 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::{
-    check::format_duration,
-    cli::{
-        client::{Client, Request},
-        failure::{Failure, Outcome, ResultExt},
-        flags::parse_duration,
-        output::{OutputFormat, print, print_json, value_text},
-    },
+    client::{Client, Request},
+    failure::{Failure, Outcome, ResultExt},
+    flags::parse_duration,
+    output::{OutputFormat, print, print_json, value_text},
 };
+use lictor_catalog::syntax::format_duration;
 
 #[derive(Args)]
 pub struct SetConfig {

@@ -4,7 +4,7 @@
 use clap::Args;
 use serde_json::Value;
 
-use crate::cli::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     output::print,

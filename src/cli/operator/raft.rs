@@ -3,7 +3,7 @@
 use clap::Args;
 use serde::Deserialize;
 
-use crate::cli::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,

@@ -8,15 +8,13 @@ use std::{
 use clap::Args;
 
 use crate::{
-    agent::DataDir,
-    catalog::{Catalog, Table},
-    cli::{
-        failure::{Failure, Outcome},
-        output::print,
-    },
-    local::node_id,
-    raft::{Peer, Recovery},
+    failure::{Failure, Outcome},
+    output::print,
 };
+use lictor_agent::DataDir;
+use lictor_catalog::{Catalog, Table};
+use lictor_cluster::local::node_id;
+use lictor_raft::{Peer, Recovery};
 
 #[derive(Args)]
 pub struct Recover {

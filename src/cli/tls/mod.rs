@@ -17,10 +17,8 @@ use super::{
     flags::is_set,
     output::print,
 };
-use crate::{
-    net::reason,
-    pki::{Authority, AuthorityRequest, CertificateRequest, Issued, create_authority},
-};
+use lictor_cluster::pki::{Authority, AuthorityRequest, CertificateRequest, Issued, create_authority};
+use lictor_io::net::reason;
 
 #[derive(Args)]
 pub struct CreateAuthority {

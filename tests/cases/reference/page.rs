@@ -4,7 +4,10 @@
 //! A file with descriptions has sections that start with `== TITLE`. Each further line is a row, whose cells are
 //! separated by ` | `. Lines that start with `#` are comments.
 
-use std::fs;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// The text of a page before this line is written by hand.
 const MARK: &str = "<!-- The rest of this page is generated. CONTRIBUTING.md says how to change it. -->\n";
@@ -14,9 +17,15 @@ pub struct Section {
     pub rows: Vec<Vec<String>>,
 }
 
+/// Returns the path of a file of the repository. Tests run in the folder of their own crate.
+fn in_repository(path: &str) -> PathBuf {
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    folders.find(|folder| folder.join("docs/reference").is_dir()).unwrap().join(path)
+}
+
 pub fn sections(path: &str) -> Vec<Section> {
     let mut sections: Vec<Section> = Vec::new();
-    let text = fs::read_to_string(path).unwrap();
+    let text = fs::read_to_string(in_repository(path)).unwrap();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match (line.strip_prefix("== "), sections.last_mut()) {
             (Some(title), _) => sections.push(Section { title: title.into(), rows: Vec::new() }),
@@ -41,13 +50,13 @@ pub fn table<const N: usize>(head: [&str; N], rows: &[[String; N]]) -> String {
 pub fn check(name: &str, generated: &str, faults: &[String]) {
     let path = format!("docs/reference/{name}.md");
     assert!(faults.is_empty(), "{path} cannot be generated:\n{}", faults.join("\n"));
-    let page = fs::read_to_string(&path).unwrap();
+    let page = fs::read_to_string(in_repository(&path)).unwrap();
     let (head, found) = page.split_once(MARK).unwrap_or_else(|| panic!("{path} lacks the line {MARK}"));
     if found == generated {
         return;
     }
     if std::env::var("LICTOR_EXPECT").is_ok_and(|mode| mode == "write") {
-        return fs::write(&path, [head, MARK, generated].concat()).unwrap();
+        return fs::write(in_repository(&path), [head, MARK, generated].concat()).unwrap();
     }
     let difference = found.lines().zip(generated.lines()).find(|(found, generated)| found != generated);
     let (found, generated) = difference.unwrap_or(("another number of lines", ""));

@@ -6,20 +6,15 @@ use hickory_proto::{
     op::{Message, MessageType, OpCode, ResponseCode},
     rr,
 };
-
-use super::{
-    lictor::{
-        catalog::{Catalog, Command, Node, Register, Service},
-        dns::{
-            CatalogState, Client, Responder, Response, Settings, StaticZones, Transport, View, ZoneFiles,
-            recursor_fuzz::{self, Age},
-            sign_fuzz, zone_fuzz,
-        },
-    },
-    random_of, seeds,
+use lictor_catalog::{Catalog, Command, Node, Register, Service};
+use lictor_dns::{
+    CatalogState, Client, Responder, Response, Settings, StaticZones, Transport, View, ZoneFiles,
+    recursor_fuzz::{self, Age},
+    sign_fuzz, zone_fuzz,
 };
 
-/// Each query must get a valid response, and other packets must get none.
+use super::{random_of, seeds};
+
 pub fn query(packet: &[u8]) -> bool {
     static CATALOG: LazyLock<Catalog> = LazyLock::new(catalog);
     static ZONES: LazyLock<StaticZones> = LazyLock::new(|| {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::lictor::gossip::{Effect, Kind, Machine, SavedState, Settings, Timing, fuzz};
+use lictor_gossip::{Effect, Kind, Machine, SavedState, Settings, Timing, fuzz};
 
 /// What two members send to the member 0 while they join it, gossip and leave.
 static RECORDED: LazyLock<Recorded> = LazyLock::new(record);

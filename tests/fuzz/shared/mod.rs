@@ -1,4 +1,4 @@
-//! The fuzz targets, one for each group of parsers. The unit tests of the library and the fuzzers of `tests/fuzz` both
+//! The fuzz targets, one for each group of parsers. The tests of `tests/cases` and the fuzzers of `tests/fuzz` both
 //! compile this module. A body that needs private items is in a file `fuzz.rs` next to its parser.
 
 mod dns;
@@ -10,11 +10,6 @@ mod seeds;
 mod tests;
 mod texts;
 
-#[cfg(not(test))]
-use ::lictor;
-
-#[cfg(test)]
-use crate as lictor;
 pub use mutate::Mutator;
 use seeds::{file, files, paragraphs};
 
@@ -36,13 +31,13 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "certificate",
-        body: |input| lictor::pki_fuzz::certificate(input) | lictor::dns::sign_fuzz::key_file(input),
-        seeds: || [lictor::pki_fuzz::seeds(), lictor::dns::sign_fuzz::key_files()].concat(),
+        body: |input| lictor_cluster::pki::fuzz::certificate(input) | lictor_dns::sign_fuzz::key_file(input),
+        seeds: || [lictor_cluster::pki::fuzz::seeds(), lictor_dns::sign_fuzz::key_files()].concat(),
         words: "/|%|%2f|%ff|ap/default/|*|?",
     },
     Target {
         name: "config",
-        body: lictor::config::fuzz::file,
+        body: lictor_agent::config::fuzz::file,
         seeds: seeds::config,
         words: "{|}|[|]|,|=|:|\\u|\\ud83d|\\udc00|\\x4|/*|*/|//|#|<<E\n|<<-E\n|\nE\n|null|true|0x|-|services|check|\
                 ports {|acl|${|{{ |}}|GetAllInterfaces|range |{{ end }}|\"5s\"|\"9999999h\"|9223372036854775807",
@@ -56,20 +51,20 @@ pub const TARGETS: &[Target] = &[
     Target { name: "dns_response", body: dns::response, seeds: || files("corpus/replies"), words: "\x03www" },
     Target {
         name: "dns_transfer",
-        body: lictor::dns::transfer_fuzz::signed_query,
-        seeds: lictor::dns::transfer_fuzz::seeds,
+        body: lictor_dns::transfer_fuzz::signed_query,
+        seeds: lictor_dns::transfer_fuzz::seeds,
         words: "\x03xfr|\x03dc1|key|secret|{|}|;|#|/*|*/|\"",
     },
     Target {
         name: "filter",
-        body: lictor::http::filter_fuzz::expression,
+        body: lictor_api::http::filter_fuzz::expression,
         seeds: || paragraphs("filter"),
         words: "(|)|not|in|and|or|`|[|]|.|0|0x7|\\x|\\u|is|empty|matches|contains|==|!=|/|~1|Meta",
     },
     Target { name: "gossip", body: gossip::message, seeds: gossip::seeds, words: "node-0|dc" },
     Target {
         name: "http_body",
-        body: lictor::http::fuzz::body,
+        body: lictor_api::http::fuzz::body,
         seeds: || [files("corpus/bodies"), paragraphs("http_body")].concat(),
         words: concat!(
             r#"{|}|[|]|,|:|\ud800|null|true|"9999999h"|"-5s"|""|"Check":{"TTL":"1s"}|"Checks":[{}]|"CheckID":"c",|"#,
@@ -79,7 +74,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "jwt",
-        body: lictor::auth_fuzz::jwt,
+        body: lictor_cluster::auth::fuzz::jwt,
         seeds: || paragraphs("jwt"),
         words: r#".|=|null|[]|"-1s"|"RS256"|"none"|"HS256"|9223372036854775807|-9e18|"/a/0"|"EC"|"RSA"|"oct"|${value.user}|$${"#,
     },
@@ -92,15 +87,15 @@ pub const TARGETS: &[Target] = &[
             r#""interval":{"nanos":9223372036854775807,"text":""}|"grpc":"a:1/b""#
         ),
     },
-    Target { name: "raft", body: lictor::raft::fuzz::stored, seeds: seeds::raft, words: "V1|V4" },
+    Target { name: "raft", body: lictor_raft::fuzz::stored, seeds: seeds::raft, words: "V1|V4" },
     Target { name: "replica_rows", body: replica::rows, seeds: replica::seeds, words: "critical" },
     Target {
         name: "resolver",
-        body: lictor::net::fuzz::resolver,
+        body: lictor_io::net::fuzz::resolver,
         seeds: || [paragraphs("resolver"), vec![file("corpus/replies/chain.bin")]].concat(),
         words: "nameserver|search|domain|options|ndots:255|timeout:0|attempts:0|#|.|..|%|::1|oak",
     },
-    Target { name: "rpc", body: lictor::rpc::fuzz::frames, seeds: seeds::rpc, words: "token" },
+    Target { name: "rpc", body: lictor_raft::rpc::fuzz::frames, seeds: seeds::rpc, words: "token" },
     Target {
         name: "values",
         body: texts::value,
@@ -109,8 +104,8 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "xds",
-        body: lictor::xds_fuzz::requests,
-        seeds: lictor::xds_fuzz::seeds,
+        body: lictor_mesh::xds::fuzz::requests,
+        seeds: lictor_mesh::xds::fuzz::seeds,
         words: "*|node_name",
     },
     Target {
@@ -139,8 +134,8 @@ impl Target {
 
 /// Reads the input as each file in the data directory, as it is and with valid checksums.
 fn local_file(input: &[u8]) -> bool {
-    let read = |bytes: &[u8]| lictor::local::fuzz::file(bytes) | lictor::gossip::fuzz::file(bytes);
-    read(input) | read(&lictor::local::fuzz::signed(input))
+    let read = |bytes: &[u8]| lictor_cluster::local::fuzz::file(bytes) | lictor_gossip::fuzz::file(bytes);
+    read(input) | read(&lictor_cluster::local::fuzz::signed(input))
 }
 
 /// Returns random numbers that depend only on the input, so that the input alone repeats a failure.

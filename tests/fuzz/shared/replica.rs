@@ -3,17 +3,14 @@
 use std::{collections::BTreeSet, io::Read, sync::LazyLock};
 
 use flate2::read::DeflateDecoder;
-
-use super::{
-    lictor::{
-        catalog::{Catalog, ReplicaRow},
-        raft::read_archive,
-        rpc::{pack_rows, unpack_rows},
-    },
-    seeds,
+use lictor_catalog::{Catalog, ReplicaRow};
+use lictor_raft::{
+    read_archive,
+    rpc::{pack_rows, unpack_rows},
 };
 
-/// Returns the rows of a released archive before compression: each one alone, and all together.
+use super::seeds;
+
 pub fn seeds() -> Vec<Vec<u8>> {
     let (_, catalog) = read_archive(&*seeds::file("formats/v2/archive"), 1 << 20).unwrap();
     let (rows, empty) = (rows_of(&catalog), Catalog::default());

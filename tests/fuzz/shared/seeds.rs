@@ -2,9 +2,9 @@
 
 use std::{fs, path::PathBuf};
 
+use lictor::syntax::hcl;
+use lictor_raft as raft;
 use serde_json::{Value, json};
-
-use super::lictor::{raft, syntax::hcl};
 
 /// Returns the path of a file below `tests`.
 pub fn path(name: &str) -> PathBuf {

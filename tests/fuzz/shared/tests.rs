@@ -6,7 +6,7 @@ use std::{env, fs, panic};
 
 use fastrand::Rng;
 
-use super::{TARGETS, Target, lictor, seeds};
+use super::{TARGETS, Target, seeds};
 
 /// Declares a test for each target, with its number of mutations.
 macro_rules! seeded_tests {
@@ -94,6 +94,6 @@ fn each_target_has_a_test_and_a_fuzzer() {
 #[test]
 fn seeds_contain_a_body_of_each_type() {
     let decoded: Vec<_> =
-        seeds::files("corpus/bodies").iter().map(|body| lictor::http::fuzz::decode_all(body)).collect();
+        seeds::files("corpus/bodies").iter().map(|body| lictor_api::http::fuzz::decode_all(body)).collect();
     assert!((0..decoded[0].len()).all(|kind| decoded.iter().any(|body| body[kind])), "{decoded:?}");
 }

@@ -2,11 +2,11 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use super::lictor::{
+use lictor::{
     acl::{Authorizer, DefaultPolicy, Level, Match, NamedRules, Operation, Right, Rules},
     agent::JoinAddress,
     catalog::{Catalog, Command, Network, Query, QueryWrite},
-    check::{self, format_duration, parse_duration},
+    check::{format_duration, parse_duration},
     gossip::Key,
     http,
 };
@@ -38,10 +38,10 @@ pub fn value(input: &[u8]) -> bool {
         join_address,
         gossip_key,
         template,
-        http::fuzz::query_string,
-        check::fuzz::http_check,
+        lictor_api::http::fuzz::query_string,
+        lictor_check::fuzz::http_check,
     ];
-    parsers.map(|parse| parse(&text)).contains(&true) | check::fuzz::grpc_status(input)
+    parsers.map(|parse| parse(&text)).contains(&true) | lictor_check::fuzz::grpc_status(input)
 }
 
 fn duration(text: &str) -> bool {

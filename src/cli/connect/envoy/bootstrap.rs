@@ -12,7 +12,7 @@ use super::{
     grpc::{Address, Grpc, Tls},
     registration::Registered,
 };
-use crate::net::reachable_address;
+use lictor_io::net::reachable_address;
 
 pub(super) struct Bootstrap<'a> {
     pub proxy: &'a Registered,

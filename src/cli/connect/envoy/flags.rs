@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::cli::{connect::proxy::Lookup, flags::is_set};
+use crate::{connect::proxy::Lookup, flags::is_set};
 
 #[derive(Args)]
 pub struct Envoy {

@@ -5,11 +5,8 @@ use std::{fs, path::Path, time::Duration};
 use serde_json::Value;
 
 use super::flags::{Envoy, flag_or_variable};
-use crate::{
-    cli::client::{Client, Request, TlsFlags},
-    net::reason,
-    plain_text::read_small_text,
-};
+use crate::client::{Client, Request, TlsFlags};
+use lictor_io::{net::reason, plain_text::read_small_text};
 
 pub(super) struct Grpc {
     pub addresses: Vec<Address>,

@@ -10,15 +10,13 @@ use std::{fs::File, io, os::unix::process::CommandExt, process::Command};
 pub use self::flags::Envoy;
 use self::{bootstrap::Bootstrap, grpc::Grpc};
 use crate::{
-    cli::{
-        agent::raise_open_files_limit,
-        client::{Client, TlsFlags},
-        failure::{Failure, Outcome, ResultExt},
-        output::{print_error, print_exact},
-    },
-    net::reason,
-    xds,
+    agent::raise_open_files_limit,
+    client::{Client, TlsFlags},
+    failure::{Failure, Outcome, ResultExt},
+    output::{print_error, print_exact},
 };
+use lictor_io::net::reason;
+use lictor_mesh::xds;
 
 /// Options of Envoy that show that the user wants its hot restart. Otherwise that is turned off, so that several Envoys
 /// can run on a host.

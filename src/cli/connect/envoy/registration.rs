@@ -5,16 +5,14 @@ use serde_json::Value;
 
 use super::flags::Envoy;
 use crate::{
-    catalog::{Proxy, ProxySettings},
-    cli::{
-        client::{Client, Request},
-        connect::proxy::{Lookup, find_registration, only_match},
-        failure::{Failure, ResultExt},
-        flags::is_set,
-        log,
-    },
-    config,
+    client::{Client, Request},
+    connect::proxy::{Lookup, find_registration, only_match},
+    failure::{Failure, ResultExt},
+    flags::is_set,
+    log,
 };
+use lictor_agent::config;
+use lictor_catalog::{Proxy, ProxySettings};
 
 /// A proxy, with the central defaults merged in.
 pub(super) struct Registered {

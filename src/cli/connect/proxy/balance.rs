@@ -5,10 +5,8 @@ use std::time::Duration;
 use ahash::AHashMap;
 use tokio::time::Instant;
 
-use crate::{
-    catalog::Text,
-    mesh::{Endpoint, Upstream, UpstreamTarget},
-};
+use lictor_catalog::Text;
+use lictor_mesh::{Endpoint, Upstream, UpstreamTarget};
 
 /// The time of the last attempt at each endpoint, if it failed.
 #[derive(Default)]

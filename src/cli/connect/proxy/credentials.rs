@@ -17,12 +17,10 @@ use super::{
     follow::{self, WAIT},
     socket::Stream,
 };
-use crate::{
-    catalog::CaRoots,
-    cli::client::{Client, ClientError, Request, Response},
-    net::tls::{TrustedServers, client_config, provider},
-    pki::{CertificateInfo, SpiffeId},
-};
+use crate::client::{Client, ClientError, Request, Response};
+use lictor_catalog::CaRoots;
+use lictor_cluster::pki::{CertificateInfo, SpiffeId};
+use lictor_io::net::tls::{TrustedServers, client_config, provider};
 
 /// Sessions are never resumed, so that each connection is verified with the current roots and the current time.
 pub struct Credentials {

@@ -4,10 +4,8 @@ use std::{convert::Infallible, time::Duration};
 
 use tokio::time::sleep;
 
-use crate::{
-    backoff::Backoff,
-    cli::client::{Client, ClientError, Request, Response},
-};
+use crate::client::{Client, ClientError, Request, Response};
+use lictor_io::backoff::Backoff;
 
 /// Maximum time of a blocking query.
 pub const WAIT: Duration = Duration::from_secs(60);

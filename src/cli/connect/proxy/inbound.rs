@@ -12,13 +12,11 @@ use super::{
     socket::{OnFailure, Stream},
 };
 use crate::{
-    catalog::config_entry::IntentionList,
-    cli::{
-        client::{Client, ClientError, Request, Response},
-        failure::Failure,
-    },
-    net::{ClientLimiter, ClientLimits, Permit, reason, tls::HandshakeLog},
+    client::{Client, ClientError, Request, Response},
+    failure::Failure,
 };
+use lictor_catalog::config_entry::IntentionList;
+use lictor_io::net::{ClientLimiter, ClientLimits, Permit, reason, tls::HandshakeLog};
 
 struct Listener {
     settings: Inbound,

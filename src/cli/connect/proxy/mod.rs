@@ -41,15 +41,13 @@ use self::{
     socket::OnFailure,
 };
 use crate::{
-    cli::{
-        agent::raise_open_files_limit,
-        child::Interrupt,
-        client::Client,
-        failure::{Failure, Outcome, ResultExt},
-        log,
-    },
-    config,
+    agent::raise_open_files_limit,
+    child::Interrupt,
+    client::Client,
+    failure::{Failure, Outcome, ResultExt},
+    log,
 };
+use lictor_agent::config;
 
 /// How long open connections may continue after a signal. They are then reset.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);

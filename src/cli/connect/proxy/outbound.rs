@@ -21,14 +21,14 @@ use super::{
     socket::{Address, OnFailure, Stream},
 };
 use crate::{
-    cli::{
-        client::{Client, ClientError, Request, Response},
-        failure::Failure,
-    },
-    mesh::{Upstream, UpstreamTarget},
+    client::{Client, ClientError, Request, Response},
+    failure::Failure,
+};
+use lictor_io::{
     mutex::lock,
     net::{Permit, reason, tls::HandshakeLog},
 };
+use lictor_mesh::{Upstream, UpstreamTarget};
 
 struct Listener {
     settings: Outbound,

@@ -11,14 +11,12 @@ use super::{
     socket::Address,
 };
 use crate::{
-    check::{SIDECAR_CHECK, SIDECAR_SUFFIX},
-    cli::{
-        client::{Client, ClientError, Request, Response},
-        failure::{Failure, ResultExt},
-        watch::{agent_service, content_hash},
-    },
-    net::reachable_address,
+    client::{Client, ClientError, Request, Response},
+    failure::{Failure, ResultExt},
+    watch::{agent_service, content_hash},
 };
+use lictor_check::{SIDECAR_CHECK, SIDECAR_SUFFIX};
+use lictor_io::net::reachable_address;
 
 /// How the registration of the proxy is found.
 pub enum Lookup {

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::socket::Address;
-use crate::catalog::{Proxy, ProxySettings};
+use lictor_catalog::{Proxy, ProxySettings};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {

@@ -7,8 +7,8 @@ use tokio::{runtime::Handle, sync::watch};
 use tokio_util::task::TaskTracker;
 
 use super::credentials::Credentials;
-use crate::{
-    catalog::config_entry::IntentionList,
+use lictor_catalog::config_entry::IntentionList;
+use lictor_io::{
     net::{ClientLimiter, ClientLimits, Permit},
     task::SpawnBoxed,
 };

@@ -22,10 +22,8 @@ use tokio::{
     time::sleep,
 };
 
-use crate::{
-    cli::failure::Failure,
-    net::{self, reason},
-};
+use crate::failure::Failure;
+use lictor_io::net::{self, reason};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Address {

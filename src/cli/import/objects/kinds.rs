@@ -6,13 +6,11 @@ use chrono::{DateTime, SecondsFormat};
 use serde_json::{Value, json};
 
 use crate::{
-    catalog::config_entry::ConfigEntry,
-    cli::{
-        client::Request,
-        import::{plan::BYTES_MAX, rows::is_empty},
-        kv,
-    },
+    client::Request,
+    import::{plan::BYTES_MAX, rows::is_empty},
+    kv,
 };
+use lictor_catalog::config_entry::ConfigEntry;
 
 /// A kind of object. Consul and lictor return it in the same form.
 pub struct Kind {
@@ -348,7 +346,7 @@ fn write_intention(intention: &Object, _: Option<&Object>) -> Result<Write, Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::import::rows::is_equal;
+    use crate::import::rows::is_equal;
 
     #[test]
     fn words_select_kinds_in_the_order_of_their_references() {

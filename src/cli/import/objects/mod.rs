@@ -17,7 +17,7 @@ use super::{
     steps::Steps,
     write::{batch_length, commit},
 };
-use crate::cli::{
+use crate::{
     client::{Client, ClientError, Request},
     failure::{Failure, ResultExt},
     output::report,

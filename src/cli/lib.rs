@@ -55,10 +55,8 @@ use self::{
     failure::{Failure, Outcome, ResultExt},
     output::{print, print_error},
 };
-use crate::{
-    config::{self, FlagError},
-    suggest::nearest,
-};
+use lictor_agent::config::{self, FlagError};
+use lictor_catalog::suggest::nearest;
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
