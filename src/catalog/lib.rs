@@ -21,57 +21,32 @@
 //!
 //! Cloning a catalog is cheap, because its maps share structure. A change copies only the parts that it
 //! modifies.
+//!
+//! | Folder | Content |
+//! |---|---|
+//! | `model`, `index` | nodes, services and checks; the structures that find them |
+//! | `store`, `query`, `access`, `ca`, `config_entry` | the other parts of the state; `table` declares them |
+//! | `command`, `read` | changes of the catalog; what a caller may read of it |
+//! | `copies` | snapshots and replicas |
+//! | [`acl`], [`filter`], [`pattern`], [`syntax`], [`msgpack`] | languages and encodings, which do not use the catalog |
 
 pub mod access;
 pub mod acl;
-mod address_index;
-mod apply;
-mod autopilot;
-mod blob;
 mod ca;
-mod check_owners;
+mod command;
 pub mod config_entry;
-mod coordinate;
-mod digest;
-mod failed_hosts;
-mod failing;
+mod copies;
 pub mod filter;
-mod filter_fields;
-mod former;
-mod group;
-mod intern;
-mod kv;
-mod locality;
-mod maintenance;
-mod map;
-mod meta;
+mod index;
+mod model;
 pub mod msgpack;
-mod named_nodes;
-mod network;
-#[cfg(test)]
-mod note;
-mod overview;
 pub mod pattern;
-mod permitted;
-mod proxy;
 mod query;
-mod record;
-mod replica;
-mod restore;
-mod rows;
-mod session;
-mod stream_check;
-mod subscribe;
+mod read;
+mod store;
 pub mod suggest;
 pub mod syntax;
 mod table;
-mod topology;
-mod txn;
-mod view;
-mod virtual_ip;
-mod write;
-mod write_checks;
-mod zone_versions;
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -83,50 +58,49 @@ pub use access::{
     Authorizers, BindingRule, Bootstrap, CloneToken, Denied, Link, Links, Need, NodeIdentity, OwnedRight,
     Policy, ReadScope, Role, RoleWrite, Secret, ServiceIdentity, Token, TokenError, TokenWrite,
 };
-pub use address_index::registered_ip;
-pub use apply::{
+pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
+pub use command::apply::{
     Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, Refusal, Register, Reply,
     SERF_HEALTH, Tables, Target, Topic,
 };
-pub use autopilot::{Autopilot, SetAutopilot};
-pub use blob::Blob;
-pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
+pub use command::restore::Restore;
+pub use command::txn::{KvOp, Op, OpError, OpResult, RowVerb};
 pub use config_entry::{DnsRoute, DnsSplit, DnsTarget, EntryWrite};
-pub use coordinate::{Coordinate, CoordinatesVersion, NodeCoordinate, Position};
-pub use digest::Digester;
-pub use failed_hosts::FailedHosts;
-pub use filter_fields::{CatalogService, HealthCheck, HealthService, NodeRecord, ServiceRecord};
-pub use former::FormerCatalog;
-pub use group::{Chunk, HealthCounts, Instance, ServiceEntry};
-pub use kv::{Entry, KvVerb, KvWrite, LockDelay};
-pub use maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE, output_or_reason};
-pub use map::Map;
-pub use meta::{InvalidMeta, check_meta};
-pub use network::{Network, ParseNetworkError};
-pub use overview::{ListPart, ListRange, Overview};
-pub use permitted::PermittedCatalog;
-pub use proxy::{InvalidMesh, Proxy, ProxySettings, Upstream as ProxyUpstream, check_mesh};
+pub use copies::digest::Digester;
+pub use copies::former::FormerCatalog;
+pub use copies::permitted::PermittedCatalog;
+pub use copies::replica::{Journal, ReplicaRow, ReplicaUpdate, RowKey};
+pub use copies::rows::{Indexes, Mismatch, NodeRow, Row, ServiceRow};
+pub use index::address_index::registered_ip;
+pub use index::group::{Chunk, HealthCounts, Instance, ServiceEntry};
+pub use model::blob::Blob;
+pub use model::filter_fields::{CatalogService, HealthCheck, HealthService, NodeRecord, ServiceRecord};
+pub use model::maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE, output_or_reason};
+pub use model::map::Map;
+pub use model::meta::{InvalidMeta, check_meta};
+pub use model::network::{Network, ParseNetworkError};
+pub use model::proxy::{InvalidMesh, Proxy, ProxySettings, Upstream as ProxyUpstream, check_mesh};
+pub use model::record::{Check, Health, Locality, Node, Service, ServiceAddress, Status, Text, Weights};
 pub use query::{
     Exclusion, Failover, FailoverTarget, InvalidTemplate, Query, QueryNotFound, QueryResult, QueryWrite,
     ServiceQuery, Source, Template,
 };
-pub use record::{Check, Health, Locality, Node, Service, ServiceAddress, Status, Text, Weights};
-pub use replica::{Journal, ReplicaRow, ReplicaUpdate, RowKey};
-pub use restore::Restore;
-pub use rows::{Indexes, Mismatch, NodeRow, Row, ServiceRow};
-pub use session::{Behavior, Session, SessionCheck, SessionWrite};
-pub use subscribe::{Subscribe, Subscription, WakeReason};
-pub use table::{ACLS, AnyRecord, Export, RELEASED_VERSION, RecordKey, TABLES, Table};
-pub use topology::{Branch, BranchKind, Neighbour, Topology};
-pub use txn::{KvOp, Op, OpError, OpResult, RowVerb};
-pub use view::{Caller, View};
-pub use virtual_ip::{VIRTUAL_TAG, VirtualRange};
-pub use zone_versions::{
+pub use read::failed_hosts::FailedHosts;
+pub use read::overview::{ListPart, ListRange, Overview};
+pub use read::subscribe::{Subscribe, Subscription, WakeReason};
+pub use read::topology::{Branch, BranchKind, Neighbour, Topology};
+pub use read::view::{Caller, View};
+pub use store::autopilot::{Autopilot, SetAutopilot};
+pub use store::coordinate::{Coordinate, CoordinatesVersion, NodeCoordinate, Position};
+pub use store::kv::{Entry, KvVerb, KvWrite, LockDelay};
+pub use store::session::{Behavior, Session, SessionCheck, SessionWrite};
+pub use store::virtual_ip::{VIRTUAL_TAG, VirtualRange};
+pub use store::zone_versions::{
     ReadFilter, ReadRules, ZoneSerial, ZoneSettings, ZoneVersion, ZoneWrite, is_newer_serial,
 };
+pub use table::{ACLS, AnyRecord, Export, RELEASED_VERSION, RecordKey, TABLES, Table};
 
-use address_index::AddressEntry;
-use check_owners::CheckOwners;
+use index::{address_index::AddressEntry, check_owners::CheckOwners};
 use table::Stored;
 
 /// A lower-cased name, used as key in lookups.
@@ -151,9 +125,9 @@ pub struct Catalog {
     ids: imbl::OrdMap<Uuid, Key>,
     /// Nodes and services by IP address.
     residents: imbl::OrdSet<AddressEntry>,
-    failing: failing::FailingIndex,
-    kv: kv::Kv,
-    sessions: session::Sessions,
+    failing: index::failing::FailingIndex,
+    kv: store::kv::Kv,
+    sessions: store::session::Sessions,
     coordinates: Stored<NodeCoordinate>,
     queries: Stored<Query>,
     acls: access::Acls,
@@ -162,14 +136,14 @@ pub struct Catalog {
     ca: ca::Ca,
     config_entries: Stored<config_entry::ConfigEntry>,
     intentions: Stored<config_entry::IntentionsEntry>,
-    virtual_pool: Stored<virtual_ip::VirtualPool>,
-    virtual_addresses: Stored<virtual_ip::VirtualAddress>,
+    virtual_pool: Stored<store::virtual_ip::VirtualPool>,
+    virtual_addresses: Stored<store::virtual_ip::VirtualAddress>,
     #[cfg(test)]
-    notes: Stored<note::Note>,
+    notes: Stored<table::note::Note>,
     /// Versions of the DNS zone. `None` until the first one is marked.
-    zone_versions: Option<Arc<zone_versions::ZoneVersions>>,
+    zone_versions: Option<Arc<store::zone_versions::ZoneVersions>>,
     /// Rows received so far in a restore that will replace this catalog.
-    staging: Option<Arc<restore::Staging>>,
+    staging: Option<Arc<command::restore::Staging>>,
     /// Version of the catalog. Each command that changes something adds 1.
     index: u64,
     /// Index of the last change to each table.
@@ -185,9 +159,9 @@ pub struct Catalog {
     /// See [`Catalog::former`]. Only published replicas have one.
     former: Option<Arc<FormerCatalog>>,
     /// See [`Catalog::http_slot`]. Versions of the catalog share it until it is outdated.
-    http: Arc<group::Slot>,
+    http: Arc<index::group::Slot>,
     /// Cache of short texts, so that records with equal texts share memory.
-    words: intern::Interner,
+    words: model::intern::Interner,
 }
 
 /// How clients connect to a service.
@@ -311,7 +285,7 @@ impl Catalog {
 
     /// Returns the slot in which `http` stores data that it has computed from the records of all instances and their
     /// nodes. A change of such a record or of a service's name empties it, but a change of a check does not.
-    pub fn http_slot(&self) -> &group::Slot {
+    pub fn http_slot(&self) -> &index::group::Slot {
         &self.http
     }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{ANONYMOUS, AclRow, Policy, Role};
-use crate::{ACLS, Answer, Catalog, Export, RecordKey, Table, Text, fold, write::Write};
+use crate::{ACLS, Answer, Catalog, Export, RecordKey, Table, Text, command::write::Write, fold};
 
 /// The policies, roles and global tokens of a datacenter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ use super::{
     },
     refusal::{IdField, LinkKind, LinkOwner, Named},
 };
-use crate::{Answer, Catalog, RecordKey, Text, acl::Builtin, fold, write::Write};
+use crate::{Answer, Catalog, RecordKey, Text, acl::Builtin, command::write::Write, fold};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AclWrite {

@@ -12,9 +12,11 @@ use super::{
     Answer, Catalog, Command, Mismatch, Refusal, Secret, Table, Text,
     config_entry::ConfigEntry,
     table::{Distribution, Reader, Record, Stored, indexes_in_fields},
-    write::Write,
 };
-use crate::acl::{Operation, Resource, Right};
+use crate::{
+    acl::{Operation, Resource, Right},
+    command::write::Write,
+};
 
 pub use roots::{CaRoot, CaRoots};
 pub use settings::{CaSettings, KeyKind};

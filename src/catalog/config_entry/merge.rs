@@ -6,7 +6,7 @@ use super::{
     EntryKind, GLOBAL, ProxyDefaults, ServiceDefaults,
     defaults::{AccessLogs, Expose, TransparentProxy, UpstreamConfig},
 };
-use crate::{Catalog, ProxySettings, Text, Topic, proxy, syntax::decode::Settings};
+use crate::{Catalog, ProxySettings, Text, Topic, model::proxy, syntax::decode::Settings};
 
 impl Catalog {
     /// Adds the central defaults to the settings of a `connect-proxy`.

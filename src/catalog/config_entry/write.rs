@@ -8,8 +8,8 @@ use super::{ChainOptions, ConfigEntry, EntryKind, IntentionsEntry, ServiceIntent
 use crate::{
     Answer, Catalog, Key, OwnedRight, Refusal, Text,
     acl::{Operation, Resource},
+    command::write::Write,
     fold_key,
-    write::Write,
 };
 
 /// Changes that are applied together. If a condition is not met or the result is invalid, none has an effect.

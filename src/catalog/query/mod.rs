@@ -15,11 +15,13 @@ use uuid::Uuid;
 
 use super::{
     Answer, Catalog, Key, Map, Mismatch, Refusal, fold_key,
-    record::Text,
     table::{AnyRecord, Distribution, Lookups, Reader, Record, RecordKey, ToReplicas, indexes_in_fields},
-    write::Write,
 };
-use crate::acl::{Operation, Resource, Right};
+use crate::{
+    acl::{Operation, Resource, Right},
+    command::write::Write,
+    model::record::Text,
+};
 
 pub use execute::{Exclusion, QueryResult, Source};
 pub use template::{InvalidTemplate, QueryNotFound};

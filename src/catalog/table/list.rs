@@ -119,7 +119,7 @@ tables! {
     CaState(crate::CaState) in ca.state,
     ConfigEntries(crate::config_entry::ConfigEntry) in config_entries,
     Intentions(crate::config_entry::IntentionsEntry) in intentions,
-    VirtualPool(crate::virtual_ip::VirtualPool) in virtual_pool,
-    VirtualAddresses(crate::virtual_ip::VirtualAddress) in virtual_addresses,
-    #[cfg(test)] Notes(crate::note::Note) in notes,
+    VirtualPool(crate::store::virtual_ip::VirtualPool) in virtual_pool,
+    VirtualAddresses(crate::store::virtual_ip::VirtualAddress) in virtual_addresses,
+    #[cfg(test)] Notes(crate::table::note::Note) in notes,
 }

@@ -5,13 +5,19 @@
 
 mod export;
 mod list;
+#[cfg(test)]
+pub(super) mod note;
 mod released;
 mod rights;
 
 use std::{ops::Deref, sync::Arc};
 
-use super::{Answer, Catalog, Mismatch, Refusal, digest::Fields, write::Write};
-use crate::acl::{Operation, Right};
+use super::{Answer, Catalog, Mismatch, Refusal};
+use crate::{
+    acl::{Operation, Right},
+    command::write::Write,
+    copies::digest::Fields,
+};
 
 pub use export::Export;
 pub use list::{AnyRecord, RecordKey, TABLES, Table};

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    Command, Indexes, Journal, PermittedCatalog, Restore, Row, RowKey, Topic, msgpack, note::Note,
+    Command, Indexes, Journal, PermittedCatalog, Restore, Row, RowKey, Topic, msgpack, table::note::Note,
     tests::permitted::authorization,
 };
 

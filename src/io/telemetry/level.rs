@@ -13,8 +13,8 @@ const PARTS: [(&str, &str); 8] = [
     ("config", "lictor_agent::config"),
     ("auth", "lictor_cluster::auth"),
     ("local", "lictor_cluster::local"),
-    ("net", "lictor_io::net"),
-    ("telemetry", "lictor_io::telemetry"),
+    ("net", "crate::net"),
+    ("telemetry", "crate::telemetry"),
     ("xds", "lictor_mesh::xds"),
     ("rpc", "lictor_raft::rpc"),
 ];

@@ -6,8 +6,8 @@ use super::{IntentionSource, ServiceIntentions};
 use crate::{
     Answer, OwnedRight, Refusal, Text,
     acl::{Operation, Resource},
+    command::write::Write,
     config_entry::{ConfigEntry, EntryBody, EntryChange, EntryKind},
-    write::Write,
 };
 
 /// Changes one intention. Two clients that change different sources of a destination do not overwrite each other.

@@ -1,0 +1,8 @@
+//! Commands, and how they change the catalog.
+
+pub(crate) mod apply;
+pub(crate) mod restore;
+pub(crate) mod stream_check;
+pub(crate) mod txn;
+pub(crate) mod write;
+pub(crate) mod write_checks;

@@ -1,0 +1,6 @@
+//! Structures that find instances and checks without reading all of them.
+
+pub(crate) mod address_index;
+pub(crate) mod check_owners;
+pub(crate) mod failing;
+pub(crate) mod group;

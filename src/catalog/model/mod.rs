@@ -1,0 +1,12 @@
+//! Nodes, services and checks, and the values that they consist of.
+
+pub(crate) mod blob;
+pub(crate) mod filter_fields;
+pub(crate) mod intern;
+pub(crate) mod locality;
+pub(crate) mod maintenance;
+pub(crate) mod map;
+pub(crate) mod meta;
+pub(crate) mod network;
+pub(crate) mod proxy;
+pub(crate) mod record;

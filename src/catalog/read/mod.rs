@@ -1,0 +1,7 @@
+//! Reads of the catalog on behalf of a caller, and waiting for its changes.
+
+pub(crate) mod failed_hosts;
+pub(crate) mod overview;
+pub(crate) mod subscribe;
+pub(crate) mod topology;
+pub(crate) mod view;

@@ -1,0 +1,165 @@
+//! The catalog as a caller may read it.
+
+use std::{net::IpAddr, sync::Arc};
+
+use crate::{
+    Access, Authorization, Catalog, Check, Entry, Instance, Key, Node, NodeCoordinate, NodeEntry, Query,
+    QueryResult, Secret, ServiceEntry, Session, Source, Text,
+    acl::{Operation, Resource, Right},
+    fold,
+};
+
+/// The sender of a request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Caller {
+    /// Node whose agent received the request from the client. That agent may have forwarded it to this one.
+    pub node: Text,
+    /// Address of the client. `None` for a client on a Unix socket.
+    pub address: Option<IpAddr>,
+    /// Address of the connection, which no header of the request can change. `None` for a client on a Unix socket.
+    pub connection: Option<IpAddr>,
+    /// Secret of the token in the request. Empty if there is none, or if access control is disabled.
+    pub token: Secret,
+    /// Whether the request had no token, so that `token` is the default token of the agent.
+    pub has_default_token: bool,
+}
+
+/// A catalog that answers requests of one caller. Its lists contain only what the caller may read.
+///
+/// Single objects have no such methods, because a request for one fails if the caller may not read it.
+#[derive(Clone)]
+pub struct View {
+    catalog: Arc<Catalog>,
+    /// `None` if access control is disabled.
+    authorization: Option<Authorization>,
+}
+
+impl View {
+    pub fn new(catalog: Arc<Catalog>, authorization: Option<Authorization>) -> View {
+        View { catalog, authorization }
+    }
+
+    /// Returns the whole catalog. Use it for indexes, and for objects whose rights were checked.
+    pub fn unfiltered(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    pub fn authorization(&self) -> Option<&Authorization> {
+        self.authorization.as_ref()
+    }
+
+    /// Returns a view that notes separately whether objects are left out, see [`Authorization::with_new_flag`].
+    pub fn with_new_flag(&self) -> View {
+        View::new(self.catalog.clone(), self.authorization.as_ref().map(Authorization::with_new_flag))
+    }
+
+    /// Returns whether responses may contain this node.
+    pub fn has_node(&self, node: &Node) -> bool {
+        self.has(Resource::Node, &*node.name)
+    }
+
+    /// Returns whether responses may contain this instance. This needs the rights to read its service and its node.
+    pub fn has_instance(&self, instance: &Instance) -> bool {
+        self.has(Resource::Service, &*instance.service.name) && self.has_node(&instance.node)
+    }
+
+    /// Returns whether responses may contain this check of a node or a service.
+    pub fn has_check(&self, check: &Check) -> bool {
+        let is_of_node = check.service_name.is_empty();
+        self.has(Resource::Node, &*check.node)
+            && (is_of_node || self.has(Resource::Service, &*check.service_name))
+    }
+
+    /// Returns whether responses may contain an object with this name.
+    pub fn has(&self, resource: Resource, name: &(impl AsRef<[u8]> + ?Sized)) -> bool {
+        self.authorization.as_ref().is_none_or(|authorization| authorization.may_list(resource, name))
+    }
+
+    /// Returns all nodes, sorted by name.
+    pub fn nodes(&self) -> impl Iterator<Item = &Arc<NodeEntry>> {
+        self.catalog.nodes().filter(|entry| self.has_node(entry.node()))
+    }
+
+    /// Returns all services, sorted by name. This does not need the right to read their nodes.
+    pub fn services(&self) -> impl Iterator<Item = &Arc<ServiceEntry>> {
+        self.catalog.services().filter(|service| self.has(Resource::Service, &**service.name()))
+    }
+
+    /// Returns the instances of a service. `name` must be lower-cased (see [`fold`](crate::fold)).
+    pub fn instances(&self, access: Access, name: &str) -> impl Iterator<Item = &Arc<Instance>> {
+        let service = self.catalog.service_by(access, name);
+        let instances = service.into_iter().flat_map(|service| service.instances());
+        instances.filter(|instance| self.has_instance(instance))
+    }
+
+    /// Returns whether `instances` returns all instances of this service.
+    pub fn has_whole_service(&self, service: &ServiceEntry) -> bool {
+        let Some(authorization) = &self.authorization else { return true };
+        authorization.may_read_services() || service.instances().all(|instance| self.has_instance(instance))
+    }
+
+    /// Returns a node with the services and checks that the caller may read. A caller that may write a node may read
+    /// all of it, because its agent must compare its registrations with the catalog. `None` if the caller may not read
+    /// the node.
+    pub fn node_with_permitted_services(&self, name: &str) -> Option<Arc<NodeEntry>> {
+        let entry = self.catalog.node(&fold(name))?;
+        let Some(authorization) = &self.authorization else { return Some(entry.clone()) };
+        if authorization.may(&Right::new(Resource::Node, Operation::Write, &*entry.node.name)) {
+            return Some(entry.clone());
+        }
+        if !self.has_node(entry.node()) {
+            return None;
+        }
+        let mut permitted = NodeEntry::clone(entry);
+        let is_permitted =
+            |(_, instance): &(&Key, &Arc<Instance>)| self.has(Resource::Service, &*instance.service.name);
+        permitted.instances =
+            entry.instances.iter().filter(is_permitted).map(|(id, it)| (id.clone(), it.clone())).collect();
+        Some(Arc::new(permitted))
+    }
+
+    /// Returns the instances on a node that the caller may read, sorted by service ID.
+    pub fn instances_on<'a>(&'a self, entry: &'a NodeEntry) -> impl Iterator<Item = &'a Arc<Instance>> {
+        entry.instances().filter(|instance| self.has(Resource::Service, &*instance.service.name))
+    }
+
+    /// Returns the checks on a node that the caller may read: first its own, then those of its services.
+    pub fn checks_on<'a>(&'a self, entry: &'a NodeEntry) -> impl Iterator<Item = &'a Arc<Check>> {
+        let has_node = self.has_node(entry.node());
+        let own = entry.checks().iter();
+        let of_services = self.instances_on(entry).flat_map(|instance| instance.checks.iter());
+        own.chain(of_services).filter(move |_| has_node)
+    }
+
+    /// Returns all entries of the key-value store whose keys have this prefix.
+    pub fn entries_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Arc<Entry>> {
+        self.catalog.entries_under(prefix).filter(|entry| self.has(Resource::Key, &*entry.key))
+    }
+
+    pub fn has_session(&self, session: &Session) -> bool {
+        self.has(Resource::Session, &*session.node)
+    }
+
+    pub fn coordinates(&self) -> impl Iterator<Item = &Arc<NodeCoordinate>> {
+        self.catalog.coordinates().filter(|coordinate| self.has(Resource::Node, &*coordinate.node))
+    }
+
+    /// Returns all prepared queries, sorted by ID. Those without a name are visible only with the right `acl:write`.
+    pub fn queries(&self) -> impl Iterator<Item = &Arc<Query>> {
+        let authorization = self.authorization.as_ref();
+        let is_visible =
+            move |query: &&Arc<Query>| authorization.is_none_or(|caller| caller.may_list_query(query));
+        self.catalog.queries().filter(is_visible)
+    }
+
+    /// Runs a prepared query, see [`Catalog::execute`].
+    pub fn execute(&self, query: &Query, source: &Source, random: &mut fastrand::Rng) -> QueryResult {
+        self.catalog.execute_for(query, source, random, |instance| self.has_instance(instance))
+    }
+
+    /// Returns whether results may be sorted by their distance to a node. This reveals where the node is.
+    pub fn may_measure_from(&self, node: &str) -> bool {
+        let right = Right::new(Resource::Node, Operation::Read, node);
+        self.authorization.as_ref().is_none_or(|authorization| authorization.may(&right))
+    }
+}
