@@ -16,15 +16,20 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{
-    elsewhere::is_for_prepared_query,
-    freshness::CatalogState,
-    message::{Ede, Rcode},
-    record::Answer,
-    request::{Client, FailoverQuery, INVALID_TOKEN, Outcome, Published, Rights, Transport, View, WaitsFor},
-    responder::{Forwarding, Responder},
-    settings::Settings,
-    zones::StaticZones,
+use super::{settings::Settings, zones::StaticZones};
+use crate::{
+    outage::freshness::CatalogState,
+    protocol::{
+        message::{Ede, Rcode},
+        record::Answer,
+    },
+    respond::{
+        request::{
+            Client, FailoverQuery, INVALID_TOKEN, Outcome, Published, Rights, Transport, View, WaitsFor,
+        },
+        responder::{Forwarding, Responder},
+    },
+    select::elsewhere::is_for_prepared_query,
 };
 use lictor_catalog::{Catalog, DnsTarget, Query, Secret, Text, msgpack};
 

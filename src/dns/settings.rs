@@ -12,10 +12,8 @@ use hyper::Uri;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    address::AddressKind, area::Prefer, authority::Authority, sign::keys::ZoneKeys,
-    transfer::settings::TransferSettings, wire::name_of,
-};
+use super::{authority::Authority, sign::keys::ZoneKeys, transfer::settings::TransferSettings};
+use crate::{protocol::wire::name_of, respond::address::AddressKind, select::area::Prefer};
 use lictor_catalog::{Locality, Network};
 use lictor_io::net::ClientLimits;
 

@@ -8,13 +8,17 @@ use ahash::AHashSet;
 
 use super::query::ExplainedQuery;
 use crate::{
-    chase::zone_file_answer,
-    message::kind,
-    name::{CatalogZones, Name},
-    raw_record::{name_at, records},
-    request::{Outcome, View, WaitsFor},
-    responder::{Forwarding, Responder},
-    trace::{Finding, Trace},
+    explain::trace::{Finding, Trace},
+    protocol::{
+        message::kind,
+        raw_record::{name_at, records},
+    },
+    respond::{
+        chase::zone_file_answer,
+        name::{CatalogZones, Name},
+        request::{Outcome, View, WaitsFor},
+        responder::{Forwarding, Responder},
+    },
 };
 use lictor_catalog::View as Reader;
 

@@ -10,22 +10,30 @@ mod indirect;
 mod query;
 mod reason;
 mod response;
+pub(crate) mod suggestions;
+pub(crate) mod trace;
 mod viewpoint;
 
 use std::ptr;
 
 use self::{explanation::failover_note, reason::ReasonContext};
-use super::{
-    address::{self, Addresses},
-    message::{Parsed, Query, kind},
-    name::Name,
-    query_stats::QueryKind,
-    request::{Outcome, ResponseLimits, View, WaitsFor},
-    responder::{Forwarding, Responder},
-    suggestions,
-    trace::{Finding, InstanceResult, Subject, Trace},
-    wire,
-    zones::{display_name, type_name},
+use super::zones::{display_name, type_name};
+use crate::{
+    explain::{
+        suggestions,
+        trace::{Finding, InstanceResult, Subject, Trace},
+    },
+    protocol::{
+        message::{Parsed, Query, kind},
+        wire,
+    },
+    respond::{
+        address::{self, Addresses},
+        name::Name,
+        request::{Outcome, ResponseLimits, View, WaitsFor},
+        responder::{Forwarding, Responder},
+    },
+    stats::query_stats::QueryKind,
 };
 use lictor_catalog::{Check, Exclusion, Instance, View as Reader, output_or_reason};
 

@@ -3,9 +3,11 @@
 use std::net::IpAddr;
 
 use crate::{
-    message::{HEADER_BYTES, Opt, RD, Rcode, class, kind},
-    request::{Client, Transport},
-    wire,
+    protocol::{
+        message::{HEADER_BYTES, Opt, RD, Rcode, class, kind},
+        wire,
+    },
+    respond::request::{Client, Transport},
     zones::type_number,
 };
 

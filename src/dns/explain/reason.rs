@@ -1,9 +1,9 @@
 //! Writes why an instance is not in a response, as a sentence for people who do not know lictor.
 
 use crate::{
-    message::kind,
+    explain::trace::{Finding, InstanceResult},
+    protocol::message::kind,
     settings::Settings,
-    trace::{Finding, InstanceResult},
     zones::type_name,
 };
 use lictor_catalog::{

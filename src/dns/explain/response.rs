@@ -3,10 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    message::{AA, AD, CD, HEADER_BYTES, RA, RD, TC, kind},
-    query_stats::{QueryKind, code_name},
-    raw_record::{RawRecord, extended_errors, name_at, records},
-    request::{STALE, STALE_NXDOMAIN},
+    protocol::{
+        message::{AA, AD, CD, HEADER_BYTES, RA, RD, TC, kind},
+        raw_record::{RawRecord, extended_errors, name_at, records},
+    },
+    respond::request::{STALE, STALE_NXDOMAIN},
+    stats::query_stats::{QueryKind, code_name},
     zones::{data_text, display_name, type_name},
 };
 

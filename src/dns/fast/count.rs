@@ -1,7 +1,10 @@
 //! Counts the instances that match a queried tag, without reading them.
 
 use super::table::Table;
-use crate::{address::AddressKind, area::Count, name::labels_of};
+use crate::{
+    respond::{address::AddressKind, name::labels_of},
+    select::area::Count,
+};
 use lictor_catalog::ServiceEntry;
 
 /// Counts the instances for one queried name in copies of its service.

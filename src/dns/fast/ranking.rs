@@ -134,7 +134,7 @@ impl Layout {
         let from: Vec<Position> = catalog.positions_of(node).collect();
         let hosts = if from.is_empty() { &[][..] } else { &self.hosts[..] };
         #[cfg(test)]
-        crate::address::INSTANCES_READ.with(|read| read.set(read.get() + hosts.len()));
+        crate::respond::address::INSTANCES_READ.with(|read| read.set(read.get() + hosts.len()));
         let mut by_distance: Vec<(f64, &Host)> = Vec::with_capacity(hosts.len());
         for host in hosts.iter().filter(|host| !host.positions.is_empty()) {
             by_distance.push((Position::distance(&from, &self.positions[host.positions.clone()]), host));

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{request::Request, table::Record};
-use crate::{
+use crate::protocol::{
     message::{HEAD_BYTES, NAME_BYTES_MAX, POINTER_END, QUESTION_AT, class, kind},
     record_writer::PRIORITY,
     txt, wire,

@@ -11,8 +11,8 @@ use std::{
 use arc_swap::{ArcSwap, Guard};
 
 use crate::{
-    address,
-    area::{Area, Level},
+    respond::address,
+    select::area::{Area, Level},
 };
 use lictor_catalog::{
     Chunk, DnsTarget, Exclusion, Health, HealthCounts, Instance, Locality, Service, ServiceEntry,

@@ -24,8 +24,8 @@ use super::{
     subsets::{BySelection, ChunkPart},
 };
 use crate::{
-    address::{self, AddressKind, SrvTarget},
-    wire::put_labels,
+    protocol::wire::put_labels,
+    respond::address::{self, AddressKind, SrvTarget},
 };
 use lictor_catalog::{Chunk, Health, Instance, ServiceEntry, Text, fold};
 

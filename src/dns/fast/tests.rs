@@ -7,8 +7,8 @@ mod outages;
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use crate::{
-    CatalogState, Client, Responder, Settings, StaticZones, Transport, View, address::INSTANCES_READ,
-    message::kind,
+    CatalogState, Client, Responder, Settings, StaticZones, Transport, View, protocol::message::kind,
+    respond::address::INSTANCES_READ,
 };
 use lictor_catalog::{Catalog, Check, Command, Node, Register, Service, Text, Weights};
 

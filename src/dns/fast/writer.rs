@@ -19,9 +19,11 @@ use super::{
     table::{ServiceData, Source},
 };
 use crate::{
-    address::AddressKind,
-    message::{HEAD_BYTES, NAME_BYTES_MAX, kind},
-    record::HOSTS_MAX,
+    protocol::{
+        message::{HEAD_BYTES, NAME_BYTES_MAX, kind},
+        record::HOSTS_MAX,
+    },
+    respond::address::AddressKind,
 };
 use lictor_catalog::ServiceEntry;
 

@@ -16,11 +16,13 @@ use super::{
     response::{Age, Response, STALE},
 };
 use crate::{
-    message::{CD, Opt, PLAIN_UDP_BYTES, Query, RD, Rcode, TC, class, kind},
-    raw_record::records,
-    record::{Data, Owner},
-    request::ResponseLimits,
-    wire,
+    protocol::{
+        message::{CD, Opt, PLAIN_UDP_BYTES, Query, RD, Rcode, TC, class, kind},
+        raw_record::records,
+        record::{Data, Owner},
+        wire,
+    },
+    respond::request::ResponseLimits,
 };
 
 /// A response to a client, of which only the CNAMEs are known so far.

@@ -7,7 +7,7 @@ use super::{
     extended_error::ReportedError,
     response::{Response, TTL_SECS_MAX},
 };
-use crate::{
+use crate::protocol::{
     message::{AD, CD, HEADER_BYTES, PLAIN_UDP_BYTES, QR, Query, RD, Rcode, TC, kind},
     raw_record::RawRecord,
     wire,

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use crate::{
-    message::{Ede, Query, Rcode, kind, option},
-    raw_record::{extended_errors, records},
-    request::ResponseLimits,
-    response_writer::put_refusal,
-    wire,
+    protocol::{
+        message::{Ede, Query, Rcode, kind, option},
+        raw_record::{extended_errors, records},
+        response_writer::put_refusal,
+        wire,
+    },
+    respond::request::ResponseLimits,
 };
 
 /// Extended error whose text is not known before the agent runs.

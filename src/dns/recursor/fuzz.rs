@@ -11,10 +11,12 @@ use super::{
 };
 use crate::{
     Client, Settings, Transport,
-    message::{NAME_BYTES_MAX, Parsed},
-    record::{Data, Owner},
-    request::ResponseLimits,
-    wire,
+    protocol::{
+        message::{NAME_BYTES_MAX, Parsed},
+        record::{Data, Owner},
+        wire,
+    },
+    respond::request::ResponseLimits,
 };
 
 const ID: u16 = 0x1234;

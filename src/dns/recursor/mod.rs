@@ -47,10 +47,8 @@ use hedging::{HedgedQuery, Step};
 use response::Response;
 use transport::QueryError;
 
-use super::{
-    query_stats::Counters,
-    settings::{DomainRecursors, Recursion, Recursor},
-};
+use super::settings::{DomainRecursors, Recursion, Recursor};
+use crate::stats::query_stats::Counters;
 use lictor_io::{net::tls::Tls, task::SpawnBoxed};
 
 pub use aliases::{Aliases, encode_query};

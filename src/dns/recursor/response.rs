@@ -5,11 +5,13 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use super::extended_error::ReportedError;
 use crate::{
-    message::{AA, AD, CD, Ede, HEADER_BYTES, QR, QUESTION_AT, Query, RA, RD, Rcode, TC, class, kind},
-    raw_record::{RawRecord, name_at, records},
-    record::{Data, Owner, Record},
-    request::ResponseLimits,
-    wire,
+    protocol::{
+        message::{AA, AD, CD, Ede, HEADER_BYTES, QR, QUESTION_AT, Query, RA, RD, Rcode, TC, class, kind},
+        raw_record::{RawRecord, name_at, records},
+        record::{Data, Owner, Record},
+        wire,
+    },
+    respond::request::ResponseLimits,
 };
 
 /// Response of a recursor that can be cached and sent to clients.

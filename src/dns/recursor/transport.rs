@@ -17,7 +17,7 @@ use super::{
     response::Response,
 };
 use crate::{
-    padding::{self, QUERY_BLOCK_BYTES},
+    protocol::padding::{self, QUERY_BLOCK_BYTES},
     settings::{Protocol, Recursor},
 };
 use lictor_io::net::unspecified_address;

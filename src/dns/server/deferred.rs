@@ -22,19 +22,25 @@ use crate::{
         ForwardError, ForwardedQuery, ForwardedResponse, Forwarder, NO_SERVER, PartialAnswer,
         forward_in_order,
     },
-    freshness::CatalogState,
-    message::{Ede, Parsed},
-    query_log,
-    query_stats::{Counters, QueryKind, QueryStats, QueryTransport, Stopwatch},
-    recursor::{LoopMarker, Recursors},
-    request::{
-        COMPLETION_TIMEOUT, Client, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN, NOT_READY,
-        Outcome, Published, ResponseLimits, Rights, Transport, View, WaitsFor,
+    outage::freshness::CatalogState,
+    protocol::{
+        message::{Ede, Parsed},
+        response_writer::{ResponseWriter, put_servfail},
+        wire,
     },
-    responder::{Forwarding, Responder},
-    response_writer::{ResponseWriter, put_servfail},
+    recursor::{LoopMarker, Recursors},
+    respond::{
+        request::{
+            COMPLETION_TIMEOUT, Client, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN,
+            NOT_READY, Outcome, Published, ResponseLimits, Rights, Transport, View, WaitsFor,
+        },
+        responder::{Forwarding, Responder},
+    },
     settings::Settings,
-    wire,
+    stats::{
+        query_log,
+        query_stats::{Counters, QueryKind, QueryStats, QueryTransport, Stopwatch},
+    },
 };
 use lictor_catalog::{Catalog, Secret, Text, msgpack};
 use lictor_io::net::{ClientLimiter, ClientLimits, Permit, tls::Tls};

@@ -6,12 +6,14 @@ use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    message::{Ede, Query},
-    query_stats::Counters,
+    protocol::{
+        message::{Ede, Query},
+        response_writer::put_servfail,
+    },
     recursor::{Failure, LookupResult, LoopMarker, Question, Recursors, is_from_fallback},
-    request::{ResponseLimits, WaitsFor},
-    response_writer::put_servfail,
+    respond::request::{ResponseLimits, WaitsFor},
     settings::{Recursion, Settings},
+    stats::query_stats::Counters,
 };
 
 /// Client for the servers in [`Settings::fallback`].
@@ -98,10 +100,12 @@ mod tests {
     use super::{super::DeferredQueries, *};
     use crate::{
         forward::{ForwardError, ForwardedQuery, ForwardedResponse, Forwarder},
-        query_stats::{QueryKind, QueryTransport},
-        request::{Client, DeferredQuery, Published, Transport},
-        responder::Forwarding,
+        respond::{
+            request::{Client, DeferredQuery, Published, Transport},
+            responder::Forwarding,
+        },
         settings::Recursor,
+        stats::query_stats::{QueryKind, QueryTransport},
     };
     use lictor_io::net::ClientLimits;
 

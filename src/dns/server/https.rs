@@ -13,19 +13,24 @@ use tokio::{
 
 use super::deferred::DeferredQueries;
 use crate::{
-    explain::{ExplainedQuery, Explanation, Viewpoint, explain, subject},
+    explain::{ExplainedQuery, Explanation, Viewpoint, explain, subject, trace::Subject},
     forward::NO_SERVER,
-    freshness::CatalogState,
-    history::{NameReader, Report, wall_clock},
-    message::Parsed,
-    name::CatalogZones,
-    padding::{self, RESPONSE_BLOCK_BYTES},
-    query_stats::{QueryStats, Stopwatch},
+    outage::freshness::CatalogState,
+    protocol::{
+        message::Parsed,
+        padding::{self, RESPONSE_BLOCK_BYTES},
+        wire,
+    },
     recursor::Question,
-    request::{Client, Outcome, Published, Transport, View},
-    responder::{Forwarding, Responder},
-    trace::Subject,
-    wire,
+    respond::{
+        name::CatalogZones,
+        request::{Client, Outcome, Published, Transport, View},
+        responder::{Forwarding, Responder},
+    },
+    stats::{
+        history::{NameReader, Report, wall_clock},
+        query_stats::{QueryStats, Stopwatch},
+    },
 };
 use lictor_catalog as catalog;
 use lictor_io::task::spawn_blocking;

@@ -22,13 +22,16 @@ use socket2::{Domain, Socket, Type};
 use tokio::{runtime::Handle, task::JoinSet, time};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    forward::Forwarder,
-    history::{until_next_interval, wall_clock},
-    query_stats::{Counters, QueryTransport},
-    request::{NOT_READY, Published},
-    responder::Forwarding,
-    settings::Settings,
+use super::{forward::Forwarder, settings::Settings};
+use crate::{
+    respond::{
+        request::{NOT_READY, Published},
+        responder::Forwarding,
+    },
+    stats::{
+        history::{until_next_interval, wall_clock},
+        query_stats::{Counters, QueryTransport},
+    },
 };
 use lictor_io::{
     net::{self, tls::Tls},

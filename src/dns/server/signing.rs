@@ -5,14 +5,18 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time};
 
 use crate::{
-    message::{Ede, Query},
-    name::{CatalogZones, Name},
-    query_stats::QueryStats,
-    request::{Client, Published, ResponseLimits, Rights, Transport},
-    response_writer::put_servfail,
+    protocol::{
+        message::{Ede, Query},
+        response_writer::put_servfail,
+    },
+    respond::{
+        name::{CatalogZones, Name},
+        request::{Client, Published, ResponseLimits, Rights, Transport},
+        signed::{is_parent, signed_depth},
+    },
     settings::Settings,
     sign::{self, Outcome},
-    signed::{is_parent, signed_depth},
+    stats::query_stats::QueryStats,
 };
 use lictor_io::net::{ClientLimiter, ClientLimits};
 

@@ -23,12 +23,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
 use crate::{
-    padding::{self, RESPONSE_BLOCK_BYTES},
-    query_stats::{QueryStats, Stopwatch},
-    request::{Client, Outcome, Published, Transport, WaitsFor},
-    responder::Responder,
+    protocol::{
+        padding::{self, RESPONSE_BLOCK_BYTES},
+        wire,
+    },
+    respond::{
+        request::{Client, Outcome, Published, Transport, WaitsFor},
+        responder::Responder,
+    },
+    stats::query_stats::{QueryStats, Stopwatch},
     transfer::stream::Transfer,
-    wire,
 };
 use lictor_io::net::{
     self, ClientLimiter, ClientLimits,

@@ -13,9 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
 use crate::{
-    query_stats::{QueryTransport, Stopwatch},
-    request::{Client, Outcome, Published, Transport},
-    responder::Responder,
+    respond::{
+        request::{Client, Outcome, Published, Transport},
+        responder::Responder,
+    },
+    stats::query_stats::{QueryTransport, Stopwatch},
 };
 
 #[cfg(target_os = "linux")]

@@ -33,9 +33,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
 use crate::{
-    query_stats::{QueryTransport, Stopwatch},
-    request::{Client, Outcome, Published, Transport},
-    responder::Responder,
+    respond::{
+        request::{Client, Outcome, Published, Transport},
+        responder::Responder,
+    },
+    stats::query_stats::{QueryTransport, Stopwatch},
 };
 
 /// Threads that serve UDP sockets. Dropping it stops them and waits for them.

@@ -1,6 +1,6 @@
 //! Converts records to the canonical form in which they are signed (RFC 4034 §6.2).
 
-use crate::{
+use crate::protocol::{
     message::kind,
     raw_record::{RawRecord, name_at},
     wire,

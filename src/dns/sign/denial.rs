@@ -4,8 +4,8 @@
 //! All names are in wire form and lower case, and include the root.
 
 use crate::{
-    context::HOST_TYPES,
-    message::{NAME_BYTES_MAX, kind},
+    protocol::message::{NAME_BYTES_MAX, kind},
+    respond::context::HOST_TYPES,
 };
 
 /// An NSEC record.

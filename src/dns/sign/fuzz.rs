@@ -8,11 +8,15 @@ use super::{
     now, with_signer,
 };
 use crate::{
-    message::{HEADER_BYTES, Opt, Parsed, Rcode},
-    name::Name,
-    request::{Client, ResponseLimits, Transport},
+    protocol::{
+        message::{HEADER_BYTES, Opt, Parsed, Rcode},
+        wire,
+    },
+    respond::{
+        name::Name,
+        request::{Client, ResponseLimits, Transport},
+    },
     settings::Settings,
-    wire,
 };
 
 /// A key that is used only in tests.

@@ -14,7 +14,7 @@ use hickory_proto::{
 };
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, pem::PemObject};
 
-use crate::wire::name_of;
+use crate::protocol::wire::name_of;
 
 /// The key that signs responses, and the keys in the zone's DNSKEY record set.
 pub struct ZoneKeys {

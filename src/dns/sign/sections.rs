@@ -4,10 +4,12 @@ use std::ops::Range;
 
 use super::canonical;
 use crate::{
-    message::{POINTER_END, QUESTION_AT, kind},
-    name::Name,
-    raw_record::RawRecord,
-    wire,
+    protocol::{
+        message::{POINTER_END, QUESTION_AT, kind},
+        raw_record::RawRecord,
+        wire,
+    },
+    respond::name::Name,
 };
 
 /// Positions of the records in a response. Its buffers are reused.

@@ -14,12 +14,13 @@ use super::{
     signatures::{RecordSet, SignError, Signatures, Signing, Time},
 };
 use crate::{
-    message::{AA, AD, Ede, HEAD_BYTES, POINTER_END, Query, Rcode, TC, kind},
-    name::Name,
-    request::ResponseLimits,
-    response_writer::{put_refusal, put_servfail},
+    protocol::{
+        message::{AA, AD, Ede, HEAD_BYTES, POINTER_END, Query, Rcode, TC, kind},
+        response_writer::{put_refusal, put_servfail},
+        wire,
+    },
+    respond::{name::Name, request::ResponseLimits},
     settings::Settings,
-    wire,
 };
 
 /// Signs the responses of one thread.

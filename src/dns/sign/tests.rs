@@ -18,12 +18,16 @@ use super::{Outcome, Request, Signer, fuzz, keys::*, now, signatures::Time};
 use crate::{
     CatalogState, Client, DeferredQueries, Forwarding, Published, Responder, Settings, StaticZones,
     Transport, View,
-    context::NONE_HEALTHY,
-    message::{Opt, Parsed, Rcode, kind},
-    name::{CatalogZones, Name},
-    request::{self, ResponseLimits},
-    signed::is_parent,
-    wire,
+    protocol::{
+        message::{Opt, Parsed, Rcode, kind},
+        wire,
+    },
+    respond::{
+        context::NONE_HEALTHY,
+        name::{CatalogZones, Name},
+        request::{self, ResponseLimits},
+        signed::is_parent,
+    },
 };
 use lictor_catalog::{Catalog, Command, EntryWrite, Node, Register, Service};
 

@@ -14,12 +14,13 @@ use super::{
     settings::TransferSettings,
 };
 use crate::{
-    freshness::CatalogState,
-    message::Parsed,
-    request::{Client, Transport, View},
-    responder::Responder,
+    outage::freshness::CatalogState,
+    protocol::{message::Parsed, wire},
+    respond::{
+        request::{Client, Transport, View},
+        responder::Responder,
+    },
     settings::Settings,
-    wire,
     zones::StaticZones,
 };
 use lictor_catalog::{Catalog, Command, ReadRules, ZoneWrite};

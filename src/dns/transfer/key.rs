@@ -7,7 +7,7 @@ use std::fmt;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use hickory_proto::rr::{Name, TSigner, rdata::tsig::TsigAlgorithm};
 
-use crate::address::is_host_name;
+use crate::respond::address::is_host_name;
 
 /// A named secret that this agent shares with secondary DNS servers.
 #[derive(Clone)]

@@ -12,11 +12,10 @@ use std::{
 
 use super::record::{ZoneData, ZoneRecord};
 use crate::{
-    address::{self, AddressKind::Lan, Addresses, SrvTarget, is_host_name},
     authority::{Authority, NAME_SERVER_TTL_SECS, NEGATIVE_TTL_SECS},
+    protocol::{txt, wire::name_of},
+    respond::address::{self, AddressKind::Lan, Addresses, SrvTarget, is_host_name},
     settings::{ServiceTtl, Settings},
-    txt,
-    wire::name_of,
 };
 use lictor_catalog::{
     Catalog, DnsTarget, Health, Instance, Node, ReadFilter, ReadRules, ServiceEntry, Text, ZoneSettings,

@@ -13,11 +13,13 @@ use super::{
     tsig::{self, Signer, find_record},
 };
 use crate::{
-    message::{AA, Ede, PLAIN_UDP_BYTES, Query, Rcode, TC, class, kind},
-    request::{Client, ResponseLimits},
-    response_writer::{put_question, put_refusal},
+    protocol::{
+        message::{AA, Ede, PLAIN_UDP_BYTES, Query, Rcode, TC, class, kind},
+        response_writer::{put_question, put_refusal},
+        wire::{self, name_of},
+    },
+    respond::request::{Client, ResponseLimits},
     settings::Settings,
-    wire::{self, name_of},
 };
 use lictor_catalog::{Text, ZoneVersion, is_newer_serial};
 

@@ -11,7 +11,7 @@ use super::{
     record::ZoneRecord,
     tsig::{Signer, unix_secs},
 };
-use crate::{
+use crate::protocol::{
     message::{Ede, Opt, Rcode},
     wire,
 };

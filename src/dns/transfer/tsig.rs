@@ -13,7 +13,7 @@ use hickory_proto::{
 };
 
 use super::key::{FUDGE_SECS, TsigKey};
-use crate::{
+use crate::protocol::{
     message::{HEADER_BYTES, Query},
     wire,
 };

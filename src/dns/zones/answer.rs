@@ -6,9 +6,11 @@ use super::{
     zone::{Data, EmbeddedName, Found, RecordSet, Zone},
 };
 use crate::{
-    message::{NAME_BYTES_MAX, POINTER_END, QUESTION_AT, Rcode, kind},
-    name::Name,
-    wire,
+    protocol::{
+        message::{NAME_BYTES_MAX, POINTER_END, QUESTION_AT, Rcode, kind},
+        wire,
+    },
+    respond::name::Name,
 };
 
 /// Maximum number of CNAME and DNAME records that are followed.

@@ -9,7 +9,7 @@ use super::{
     rdata::{self, Field},
     zone::display_name,
 };
-use crate::{raw_record::name_at, wire};
+use crate::protocol::{raw_record::name_at, wire};
 
 /// Returns the data of a record in a message as text. The bytes of unknown types are written in hexadecimal digits
 /// (RFC 3597 §5), and so are malformed data and the parameters of SVCB and HTTPS records.

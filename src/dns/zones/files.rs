@@ -15,7 +15,7 @@ use super::{
     static_zones::{Served, StaticZones},
     zone::{Zone, display_name, key_in},
 };
-use crate::{settings::Settings, wire::name_of};
+use crate::{protocol::wire::name_of, settings::Settings};
 use lictor_io::file_watch::{FileStates, file_state};
 
 /// Maximum number of zone files in a directory.

@@ -10,7 +10,7 @@ use super::{
     rdata,
     zone::{Zone, labels},
 };
-use crate::{CatalogState, Client, Responder, Settings, Transport, View, message::kind};
+use crate::{CatalogState, Client, Responder, Settings, Transport, View, protocol::message::kind};
 
 /// Parses a text that may include another one. The result must be a zone, or errors with valid positions.
 pub fn read(text: &[u8], included: &[u8], rng: &mut Rng, check_response: fn(&[u8])) -> bool {

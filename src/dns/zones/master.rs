@@ -8,7 +8,7 @@ use super::{
     rdata, text,
     zone::{Record, Zone},
 };
-use crate::message::kind;
+use crate::protocol::message::kind;
 
 /// Maximum number of records in a zone, including those of included files.
 pub const RECORDS_MAX: usize = 500_000;

@@ -5,7 +5,7 @@ use super::{
     lex::{Position, SyntaxError, Token, syntax_error},
     loc, svcb, text,
 };
-use crate::{message::kind::ANY, wire::labels_end};
+use crate::protocol::{message::kind::ANY, wire::labels_end};
 
 /// Record data in wire form. Names in them are not compressed.
 #[derive(Clone, Debug, PartialEq, Eq)]

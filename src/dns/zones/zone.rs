@@ -5,8 +5,8 @@ use ahash::{AHashMap, AHashSet};
 
 use super::rdata::{self, Rdata};
 use crate::{
-    message::{NAME_BYTES_MAX, kind},
-    name::Name,
+    protocol::message::{NAME_BYTES_MAX, kind},
+    respond::name::Name,
 };
 
 pub const DNAME: u16 = 39;

@@ -10,17 +10,21 @@ use tokio::{task::JoinSet, time};
 
 use super::Shared;
 use crate::{
-    chase::{host_types, zone_file_answer},
-    message::{Ede, Opt, Parsed, Query, Rcode},
-    name::{CatalogZones, Name},
-    query_stats::QueryKind,
-    record::{Answer, HOSTS_MAX, HostRecords, Record},
+    protocol::{
+        message::{Ede, Opt, Parsed, Query, Rcode},
+        record::{Answer, HOSTS_MAX, HostRecords, Record},
+        response_writer::put_servfail,
+        wire,
+    },
     recursor::{Age, Aliases, Failure, LookupResult, Question, encode_query},
-    request::{Client, DeferredQuery, FORWARD_TIMEOUT, Outcome, Published, ResponseLimits, Transport},
-    responder::Responder,
-    response_writer::put_servfail,
+    respond::{
+        chase::{host_types, zone_file_answer},
+        name::{CatalogZones, Name},
+        request::{Client, DeferredQuery, FORWARD_TIMEOUT, Outcome, Published, ResponseLimits, Transport},
+        responder::Responder,
+    },
     settings::Settings,
-    wire,
+    stats::query_stats::QueryKind,
 };
 use lictor_io::task::SpawnBoxed;
 

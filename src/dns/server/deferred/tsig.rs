@@ -5,11 +5,13 @@ use std::sync::{Arc, Mutex};
 use super::DeferredQueries;
 use crate::{
     authority::Authority,
-    freshness::CatalogState,
-    query_log,
-    request::{DeferredQuery, Outcome, View},
-    responder::Responder,
+    outage::freshness::CatalogState,
+    respond::{
+        request::{DeferredQuery, Outcome, View},
+        responder::Responder,
+    },
     settings::Settings,
+    stats::query_log,
     transfer::{
         query::{Decision, Request},
         stream::Transfer,

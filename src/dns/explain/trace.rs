@@ -1,0 +1,471 @@
+//! Records how a response is built: what the queried name means, and for each instance of the service whether it is in
+//! the response, and why not. Only explanations need this, so the responder usually has no [`Trace`].
+
+use std::{net::IpAddr, ptr, sync::Arc};
+
+use ahash::AHashSet;
+
+use crate::{
+    explain::suggestions,
+    protocol::{
+        message::kind,
+        raw_record::{RawRecord, name_at, records},
+        record::{Data, Owner},
+    },
+    respond::{
+        address::{self, AddressKind},
+        answer::wanted_tags,
+        context::AnswerContext,
+        name::{DatacenterLabels, Lookup, Name, NamePart},
+        prepared::ignores_failed_hosts,
+    },
+};
+use lictor_catalog::{Access, Catalog, DnsRoute, DnsTarget, Exclusion, Instance, Query, Text, View, fold};
+
+/// Receives the data from which a responder builds a response.
+pub struct Trace {
+    /// The catalog as the client of the explanation may read it. `None` if only the meaning of the name is needed.
+    reader: Option<View>,
+    /// What the answer section of the response contains.
+    answers: AHashSet<AnswerData>,
+    /// Whether the answer section has records other than CNAMEs.
+    has_data: bool,
+    /// One element for each datacenter that the responder searched. The response comes from the last one.
+    pub findings: Vec<Finding>,
+    /// Number of findings before the current target of traffic rules.
+    target_start: usize,
+}
+
+/// What a name means in one datacenter, and the instances to which it refers.
+pub struct Finding {
+    pub subject: Subject,
+    pub datacenter: Text,
+    /// Whether this is not the datacenter of this agent.
+    pub is_elsewhere: bool,
+    /// Whether the response comes from the replica from before the servers lost their data.
+    pub is_former: bool,
+    /// Whether all instances that the response may contain are on failed hosts, so that none is left out.
+    pub has_only_failed_hosts: bool,
+    /// The prepared query with this name.
+    pub query: Option<Arc<Query>>,
+    /// The target of traffic rules to which the instances belong.
+    pub target: Option<DnsTarget>,
+    /// The steps of the traffic rules of the name. Each of their targets has a finding after this one.
+    pub steps: Vec<String>,
+    /// The level that `prefer` selects and the reason, in words. `None` if it does not apply.
+    pub preference: Option<String>,
+    /// Empty if nothing is known about the instances.
+    pub instances: Vec<(Arc<Instance>, InstanceResult)>,
+    /// Whether `instances` is complete, because the catalog of the datacenter was available.
+    pub has_reasons: bool,
+    /// Whether the response contains instances that the reader of the explanation may not read.
+    pub has_unreadable: bool,
+    /// Whether any response for this name may contain an instance or a node that the reader may not read.
+    pub may_have_unreadable: bool,
+    /// The host names that the healthy instances or the node have as addresses, in wire form without the root.
+    pub hosts: Vec<Vec<u8>>,
+    pub addresses: AddressKind,
+    /// Existing names that are similar to the queried one. Empty if that exists.
+    pub suggestions: Vec<String>,
+}
+
+/// What a queried name refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Subject {
+    Service {
+        name: String,
+        tag: Option<String>,
+    },
+    /// Instances that accept mesh connections for a service.
+    MeshService(String),
+    Node(String),
+    Query(String),
+    /// Something else, in words.
+    Other(&'static str),
+}
+
+/// Whether an instance is in the response, and why not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum InstanceResult {
+    Answered,
+    Excluded(Exclusion),
+    /// Gossip says that its host has failed, but the catalog does not say so yet.
+    HostFailed,
+    /// The response has no space for all instances, and contains others.
+    NotChosen,
+    /// The instance has no record of the queried type.
+    NoRecord,
+    /// The address is a host name. Those are used only if no instance has an IP address.
+    HostNotUsed,
+    /// The address is a host name without records of the queried type.
+    HostNotResolved,
+    /// The token for DNS of this agent may not read the instance.
+    Hidden,
+    /// The instance is in no subset to which the traffic rules lead.
+    OutsideSubsets,
+    /// The instance is not in the area to which `prefer` limits the response, such as `the zone eu-1a`.
+    OutsideArea(Text),
+}
+
+/// Data of a record that identify an instance.
+#[derive(PartialEq, Eq, Hash)]
+enum AnswerData {
+    Address(IpAddr),
+    /// Port and target, in lower case and without the root.
+    Srv(u16, Vec<u8>),
+    /// Host name in the same form.
+    Cname(Vec<u8>),
+}
+
+/// Conditions that the instances in the response meet.
+enum Conditions {
+    Tags(Vec<Text>),
+    Query(Arc<Query>),
+}
+
+impl Trace {
+    /// `response` is the response that must be explained.
+    pub fn new(reader: Option<View>, response: &[u8]) -> Trace {
+        let records = records(response).into_iter();
+        let answers: Vec<RawRecord> =
+            records.filter(|(section, ..)| *section == 0).map(|(_, _, record)| record).collect();
+        Trace {
+            reader,
+            answers: answers.iter().filter_map(|record| AnswerData::read(response, record)).collect(),
+            has_data: answers.iter().any(|record| record.kind != kind::CNAME),
+            findings: Vec::new(),
+            target_start: 0,
+        }
+    }
+
+    /// Records what a name means in this agent's datacenter, or in the datacenter `other`.
+    pub fn add_name(&mut self, name: &Name, lookup: &Lookup, own: &DatacenterLabels, other: Option<&str>) {
+        self.findings.push(Finding {
+            subject: Subject::new(name, lookup),
+            datacenter: other.unwrap_or(own.name()).into(),
+            is_elsewhere: other.is_some(),
+            is_former: false,
+            has_only_failed_hosts: false,
+            query: None,
+            target: None,
+            steps: Vec::new(),
+            preference: None,
+            instances: Vec::new(),
+            has_reasons: false,
+            has_unreadable: false,
+            may_have_unreadable: false,
+            hosts: Vec::new(),
+            addresses: AddressKind::Lan,
+            suggestions: Vec::new(),
+        });
+    }
+
+    /// Records for each instance of the last added name whether it is in the response, and why not.
+    pub fn add_instances(&mut self, context: &AnswerContext, lookup: &Lookup) {
+        let Some(finding) = self.findings.last_mut() else { return };
+        (finding.addresses, finding.is_former) = (context.addresses, context.is_former);
+        finding.target = context.target.cloned();
+        if let Lookup::Node(part) = lookup
+            && let Some(entry) = context.find_node(&context.text(part))
+        {
+            // The queried name may be the start of the node's ID.
+            finding.subject = Subject::Node(entry.node().name.to_string());
+            finding.hosts.extend(address::of_node(entry.node(), context.addresses).host);
+            finding.may_have_unreadable =
+                self.reader.as_ref().is_some_and(|reader| !reader.has_node(entry.node()));
+        }
+        if let Lookup::Query(part) = lookup {
+            if !context.has_query(part) {
+                // Only a server knows this query. A template in this replica may be the wrong one.
+                return;
+            }
+            let found = context.prepared_query.map(|query| Arc::new(query.clone()));
+            finding.query = found.or_else(|| context.catalog.find_query(&context.text(part)).ok());
+        }
+        let Some(reader) = &self.reader else { return };
+        finding.has_reasons = true;
+        let query = finding.query.clone();
+        let uses_gossip = !query.as_deref().is_some_and(ignores_failed_hosts);
+        let mut instances = candidates(reader, context, lookup, query);
+        let mut outside = Vec::new();
+        if let Some(is_member) = context.target.filter(|it| !it.is_undefined).map(DnsTarget::selector) {
+            (instances, outside) = instances.into_iter().partition(|(instance, _)| is_member(instance));
+        }
+        let mut eligible = instances
+            .iter()
+            .filter(|(it, exclusion)| exclusion.is_none() && is_known(reader, context, it))
+            .peekable();
+        let keeps_failed = uses_gossip
+            && !context.is_former
+            && eligible.peek().is_some()
+            && eligible.all(|(it, _)| context.is_on_failed_host(it));
+        finding.has_only_failed_hosts = keeps_failed;
+        let (mut found, mut has_unreadable) = (Vec::new(), false);
+        // A local token is not valid in other datacenters.
+        let is_local_token = reader.authorization().is_some_and(|reader| reader.token().is_local);
+        let is_valid = context.is_in_own_datacenter() || !is_local_token;
+        finding.may_have_unreadable |= !is_valid;
+        for (instance, _) in instances.iter().filter(|(_, exclusion)| exclusion.is_none()) {
+            finding.may_have_unreadable |= !reader.has_instance(instance);
+            finding
+                .hosts
+                .extend(address::of_instance(instance, context.query_labels(), context.addresses).host);
+        }
+        let mut area = None;
+        if let Lookup::Service { service, .. } | Lookup::Connect(service) = lookup {
+            let matching = instances.iter().filter(|(it, exclusion)| {
+                matches!(exclusion, None | Some(Exclusion::Unhealthy)) && is_known(reader, context, it)
+            });
+            let matching: Vec<&Instance> = matching.map(|(instance, _)| &**instance).collect();
+            let choice = context.choose_area(&context.text(service), &matching);
+            // The reason has the numbers of instances.
+            let readable = matching.iter().filter(|it| is_valid && reader.has_instance(it)).count();
+            finding.preference = choice.describe(readable == matching.len()).filter(|_| readable > 0);
+            area = choice.area().map(|area| (area, Text::from(area.to_string())));
+        }
+        for (instance, exclusion) in instances {
+            let result = match exclusion {
+                None if uses_gossip && !keeps_failed && context.is_on_failed_host(&instance) => {
+                    InstanceResult::HostFailed
+                }
+                exclusion => self.result(reader, context, &instance, exclusion),
+            };
+            let is_usable = matches!(
+                result,
+                InstanceResult::NotChosen | InstanceResult::NoRecord | InstanceResult::HostNotUsed
+            );
+            let result = match &area {
+                Some((area, name)) if is_usable && !area.contains(&instance) => {
+                    InstanceResult::OutsideArea(name.clone())
+                }
+                _ => result,
+            };
+            if is_valid && reader.has_instance(&instance) {
+                found.push((instance, result));
+            } else {
+                has_unreadable |= matches!(result, InstanceResult::Answered | InstanceResult::HostNotUsed);
+            }
+        }
+        let outside = outside.into_iter().filter(|(instance, _)| is_valid && reader.has_instance(instance));
+        found.extend(outside.map(|(instance, _)| (instance, InstanceResult::OutsideSubsets)));
+        let is_ip_used =
+            found.iter().any(|(_, it)| matches!(it, InstanceResult::Answered | InstanceResult::NotChosen));
+        if !is_ip_used {
+            let result =
+                if self.has_data { InstanceResult::Answered } else { InstanceResult::HostNotResolved };
+            let hosts = found.iter_mut().filter(|(_, result)| *result == InstanceResult::HostNotUsed);
+            hosts.for_each(|(_, of_host)| *of_host = result.clone());
+        }
+        let finding = self.findings.last_mut().expect("the name was added before");
+        if found
+            .iter()
+            .all(|(_, result)| matches!(result, InstanceResult::Excluded(Exclusion::MissingTag(_))))
+        {
+            finding.suggestions = suggestions::of_missing_name(context, reader, lookup);
+        }
+        finding.instances = found;
+        finding.has_unreadable = has_unreadable;
+    }
+
+    /// Records that the last added name has traffic rules. Returns the position of its finding.
+    pub fn add_rules(&mut self, catalog: &Catalog, route: &DnsRoute) -> usize {
+        if let (Some(finding), Some(reader)) = (self.findings.last_mut(), &self.reader) {
+            (finding.steps, finding.has_reasons) = (catalog.dns_steps(route, reader), true);
+            if finding.steps.is_empty() {
+                finding
+                    .steps
+                    .push("the service has no rule for this name, so all its instances are used".into());
+            }
+        }
+        self.target_start = self.findings.len();
+        self.target_start.saturating_sub(1)
+    }
+
+    /// Records the result for one target of the rules at the position `rules`. `datacenter` is set if it is another one.
+    pub fn end_target(&mut self, rules: usize, target: &DnsTarget, datacenter: Option<&str>) {
+        let found = self.findings.drain(self.target_start..).find(|finding| finding.has_reasons);
+        let has =
+            |result: InstanceResult| found.iter().flat_map(|it| &it.instances).any(|(_, it)| *it == result);
+        let target = &DnsTarget { datacenter: datacenter.unwrap_or_default().into(), ..target.clone() };
+        let step = match found.as_ref().map(Finding::healthy) {
+            None => format!("this agent has no replica with the instances of {target}"),
+            Some(0) if has(InstanceResult::Hidden) => {
+                format!("the token for DNS may not read {target}, so it is skipped")
+            }
+            Some(0) if found.as_ref().is_some_and(|it| it.may_have_unreadable) => {
+                format!("your token may not read the instances of {target}")
+            }
+            Some(0) => format!("{target} has no healthy instance, so it is skipped"),
+            Some(count) => {
+                let plural = if count == 1 { "" } else { "s" };
+                let used = if has(InstanceResult::Answered) { "; this response comes from it" } else { "" };
+                format!("{target} has {count} healthy instance{plural}{used}")
+            }
+        };
+        if let (Some(finding), Some(reader)) = (self.findings.get_mut(rules), &self.reader) {
+            finding.steps.extend(target.is_readable_by(reader).then_some(step));
+            finding.may_have_unreadable |= found.is_none();
+        }
+        self.findings.extend(found);
+        self.target_start = self.findings.len();
+    }
+
+    /// Lists each instance only once among the targets of the rules at the position `rules`, with its best result.
+    pub fn end_rules(&mut self, rules: usize) {
+        let mut listed = AHashSet::new();
+        let rank = |result: &InstanceResult| match result {
+            InstanceResult::Answered => 0,
+            InstanceResult::OutsideSubsets => 2,
+            _ => 1,
+        };
+        for best in 0..3 {
+            for finding in self.findings.iter_mut().skip(rules) {
+                finding
+                    .instances
+                    .retain(|(it, result)| rank(result) != best || listed.insert(Arc::as_ptr(it)));
+            }
+        }
+    }
+
+    fn result(
+        &self,
+        reader: &View,
+        context: &AnswerContext,
+        instance: &Instance,
+        exclusion: Option<Exclusion>,
+    ) -> InstanceResult {
+        if let Some(exclusion) = exclusion {
+            return InstanceResult::Excluded(exclusion);
+        }
+        // These are the records that the response would have if this were the only instance.
+        let own = context.instances_answer(&[instance], false, 0);
+        let data = own.items.iter().filter_map(|item| answer_data(context, &item.record.data));
+        let hosts = own.unresolved.iter().map(|host| AnswerData::Cname(host.name.to_ascii_lowercase()));
+        if data.chain(hosts).any(|data| self.answers.contains(&data)) {
+            return InstanceResult::Answered;
+        }
+        if !is_known(reader, context, instance) {
+            return InstanceResult::Hidden;
+        }
+        match (own.items.is_empty(), own.unresolved.is_empty()) {
+            (false, _) => InstanceResult::NotChosen,
+            (true, false) => InstanceResult::HostNotUsed,
+            (true, true) => InstanceResult::NoRecord,
+        }
+    }
+}
+
+impl Finding {
+    /// Returns the number of instances that are healthy, and that the DNS server may read.
+    fn healthy(&self) -> usize {
+        use InstanceResult::{Excluded, Hidden, HostFailed, OutsideSubsets};
+        self.instances
+            .iter()
+            .filter(|(_, it)| !matches!(it, Excluded(_) | Hidden | HostFailed | OutsideSubsets))
+            .count()
+    }
+}
+
+/// Returns the instances of the queried service, and why the response cannot contain them.
+fn candidates(
+    reader: &View,
+    context: &AnswerContext,
+    lookup: &Lookup,
+    query: Option<Arc<Query>>,
+) -> Vec<(Arc<Instance>, Option<Exclusion>)> {
+    let (access, service, tag) = match (lookup, &query) {
+        (Lookup::Service { service, tag }, _) => match context.target {
+            Some(target) => (Access::Direct, target.service.to_string(), None),
+            None => (Access::Direct, context.text(service), tag.as_ref()),
+        },
+        (Lookup::Connect(service), _) => (Access::Mesh, context.text(service), None),
+        (Lookup::Query(_), Some(query)) => {
+            (query.service.access(), fold(&query.service.service).into_owned(), None)
+        }
+        _ => return Vec::new(),
+    };
+    let is_own = context.is_in_own_datacenter() && !context.is_former;
+    let catalog = if is_own { reader.unfiltered() } else { context.catalog };
+    let known = context.catalog.service_by(access, &service);
+    let Some(entry) = known.or_else(|| catalog.service_by(access, &service)) else { return Vec::new() };
+    let conditions = match query {
+        Some(query) => Conditions::Query(query),
+        None => Conditions::Tags(wanted_tags(entry, tag.map(|tag| context.text(tag)).as_deref())),
+    };
+    let all = catalog.service_by(access, &service).into_iter().flat_map(|entry| entry.instances());
+    let exclusion = |instance: &Instance| match &conditions {
+        Conditions::Tags(tags) => context.exclusion(instance, tags),
+        Conditions::Query(query) => query.service.exclusion(instance),
+    };
+    all.map(|instance| (instance.clone(), exclusion(instance))).collect()
+}
+
+/// Returns whether the catalog from which DNS queries are answered has an instance.
+fn is_known(reader: &View, context: &AnswerContext, instance: &Instance) -> bool {
+    if !context.is_in_own_datacenter() || ptr::eq(reader.unfiltered(), context.catalog) {
+        return true;
+    }
+    let node = context.catalog.node(&fold(&instance.node.name));
+    node.is_some_and(|node| node.instance(&fold(&instance.service.id)).is_some())
+}
+
+impl AnswerData {
+    /// Reads the data of a record. `None` if they identify no instance.
+    fn read(message: &[u8], record: &RawRecord) -> Option<AnswerData> {
+        let start = record.data.start;
+        let bytes = &message[record.data.clone()];
+        let name = |at: usize| name_at(message, at).map(|name| name.to_ascii_lowercase());
+        match (record.kind, bytes) {
+            (kind::A, _) => Some(AnswerData::Address((*bytes.first_chunk::<4>()?).into())),
+            (kind::AAAA, _) => Some(AnswerData::Address((*bytes.first_chunk::<16>()?).into())),
+            (kind::SRV, [_, _, _, _, high, low, _, ..]) => {
+                Some(AnswerData::Srv(u16::from_be_bytes([*high, *low]), name(start + 6)?))
+            }
+            (kind::CNAME, _) => Some(AnswerData::Cname(name(start)?)),
+            _ => None,
+        }
+    }
+}
+
+fn answer_data(context: &AnswerContext, data: &Data) -> Option<AnswerData> {
+    match data {
+        Data::Address(ip) => Some(AnswerData::Address(*ip)),
+        Data::Srv { port, target, .. } => {
+            let name = context.query_labels();
+            let zone = &name[name.len() + 1 - context.zone_bytes..];
+            let target = match target {
+                Owner::Question => name.to_vec(),
+                Owner::Zone => zone.to_vec(),
+                Owner::InZone(labels) => [labels, zone].concat(),
+                Owner::Elsewhere(labels) => labels.clone(),
+            };
+            Some(AnswerData::Srv(*port, target.to_ascii_lowercase()))
+        }
+        _ => None,
+    }
+}
+
+impl Subject {
+    fn new(name: &Name, lookup: &Lookup) -> Subject {
+        let text = |part: &NamePart| {
+            let mut text = String::new();
+            name.write_text(part, &mut text);
+            text
+        };
+        match lookup {
+            Lookup::Service { service, tag } => {
+                Subject::Service { name: text(service), tag: tag.as_ref().map(text) }
+            }
+            Lookup::Connect(service) => Subject::MeshService(text(service)),
+            Lookup::Node(part) => Subject::Node(text(part)),
+            Lookup::Query(part) => Subject::Query(text(part)),
+            Lookup::Virtual(_) => Subject::Other("the virtual address of a service of the mesh"),
+            Lookup::Apex => Subject::Other("the domain of the catalog itself"),
+            Lookup::NameServer => Subject::Other("the addresses of the servers"),
+            Lookup::Address(_) => Subject::Other("the address that the name contains"),
+            Lookup::Parent => Subject::Other("a name without records, which only has names below it"),
+            Lookup::Unknown => Subject::Other("nothing: no name has this form"),
+            Lookup::UnknownDatacenter => Subject::Other("nothing: no datacenter has this name"),
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Decides what responses contain while the servers are down, or have lost their data.
+
+pub(crate) mod failed_hosts;
+pub(crate) mod former;
+pub(crate) mod freshness;

@@ -1,0 +1,246 @@
+//! Resolves the host names that nodes and service instances have instead of an IP address.
+//!
+//! The records of the host are given under the queried name. A CNAME would hide the SRV and TXT records of
+//! that name in caches (RFC 2181 §10.1), so there is one only if the host cannot be resolved. CNAMEs of zone
+//! files are kept.
+
+use super::{
+    context::AnswerContext,
+    name::{DatacenterPosition, Lookup, Name},
+    request::mark_stale,
+};
+use crate::{
+    fast,
+    outage::freshness::CatalogState,
+    protocol::{
+        message::{Ede, Rcode, kind},
+        record::{Answer, Data, HostRecords, Item, Owner, Record, TARGET_ADDRESSES_MAX, UnresolvedHost},
+    },
+    select::{datacenters::Datacenter, rules::Rules},
+    zones::{Found, RecordSet, StaticZones},
+};
+use lictor_catalog::Catalog;
+
+/// Maximum number of instances of another service that are read for a response.
+pub const INSTANCES_MAX: usize = 512;
+pub const INVALID_ZONE: Ede = Ede { code: 24, text: "the zone file has errors; see the server's log" };
+pub const NO_REPLICA: Ede =
+    Ede { code: 14, text: "this agent has no replica with the host name that is used as address" };
+
+/// Returns the types to look up for a host. Responses to SRV and ANY queries need the addresses of both
+/// families.
+pub fn host_types(qtype: u16) -> Vec<u16> {
+    match qtype {
+        kind::SRV | kind::ANY => vec![kind::A, kind::AAAA],
+        _ => vec![qtype],
+    }
+}
+
+impl AnswerContext<'_> {
+    /// Adds the records of hosts whose names are in zones of this agent. Other hosts stay in
+    /// `answer.unresolved`.
+    pub(crate) fn resolve_own_hosts(&self, answer: &mut Answer, random: &mut fastrand::Rng) {
+        let (mut next, mut others, mut missing) = (0, Vec::new(), None);
+        while let Some(host) = answer.unresolved.get(next).cloned() {
+            next += 1;
+            let (qtype, instances_max) = match host.srv {
+                Some(_) => (kind::ANY, TARGET_ADDRESSES_MAX),
+                None => (self.qtype, INSTANCES_MAX),
+            };
+            let Some(found) = self.look_up_own(&host.name, qtype, instances_max, random) else {
+                others.push(host);
+                continue;
+            };
+            for UnresolvedHost { name, ttl_secs, .. } in found.unresolved {
+                let ttl_secs = ttl_secs.min(host.ttl_secs);
+                answer.add_host(UnresolvedHost { name, ttl_secs, ..host.clone() });
+            }
+            let records = found.items.into_iter().map(|item| item.record);
+            let is_wanted = |record: &Record| qtype != kind::ANY || matches!(record.data, Data::Address(_));
+            // If the host has only further host names, they decide whether it can be resolved.
+            let rcode = (!found.is_alias).then_some(found.rcode.unwrap_or(Rcode::NoError));
+            let records = records.filter(is_wanted).collect();
+            answer.add_host_records(&host, HostRecords { records, rcode, ede: found.ede });
+            if host.srv.is_none() && answer.items.len() >= self.items_max {
+                return answer.unresolved.clear();
+            }
+            missing = missing.or((rcode == Some(Rcode::NxDomain)).then_some(host));
+        }
+        if let Some(host) = missing.filter(|_| others.is_empty()) {
+            answer.add_alias(&host);
+        }
+        answer.unresolved = others;
+    }
+
+    /// Returns the response for another name in a zone of this agent. `None` if the name is in none of them.
+    /// Host names in the response are not resolved. `instances_max`: maximum number of instances that are
+    /// read if it is a service.
+    pub(crate) fn look_up_own(
+        &self,
+        host: &[u8],
+        qtype: u16,
+        instances_max: usize,
+        random: &mut fastrand::Rng,
+    ) -> Option<Answer> {
+        let wire = [host, &[0]].concat();
+        let name = Name::new(&wire);
+        let Some(depth) = self.zones.split(&name) else {
+            return zone_file_answer(self.static_zones, &name, qtype);
+        };
+        if self.is_without_catalog {
+            return Some(Answer::default());
+        }
+        let mut lookup = self.datacenter.parse(&name, depth);
+        let other = match (&lookup, DatacenterPosition::find(&name, depth)) {
+            (Lookup::Unknown, Some(position)) => self.others.find(name.label(position.label)),
+            _ => None,
+        };
+        let replica = other.map(|other| other.catalog.load());
+        let (catalog, zone_bytes) = (self.hosts, wire.len() - name.offset(depth));
+        let mut context = AnswerContext {
+            catalog,
+            name: &name,
+            qtype,
+            zone_bytes,
+            prepared_query: None,
+            target: None,
+            ..*self
+        };
+        if let (Some(other), Some(replica)) = (other, &replica) {
+            other.queries.add(1);
+            let replica = replica.as_deref().filter(|_| self.rights.may_use_replicas());
+            let Some(catalog) = replica else { return Some(without_replica()) };
+            context = context.in_datacenter(other, catalog);
+            lookup = other.labels.parse(&name, depth);
+        }
+        if matches!(&lookup, Lookup::Query(part) if !context.has_query(part)) {
+            return Some(without_replica());
+        }
+        let (datacenter, most) =
+            ((context.datacenter.name(), other.is_some()), instances_max.min(self.items_max));
+        let mut answer = match Rules::find(context.catalog, datacenter, (&name, depth), &lookup) {
+            Some(rules) => context.draw_by_rules(rules, &lookup, most, random),
+            None => context.draw(&lookup, most, random),
+        };
+        let limit = self.settings.a_record_limit;
+        if lookup.is_of_service() && limit > 0 {
+            answer.truncate(limit, |item| matches!(item.record.data, Data::Address(_)));
+        }
+        if other.is_some_and(|other| other.freshness.get() != CatalogState::Current) {
+            mark_stale(&mut answer);
+        }
+        Some(answer)
+    }
+
+    /// Returns the response for a name in the catalog. Of a service, it has about `instances_max` instances.
+    fn draw(&self, lookup: &Lookup, instances_max: usize, random: &mut fastrand::Rng) -> Answer {
+        let (kind, mut texts) = (fast::Kind::new(self.qtype), <[String; 2]>::default());
+        if let Lookup::Query(part) = lookup
+            && let Ok(query) = self.find_query(part, &mut texts[0])
+        {
+            let drawn = self.draw_for_query(&query, |service, wanted| {
+                fast::draw(service, wanted, kind, self.addresses, instances_max, random)
+            });
+            return drawn.unwrap_or_else(|| self.no_data());
+        }
+        let service = self.find_service(lookup, &mut texts);
+        let subset = self.subset(service);
+        let Some(service) = subset.as_deref().or(service) else { return self.answer(lookup, random) };
+        let marked = self.mark_failed(Some(service));
+        let preferred = self.preferred(Some(service), marked.as_ref(), &texts);
+        let (service, marked) = preferred.as_deref().map_or((service, marked.as_ref()), |near| (near, None));
+        let wanted = self.wanted(&texts[0], &texts[1]);
+        let draw = |service| fast::draw(service, &wanted, kind, self.addresses, instances_max, random);
+        self.drawn_answer(self.draw_living(service, marked, draw), wanted.ttl_secs)
+    }
+
+    /// Returns the response of the first target that has a healthy instance. Other datacenters need a replica.
+    fn draw_by_rules(
+        &self,
+        rules: Rules,
+        lookup: &Lookup,
+        instances_max: usize,
+        random: &mut fastrand::Rng,
+    ) -> Answer {
+        let (mut order, mut otherwise) = (rules.order(random), self.none_healthy(true));
+        while let Some((target, datacenter)) = order.next(random) {
+            let context = AnswerContext { target: Some(target), ..*self };
+            let answer = match datacenter.map(|name| self.others.get(name)) {
+                None => context.draw(lookup, instances_max, random),
+                Some(None) => continue,
+                Some(Some(other)) => {
+                    other.queries.add(1);
+                    let replica = other.catalog.load();
+                    let Some(catalog) = replica.as_deref().filter(|_| self.rights.may_use_replicas()) else {
+                        otherwise = without_replica();
+                        continue;
+                    };
+                    let mut answer =
+                        context.in_datacenter(other, catalog).draw(lookup, instances_max, random);
+                    if other.freshness.get() != CatalogState::Current {
+                        mark_stale(&mut answer);
+                    }
+                    answer
+                }
+            };
+            if answer.rcode.is_none() {
+                return answer;
+            }
+        }
+        otherwise
+    }
+}
+
+impl<'a> AnswerContext<'a> {
+    /// Returns the context for the replica of another datacenter.
+    fn in_datacenter(&self, other: &'a Datacenter, catalog: &'a Catalog) -> AnswerContext<'a> {
+        let (datacenter, addresses) = (&other.labels, self.settings.address_kind(true));
+        AnswerContext { catalog, is_replica: true, failed_hosts: None, datacenter, addresses, ..*self }
+    }
+}
+
+/// Returns the response for a host that only another agent can look up.
+fn without_replica() -> Answer {
+    Answer { rcode: Some(Rcode::ServFail), ede: Some(NO_REPLICA), ..Answer::default() }
+}
+
+/// Returns the records of a host in a zone file. `None` if no zone file is responsible for the name.
+pub fn zone_file_answer(files: &StaticZones, name: &Name, qtype: u16) -> Option<Answer> {
+    let Some(zone) = files.find(name, qtype)? else {
+        return Some(Answer { rcode: Some(Rcode::ServFail), ede: Some(INVALID_ZONE), ..Answer::default() });
+    };
+    let node = match zone.find(name, qtype) {
+        Found::Delegated(..) | Found::BelowDname(..) => return None,
+        Found::NoSuchName => return Some(Answer { rcode: Some(Rcode::NxDomain), ..Answer::default() }),
+        Found::Name(node) => node,
+    };
+    if let Some(cname) = node.set(kind::CNAME)
+        && let Some(target) = cname.data.first()
+    {
+        let (name, owner) = (without_root(&target.wire), Some(Owner::Question));
+        let target = UnresolvedHost { name, owner, srv: None, ttl_secs: cname.ttl_secs };
+        return Some(Answer { unresolved: vec![target], is_alias: true, ..Answer::default() });
+    }
+    let wanted = node.sets.iter().filter(|set| set.kind == qtype || qtype == kind::ANY);
+    let items = wanted.flat_map(|set| records_of_set(name.wire, set)).map(Item::new).collect();
+    Some(Answer { items, ..Answer::default() })
+}
+
+/// Returns the records of a set in a zone file.
+pub fn records_of_set(owner: &[u8], set: &RecordSet) -> impl Iterator<Item = Record> {
+    let owner = Owner::Elsewhere(without_root(owner));
+    set.data.iter().map(move |data| {
+        let data = match (set.kind, &*data.wire) {
+            (kind::A, wire) => wire.first_chunk::<4>().map(|octets| Data::Address((*octets).into())),
+            (kind::AAAA, wire) => wire.first_chunk::<16>().map(|octets| Data::Address((*octets).into())),
+            _ => None,
+        }
+        .unwrap_or_else(|| Data::Whole { kind: set.kind, wire: data.wire.to_vec() });
+        Record { owner: owner.clone(), ttl_secs: set.ttl_secs, data }
+    })
+}
+
+/// Returns a name without its root.
+pub fn without_root(name: &[u8]) -> Vec<u8> {
+    name.strip_suffix(&[0]).unwrap_or(name).to_vec()
+}

@@ -1,0 +1,8 @@
+//! Selects the instances for a name by traffic rules, by nearness, or from other datacenters.
+
+pub(crate) mod area;
+pub(crate) mod by_rules;
+pub(crate) mod datacenters;
+pub(crate) mod elsewhere;
+pub(crate) mod prefer;
+pub(crate) mod rules;
