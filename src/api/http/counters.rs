@@ -4,7 +4,7 @@ use std::{collections::HashMap, time::Duration};
 
 use hyper::{Method, StatusCode};
 
-use super::route_table::routes;
+use super::routing::route_table::routes;
 use lictor_io::{
     net::LimitReached,
     telemetry::{Counter, Histogram, Metric, ReadSummary, Summary},

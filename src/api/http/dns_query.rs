@@ -12,13 +12,11 @@ use hyper::{
 use tokio::time::timeout;
 
 use super::{
-    access,
-    query::Query,
-    reply::{HttpError, Reply},
-    request_body,
-    response_body::ResponseBody,
+    request::query::Query,
+    response::reply::{HttpError, Reply},
+    routing::access,
     settings::Settings,
-    unread_body::SharedBody,
+    transport::{request_body, response_body::ResponseBody, unread_body::SharedBody},
 };
 use lictor_dns::{HttpsQueries, HttpsResponse};
 

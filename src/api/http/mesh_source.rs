@@ -12,12 +12,16 @@ use url::form_urlencoded::{Serializer, byte_serialize};
 
 use super::{
     agent::Pending,
-    call::{Api, Call},
-    new_call::call_again,
-    relay,
-    reply::{Body, ERROR_PREFIX, HttpError, Reply},
-    rights::TOKEN_HEADER,
-    route_table::{Found, find},
+    forwarding::relay,
+    request::{
+        call::{Api, Call},
+        new_call::call_again,
+    },
+    response::reply::{Body, ERROR_PREFIX, HttpError, Reply},
+    routing::{
+        rights::TOKEN_HEADER,
+        route_table::{Found, find},
+    },
 };
 use lictor_catalog::{Secret, Text, Weights, msgpack};
 use lictor_cluster::Sender;

@@ -180,7 +180,7 @@ mod tests {
     fn modules_have_the_same_name_in_every_crate() {
         for (target, name) in [
             ("lictor_dns::server::tcp", "agent.dns"),
-            ("lictor_api::http::router", "agent.http"),
+            ("lictor_api::http::routing::router", "agent.http"),
             ("lictor_api::grpc::listen", "agent.http"),
             ("lictor_raft", "agent.raft"),
             ("lictor_raft::rpc::listen", "rpc"),

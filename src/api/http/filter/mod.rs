@@ -5,7 +5,7 @@ pub mod fuzz;
 
 use std::net::SocketAddr;
 
-use super::{agent::Member, encode};
+use super::{agent::Member, response::encode};
 use lictor_catalog::{
     Text,
     filter::{Field, Found, Kind, Shape},

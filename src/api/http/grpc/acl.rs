@@ -10,7 +10,7 @@ use super::{
     call::{Call, check_default_scope, decode, encode, query_string, status},
     messages::{LoginRequest, LoginResponse, LoginToken, LogoutRequest},
 };
-use crate::http::reply::HttpError;
+use crate::http::response::reply::HttpError;
 use lictor_catalog::Secret;
 
 pub const LOGIN: &str = "/v1/acl/login";

@@ -12,7 +12,9 @@ use url::form_urlencoded::Serializer;
 use uuid::Uuid;
 
 use super::server_lists::ServerLists;
-use crate::http::{call::Api, mesh_source, reply::HttpError, rights::TOKEN_HEADER};
+use crate::http::{
+    mesh_source, request::call::Api, response::reply::HttpError, routing::rights::TOKEN_HEADER,
+};
 use lictor_catalog::{ANONYMOUS, AclRow, Secret, Topic};
 use lictor_cluster::TokenScope;
 use lictor_raft::rpc::{HttpRequest, TokenRequest};

@@ -12,10 +12,12 @@ use tonic::{Status, body::Body};
 use super::router::Router;
 use crate::http::{
     agent::Pending,
-    connection::Tasks,
-    requests::Requests,
     settings::{Limits, Settings},
-    stream::{Stream, TimedStream},
+    transport::{
+        connection::Tasks,
+        requests::Requests,
+        stream::{Stream, TimedStream},
+    },
 };
 use lictor_io::net::{
     AnyStream, ClientLimiter, ClientLimits, LimitReached, Permit, http2,

@@ -11,10 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{connection::Connection, router::Router};
 use crate::http::{
-    call::Api,
-    serve::{BindError, Server, bind_all},
+    request::call::Api,
     settings::UnixSocket,
-    stream::{Bound, Listener, Stream},
+    transport::{
+        serve::{BindError, Server, bind_all},
+        stream::{Bound, Listener, Stream},
+    },
 };
 use lictor_io::{
     net::{self, tls::Tls},

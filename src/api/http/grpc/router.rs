@@ -20,12 +20,13 @@ use super::{
     server_lists::{self, ServerLists},
 };
 use crate::http::{
-    access::{self, RateLimiter},
-    call::Api,
     counters::{Counters, Refused},
-    query::Query,
-    reply::HttpError,
-    rights,
+    request::{call::Api, query::Query},
+    response::reply::HttpError,
+    routing::{
+        access::{self, RateLimiter},
+        rights,
+    },
     settings::Settings,
 };
 use lictor_catalog::Secret;

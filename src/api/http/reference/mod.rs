@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use hyper::Method;
 
-use super::{
+use super::routing::{
     route::{AnsweredBy, DatacenterIn, Requirement, Route},
     route_table::routes,
 };

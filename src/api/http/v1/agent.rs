@@ -7,12 +7,13 @@ use hyper::StatusCode;
 
 use super::definition;
 use crate::http::{
-    blocking_query::jitter,
-    call::Call,
-    central_config,
-    encode::{self, Json},
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{
+    request::{blocking_query::jitter, call::Call},
+    response::{
+        central_config,
+        encode::{self, Json},
+        reply::{Body, HttpError, Outcome, Reply},
+    },
+    routing::route::{
         Enterprise,
         Requirement::{Nothing, Objects, Read, ReadOwn, WriteOwn},
         Route,

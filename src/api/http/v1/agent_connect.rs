@@ -10,11 +10,13 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::http::{
-    blocking_query::jitter,
-    call::Call,
-    encode, mesh_source,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{Requirement::Nothing, Route},
+    mesh_source,
+    request::{blocking_query::jitter, call::Call},
+    response::{
+        encode,
+        reply::{Body, HttpError, Outcome, Reply},
+    },
+    routing::route::{Requirement::Nothing, Route},
 };
 use lictor_catalog::{
     Authorization, Service,

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use crate::http::{
     agent::AgentEvent,
-    blocking_query::jitter,
-    call::Call,
-    encode::Json,
-    reply::{Outcome, Reply},
-    route::{Enterprise, Requirement::ReadOwn, Route},
+    request::{blocking_query::jitter, call::Call},
+    response::{
+        encode::Json,
+        reply::{Outcome, Reply},
+    },
+    routing::route::{Enterprise, Requirement::ReadOwn, Route},
 };
 use lictor_catalog::acl::Resource;
 

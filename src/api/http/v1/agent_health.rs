@@ -5,10 +5,12 @@ use std::sync::Arc;
 use hyper::StatusCode;
 
 use crate::http::{
-    call::Call,
-    encode::{self, Json},
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{
+    request::call::Call,
+    response::{
+        encode::{self, Json},
+        reply::{Body, HttpError, Outcome, Reply},
+    },
+    routing::route::{
         Requirement::{Objects, ReadNamed},
         Route,
     },

@@ -6,10 +6,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::http::{
-    call::Call,
-    encode::Json,
-    reply::{Outcome, Reply},
-    route::{Enterprise, Requirement::Objects, Route},
+    request::call::Call,
+    response::{
+        encode::Json,
+        reply::{Outcome, Reply},
+    },
+    routing::route::{Enterprise, Requirement::Objects, Route},
 };
 use lictor_catalog::acl::Resource;
 use lictor_cluster::Replica;

@@ -7,17 +7,21 @@ use hyper::StatusCode;
 use super::register;
 use crate::http::{
     agent::Pending,
-    blocking_query::{Scope, or_error, visible_node},
-    call::Call,
-    encode::{self, Json},
-    instance_list::Form,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{
+    request::{
+        blocking_query::{Scope, or_error, visible_node},
+        call::Call,
+    },
+    response::{
+        encode::{self, Json},
+        instance_list::Form,
+        reply::{Body, HttpError, Outcome, Reply},
+        service_list::ServiceList,
+    },
+    routing::route::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Nothing, Objects, ReadNamed},
         Route,
     },
-    service_list::ServiceList,
 };
 use lictor_catalog::{
     Access, CatalogService, Command, NodeEntry, NodeRecord, ServiceRecord, View, acl::Resource, fold,

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use hyper::StatusCode;
 
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{DatacenterIn, Requirement::Objects, Route},
+    request::{blocking_query::Scope, call::Call},
+    response::reply::{Body, HttpError, Outcome, Reply},
+    routing::route::{DatacenterIn, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Answer, Command, View,

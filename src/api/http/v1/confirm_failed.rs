@@ -2,9 +2,9 @@
 //! the catalog until an operator confirms here that they have failed.
 
 use crate::http::{
-    call::Call,
-    reply::{Outcome, Reply},
-    route::{
+    request::call::Call,
+    response::reply::{Outcome, Reply},
+    routing::route::{
         AnsweredBy, Enterprise,
         Requirement::{Read, Write},
         Route,

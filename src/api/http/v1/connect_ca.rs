@@ -4,11 +4,12 @@ use hyper::StatusCode;
 use serde::Serialize;
 
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    encode::{self, Json},
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{
+    request::{blocking_query::Scope, call::Call},
+    response::{
+        encode::{self, Json},
+        reply::{Body, HttpError, Outcome, Reply},
+    },
+    routing::route::{
         AnsweredBy,
         Requirement::{Nothing, Write},
         Route,

@@ -10,11 +10,13 @@ use tokio::time::timeout;
 
 use super::agent_connect::json;
 use crate::http::{
-    call::Call,
     mesh_source::{body_of, own_request},
-    reply::{HttpError, Outcome, Reply},
-    rights::FILTERED,
-    route::{AnsweredBy, Requirement::Objects, Route},
+    request::call::Call,
+    response::reply::{HttpError, Outcome, Reply},
+    routing::{
+        rights::FILTERED,
+        route::{AnsweredBy, Requirement::Objects, Route},
+    },
 };
 use lictor_mesh::xds::{ProxyStatus, Selection};
 use lictor_raft::rpc;

@@ -5,11 +5,12 @@ use std::{collections::BTreeMap, sync::Arc};
 use hyper::StatusCode;
 
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    encode::{self, Json},
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{
+    request::{blocking_query::Scope, call::Call},
+    response::{
+        encode::{self, Json},
+        reply::{Body, HttpError, Outcome, Reply},
+    },
+    routing::route::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Nothing, Objects, ReadNamed},
         Route,

@@ -6,10 +6,12 @@ use serde_json::{Map, Value};
 use uuid::Uuid;
 
 use crate::http::{
-    call::Call,
-    central_config::with_defaults,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{Requirement::Objects, Route},
+    request::call::Call,
+    response::{
+        central_config::with_defaults,
+        reply::{Body, HttpError, Outcome, Reply},
+    },
+    routing::route::{Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Authorization, Text,

@@ -3,11 +3,12 @@
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    encode::Json,
-    reply::{HttpError, Outcome, Reply},
-    route::{Requirement::Objects, Route},
+    request::{blocking_query::Scope, call::Call},
+    response::{
+        encode::Json,
+        reply::{HttpError, Outcome, Reply},
+    },
+    routing::route::{Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Table, Text, View,

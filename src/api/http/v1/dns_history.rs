@@ -3,11 +3,15 @@
 use chrono::{DateTime, SecondsFormat};
 
 use crate::http::{
-    call::Call,
-    encode::Json,
-    reply::{Outcome, Reply},
-    rights::FILTERED,
-    route::{Enterprise, Requirement::ReadOwn, Route},
+    request::call::Call,
+    response::{
+        encode::Json,
+        reply::{Outcome, Reply},
+    },
+    routing::{
+        rights::FILTERED,
+        route::{Enterprise, Requirement::ReadOwn, Route},
+    },
 };
 use lictor_catalog::{
     Authorization,

@@ -7,10 +7,12 @@ use uuid::Uuid;
 
 use crate::http::{
     agent::Event,
-    call::Call,
-    encode::Json,
-    reply::{HttpError, Outcome, Reply},
-    route::{
+    request::call::Call,
+    response::{
+        encode::Json,
+        reply::{HttpError, Outcome, Reply},
+    },
+    routing::route::{
         AnsweredBy, Enterprise,
         Requirement::{Objects, WriteNamed},
         Route,

@@ -13,10 +13,12 @@ use tokio_stream::StreamExt;
 
 use super::explain_connection;
 use crate::http::{
-    call::Call,
-    reply::{Body, HttpError, Outcome, Reply},
-    rights::FILTERED,
-    route::{AnsweredBy, Requirement::Objects, Route},
+    request::call::Call,
+    response::reply::{Body, HttpError, Outcome, Reply},
+    routing::{
+        rights::FILTERED,
+        route::{AnsweredBy, Requirement::Objects, Route},
+    },
 };
 use lictor_catalog::{
     Service, Text,

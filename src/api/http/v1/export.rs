@@ -4,10 +4,9 @@
 use hyper::StatusCode;
 
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{Requirement::Objects, Route},
+    request::{blocking_query::Scope, call::Call},
+    response::reply::{Body, HttpError, Outcome, Reply},
+    routing::route::{Requirement::Objects, Route},
 };
 use lictor_catalog::{ACLS, Export, View, msgpack};
 

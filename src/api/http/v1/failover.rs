@@ -6,8 +6,8 @@ use bytes::Bytes;
 use hyper::StatusCode;
 
 use crate::http::{
-    call::Call,
-    reply::{HttpError, Reply},
+    request::call::Call,
+    response::reply::{HttpError, Reply},
 };
 use lictor_catalog::{Query, Secret, Text};
 use lictor_cluster::{Consistency, DatacenterError, Datacenters};

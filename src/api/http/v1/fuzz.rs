@@ -4,9 +4,11 @@ use fastrand::Rng;
 
 use super::{connect_ca, coordinate, definition, intention, operator, query, register, session, txn};
 use crate::http::{
-    proxy::decode_proxy,
-    query::{Query, decode_bytes, encode, without_token},
-    reply::{Body, HttpError, Reply},
+    request::query::{Query, decode_bytes, encode, without_token},
+    response::{
+        proxy::decode_proxy,
+        reply::{Body, HttpError, Reply},
+    },
 };
 use lictor_catalog::{
     Catalog, Command, Coordinate, QueryWrite, Secret, SessionWrite, Source, Text,

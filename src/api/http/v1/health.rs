@@ -4,12 +4,16 @@ use std::sync::Arc;
 
 use crate::http::{
     agent::Pending,
-    blocking_query::{ANY, Scope, or_error},
-    call::Call,
-    encode::{self, Json},
-    instance_list::Form,
-    reply::Outcome,
-    route::{
+    request::{
+        blocking_query::{ANY, Scope, or_error},
+        call::Call,
+    },
+    response::{
+        encode::{self, Json},
+        instance_list::Form,
+        reply::Outcome,
+    },
+    routing::route::{
         Requirement::{Objects, ReadNamed},
         Route,
     },

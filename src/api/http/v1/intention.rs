@@ -7,10 +7,9 @@ use hyper::Method;
 use uuid::Uuid;
 
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    reply::{HttpError, Outcome, Reply},
-    route::{DatacenterIn, Requirement::Objects, Route},
+    request::{blocking_query::Scope, call::Call},
+    response::reply::{HttpError, Outcome, Reply},
+    routing::route::{DatacenterIn, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Command, Table, Text, View,

@@ -7,9 +7,9 @@ use tokio_stream::StreamExt;
 
 use crate::http::{
     agent::{KeyOperation, KeyReport, KeyScope},
-    call::Call,
-    reply::{HttpError, Outcome, Reply},
-    route::{
+    request::call::Call,
+    response::reply::{HttpError, Outcome, Reply},
+    routing::route::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Read, Write},
         Route,

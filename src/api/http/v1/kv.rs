@@ -6,12 +6,16 @@ use hyper::Method;
 
 use crate::http::{
     agent::Pending,
-    blocking_query::{Scope, or_error},
-    call::Call,
-    encode,
-    query::encode as encode_query,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{BodyRule, Requirement::Objects, Route},
+    request::{
+        blocking_query::{Scope, or_error},
+        call::Call,
+        query::encode as encode_query,
+    },
+    response::{
+        encode,
+        reply::{Body, HttpError, Outcome, Reply},
+    },
+    routing::route::{BodyRule, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Answer, Blob, Command, KvVerb, KvWrite, Refusal, View,

@@ -1,11 +1,13 @@
 //! `/v1/agent/members`, `join`, `leave` and `force-leave`: the gossip pool of this agent.
 
 use crate::http::{
-    call::Call,
-    encode,
     filter::AgentMember,
-    reply::{HttpError, Outcome, Reply},
-    route::{
+    request::call::Call,
+    response::{
+        encode,
+        reply::{HttpError, Outcome, Reply},
+    },
+    routing::route::{
         Enterprise,
         Requirement::{Objects, Write, WriteOwn},
         Route,

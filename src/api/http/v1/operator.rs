@@ -3,11 +3,12 @@
 use hyper::StatusCode;
 
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    encode::{self, Json},
-    reply::{HttpError, Outcome, Reply},
-    route::{
+    request::{blocking_query::Scope, call::Call},
+    response::{
+        encode::{self, Json},
+        reply::{HttpError, Outcome, Reply},
+    },
+    routing::route::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Read, Write},
         Route,

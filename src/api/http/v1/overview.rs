@@ -4,11 +4,15 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::http::{
-    blocking_query::{Scope, visible_node},
-    call::Call,
-    encode::{self, Json},
-    reply::{HttpError, Outcome},
-    route::{Requirement::Objects, Route},
+    request::{
+        blocking_query::{Scope, visible_node},
+        call::Call,
+    },
+    response::{
+        encode::{self, Json},
+        reply::{HttpError, Outcome},
+    },
+    routing::route::{Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Access, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, fold, output_or_reason,

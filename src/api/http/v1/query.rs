@@ -7,11 +7,12 @@ use uuid::Uuid;
 
 use super::failover::{self, NotFound};
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    encode::{self, Json},
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{Enterprise, Requirement::Objects, Route},
+    request::{blocking_query::Scope, call::Call},
+    response::{
+        encode::{self, Json},
+        reply::{Body, HttpError, Outcome, Reply},
+    },
+    routing::route::{Enterprise, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Authorization, Caller, Command, Failover, FailoverTarget, Map, Query, QueryNotFound, QueryWrite, Refusal,

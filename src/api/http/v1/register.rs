@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use crate::http::{
+use crate::http::response::{
     encode::Json,
     proxy::{catalog_proxy, stored_proxy},
     reply::HttpError,

@@ -5,11 +5,12 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    encode,
-    reply::{HttpError, Outcome, Reply},
-    route::{DatacenterIn, Requirement::Objects, Route},
+    request::{blocking_query::Scope, call::Call},
+    response::{
+        encode,
+        reply::{HttpError, Outcome, Reply},
+    },
+    routing::route::{DatacenterIn, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Behavior, Catalog, Command, SERF_HEALTH, Session, SessionCheck, SessionWrite, Text,

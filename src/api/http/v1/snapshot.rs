@@ -4,9 +4,9 @@ use hyper::StatusCode;
 use tokio::sync::mpsc;
 
 use crate::http::{
-    call::Call,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{BodyRule, Enterprise, Requirement::Write, Route},
+    request::call::Call,
+    response::reply::{Body, HttpError, Outcome, Reply},
+    routing::route::{BodyRule, Enterprise, Requirement::Write, Route},
 };
 use lictor_catalog::acl::Resource;
 use lictor_cluster::{ArchiveForm, Repeat};

@@ -1,9 +1,9 @@
 //! `/v1/status`: the leader and the voters of Raft.
 
 use crate::http::{
-    call::Call,
-    reply::{Outcome, Reply},
-    route::{AnsweredBy, Enterprise, Requirement::Nothing, Route},
+    request::call::Call,
+    response::reply::{Outcome, Reply},
+    routing::route::{AnsweredBy, Enterprise, Requirement::Nothing, Route},
 };
 
 pub const ROUTES: &[Route] = &[

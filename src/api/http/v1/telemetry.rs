@@ -8,9 +8,9 @@ use tracing::Level;
 
 use crate::http::{
     agent::ByteStream,
-    call::Call,
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{Enterprise, Requirement::ReadOwn, Route},
+    request::call::Call,
+    response::reply::{Body, HttpError, Outcome, Reply},
+    routing::route::{Enterprise, Requirement::ReadOwn, Route},
 };
 use lictor_catalog::acl::Resource;
 

@@ -3,10 +3,12 @@
 
 use super::{intention::require_copy, overview::write_counts};
 use crate::http::{
-    call::Call,
-    encode::Json,
-    reply::{Outcome, Reply},
-    route::{Requirement::ReadNamed, Route},
+    request::call::Call,
+    response::{
+        encode::Json,
+        reply::{Outcome, Reply},
+    },
+    routing::route::{Requirement::ReadNamed, Route},
 };
 use lictor_catalog::{
     Access, Branch, BranchKind, Neighbour, Topology, View, acl::Resource, config_entry::WILDCARD, fold,

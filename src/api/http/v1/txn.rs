@@ -8,10 +8,12 @@ use super::{
     txn_results,
 };
 use crate::http::{
-    call::Call,
-    encode::{self, Json},
-    reply::{Body, HttpError, Outcome, Reply},
-    route::{BodyRule, Requirement::Objects, Route},
+    request::call::Call,
+    response::{
+        encode::{self, Json},
+        reply::{Body, HttpError, Outcome, Reply},
+    },
+    routing::route::{BodyRule, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Answer, Authorization, Blob, Catalog, Command, KvOp, Op, OpError, OpResult, Refusal, RowVerb, Text,

@@ -3,8 +3,10 @@
 use hyper::StatusCode;
 
 use crate::http::{
-    encode::{self, Json},
-    reply::HttpError,
+    response::{
+        encode::{self, Json},
+        reply::HttpError,
+    },
     settings::Limits,
 };
 use lictor_catalog::{Entry, OpResult};

@@ -2,10 +2,9 @@
 //! continue to work. Writes fail, because nothing is stored.
 
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    reply::{HttpError, Outcome, Reply},
-    route::{
+    request::{blocking_query::Scope, call::Call},
+    response::reply::{HttpError, Outcome, Reply},
+    routing::route::{
         Requirement::{Read, Write},
         Route,
     },

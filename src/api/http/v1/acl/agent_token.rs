@@ -2,8 +2,8 @@
 
 use super::shared::authorization;
 use crate::http::{
-    call::Call,
-    reply::{HttpError, Outcome, Reply},
+    request::call::Call,
+    response::reply::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{Secret, syntax::decode::keys};
 use lictor_cluster::TokenPurpose;

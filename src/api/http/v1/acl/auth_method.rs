@@ -7,11 +7,12 @@ use super::{
     shared::{check_logins, other_primary, read, write},
 };
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    encode::{Json, indexes},
-    proxy::settings_text,
-    reply::{HttpError, Outcome, Reply},
+    request::{blocking_query::Scope, call::Call},
+    response::{
+        encode::{Json, indexes},
+        proxy::settings_text,
+        reply::{HttpError, Outcome, Reply},
+    },
 };
 use lictor_catalog::{
     AclWrite, AuthMethod, Refusal, Table, Text,

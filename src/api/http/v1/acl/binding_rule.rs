@@ -8,10 +8,11 @@ use super::{
     shared::{check_logins, read, write},
 };
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    encode::{Json, indexes},
-    reply::{HttpError, Outcome, Reply},
+    request::{blocking_query::Scope, call::Call},
+    response::{
+        encode::{Json, indexes},
+        reply::{HttpError, Outcome, Reply},
+    },
 };
 use lictor_catalog::{
     AclWrite, BindingRule, Catalog, Table, Text,

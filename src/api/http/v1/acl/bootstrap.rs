@@ -12,8 +12,8 @@ use super::{
     shared::{authorization, now, other_primary},
 };
 use crate::http::{
-    call::Call,
-    reply::{HttpError, Outcome, Reply},
+    request::call::Call,
+    response::reply::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
     AclRefusal, AclWrite, Bootstrap, Command, Refusal, Secret, Table, Topic,

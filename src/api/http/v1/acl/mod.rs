@@ -25,11 +25,10 @@ use self::{
     shared::{authorization, disabled, now, other_primary, read, write},
 };
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    datacenter::has_tokens,
-    reply::{HttpError, Outcome, Reply},
-    route::{
+    forwarding::datacenter::has_tokens,
+    request::{blocking_query::Scope, call::Call},
+    response::reply::{HttpError, Outcome, Reply},
+    routing::route::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Nothing, Objects, Read, Write, WriteOwn},
         Route,

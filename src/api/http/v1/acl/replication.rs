@@ -6,9 +6,8 @@ use super::{
     shared::{authorization, read},
 };
 use crate::http::{
-    blocking_query::Scope,
-    call::Call,
-    reply::{Body, HttpError, Outcome, Reply},
+    request::{blocking_query::Scope, call::Call},
+    response::reply::{Body, HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
     ACLS,

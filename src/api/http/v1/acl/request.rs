@@ -8,8 +8,8 @@ use super::{
     expanded,
 };
 use crate::http::{
-    query::{Query, decode},
-    reply::{HttpError, Outcome, Reply},
+    request::query::{Query, decode},
+    response::reply::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
     AclRefusal, AclWrite, Answer, Catalog, CloneToken, Link, NodeIdentity, Policy, Refusal, RoleWrite,

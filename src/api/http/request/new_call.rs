@@ -10,11 +10,12 @@ use hyper::{
 
 use super::{
     call::{Api, Call},
-    forward,
     query::{self, Query},
-    reply::HttpError,
-    rights,
-    route::Route,
+};
+use crate::http::{
+    forwarding::forward,
+    response::reply::HttpError,
+    routing::{rights, route::Route},
 };
 use lictor_catalog::{Caller, Secret, Text};
 use lictor_raft::rpc::HttpRequest;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use super::{
-    reply::HttpError,
-    route::{AnsweredBy, DatacenterIn, Route},
+use crate::http::{
+    response::reply::HttpError,
+    routing::route::{AnsweredBy, DatacenterIn, Route},
 };
 use lictor_catalog::Text;
 use lictor_cluster::{Consistency, Repeat, Rules, Sender};
@@ -116,7 +116,7 @@ pub fn accepts_age(consistency: Consistency, replica_age: Option<Duration>) -> b
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::route_table::{Found, find};
+    use crate::http::routing::route_table::{Found, find};
 
     /// Each line has the agent, the request, further facts, and the plan.
     const CASES: &str = r#"

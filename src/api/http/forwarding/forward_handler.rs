@@ -8,14 +8,16 @@ use hyper::{
     header::{HeaderName, HeaderValue},
 };
 
-use super::{
-    access::RateLimiter,
-    call::Api,
+use super::forward;
+use crate::http::{
     counters::Counters,
-    forward,
-    reply::Cause,
-    request_body::RequestBody,
-    router::{Origin, Router},
+    request::call::Api,
+    response::reply::Cause,
+    routing::{
+        access::RateLimiter,
+        router::{Origin, Router},
+    },
+    transport::request_body::RequestBody,
 };
 use lictor_raft::rpc::{Failure, HttpRequest, HttpResponse, Pieces};
 

@@ -12,9 +12,13 @@ use hyper::Method;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    agent::Agent, encode::Json, query::Query, reply::HttpError, request_body::RequestBody,
-    settings::Settings, shared_reads::SharedReads,
+use super::query::Query;
+use crate::http::{
+    agent::Agent,
+    forwarding::shared_reads::SharedReads,
+    response::{encode::Json, reply::HttpError},
+    settings::Settings,
+    transport::request_body::RequestBody,
 };
 use lictor_catalog::{
     Authorization, Caller, OwnedRight, Text, View,
@@ -38,12 +42,12 @@ pub struct Api {
     pub dns: Arc<HttpsQueries>,
     pub settings: Arc<ArcSwap<Settings>>,
     /// Keys of the identity providers with which clients log in.
-    pub(super) login_keys: LoginKeys,
+    pub(in crate::http) login_keys: LoginKeys,
     /// What this agent knows about the service mesh.
-    pub(super) mesh: Arc<Mesh>,
+    pub(in crate::http) mesh: Arc<Mesh>,
     /// The streams of Envoy proxies.
-    pub(super) xds: Arc<Xds>,
-    pub(super) shared_reads: SharedReads,
+    pub(in crate::http) xds: Arc<Xds>,
+    pub(in crate::http) shared_reads: SharedReads,
     /// When this is cancelled, blocking queries respond at once.
     pub stop: CancellationToken,
 }
@@ -324,7 +328,7 @@ impl Call {
     /// Whether the response contains instances as they are and in their usual order, so that cached lists can be used.
     pub fn may_use_cached_lists(&self) -> bool {
         !self.query.has("near")
-            && !self.query.has(super::central_config::PARAMETER)
+            && !self.query.has(crate::http::response::central_config::PARAMETER)
             && !self.has_wan_addresses()
     }
 

@@ -6,10 +6,8 @@ use std::{
     sync::LazyLock,
 };
 
-use super::{
-    route::{AnsweredBy, Route},
-    v1,
-};
+use super::route::{AnsweredBy, Route};
+use crate::http::v1;
 
 /// The result of looking up a path.
 pub enum Found<'a> {
@@ -75,7 +73,7 @@ mod tests {
     use hyper::Method;
 
     use super::*;
-    use crate::http::route::DatacenterIn;
+    use crate::http::routing::route::DatacenterIn;
 
     #[test]
     fn paths_are_cleaned() {
@@ -132,7 +130,7 @@ mod tests {
     /// The table contains a request for each route and method. Another test sends them.
     #[test]
     fn table_of_requests_and_their_rights_is_complete() {
-        let table = include_str!("../../../tests/http/rights.txt");
+        let table = include_str!("../../../../tests/http/rights.txt");
         let requests = table.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
         let tested: Vec<_> = requests
             .map(|line| {
@@ -155,7 +153,7 @@ mod tests {
     /// The table contains a request for each route and method. Another test sends them.
     #[test]
     fn table_of_requests_for_other_datacenters_is_complete() {
-        let table = include_str!("../../../tests/http/datacenters.txt");
+        let table = include_str!("../../../../tests/http/datacenters.txt");
         let requests = table.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
         let tested: Vec<_> = requests
             .map(|line| {

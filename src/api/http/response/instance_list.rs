@@ -28,10 +28,9 @@ use tokio::sync::OnceCell;
 
 use super::{
     encode::{self, Json},
-    gzip::compress_with,
     recent::Recent,
-    response_body::ResponseBody,
 };
+use crate::http::transport::{gzip::compress_with, response_body::ResponseBody};
 use lictor_catalog::{Chunk, Instance, ServiceEntry};
 
 /// A list of instances of a service, with one part for each chunk that has some of them.

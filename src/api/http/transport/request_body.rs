@@ -15,7 +15,8 @@ use hyper::{
     header::CONTENT_LENGTH,
 };
 
-use super::{reply::HttpError, unread_body::SharedBody};
+use super::unread_body::SharedBody;
+use crate::http::response::reply::HttpError;
 use lictor_raft::rpc::Pieces;
 
 pub enum RequestBody {

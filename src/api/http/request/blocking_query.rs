@@ -10,12 +10,16 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{
-    agent::Pending,
     call::{Api, Call, Options},
     empty_prefix::{self, may_read},
-    encode::Json,
-    instance_list::{Form, List},
-    reply::{Body, HttpError, Outcome, Reply, header},
+};
+use crate::http::{
+    agent::Pending,
+    response::{
+        encode::Json,
+        instance_list::{Form, List},
+        reply::{Body, HttpError, Outcome, Reply, header},
+    },
 };
 use lictor_catalog::{
     Access, Authorization, Blob, Catalog, Export, Health, Instance, Key, NodeEntry, Status, Table, Topic,
@@ -82,7 +86,7 @@ pub enum Scope {
 
 impl Scope {
     /// Returns the scope of a read of config entries. All kinds have one index.
-    pub(super) fn config_entries(topics: Vec<Topic>) -> Scope {
+    pub(in crate::http) fn config_entries(topics: Vec<Topic>) -> Scope {
         Scope::Records { tables: &[Table::ConfigEntries, Table::Intentions], topics }
     }
 }

@@ -39,7 +39,7 @@ impl Query {
 
     pub fn all<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a str> {
         #[cfg(debug_assertions)]
-        super::documented::assert_parameter(self.route, name);
+        crate::http::routing::documented::assert_parameter(self.route, name);
         self.pairs.iter().filter(move |(other, _)| other == name).map(|(_, value)| value.as_str())
     }
 

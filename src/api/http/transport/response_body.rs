@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::sync::mpsc;
 
-use super::agent::ByteStream;
+use crate::http::agent::ByteStream;
 use lictor_raft::rpc::Pieces;
 
 pub enum ResponseBody {

@@ -15,22 +15,29 @@ use tracing::Instrument;
 
 use super::{
     access::{self, RateLimiter},
-    agent::Pending,
-    call::{Api, Call, Stream},
-    counters::{Counters, Refused},
-    datacenter::check_datacenter,
-    encode, forward,
-    new_call::{caller_of, header_list, new_call},
-    page,
-    query::{self, Query},
-    relay,
-    reply::{Body, Cause, HttpError, Outcome, Reply, header, recycle},
-    request_body::{self, RequestBody},
-    response_body::ResponseBody,
     rights,
     route::{AnsweredBy, Route},
     route_table::{Found, clean, find},
+};
+use crate::http::{
+    agent::Pending,
+    counters::{Counters, Refused},
+    forwarding::{datacenter::check_datacenter, forward, relay},
+    page,
+    request::{
+        call::{Api, Call, Stream},
+        new_call::{caller_of, header_list, new_call},
+        query::{self, Query},
+    },
+    response::{
+        encode,
+        reply::{Body, Cause, HttpError, Outcome, Reply, header, recycle},
+    },
     settings::Settings,
+    transport::{
+        request_body::{self, RequestBody},
+        response_body::ResponseBody,
+    },
 };
 use lictor_catalog::{Caller, acl::DefaultPolicy};
 use lictor_cluster::{Acls, Sender};

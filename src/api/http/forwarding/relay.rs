@@ -13,16 +13,19 @@ use tokio::time::Instant;
 use tokio_stream::StreamExt;
 
 use super::{
-    agent::Pending,
-    call::{Api, Call, Stream},
     datacenter::other_datacenter,
     forward,
-    new_call::call_again,
     plan::{Facts, Plan, Role, Way, accepts_age, plan},
-    reply::{HttpError, Outcome, Reply},
-    rights,
-    route::Route,
     shared_reads::{Read, Received},
+};
+use crate::http::{
+    agent::Pending,
+    request::{
+        call::{Api, Call, Stream},
+        new_call::call_again,
+    },
+    response::reply::{HttpError, Outcome, Reply},
+    routing::{rights, route::Route},
 };
 use lictor_catalog::Text;
 use lictor_cluster::{

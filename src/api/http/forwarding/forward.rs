@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hyper::{Request, Uri, Version, header::HeaderName};
 
-use super::{query, rights::TOKEN_HEADER};
+use crate::http::{request::query, routing::rights::TOKEN_HEADER};
 use lictor_catalog::Caller;
 use lictor_raft::rpc::HttpRequest;
 

@@ -10,9 +10,9 @@ use std::{
 use hyper::StatusCode;
 use tokio::time::Instant;
 
-use super::{
+use crate::http::{
     counters::{Counters, Refused},
-    reply::HttpError,
+    response::reply::HttpError,
     settings::{Mode, Rates, Settings},
 };
 

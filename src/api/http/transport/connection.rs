@@ -24,15 +24,17 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 use super::{
-    counters::{Counters, Refused},
-    dns_query,
     head_timer::HeadTimer,
     request_body::RequestBody,
     requests::Requests,
     response_body::ResponseBody,
-    router::{Origin, Router},
-    settings::Limits,
     unread_body::{SharedBody, discard_body, discard_input},
+};
+use crate::http::{
+    counters::{Counters, Refused},
+    dns_query,
+    routing::router::{Origin, Router},
+    settings::Limits,
 };
 use lictor_dns::HttpsQueries;
 use lictor_io::net::{AnyStream, ClientLimiter, ClientLimits, LimitReached, http2};
@@ -208,7 +210,7 @@ fn with_host(mut request: Request<Incoming>) -> Request<Incoming> {
 
 /// The tasks of one HTTP/2 connection, one for each request.
 #[derive(Clone, Default)]
-pub(super) struct Tasks(Arc<Mutex<JoinSet<()>>>);
+pub(in crate::http) struct Tasks(Arc<Mutex<JoinSet<()>>>);
 
 impl Tasks {
     pub fn spawn(&self, task: BoxFuture<'static, ()>) {

@@ -18,7 +18,7 @@ use tokio::{
     time::{self, Instant, Sleep},
 };
 
-use super::settings::UnixSocket;
+use crate::http::settings::UnixSocket;
 use lictor_io::net::{Accept, ReadWrite};
 
 const BACKLOG: i32 = 1024;

@@ -11,12 +11,13 @@ use hyper::{
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 
-use super::{
+use super::{encode::Json, instance_list::List};
+use crate::http::{
     agent::ByteStream,
-    encode::Json,
-    gzip::{self, SharedJson},
-    instance_list::List,
-    response_body::ResponseBody,
+    transport::{
+        gzip::{self, SharedJson},
+        response_body::ResponseBody,
+    },
 };
 use lictor_catalog::{Refusal, syntax::decode::Malformed};
 use lictor_cluster::{
@@ -72,7 +73,7 @@ pub enum Cause {
 pub type Outcome = Result<Reply, HttpError>;
 
 /// Prefix of errors that were received from a server, as in Consul.
-pub(super) const ERROR_PREFIX: &str = "rpc error making call: ";
+pub(in crate::http) const ERROR_PREFIX: &str = "rpc error making call: ";
 /// Number of headers in the response to a usual read, without those for its body.
 const USUAL_HEADERS: usize = 8;
 

@@ -18,9 +18,9 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{
+use crate::http::{
     agent::Pending,
-    reply::{Body, Outcome, Reply},
+    response::reply::{Body, Outcome, Reply},
 };
 use lictor_io::{mutex::lock, telemetry::Counter};
 use lictor_raft::rpc::{CallError, HttpRequest};

@@ -16,16 +16,17 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    access::RateLimiter,
-    agent::Pending,
-    call::Api,
     connection::{Connection, rejection},
-    counters::Counters,
-    forward_handler::ForwardHandler,
-    router::Router,
-    settings::{Settings, UnixSocket},
     stream::{Bound, Listener, Stream, TimedStream},
     unread_body::discard_input,
+};
+use crate::http::{
+    agent::Pending,
+    counters::Counters,
+    forwarding::forward_handler::ForwardHandler,
+    request::call::Api,
+    routing::{access::RateLimiter, router::Router},
+    settings::{Settings, UnixSocket},
 };
 use lictor_io::{
     net::{
@@ -137,7 +138,7 @@ impl Server {
         &self.counters
     }
 
-    pub(super) fn rate_limiter(&self) -> &Arc<RateLimiter> {
+    pub(in crate::http) fn rate_limiter(&self) -> &Arc<RateLimiter> {
         &self.rate_limiter
     }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::{
-    call::Call,
-    reply::HttpError,
-    route::{DatacenterIn, Route},
+use crate::http::{
+    request::call::Call,
+    response::reply::HttpError,
+    routing::route::{DatacenterIn, Route},
 };
 use lictor_catalog::{Text, Token};
 use lictor_cluster::{Acls, Consistency, DatacenterError, Place, Sender};

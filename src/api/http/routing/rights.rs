@@ -9,12 +9,14 @@ use hyper::{
     header::{AUTHORIZATION, HeaderValue},
 };
 
-use super::{
+use super::route::{Requirement, Route};
+use crate::http::{
     agent::Pending,
-    call::{Api, Call},
-    query::Query,
-    reply::{HttpError, Outcome},
-    route::{Requirement, Route},
+    request::{
+        call::{Api, Call},
+        query::Query,
+    },
+    response::reply::{HttpError, Outcome},
 };
 use lictor_catalog::{
     Authorization, Caller, Command, Denied, OwnedRight, Reply, Secret, Status, Token, TokenError,
@@ -259,7 +261,7 @@ impl Call {
     ///
     /// # Errors
     /// If the caller lacks a right.
-    pub(super) fn check_command(&self, command: &Command) -> Result<(), HttpError> {
+    pub(in crate::http) fn check_command(&self, command: &Command) -> Result<(), HttpError> {
         let Some(authorization) = &self.authorization else { return Ok(()) };
         let needs = self.catalog().unfiltered().needs(command);
         Ok(needs.iter().try_for_each(|need| authorization.meet(need).map(drop))?)

@@ -2,11 +2,10 @@
 
 use hyper::{HeaderMap, Method, header::HeaderName};
 
-use super::{
+use crate::http::{
     agent::Pending,
-    call::Call,
-    query::Query,
-    reply::{HttpError, Outcome},
+    request::{call::Call, query::Query},
+    response::reply::{HttpError, Outcome},
     settings::Limits,
 };
 use lictor_catalog::acl::Resource;
@@ -231,7 +230,7 @@ impl Route {
     }
 
     /// Calls the handler without any checks. Use [`answer`](super::rights::answer) instead.
-    pub(super) fn call_handler(&self, call: Call) -> Pending<'static, Outcome> {
+    pub(in crate::http) fn call_handler(&self, call: Call) -> Pending<'static, Outcome> {
         #[cfg(debug_assertions)]
         let call = {
             let mut call = call;

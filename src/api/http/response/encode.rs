@@ -5,7 +5,7 @@ use std::io::Write;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 
-use super::agent::Member;
+use crate::http::agent::Member;
 use lictor_catalog::{
     Check, Coordinate, Entry, Instance, Locality, Map, Node, Service, ServiceAddress, Session, Text,
     VIRTUAL_TAG, Weights,

@@ -1,0 +1,9 @@
+//! Finds the route of a request, and decides whether the request may use it.
+
+pub(crate) mod access;
+#[cfg(debug_assertions)]
+pub(crate) mod documented;
+pub(crate) mod rights;
+pub(crate) mod route;
+pub(crate) mod route_table;
+pub(crate) mod router;
