@@ -1,4 +1,4 @@
-//! X
+//! What the other crates need to reach the host: sockets and TLS, files, tasks and threads, metrics and logs.
 
 pub mod atomic_file;
 pub mod backoff;

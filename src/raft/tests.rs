@@ -22,7 +22,7 @@ use openraft::{
 };
 
 use super::*;
-use lictor_catalog::{Check, Node, Register, Service, Topic};
+use lictor_catalog::{Check, Node, Register, Service, Topic, msgpack::bytes_of};
 
 #[tokio::test]
 async fn command_is_applied_and_published() {

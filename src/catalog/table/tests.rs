@@ -6,8 +6,8 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    Command, Indexes, Journal, PermittedCatalog, Restore, Row, RowKey, Topic, msgpack, table::note::Note,
-    tests::permitted::authorization,
+    Command, Indexes, Journal, PermittedCatalog, ReplicaRow, Restore, Row, RowKey, Topic, msgpack,
+    table::note::Note, tests::permitted::authorization,
 };
 
 fn with_notes(services: &[&str]) -> Catalog {
@@ -95,6 +95,11 @@ fn token_sees_only_its_records_and_not_even_the_keys_of_others() {
             assert_eq!(BTreeSet::from_iter(rows), keys.collect(), "{rules}");
             let notes = visible.iter().filter(|_| !is_deleted).map(|service| format!("{service}:{text}:ann"));
             assert_eq!(Note::list(&part), notes.collect::<Vec<_>>(), "{rules}");
+            for service in visible.iter().filter(|_| !is_deleted) {
+                let row = part.replica_row(&RowKey::Record(RecordKey::Notes((*service).into())));
+                let Some(ReplicaRow::Record(AnyRecord::Notes(note))) = row else { panic!("{row:?}") };
+                assert_eq!((&*note.text, &*note.author), (text, ""), "replicas have no authors");
+            }
         }
     }
 }

@@ -16,13 +16,13 @@ mod viewpoint;
 
 use std::ptr;
 
-use self::{explanation::failover_note, reason::ReasonContext};
+use self::{
+    explanation::failover_note,
+    reason::ReasonContext,
+    trace::{Finding, InstanceResult, Subject, Trace},
+};
 use super::zones::{display_name, type_name};
 use crate::{
-    explain::{
-        suggestions,
-        trace::{Finding, InstanceResult, Subject, Trace},
-    },
     protocol::{
         message::{Parsed, Query, kind},
         wire,

@@ -64,7 +64,7 @@ pub struct Sim {
 
 type Condition = Box<dyn Fn(&Members) -> bool>;
 
-pub(crate) struct Network {
+pub struct Network {
     pub latency: Duration,
     /// Random variation of the latency, as a fraction of it.
     pub jitter: f64,
@@ -75,7 +75,7 @@ pub(crate) struct Network {
     pub packets_blocked: Box<dyn Fn(usize, usize) -> bool>,
 }
 
-pub(crate) struct Node {
+pub struct Node {
     pub name: String,
     pub address: SocketAddr,
     /// The running process, or `None`.
@@ -365,7 +365,7 @@ impl Sim {
 }
 
 #[derive(Debug)]
-pub(crate) struct Latencies {
+pub struct Latencies {
     pub median: f64,
     pub p99: f64,
     pub max: f64,
