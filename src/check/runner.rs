@@ -6,7 +6,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -24,7 +24,7 @@ use super::{
     probe::{self, ProbeContext},
 };
 use lictor_catalog::{Key, Status, Subscribe, Text, fold};
-use lictor_io::{net::tls::Tls, task::SpawnBoxed};
+use lictor_io::{mutex::lock, net::tls::Tls, task::SpawnBoxed};
 
 /// Result of a check: its status, which may be unchanged, and its output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -260,7 +260,7 @@ impl Shared {
     }
 
     fn aliases(&self) -> MutexGuard<'_, Aliases> {
-        self.aliases.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.aliases)
     }
 
     fn semaphore_for(&self, kind: &Kind) -> &Semaphore {

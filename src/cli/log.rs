@@ -4,7 +4,7 @@
 use std::{
     io::{self, Write},
     path::Path,
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 use tracing::{Event, Subscriber};
@@ -13,7 +13,10 @@ use tracing_subscriber::{
 };
 
 use lictor_agent::config;
-use lictor_io::telemetry::{Line, LogFile, Monitor, SYSLOG_SOCKET, Syslog, log_filter};
+use lictor_io::{
+    mutex::lock,
+    telemetry::{Line, LogFile, Monitor, SYSLOG_SOCKET, Syslog, log_filter},
+};
 
 /// Changes the level of a running log.
 #[derive(Clone)]
@@ -68,7 +71,7 @@ impl<S: Subscriber> Layer<S> for Output {
     fn on_event(&self, event: &Event, _: Context<S>) {
         let line = Line::new(event);
         // A poisoned lock is safe to use, because a copy is never left in an invalid state.
-        let mut copies = self.copies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut copies = lock(&self.copies);
         let errors: Vec<Line> = copies.iter_mut().filter_map(|copy| copy.add(&line)).collect();
         let text: String =
             [&line].into_iter().chain(&errors).map(|line| line.format(self.json) + "\n").collect();

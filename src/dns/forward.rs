@@ -8,7 +8,7 @@ use std::{
     collections::HashMap,
     net::IpAddr,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -32,6 +32,7 @@ use crate::{
     select::elsewhere::is_for_prepared_query,
 };
 use lictor_catalog::{Catalog, DnsTarget, Query, Secret, Text, msgpack};
+use lictor_io::mutex::lock;
 
 /// Sends queries to a server.
 pub trait Forwarder: Send + Sync + 'static {
@@ -430,8 +431,4 @@ impl ForwardError {
             ForwardError::Failed(_) => NO_SERVER,
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

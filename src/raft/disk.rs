@@ -22,7 +22,7 @@ use std::{
     os::unix::fs::{MetadataExt, fchown},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
         mpsc::{SyncSender, sync_channel},
     },
@@ -47,7 +47,7 @@ use super::{
     peer::{self, ServerId},
     wal::{Update, Wal},
 };
-use lictor_io::{task::spawn_blocking, telemetry::Summary};
+use lictor_io::{mutex::lock, task::spawn_blocking, telemetry::Summary};
 
 /// The log file and its writer thread.
 pub struct Disk {
@@ -328,12 +328,6 @@ impl OpenFile {
 }
 
 const CLOSED: &str = "the Raft log is closed";
-
-/// Locks a mutex even if it is poisoned. The values in these mutexes are always valid, because each change is
-/// a single assignment.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Decodes entries, given with their index.
 /// Opens a file for reading and writing. If root creates it, it gets the owner of its folder, who runs the server.

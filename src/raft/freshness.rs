@@ -3,7 +3,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::Leadership;
+use lictor_io::mutex::lock;
 
 /// Records whether the catalog is fresh. Clones share their state.
 #[derive(Clone, Default)]
@@ -73,7 +74,7 @@ impl Freshness {
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.progress)
     }
 
     fn set_fresh(&self) {

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fmt::Debug,
     ops::{Bound, Range, RangeBounds},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use openraft::{
@@ -23,7 +23,7 @@ use super::{
     format,
     peer::{self, ServerId},
 };
-use lictor_io::{task::spawn_blocking, telemetry::Summary};
+use lictor_io::{mutex::lock, task::spawn_blocking, telemetry::Summary};
 
 /// The Raft log. Clones share the same log.
 #[derive(Clone)]
@@ -200,7 +200,7 @@ impl Log {
     }
 
     fn rows<T>(&self, read: impl FnOnce(&mut Rows) -> T) -> T {
-        read(&mut self.0.rows.lock().unwrap_or_else(PoisonError::into_inner))
+        read(&mut lock(&self.0.rows))
     }
 
     /// Adds entries to those in memory. If there is a disk, returns them encoded and with their indexes.

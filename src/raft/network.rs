@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     io,
     mem::take,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -38,7 +38,7 @@ use crate::{
     publish::Published,
     rpc::{Lane, LaneError, Pending},
 };
-use lictor_io::{task::spawn, threads::Executor};
+use lictor_io::{mutex::lock, task::spawn, threads::Executor};
 
 /// Carries messages to other servers. Tests simulate it.
 pub trait Transport: Send + Sync + 'static {
@@ -144,7 +144,7 @@ impl Network {
     }
 
     pub fn election(&self) -> MutexGuard<'_, Election> {
-        self.0.election.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.election)
     }
 
     /// Wakes the task that runs elections, because another task has changed their state.
@@ -209,7 +209,7 @@ impl Network {
     }
 
     pub(super) fn space_reports(&self) -> MutexGuard<'_, SpaceReports> {
-        self.0.space_reports.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.space_reports)
     }
 
     /// Stores the reason why this server must stop taking part in Raft. Returns `false` if there already is one.
@@ -234,7 +234,7 @@ impl Network {
     }
 
     fn confirmed(&self) -> MutexGuard<'_, Confirmed> {
-        self.0.confirmed.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.confirmed)
     }
 
     /// Records that a server has confirmed an entry. A delayed message confirms an earlier one, which changes nothing.

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -16,7 +16,7 @@ use super::{
     network::Network,
 };
 use crate::rpc::Lane;
-use lictor_io::task::spawn;
+use lictor_io::{mutex::lock, task::spawn};
 
 /// The address at which each Raft ID is in use. Clones share their state.
 #[derive(Clone, Default)]
@@ -58,6 +58,6 @@ impl Processes {
     }
 
     fn addresses(&self) -> std::sync::MutexGuard<'_, BTreeMap<ServerId, SocketAddr>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

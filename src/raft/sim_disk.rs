@@ -8,7 +8,7 @@ use std::{
     io,
     ops::RangeInclusive,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -21,6 +21,7 @@ use super::{
     snapshot_store::{SnapshotError, Snapshots},
     storage::Storage,
 };
+use lictor_io::mutex::lock;
 
 /// A simulated disk. Clones share the same state. It outlives the server that uses it.
 #[derive(Clone)]
@@ -117,7 +118,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

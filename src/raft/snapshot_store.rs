@@ -7,7 +7,7 @@ use std::{
     io::{self, BufReader, BufWriter, Seek},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     thread,
@@ -24,7 +24,7 @@ use super::{
     snapshot::{self, FRAME_BYTES, Fault, Meta},
 };
 use lictor_catalog::Catalog;
-use lictor_io::task::spawn_blocking;
+use lictor_io::{mutex::lock, task::spawn_blocking};
 
 /// The snapshots of this server. There is one, or two for a short time. Clones share the same state.
 #[derive(Clone)]
@@ -114,7 +114,7 @@ impl Snapshots {
     pub async fn newest(&self) -> Result<Option<Snapshot<Types>>, SnapshotError> {
         let newest = match &self.place {
             Place::Memory(newest) => {
-                let newest = newest.lock().unwrap_or_else(PoisonError::into_inner);
+                let newest = lock(newest);
                 newest.clone().map(|(meta, catalog)| (meta, SnapshotData::Catalog(catalog)))
             }
             Place::Folder(folder) => {
@@ -153,8 +153,7 @@ impl Snapshots {
     pub async fn save(&self, meta: &Meta, catalog: &Catalog) -> Result<(), SnapshotError> {
         match &self.place {
             Place::Memory(newest) => {
-                *newest.lock().unwrap_or_else(PoisonError::into_inner) =
-                    Some((meta.clone(), catalog.clone()));
+                *lock(newest) = Some((meta.clone(), catalog.clone()));
                 Ok(())
             }
             Place::Folder(folder) => {

@@ -1,7 +1,7 @@
 //! Applies committed entries to the catalog, publishes the result once for each batch of entries, and wakes
 //! the waiting readers. What a command does is defined in `catalog`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use ahash::AHashSet;
 use openraft::{
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::publish::{Published, Publisher, Waiters};
 use lictor_catalog::{Catalog, Command, Journal, Reply, Restore, Topic};
-use lictor_io::{task::spawn_blocking, telemetry::Counter};
+use lictor_io::{mutex::lock, task::spawn_blocking, telemetry::Counter};
 
 pub struct StateMachine {
     catalog: Catalog,
@@ -40,7 +40,7 @@ pub struct RecentChanges(Arc<Mutex<Journal>>);
 impl RecentChanges {
     /// Returns a lock on the journal. It may contain changes that are not published yet.
     pub fn lock(&self) -> MutexGuard<'_, Journal> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -31,7 +31,7 @@ use lictor_catalog::{
     ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic,
     msgpack::bytes_of,
 };
-use lictor_io::backoff::Backoff;
+use lictor_io::{backoff::Backoff, mutex::lock};
 use lictor_raft::rpc::{Body, HttpRequest, Pieces};
 
 /// Copies tables of the primary datacenter. Clones share the status, which is that of the ACLs.
@@ -290,7 +290,7 @@ impl FromPrimary {
     }
 
     fn lock(&self) -> MutexGuard<'_, AclReplicationStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.status)
     }
 }
 

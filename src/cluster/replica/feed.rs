@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
-        Arc, MutexGuard, PoisonError,
+        Arc, MutexGuard,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -348,7 +348,7 @@ impl Feed {
     }
 
     fn transfers(&self) -> MutexGuard<'_, HashMap<u64, Instant>> {
-        self.0.common.transfers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.common.transfers)
     }
 
     /// Reserves one of the `COMPLETE_COPIES_MAX` transfers for this follower. Returns `false` if all are in use.

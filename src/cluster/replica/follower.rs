@@ -8,7 +8,7 @@ use std::{
     collections::BTreeSet,
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -32,7 +32,7 @@ use lictor_catalog::{
     COMMAND_VERSION, Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe,
     Subscription, Target, Text, Topic, fold, msgpack::bytes_of,
 };
-use lictor_io::{atomic_file, backoff::Backoff, task::spawn_blocking, telemetry::Metric};
+use lictor_io::{atomic_file, backoff::Backoff, mutex::lock, task::spawn_blocking, telemetry::Metric};
 use lictor_raft::{
     publish::{Published, Publisher, Waiters},
     rpc::{self, CallError, REPLICA_LAG_MAX, ReplicaRequest},
@@ -310,7 +310,7 @@ impl Replica {
         let saved = position(&catalog).map(|position| (position, data.generation, token));
         data.publisher.publish(catalog, &Default::default());
         drop(data);
-        *self.0.saved.lock().unwrap_or_else(PoisonError::into_inner) = saved;
+        *lock(&self.0.saved) = saved;
     }
 
     async fn follow(&self) {
@@ -460,7 +460,7 @@ impl Replica {
         let Some(path) = self.0.settings.file.clone() else { return };
         let saved = self.0.saved.clone();
         let remove = move || {
-            let mut saved = saved.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut saved = lock(&saved);
             *saved = None;
             atomic_file::remove(&path)
         };
@@ -548,7 +548,7 @@ impl Replica {
         };
         let (saved, token) = (self.0.saved.clone(), self.0.token.clone());
         let save = move || {
-            let mut saved = saved.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut saved = lock(&saved);
             let now = position(&catalog).map(|position| (position, generation, secret.clone()));
             if now.is_some() && now != *saved {
                 file::save(&path, &catalog, scope, &token, &secret)?;
@@ -564,11 +564,11 @@ impl Replica {
     }
 
     fn digester(&self) -> MutexGuard<'_, Digester> {
-        self.0.digester.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.digester)
     }
 
     fn data(&self) -> MutexGuard<'_, ReplicaData> {
-        self.0.data.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.data)
     }
 }
 

@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     feed::Feed,
-    permitted_source::{PermittedSource, WideParts, lock},
+    permitted_source::{PermittedSource, WideParts},
     source::Source,
 };
 use lictor_catalog::{Authorization, Journal, PermittedCatalog, ReadScope, Subscribe};
-use lictor_io::task::spawn;
+use lictor_io::{mutex::lock, task::spawn};
 use lictor_raft::Raft;
 
 /// The parts of the catalog that are in use.

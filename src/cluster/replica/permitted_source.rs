@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -24,7 +24,7 @@ use lictor_catalog::{
     Catalog, Journal, Mismatch, PermittedCatalog, ReadScope, RowKey, Subscribe, Subscription, Topic,
     WakeReason,
 };
-use lictor_io::task::spawn_blocking;
+use lictor_io::{mutex::lock, task::spawn_blocking};
 use lictor_raft::{
     Raft,
     publish::{Published, Publisher, Waiters},
@@ -177,8 +177,4 @@ impl Source for PermittedSource {
 /// Returns the changes after which a part of the catalog may differ.
 pub fn catalog_topics() -> Vec<Topic> {
     [Topic::of_replicas(), vec![Topic::Coordinates]].concat()
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

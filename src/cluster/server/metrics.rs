@@ -1,9 +1,12 @@
 //! Metrics of the catalog and of Raft.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use lictor_catalog::{Catalog, Command, ListRange, RELEASED_VERSION, Status, TABLES, View};
-use lictor_io::telemetry::{Metric, ReadSummary, Summary};
+use lictor_io::{
+    mutex::lock,
+    telemetry::{Metric, ReadSummary, Summary},
+};
 use lictor_raft::{ProposeError, Raft};
 
 /// Durations of writes in nanoseconds, by the type of the command.
@@ -41,7 +44,7 @@ pub struct RowCounter(Mutex<RowCounts>);
 
 impl RowCounter {
     pub fn count(&self, catalog: &Catalog) -> RowCounts {
-        let mut row_counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut row_counts = lock(&self.0);
         if row_counts.index != catalog.index() {
             *row_counts = RowCounts::of(catalog);
         }

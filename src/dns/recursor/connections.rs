@@ -6,7 +6,7 @@ use std::{
     collections::HashMap,
     io,
     net::Ipv4Addr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -21,9 +21,12 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::encrypted::{Connection, Exchange};
 use crate::settings::{Protocol, Recursor};
-use lictor_io::net::{
-    self,
-    tls::{self, HandshakeLog, Tls},
+use lictor_io::{
+    mutex::lock,
+    net::{
+        self,
+        tls::{self, HandshakeLog, Tls},
+    },
 };
 
 /// The open connections to recursors.
@@ -80,7 +83,7 @@ impl Connections {
     }
 
     fn queues(&self) -> MutexGuard<'_, HashMap<Recursor, mpsc::Sender<Exchange>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queues)
     }
 
     /// Returns the queue of the connection to a recursor. Starts to open a connection if there is none.

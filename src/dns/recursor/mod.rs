@@ -26,7 +26,7 @@ mod transport;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
@@ -49,7 +49,7 @@ use transport::QueryError;
 
 use super::settings::{DomainRecursors, Recursion, Recursor};
 use crate::stats::query_stats::Counters;
-use lictor_io::{net::tls::Tls, task::SpawnBoxed};
+use lictor_io::{mutex::lock, net::tls::Tls, task::SpawnBoxed};
 
 pub use aliases::{Aliases, encode_query};
 pub use cache::{Failure, LookupResult};
@@ -155,7 +155,7 @@ impl Recursors {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Returns the state for the configured recursors. It is reset if they have changed.

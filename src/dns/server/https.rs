@@ -2,7 +2,7 @@
 
 use std::{
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -33,7 +33,7 @@ use crate::{
     },
 };
 use lictor_catalog as catalog;
-use lictor_io::task::spawn_blocking;
+use lictor_io::{mutex::lock, task::spawn_blocking};
 
 /// Answers DNS messages from the body of a request, with the limits and rules of the other transports.
 pub struct HttpsQueries {
@@ -183,7 +183,7 @@ impl HttpsQueries {
     /// Writes the response to `out`, unless the query must wait for recursors or a server.
     fn answer_now(&self, message: &[u8], client: &Client, out: &mut Vec<u8>) -> Attempt {
         let stopwatch = Stopwatch::start();
-        let unused = self.responders.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let unused = lock(&self.responders).pop();
         let mut responder = unused.unwrap_or_else(|| {
             Responder::with_stats(self.stats.clone(), false)
                 .with_forwarding(self.deferred_queries.forwarding())
@@ -201,7 +201,7 @@ impl HttpsQueries {
             }
         };
         responder.record_duration(stopwatch.nanos());
-        let mut responders = self.responders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut responders = lock(&self.responders);
         if responders.len() < RESPONDERS_MAX {
             responders.push(responder);
         }

@@ -6,14 +6,15 @@
 
 use std::{
     array,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
 use super::history::{History, Report};
 use crate::protocol::message::{Rcode, kind};
-use lictor_io::telemetry::{
-    Counter, Histogram, HistogramValue, Metric, ReadSummary, Summary, SummaryValue, nanos,
+use lictor_io::{
+    mutex::lock,
+    telemetry::{Counter, Histogram, HistogramValue, Metric, ReadSummary, Summary, SummaryValue, nanos},
 };
 
 /// What the name of a query refers to, or why it was not looked up.
@@ -374,12 +375,12 @@ impl Counters {
     pub(crate) fn add_stats(&self, transport: QueryTransport) -> Arc<QueryStats> {
         let stats =
             Arc::new(QueryStats { history: Some(self.history.clone()), ..QueryStats::new(transport) });
-        self.all_stats.lock().unwrap_or_else(PoisonError::into_inner).push(stats.clone());
+        lock(&self.all_stats).push(stats.clone());
         stats
     }
 
     fn all_stats(&self) -> Vec<Arc<QueryStats>> {
-        self.all_stats.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.all_stats).clone()
     }
 
     /// Returns the number of queries for each combination of properties that has occurred.

@@ -1,9 +1,10 @@
 //! Limits concurrent connections or queries, in total and for each client address.
 
+use crate::mutex::lock;
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 /// Maximum number of concurrent operations, in total and for each client address.
@@ -47,7 +48,7 @@ impl ClientLimiter {
         limits: ClientLimits,
     ) -> Result<Permit, LimitReached> {
         let client = client.map(|client| client.to_canonical());
-        let mut usage = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usage = lock(&self.0);
         if usage.total >= limits.all {
             return Err(LimitReached::All);
         }
@@ -65,7 +66,7 @@ impl ClientLimiter {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut usage = self.limiter.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usage = lock(&self.limiter.0);
         usage.total -= 1;
         let Some(client) = self.client else { return };
         if let Some(by_client) = usage.by_client.get_mut(&client) {

@@ -24,7 +24,7 @@ mod statsd;
 mod syslog;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -46,6 +46,7 @@ pub use process::process_metrics;
 pub use statsd::{Dogstatsd, send as send_statsd};
 pub use syslog::{Facility, SYSLOG_SOCKET, Syslog};
 
+use crate::mutex::lock;
 use interval::Totals;
 use metric::Names;
 
@@ -169,7 +170,7 @@ impl Telemetry {
 
     /// A poisoned lock is safe to use, because no code that holds it can leave the data incomplete.
     fn current(&self) -> MutexGuard<'_, CurrentInterval> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.current)
     }
 }
 

@@ -4,7 +4,7 @@
 //! Without clients, events below the agent's own log level cost nothing.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc, Mutex, MutexGuard,
     atomic::{AtomicU64, AtomicUsize, Ordering},
 };
 
@@ -16,6 +16,7 @@ use tracing_subscriber::{
 };
 
 use super::line::{Line, is_followed};
+use crate::mutex::lock;
 
 /// Sends log lines to all clients. Clones share their state. This type is both a layer of the log and the
 /// filter of that layer.
@@ -100,7 +101,7 @@ impl Monitor {
     /// Locks the list of clients that follow the log. A poisoned lock is safe to use, because no code that
     /// holds it can leave the list incomplete.
     fn followers(&self) -> MutexGuard<'_, Vec<Follower>> {
-        self.0.followers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.followers)
     }
 }
 

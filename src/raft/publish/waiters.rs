@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::token_gate::TokenGate;
 use lictor_catalog::{Blob, Topic, WakeReason};
-use lictor_io::telemetry::Counter;
+use lictor_io::{mutex::lock, telemetry::Counter};
 
 #[derive(Default)]
 pub struct Waiters {
@@ -166,11 +166,6 @@ impl Drop for Waiter {
         }
         self.waiters.dropped.add(1);
     }
-}
-
-/// Locks a mutex even if it is poisoned. The maps stay valid, because no code can panic while changing them.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

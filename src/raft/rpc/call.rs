@@ -6,7 +6,7 @@ mod http;
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -40,7 +40,7 @@ use super::{
     servers::{Address, Servers},
 };
 use lictor_catalog::{Command, NodeCoordinate, Reply, Secret, Text};
-use lictor_io::backoff::Backoff;
+use lictor_io::{backoff::Backoff, mutex::lock};
 
 /// Settings of the RPC client. A server listens on the same local address.
 #[derive(Clone, Debug)]
@@ -530,11 +530,11 @@ impl Shared {
     }
 
     fn servers(&self) -> MutexGuard<'_, Servers> {
-        self.servers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.servers)
     }
 
     fn connections(&self) -> MutexGuard<'_, HashMap<SocketAddr, Arc<ServerConnection>>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.connections)
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     collections::HashMap,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -21,6 +21,7 @@ use super::{
     message::Pending,
     raft_connection::OPENING,
 };
+use lictor_io::mutex::lock;
 
 /// Sends Raft's requests to other servers. Each server has one connection per [`Lane`]. It is opened for the first
 /// request and again after it breaks.
@@ -148,11 +149,11 @@ impl Lanes {
     }
 
     fn denials(&self) -> MutexGuard<'_, HashMap<(SocketAddr, Lane), String>> {
-        self.denials.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.denials)
     }
 
     fn connections(&self) -> MutexGuard<'_, HashMap<(SocketAddr, Lane), Arc<Connection>>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.connections)
     }
 }
 

@@ -1,11 +1,7 @@
 //! Access rules that an operator configures: blocked paths, clients that may write, and rate limits. The router checks
 //! them before it calls a handler.
 
-use std::{
-    net::IpAddr,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net::IpAddr, sync::Mutex, time::Duration};
 
 use hyper::StatusCode;
 use tokio::time::Instant;
@@ -15,6 +11,7 @@ use crate::http::{
     response::reply::HttpError,
     settings::{Mode, Rates, Settings},
 };
+use lictor_io::mutex::lock;
 
 // These texts are Consul's.
 const BLOCKED: &str = "Endpoint is blocked by agent configuration";
@@ -94,7 +91,7 @@ impl RateLimiter {
         if is_exempt {
             return Ok(());
         }
-        let mut bucket = bucket.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bucket = lock(bucket);
         if bucket.take(rate, now) {
             return Ok(());
         }

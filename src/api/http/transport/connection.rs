@@ -5,7 +5,7 @@ use std::{
     net::IpAddr,
     pin::{Pin, pin},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -37,7 +37,10 @@ use crate::http::{
     settings::Limits,
 };
 use lictor_dns::HttpsQueries;
-use lictor_io::net::{AnyStream, ClientLimiter, ClientLimits, LimitReached, http2};
+use lictor_io::{
+    mutex::lock,
+    net::{AnyStream, ClientLimiter, ClientLimits, LimitReached, http2},
+};
 
 /// What a connection needs to serve its requests.
 pub struct Connection {
@@ -214,14 +217,14 @@ pub(in crate::http) struct Tasks(Arc<Mutex<JoinSet<()>>>);
 
 impl Tasks {
     pub fn spawn(&self, task: BoxFuture<'static, ()>) {
-        let mut tasks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = lock(&self.0);
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
 
     /// Ends all tasks.
     pub async fn stop(self) {
-        let mut tasks = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tasks = std::mem::take(&mut *lock(&self.0));
         tasks.shutdown().await;
     }
 }

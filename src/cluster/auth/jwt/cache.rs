@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use super::{
     keys::{self, Key, UNKNOWN_KEY},
 };
 use crate::auth::claims::LoginClaims;
+use lictor_io::mutex::lock;
 
 /// Time after which keys are fetched again.
 const AGE_MAX: Duration = Duration::from_secs(300);
@@ -79,7 +80,7 @@ impl LoginKeys {
     }
 
     fn source(&self, config: &JwtConfig) -> Arc<Source> {
-        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sources = lock(&self.sources);
         // Settings that were replaced are not used any more.
         sources.retain(|_, source| Arc::strong_count(source) > 1 || source.results().is_needed());
         sources.entry(config.keys.clone()).or_default().clone()
@@ -112,7 +113,7 @@ impl LoginKeys {
 
 impl Source {
     fn results(&self) -> MutexGuard<'_, Results> {
-        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.results)
     }
 }
 

@@ -1,16 +1,12 @@
 //! Explains failed handshakes, and logs them without letting a flood fill the log.
 
-use std::{
-    io,
-    net::IpAddr,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{io, net::IpAddr, sync::Mutex, time::Duration};
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 use tokio::time::Instant;
 
 use super::unsupported::Unsupported;
+use crate::mutex::lock;
 
 /// Log of failed handshakes.
 #[derive(Default)]
@@ -37,7 +33,7 @@ impl HandshakeLog {
 
     /// Logs a warning, unless there were too many recently. `from` is the client, if there is one.
     pub fn warn(&self, from: Option<IpAddr>, text: &str) {
-        let admitted = self.0.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now());
+        let admitted = lock(&self.0).admit(Instant::now());
         if let Some(suppressed) = admitted {
             let from = from.map(tracing::field::display);
             let suppressed = (suppressed > 0).then_some(suppressed);
