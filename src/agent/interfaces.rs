@@ -1,13 +1,11 @@
 //! Reads the addresses and networks of this host's interfaces. Hosts in these networks may use DNS recursion. The
 //! interfaces can change while the agent runs.
 
-use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use ipnet::IpNet;
+use nix::{ifaddrs::InterfaceAddress, sys::socket::SockaddrStorage};
 use tokio::time;
 
 use lictor_catalog::Network;
@@ -19,21 +17,20 @@ const READ_INTERVAL: Duration = Duration::from_secs(5);
 pub fn networks() -> Vec<Network> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let networks = interfaces.filter_map(|interface| {
-        let (address, mask) = (interface.address?, interface.netmask?);
-        let (ip, prefix) = match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
-            (Some(address), _) => {
-                let mask = mask.as_sockaddr_in()?.ip().to_bits();
-                (IpAddr::from(Ipv4Addr::from_bits(address.ip().to_bits() & mask)), mask.count_ones())
-            }
-            (_, Some(address)) => {
-                let mask = mask.as_sockaddr_in6()?.ip().to_bits();
-                (IpAddr::from(Ipv6Addr::from_bits(address.ip().to_bits() & mask)), mask.count_ones())
-            }
-            _ => return None,
-        };
-        Network::try_from((ip, u8::try_from(prefix).ok()?)).ok()
+        let network = network_of(&interface)?;
+        Network::try_from((network.network(), network.prefix_len())).ok()
     });
     networks.collect()
+}
+
+/// Returns the address of an interface, with the length of its prefix.
+pub fn network_of(interface: &InterfaceAddress) -> Option<IpNet> {
+    IpNet::with_netmask(ip_of(interface.address?)?, ip_of(interface.netmask?)?).ok()
+}
+
+fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
+    v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
 }
 
 /// Returns a public address at which a listener can be reached. `bind` is its configured address.
@@ -42,11 +39,7 @@ pub fn public_address(bind: IpAddr) -> Option<IpAddr> {
         return Some(bind).filter(|ip| is_public(*ip));
     }
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let mut addresses = interfaces.filter_map(|interface| {
-        let address = interface.address?;
-        let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
-        v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
-    });
+    let mut addresses = interfaces.filter_map(|interface| ip_of(interface.address?));
     addresses.find(|ip| is_public(*ip))
 }
 

@@ -3,6 +3,7 @@
 
 use std::io::{self, Chain, Cursor, Read, Write};
 
+use data_encoding::HEXLOWER;
 use ring::digest::{Context, Digest, SHA256, digest};
 use tar::{EntryType, Header};
 
@@ -181,8 +182,5 @@ fn padding(file_bytes: u64) -> &'static [u8] {
 
 /// Returns the lines of `SHA256SUMS`.
 fn sum_lines(meta: &Digest, state: &Digest) -> [String; 2] {
-    [(meta, META), (state, STATE)].map(|(sum, name)| {
-        let digits: String = sum.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{digits}  {name}")
-    })
+    [(meta, META), (state, STATE)].map(|(sum, name)| format!("{}  {name}", HEXLOWER.encode(sum.as_ref())))
 }

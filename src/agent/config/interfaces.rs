@@ -8,6 +8,7 @@ use nix::{
 };
 
 use super::template::Interface;
+use crate::interfaces::network_of;
 
 const FLAGS: [(InterfaceFlags, &str); 5] = [
     (InterfaceFlags::IFF_UP, "up"),
@@ -24,13 +25,7 @@ pub(super) fn read() -> Result<Vec<Interface>, String> {
         ["/proc/net/route", "/proc/net/ipv6_route"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let default = default_interface(&v4, &v6);
     let interfaces = entries.filter_map(|entry| {
-        let (address, mask) = (entry.address?, entry.netmask?);
-        let (ip, prefix) = match address.as_sockaddr_in() {
-            Some(v4) => (v4.ip().into(), mask.as_sockaddr_in()?.ip().to_bits().count_ones()),
-            None => {
-                (address.as_sockaddr_in6()?.ip().into(), mask.as_sockaddr_in6()?.ip().to_bits().count_ones())
-            }
-        };
+        let (ip, prefix) = network_of(&entry).map(|network| (network.addr(), network.prefix_len().into()))?;
         // An address with a label has a name such as `eth0:1`.
         let name = entry.interface_name.split(':').next()?;
         let flags =

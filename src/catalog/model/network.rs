@@ -1,10 +1,8 @@
 //! IP networks in CIDR notation, used in access rules.
 
-use std::{
-    net::{IpAddr, Ipv6Addr},
-    str::FromStr,
-};
+use std::{net::IpAddr, str::FromStr};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// A network such as 192.0.2.0/24, or a single address.
@@ -19,20 +17,8 @@ impl Network {
     /// Returns whether the network contains an address. An IPv4-mapped IPv6 address counts as the IPv4
     /// address.
     pub fn contains(&self, ip: IpAddr) -> bool {
-        match (self.ip, ip.to_canonical()) {
-            (IpAddr::V4(own), IpAddr::V4(ip)) => {
-                has_same_prefix(own.to_bits().into(), ip.to_bits().into(), self.prefix, u32::BITS)
-            }
-            (IpAddr::V6(own), IpAddr::V6(ip)) => {
-                has_same_prefix(own.to_bits(), ip.to_bits(), self.prefix, Ipv6Addr::BITS)
-            }
-            _ => false,
-        }
+        IpNet::new(self.ip, self.prefix).is_ok_and(|network| network.contains(&ip.to_canonical()))
     }
-}
-
-fn has_same_prefix(a: u128, b: u128, prefix: u8, bits: u32) -> bool {
-    (a ^ b).checked_shr(bits - u32::from(prefix)).unwrap_or(0) == 0
 }
 
 /// Error returned when a text or a received value is not a valid network.
@@ -50,8 +36,7 @@ impl TryFrom<(IpAddr, u8)> for Network {
             v4 @ IpAddr::V4(_) if ip.is_ipv6() && prefix >= MAPPED_BITS => (v4, prefix - MAPPED_BITS),
             _ => (ip, prefix),
         };
-        let bits = if ip.is_ipv4() { u32::BITS } else { Ipv6Addr::BITS };
-        if u32::from(prefix) > bits { Err(ParseNetworkError) } else { Ok(Network { ip, prefix }) }
+        IpNet::new(ip, prefix).map(|_| Network { ip, prefix }).map_err(|_| ParseNetworkError)
     }
 }
 

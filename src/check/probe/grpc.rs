@@ -1,12 +1,11 @@
 //! gRPC probes: call `grpc.health.v1.Health/Check` once over HTTP/2.
-//!
-//! Both messages have only one field, so this file encodes and decodes them itself.
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use h2::client::SendRequest;
 use hyper::{HeaderMap, Request, StatusCode, Version, header};
+use prost::Message;
 use tokio::time::timeout;
 
 use super::{
@@ -178,61 +177,17 @@ fn unavailable(text: String) -> CallError {
     CallError { code: UNAVAILABLE, text }
 }
 
-/// Encodes `HealthCheckRequest { string service = 1 }` with its gRPC frame.
+/// Encodes `HealthCheckRequest { string service = 1 }` with its gRPC frame. It equals prost's message for a `String`.
 fn encode_request(service: &str) -> Bytes {
-    let mut message = BytesMut::new();
-    if !service.is_empty() {
-        message.put_u8(1 << 3 | 2);
-        let mut length = service.len();
-        while length >= 0x80 {
-            message.put_u8(length as u8 | 0x80);
-            length >>= 7;
-        }
-        message.put_u8(length as u8);
-        message.put_slice(service.as_bytes());
-    }
-    let mut framed = BytesMut::with_capacity(5 + message.len());
-    framed.put_u8(0);
-    framed.put_u32(message.len() as u32);
-    framed.put(message);
-    framed.freeze()
+    let message = service.to_string().encode_to_vec();
+    [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat().into()
 }
 
-/// Decodes `HealthCheckResponse { ServingStatus status = 1 }` with its gRPC frame. Skips all other fields.
+/// Decodes `HealthCheckResponse { ServingStatus status = 1 }` with its gRPC frame. It equals prost's message for a `u64`.
 pub(super) fn decode_status(framed: &[u8]) -> Option<u64> {
     let (&[compressed, a, b, c, d], rest) = framed.split_first_chunk::<5>()?;
     let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).ok()?;
-    let mut message = rest.get(..length).filter(|_| compressed == 0)?;
-    let mut status = 0;
-    while !message.is_empty() {
-        let tag = varint(&mut message)?;
-        let skipped = match tag & 7 {
-            0 => {
-                let value = varint(&mut message)?;
-                status = if tag >> 3 == 1 { value } else { status };
-                0
-            }
-            1 => 8,
-            2 => usize::try_from(varint(&mut message)?).ok()?,
-            5 => 4,
-            _ => return None,
-        };
-        message = message.get(skipped..)?;
-    }
-    Some(status)
-}
-
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (first, rest) = bytes.split_first()?;
-        *bytes = rest;
-        value |= u64::from(first & 0x7f) << shift;
-        if first & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
+    u64::decode(rest.get(..length).filter(|_| compressed == 0)?).ok()
 }
 
 #[cfg(test)]

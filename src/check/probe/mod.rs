@@ -114,19 +114,7 @@ fn error_cause(error: &(dyn std::error::Error + 'static)) -> String {
 }
 
 fn percent_decoded(text: &str) -> String {
-    let mut bytes = text.bytes();
-    let mut decoded = Vec::new();
-    while let Some(byte) = bytes.next() {
-        let ahead = bytes.clone().take(2).map(|byte| char::from(byte).to_digit(16));
-        match ahead.collect::<Option<Vec<_>>>().as_deref() {
-            Some([high, low]) if byte == b'%' => {
-                decoded.push((high << 4 | low) as u8);
-                bytes.nth(1);
-            }
-            _ => decoded.push(byte),
-        }
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
+use data_encoding::HEXLOWER;
 use serde_json::Value;
 
 use super::{
@@ -178,7 +179,7 @@ fn row(label: &str, value: &str, width: usize) -> String {
 /// Returns the lines for the hash in hexadecimal, and for the indexes.
 fn meta_rows(object: &Value, width: usize) -> Vec<String> {
     let hash = object["Hash"].as_str().and_then(|hash| BASE64_STANDARD.decode(hash).ok());
-    let hash = hash.map(|hash| hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+    let hash = hash.map(|hash| HEXLOWER.encode(&hash));
     let index = |label, key: &str| row(label, &object[key].to_string(), width);
     let indexes = [index("Create Index", "CreateIndex"), index("Modify Index", "ModifyIndex")];
     hash.map(|hash| row("Hash", &hash, width)).into_iter().chain(indexes).collect()

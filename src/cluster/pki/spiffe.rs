@@ -1,9 +1,7 @@
 //! The identity of a service or of a client agent, which is the URI in its certificate.
 
-use std::{
-    fmt::{self, Write},
-    str::FromStr,
-};
+use lictor_io::net::percent;
+use std::{fmt, str::FromStr};
 
 /// An identity in the service mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -62,12 +60,7 @@ impl fmt::Display for SpiffeId {
 
 impl fmt::Display for Segment<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.bytes().try_for_each(|byte| {
-            match byte.is_ascii_alphanumeric() || b"-._~$&+,:;=@".contains(&byte) {
-                true => f.write_char(byte.into()),
-                false => write!(f, "%{byte:02X}"),
-            }
-        })
+        percent::encode_segment(self.0).fmt(f)
     }
 }
 
@@ -92,10 +85,5 @@ fn parse(uri: &str) -> Option<SpiffeId> {
 
 /// Decodes a segment of a path. Returns `None` if it is empty or invalid.
 fn decode(segment: &str) -> Option<String> {
-    let (mut bytes, mut decoded) = (segment.bytes(), Vec::new());
-    while let Some(byte) = bytes.next() {
-        let mut digit = || char::from(bytes.next()?).to_digit(16);
-        decoded.push(if byte == b'%' { u8::try_from(digit()? * 16 + digit()?).ok()? } else { byte });
-    }
-    String::from_utf8(decoded).ok().filter(|text| !text.is_empty())
+    String::from_utf8(percent::decode(segment)?).ok().filter(|text| !text.is_empty())
 }

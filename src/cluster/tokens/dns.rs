@@ -1,10 +1,8 @@
 //! The token with which an agent receives the data for DNS responses, and the warnings about it.
 
-use std::{
-    fmt::{Display, Write},
-    mem::replace,
-};
+use std::{fmt::Display, mem::replace};
 
+use data_encoding::HEXLOWER;
 use ring::digest::{Context, SHA256};
 
 use super::{agent::AgentTokens, purpose::TokenPurpose};
@@ -103,12 +101,7 @@ impl DnsToken {
         }
         let mut digest = Context::new(&SHA256);
         [salt, " ", &*secret.0].into_iter().for_each(|text| digest.update(text.as_bytes()));
-        let mut text = String::new();
-        for byte in digest.finish().as_ref() {
-            // Writing to a string cannot fail.
-            let _always_ok = write!(text, "{byte:02x}");
-        }
-        Some(text)
+        Some(HEXLOWER.encode(digest.finish().as_ref()))
     }
 }
 

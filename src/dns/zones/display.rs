@@ -3,6 +3,7 @@
 use std::{net::IpAddr, ops::Range};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use data_encoding::HEXLOWER;
 
 use super::{
     loc,
@@ -15,7 +16,8 @@ use crate::protocol::{raw_record::name_at, wire};
 /// (RFC 3597 §5), and so are malformed data and the parameters of SVCB and HTTPS records.
 pub fn data_text(kind: u16, message: &[u8], data: Range<usize>) -> String {
     let bytes = message.get(data.clone()).unwrap_or_default();
-    fields_text(kind, message, data).unwrap_or_else(|| format!("\\# {} {}", bytes.len(), hex(bytes)))
+    fields_text(kind, message, data)
+        .unwrap_or_else(|| format!("\\# {} {}", bytes.len(), HEXLOWER.encode(bytes)))
 }
 
 fn fields_text(kind: u16, message: &[u8], data: Range<usize>) -> Option<String> {
@@ -42,11 +44,16 @@ fn fields_text(kind: u16, message: &[u8], data: Range<usize>) -> Option<String> 
                 (texts.join(" "), end)
             }
             Field::Rest => (quoted(rest), rest.len()),
-            Field::Hex => (hex(rest), rest.len()),
+            Field::Hex => (HEXLOWER.encode(rest), rest.len()),
             Field::Base64 => (STANDARD.encode(rest), rest.len()),
-            Field::Eui(bytes) => {
-                (rest.get(..*bytes)?.chunks(1).map(hex).collect::<Vec<_>>().join("-"), *bytes)
-            }
+            Field::Eui(bytes) => (
+                rest.get(..*bytes)?
+                    .chunks(1)
+                    .map(|bytes| HEXLOWER.encode(bytes))
+                    .collect::<Vec<_>>()
+                    .join("-"),
+                *bytes,
+            ),
             Field::Location => (loc::text(rest)?, rest.len()),
             Field::Params if rest.is_empty() => continue,
             Field::Params => return None,
@@ -59,10 +66,6 @@ fn fields_text(kind: u16, message: &[u8], data: Range<usize>) -> Option<String> 
 
 fn number(bytes: &[u8]) -> String {
     bytes.iter().fold(0, |number: u64, byte| number << 8 | u64::from(*byte)).to_string()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns a string that is preceded by its length, and the number of its bytes with the length.

@@ -6,6 +6,7 @@ pub mod http1;
 pub mod http2;
 mod listen;
 mod lookup;
+pub mod percent;
 pub mod tls;
 
 use std::{

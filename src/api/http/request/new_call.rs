@@ -18,6 +18,7 @@ use crate::http::{
     routing::{rights, route::Route},
 };
 use lictor_catalog::{Caller, Secret, Text};
+use lictor_io::net::percent;
 use lictor_raft::rpc::HttpRequest;
 
 /// Returns the call for a request, without its body. `received` is the request if another agent has forwarded it.
@@ -104,7 +105,7 @@ fn wants_openmetrics(headers: &HeaderMap) -> bool {
 
 /// Returns the rest of the path as bytes if it is not UTF-8.
 fn rest_bytes<B>(rest: &str, route: &Route, request: &Request<B>) -> Option<Vec<u8>> {
-    let bytes = rest.contains(char::REPLACEMENT_CHARACTER).then(|| query::decode_bytes(request.uri().path()));
+    let bytes = rest.contains(char::REPLACEMENT_CHARACTER).then(|| percent::decode(request.uri().path()));
     Some(bytes??.split_off(route.path.len()))
 }
 

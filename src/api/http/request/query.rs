@@ -1,6 +1,7 @@
 //! The query string of a request, and percent-encoding. If a parameter is repeated, the first one counts.
 
 use hyper::Uri;
+use lictor_io::net::percent;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Query {
@@ -65,44 +66,12 @@ pub fn decode(text: &str) -> Option<String> {
     if !text.contains('%') {
         return Some(text.into());
     }
-    Some(String::from_utf8_lossy(&decode_bytes(text)?).into_owned())
+    Some(String::from_utf8_lossy(&percent::decode(text)?).into_owned())
 }
 
 /// Works like [`decode`], but also turns `+` into a space.
 fn decode_parameter(text: &str) -> Option<String> {
     if text.contains('+') { decode(&text.replace('+', " ")) } else { decode(text) }
-}
-
-/// Decodes percent-encoding to bytes. Returns `None` for an invalid escape.
-pub fn decode_bytes(text: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
-    while let [first, tail @ ..] = rest {
-        rest = tail;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let [high, low, tail @ ..] = rest else { return None };
-        let digit = |byte: u8| char::from(byte).to_digit(16);
-        bytes.push((digit(*high)? * 16 + digit(*low)?) as u8);
-        rest = tail;
-    }
-    Some(bytes)
-}
-
-/// Encodes a path with percent-encoding.
-pub fn encode(path: &str) -> String {
-    let mut encoded = String::with_capacity(path.len());
-    for byte in path.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' => encoded.push(byte.into()),
-            b'-' | b'_' | b'.' | b'~' | b'$' | b'&' | b'+' | b',' | b'/' | b':' | b';' | b'=' | b'@' => {
-                encoded.push(byte.into());
-            }
-            other => encoded.push_str(&format!("%{other:02X}")),
-        }
-    }
-    encoded
 }
 
 #[cfg(test)]

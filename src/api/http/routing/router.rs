@@ -41,6 +41,7 @@ use crate::http::{
 };
 use lictor_catalog::{Caller, acl::DefaultPolicy};
 use lictor_cluster::{Acls, Sender};
+use lictor_io::net::percent;
 use lictor_raft::rpc::HttpRequest;
 
 /// The sender of a request.
@@ -328,7 +329,7 @@ fn route_of<B>(
 
 fn redirect<B>(request: &Request<B>, path: &str) -> Reply {
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
-    let location = query::encode(path) + &query;
+    let location = percent::encode_path(path).to_string() + &query;
     let body = match *request.method() {
         Method::GET => {
             Body::Html(format!("<a href=\"{}\">Moved Permanently</a>.\n\n", escape_html(&location)))

@@ -8,6 +8,7 @@ use std::{
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use hyper::StatusCode;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 
@@ -134,7 +135,7 @@ async fn explain_connection(call: &Call, from: &str, explanation: &mut Explanati
     let is_forwarded = call.query.get("response").is_some();
     let mut of_server = None;
     if call.api.cluster.raft().is_none() {
-        let source: String = from.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        let source = utf8_percent_encode(&from, NON_ALPHANUMERIC);
         match request_explanation(call, own.clone(), explanation, &format!("&from={source}")).await {
             Ok((server, _)) => of_server = server.connection,
             Err(error) => explanation.notes.push(format!("no server could explain the connection: {error}")),

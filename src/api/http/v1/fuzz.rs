@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::{connect_ca, coordinate, definition, intention, operator, query, register, session, txn};
 use crate::http::{
-    request::query::{Query, decode_bytes, encode, without_token},
+    request::query::{Query, without_token},
     response::{
         proxy::decode_proxy,
         reply::{Body, HttpError, Reply},
@@ -17,6 +17,7 @@ use lictor_catalog::{
     syntax::decode::{Object, parse_body},
 };
 use lictor_check::{Definition, ServiceDefinition};
+use lictor_io::net::percent;
 
 /// Decodes a body as a registration, a session, a query, a transaction and more. Each decoder must return an error with
 /// a text or a valid value, and the catalog must stay consistent.
@@ -53,7 +54,7 @@ fn config_entries(input: &[u8]) -> bool {
 
 /// Checks that percent-encoding loses nothing, and that the log never shows the token of a query string.
 pub fn query_string(text: &str) -> bool {
-    assert_eq!(decode_bytes(&encode(text)).as_deref(), Some(text.as_bytes()));
+    assert_eq!(percent::decode(&percent::encode_path(text).to_string()).as_deref(), Some(text.as_bytes()));
     let Ok(uri) = format!("/?{text}").parse() else { return false };
     let Some(shown) = Query::parse(&without_token(&uri)[2..]) else { return false };
     assert!(shown.all("token").all(|token| ["", "<hidden>"].contains(&token)), "{shown:?}");

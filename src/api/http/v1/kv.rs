@@ -9,7 +9,6 @@ use crate::http::{
     request::{
         blocking_query::{Scope, or_error},
         call::Call,
-        query::encode as encode_query,
     },
     response::{
         encode,
@@ -22,6 +21,7 @@ use lictor_catalog::{
     acl::{Operation, Resource},
 };
 use lictor_cluster::Repeat;
+use lictor_io::net::percent::encode_path;
 
 const VALUE: BodyRule = BodyRule {
     bytes_max: |limits| limits.kv_value_bytes_max,
@@ -168,7 +168,7 @@ fn check_conflicts(call: &Call, flags: &[&str]) -> Result<(), HttpError> {
     let given: Vec<String> = flags
         .iter()
         .filter_map(|flag| Some((flag, call.query.all(flag).next()?)))
-        .map(|(flag, value)| format!("{flag}={}", encode_query(value)))
+        .map(|(flag, value)| format!("{flag}={}", encode_path(value)))
         .collect();
     match given.len() {
         0 | 1 => Ok(()),

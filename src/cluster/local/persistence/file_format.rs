@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -180,7 +181,7 @@ pub fn check_path(id: &str) -> String {
 
 /// Returns the SHA-256 digest in hexadecimal.
 fn checksum(text: &str) -> String {
-    digest(&SHA256, text.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest(&SHA256, text.as_bytes()).as_ref())
 }
 
 /// Encodes a value as one line of JSON. Fields without a value are left out, because a check has many of them.

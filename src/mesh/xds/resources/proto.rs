@@ -16,6 +16,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{self, Any, BoolValue, UInt32Value},
 };
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use lictor_catalog::config_entry::Span;
 
@@ -179,12 +180,6 @@ pub(super) fn extension(name: &str, value: Vec<u8>) -> Any {
 
 /// Returns a text for the name of a resource. Different texts stay different, and contain no separators.
 pub(super) fn label(text: &str) -> String {
-    let mut label = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
-            true => label.push(byte.into()),
-            false => label += &format!("%{byte:02X}"),
-        }
-    }
-    label
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
