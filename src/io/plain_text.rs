@@ -10,6 +10,7 @@ use std::{
 const SMALL_BYTES_MAX: u64 = 16 << 20;
 /// Maximum size of the values, keys or snapshot that a command sends. A server restores no larger catalog.
 const DATA_BYTES_MAX: u64 = 1 << 30;
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Returns the bytes of a regular file. Others, such as pipes, may never end.
 ///
@@ -70,14 +71,13 @@ fn too_large(bytes_max: u64) -> io::Error {
 /// Returns a text without a byte order mark, in UTF-8 instead of UTF-16, and with LF instead of CR as its line end. Other
 /// bytes stay as they are, also if they are not UTF-8.
 pub fn normalize(bytes: Vec<u8>) -> Vec<u8> {
-    let mut text = match &bytes[..] {
-        [0xef, 0xbb, 0xbf, rest @ ..] => rest.to_vec(),
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        [1..=0x7f, 0, _, 0, ..] => from_utf16(&bytes, u16::from_le_bytes),
-        [0, 1..=0x7f, 0, ..] => from_utf16(&bytes, u16::from_be_bytes),
-        _ => bytes,
+    let mut text = match from_utf16(&bytes) {
+        Some(Ok(text) | Err(text)) => text.into_bytes(),
+        None => bytes,
     };
+    if text.starts_with(BYTE_ORDER_MARK) {
+        text.drain(..BYTE_ORDER_MARK.len());
+    }
     let is_single = |text: &[u8], at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
     // In a file whose lines end with LF, a CR may be data.
     if text.contains(&b'\r')
@@ -93,10 +93,18 @@ pub fn normalize(bytes: Vec<u8>) -> Vec<u8> {
     text
 }
 
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u8> {
-    let units = bytes.as_chunks::<2>().0.iter().map(|pair| unit(*pair));
-    let characters = char::decode_utf16(units).map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER));
-    characters.collect::<String>().into_bytes()
+/// Decodes a text if it is in UTF-16. The error has the text with replacements for its invalid parts.
+pub fn from_utf16(bytes: &[u8]) -> Option<Result<String, String>> {
+    // Without a byte order mark, the zero byte of the first ASCII character shows the encoding.
+    let unit = match bytes {
+        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => u16::from_be_bytes,
+        _ => return None,
+    };
+    let (pairs, rest) = bytes.as_chunks();
+    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
+    Some(text.ok_or_else(|| String::from_utf16_lossy(&units)))
 }
 
 #[cfg(test)]

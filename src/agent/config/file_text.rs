@@ -6,6 +6,8 @@ use std::{
     path::Path,
 };
 
+use lictor_io::plain_text::from_utf16;
+
 /// Maximum size of a file. A larger one is an error.
 pub(super) const FILE_BYTES_MAX: u64 = 16 << 20;
 
@@ -21,29 +23,22 @@ pub(super) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
 
 /// Decodes UTF-8 or UTF-16. If lines end with only CR, it becomes LF.
 pub(super) fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    // Without a byte order mark, the zero bytes of the first ASCII character show the encoding.
-    let text = match bytes[..] {
-        [0xff, 0xfe, 0, 0, ..]
-        | [0, 0, 0xfe, 0xff, ..]
-        | [1..=0xff, 0, 0, 0, ..]
-        | [0, 0, 0, 1..=0xff, ..] => {
-            return Err("found UTF-32; expected UTF-8 or UTF-16".into());
-        }
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => utf16(&bytes, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => utf16(&bytes, u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes).map_err(|error| {
+    if let [0xff, 0xfe, 0, 0, ..]
+    | [0, 0, 0xfe, 0xff, ..]
+    | [1..=0xff, 0, 0, 0, ..]
+    | [0, 0, 0, 1..=0xff, ..] = bytes[..]
+    {
+        return Err("found UTF-32; expected UTF-8 or UTF-16".into());
+    }
+    let text = match from_utf16(&bytes) {
+        Some(text) => text.map_err(|_| "found invalid UTF-16; expected UTF-8 text")?,
+        None => String::from_utf8(bytes).map_err(|error| {
             let (valid, rest) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
             let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count();
             format!("found the byte {:#04x} in line {line}, as in Latin-1; expected UTF-8 text", rest[0])
         })?,
     };
     Ok(if text.trim_end().contains('\n') { text } else { text.replace('\r', "\n") })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Option<String> = char::decode_utf16(pairs.iter().copied().map(unit)).map(Result::ok).collect();
-    text.filter(|_| rest.is_empty()).ok_or_else(|| "found invalid UTF-16; expected UTF-8 text".into())
 }
 
 #[cfg(test)]

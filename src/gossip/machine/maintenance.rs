@@ -11,6 +11,7 @@ use crate::{
     settings::JournalEntry,
     wire::stream::{Row, State},
 };
+use lictor_catalog::syntax::parse_duration;
 
 /// How long a `force-leave` for a live member is remembered. Serf uses the same time.
 const LEAVE_INTENT_MILLIS: i64 = 300_000;
@@ -87,10 +88,10 @@ impl Machine {
             .record
             .as_ref()
             .and_then(|record| record.tags.get("rc_tm"))
-            .and_then(|text| parse_duration_secs(text));
+            .and_then(|text| parse_duration(text).ok());
         let timing = &self.settings.timing;
         let usual = if state == State::Left { timing.tombstone_timeout } else { timing.reconnect_timeout };
-        millis(own.map_or(usual, Duration::from_secs))
+        own.map(|own| own.nanos / 1_000_000).filter(|millis| *millis > 0).unwrap_or(millis(usual))
     }
 
     /// Returns whether a row about a departed member is about to expire.
@@ -103,23 +104,4 @@ impl Machine {
 
 fn millis(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
-}
-
-/// Parses a duration such as `72h0m0s`, as agents write it into a tag.
-fn parse_duration_secs(text: &str) -> Option<u64> {
-    let mut total = 0_u64;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let number: u64 = rest[..digits].parse().ok()?;
-        let unit = match rest.as_bytes()[digits] {
-            b'h' => 3600,
-            b'm' => 60,
-            b's' => 1,
-            _ => return None,
-        };
-        total = total.checked_add(number.checked_mul(unit)?)?;
-        rest = &rest[digits + 1..];
-    }
-    (total > 0).then_some(total)
 }
