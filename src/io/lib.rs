@@ -7,6 +7,7 @@ pub mod journal;
 pub mod mutex;
 pub mod net;
 pub mod plain_text;
+pub mod rate;
 pub mod task;
 pub mod telemetry;
 pub mod threads;

@@ -2,33 +2,34 @@
 
 use std::time::{Duration, Instant};
 
+use lictor_io::rate::{Bucket, Rate};
+
 /// Time that a thread may spend on new signatures.
 pub struct Budget {
-    /// Signatures may take one part in this many of the time.
-    parts: u32,
-    /// How far `earned_at` may be in the future. It allows a burst of signatures.
-    advance_max: Duration,
-    /// Time at which the signatures so far are within the share.
-    earned_at: Option<Instant>,
+    /// Both count seconds.
+    bucket: Bucket,
+    rate: Rate,
 }
 
 /// Maximum time that counts for one signature. It takes longer only if the thread was interrupted.
 const COST_MAX: Duration = Duration::from_millis(1);
 
 impl Budget {
-    /// `burst` is the time that signatures may take without a pause.
+    /// Signatures may take one part in `parts` of the time. `burst` is the time that signatures may take without a pause.
     pub fn new(parts: u32, burst: Duration) -> Budget {
-        Budget { parts, advance_max: burst * parts, earned_at: None }
+        Budget {
+            bucket: Bucket::default(),
+            rate: Rate { per_sec: f64::from(parts).recip(), burst: burst.as_secs_f64() },
+        }
     }
 
     /// Returns the time until the next signature is allowed. `None` if it is allowed now.
     pub fn wait(&self, now: Instant) -> Option<Duration> {
-        self.earned_at?.checked_duration_since(now + self.advance_max)
+        Some(self.bucket.wait(0.0, self.rate, now)).filter(|wait| !wait.is_zero())
     }
 
     pub fn spend(&mut self, cost: Duration, now: Instant) {
-        let start = self.earned_at.map_or(now, |at| at.max(now));
-        self.earned_at = Some(start + cost.min(COST_MAX) * self.parts);
+        self.bucket.take(cost.min(COST_MAX).as_secs_f64(), self.rate, now);
     }
 }
 

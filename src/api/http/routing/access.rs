@@ -11,7 +11,10 @@ use crate::http::{
     response::reply::HttpError,
     settings::{Mode, Rates, Settings},
 };
-use lictor_io::mutex::lock;
+use lictor_io::{
+    mutex::lock,
+    rate::{Bucket, Rate},
+};
 
 // These texts are Consul's.
 const BLOCKED: &str = "Endpoint is blocked by agent configuration";
@@ -57,15 +60,13 @@ pub fn may_write(settings: &Settings, from: Option<IpAddr>) -> Result<(), HttpEr
 /// Limits the rate of requests for all clients together. Reads and writes have separate limits.
 #[derive(Default)]
 pub struct RateLimiter {
-    reads: Mutex<Bucket>,
-    writes: Mutex<Bucket>,
+    reads: Mutex<Limit>,
+    writes: Mutex<Limit>,
 }
 
 #[derive(Default)]
-struct Bucket {
-    /// Number of available requests, and when it was computed. `None` before the first request, when the bucket is
-    /// full.
-    level: Option<(f64, Instant)>,
+struct Limit {
+    bucket: Bucket,
     last_logged: Option<Instant>,
 }
 
@@ -82,7 +83,7 @@ impl RateLimiter {
         counters: &Counters,
         now: Instant,
     ) -> Result<(), HttpError> {
-        let (bucket, rate, kind) = match is_read {
+        let (limit, rate, kind) = match is_read {
             true => (&self.reads, rates.reads_per_sec, Refused::ReadRate),
             false => (&self.writes, rates.writes_per_sec, Refused::WriteRate),
         };
@@ -91,12 +92,16 @@ impl RateLimiter {
         if is_exempt {
             return Ok(());
         }
-        let mut bucket = lock(bucket);
-        if bucket.take(rate, now) {
+        let mut limit = lock(limit);
+        if limit
+            .bucket
+            .admit(Rate { per_sec: rate, burst: rate * BURST_SECS }, Duration::ZERO, now.into_std())
+            .is_some()
+        {
             return Ok(());
         }
         counters.refused(kind);
-        if bucket.is_log_due(now) {
+        if limit.is_log_due(now) {
             tracing::warn!(
                 path,
                 rate,
@@ -112,17 +117,7 @@ impl RateLimiter {
     }
 }
 
-impl Bucket {
-    fn take(&mut self, rate: f64, now: Instant) -> bool {
-        let burst = rate * BURST_SECS;
-        let (before, updated) = self.level.unwrap_or((burst, now));
-        let added = now.saturating_duration_since(updated).as_secs_f64() * rate;
-        let left = (before + added).min(burst);
-        let is_enough = left >= 1.0;
-        self.level = Some((if is_enough { left - 1.0 } else { left }, now));
-        is_enough
-    }
-
+impl Limit {
     fn is_log_due(&mut self, now: Instant) -> bool {
         let is_due = self
             .last_logged
