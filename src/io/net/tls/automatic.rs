@@ -4,13 +4,9 @@
 use std::{net::IpAddr, sync::Arc};
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
-    client::danger::HandshakeSignatureValid,
-    pki_types::{CertificateDer, UnixTime},
-    server::{
-        WebPkiClientVerifier,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    RootCertStore,
+    pki_types::CertificateDer,
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
 };
 use x509_parser::{
@@ -54,14 +50,6 @@ pub struct MeshAgents {
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
-/// Verifies the certificates of other agents: those of the mesh with its roots, and all others with `ca_file`. They
-/// stay apart even if an operator uses one root for both.
-#[derive(Debug)]
-pub(super) struct AgentVerifier {
-    pub files: Arc<dyn ClientCertVerifier>,
-    pub mesh: Option<MeshAgents>,
-}
-
 impl MeshAgents {
     /// Returns `None` if there is no valid root.
     pub fn new<'a>(
@@ -72,6 +60,11 @@ impl MeshAgents {
         store.add_parsable_certificates(roots);
         let verifier = WebPkiClientVerifier::builder_with_provider(store.into(), provider()).build().ok()?;
         Some(MeshAgents { prefix, verifier })
+    }
+
+    /// Returns the verifier for a certificate with this identity, if that is one of these agents.
+    pub(super) fn verifier_for(&self, identity: &str) -> Option<&dyn ClientCertVerifier> {
+        identity.starts_with(&self.prefix).then_some(&*self.verifier)
     }
 }
 
@@ -84,50 +77,4 @@ pub fn mesh_identity(certificate: &CertificateDer) -> Option<String> {
         let (trust_domain, path) = lower_case.strip_prefix("spiffe://")?.split_once('/')?;
         (trust_domain.ends_with(".consul") && !path.is_empty()).then(|| uri.to_string())
     })
-}
-
-impl ClientCertVerifier for AgentVerifier {
-    fn verify_client_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let verifier = match (mesh_identity(certificate), &self.mesh) {
-            (None, _) => &self.files,
-            (Some(identity), Some(mesh)) if identity.starts_with(&mesh.prefix) => &mesh.verifier,
-            _ => return Err(CertificateError::ApplicationVerificationFailure.into()),
-        };
-        verifier.verify_client_cert(certificate, intermediates, now)
-    }
-
-    fn client_auth_mandatory(&self) -> bool {
-        self.files.client_auth_mandatory()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.files.root_hint_subjects()
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.files.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.files.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.files.supported_verify_schemes()
-    }
 }

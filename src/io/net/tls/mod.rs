@@ -20,7 +20,7 @@ use rustls::{
     ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
     client::Resumption,
     crypto::{CryptoProvider, ring},
-    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{NoServerSessionStorage, WebPkiClientVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
     version::{TLS12, TLS13},
 };
@@ -31,7 +31,6 @@ use crate::{
     file_watch::{FileStates, FileWatch},
     mutex::lock,
 };
-use automatic::AgentVerifier;
 
 pub(crate) use automatic::Automatic;
 pub use automatic::{AutoEncrypt, MeshAgents, mesh_identity};
@@ -310,12 +309,9 @@ fn server_config(
                 verifier = verifier.allow_unauthenticated();
             }
             let standard = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-            let files: Arc<dyn ClientCertVerifier> =
-                Arc::new(verify::ClientVerifier { standard, authorities });
-            builder.with_client_cert_verifier(match callers {
-                Callers::Clients => files,
-                Callers::Agents(mesh) => Arc::new(AgentVerifier { files, mesh: mesh.cloned() }),
-            })
+            let mesh = if let Callers::Agents(mesh) = callers { mesh.cloned() } else { None };
+            let verifier = verify::ClientVerifier { standard, authorities, is_for_agents, mesh };
+            builder.with_client_cert_verifier(Arc::new(verifier))
         }
         None => builder.with_no_client_auth(),
     };

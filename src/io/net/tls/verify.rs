@@ -23,7 +23,10 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-use super::unsupported::Unsupported;
+use super::{
+    automatic::{MeshAgents, mesh_identity},
+    unsupported::Unsupported,
+};
 
 /// Verifies the certificate of a server.
 #[derive(Debug)]
@@ -40,6 +43,10 @@ pub struct ClientVerifier {
     /// The verifier of rustls for the same authorities.
     pub standard: Arc<dyn ClientCertVerifier>,
     pub authorities: Arc<RootCertStore>,
+    /// Whether the clients are other agents. A certificate of the mesh is then verified only with `mesh`, and any other
+    /// only with `authorities`. They stay apart even if an operator uses one root for both.
+    pub is_for_agents: bool,
+    pub mesh: Option<MeshAgents>,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -133,6 +140,13 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if self.is_for_agents
+            && let Some(identity) = mesh_identity(certificate)
+        {
+            let verifier = self.mesh.as_ref().and_then(|mesh| mesh.verifier_for(&identity));
+            let verifier = verifier.ok_or(CertificateError::ApplicationVerificationFailure)?;
+            return verifier.verify_client_cert(certificate, intermediates, now);
+        }
         let Err(error) = self.standard.verify_client_cert(certificate, intermediates, now) else {
             return Ok(ClientCertVerified::assertion());
         };
