@@ -121,14 +121,6 @@ impl CaSettings {
         settings.check().map(|()| settings)
     }
 
-    #[cfg(test)]
-    pub(crate) fn from_json(json: &str) -> Result<CaSettings, String> {
-        match crate::syntax::json::parse(&"test".into(), json).unwrap().kind {
-            Kind::Object(members) => CaSettings::read(&members),
-            _ => panic!("{json} is not an object"),
-        }
-    }
-
     /// Checks the limits. Most texts equal Consul's.
     pub(super) fn check(&self) -> Result<(), String> {
         let (leaf, intermediate) = (self.leaf_secs(), self.intermediate_secs());

@@ -34,7 +34,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use self::{
     endpoint::{Endpoint, boolean, parse_address, token},
-    request::{DEADLINE, Upload, escape},
+    request::{DEADLINE, Upload},
     tls::TlsClient,
 };
 use super::{
@@ -44,7 +44,9 @@ use super::{
 };
 use lictor_io::{
     net::{
-        AnyStream, connect_to_host, reason,
+        AnyStream, connect_to_host,
+        percent::encode_path,
+        reason,
         tls::{IdentityFiles, explain},
     },
     task::spawn,
@@ -488,7 +490,8 @@ impl Client {
     }
 
     fn path_and_query(&self, request: &Request) -> String {
-        escape(&request.path) + &request.query(&self.common_parameters, &self.read_parameters)
+        encode_path(&request.path).to_string()
+            + &request.query(&self.common_parameters, &self.read_parameters)
     }
 }
 

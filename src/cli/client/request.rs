@@ -161,13 +161,3 @@ impl Body for Upload {
         SizeHint::with_exact(self.rest.len() as u64)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_special_characters_except_slashes_are_escaped() {
-        assert_eq!(escape("/v1/kv/a b/%?#é+c"), "/v1/kv/a%20b/%25%3F%23%C3%A9+c");
-    }
-}

@@ -11,11 +11,11 @@ mod maintenance;
 mod receive;
 mod rejoin;
 mod send;
+#[cfg(any(test, feature = "sim"))]
+mod sim;
 mod stream_requests;
 mod sweep;
 mod sync;
-#[cfg(test)]
-mod tests;
 mod timers;
 
 use std::{

@@ -95,7 +95,7 @@ impl Machine {
     }
 
     /// Pings a member over a stream, also if it has failed. [`PoolEvent::PingFinished`] reports the outcome.
-    pub(crate) fn ping(&mut self, id: u64, name: &str, now: Instant) {
+    pub fn ping(&mut self, id: u64, name: &str, now: Instant) {
         let member = self.table.find_by_name(name).map(|entry| entry.id);
         if !member.is_some_and(|member| self.ping_by_request(member, Purpose::Check { caller: id }, now)) {
             self.emit(PoolEvent::PingFinished { id, responds: false });

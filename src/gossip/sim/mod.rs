@@ -383,11 +383,13 @@ impl Latencies {
 }
 
 /// Returns the number of members for a scenario, which the environment can override.
+#[cfg(test)]
 pub(crate) fn nodes(usual: usize) -> usize {
     std::env::var("LICTOR_GOSSIP_NODES").ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
 }
 
 /// Returns a condition: the member with this name has this status.
+#[cfg(test)]
 fn has(name: &'static str, status: Status) -> impl Fn(&Members) -> bool {
     move |members| members.get(name).is_some_and(|it| it.status == status)
 }

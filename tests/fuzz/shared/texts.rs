@@ -8,7 +8,6 @@ use lictor::{
     catalog::{Catalog, Command, Network, Query, QueryWrite},
     check::{format_duration, parse_duration},
     gossip::Key,
-    http,
 };
 
 /// Rules must be rejected with a reason, or keep their meaning when they are printed. A rule that denies must decide.

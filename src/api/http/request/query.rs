@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn paths_are_percent_encoded_and_decoded() {
         let path = "/v1/a b/é%?#";
-        assert_eq!(encode(path), "/v1/a%20b/%C3%A9%25%3F%23");
-        assert_eq!(decode(&encode(path)).as_deref(), Some(path));
+        assert_eq!(percent::encode_path(path).to_string(), "/v1/a%20b/%C3%A9%25%3F%23");
+        assert_eq!(decode(&percent::encode_path(path).to_string()).as_deref(), Some(path));
     }
 }

@@ -44,7 +44,7 @@ impl Datacenter {
     }
 
     fn configure(&mut self, json: &str, now: i64) -> Result<(), String> {
-        self.change(|authority| authority.configure(CaSettings::from_json(json)?, now))
+        self.change(|authority| authority.configure(settings_of(json)?, now))
     }
 
     fn maintain(&mut self, now: i64) {
@@ -175,7 +175,7 @@ fn former_root_stays_until_the_longest_leaves_of_any_datacenter_have_ended() {
     let (mut north, mut south) = (Datacenter::primary(), Datacenter::new("south"));
     south.follow(&mut north, START);
     let longer = |south: &mut Authority| {
-        CaSettings::from_json(r#"{"LeafCertTTL": "100h"}"#).map(|it| south.configure_secondary(it, START))
+        settings_of(r#"{"LeafCertTTL": "100h"}"#).map(|it| south.configure_secondary(it, START))
     };
     south.change(longer).unwrap();
     south.follow(&mut north, START);
@@ -249,7 +249,7 @@ fn own_root_is_used_and_its_key_is_needed_only_once() {
 fn forced_rotation_has_no_bridge() {
     let mut north = Datacenter::primary();
     let (before, forced) =
-        (north.trusted(), CaSettings { skips_bridge: true, ..CaSettings::from_json(OTHER_KEY).unwrap() });
+        (north.trusted(), CaSettings { skips_bridge: true, ..settings_of(OTHER_KEY).unwrap() });
     north.change(|authority| authority.configure(forced, START)).unwrap();
     assert!(verify_chain(&north.leaf(START), &before, START).is_err());
     verify_chain(&north.leaf(START), &north.trusted(), START).unwrap();
@@ -344,4 +344,11 @@ fn new_servers_with_the_same_cluster_id_get_the_authority_of_a_snapshot() {
     });
     rebuilt.restore(&lost.catalog);
     verify_chain(&lost.leaf(START), &rebuilt.trusted(), START).unwrap();
+}
+
+fn settings_of(json: &str) -> Result<CaSettings, String> {
+    match lictor_catalog::syntax::json::parse(&"test".into(), json).unwrap().kind {
+        lictor_catalog::syntax::Kind::Object(members) => CaSettings::read(&members),
+        _ => panic!("{json} is not an object"),
+    }
 }

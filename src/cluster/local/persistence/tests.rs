@@ -369,7 +369,7 @@ fn unchanged_entries_are_not_written_again() {
     let (mut files, _) = RegistrationFiles::open(data.path()).unwrap();
     let mut local = registered();
     files.write(changed_files(&mut local)).unwrap();
-    let bytes = |data: &Folder| -> Vec<_> {
+    let bytes = |data: &TempDir| -> Vec<_> {
         let files = [files_of(data, "services"), files_of(data, "checks")].concat();
         files.iter().filter(|path| path.is_file()).map(|path| fs::read(path).unwrap()).collect()
     };

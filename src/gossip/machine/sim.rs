@@ -6,8 +6,8 @@ use foca::Member;
 
 use super::{Machine, PoolEvent};
 use crate::{
-    JournalEntry,
     member_table::{Entry, MemberTable},
+    settings::JournalEntry,
 };
 
 impl Machine {
@@ -30,6 +30,7 @@ impl Machine {
         self.finish();
     }
 
+    #[cfg(test)]
     pub(crate) fn renew_for_test(&mut self, generation: u64, now: Instant) {
         self.renew(generation, now);
         self.finish();
@@ -39,14 +40,17 @@ impl Machine {
         self.local.is_admitted
     }
 
+    #[cfg(test)]
     pub(crate) fn local_health(&self) -> u32 {
         self.local_health
     }
 
+    #[cfg(test)]
     pub(crate) fn digest(&self) -> u64 {
         self.table.digest()
     }
 
+    #[cfg(test)]
     pub(crate) fn backlog(&self) -> usize {
         self.foca.updates_backlog()
     }
