@@ -20,7 +20,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::shared::Shared;
-use lictor_catalog::{Subscribe, Table, Topic};
+use lictor_catalog::{Subscribe, Table, Watcher};
 use lictor_cluster::{
     Cluster, Identity,
     pki::{CertificateInfo, SpiffeId, create_request},
@@ -189,15 +189,15 @@ fn agent_id(trust_domain: &str, datacenter: &str, node: &str) -> SpiffeId {
 
 /// Makes a server accept the client agents of its datacenter that have a certificate from one of the current roots.
 async fn follow_roots(raft: Raft, identity: Arc<Identity>, tls: Arc<Tls>) {
+    let mut watcher = Watcher::new(&raft, vec![Table::CaRoots.topic()]);
     loop {
-        let changed = raft.subscribe(vec![Topic::Table(Table::CaRoots)]);
         let agents = raft.catalog().ca_roots().and_then(|roots| {
             let prefix = agent_id(&roots.trust_domain, &identity.datacenter, "").to_string();
             let pems = roots.roots.iter().map(|root| root.root_cert.as_bytes());
             MeshAgents::new(prefix, pems.filter_map(|pem| CertificateDer::from_pem_slice(pem).ok()))
         });
         tls.change_automatic(|automatic| automatic.agents = agents);
-        changed.await;
+        watcher.changed().await;
     }
 }
 

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::{events::Events, history::History, join::JoinSettings, members::http_member, port_conflict};
 use lictor_api::http::{self, AgentEvent};
 use lictor_catalog::{
-    Coordinate, Network, NodeCoordinate, Subscribe, Text, Topic, fold, syntax::format_duration,
+    Coordinate, Network, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration,
 };
 use lictor_cluster::{COMPATIBLE_VERSION, Cluster, Identity, local::Registrations, now};
 use lictor_gossip::{
@@ -278,8 +278,8 @@ impl Membership {
     async fn announce_leader(&self, cluster: &Cluster) {
         let Some(raft) = cluster.raft() else { return };
         let (mut leadership, mut announced) = (raft.leadership(), None);
+        let mut restores = Watcher::new(raft, vec![Topic::Everything]);
         loop {
-            let replaced = raft.subscribe(vec![Topic::Everything]);
             let term = match *leadership.borrow_and_update() {
                 Leadership::Leads { term } => Some(term),
                 _ => None,
@@ -295,7 +295,7 @@ impl Membership {
                         return;
                     }
                 }
-                _ = replaced => announced = None,
+                _ = restores.changed() => announced = None,
             }
         }
     }

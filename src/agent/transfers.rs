@@ -8,7 +8,9 @@ use std::{future::pending, net::IpAddr, sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use tokio::time::{sleep, timeout};
 
-use lictor_catalog::{Command, ReadRules, Subscribe, Table, TokenError, Topic, ZoneSettings, ZoneWrite};
+use lictor_catalog::{
+    Command, ReadRules, Subscribe, Table, TokenError, Topic, Watcher, ZoneSettings, ZoneWrite,
+};
 use lictor_cluster::{Cluster, Sender, Server, TokenScope, unix_nanos};
 use lictor_dns::{self as dns, Notifier, Primary};
 use lictor_io::task::spawn_blocking;
@@ -60,11 +62,14 @@ impl Marker {
             // The cluster that this one replaces may have used the current second as a serial.
             sleep(INTERVAL).await;
         }
-        let subscribe = || {
-            let entries = Table::ConfigEntries.topic();
-            raft.subscribe(vec![Topic::Nodes, Topic::Services, Topic::Checks, entries, Topic::ZoneVersions])
-        };
-        let (mut notifier, mut changed) = (Notifier::new(self.listeners.clone()), subscribe());
+        let topics = vec![
+            Topic::Nodes,
+            Topic::Services,
+            Topic::Checks,
+            Table::ConfigEntries.topic(),
+            Topic::ZoneVersions,
+        ];
+        let (mut notifier, mut watcher) = (Notifier::new(self.listeners.clone()), Watcher::new(raft, topics));
         // The settings for which the last version is known to be current, and the last logged problem.
         let (mut checked, mut problem) = (None, None);
         loop {
@@ -85,8 +90,8 @@ impl Marker {
             if must_check {
                 sleep(INTERVAL).await;
             }
-            if checked.is_some() && timeout(INTERVAL, &mut changed).await.is_ok() {
-                (checked, changed) = (None, subscribe());
+            if checked.is_some() && timeout(INTERVAL, watcher.changed()).await.is_ok() {
+                checked = None;
             }
         }
     }

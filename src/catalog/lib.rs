@@ -87,7 +87,7 @@ pub use query::{
 };
 pub use read::failed_hosts::FailedHosts;
 pub use read::overview::{ListPart, ListRange, Overview};
-pub use read::subscribe::{Subscribe, Subscription, WakeReason};
+pub use read::subscribe::{Subscribe, Subscription, WakeReason, Watcher, wait_until};
 pub use read::topology::{Branch, BranchKind, Neighbour, Topology};
 pub use read::view::{Caller, View};
 pub use store::autopilot::{Autopilot, SetAutopilot};

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{catalog_changes::CatalogChanges, latest::History, server_contact::ServerContact};
 use lictor_api::http::AgentEvent;
-use lictor_catalog::{Topic, fold_key};
+use lictor_catalog::{Topic, Watcher, fold_key};
 use lictor_cluster::{Cluster, local::Registrations};
 use lictor_raft::{Leadership, Raft};
 
@@ -37,13 +37,13 @@ async fn watch_catalog(history: &History, cluster: &Cluster, registrations: &Reg
     if let Some(raft) = cluster.raft() {
         wait_until_complete(raft).await;
     }
+    let mut watcher = Watcher::new(cluster.read_source(), topics);
     loop {
-        let changed = cluster.read_source().subscribe(topics.clone());
         let catalog = cluster.read_source().catalog();
         let rows = cluster.rows_since(changes.index());
         history.add(changes.update(&catalog, rows, || registrations.checks()));
         drop(catalog);
-        changed.await;
+        watcher.changed().await;
         // Until there is a catalog to compare with, changes would be lost during a pause.
         if changes.has_catalog() {
             sleep(INTERVAL).await;

@@ -4,7 +4,8 @@ use std::{pin::Pin, sync::Arc};
 
 use crate::{Catalog, Topic};
 
-/// A source of catalogs that reports changes. To miss no change, subscribe first and then read the catalog.
+/// A source of catalogs that reports changes. [`Watcher`] and [`wait_until`] use it so that no change is missed. A caller
+/// whose topics depend on the catalog must itself subscribe first, and then read the catalog.
 pub trait Subscribe: Send + Sync + 'static {
     /// Returns the last published catalog. It is empty until the first command is applied.
     fn catalog(&self) -> Arc<Catalog>;
@@ -24,4 +25,39 @@ pub enum WakeReason {
     /// The whole catalog was replaced. Its indexes may be lower than before, so a blocking query must return
     /// now.
     Replacement,
+}
+
+/// Reports the changes of some topics. It is always subscribed, so its owner may read the catalog at any time.
+pub struct Watcher<'a> {
+    source: &'a dyn Subscribe,
+    topics: Vec<Topic>,
+    next: Subscription,
+}
+
+impl<'a> Watcher<'a> {
+    pub fn new(source: &'a dyn Subscribe, topics: Vec<Topic>) -> Watcher<'a> {
+        Watcher { source, next: source.subscribe(topics.clone()), topics }
+    }
+
+    /// Waits for a change since the last one that it has returned. If the future is dropped, no change is lost.
+    pub async fn changed(&mut self) -> WakeReason {
+        let reason = (&mut self.next).await;
+        self.next = self.source.subscribe(self.topics.clone());
+        reason
+    }
+}
+
+/// Waits until the catalog meets a condition, which only changes of these topics affect. Returns what it has found.
+pub async fn wait_until<T>(
+    source: &dyn Subscribe,
+    topics: Vec<Topic>,
+    condition: impl Fn(Arc<Catalog>) -> Option<T>,
+) -> T {
+    let mut watcher = Watcher::new(source, topics);
+    loop {
+        if let Some(found) = condition(source.catalog()) {
+            return found;
+        }
+        watcher.changed().await;
+    }
 }

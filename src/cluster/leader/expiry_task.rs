@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::{expiry::Timers, term::Term};
 use crate::clock::now;
-use lictor_catalog::{Subscribe, Subscription, Topic};
+use lictor_catalog::{Subscribe, Topic, Watcher};
 use lictor_io::{mutex::lock, task::SpawnBoxed};
 use lictor_raft::ProposeError;
 
@@ -32,12 +32,12 @@ impl ExpiryTask {
 
     /// Ends expired entries until `ended` is cancelled. All timers start with this call.
     pub async fn run(self, term: Term, ended: CancellationToken) {
-        let mut catalog_replaced = term.subscribe(vec![Topic::Everything]);
+        let mut catalog_replaced = Watcher::new(&term, vec![Topic::Everything]);
         while ended.run_until_cancelled(self.step(&term, &mut catalog_replaced)).await.is_some() {}
         self.timers().clear();
     }
 
-    async fn step(&self, term: &Term, catalog_replaced: &mut Subscription) {
+    async fn step(&self, term: &Term, catalog_replaced: &mut Watcher<'_>) {
         let changed = term.subscribe(vec![Topic::Sessions, Topic::LockDelays, Topic::Tombstones]);
         let next = {
             let mut timers = self.timers();
@@ -55,10 +55,7 @@ impl ExpiryTask {
             biased;
             // A restored snapshot may have the same indexes as the catalog before. Start all timers again, as
             // under a new leader.
-            _ = &mut *catalog_replaced => {
-                *catalog_replaced = term.subscribe(vec![Topic::Everything]);
-                return self.timers().clear();
-            }
+            _ = catalog_replaced.changed() => return self.timers().clear(),
             _ = changed => tokio::time::sleep_until(earliest.into()).await,
             () = next_expiry => {}
         }

@@ -20,7 +20,7 @@ use super::{
     term::Term,
 };
 use crate::clock::now;
-use lictor_catalog::{Key, Subscribe, Topic, fold};
+use lictor_catalog::{Key, Subscribe, Topic, Watcher, fold};
 use lictor_gossip::{Members, Pool};
 use lictor_io::{mutex::lock, task::SpawnBoxed};
 use lictor_raft::ProposeError;
@@ -112,9 +112,9 @@ impl MemberSync {
         registered: oneshot::Sender<()>,
     ) {
         let mut registered = Some(registered);
-        let mut replaced = term.subscribe(vec![Topic::Everything]);
+        let mut replaced = Watcher::new(term, vec![Topic::Everything]);
         // Wakes the task if a node of a member that has left is registered again.
-        let mut nodes = term.subscribe(vec![Topic::Nodes]);
+        let mut nodes = Watcher::new(term, vec![Topic::Nodes]);
         self.reconciler().take_over(&members.borrow_and_update(), &term.catalog(), now());
         let mut recheck_at = now();
         let mut pings = JoinSet::new();
@@ -146,12 +146,9 @@ impl MemberSync {
                     self.pinged(&responding.and_then(Result::ok).unwrap_or_default());
                 }
                 () = self.0.confirmed_by_operator.notified() => {}
-                _ = &mut nodes => nodes = term.subscribe(vec![Topic::Nodes]),
+                _ = nodes.changed() => {}
                 // The restored snapshot may lack this server.
-                _ = &mut replaced => {
-                    replaced = term.subscribe(vec![Topic::Everything]);
-                    recheck_at = now();
-                }
+                _ = replaced.changed() => recheck_at = now(),
             }
         }
     }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{stream_checks::StreamChecks, term::Term};
 use crate::{clock::now, proxy_streams::ProxyStreams, server_member::server_members};
-use lictor_catalog::{Subscribe, Text, Topic};
+use lictor_catalog::{Subscribe, Text, Topic, Watcher};
 use lictor_gossip::Members;
 use lictor_raft::{
     ProposeError, Raft,
@@ -41,12 +41,11 @@ const WRITES_MAX: usize = 256;
 impl StreamChecksTask {
     pub async fn run(self, raft: Raft, term: Term, members: watch::Receiver<Members>) {
         let (mut checks, mut reports, mut index) = (StreamChecks::default(), BTreeMap::new(), None);
-        let mut replaced = term.subscribe(vec![Topic::Everything]);
+        let mut replaced = Watcher::new(&term, vec![Topic::Everything]);
         loop {
             // A restored snapshot may have the same indexes as the catalog before.
-            if (&mut replaced).now_or_never().is_some() {
-                (checks, index, replaced) =
-                    (StreamChecks::default(), None, term.subscribe(vec![Topic::Everything]));
+            if replaced.changed().now_or_never().is_some() {
+                (checks, index) = (StreamChecks::default(), None);
             }
             let changed = term.subscribe(vec![Topic::Checks]);
             {

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::term::Term;
 use crate::clock::unix_nanos;
 use lictor_catalog::{
-    AclRefusal, AclWrite, Bootstrap, Command, Refusal, Reply, Secret, Subscribe, Table, Topic,
+    AclRefusal, AclWrite, Bootstrap, Command, Refusal, Reply, Secret, Subscribe, Table, Topic, Watcher,
 };
 use lictor_raft::ProposeError;
 
@@ -45,10 +45,10 @@ async fn create_initial_token(term: &Term, secret: Secret) {
 
 /// Deletes tokens when they expire. With `only_local`, the primary datacenter deletes the global ones.
 pub async fn delete_expired_tokens(term: Term, only_local: bool) {
+    let mut watcher = Watcher::new(&term, vec![Topic::Acl(Table::AclTokens), Topic::Everything]);
     loop {
-        let changed = term.subscribe(vec![Topic::Acl(Table::AclTokens), Topic::Everything]);
         match time_until(term.catalog().next_token_expiry(only_local), now()) {
-            None => drop(changed.await),
+            None => drop(watcher.changed().await),
             Some(Duration::ZERO) => {
                 let expire = AclWrite::ExpireTokens { now: now(), only_local };
                 if let Err(refusal) = propose(&term, Command::Acl(expire)).await {
@@ -57,7 +57,7 @@ pub async fn delete_expired_tokens(term: Term, only_local: bool) {
             }
             Some(wait) => {
                 tokio::select! {
-                    _ = changed => {}
+                    _ = watcher.changed() => {}
                     () = sleep(wait) => {}
                 }
             }

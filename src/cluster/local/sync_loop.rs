@@ -20,7 +20,7 @@ use super::{
     write_token::WriteToken,
 };
 use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, now};
-use lictor_catalog::{Command, Key, Reply, Service, Subscribe, Topic, WakeReason, fold};
+use lictor_catalog::{Command, Key, Reply, Service, Subscribe, Topic, WakeReason, Watcher, fold};
 use lictor_check::CheckUpdate;
 use lictor_raft::rpc::CallError;
 
@@ -326,12 +326,11 @@ async fn anti_entropy_loop(registrations: &Registrations) {
 /// after a removal, or when the whole catalog or replica is replaced.
 fn own_node_replaced(cluster: &Cluster) -> impl Future<Output = ()> + Send {
     let (source, name): (_, Key) = (cluster.read_source(), fold(&cluster.identity().node_name).into());
-    let topic = Topic::Node(name.clone());
+    let mut watcher = Watcher::new(source, vec![Topic::Node(name.clone())]);
     let created = move || source.catalog().node(&name).map(|entry| entry.node().created);
-    let (mut changed, former) = (source.subscribe(vec![topic.clone()]), created());
+    let former = created();
     async move {
-        while changed.await == WakeReason::Change {
-            changed = source.subscribe(vec![topic.clone()]);
+        while watcher.changed().await == WakeReason::Change {
             if created().is_some_and(|created| Some(created) != former) {
                 return;
             }

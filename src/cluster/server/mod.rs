@@ -51,7 +51,9 @@ use super::{
 use bootstrap_task::BootstrapTask;
 use coordinates::CoordinateUpdates;
 use health::ReportedHealth;
-use lictor_catalog::{Autopilot, NodeCoordinate, Subscribe, Text, Topic, View, config_entry::ConfigEntry};
+use lictor_catalog::{
+    Autopilot, NodeCoordinate, Subscribe, Text, Topic, View, config_entry::ConfigEntry, wait_until,
+};
 use lictor_gossip::{Members, Pool};
 use lictor_io::{
     task::{SpawnBoxed, spawn_until},
@@ -203,13 +205,7 @@ impl Server {
 
     /// Waits until this server belongs to a datacenter, and returns the ID of the datacenter.
     pub async fn wait_for_datacenter_id(&self) -> Uuid {
-        loop {
-            let changed = self.raft.subscribe(vec![Topic::DatacenterId]);
-            if let Some(datacenter_id) = self.raft.catalog().datacenter_id() {
-                return datacenter_id;
-            }
-            changed.await;
-        }
+        wait_until(&self.raft, vec![Topic::DatacenterId], |catalog| catalog.datacenter_id()).await
     }
 
     /// Sets whether this server still tries to contact the agents in `retry_join` for the first time. Meanwhile, it

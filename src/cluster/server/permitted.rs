@@ -24,7 +24,7 @@ use crate::{
         resolver::TokenScope,
     },
 };
-use lictor_catalog::{Authorization, Catalog, Secret, Subscribe, Table, TokenError, Topic};
+use lictor_catalog::{Authorization, Catalog, Secret, Subscribe, Table, TokenError, Topic, Watcher};
 use lictor_raft::{
     publish::Published,
     rpc::{Failure, ReplicaPart, ReplicaParts, ReplicaRequest},
@@ -145,8 +145,8 @@ impl Server {
 
     /// Returns once the owner of a token may read other objects than `former` says, or the token is invalid.
     async fn rights_changed(&self, token: &Secret, former: &Authorization, pause: Duration) {
+        let mut watcher = Watcher::new(&self.raft, acl_topics());
         loop {
-            let changed = self.raft.subscribe(acl_topics());
             let Ok(Some(current)) = self.tokens.authorize(token, TokenScope::Catalog).await else { return };
             if current.read_scope() != former.read_scope() {
                 return;
@@ -154,7 +154,7 @@ impl Server {
             // The clock can jump, so it is read again after a while.
             let valid =
                 current.token().expires_at.map(|at| Duration::from_nanos(at.saturating_sub(now_nanos())));
-            drop(timeout(valid.unwrap_or(Duration::MAX).min(CHECK_INTERVAL), changed).await);
+            drop(timeout(valid.unwrap_or(Duration::MAX).min(CHECK_INTERVAL), watcher.changed()).await);
             sleep(pause).await;
         }
     }
@@ -169,9 +169,10 @@ impl Server {
         let (mut tokens, mut is_valid) = (self.tokens.agent_tokens().subscribe(), true);
         let mut missing_rights = MissingRights::default();
         let dns_token = DnsToken::new(self.tokens.agent_tokens().clone(), true);
+        let mut watcher = Watcher::new(&self.raft, acl_topics());
         while !stop.is_cancelled() {
             tokens.mark_unchanged();
-            let (token, changed) = (dns_token.get(), self.raft.subscribe(acl_topics()));
+            let token = dns_token.get();
             let publish = async {
                 match self.readable(&token, PermittedCatalogs::for_dns).await {
                     Ok((authorization, readable)) => {
@@ -188,11 +189,11 @@ impl Server {
                         }
                     }
                     Err(error) => {
-                        if matches!(error, Failure::Forbidden(_)) && replace(&mut is_valid, false) {
+                        if error.kind().is_forbidden() && replace(&mut is_valid, false) {
                             dns_token.warn_of_rejection(&error);
                         }
                         published.store(None);
-                        changed.await;
+                        watcher.changed().await;
                     }
                 }
             };
@@ -214,24 +215,24 @@ impl Readable {
 
     /// Waits until a catalog with at least this index is published, and returns it.
     pub(crate) async fn catalog_since(&self, index: u64) -> Arc<Catalog> {
+        let mut watcher = Watcher::new(&*self.source, catalog_topics());
         loop {
-            let changed = self.source.subscribe(catalog_topics());
             if let Some(catalog) = self.source.published().load_full().filter(|own| own.index() >= index) {
                 return catalog;
             }
             self.update_wanted.notify_one();
-            changed.await;
+            watcher.changed().await;
         }
     }
 
     /// Copies each version of the catalog to `published`. Never returns.
     async fn copy_to(&self, published: &Published) {
+        let mut watcher = Watcher::new(&*self.source, catalog_topics());
         loop {
-            let changed = self.source.subscribe(catalog_topics());
             if let Some(catalog) = self.source.published().load_full() {
                 published.store(Some(catalog));
             }
-            changed.await;
+            watcher.changed().await;
         }
     }
 }

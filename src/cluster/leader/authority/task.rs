@@ -20,7 +20,7 @@ use crate::{
     pki::{IntermediateRequest, create_key},
     tokens::agent::AgentTokens,
 };
-use lictor_catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic};
+use lictor_catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic, Watcher};
 use lictor_io::{backoff::Backoff, mutex::lock, task::spawn_blocking};
 use lictor_raft::Raft;
 
@@ -146,13 +146,12 @@ impl AuthorityTask {
     async fn follow(&self, term: &Term, primary: &Primary, mut copy: watch::Receiver<CopyState>) {
         let (mut index, mut failures, mut unsigned) = (0, 0, None);
         let (mut tokens, mut datacenters) = (primary.tokens.subscribe(), primary.datacenters.changes());
-        let mut changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
+        let mut watcher = Watcher::new(term, vec![Table::CaState.topic(), Topic::Everything]);
         loop {
             let roots = tokio::select! {
                 roots = primary.roots(index) => Some(roots),
-                _ = &mut changed => None,
+                _ = watcher.changed() => None,
             };
-            changed = term.subscribe(vec![Table::CaState.topic(), Topic::Everything]);
             let stored = Authority::of(&term.catalog(), &self.datacenter);
             let is_overdue =
                 stored.exists() && (matches!(roots, Some(Ok(_))) || stored.is_half_over(unix_secs()));

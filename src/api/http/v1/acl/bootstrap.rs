@@ -1,7 +1,7 @@
 //! `/v1/acl/bootstrap`: creates the first token with all rights, or another one if the operator proves access to the
 //! leader with a file.
 
-use std::{io, path::PathBuf};
+use std::{io, path::PathBuf, sync::Arc};
 
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -16,9 +16,10 @@ use crate::http::{
     response::reply::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
-    AclRefusal, AclWrite, Bootstrap, Command, Refusal, Secret, Table, Topic,
+    AclRefusal, AclWrite, Bootstrap, Catalog, Command, Refusal, Secret, Table, Topic,
     acl::Builtin,
     syntax::decode::{Malformed, keys},
+    wait_until,
 };
 
 /// File in the data directory of the leader. It contains the reset index.
@@ -93,13 +94,8 @@ pub async fn bootstrap(call: Call) -> Outcome {
 
 /// Waits until the built-in policies exist. A new leader creates them.
 async fn has_builtins(call: &Call) {
-    loop {
-        let changed = call.api.cluster.read_source().subscribe(vec![Topic::Acl(Table::AclPolicies)]);
-        if call.catalog().unfiltered().policy(Builtin::GlobalManagement.id()).is_some() {
-            return;
-        }
-        changed.await;
-    }
+    let exists = |catalog: Arc<Catalog>| catalog.policy(Builtin::GlobalManagement.id()).map(drop);
+    wait_until(call.api.cluster.read_source(), vec![Topic::Acl(Table::AclPolicies)], exists).await;
 }
 
 /// Returns the number in the reset file. `None` if there is no such file.
