@@ -118,9 +118,7 @@ impl ConfigEntry {
         };
         let errors: Vec<Diagnostic> = errors.into_inner();
         let (Ok(Header { name, meta, .. }), Ok(body), true) = (header, body, errors.is_empty()) else {
-            return Err(DecodeError::Fields(
-                errors.into_iter().take(ERRORS_MAX).map(quote_unknown_key).collect(),
-            ));
+            return Err(DecodeError::Fields(errors.into_iter().take(ERRORS_MAX).collect()));
         };
         let name = match kind {
             EntryKind::Mesh if name.is_empty() => "mesh".into(),
@@ -164,11 +162,4 @@ impl ConfigEntry {
 
 pub fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("all keys of maps are texts")
-}
-
-/// Puts the key in the error for an unknown key into quotes, as Consul does for config entries.
-fn quote_unknown_key(Diagnostic { location, text }: Diagnostic) -> Diagnostic {
-    let Some(rest) = text.strip_prefix("invalid config key ") else { return Diagnostic { location, text } };
-    let (key, hint) = rest.split_at(rest.rfind("; did you mean ").unwrap_or(rest.len()));
-    Diagnostic { location, text: format!("invalid config key {key:?}{hint}") }
 }

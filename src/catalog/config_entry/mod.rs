@@ -56,7 +56,7 @@ pub use write::{EntryChange, EntryWrite};
 pub struct ConfigEntry {
     pub name: Text,
     #[serde(default)]
-    pub(crate) meta: BTreeMap<Text, Text>,
+    pub meta: BTreeMap<Text, Text>,
     pub body: EntryBody,
     #[serde(default)]
     pub(crate) created: u64,

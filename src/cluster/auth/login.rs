@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::{
     bind_name::fill_bind_name,
     claims::LoginClaims,
-    jwt::{JwtConfig, cache::LoginKeys},
+    jwt::{JwtConfig, cache::LoginKeys, keys::VerifyError},
 };
 use crate::{Acls, Cluster, WriteError, unix_nanos};
 use lictor_catalog::{
@@ -29,7 +29,10 @@ pub enum LoginError {
     /// This datacenter stores no tokens, so it cannot create any.
     #[error("Token replication is required for auth methods to function")]
     NoTokens,
-    /// The JWT, the auth method or a binding rule is invalid.
+    /// The JWT is missing or invalid.
+    #[error("{0}")]
+    Credentials(String),
+    /// The auth method or a binding rule is invalid, or the keys of the auth method are not available.
     #[error("{0}")]
     Invalid(String),
     /// The JWT is valid, but no binding rule applies to it.
@@ -57,11 +60,14 @@ impl Login {
         let unknown = || refused(AclRefusal::NoAuthMethodAtLogin(self.auth_method.as_str().into()));
         let method = catalog().auth_method(&self.auth_method).cloned().ok_or_else(unknown)?;
         if self.credentials.is_empty() {
-            return Err(LoginError::Invalid("missing jwt".into()));
+            return Err(LoginError::Credentials("missing jwt".into()));
         }
         let config = JwtConfig::parse(&method.config).map_err(LoginError::Invalid)?;
         let (now, datacenter) = (unix_nanos().unwrap_or(0), &cluster.identity().datacenter);
-        let claims = keys.verify(&config, &self.credentials, now).await.map_err(LoginError::Invalid)?;
+        let claims = keys.verify(&config, &self.credentials, now).await.map_err(|error| match error {
+            VerifyError::Keys(text) => LoginError::Invalid(text),
+            invalid => LoginError::Credentials(invalid.to_string()),
+        })?;
         let bound = bind(&catalog(), &method, &claims, datacenter).map_err(LoginError::Invalid)?;
         if bound.roles.is_empty() && bound.services.is_empty() && bound.nodes.is_empty() {
             return Err(LoginError::NoRights);

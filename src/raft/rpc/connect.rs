@@ -47,8 +47,6 @@ pub enum ConnectError {
 /// server accepts its certificate, because handshakes of TLS 1.3 end before that.
 pub const ACCEPTED: u8 = 1;
 
-const CERTIFICATE_REQUIRED: &str = "tls: certificate required";
-
 impl Connector {
     /// Connects to a server. The caller sets the time limit.
     ///
@@ -58,25 +56,21 @@ impl Connector {
         if let Some(tls) = &self.tls {
             tls.wait_for_certificate().await.map_err(ConnectError::Tls)?;
         }
-        self.connect_with(server, self.tls.as_ref().and_then(AgentTls::outgoing)).await
+        self.connect_with(server, self.tls.as_ref().and_then(AgentTls::outgoing), false).await
     }
 
     /// Connects with TLS, but without a certificate of this agent.
     pub(super) async fn connect_anonymously(&self, server: SocketAddr) -> Result<Stream, ConnectError> {
         let config = self.tls.as_ref().and_then(AgentTls::anonymous);
         let config = config.ok_or_else(|| ConnectError::Tls("tls.internal_rpc has no ca_file".into()))?;
-        self.connect_with(server, Some(config)).await.map_err(|error| match error {
-            ConnectError::Tls(text) if text.starts_with(CERTIFICATE_REQUIRED) => ConnectError::Tls(format!(
-                "the server {server} signs no certificates; set auto_encrypt.allow_tls there"
-            )),
-            error => error,
-        })
+        self.connect_with(server, Some(config), true).await
     }
 
     async fn connect_with(
         &self,
         server: SocketAddr,
         config: Option<Arc<ClientConfig>>,
+        is_anonymous: bool,
     ) -> Result<Stream, ConnectError> {
         let stream = net::connect(self.local_address, server).await?;
         // Otherwise requests could wait for up to a minute if the server disappears without closing the connection.
@@ -91,7 +85,12 @@ impl Connector {
                 if is_rejection(&error) {
                     tls.report_rejection();
                 }
-                ConnectError::Tls(format!("{} (server {server})", describe(&error)))
+                ConnectError::Tls(match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                    Some(Error::AlertReceived(AlertDescription::CertificateRequired)) if is_anonymous => {
+                        format!("the server {server} signs no certificates; set auto_encrypt.allow_tls there")
+                    }
+                    _ => format!("{} (server {server})", describe(&error)),
+                })
             }
             _ => ConnectError::Tcp(error),
         })
@@ -161,7 +160,7 @@ fn describe(error: &io::Error) -> String {
             format!("tls: failed to verify certificate: x509: {}", certificate_error(error))
         }
         Some(Error::AlertReceived(AlertDescription::CertificateRequired)) => {
-            format!("{CERTIFICATE_REQUIRED}: the server accepts only agents with a certificate; set cert_file and key_file in tls.internal_rpc")
+            "tls: certificate required: the server accepts only agents with a certificate; set cert_file and key_file in tls.internal_rpc".into()
         }
         Some(
             Error::AlertReceived(AlertDescription::UnrecognisedName)

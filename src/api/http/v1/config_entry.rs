@@ -87,7 +87,7 @@ async fn write(call: Call) -> Outcome {
         return Err(HttpError::failed("Config entries are not supported by this agent"));
     }
     let undecodable = |text: String| HttpError::bad(format!("Request decoding failed: {text}"));
-    let (body, cas) = (parse_body(&call.body).map_err(|error| undecodable(error.0))?, cas(&call)?);
+    let (body, cas) = (parse_body(&call.body).map_err(|error| undecodable(error.to_string()))?, cas(&call)?);
     let Kind::List(items) = body.kind else {
         let entry = ConfigEntry::decode(&body).map_err(|error| undecodable(error.to_string()))?;
         check_right(&call, entry.kind(), &entry.name)?;

@@ -131,7 +131,7 @@ keys! {
 
 pub fn decode(body: Object) -> Result<NodeCoordinate, Malformed> {
     // This error comes before the one for an unknown key, which may be a misspelled `Coord`.
-    body.get::<Ignored>("Coord")?.ok_or_else(|| Malformed("Coord is missing".into()))?;
+    body.get::<Ignored>("Coord")?.ok_or_else(|| Malformed::Other("Coord is missing".into()))?;
     let UpdateBody { node, segment, coord, .. } = body.decode()?;
     let CoordinateBody { vec, error, adjustment, height } = coord;
     Ok(NodeCoordinate {

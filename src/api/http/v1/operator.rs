@@ -95,7 +95,7 @@ async fn autopilot(call: Call) -> Outcome {
         let catalog = call.current_catalog()?;
         return Ok(Reply::json(|json| write_autopilot(json, &catalog.unfiltered().autopilot())));
     }
-    let refused = |Malformed(text)| HttpError::bad(format!("Error parsing autopilot config: {text}"));
+    let refused = |error: Malformed| HttpError::bad(format!("Error parsing autopilot config: {error}"));
     let autopilot = call.body().and_then(decode_autopilot).map_err(refused)?;
     let cas = call.query.all("cas").next().map(|index| {
         let refused =
@@ -141,7 +141,8 @@ keys! {
 pub fn decode_autopilot(body: Object) -> Result<Autopilot, Malformed> {
     let (body, default) = (body.decode::<AutopilotBody>()?, Autopilot::default());
     let count = |given: Option<i64>, key: &str, default: u64| {
-        let negative = |_| Malformed(format!("json: cannot unmarshal a negative number into field {key}"));
+        let negative =
+            |_| Malformed::Other(format!("json: cannot unmarshal a negative number into field {key}"));
         given.map_or(Ok(default), |given| given.try_into().map_err(negative))
     };
     let nanos = |given: Option<DurationText>, default| given.map_or(default, |duration| duration.nanos);

@@ -190,7 +190,7 @@ fn validate_service((service, port): (Service, i64)) -> Result<Service, HttpErro
 impl CatalogNode {
     pub fn build(self, own: &Text) -> Result<Node, Malformed> {
         let (node, id) = self.node.split(own, self.meta);
-        let id = parse_id(&id).map_err(|error| Malformed(error.text))?;
+        let id = parse_id(&id).map_err(|error| Malformed::Other(error.text))?;
         Ok(Node { id, modified: self.modify_index, ..node })
     }
 }
@@ -224,7 +224,7 @@ impl ServiceBody {
         store: fn(ProxySettings) -> Option<Arc<Proxy>>,
     ) -> Result<(ServiceSpec, Service), Malformed> {
         if self.connect.sidecar.is_some() {
-            return Err(Malformed(SIDECAR.into()));
+            return Err(Malformed::Other(SIDECAR.into()));
         }
         let (mut spec, proxy) = self.rest.split();
         let addresses = spec.tagged_addresses.take().into_iter().flatten().map(|(name, address, number)| {
@@ -374,7 +374,7 @@ fn parse_id(id: &str) -> Result<Option<Uuid>, HttpError> {
 
 /// Adds Consul's hint about namespaces to an error. Only `/v1/catalog` has it.
 fn decode_error(malformed: Malformed) -> HttpError {
-    let namespaced = malformed.0.ends_with("unknown field \"Namespace\"");
+    let namespaced = matches!(&malformed, Malformed::UnknownField(name) if name == "Namespace");
     let hint = if namespaced { " - Namespaces are a Consul Enterprise feature" } else { "" };
-    Malformed(malformed.0 + hint).into()
+    Malformed::Other(format!("{malformed}{hint}")).into()
 }

@@ -100,11 +100,11 @@ pub fn decode(object: Object, own_node: &Text) -> Result<Session, HttpError> {
 /// Returns the lock delay in nanoseconds.
 fn lock_delay(given: Value) -> Result<i64, Malformed> {
     let number = match &given.kind {
-        Kind::Text(text) => return parse_duration(text).map(|span| span.nanos).map_err(Malformed),
+        Kind::Text(text) => return parse_duration(text).map(|span| span.nanos).map_err(Malformed::Other),
         Kind::Int(number) => *number,
         Kind::Float(number) => *number as i64,
         _ => {
-            return Err(Malformed(format!(
+            return Err(Malformed::Other(format!(
                 "json: cannot unmarshal {} into field LockDelay",
                 given.json_type_name()
             )));

@@ -248,7 +248,7 @@ fn decode_base64(text: &str) -> Result<Blob, Malformed> {
             DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
             DecodeError::InvalidLength(_) | DecodeError::InvalidPadding => text.len() / 4 * 4,
         };
-        Malformed(format!("illegal base64 data at input byte {at}"))
+        Malformed::Other(format!("illegal base64 data at input byte {at}"))
     })
 }
 

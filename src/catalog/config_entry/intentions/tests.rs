@@ -5,7 +5,7 @@ use crate::{Command, msgpack, syntax::decode::from_body};
 
 fn parse(destination: &str, sources: &str) -> Result<ServiceIntentions, String> {
     let body = format!(r#"{{"Sources": [{sources}]}}"#);
-    let mut intentions: ServiceIntentions = from_body(body.as_bytes()).map_err(|error| error.0)?;
+    let mut intentions: ServiceIntentions = from_body(body.as_bytes()).map_err(|error| error.to_string())?;
     intentions.normalize(destination).map(|()| intentions)
 }
 

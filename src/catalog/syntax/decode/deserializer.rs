@@ -48,7 +48,7 @@ pub(super) enum Error {
     #[error("{0}")]
     Custom(String),
     #[error("{0}")]
-    Complete(String),
+    Complete(Malformed),
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -198,7 +198,9 @@ impl<'a> Node<'a> {
         };
         let text = match u64::try_from(number) {
             Ok(number) if number <= max => return Ok(number),
-            _ if !is_file => Malformed::out_of_range(number, self.field_name(), &format!("uint{bits}")).0,
+            _ if !is_file => {
+                Malformed::out_of_range(number, self.field_name(), &format!("uint{bits}")).to_string()
+            }
             Ok(_) => format!("{} cannot be {number}; expected at most {max}", self.path(false)),
             Err(_) => {
                 format!("{} cannot be {number}. Must be greater than or equal to zero", self.path(false))
@@ -320,9 +322,14 @@ impl<'a> Node<'a> {
 
     fn reject_unknown(&self, (key, value): Pair, known: &[String]) -> Result<(), Error> {
         if !self.decoder.is_file() {
-            return self.fail(value, format!("json: unknown field {key:?}"));
+            return Err(Error::Complete(Malformed::UnknownField(key.into())));
         }
-        self.fail(value, unknown_key(&self.path(true), key, known))
+        // Files with weak types are config entries, for which Consul puts the key into quotes.
+        let name = join(&self.path(true), key);
+        self.fail(
+            value,
+            invalid_key(&if self.decoder.is_weak { format!("{name:?}") } else { name }, key, known),
+        )
     }
 
     fn wrong_type(&self, value: &Value, wanted: Type) -> String {
@@ -346,7 +353,9 @@ impl<'a> Node<'a> {
 
     /// Reports an error. In a file, decoding continues.
     fn fail(&self, value: &Value, text: String) -> Result<(), Error> {
-        let Source::File(errors) = self.decoder.source else { return Err(Error::Complete(text)) };
+        let Source::File(errors) = self.decoder.source else {
+            return Err(Error::Complete(Malformed::Other(text)));
+        };
         errors.borrow_mut().push(Diagnostic { location: value.location.clone(), text });
         Ok(())
     }
@@ -358,7 +367,7 @@ impl<'a> Node<'a> {
             true => format!("{}: {error}", self.path(false)),
             false => format!("json: invalid value in field {}: {error}", self.field_name()),
         };
-        self.fail(self.last.1, text.clone()).err().unwrap_or(Error::Complete(text))
+        self.fail(self.last.1, text.clone()).err().unwrap_or(Error::Complete(Malformed::Other(text)))
     }
 
     /// Returns the name of the innermost field that contains this node.
@@ -514,15 +523,22 @@ impl de::Error for Error {
 }
 
 impl From<Error> for Malformed {
-    fn from((Error::Custom(text) | Error::Complete(text)): Error) -> Malformed {
-        Malformed(text)
+    fn from(error: Error) -> Malformed {
+        match error {
+            Error::Custom(text) => Malformed::Other(text),
+            Error::Complete(malformed) => malformed,
+        }
     }
 }
 
 /// Returns the error for an unknown key in the block with this path, with the most similar known key.
 pub fn unknown_key(path: &str, key: &str, known: &[String]) -> String {
+    invalid_key(&join(path, key), key, known)
+}
+
+fn invalid_key(shown: &str, key: &str, known: &[String]) -> String {
     let hint = nearest(key, known.iter().map(String::as_str)).map(|known| format!("; did you mean {known}?"));
-    format!("invalid config key {}{}", join(path, key), hint.unwrap_or_default())
+    format!("invalid config key {shown}{}", hint.unwrap_or_default())
 }
 
 fn join(path: &str, key: &str) -> String {

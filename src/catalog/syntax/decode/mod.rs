@@ -79,8 +79,13 @@ pub enum Source<'a> {
 
 /// Error for an invalid body. The texts that clients compare are the same as in Consul.
 #[derive(Debug, PartialEq, thiserror::Error)]
-#[error("{0}")]
-pub struct Malformed(pub String);
+pub enum Malformed {
+    /// The body has a field with this name, which its type does not have.
+    #[error("json: unknown field {0:?}")]
+    UnknownField(String),
+    #[error("{0}")]
+    Other(String),
+}
 
 /// The members of an object in their order, including repeated keys.
 #[derive(Debug, Default, PartialEq)]
@@ -135,7 +140,9 @@ impl Decoder<'_> {
 impl Malformed {
     /// Returns the error for a number that does not fit into its type, such as `uint16`.
     pub fn out_of_range(number: i64, field: &str, type_name: &str) -> Malformed {
-        Malformed(format!("json: cannot unmarshal number {number} into field {field} of type {type_name}"))
+        Malformed::Other(format!(
+            "json: cannot unmarshal number {number} into field {field} of type {type_name}"
+        ))
     }
 }
 

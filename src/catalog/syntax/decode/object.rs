@@ -69,10 +69,12 @@ impl Default for Object {
 pub fn parse(body: &[u8]) -> Result<Value, Malformed> {
     let text = String::from_utf8_lossy(body);
     if text.trim_ascii().is_empty() {
-        return Err(Malformed("EOF".into()));
+        return Err(Malformed::Other("EOF".into()));
     }
     let read = Value::deserialize(&mut serde_json::Deserializer::from_str(&text));
-    read.map_err(|error| Malformed(if error.is_eof() { "unexpected EOF".into() } else { error.to_string() }))
+    read.map_err(|error| {
+        Malformed::Other(if error.is_eof() { "unexpected EOF".into() } else { error.to_string() })
+    })
 }
 
 /// The values have no positions. The order of keys is preserved, and so are repeated keys.

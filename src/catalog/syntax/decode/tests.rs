@@ -39,7 +39,7 @@ fn body(text: &str) -> Sample {
 }
 
 fn fault(text: &str) -> String {
-    from_body::<Sample>(text.as_bytes()).unwrap_err().0
+    from_body::<Sample>(text.as_bytes()).unwrap_err().to_string()
 }
 
 /// Decodes HCL. Also returns the errors.

@@ -10,7 +10,7 @@ use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
     JwtConfig, KeySource, fetch,
-    keys::{self, Key, UNKNOWN_KEY},
+    keys::{self, Key, VerifyError},
 };
 use crate::auth::claims::LoginClaims;
 use lictor_io::mutex::lock;
@@ -61,20 +61,27 @@ impl LoginKeys {
     ///
     /// # Errors
     /// Returns why the client may not log in.
-    pub async fn verify(&self, config: &JwtConfig, token: &str, now: u64) -> Result<LoginClaims, String> {
-        keys::check_header(token)?;
+    pub async fn verify(
+        &self,
+        config: &JwtConfig,
+        token: &str,
+        now: u64,
+    ) -> Result<LoginClaims, VerifyError> {
+        keys::check_header(token).map_err(VerifyError::Token)?;
         if matches!(config.keys, KeySource::Static(_)) {
-            return config.verify(token, &fetch::keys(config).await?, now);
+            return config.verify(token, &fetch::keys(config).await.map_err(VerifyError::Keys)?, now);
         }
         let source = self.source(config);
         let keys = match self.keys(&source, config, AGE_MAX).await {
             Ok(keys) => keys,
-            Err(fault) => source.results().keys_within(OUTAGE_AGE_MAX).ok_or(fault)?,
+            Err(fault) => source.results().keys_within(OUTAGE_AGE_MAX).ok_or(VerifyError::Keys(fault))?,
         };
         match config.verify(token, &keys, now) {
-            Err(fault) if fault == UNKNOWN_KEY => {
-                config.verify(token, &self.keys(&source, config, REFRESH_INTERVAL).await?, now)
-            }
+            Err(VerifyError::UnknownKey) => config.verify(
+                token,
+                &self.keys(&source, config, REFRESH_INTERVAL).await.map_err(VerifyError::Keys)?,
+                now,
+            ),
             result => result,
         }
     }

@@ -24,8 +24,18 @@ pub struct Key {
     key: DecodingKey,
 }
 
-/// Error for a JWT whose signature matches no key.
-pub const UNKNOWN_KEY: &str = "no known key successfully validated the token signature";
+/// Why a JWT is not accepted.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum VerifyError {
+    #[error("no known key successfully validated the token signature")]
+    UnknownKey,
+    /// The JWT is malformed, or its claims are wrong.
+    #[error("{0}")]
+    Token(String),
+    /// The keys of the identity provider are not available.
+    #[error("{0}")]
+    Keys(String),
+}
 
 /// The cryptography that `jsonwebtoken` uses. It can only verify signatures.
 static PROVIDER: CryptoProvider = CryptoProvider {
@@ -160,14 +170,17 @@ pub fn check_header(token: &str) -> Result<Header, String> {
 ///
 /// # Errors
 /// Returns Consul's text.
-pub fn verify(token: &str, keys: &[Key], algorithms: &[String]) -> Result<Value, String> {
+pub fn verify(token: &str, keys: &[Key], algorithms: &[String]) -> Result<Value, VerifyError> {
     // Another call may have installed it already.
     let _installed = PROVIDER.install_default();
-    let header = check_header(token)?;
+    let header = check_header(token).map_err(VerifyError::Token)?;
     let is_permitted = algorithms.is_empty()
         || algorithms.iter().filter_map(|name| algorithm(name)).any(|permitted| permitted == header.alg);
     if !is_permitted {
-        return Err(format!("error parsing token: the algorithm {:?} is not permitted", header.alg));
+        return Err(VerifyError::Token(format!(
+            "error parsing token: the algorithm {:?} is not permitted",
+            header.alg
+        )));
     }
     let mut validation = Validation::new(header.alg);
     // The auth method has its own rules for the claims.
@@ -179,12 +192,12 @@ pub fn verify(token: &str, keys: &[Key], algorithms: &[String]) -> Result<Value,
     };
     let suitable =
         keys.iter().filter(is_named).filter(|key| key.key.family().algorithms().contains(&header.alg));
-    let mut fault = UNKNOWN_KEY.to_string();
+    let mut fault = VerifyError::UnknownKey;
     for key in suitable {
         match decode::<Value>(token, &key.key, &validation) {
             Ok(data) => return Ok(data.claims),
             Err(error) if *error.kind() == ErrorKind::InvalidSignature => {}
-            Err(error) => fault = format!("error parsing token: {error}"),
+            Err(error) => fault = VerifyError::Token(format!("error parsing token: {error}")),
         }
     }
     Err(fault)

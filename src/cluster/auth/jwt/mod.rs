@@ -7,10 +7,11 @@ pub mod cache;
 pub mod fetch;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-mod keys;
+pub(super) mod keys;
 
 use serde_json::Value;
 
+use self::keys::VerifyError;
 use super::claims::LoginClaims;
 use lictor_catalog::syntax::{
     DurationText,
@@ -80,9 +81,11 @@ impl JwtConfig {
     /// # Errors
     /// Returns Consul's text, without its beginning `Invalid Auth Method: `.
     pub fn parse(json: &str) -> Result<JwtConfig, String> {
-        let invalid = |Malformed(fault)| match fault.strip_prefix("json: unknown field ") {
-            Some(key) => format!("1 error(s) decoding:\n\n* '' has invalid keys: {}", key.trim_matches('"')),
-            None => fault,
+        let invalid = |fault| match fault {
+            Malformed::UnknownField(key) => {
+                format!("1 error(s) decoding:\n\n* '' has invalid keys: {}", key.escape_debug())
+            }
+            Malformed::Other(text) => text,
         };
         let body = from_body(json.as_bytes())
             .map_err(|error| format!("error decoding config: {}", invalid(error)))?;
@@ -134,11 +137,12 @@ impl JwtConfig {
     ///
     /// # Errors
     /// Returns why the client may not log in.
-    pub fn verify(&self, token: &str, keys: &[keys::Key], now: u64) -> Result<LoginClaims, String> {
+    pub fn verify(&self, token: &str, keys: &[keys::Key], now: u64) -> Result<LoginClaims, VerifyError> {
         let claims = keys::verify(token, keys, &self.algorithms)?;
         let now = i64::try_from(now).unwrap_or(i64::MAX) / NANOS;
-        self.check(&claims, now).map_err(|fault| format!("error validating claims: {fault}"))?;
-        self.map(&claims)
+        self.check(&claims, now)
+            .map_err(|fault| VerifyError::Token(format!("error validating claims: {fault}")))?;
+        self.map(&claims).map_err(VerifyError::Token)
     }
 
     /// Checks issuer, audience and times. `now` is in seconds since 1970.

@@ -43,7 +43,7 @@ fn keys_of(config: &JwtConfig) -> Vec<Key> {
 }
 
 fn login(config: &JwtConfig, token: &str) -> Result<LoginClaims, String> {
-    config.verify(token, &keys_of(config), (NOW * NANOS) as u64)
+    config.verify(token, &keys_of(config), (NOW * NANOS) as u64).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -235,7 +235,9 @@ async fn keys_behind_a_redirect_outlast_an_outage_of_the_provider() {
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(secs)).await;
         tokio::time::resume();
-        assert!(login(&unknown).await.unwrap_err().contains("cannot be fetched"));
+        assert!(
+            matches!(login(&unknown).await, Err(VerifyError::Keys(text)) if text.contains("cannot be fetched"))
+        );
         assert_eq!(login(&key).await.is_ok(), has_keys, "after {secs} more seconds");
     }
 }
