@@ -123,11 +123,14 @@ pub mod gossip {
 
 /// The HTTP API and the gRPC services.
 pub mod http {
-    pub use lictor_api::http::{
-        About, Agent, AgentEvent, Api, BindError, ByteStream, Counters, Event, ForwardHandler, GrpcServer,
-        Key, KeyOperation, KeyReport, KeyScope, Limits, Member, MemberStatus, Mode, PAGE_PATH, PROXY,
-        PageFiles, Pending, Rates, Refused, Server, Settings, Shape, UnixError, UnixSocket, decode_proxy,
-        response_header,
+    pub use lictor_api::{
+        grpc::GrpcServer,
+        http::{
+            About, Agent, AgentEvent, Api, BindError, ByteStream, Counters, Event, ForwardHandler, Key,
+            KeyOperation, KeyReport, KeyScope, Limits, Member, MemberStatus, Mode, PAGE_PATH, PROXY,
+            PageFiles, Pending, Rates, Refused, Server, Settings, Shape, UnixError, UnixSocket, decode_proxy,
+            response_header,
+        },
     };
     pub use lictor_catalog::filter::pattern;
     pub use lictor_catalog::syntax::Json;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::{port_conflict, settings::Settings};
-use lictor_api::http::{BindError, GrpcServer};
+use lictor_api::{grpc::GrpcServer, http::BindError};
 use lictor_cluster::Identity;
 
 /// Binds `ports.grpc`, and `ports.grpc_tls` if it has its default. Call this after the other listeners are bound, so

@@ -43,7 +43,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use lictor_api::http;
+use lictor_api::{grpc::GrpcServer, http};
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
 use lictor_cluster::{
@@ -419,7 +419,7 @@ impl Agent {
 struct Listeners {
     dns: dns::Server,
     http: http::Server,
-    grpc: http::GrpcServer,
+    grpc: GrpcServer,
     /// Listener for requests of other agents. `None` on a client agent.
     rpc: Option<rpc::Server>,
 }
@@ -449,7 +449,7 @@ impl Listeners {
         let grpc_addrs = if addresses.is_grpc_tls_default { &[] } else { &addresses.grpc_tls_addrs[..] };
         let http = http::Server::bind_with_inherited(&http_addrs, activation.http)
             .and_then(|server| server.with_https(&https_addrs, activation.https, tls.clone()))
-            .and_then(|server| Ok((server, http::GrpcServer::bind(grpc_addrs, tls.clone())?)))
+            .and_then(|server| Ok((server, GrpcServer::bind(grpc_addrs, tls.clone())?)))
             .map_err(|error| format!("{error}{}", port_conflict::explain(&error.source, "TCP", error.addr)));
         let dns = dns.map_err(|error| {
             format!("{error}{}", port_conflict::explain(&error.source, error.protocol, error.addr))
@@ -544,7 +544,7 @@ impl Shared {
     /// Starts to answer HTTP requests and gRPC calls, and on a server also requests of other agents.
     fn serve_api(
         self: &Arc<Self>,
-        (http, grpc): (http::Server, http::GrpcServer),
+        (http, grpc): (http::Server, GrpcServer),
         rpc: Option<rpc::Server>,
         dns_handler: dns::ForwardHandler,
         https_dns: Arc<dns::HttpsQueries>,

@@ -26,6 +26,7 @@ pub mod local;
 mod mesh;
 mod mesh_settings;
 mod open;
+pub mod own_request;
 pub mod pki;
 pub mod problems;
 mod proxy_streams;

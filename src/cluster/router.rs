@@ -339,7 +339,8 @@ impl Repeat {
     fn is_allowed_after(self, error: &CallError) -> bool {
         match (self, error) {
             // The server has responded, so another one would respond with the same.
-            (_, CallError::Refused(_)) | (Repeat::Never, _) => false,
+            (_, error) if error.is_refusal() => false,
+            (Repeat::Never, _) => false,
             (Repeat::Always, _) => true,
             (Repeat::IfNotExecuted, error) => !error.may_be_executed(),
         }

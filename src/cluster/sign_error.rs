@@ -1,6 +1,6 @@
 //! The reasons why a certificate was not signed.
 
-use lictor_raft::rpc::{CallError, Failure};
+use lictor_raft::rpc::{CallError, ErrorKind, Failure};
 
 /// Error returned when the authority of the service mesh has not signed a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -11,10 +11,10 @@ pub enum SignError {
     /// The leader signs too many requests. Try again after a random pause.
     #[error("Rate limit reached, try again later")]
     RateLimited,
-    /// No leader was reached. Try again.
+    /// No leader was reached, or the authority cannot sign yet. Try again.
     #[error("{0}")]
     Unavailable(String),
-    /// The request is invalid, or the authority cannot sign now.
+    /// The request is invalid.
     #[error("{0}")]
     Refused(String),
 }
@@ -24,6 +24,7 @@ impl From<CallError> for SignError {
         match error {
             CallError::Forbidden(text) => SignError::Forbidden(text),
             CallError::Refused(text) => SignError::Refused(text),
+            CallError::WithKind(kind, text) => Failure::WithKind(kind, text).into(),
             error => SignError::Unavailable(error.to_string()),
         }
     }
@@ -31,10 +32,10 @@ impl From<CallError> for SignError {
 
 impl From<Failure> for SignError {
     fn from(failure: Failure) -> SignError {
-        match failure {
-            Failure::NoLeader => SignError::Unavailable(failure.to_string()),
-            Failure::Forbidden(text) => SignError::Forbidden(text),
-            Failure::Other(text) => SignError::Refused(text),
+        match failure.kind() {
+            ErrorKind::NoLeader | ErrorKind::NotReady => SignError::Unavailable(failure.to_string()),
+            kind if kind.is_forbidden() => SignError::Forbidden(failure.to_string()),
+            _ => SignError::Refused(failure.to_string()),
         }
     }
 }

@@ -3,7 +3,7 @@
 use lictor_catalog::{Denied, TokenError};
 use lictor_raft::{
     ProposeError,
-    rpc::{CallError, Failure},
+    rpc::{CallError, ErrorKind, Failure},
 };
 
 /// Error returned when a command was not written, or when its result is unknown.
@@ -23,7 +23,7 @@ pub enum WriteError {
 
 /// Returns whether other requests would fail now, too, because no server was reached.
 pub fn affects_all_calls(error: &CallError) -> bool {
-    !matches!(error, CallError::Refused(_) | CallError::Forbidden(_))
+    !error.is_refusal() && !matches!(error, CallError::Forbidden(_))
 }
 
 impl WriteError {
@@ -49,11 +49,16 @@ impl WriteError {
 
 impl From<WriteError> for Failure {
     fn from(error: WriteError) -> Self {
-        match error {
-            WriteError::Raft(ProposeError::NoLeader | ProposeError::Stopped) => Failure::NoLeader,
-            WriteError::Denied(denied) => denied.into(),
-            WriteError::Token(error) => error.into(),
-            other => Failure::Other(other.to_string()),
-        }
+        let kind = match &error {
+            WriteError::Raft(ProposeError::NoLeader | ProposeError::Stopped) => return Failure::NoLeader,
+            WriteError::Denied(denied) => return denied.clone().into(),
+            WriteError::Token(error) => return error.clone().into(),
+            WriteError::Raft(ProposeError::Unknown | ProposeError::Late) => ErrorKind::MayHaveHappened,
+            WriteError::Raft(ProposeError::Overloaded) => ErrorKind::RateLimited,
+            WriteError::Raft(ProposeError::Unsupported) => ErrorKind::TooOld,
+            WriteError::Raft(ProposeError::DiskFull) => ErrorKind::NotReady,
+            WriteError::Rpc(error) => error.kind(),
+        };
+        Failure::WithKind(kind, error.to_string())
     }
 }

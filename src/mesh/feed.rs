@@ -17,6 +17,7 @@ use super::{
 };
 use lictor_catalog::Text;
 use lictor_io::backoff::Backoff;
+use lictor_raft::rpc::ErrorKind;
 
 /// The agent's copy of one subject for one token.
 #[derive(Debug)]
@@ -295,11 +296,11 @@ impl Feed {
             return Err(MeshError::Unavailable("no server has responded yet".into()));
         };
         if content.token_expires_secs.is_some_and(|secs| secs <= unix_secs) {
-            return Err(MeshError::Forbidden("ACL not found".into()));
+            return Err(MeshError::Forbidden(ErrorKind::UnknownToken, "ACL not found".into()));
         }
         if age.zip(grace).is_some_and(|(age, grace)| age >= grace || !was_confirmed) {
             let text = "Permission denied: no server can check the token, and acl.down_policy is \"deny\"";
-            return Err(MeshError::Forbidden(text.into()));
+            return Err(MeshError::Forbidden(ErrorKind::Denied, text.into()));
         }
         if content.leaf.as_ref().is_some_and(|leaf| leaf.not_after_secs <= unix_secs) {
             let reason = self.renewal_failure(unix_secs).unwrap_or("no new one was signed yet");

@@ -126,7 +126,7 @@ impl Follower {
 
     /// Remembers a leaf that is in use, but will not be renewed because its token is rejected now.
     fn record_refusal(&self, error: &MeshError) {
-        let (MeshError::Forbidden(reason), Kind::Leaf) = (error, self.key.subject.kind) else { return };
+        let (MeshError::Forbidden(_, reason), Kind::Leaf) = (error, self.key.subject.kind) else { return };
         let Some(leaf) = self.feed.borrow().content().and_then(|content| content.leaf.clone()) else {
             return;
         };

@@ -10,6 +10,7 @@ use lictor_cluster::{
     Cluster, SignError,
     pki::{self, CertificateInfo, SpiffeId},
 };
+use lictor_raft::rpc::ErrorKind;
 
 /// A certificate of a service. Its debug format hides the key.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -44,7 +45,8 @@ impl Leaf {
         let created = pki::create_request(&id, &[], &[]).map_err(MeshError::Unavailable)?;
         let signed = cluster.sign(&created.request, token, &subject.datacenter).await;
         let signed = signed.map_err(|error| match error {
-            SignError::Forbidden(text) => MeshError::Forbidden(text),
+            // A server has accepted the token for the roots of this leaf just before.
+            SignError::Forbidden(text) => MeshError::Forbidden(ErrorKind::Denied, text),
             SignError::RateLimited => MeshError::RateLimited,
             other => MeshError::Unavailable(other.to_string()),
         })?;

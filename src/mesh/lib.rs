@@ -1,7 +1,7 @@
 //! What an agent knows about the service mesh: roots, leaves, intentions, and the endpoints of upstreams.
 //!
 //! ```text
-//! request ─> state ─> table ─> feed <─ follow ─> Source ─ ─ RPC ─ ─> serve ─> catalog of a server
+//! request ─> state ─> table ─> feed <─ follow ─> servers ─ RPC  ─ ─> serve ─> catalog of a server
 //! prefetch ────┘                 └───> store
 //! ```
 //!
@@ -24,6 +24,7 @@ mod proxy;
 mod reader;
 mod report;
 mod serve;
+mod servers;
 mod source;
 mod state;
 mod store;
@@ -39,6 +40,7 @@ pub use leaf::Leaf;
 pub(crate) use proxy::{ProxyData, Routes};
 pub(crate) use reader::Reader;
 pub use serve::{allows_by_default, serve};
+pub use servers::{Servers, UPDATE_PATH, requested};
 pub use source::{Known, MeshError, Source, Update};
 pub use state::{Mesh, Wait};
 pub use subject::{Kind, Subject, Value};

@@ -96,7 +96,7 @@ fn check(rights: &Rights, subject: &Subject) -> Result<(), Failure> {
     let Some(authorization) = &rights.authorization else { return Ok(()) };
     let has_scope = subject.scope.is_some() || subject.kind == Kind::Scope;
     if has_scope && authorization.is_unchecked() && !authorization.may_read_services() {
-        return Err(unchecked());
+        return Err(Failure::unchecked_token());
     }
     if subject.scope.is_some_and(|scope| scope != authorization.read_scope().services) {
         return Err(Failure::Forbidden("Permission denied: the rules of the token have changed".into()));
@@ -106,14 +106,9 @@ fn check(rights: &Rights, subject: &Subject) -> Result<(), Failure> {
 
 /// Fails if a token lacks a right.
 pub(super) fn require(authorization: &Authorization, right: &Right<'_>) -> Result<(), Failure> {
-    authorization
-        .check(right)
-        .map_err(|denied| if authorization.is_unchecked() { unchecked() } else { denied.into() })
-}
-
-/// Returns an error after which the agent keeps what it has, because the token may still be valid.
-fn unchecked() -> Failure {
-    Failure::Other("the primary datacenter does not respond, so the token cannot be checked".into())
+    authorization.check(right).map_err(|denied| {
+        if authorization.is_unchecked() { Failure::unchecked_token() } else { denied.into() }
+    })
 }
 
 /// Returns the value of a subject. `None` if it is a proxy that the catalog does not have.

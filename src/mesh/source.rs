@@ -7,9 +7,9 @@ use super::{
     subject::{Subject, Value},
 };
 use lictor_catalog::{Secret, Text};
-use lictor_raft::rpc::Pending;
+use lictor_raft::rpc::{ErrorKind, Pending};
 
-/// The servers. `http` implements this, because it knows how to reach the leader and other datacenters.
+/// The servers. Tests have simulated ones.
 pub trait Source: Send + Sync {
     /// Reads a subject. Without `known`, the leader responds at once. With it, any current server waits some minutes for
     /// a change.
@@ -51,8 +51,8 @@ pub struct Update {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MeshError {
     /// The token is unknown or lacks the right. The agent forgets what it had for this token.
-    #[error("{0}")]
-    Forbidden(String),
+    #[error("{1}")]
+    Forbidden(ErrorKind, String),
     /// The prepared query or the proxy does not exist. The agent forgets what it had.
     #[error("{0}")]
     Missing(String),

@@ -59,7 +59,7 @@ impl World {
             return Err(MeshError::Unavailable("No known Consul servers".into()));
         }
         if subject.right().is_some() && ["unknown", self.deleted_token].contains(&&*token.0) {
-            return Err(MeshError::Forbidden("ACL not found".into()));
+            return Err(MeshError::Forbidden(lictor_raft::rpc::ErrorKind::Denied, "ACL not found".into()));
         }
         let root = CaRoot { signing_key_id: self.signing_key.to_string().into(), ..CaRoot::default() };
         let target = |datacenter: &str| ChainTarget {
@@ -271,7 +271,10 @@ async fn deleted_token_loses_its_data_at_once_and_also_on_disk() {
         sleep(Duration::from_secs(5)).await;
         servers.change(|world| world.deleted_token = "web").await;
     };
-    assert_eq!(tokio::join!(waiting, deletion).0.unwrap_err(), MeshError::Forbidden("ACL not found".into()));
+    assert_eq!(
+        tokio::join!(waiting, deletion).0.unwrap_err(),
+        MeshError::Forbidden(lictor_raft::rpc::ErrorKind::Denied, "ACL not found".into())
+    );
     assert_eq!(agent.allows("web").await, error("ACL not found"));
     assert!(agent.problems()[0].contains("cannot be renewed: its token was deleted"));
     agent.read(Kind::Leaf, "successor", Wait::Current).await.unwrap();

@@ -12,22 +12,20 @@
 //!
 //! `page` is the web page, and `dns_query` is DNS over HTTPS. The tests in `reference` keep the manual equal to the routes.
 
-mod agent;
-mod counters;
-mod dns_query;
+pub(crate) mod agent;
+pub(crate) mod counters;
+pub(crate) mod dns_query;
 mod filter;
 pub(crate) mod forwarding;
-mod grpc;
-mod mesh_source;
 mod page;
 #[cfg(test)]
 mod reference;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod routing;
-mod settings;
+pub(crate) mod settings;
 pub(crate) mod transport;
-mod v1;
+pub(crate) mod v1;
 
 pub use agent::{
     About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, MemberStatus,
@@ -35,7 +33,6 @@ pub use agent::{
 };
 pub use counters::{Counters, Refused};
 pub use forwarding::forward_handler::ForwardHandler;
-pub use grpc::GrpcServer;
 pub use page::{PATH as PAGE_PATH, PageFiles};
 pub use request::call::Api;
 pub use response::proxy::{Key, PROXY, Shape, decode_proxy, stored_proxy};

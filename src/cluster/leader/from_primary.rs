@@ -10,13 +10,11 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
-use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -25,14 +23,14 @@ use super::{
 };
 use crate::{
     datacenters::known::{Datacenter, Datacenters},
+    own_request::OwnRequest,
     tokens::{agent::AgentTokens, purpose::TokenPurpose},
 };
 use lictor_catalog::{
-    ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic,
+    ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic, Watcher,
     msgpack::bytes_of,
 };
 use lictor_io::{backoff::Backoff, mutex::lock};
-use lictor_raft::rpc::{Body, HttpRequest, Pieces};
 
 /// Copies tables of the primary datacenter. Clones share the status, which is that of the ACLs.
 #[derive(Clone)]
@@ -90,15 +88,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const BURST: u32 = 5;
 /// Pauses after errors.
 const RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
-/// Time limit for receiving the response after its start.
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a response in bytes.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Size in bytes of encoded objects at which a command is complete.
 const ROWS_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of deletions in a command.
 const DELETED_MAX: usize = 1024;
-const TOKEN_HEADER: &str = "x-consul-token";
 
 impl FromPrimary {
     pub fn new(
@@ -153,15 +148,14 @@ impl FromPrimary {
         let (mut copied, mut failures) = (Progress::default(), 0);
         let mut next = Instant::now();
         let mut token_changes = self.tokens.subscribe();
-        let mut restored = term.subscribe(vec![Topic::Everything]);
+        let mut restores = Watcher::new(term, vec![Topic::Everything]);
         loop {
             let early = next.saturating_duration_since(Instant::now());
             sleep(early.saturating_sub(INTERVAL * BURST)).await;
             next = next.max(Instant::now()) + INTERVAL;
             let outcome = tokio::select! {
                 outcome = self.copy_next(term, &mut copied) => outcome,
-                _ = &mut restored => {
-                    restored = term.subscribe(vec![Topic::Everything]);
+                _ = restores.changed() => {
                     copied = Progress::default();
                     continue;
                 }
@@ -219,40 +213,29 @@ impl FromPrimary {
     /// Requests all changes since an index. Waits if there are none, and returns `None` if that takes too long.
     async fn request(&self, since: u64) -> Result<Option<Export>, String> {
         let datacenter = self.datacenter().await;
-        let secret = self.tokens.get(TokenPurpose::Replication).0;
-        let query = format!("index={since}&wait={}s", WAIT.as_secs());
+        let secret = self.tokens.get(TokenPurpose::Replication);
         let uri = match self.name {
-            ACLS if self.with_tokens => format!("/v1/internal/acl/export?{query}&tokens"),
-            ACLS => format!("/v1/internal/acl/export?{query}"),
-            name => format!("/v1/internal/export/{name}?{query}"),
+            ACLS => format!("/v1/internal/acl/export?{}", if self.with_tokens { "tokens" } else { "" }),
+            name => format!("/v1/internal/export/{name}?"),
         };
-        let request = HttpRequest {
-            method: "GET".into(),
-            uri,
-            headers: vec![(TOKEN_HEADER.into(), secret.to_string())],
-            datacenter: self.source.clone(),
-            ..HttpRequest::default()
+        let request = OwnRequest::new(uri, &secret).waiting(since, WAIT).limited_to(RESPONSE_BYTES_MAX);
+        let error = match request.send_to_datacenter(&datacenter).await {
+            Ok(response) => {
+                let export = Export::decode(self.name, &response.body);
+                return export.map_err(|error| format!("the response is malformed: {error}"));
+            }
+            Err(error) => error,
         };
-        let rpc = datacenter.rpc();
-        // The server extends the wait by up to a sixteenth.
-        let time_limit = WAIT + WAIT / 16 + rpc.leader_wait();
-        let response = rpc.http(request, Body::Whole(Bytes::new()), true, time_limit);
-        let (head, pieces) = datacenter.blocking_query(response).await.map_err(|error| error.to_string())?;
-        let body = timeout(BODY_TIMEOUT, read(pieces))
-            .await
-            .unwrap_or_else(|_| Err("the response takes too long".into()))?;
-        if head.status == 403 {
+        if error.status == 403 {
             self.set_copy_state(CopyState::Forbidden);
         }
-        match head.status {
-            200 => Export::decode(self.name, &body)
-                .map_err(|error| format!("the response is malformed: {error}")),
-            404 if self.name != ACLS => Err("its servers have an older version".into()),
-            status if secret.is_empty() && (self.name == ACLS || status == 403) => {
-                Err(format!("acl.tokens.replication is not set: {}", String::from_utf8_lossy(&body)))
+        Err(match error.status.as_u16() {
+            404 if self.name != ACLS => "its servers have an older version".into(),
+            status if error.is_response && secret.0.is_empty() && (self.name == ACLS || status == 403) => {
+                format!("acl.tokens.replication is not set: {error}")
             }
-            _ => Err(String::from_utf8_lossy(&body).into_owned()),
-        }
+            _ => error.text,
+        })
     }
 
     /// Returns the primary datacenter as soon as it can be reached.
@@ -292,17 +275,6 @@ impl FromPrimary {
     fn lock(&self) -> MutexGuard<'_, AclReplicationStatus> {
         lock(&self.status)
     }
-}
-
-async fn read(mut pieces: Pieces) -> Result<Vec<u8>, String> {
-    let mut body = Vec::new();
-    while let Some(piece) = pieces.next().await {
-        body.extend_from_slice(&piece.map_err(|error| format!("the response is incomplete: {error}"))?);
-        if body.len() > RESPONSE_BYTES_MAX {
-            return Err(format!("the response is larger than {RESPONSE_BYTES_MAX} bytes"));
-        }
-    }
-    Ok(body)
 }
 
 /// Writes what differs from the tables with this name in several commands, so that each log entry stays small.

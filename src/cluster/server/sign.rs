@@ -26,7 +26,7 @@ use lictor_catalog::{
     acl::{Operation, Resource, Right},
 };
 use lictor_io::{mutex::lock, task::spawn_blocking};
-use lictor_raft::rpc::{CallError, Failure, SignRequest, SignResponse, Signed};
+use lictor_raft::rpc::{CallError, ErrorKind, Failure, SignRequest, SignResponse, Signed};
 
 const NOT_CREATED: &str = "CA has not finished initializing";
 /// Maximum number of attempts to change the authority. An attempt fails if the leader changes it at the same time.
@@ -61,13 +61,14 @@ impl Server {
 
     /// Returns the error for a request that needs the authority before it exists.
     pub fn missing_authority(&self) -> Failure {
-        Failure::Other(match self.duties.authority.get().and_then(AuthorityTask::error) {
+        let text = match self.duties.authority.get().and_then(AuthorityTask::error) {
             Some(error) => format!("{NOT_CREATED}: {}", error.text),
             None if self.raft.command_version() < 5 => {
                 format!("{NOT_CREATED}: it waits until all servers are upgraded")
             }
             None => NOT_CREATED.into(),
-        })
+        };
+        Failure::WithKind(ErrorKind::NotReady, text)
     }
 
     /// Signs a leaf, or forwards the request to the leader or to another datacenter.
@@ -99,6 +100,7 @@ impl Server {
                 CallError::NoLeader => Failure::NoLeader,
                 CallError::Forbidden(text) => Failure::Forbidden(text),
                 CallError::Refused(text) => Failure::Other(text),
+                CallError::WithKind(kind, text) => Failure::WithKind(kind, text),
                 error => Failure::Other(error.to_string()),
             })
         })
@@ -190,8 +192,7 @@ impl Server {
             // A certificate outlasts the outage and cannot be revoked, so `acl.down_policy` grants none. This is not a
             // rejection of the token either, after which its agent would delete the leaf that it has.
             if authorization.is_unchecked() {
-                let text = "the primary datacenter does not respond, so the token cannot be checked";
-                return Err(Failure::Other(text.into()));
+                return Err(Failure::unchecked_token());
             }
             authorization.check(&Right::new(resource, Operation::Write, name))?;
         }
@@ -218,8 +219,7 @@ impl Server {
     }
 
     fn signing(&self) -> Result<&Signing, Failure> {
-        let disabled = || Failure::Other("Connect must be enabled in order to use this endpoint".into());
-        self.signing.get().ok_or_else(disabled)
+        self.signing.get().ok_or_else(Failure::mesh_disabled)
     }
 
     /// Returns the key of the authority in a catalog. It is parsed once for each version.

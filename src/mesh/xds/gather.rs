@@ -19,6 +19,7 @@ use lictor_catalog::{
     ProxySettings, Service, Text,
     config_entry::{Chain, Target},
 };
+use lictor_raft::rpc::ErrorKind;
 
 /// One pass over the inputs of a stream.
 pub(super) struct Gathering<'a> {
@@ -181,10 +182,10 @@ impl<'a> Gathering<'a> {
     fn required(&mut self, subject: Subject, what: &str) -> Result<Reading, Obstacle> {
         let reading = self.get(subject);
         match &reading.error {
-            Some(MeshError::Forbidden(text)) if text.starts_with("Permission denied") => {
+            Some(MeshError::Forbidden(ErrorKind::Denied, text)) => {
                 Err(Obstacle::Refuse(Status::permission_denied(text)))
             }
-            Some(MeshError::Forbidden(text)) => {
+            Some(MeshError::Forbidden(_, text)) => {
                 Err(Obstacle::Refuse(Status::unauthenticated(format!("unauthenticated: {text}"))))
             }
             Some(MeshError::Missing(text)) => Err(Obstacle::Wait(text.clone())),
@@ -250,7 +251,7 @@ impl<'a> Gathering<'a> {
         self.are_queries_confirmed &= reading.snapshot.is_none() || reading.is_confirmed();
         match (reading.snapshot.as_ref().map(|snapshot| &snapshot.value), &reading.error) {
             (Some(Value::Query(result)), _) => Resolved::Query(result.clone()),
-            (_, Some(MeshError::Missing(text) | MeshError::Forbidden(text))) => {
+            (_, Some(MeshError::Missing(text) | MeshError::Forbidden(_, text))) => {
                 Resolved::LeftOut(text.clone())
             }
             (_, Some(error)) => self.gap(Completeness::Partial, error.to_string()),

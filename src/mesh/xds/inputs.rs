@@ -106,7 +106,7 @@ impl Reading {
     /// Returns a value that changes whenever the configuration may change.
     fn summary(&self) -> impl PartialEq + use<> {
         let index = self.snapshot.as_ref().map(|snapshot| snapshot.index);
-        let is_forbidden = matches!(self.error, Some(MeshError::Forbidden(_)));
+        let is_forbidden = matches!(self.error, Some(MeshError::Forbidden(..)));
         (index, self.is_confirmed(), self.failures.min(FAILURES_MAX), is_forbidden, self.is_late)
     }
 
@@ -114,7 +114,8 @@ impl Reading {
     fn fail(&mut self, error: MeshError) -> Duration {
         // A shared feed also ends if the token of another proxy is deleted.
         let is_own = self.subject.scope.is_none();
-        self.snapshot.take_if(|_| is_own && matches!(error, MeshError::Forbidden(_) | MeshError::Missing(_)));
+        self.snapshot
+            .take_if(|_| is_own && matches!(error, MeshError::Forbidden(..) | MeshError::Missing(_)));
         let pause = RETRY.random_pause(self.failures, fastrand::f64());
         (self.error, self.failures) = (Some(error), self.failures.saturating_add(1));
         pause

@@ -4,7 +4,7 @@ use std::error::Error;
 
 use tonic::{Code, Status};
 
-use super::connection::DialError;
+use super::{connection::DialError, error_kind::ErrorKind};
 
 /// Why a call failed. `Display` returns Consul's text, including the prefix that each forwarding agent adds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,9 +36,26 @@ pub enum CallError {
     /// The server rejected the request, for this reason.
     #[error("rpc error making call: {0}")]
     Refused(String),
+    /// The server rejected the request, for a reason on which the caller can act.
+    #[error("rpc error making call: {1}")]
+    WithKind(ErrorKind, String),
 }
 
 impl CallError {
+    /// Returns the kind of the error. If the response to a write is lost, the write may have happened.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            CallError::Broken(_) | CallError::TimedOut => ErrorKind::MayHaveHappened,
+            CallError::WithKind(kind, _) => *kind,
+            _ => ErrorKind::Other,
+        }
+    }
+
+    /// Returns whether a server has rejected the request for another reason than its token. Others would do the same.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, CallError::Refused(_) | CallError::WithKind(..))
+    }
+
     /// Returns whether a server may have executed the request. If not, the request can be sent to another server.
     pub fn may_be_executed(&self) -> bool {
         match self {
@@ -48,7 +65,9 @@ impl CallError {
             | CallError::NotSent
             | CallError::Denied(_)
             | CallError::Forbidden(_) => false,
-            CallError::Broken(_) | CallError::TimedOut | CallError::Refused(_) => true,
+            CallError::Broken(_) | CallError::TimedOut | CallError::Refused(_) | CallError::WithKind(..) => {
+                true
+            }
         }
     }
 }
@@ -60,7 +79,14 @@ impl From<Status> for CallError {
             Code::Unauthenticated => CallError::Forbidden(status.message().into()),
             Code::PermissionDenied => CallError::Denied(status.message().into()),
             Code::Aborted | Code::OutOfRange | Code::DataLoss | Code::Unimplemented => {
-                CallError::Refused(status.message().into())
+                let name = status.metadata().get(ErrorKind::HEADER).and_then(|name| name.to_str().ok());
+                match ErrorKind::received(name, status.message()) {
+                    // The code has already said that the token was not rejected.
+                    kind if kind == ErrorKind::Other || kind.is_forbidden() => {
+                        CallError::Refused(status.message().into())
+                    }
+                    kind => CallError::WithKind(kind, status.message().into()),
+                }
             }
             _ => {
                 let source = status.source().and_then(|source| source.downcast_ref::<hyper::Error>());

@@ -15,6 +15,7 @@ use tokio_stream::Stream;
 use tonic::{
     Code, Status, Streaming,
     body::Body,
+    metadata::MetadataValue,
     server::{Grpc, ServerStreamingService, StreamingService, UnaryService},
 };
 
@@ -22,6 +23,7 @@ use super::{
     accept::Permission,
     body_parts,
     codec::{Encoded, MESSAGE_BYTES_MAX, decode, encode},
+    error_kind::ErrorKind,
     message::{
         CoordinateRequest, Empty, Failure, Handler, NodeRequest, Pending, ProposeRequest, ProposeResponse,
         ServerIdentity, StreamList,
@@ -159,12 +161,14 @@ async fn http(handler: Arc<dyn Handler>, request: Streaming<Bytes>) -> Result<Pa
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Status {
-        let code = match failure {
-            Failure::NoLeader => Code::FailedPrecondition,
-            Failure::Forbidden(_) => Code::Unauthenticated,
-            Failure::Other(_) => Code::Aborted,
+        let code = match failure.kind() {
+            ErrorKind::NoLeader => Code::FailedPrecondition,
+            kind if kind.is_forbidden() => Code::Unauthenticated,
+            _ => Code::Aborted,
         };
-        Status::new(code, failure.to_string())
+        let mut status = Status::new(code, failure.to_string());
+        status.metadata_mut().insert(ErrorKind::HEADER, MetadataValue::from_static(failure.kind().as_str()));
+        status
     }
 }
 

@@ -13,7 +13,10 @@ use serde::{Deserialize, Serialize};
 use tokio_stream::Stream;
 use uuid::Uuid;
 
-use super::replica::{ReplicaParts, ReplicaRequest};
+use super::{
+    error_kind::ErrorKind,
+    replica::{ReplicaParts, ReplicaRequest},
+};
 use lictor_catalog::{
     AclRefusal, AclRow, CaRoots, Command, Denied, DnsTarget, NodeCoordinate, NodeEntry, Query, Reply, Secret,
     Text, TokenError,
@@ -111,12 +114,40 @@ pub enum Failure {
     /// Nothing was written. Another server may know the leader, or this one may know it soon.
     #[error("No cluster leader")]
     NoLeader,
-    /// The token of the request is unknown or lacks a right. The text is for the client.
+    /// The token of the request lacks a right. The text is for the client.
     #[error("{0}")]
     Forbidden(String),
     /// Any other error, with a text for the client.
     #[error("{0}")]
     Other(String),
+    /// An error on which the sender can act, with a text for the client.
+    #[error("{1}")]
+    WithKind(ErrorKind, String),
+}
+
+impl Failure {
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Failure::NoLeader => ErrorKind::NoLeader,
+            Failure::Forbidden(_) => ErrorKind::Denied,
+            Failure::Other(_) => ErrorKind::Other,
+            Failure::WithKind(kind, _) => *kind,
+        }
+    }
+
+    /// Returns the error for a request about the service mesh while it is disabled.
+    pub fn mesh_disabled() -> Failure {
+        Failure::WithKind(
+            ErrorKind::MeshDisabled,
+            "Connect must be enabled in order to use this endpoint".into(),
+        )
+    }
+
+    /// Returns the error for a token that only the primary datacenter could check. The token may still be valid.
+    pub fn unchecked_token() -> Failure {
+        let text = "the primary datacenter does not respond, so the token cannot be checked";
+        Failure::WithKind(ErrorKind::NotReady, text.into())
+    }
 }
 
 impl From<Denied> for Failure {
@@ -131,7 +162,7 @@ impl From<Denied> for Failure {
 impl From<TokenError> for Failure {
     fn from(error: TokenError) -> Self {
         match error.is_unknown_token() {
-            true => Failure::Forbidden(error.to_string()),
+            true => Failure::WithKind(ErrorKind::UnknownToken, error.to_string()),
             false => Failure::Other(error.to_string()),
         }
     }

@@ -25,6 +25,7 @@ mod connection;
 mod counters;
 mod dispatch;
 mod enrollment;
+mod error_kind;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -47,6 +48,7 @@ pub use codec::Encoded;
 pub use connect::Connector;
 pub use counters::Counters;
 pub use enrollment::EnrollRequest;
+pub use error_kind::ErrorKind;
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{

@@ -16,7 +16,7 @@ use super::{
     call_error::CallError,
     connect::{ConnectError, Connector, Stream},
     frame::{self, Frame, Opening},
-    message::{Failure, Handler},
+    message::Handler,
     replica::{ReplicaPart, ReplicaRequest},
 };
 use lictor_catalog::msgpack;
@@ -113,12 +113,14 @@ pub async fn serve(
     let parts = match handler.replica(request) {
         Ok(parts) => parts,
         // The client needs the first part, to tell a datacenter that has lost its tokens from a deleted token.
-        Err(failure @ Failure::Forbidden(_)) if is_other => Box::pin(tokio_stream::once(ReplicaPart {
-            refusal: failure.to_string(),
-            ..ReplicaPart::default()
-        })),
+        Err(failure) if is_other && failure.kind().is_forbidden() => {
+            Box::pin(tokio_stream::once(ReplicaPart {
+                refusal: failure.to_string(),
+                ..ReplicaPart::default()
+            }))
+        }
         Err(failure) => {
-            let kind = if matches!(failure, Failure::Forbidden(_)) { frame::FORBIDDEN } else { frame::ERROR };
+            let kind = if failure.kind().is_forbidden() { frame::FORBIDDEN } else { frame::ERROR };
             return frame::write(&mut stream, kind, failure.to_string().into()).await;
         }
     };

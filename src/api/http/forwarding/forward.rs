@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use hyper::{Request, Uri, Version, header::HeaderName};
 
-use crate::http::{request::query, routing::rights::TOKEN_HEADER};
+use crate::http::request::query;
 use lictor_catalog::Caller;
+use lictor_cluster::own_request::TOKEN_HEADER;
 use lictor_raft::rpc::HttpRequest;
 
 /// Headers that influence the response. `X-Forwarded-For` is not among them, because `HttpRequest::source` contains its

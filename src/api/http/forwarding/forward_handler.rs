@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http_body_util::BodyDataStream;
 use hyper::{
+    Response,
     body::Body as _,
     header::{HeaderName, HeaderValue},
 };
@@ -12,14 +13,13 @@ use super::forward;
 use crate::http::{
     counters::Counters,
     request::call::Api,
-    response::reply::Cause,
     routing::{
         access::RateLimiter,
         router::{Origin, Router},
     },
-    transport::request_body::RequestBody,
+    transport::{request_body::RequestBody, response_body::ResponseBody},
 };
-use lictor_raft::rpc::{Failure, HttpRequest, HttpResponse, Pieces};
+use lictor_raft::rpc::{ErrorKind, Failure, HttpRequest, HttpResponse, Pieces};
 
 /// Answers requests that other agents forward. Clones share their state.
 #[derive(Clone)]
@@ -41,17 +41,23 @@ impl ForwardHandler {
     ) -> Result<(HttpResponse, Pieces), Failure> {
         let request =
             forward::head(&forwarded).map_err(Failure::Other)?.map(|()| RequestBody::Forwarded(body));
-        let (head, frames) = self.0.answer(request, Origin::Agent(forwarded)).await.into_parts();
-        let text = |(name, value): (&HeaderName, &HeaderValue)| {
-            Some((name.to_string(), value.to_str().ok()?.to_string()))
-        };
-        let response = HttpResponse {
-            status: head.status.as_u16(),
-            headers: head.headers.iter().filter_map(text).collect(),
-            length: frames.size_hint().exact(),
-            no_leader: head.extensions.get() == Some(&Cause::NoLeader),
-            leader: self.0.api().cluster.leader(),
-        };
-        Ok((response, Box::pin(BodyDataStream::new(frames))))
+        let (head, body) = into_parts(self.0.answer(request, Origin::Agent(forwarded)).await);
+        Ok((HttpResponse { leader: self.0.api().cluster.leader(), ..head }, body))
     }
+}
+
+/// Returns a response in the form in which agents send it to each other.
+pub fn into_parts(response: Response<ResponseBody>) -> (HttpResponse, Pieces) {
+    let (head, frames) = response.into_parts();
+    let text = |(name, value): (&HeaderName, &HeaderValue)| {
+        Some((name.to_string(), value.to_str().ok()?.to_string()))
+    };
+    let response = HttpResponse {
+        status: head.status.as_u16(),
+        headers: head.headers.iter().filter_map(text).collect(),
+        length: frames.size_hint().exact(),
+        no_leader: head.extensions.get() == Some(&ErrorKind::NoLeader),
+        leader: None,
+    };
+    (response, Box::pin(BodyDataStream::new(frames)))
 }

@@ -3,6 +3,7 @@
 pub(crate) mod datacenter;
 pub(crate) mod forward;
 pub(crate) mod forward_handler;
+pub(crate) mod own_routes;
 pub(crate) mod plan;
 pub(crate) mod relay;
 pub(crate) mod shared_reads;

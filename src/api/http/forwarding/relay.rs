@@ -174,7 +174,7 @@ impl Relay {
                 Err(CallError::NoLeader) if cluster.server().is_some() => Err(HttpError::no_leader()),
                 Err(error) => {
                     let is_lost = affects_all_calls(&error) && self.may_read_copy();
-                    let error = Err(HttpError::failed(error.to_string()));
+                    let error = Err(error.into());
                     if is_lost {
                         self.handle_here(Some(Duration::ZERO), false).await.or(error)
                     } else {
@@ -242,7 +242,7 @@ impl Relay {
             }
             (false, _) => datacenter.write(self.send(rpc, self.wait, stream)).await,
         };
-        result.unwrap_or_else(|error| Err(HttpError::failed(error.to_string())))
+        result.unwrap_or_else(|error| Err(error.into()))
     }
 
     /// Whether this is a read that the replica on this client agent may answer if no server responds.

@@ -19,8 +19,12 @@ const LEADER_TIME = 5_000;
 /** Timeout of a read from the leader, in ms. After it, any server may answer, because there may be no leader. */
 const LEADER_TIMEOUT = 1_500;
 const EVENT_WAIT_SECS = 60;
-/** Errors after which a write may still happen. */
-const UNCONFIRMED = /leadership lost|may still happen|server does not respond|i\/o deadline reached|stream closed$/;
+/** Kinds of errors by their texts. They apply only to released servers, which send no `X-Lictor-Error`. */
+const RELEASED_TEXTS = Object.entries({
+  "may-have-happened": /leadership lost|may still happen|server does not respond|i\/o deadline reached|stream closed$/,
+  "unknown-token": /ACL not found/,
+  "mesh-disabled": /Connect must be enabled/,
+});
 
 /** What the agent says about itself. */
 export const Agent = createContext(/** @type {AgentOverview} */ ({}));
@@ -61,8 +65,11 @@ export function setToken(token) {
  */
 export const pathOf = (path, parameters = {}) => path + queryOf({ dc: view().dc, ...parameters, stale: "" });
 
-/** @param {string} message @param {number} status @returns {Failure} */
-const failure = (message, status) => Object.assign(new Error(message), { status });
+/** @param {string} message @param {number} status @param {string | null} [sent] the kind @returns {Failure} */
+function failure(message, status, sent) {
+  const kind = sent ?? RELEASED_TEXTS.find(([, text]) => text.test(message))?.[0];
+  return Object.assign(new Error(message), { status, kind });
+}
 
 /** @param {string} path @param {RequestInit} options */
 async function request(path, options) {
@@ -78,7 +85,8 @@ async function request(path, options) {
   const text = await response.text();
   // A proxy may respond with an HTML page.
   const reason = text.startsWith("<") ? "" : text.trim();
-  if (!response.ok) throw failure(reason || `the response has the status ${response.status}`, response.status);
+  const kind = response.headers.get("X-Lictor-Error");
+  if (!response.ok) throw failure(reason || `the response has the status ${response.status}`, response.status, kind);
   return { data: text ? JSON.parse(text) : null, text, headers: response.headers };
 }
 
@@ -118,7 +126,7 @@ export async function write(method, path, parameters, body) {
     const options = { method, body, signal: AbortSignal.timeout(TIMEOUT) };
     return (await request(path + queryOf({ dc: view().dc, ...parameters }), options)).data;
   } catch (error) {
-    if (error instanceof Error && UNCONFIRMED.test(error.message))
+    if (error instanceof Error && "kind" in error && error.kind === "may-have-happened")
       throw new Error("No server has confirmed the change, so it is not known whether it was made.", { cause: error });
     if (error instanceof Error && "status" in error) throw error;
     throw new Error("The agent has not responded, so it is not known whether the change was made.", { cause: error });

@@ -52,7 +52,7 @@ function Page() {
   }, []);
   const { data, error } = agent;
   if (!data) {
-    const isRejected = error?.message.includes("ACL not found");
+    const isRejected = error?.kind === "unknown-token";
     return html`
       <header><div class="top"><span class="brand">lictor</span></div></header>
       <main>

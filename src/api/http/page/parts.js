@@ -56,7 +56,7 @@ export function reasonOf({ message, name }) {
 }
 
 /** Returns whether the servers have no mesh. @param {Loaded<unknown>} loaded */
-export const isMeshOff = ({ error }) => error?.message.includes("Connect must be enabled") ?? false;
+export const isMeshOff = ({ error }) => error?.kind === "mesh-disabled";
 
 /**
  * Shows data with the function `children`, or says that it is loading, outdated, incomplete or not available.

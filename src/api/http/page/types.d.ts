@@ -7,7 +7,7 @@ type Query = Record<string, string | number | null | undefined>;
 type FieldEvent = Event & { target: HTMLInputElement };
 type FormEvent = Event & { target: HTMLFormElement };
 /** `status` is missing if there was no response. */
-type Failure = Error & { status?: number };
+type Failure = Error & { status?: number; kind?: string };
 /** The state of a read. While it is loading, it has neither `data` nor `error`. */
 type Loaded<T> = { data?: T; text?: string; headers?: Headers; error?: Failure };
 

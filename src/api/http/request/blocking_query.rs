@@ -86,7 +86,7 @@ pub enum Scope {
 
 impl Scope {
     /// Returns the scope of a read of config entries. All kinds have one index.
-    pub(in crate::http) fn config_entries(topics: Vec<Topic>) -> Scope {
+    pub(crate) fn config_entries(topics: Vec<Topic>) -> Scope {
         Scope::Records { tables: &[Table::ConfigEntries, Table::Intentions], topics }
     }
 }

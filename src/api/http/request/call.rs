@@ -42,12 +42,12 @@ pub struct Api {
     pub dns: Arc<HttpsQueries>,
     pub settings: Arc<ArcSwap<Settings>>,
     /// Keys of the identity providers with which clients log in.
-    pub(in crate::http) login_keys: LoginKeys,
+    pub(crate) login_keys: LoginKeys,
     /// What this agent knows about the service mesh.
-    pub(in crate::http) mesh: Arc<Mesh>,
+    pub(crate) mesh: Arc<Mesh>,
     /// The streams of Envoy proxies.
-    pub(in crate::http) xds: Arc<Xds>,
-    pub(in crate::http) shared_reads: SharedReads,
+    pub(crate) xds: Arc<Xds>,
+    pub(crate) shared_reads: SharedReads,
     /// When this is cancelled, blocking queries respond at once.
     pub stop: CancellationToken,
 }

@@ -23,8 +23,9 @@ use lictor_catalog::{Refusal, syntax::decode::Malformed};
 use lictor_cluster::{
     Contact, WriteError,
     local::{ChangeError, Unknown},
+    own_request::ERROR_PREFIX,
 };
-use lictor_raft::rpc::{Failure, HttpResponse, Pieces};
+use lictor_raft::rpc::{CallError, ErrorKind, Failure, HttpResponse, Pieces};
 
 pub struct Reply {
     pub status: StatusCode,
@@ -59,21 +60,11 @@ pub enum Body {
 pub struct HttpError {
     pub status: StatusCode,
     pub text: String,
-    pub cause: Cause,
-}
-
-/// Why a request has failed, as far as agents act on it. A response has it as an extension.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// The leader is not known. The request was not executed, so another server may get it.
-    NoLeader,
-    Other,
+    pub kind: ErrorKind,
 }
 
 pub type Outcome = Result<Reply, HttpError>;
 
-/// Prefix of errors that were received from a server, as in Consul.
-pub(in crate::http) const ERROR_PREFIX: &str = "rpc error making call: ";
 /// Number of headers in the response to a usual read, without those for its body.
 const USUAL_HEADERS: usize = 8;
 
@@ -268,7 +259,12 @@ impl Body {
 
 impl HttpError {
     pub fn new(status: StatusCode, text: impl Into<String>) -> HttpError {
-        HttpError { status, text: text.into(), cause: Cause::Other }
+        let kind = match status {
+            StatusCode::FORBIDDEN => ErrorKind::Denied,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => ErrorKind::RateLimited,
+            _ => ErrorKind::Other,
+        };
+        HttpError { status, text: text.into(), kind }
     }
 
     pub fn bad(text: impl Into<String>) -> HttpError {
@@ -285,7 +281,7 @@ impl HttpError {
     }
 
     pub fn is_no_leader(&self) -> bool {
-        self.cause == Cause::NoLeader
+        self.kind == ErrorKind::NoLeader
     }
 
     /// Returns an error with status 500. Consul uses it for rejected writes and for temporary errors, and clients retry
@@ -298,7 +294,7 @@ impl HttpError {
 impl From<HttpError> for Reply {
     fn from(error: HttpError) -> Reply {
         let body = if error.text.is_empty() { Body::Empty } else { Body::Text(error.text) };
-        Reply::new(error.status, body)
+        Reply::new(error.status, body).with_static(ErrorKind::HEADER, error.kind.as_str())
     }
 }
 
@@ -310,12 +306,16 @@ impl From<Malformed> for HttpError {
 
 impl From<Failure> for HttpError {
     fn from(failure: Failure) -> HttpError {
-        let (status, cause) = match failure {
-            Failure::NoLeader => (StatusCode::INTERNAL_SERVER_ERROR, Cause::NoLeader),
-            Failure::Forbidden(_) => (StatusCode::FORBIDDEN, Cause::Other),
-            Failure::Other(_) => (StatusCode::INTERNAL_SERVER_ERROR, Cause::Other),
-        };
-        HttpError { status, text: failure.to_string(), cause }
+        let kind = failure.kind();
+        let status =
+            if kind.is_forbidden() { StatusCode::FORBIDDEN } else { StatusCode::INTERNAL_SERVER_ERROR };
+        HttpError { status, text: failure.to_string(), kind }
+    }
+}
+
+impl From<CallError> for HttpError {
+    fn from(error: CallError) -> HttpError {
+        Failure::WithKind(error.kind(), error.to_string()).into()
     }
 }
 
@@ -349,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_leader_is_known_by_its_cause_and_not_by_its_text() {
+    fn missing_leader_is_known_by_its_kind_and_not_by_its_text() {
         let error = HttpError::from(Failure::NoLeader);
         assert!(error.is_no_leader());
         assert_eq!((error.status.as_u16(), &*error.text), (500, "No cluster leader"));

@@ -28,13 +28,13 @@ use lictor_cluster::{
     Acls, AgentTokens, Resolution, TokenPurpose, TokenScope,
     auth::Rights,
     local::{Change, ChangeError, Owner, Unknown},
+    own_request::TOKEN_HEADER,
 };
 use lictor_raft::rpc::Failure;
 
 /// Maximum number of attempts to change registrations. An attempt fails if another change affects the needed rights
 /// after their check.
 const CHECKS_MAX: usize = 16;
-pub const TOKEN_HEADER: &str = "x-consul-token";
 /// Header of responses that lack objects because the caller may not read them.
 pub const FILTERED: &str = "x-consul-results-filtered-by-acls";
 
@@ -261,7 +261,7 @@ impl Call {
     ///
     /// # Errors
     /// If the caller lacks a right.
-    pub(in crate::http) fn check_command(&self, command: &Command) -> Result<(), HttpError> {
+    pub(crate) fn check_command(&self, command: &Command) -> Result<(), HttpError> {
         let Some(authorization) = &self.authorization else { return Ok(()) };
         let needs = self.catalog().unfiltered().needs(command);
         Ok(needs.iter().try_for_each(|need| authorization.meet(need).map(drop))?)

@@ -230,7 +230,7 @@ impl Route {
     }
 
     /// Calls the handler without any checks. Use [`answer`](super::rights::answer) instead.
-    pub(in crate::http) fn call_handler(&self, call: Call) -> Pending<'static, Outcome> {
+    pub(crate) fn call_handler(&self, call: Call) -> Pending<'static, Outcome> {
         #[cfg(debug_assertions)]
         let call = {
             let mut call = call;

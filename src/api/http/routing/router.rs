@@ -31,7 +31,7 @@ use crate::http::{
     },
     response::{
         encode,
-        reply::{Body, Cause, HttpError, Outcome, Reply, header, recycle},
+        reply::{Body, HttpError, Outcome, Reply, header, recycle},
     },
     settings::Settings,
     transport::{
@@ -42,7 +42,7 @@ use crate::http::{
 use lictor_catalog::{Caller, acl::DefaultPolicy};
 use lictor_cluster::{Acls, Sender};
 use lictor_io::net::percent;
-use lictor_raft::rpc::HttpRequest;
+use lictor_raft::rpc::{ErrorKind, HttpRequest};
 
 /// The sender of a request.
 pub enum Origin {
@@ -103,12 +103,14 @@ impl Router {
         };
         let (started, router) = (self.start(request, origin), self.clone());
         async move {
-            let mut cause = Cause::Other;
+            let mut is_no_leader = false;
             let (mut reply, has_route) = match started {
                 Started::Done { reply, has_route } => (reply, has_route),
                 Started::Running { path, work, pretty, is_blocking } => {
-                    let reply =
-                        work.await.inspect_err(|error| cause = error.cause).unwrap_or_else(Reply::from);
+                    let reply = work
+                        .await
+                        .inspect_err(|error| is_no_leader = error.is_no_leader())
+                        .unwrap_or_else(Reply::from);
                     router.counters.took(path, &method, is_blocking, start.elapsed());
                     (format_json(reply, pretty), true)
                 }
@@ -124,8 +126,9 @@ impl Router {
             // The forwarding agent adds a prefix to the text of an error, so it must not be compressed.
             let gets_prefix = !is_from_client && Reply::gets_prefix(reply.status);
             let mut response = reply.into_response(gzip && !gets_prefix).await;
-            if cause != Cause::Other {
-                response.extensions_mut().insert(cause);
+            // The header does not say this, because it may come from another datacenter.
+            if is_no_leader {
+                response.extensions_mut().insert(ErrorKind::NoLeader);
             }
             if let Some(url) = url {
                 let (status, latency) = (response.status().as_u16(), start.elapsed());

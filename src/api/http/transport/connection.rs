@@ -213,7 +213,7 @@ fn with_host(mut request: Request<Incoming>) -> Request<Incoming> {
 
 /// The tasks of one HTTP/2 connection, one for each request.
 #[derive(Clone, Default)]
-pub(in crate::http) struct Tasks(Arc<Mutex<JoinSet<()>>>);
+pub(crate) struct Tasks(Arc<Mutex<JoinSet<()>>>);
 
 impl Tasks {
     pub fn spawn(&self, task: BoxFuture<'static, ()>) {

@@ -138,7 +138,7 @@ impl Server {
         &self.counters
     }
 
-    pub(in crate::http) fn rate_limiter(&self) -> &Arc<RateLimiter> {
+    pub(crate) fn rate_limiter(&self) -> &Arc<RateLimiter> {
         &self.rate_limiter
     }
 

@@ -10,7 +10,6 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::http::{
-    mesh_source,
     request::{blocking_query::jitter, call::Call},
     response::{
         encode,
@@ -25,7 +24,7 @@ use lictor_catalog::{
     syntax::decode::{Ignored, keys},
 };
 use lictor_cluster::{Contact, Repeat, pki::SpiffeId};
-use lictor_mesh::{self as mesh, Kind, Known, MeshError, Snapshot, Subject, Wait};
+use lictor_mesh::{self as mesh, Kind, MeshError, Snapshot, Subject, Wait};
 
 #[rustfmt::skip]
 pub const AGENT_ROUTES: &[Route] = &[
@@ -36,7 +35,7 @@ pub const AGENT_ROUTES: &[Route] = &[
     Route::get("/v1/agent/connect/upstream/", Nothing, |call| Box::pin(upstream(call))),
 ];
 
-pub const ROUTES: &[Route] = &[Route::get(mesh_source::PATH, Nothing, |call| Box::pin(update(call)))];
+pub const ROUTES: &[Route] = &[Route::get(mesh::UPDATE_PATH, Nothing, |call| Box::pin(update(call)))];
 
 keys! {
     struct AuthorizeBody {
@@ -85,7 +84,7 @@ impl Call {
 impl From<MeshError> for HttpError {
     fn from(error: MeshError) -> HttpError {
         match error {
-            MeshError::Forbidden(text) => HttpError::new(StatusCode::FORBIDDEN, text),
+            MeshError::Forbidden(kind, text) => HttpError { status: StatusCode::FORBIDDEN, text, kind },
             MeshError::Missing(text) => HttpError::missing(text),
             MeshError::Unavailable(text) => HttpError::failed(text),
             MeshError::RateLimited => HttpError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
@@ -204,24 +203,8 @@ async fn update(call: Call) -> Outcome {
     call.require_mesh()?;
     let kind = Kind::ALL.into_iter().find(|kind| kind.as_str() == call.rest);
     let kind = kind.ok_or_else(|| HttpError::bad(format!("Unknown kind {:?}", call.rest)))?;
-    let text = |name| call.query.get(name).unwrap_or_default().into();
-    let (name, datacenter, filter) = (text("name"), text("target-dc"), text("subset-filter"));
-    let subject = Subject {
-        kind,
-        name,
-        datacenter,
-        filter,
-        only_passing: call.flag("passing")?,
-        node: text("proxy-node"),
-        protocol: text("protocol"),
-        connect_timeout_ms: call.query.get("connect-timeout-ms").and_then(|it| it.parse().ok()).unwrap_or(0),
-        scope: call.query.get("scope").and_then(|it| it.parse().ok()),
-    };
-    let parse = |text: &str| {
-        let (digest, index) = text.split_once('-')?;
-        Some(Known { digest: digest.parse().ok()?, index: index.parse().ok()? })
-    };
-    let (known, options) = (call.query.get("known").and_then(parse), call.options()?);
+    let (subject, known) = mesh::requested(kind, call.flag("passing")?, &|name| call.query.get(name));
+    let options = call.options()?;
     let deadline = Instant::now()
         + if options.index > 0 { options.wait + jitter(options.wait) } else { Default::default() };
     let (api, rights) = (call.api.clone(), call.rights());

@@ -53,7 +53,7 @@ impl Call {
     pub(crate) fn require_mesh(&self) -> Result<(), HttpError> {
         match self.api.cluster.is_mesh_enabled() {
             true => Ok(()),
-            false => Err(HttpError::failed("Connect must be enabled in order to use this endpoint")),
+            false => Err(lictor_raft::rpc::Failure::mesh_disabled().into()),
         }
     }
 }
@@ -111,7 +111,7 @@ pub fn decode_ca_settings(body: Object) -> Result<CaSettings, HttpError> {
     let members = match body.config.map(|config| config.0.kind) {
         Some(Kind::Object(members)) => members,
         None | Some(Kind::Null) => Vec::new(),
-        Some(_) => return Err(Malformed("Config must be an object".into()).into()),
+        Some(_) => return Err(Malformed::Other("Config must be an object".into()).into()),
     };
     let settings = CaSettings::read(&members)
         .map_err(|text| HttpError::failed(format!("error configuring provider: {text}")))?;
@@ -168,7 +168,7 @@ async fn export(call: Call) -> Outcome {
 /// Signs the intermediate of a secondary datacenter, whose leader sends this request.
 async fn intermediate(call: Call) -> Outcome {
     call.require_mesh()?;
-    let body = serde_json::from_slice(&call.body).map_err(|error| Malformed(error.to_string()))?;
+    let body = serde_json::from_slice(&call.body).map_err(|error| Malformed::Other(error.to_string()))?;
     json(&call.api.cluster.require_server()?.sign_intermediate(body).await?)
 }
 

@@ -10,14 +10,14 @@ use tokio::time::timeout;
 
 use super::agent_connect::json;
 use crate::http::{
-    mesh_source::{body_of, own_request},
     request::call::Call,
-    response::reply::{HttpError, Outcome, Reply},
+    response::reply::Outcome,
     routing::{
         rights::FILTERED,
         route::{AnsweredBy, Requirement::Objects, Route},
     },
 };
+use lictor_cluster::own_request::OwnRequest;
 use lictor_mesh::xds::{ProxyStatus, Selection};
 use lictor_raft::rpc;
 
@@ -47,13 +47,14 @@ async fn proxies(call: Call) -> Outcome {
     }
     let results = join_all(servers.iter().map(|server| timeout(SERVER_LIMIT, ask(&call, server)))).await;
     for (server, result) in servers.iter().zip(results) {
-        match result.unwrap_or_else(|_| Err(HttpError::failed("it has not responded in time"))) {
+        match result.unwrap_or_else(|_| Err("it has not responded in time".into())) {
             Ok((found, is_incomplete)) => {
                 proxies.extend(found);
                 is_filtered |= is_incomplete;
             }
-            Err(error) => errors
-                .push(format!("the proxies of the server {} are not known: {}", server.name, error.text)),
+            Err(error) => {
+                errors.push(format!("the proxies of the server {} are not known: {error}", server.name))
+            }
         }
     }
     ProxyStatus::merge(&mut proxies);
@@ -71,18 +72,14 @@ async fn of_catalog(call: Call) -> Outcome {
 }
 
 /// Returns the list of another server, as the caller may read it, and whether that leaves out a proxy.
-async fn ask(call: &Call, server: &rpc::Address) -> Result<(Vec<ProxyStatus>, bool), HttpError> {
-    let (rpc, request) = (
-        call.api.cluster.rpc().at(server.address),
-        own_request(&call.api, SERVER_PATH.into(), &call.caller.token),
-    );
-    let response = rpc.http(request, rpc::Body::Whole(Default::default()), true, SERVER_LIMIT).await;
-    let reply = Reply::received(response.map_err(|error| HttpError::failed(error.to_string()))?)?;
-    // A server of an earlier version has no proxies.
-    if reply.status == StatusCode::NOT_FOUND {
-        return Ok((Vec::new(), false));
-    }
-    let is_filtered = reply.headers.iter().any(|(name, _)| name == FILTERED);
-    let proxies = serde_json::from_slice(&body_of(reply).await?);
-    Ok((proxies.map_err(|error| HttpError::failed(error.to_string()))?, is_filtered))
+async fn ask(call: &Call, server: &rpc::Address) -> Result<(Vec<ProxyStatus>, bool), String> {
+    let request =
+        OwnRequest::new(SERVER_PATH.into(), &call.caller.token).of_agent(call.api.cluster.identity());
+    let response = match request.send_to(&call.api.cluster.rpc().at(server.address)).await {
+        // A server of an earlier version has no proxies.
+        Err(error) if error.status == StatusCode::NOT_FOUND => return Ok((Vec::new(), false)),
+        response => response.map_err(|error| error.text)?,
+    };
+    let proxies = serde_json::from_slice(&response.body).map_err(|error| error.to_string())?;
+    Ok((proxies, response.header(FILTERED).is_some()))
 }

@@ -13,7 +13,7 @@ mod confirm_failed;
 mod connect_ca;
 mod connect_status;
 mod coordinate;
-pub(super) mod dataplane;
+pub mod dataplane;
 mod definition;
 mod discovery_chain;
 mod dns_history;

@@ -16,6 +16,7 @@ use lictor_catalog::{
     syntax::decode::{Ignored, Pairs, from_body, keys},
 };
 use lictor_cluster::auth::{Login, LoginError};
+use lictor_raft::rpc::{ErrorKind, Failure};
 
 keys! {
     struct LoginBody {
@@ -56,6 +57,7 @@ impl From<LoginError> for HttpError {
             LoginError::Refused(refusal) => refused(refusal),
             LoginError::Write(error) => error.into(),
             LoginError::NoRights => HttpError::new(StatusCode::FORBIDDEN, error.to_string()),
+            LoginError::Credentials(text) => Failure::WithKind(ErrorKind::InvalidCredentials, text).into(),
             LoginError::NoTokens | LoginError::Invalid(_) => HttpError::failed(error.to_string()),
         }
     }

@@ -1,6 +1,6 @@
 //! Decides what a request for policies, roles or tokens reads or writes.
 
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use uuid::Uuid;
 
 use super::{
@@ -23,6 +23,7 @@ use lictor_catalog::{
     },
 };
 use lictor_cluster::DownPolicy;
+use lictor_raft::rpc::{ErrorKind, Failure};
 
 /// The shortest lifetime of a new token. One that expires sooner is rejected.
 const LIFETIME_MIN_NANOS: i64 = 60_000_000_000;
@@ -348,17 +349,8 @@ fn sorted_by_name<'a, T: 'a>(
 
 /// Returns the response for a rejected command.
 pub fn refused(refusal: Refusal) -> HttpError {
-    let status = match refusal {
-        Refusal::Acl(
-            AclRefusal::NotFound
-            | AclRefusal::NotBootstrapped
-            | AclRefusal::AlreadyBootstrapped(_)
-            | AclRefusal::NoTokenToClone
-            | AclRefusal::NoAuthMethodAtLogin(_),
-        ) => StatusCode::FORBIDDEN,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    HttpError::new(status, refusal.to_string())
+    let kind = if let Refusal::Acl(refusal) = &refusal { refusal.into() } else { ErrorKind::Other };
+    Failure::WithKind(kind, refusal.to_string()).into()
 }
 
 /// Returns the response after a deletion. `kind` is the kind of object.
@@ -409,8 +401,11 @@ fn token(body: Object, accessor: Uuid, now: u64) -> Result<(TokenWrite, i64), Ma
     let expires_at = match Some(body.expiration_time).filter(|text| !text.is_empty()) {
         None => None,
         Some(text) => {
-            let invalid =
-                |_| Malformed(format!("parsing time {text:?}: expected a time such as 2026-12-31T12:00:00Z"));
+            let invalid = |_| {
+                Malformed::Other(format!(
+                    "parsing time {text:?}: expected a time such as 2026-12-31T12:00:00Z"
+                ))
+            };
             let time = chrono::DateTime::parse_from_rfc3339(&text).map_err(invalid)?;
             // A time before 1970 or after 2262 cannot be stored.
             Some(time.timestamp_nanos_opt().and_then(|nanos| u64::try_from(nanos).ok()).unwrap_or(0))
@@ -482,7 +477,9 @@ impl LinksBody {
 fn links(links: Vec<LinkBody>, key: &str) -> Result<Vec<Link>, Malformed> {
     let link = |LinkBody { id, name }| match id.is_empty() {
         true => Ok(Link::Name(name)),
-        false => id.parse().map(Link::Id).map_err(|_| Malformed(format!("{key}: invalid UUID {id:?}"))),
+        false => {
+            id.parse().map(Link::Id).map_err(|_| Malformed::Other(format!("{key}: invalid UUID {id:?}")))
+        }
     };
     links.into_iter().map(link).collect()
 }

@@ -1,7 +1,6 @@
 //! `ACLService`: logins and logouts. The routes of the HTTP API execute them.
 
 use bytes::Bytes;
-use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 use tonic::{Code, Status};
@@ -12,6 +11,7 @@ use super::{
 };
 use crate::http::response::reply::HttpError;
 use lictor_catalog::Secret;
+use lictor_raft::rpc::ErrorKind;
 
 pub const LOGIN: &str = "/v1/acl/login";
 pub const LOGOUT: &str = "/v1/acl/logout";
@@ -62,17 +62,14 @@ fn query(datacenter: &str) -> Result<String, Status> {
     query_string(&[("datacenter", "dc", datacenter)])
 }
 
-/// Returns the status for a failed login. HTTP has the same status code for an invalid JWT and for a missing server.
+/// Returns the status for a failed login.
 fn login_status(error: HttpError) -> Status {
-    match (error.status, error.text.strip_prefix("ACL not found: ")) {
-        (StatusCode::FORBIDDEN, Some(unknown_method)) => Status::invalid_argument(unknown_method),
-        (StatusCode::INTERNAL_SERVER_ERROR, _) if is_about_jwt(&error.text) => {
-            Status::unauthenticated(error.text)
+    match error.kind {
+        // Consul's text for gRPC lacks this prefix.
+        ErrorKind::UnknownAuthMethod => {
+            Status::invalid_argument(error.text.trim_start_matches("ACL not found: "))
         }
+        ErrorKind::InvalidCredentials => Status::unauthenticated(error.text),
         _ => status(error),
     }
-}
-
-fn is_about_jwt(text: &str) -> bool {
-    ["missing jwt", "parsing token", "claim", "signature"].iter().any(|word| text.contains(word))
 }

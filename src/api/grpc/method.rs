@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn test_of_rights_contains_all_methods() {
         let lines =
-            include_str!("../../../../tests/grpc/rights.txt").lines().filter(|line| !line.starts_with('#'));
+            include_str!("../../../tests/grpc/rights.txt").lines().filter(|line| !line.starts_with('#'));
         let tested: Vec<&str> = lines.filter_map(|line| line.split_whitespace().nth(1)).collect();
         assert_eq!(tested, METHODS.iter().map(|method| method.path).collect::<Vec<_>>());
     }

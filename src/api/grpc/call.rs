@@ -12,12 +12,13 @@ use url::form_urlencoded::Serializer;
 use uuid::Uuid;
 
 use super::server_lists::ServerLists;
-use crate::http::{
-    mesh_source, request::call::Api, response::reply::HttpError, routing::rights::TOKEN_HEADER,
+use crate::http::{forwarding::own_routes::OwnRoutes, request::call::Api, response::reply::HttpError};
+use lictor_catalog::{ANONYMOUS, AclRow, Secret, Topic, Watcher};
+use lictor_cluster::{
+    TokenScope,
+    own_request::{OwnRequest, RequestError},
 };
-use lictor_catalog::{ANONYMOUS, AclRow, Secret, Topic};
-use lictor_cluster::TokenScope;
-use lictor_raft::rpc::{HttpRequest, TokenRequest};
+use lictor_raft::rpc::{ErrorKind, TokenRequest};
 
 #[derive(Clone)]
 pub struct Call {
@@ -88,12 +89,12 @@ impl Call {
     pub async fn ended(self, accessor: Option<Uuid>) -> Status {
         let revoked = async {
             let Some(accessor) = accessor else { return std::future::pending().await };
+            let mut watcher = Watcher::new(self.api.cluster.read_source(), vec![Topic::AclObject(accessor)]);
             loop {
-                let changed = self.api.cluster.read_source().subscribe(vec![Topic::AclObject(accessor)]);
                 match Box::pin(self.look_up_token()).await {
                     Err(status) if status.code() == Code::Unauthenticated => return status,
                     // The stream continues while no server can check the token.
-                    _ => drop(timeout(TOKEN_CHECK_INTERVAL, changed).await),
+                    _ => drop(timeout(TOKEN_CHECK_INTERVAL, watcher.changed()).await),
                 }
             }
         };
@@ -113,16 +114,14 @@ impl Call {
     /// Sends a request with the token of this call to a route of the HTTP API, and returns the body of its response.
     /// That way it reaches the leader or another datacenter. It is a GET request if it has no body.
     pub async fn request(&self, route: &str, query: &str, body: Option<Bytes>) -> Result<Vec<u8>, HttpError> {
-        let token = (!self.token.0.is_empty()).then(|| (TOKEN_HEADER.into(), self.token.0.to_string()));
-        let request = HttpRequest {
-            method: if body.is_some() { "POST" } else { "GET" }.into(),
-            uri: format!("{route}?{query}"),
-            headers: token.into_iter().collect(),
-            node: self.api.cluster.identity().node_name.clone(),
-            source: self.client,
-            ..HttpRequest::default()
-        };
-        mesh_source::send(&self.api, route, request, body.unwrap_or_default()).await
+        let mut request = OwnRequest::new(format!("{route}?{query}"), &self.token);
+        (request.head.node, request.head.source) =
+            (self.api.cluster.identity().node_name.clone(), self.client);
+        let request = if let Some(body) = body { request.post(body) } else { request };
+        match request.send_here(&OwnRoutes(self.api.clone())).await {
+            Ok(response) => Ok(response.body),
+            Err(RequestError { status, kind, text, .. }) => Err(HttpError { status, text, kind }),
+        }
     }
 }
 
@@ -161,7 +160,7 @@ pub fn status(error: HttpError) -> Status {
     let code = match error.status {
         StatusCode::BAD_REQUEST => Code::InvalidArgument,
         StatusCode::UNAUTHORIZED => Code::FailedPrecondition,
-        StatusCode::FORBIDDEN if error.text == "ACL not found" => Code::Unauthenticated,
+        StatusCode::FORBIDDEN if error.kind == ErrorKind::UnknownToken => Code::Unauthenticated,
         StatusCode::FORBIDDEN => Code::PermissionDenied,
         StatusCode::NOT_FOUND => Code::NotFound,
         StatusCode::TOO_MANY_REQUESTS | StatusCode::PAYLOAD_TOO_LARGE => Code::ResourceExhausted,

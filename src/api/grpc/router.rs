@@ -173,8 +173,10 @@ mod tests {
             ("", "10.0.0.1", ""),
             ("own", "127.0.0.1", "own"),
         ] {
-            let headers =
-                HeaderMap::from_iter([(rights::TOKEN_HEADER.parse().unwrap(), sent.parse().unwrap())]);
+            let headers = HeaderMap::from_iter([(
+                lictor_cluster::own_request::TOKEN_HEADER.parse().unwrap(),
+                sent.parse().unwrap(),
+            )]);
             assert_eq!(
                 &*token(&headers, client.parse().ok(), Secret("default".into())).0,
                 expected,

@@ -27,16 +27,10 @@ pub async fn sign(call: Call, request: Bytes) -> Result<Bytes, Status> {
     let signed = call.api.cluster.sign(&csr, &call.token, "").await.map_err(|error| match error {
         SignError::Forbidden(text) => Status::permission_denied(text),
         SignError::RateLimited => Status::resource_exhausted(error.to_string()),
-        SignError::Refused(text) if !is_temporary(&text) => Status::invalid_argument(text),
-        SignError::Unavailable(text) | SignError::Refused(text) => Status::unavailable(text),
+        SignError::Refused(text) => Status::invalid_argument(text),
+        SignError::Unavailable(text) => Status::unavailable(text),
     })?;
     Ok(encode(&SignResponse { cert_pem: signed.chain }))
-}
-
-/// Returns whether the leader may sign the same request later.
-fn is_temporary(refusal: &str) -> bool {
-    refusal.starts_with("CA has not finished")
-        || refusal.starts_with("the primary datacenter does not respond")
 }
 
 /// Sends the roots at once, and again after each change.
