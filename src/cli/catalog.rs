@@ -79,11 +79,8 @@ type Tags = BTreeSet<String>;
 pub async fn datacenters(client: Client, output: OutputFormat) -> Outcome {
     let response = client.ok(Request::get("/v1/catalog/datacenters")).await;
     let response = response.context("Error listing datacenters")?;
-    if output.is_json() {
-        return print_json(&response.body);
-    }
-    let names: Vec<String> = response.read().context("Error listing datacenters")?;
-    names.iter().try_for_each(print)
+    response
+        .print(&output, "Error listing datacenters", |names: Vec<String>| names.iter().try_for_each(print))
 }
 
 pub async fn nodes(client: Client, arguments: Nodes) -> Outcome {

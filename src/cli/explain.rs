@@ -31,10 +31,7 @@ pub async fn explain(client: Client, Explain { output, from, name, record_type }
     let name = name.ok_or_else(|| Failure::usage("A name is required, such as web.service.consul"))?;
     let request = Request::get("/v1/agent/explain").with("name", name);
     let request = request.with("type", record_type.unwrap_or_else(|| "A".into()));
-    let request = match &from {
-        Some(from) => request.with("from", from.clone()),
-        None => request,
-    };
+    let request = request.with_any("from", from.as_ref());
     let response = client.ok(request).await.context("Error explaining the name").map_err(Failure::unknown)?;
     let explanation: Result<Explanation, Failure> = response.read().context("Error reading the explanation");
     let explanation = explanation.map_err(Failure::unknown)?;

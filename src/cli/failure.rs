@@ -30,7 +30,12 @@ impl Failure {
 
     /// Returns the failure of a command that was called with the wrong arguments.
     pub fn usage(text: &str) -> Self {
-        Failure { with_help: true, ..Failure::new(text) }
+        Failure::new(text).with_help()
+    }
+
+    /// Makes the command print its help after the text.
+    pub fn with_help(self) -> Self {
+        Failure { with_help: true, ..self }
     }
 
     /// Sets the exit code of commands that could not find out what they report.

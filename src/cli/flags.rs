@@ -2,11 +2,17 @@
 
 use std::time::Duration;
 
+use super::failure::Failure;
 use lictor_catalog::syntax;
 
 /// Returns whether a flag has a value that is not empty. Empty values count as missing, as in Consul.
 pub fn is_set(value: &impl AsRef<str>) -> bool {
     !value.as_ref().is_empty()
+}
+
+/// Returns the value of a flag that must be set.
+pub fn required(value: Option<String>, flag: &str) -> Result<String, Failure> {
+    value.filter(is_set).ok_or_else(|| Failure::new(format!("Missing required '-{flag}' flag")))
 }
 
 /// Key and value of a flag such as `-node-meta`.
@@ -15,6 +21,11 @@ pub type Pair = (String, String);
 pub fn parse_pair(text: &str) -> Result<Pair, &'static str> {
     let pair = text.split_once('=').ok_or("parse error: expected key=value")?;
     Ok((pair.0.into(), pair.1.into()))
+}
+
+/// Formats a duration for the API, such as `1m30s`.
+pub fn duration_text(duration: Duration) -> String {
+    syntax::format_duration(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
 pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{
-    client::{Client, ClientError, Request, WithServers},
+    client::{Client, Request, WithServers, if_found},
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, parse_pair},
     output::{count, print, print_line, table},
@@ -160,7 +160,8 @@ async fn write(client: &Client, body: &Value, may_replace: bool) -> Outcome {
     if source.is_empty() || destination.is_empty() {
         return Err(Failure::new(format!("{failed}: the source and the destination must not be empty")));
     }
-    let former = read(client, named(Request::get(EXACT), source, destination)).await.context(&failed)?;
+    let former = client.read(named(Request::get(EXACT), source, destination)).await;
+    let former: Option<Intention> = if_found(former).context(&failed)?;
     let has_meta = body["Meta"].as_object().is_some_and(|meta| !meta.is_empty());
     // Only the deprecated routes store metadata with one intention.
     let request = match &former {
@@ -244,16 +245,8 @@ async fn find(client: &Client, names: &[String]) -> Result<Intention, Failure> {
             return Err(Failure::usage(&text));
         }
     };
-    let found = read(client, request).await.context("Error reading the intention")?;
+    let found = if_found(client.read(request).await).context("Error reading the intention")?;
     found.ok_or_else(|| Failure::new(format!("Intention with {name} not found.")))
-}
-
-/// Requests one intention. Returns `None` if it does not exist.
-async fn read(client: &Client, request: Request) -> Result<Option<Intention>, ClientError> {
-    match client.read(request).await {
-        Err(ClientError::Status(404, _)) => Ok(None),
-        other => other.map(Some),
-    }
 }
 
 fn named(request: Request, source: &str, destination: &str) -> Request {

@@ -8,10 +8,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     client::{Client, ClientError},
+    flags::duration_text,
     watch::Changes,
 };
 use lictor_agent::config::{Config, Handler, Watch};
-use lictor_catalog::{Secret, Status, syntax::format_duration};
+use lictor_catalog::{Secret, Status};
 use lictor_check::{HttpProbe, Tls, Trust, run_command};
 use lictor_io::net::{reachable_address, tls::IdentityFiles};
 
@@ -120,7 +121,7 @@ async fn run_handler(handler: &Handler, value: &str, index: u64) -> Result<Strin
             let never = CancellationToken::new();
             let ended =
                 run_command(command, value.as_bytes(), &never, PROGRAM_LIMIT, OUTPUT_BYTES_MAX).await?;
-            let limit = format_duration(PROGRAM_LIMIT.as_nanos() as i64);
+            let limit = duration_text(PROGRAM_LIMIT);
             let ended =
                 ended.ok_or_else(|| format!("{program} was killed, because it ran longer than {limit}"))?;
             let output = String::from_utf8_lossy(&ended.output).trim_end().to_string();

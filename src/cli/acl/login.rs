@@ -9,7 +9,7 @@ use super::lookup::read_secret;
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    flags::{Pair, is_set, parse_pair},
+    flags::{Pair, parse_pair, required},
 };
 use lictor_io::{atomic_file::create_private, net::reason};
 
@@ -33,9 +33,6 @@ pub struct Login {
 }
 
 pub async fn login(client: Client, arguments: Login) -> Outcome {
-    let required = |value: Option<String>, flag: &str| {
-        value.filter(is_set).ok_or_else(|| Failure::new(format!("Missing required '-{flag}' flag")))
-    };
     let method = required(arguments.method, "method")?;
     let sink = required(arguments.token_sink_file, "token-sink-file")?;
     let credentials = read_secret(&required(arguments.bearer_token_file, "bearer-token-file")?)?;

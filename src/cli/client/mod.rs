@@ -40,7 +40,7 @@ use self::{
 use super::{
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
-    output::print_error,
+    output::{OutputFormat, print_error, print_json},
 };
 use lictor_io::{
     net::{
@@ -197,6 +197,17 @@ impl Response {
             .map_err(|error| ClientError::Failed(format!("invalid response: {error}")))
     }
 
+    /// Prints the body if the output format is JSON, and otherwise passes the parsed body to `pretty`. `what` is the
+    /// start of the error for an invalid body.
+    pub fn print<T: DeserializeOwned>(
+        &self,
+        output: &OutputFormat,
+        what: &str,
+        pretty: impl FnOnce(T) -> Outcome,
+    ) -> Outcome {
+        if output.is_json() { print_json(&self.body) } else { pretty(self.read().context(what)?) }
+    }
+
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
@@ -207,6 +218,14 @@ impl Response {
     }
 }
 
+/// Turns the status 404 into `None`, whatever the body is.
+pub fn if_found<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(ClientError::Status(404, _)) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
 /// Returns the index for the next blocking query. It is 0 if the index went backwards, because the state was
 /// then restored or lost.
 pub fn next_index(before: u64, new_index: u64) -> u64 {
@@ -214,7 +233,7 @@ pub fn next_index(before: u64, new_index: u64) -> u64 {
 }
 
 /// Returns the value of an environment variable that is not empty.
-fn variable(name: &str) -> Option<String> {
+pub fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(is_set)
 }
 

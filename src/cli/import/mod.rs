@@ -26,7 +26,7 @@ use self::{
 };
 use super::{
     child::Interrupt,
-    client::{Client, ClientError, Request, TlsFlags, TokenSource},
+    client::{Client, ClientError, Request, TlsFlags, TokenSource, if_found},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{count, print, print_error},
@@ -135,10 +135,7 @@ pub async fn import(target: Client, arguments: Import) -> Outcome {
 async fn require_lictor(target: &Client, follows: bool) -> Outcome {
     // Consul does not have this path. Every valid token may read it.
     let request = || Request::get("/v1/catalog/overview").with("limit", "0").with("stale", "");
-    let is_lictor = async || match target.ok(request()).await {
-        Err(ClientError::Status(404, _)) => Ok(false),
-        response => response.map(|_| true),
-    };
+    let is_lictor = async || if_found(target.ok(request()).await).map(|found| found.is_some());
     if first_response("lictor", follows, is_lictor).await? {
         return Ok(());
     }

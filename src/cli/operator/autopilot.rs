@@ -9,10 +9,9 @@ use serde_json::Value;
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    flags::parse_duration,
-    output::{OutputFormat, print, print_json, value_text},
+    flags::{duration_text, parse_duration},
+    output::{OutputFormat, print, value_text},
 };
-use lictor_catalog::syntax::format_duration;
 
 #[derive(Args)]
 pub struct SetConfig {
@@ -35,13 +34,13 @@ pub struct SetConfig {
 
 const PATH: &str = "/v1/operator/autopilot/configuration";
 const QUERYING: &str = "Error querying Autopilot configuration";
+const READING: &str = "Error reading Autopilot state";
 
 pub async fn get_config(client: Client, output: OutputFormat) -> Outcome {
-    let response = client.ok(Request::get(PATH)).await.context(QUERYING)?;
-    if output.is_json() {
-        return print_json(&response.body);
-    }
-    let config: Value = response.read().context(QUERYING)?;
+    client.ok(Request::get(PATH)).await.context(QUERYING)?.print(&output, QUERYING, print_config)
+}
+
+fn print_config(config: Value) -> Outcome {
     for key in [
         "CleanupDeadServers",
         "LastContactThreshold",
@@ -59,7 +58,7 @@ pub async fn get_config(client: Client, output: OutputFormat) -> Outcome {
 /// Changes only the given settings. The write fails if another client changed the settings in the meantime.
 pub async fn set_config(client: Client, arguments: SetConfig) -> Outcome {
     let mut config: Value = client.read(Request::get(PATH)).await.context(QUERYING)?;
-    let duration = |flag: Duration| Value::from(format_duration(flag.as_nanos() as i64));
+    let duration = |flag: Duration| Value::from(duration_text(flag));
     let flags = [
         ("CleanupDeadServers", arguments.cleanup_dead_servers.map(Value::from)),
         ("LastContactThreshold", arguments.last_contact_threshold.map(duration)),
@@ -81,11 +80,10 @@ pub async fn set_config(client: Client, arguments: SetConfig) -> Outcome {
 
 pub async fn state(client: Client, output: OutputFormat) -> Outcome {
     let response = client.ok(Request::get("/v1/operator/autopilot/state")).await;
-    let response = response.context("Error reading Autopilot state")?;
-    if output.is_json() {
-        return print_json(&response.body);
-    }
-    let state: Value = response.read().context("Error reading Autopilot state")?;
+    response.context(READING)?.print(&output, READING, print_state)
+}
+
+fn print_state(state: Value) -> Outcome {
     for key in ["Healthy", "FailureTolerance", "OptimisticFailureTolerance", "Leader"] {
         print(format_args!("{:<30}{}", label(key), value_text(&state[key])))?;
     }

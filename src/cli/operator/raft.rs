@@ -7,7 +7,7 @@ use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
-    output::{OutputFormat, print, print_json, table},
+    output::{OutputFormat, print, table},
 };
 
 #[derive(Args)]
@@ -49,11 +49,7 @@ struct Server {
 pub async fn list_peers(client: Client, output: OutputFormat) -> Outcome {
     let response = client.ok(Request::get("/v1/operator/raft/configuration")).await;
     let response = response.context("Error getting peers: Failed to retrieve raft configuration")?;
-    if output.is_json() {
-        return print_json(&response.body);
-    }
-    let Configuration { servers } = response.read().context("Error getting peers")?;
-    print(table(&lines(&servers)))
+    response.print(&output, "Error getting peers", |Configuration { servers }| print(table(&lines(&servers))))
 }
 
 fn lines(servers: &[Server]) -> Vec<String> {

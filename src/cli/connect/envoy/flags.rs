@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::{connect::proxy::Lookup, flags::is_set};
+use crate::{client::variable, connect::proxy::Lookup, flags::is_set};
 
 #[derive(Args)]
 pub struct Envoy {
@@ -80,14 +80,11 @@ impl Envoy {
         if self.mesh_gateway || self.gateway.as_ref().is_some_and(is_set) {
             return Err("Gateways are not supported; Envoy can only be the sidecar of a service".into());
         }
-        let variable = |name| flag_or_variable(&None, name);
         let lookup = match (self.proxy_id.clone().filter(is_set), self.sidecar_for.clone().filter(is_set)) {
             (Some(_), Some(_)) => return Err("Only one of -proxy-id and -sidecar-for is possible".into()),
             (Some(id), None) => Some(Lookup::Proxy(id)),
             (None, Some(id)) => Some(Lookup::SidecarFor(id)),
-            (None, None) => variable("CONNECT_PROXY_ID")
-                .map(Lookup::Proxy)
-                .or_else(|| variable("CONNECT_SIDECAR_FOR").map(Lookup::SidecarFor)),
+            (None, None) => Lookup::from_variables(),
         };
         lookup.ok_or_else(|| {
             "No proxy ID specified. One of -proxy-id, -sidecar-for, or -gateway is required".into()
@@ -97,5 +94,5 @@ impl Envoy {
 
 /// Returns the value of a flag, or else that of an environment variable. Empty values count as missing.
 pub(super) fn flag_or_variable(flag: &Option<String>, name: &str) -> Option<String> {
-    flag.clone().filter(is_set).or_else(|| std::env::var(name).ok().filter(is_set))
+    flag.clone().filter(is_set).or_else(|| variable(name))
 }

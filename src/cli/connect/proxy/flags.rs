@@ -56,14 +56,11 @@ impl Proxy {
     /// # Errors
     /// Returns which flag is missing, invalid or not possible with the others.
     pub(super) fn source(&self) -> Result<Source, String> {
-        let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
         let lookup = match (given(&self.service), given(&self.proxy_id), given(&self.sidecar_for)) {
             (Some(service), None, None) => return self.settings(service),
             (None, Some(id), None) => Some(Lookup::Proxy(id.into())),
             (None, None, Some(id)) => Some(Lookup::SidecarFor(id.into())),
-            (None, None, None) => variable("CONNECT_PROXY_ID")
-                .map(Lookup::Proxy)
-                .or_else(|| variable("CONNECT_SIDECAR_FOR").map(Lookup::SidecarFor)),
+            (None, None, None) => Lookup::from_variables(),
             _ => return Err("Only one of -sidecar-for, -proxy-id and -service is possible".into()),
         };
         let lookup = lookup.ok_or("One of -sidecar-for, -proxy-id and -service is required")?;

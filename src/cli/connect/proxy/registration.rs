@@ -11,7 +11,7 @@ use super::{
     socket::Address,
 };
 use crate::{
-    client::{Client, ClientError, Request, Response},
+    client::{Client, ClientError, Request, Response, if_found, variable},
     failure::{Failure, ResultExt},
     watch::{agent_service, content_hash},
 };
@@ -37,6 +37,14 @@ pub struct Registration {
 const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a stopping proxy waits for the agent.
 const DEREGISTER_LIMIT: Duration = Duration::from_secs(5);
+
+impl Lookup {
+    /// Returns the lookup that the environment variables select.
+    pub fn from_variables() -> Option<Lookup> {
+        let proxy = variable("CONNECT_PROXY_ID").map(Lookup::Proxy);
+        proxy.or_else(|| variable("CONNECT_SIDECAR_FOR").map(Lookup::SidecarFor))
+    }
+}
 
 /// Returns the ID and the settings of a registered proxy. Waits for the agent, because both may start at the same time.
 /// An agent that has not found a server yet rejects the token, so that is retried, too.
@@ -90,10 +98,7 @@ pub fn only_match<T>(lookup: &Lookup, mut found: Vec<(String, T)>) -> Result<(St
 
 /// Returns the registrations that match, each with its ID.
 async fn read(client: &Client, lookup: &Lookup) -> Result<Vec<(String, Response)>, ClientError> {
-    let by_id = async |id: String| match client.ok(agent_service(&id, 0, WAIT)).await {
-        Err(ClientError::Status(404, _)) => Ok(None),
-        result => result.map(|response| Some((id, response))),
-    };
+    let by_id = async |id: String| if_found(client.ok(agent_service(&id, 0, WAIT)).await.map(|it| (id, it)));
     let service = match lookup {
         Lookup::Proxy(id) => return Ok(Vec::from_iter(by_id(id.clone()).await?)),
         Lookup::SidecarFor(service) => service,
