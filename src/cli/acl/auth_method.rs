@@ -6,16 +6,16 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{
+    flags::{Update, WithFormat, set_fields},
     format::{Format, Kind},
     lookup::text_or_file,
     requests,
 };
 use crate::{
-    client::{Client, ClientError, Request, Response},
+    client::{Client, Request, Response, if_found},
     failure::{Failure, Outcome, ResultExt},
-    flags::{is_set, parse_duration},
+    flags::{duration_text, parse_duration, required},
 };
-use lictor_catalog::syntax::format_duration;
 
 #[derive(Args)]
 pub struct Create {
@@ -29,18 +29,7 @@ pub struct Create {
 }
 
 #[derive(Args)]
-pub struct Update {
-    /// clear all fields for which no flag is given
-    #[arg(long)]
-    no_merge: bool,
-    #[command(flatten)]
-    method: Fields,
-    #[command(flatten)]
-    format: Format,
-}
-
-#[derive(Args)]
-struct Fields {
+pub struct Fields {
     /// name of the auth method
     #[arg(long)]
     name: Option<String>,
@@ -71,40 +60,23 @@ struct Fields {
 }
 
 #[derive(Args)]
-pub struct Read {
+pub struct Selected {
     /// name of the auth method
     #[arg(long)]
     name: Option<String>,
-    #[command(flatten)]
-    format: Format,
-}
-
-#[derive(Args)]
-pub struct Delete {
-    /// name of the auth method
-    #[arg(long)]
-    name: Option<String>,
-}
-
-fn required(value: &Option<String>, flag: &str) -> Result<String, Failure> {
-    let value = value.clone().filter(is_set);
-    value.ok_or_else(|| Failure::new(format!("Missing required '-{flag}' flag")))
 }
 
 impl Fields {
     /// Changes the fields that flags name.
     fn apply(self, method: &mut Value) -> Outcome {
-        let ttl =
-            self.max_token_ttl.map(|ttl| format_duration(i64::try_from(ttl.as_nanos()).unwrap_or(i64::MAX)));
-        for (key, value) in [
+        let fields = [
             ("Name", self.name),
             ("DisplayName", self.display_name),
             ("Description", self.description),
-            ("MaxTokenTTL", ttl),
+            ("MaxTokenTTL", self.max_token_ttl.map(duration_text)),
             ("TokenLocality", self.token_locality),
-        ] {
-            value.into_iter().for_each(|value| method[key] = value.into());
-        }
+        ];
+        set_fields(method, &fields);
         if let Some(config) = self.config {
             let config = text_or_file("config", &config)?;
             method["Config"] =
@@ -128,38 +100,34 @@ impl Fields {
 }
 
 pub async fn create(client: Client, Create { r#type, method, format }: Create) -> Outcome {
-    let with_help = |failure: Failure| Failure::usage(&failure.text);
-    let kind = required(&r#type, "type").map_err(with_help)?;
-    required(&method.name, "name").map_err(with_help)?;
+    let kind = required(r#type, "type").map_err(Failure::with_help)?;
+    required(method.name.clone(), "name").map_err(Failure::with_help)?;
     let mut body = json!({ "Type": kind });
     method.apply(&mut body)?;
     requests::create(&client, Kind::AuthMethod, &body, &format).await
 }
 
-pub async fn update(client: Client, Update { no_merge, method, format }: Update) -> Outcome {
-    let name = required(&method.name, "name")?;
+pub async fn update(client: Client, Update { no_merge, fields, format, .. }: Update<(), Fields>) -> Outcome {
+    let name = required(fields.name.clone(), "name")?;
     let mut body: Value = find(&client, &name).await?.read().context("Error reading auth method")?;
     if no_merge {
         body = json!({ "Type": body["Type"] });
     }
-    method.apply(&mut body)?;
+    fields.apply(&mut body)?;
     requests::update(&client, Kind::AuthMethod, &name, &body, &format).await
 }
 
 async fn find(client: &Client, name: &str) -> Result<Response, Failure> {
-    match client.ok(Request::get(format!("/v1/acl/auth-method/{name}"))).await {
-        Err(ClientError::Status(404, _)) => {
-            Err(Failure::new(format!("Auth method not found with name {name:?}")))
-        }
-        response => response.context(&format!("Error reading auth method {name:?}")),
-    }
+    let found = if_found(client.ok(Request::get(format!("/v1/acl/auth-method/{name}"))).await);
+    let found = found.context(&format!("Error reading auth method {name:?}"))?;
+    found.ok_or_else(|| Failure::new(format!("Auth method not found with name {name:?}")))
 }
 
-pub async fn read(client: Client, Read { name, format }: Read) -> Outcome {
-    let name = required(&name, "name")?;
+pub async fn read(client: Client, WithFormat { flags, format }: WithFormat<Selected>) -> Outcome {
+    let name = required(flags.name, "name")?;
     format.print(Kind::AuthMethod, &find(&client, &name).await?)
 }
 
-pub async fn delete(client: Client, Delete { name }: Delete) -> Outcome {
-    requests::delete(&client, Kind::AuthMethod, &required(&name, "name")?).await
+pub async fn delete(client: Client, Selected { name }: Selected) -> Outcome {
+    requests::delete(&client, Kind::AuthMethod, &required(name, "name")?).await
 }

@@ -4,6 +4,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{
+    flags::{Update, WithFormat, set_fields},
     format::{Format, Kind},
     lookup::full_id,
     requests,
@@ -11,7 +12,7 @@ use super::{
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    flags::is_set,
+    flags::{is_set, required},
 };
 
 #[derive(Args)]
@@ -26,20 +27,7 @@ pub struct Create {
 }
 
 #[derive(Args)]
-pub struct Update {
-    #[command(flatten)]
-    selected: Selected,
-    /// clear all fields for which no flag is given
-    #[arg(long)]
-    no_merge: bool,
-    #[command(flatten)]
-    rule: Fields,
-    #[command(flatten)]
-    format: Format,
-}
-
-#[derive(Args)]
-struct Fields {
+pub struct Fields {
     /// whether -bind-name is the name of a service, node or role (default: service)
     #[arg(long, value_name = "WORD")]
     bind_type: Option<String>,
@@ -61,25 +49,11 @@ pub struct Selected {
     id: Option<String>,
 }
 
-#[derive(Args)]
-pub struct Read {
-    #[command(flatten)]
-    selected: Selected,
-    #[command(flatten)]
-    format: Format,
-}
-
 impl Fields {
     /// Changes the fields that flags name.
     fn apply(self, rule: &mut Value) {
-        for (key, value) in [
-            ("BindType", self.bind_type),
-            ("BindName", self.bind_name),
-            ("Selector", self.selector),
-            ("Description", self.description),
-        ] {
-            value.into_iter().for_each(|value| rule[key] = value.into());
-        }
+        set_fields(rule, &[("BindType", self.bind_type), ("BindName", self.bind_name)]);
+        set_fields(rule, &[("Selector", self.selector), ("Description", self.description)]);
     }
 }
 
@@ -91,21 +65,19 @@ impl Selected {
 }
 
 pub async fn create(client: Client, Create { method, rule, format }: Create) -> Outcome {
-    let missing = |flag| Failure::usage(&format!("Missing required '-{flag}' flag"));
-    let method = method.filter(is_set).ok_or_else(|| missing("method"))?;
-    if !rule.bind_name.as_ref().is_some_and(is_set) {
-        return Err(missing("bind-name"));
-    }
+    let method = required(method, "method").map_err(Failure::with_help)?;
+    required(rule.bind_name.clone(), "bind-name").map_err(Failure::with_help)?;
     let mut body = json!({ "AuthMethod": method, "BindType": "service" });
     rule.apply(&mut body);
     requests::create(&client, Kind::BindingRule, &body, &format).await
 }
 
-pub async fn update(client: Client, Update { selected, no_merge, rule, format }: Update) -> Outcome {
+pub async fn update(client: Client, arguments: Update<Selected, Fields>) -> Outcome {
+    let Update { selected, no_merge, fields: rule, format } = arguments;
     let id = selected.id(&client).await?;
-    let path = format!("/v1/acl/binding-rule/{id}");
+    let request = Request::get(format!("/v1/acl/binding-rule/{id}"));
     let mut body: Value =
-        client.read(Request::get(path)).await.context(&format!("Error reading binding rule {id:?}"))?;
+        client.read(request).await.context(&format!("Error reading binding rule {id:?}"))?;
     if no_merge {
         body = json!({ "AuthMethod": body["AuthMethod"], "BindType": "service" });
     }
@@ -113,8 +85,8 @@ pub async fn update(client: Client, Update { selected, no_merge, rule, format }:
     requests::update(&client, Kind::BindingRule, &id, &body, &format).await
 }
 
-pub async fn read(client: Client, Read { selected, format }: Read) -> Outcome {
-    let id = selected.id(&client).await?;
+pub async fn read(client: Client, WithFormat { flags, format }: WithFormat<Selected>) -> Outcome {
+    let id = flags.id(&client).await?;
     let response = client.ok(Request::get(format!("/v1/acl/binding-rule/{id}"))).await;
     format.print(Kind::BindingRule, &response.context(&format!("Error reading binding rule {id:?}"))?)
 }

@@ -43,9 +43,7 @@ pub fn rows(token: &Value) -> Vec<String> {
     let roles = list(&token["ExpandedRoles"]);
     lines.extend((!roles.is_empty()).then(|| "Roles:".into()));
     for role in &roles {
-        lines.push(format!("\tRole Name: {}", value_text(&role["Name"])));
-        lines.push(format!("\t\tID: {}", value_text(&role["ID"])));
-        lines.push(format!("\t\tDescription: {}", value_text(&role["Description"])));
+        lines.extend(head_rows(&format!("Role Name: {}", value_text(&role["Name"])), role));
         lines.extend(groups(role).into_iter().flat_map(titled).map(|line| match line.is_empty() {
             true => line,
             false => format!("\t\t{line}"),
@@ -58,14 +56,16 @@ pub fn rows(token: &Value) -> Vec<String> {
     lines
 }
 
+/// Returns the first lines for a policy or a role.
+fn head_rows(title: &str, object: &Value) -> [String; 3] {
+    let field = |key: &str| format!("\t\t{key}: {}", value_text(&object[key]));
+    [format!("\t{title}"), field("ID"), field("Description")]
+}
+
 /// Returns the lines for a policy, and an empty one.
 fn policy_rows(title: &str, policy: &Value) -> Vec<String> {
-    let mut rows = vec![
-        format!("\t{title}"),
-        format!("\t\tID: {}", value_text(&policy["ID"])),
-        format!("\t\tDescription: {}", value_text(&policy["Description"])),
-        "\t\tRules:".into(),
-    ];
+    let mut rows = head_rows(title, policy).to_vec();
+    rows.push("\t\tRules:".into());
     rows.extend(value_text(&policy["Rules"]).trim_start().lines().map(|line| format!("\t\t\t{line}")));
     rows.push(String::new());
     rows

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     client::Response,
-    failure::{Outcome, ResultExt},
-    output::{OutputFormat, print, print_json, reformat, value_text},
+    failure::Outcome,
+    output::{OutputFormat, print, reformat, value_text},
 };
 
 /// The flags of commands that print objects.
@@ -36,33 +36,27 @@ pub enum Kind {
 
 /// Indentation of the objects in a list.
 const INDENT: &str = "   ";
+const READING: &str = "Error reading the response";
 
 impl Format {
     /// Prints an object.
     pub fn print(&self, kind: Kind, response: &Response) -> Outcome {
-        if self.output.is_json() {
-            return print_json(&response.body);
-        }
-        let object = response.read().context("Error reading the response")?;
         let end = if kind == Kind::Policy { "" } else { "\n" };
-        print(rows(kind, &object, self.meta, false).join("\n") + end)
+        let text = |object: Value| rows(kind, &object, self.meta, false).join("\n") + end;
+        response.print(&self.output, READING, |object| print(text(object)))
     }
 
     /// Prints a token with all of its policies and roles.
     pub fn print_expanded(&self, response: &Response) -> Outcome {
-        if self.output.is_json() {
-            return print_json(&response.body);
-        }
-        let token = response.read().context("Error reading the response")?;
-        let rows = [token_head(&token, self.meta), expanded::rows(&token)].concat();
-        print(rows.join("\n") + "\n")
+        let rows = |token: Value| [token_head(&token, self.meta), expanded::rows(&token)].concat();
+        response.print(&self.output, READING, |token| print(rows(token).join("\n") + "\n"))
     }
 
     pub fn print_list(&self, kind: Kind, response: &Response) -> Outcome {
-        if self.output.is_json() {
-            return print_json(&response.body);
-        }
-        let objects: Vec<Value> = response.read().context("Error reading the response")?;
+        response.print(&self.output, READING, |objects: Vec<Value>| self.print_objects(kind, &objects))
+    }
+
+    fn print_objects(&self, kind: Kind, objects: &[Value]) -> Outcome {
         if objects.is_empty() {
             return Ok(());
         }
@@ -70,60 +64,42 @@ impl Format {
             let tokens = objects.iter().map(|token| rows(kind, token, self.meta, false).join("\n") + "\n");
             return print(tokens.collect::<Vec<_>>().join("\n"));
         }
-        let name = if kind == Kind::BindingRule { "ID" } else { "Name" };
         let lines = objects.iter().flat_map(|object| {
             let rows = rows(kind, object, self.meta, true).into_iter().map(|row| format!("{INDENT}{row}"));
-            [format!("{}:", value_text(&object[name]))].into_iter().chain(rows)
+            [format!("{}:", value_text(&object[title_key(kind)]))].into_iter().chain(rows)
         });
         print(lines.collect::<Vec<_>>().join("\n") + "\n")
     }
 }
 
+/// Returns the field that is the title of an object in a list.
+fn title_key(kind: Kind) -> &'static str {
+    if kind == Kind::BindingRule { "ID" } else { "Name" }
+}
+
 /// Returns the lines for an object. In a list, its name and the longest fields are left out.
 fn rows(kind: Kind, object: &Value, meta: bool, in_list: bool) -> Vec<String> {
-    let mut rows = Vec::new();
-    match kind {
-        Kind::Policy => {
-            rows.extend(texts(
-                object,
-                14,
-                if in_list { &["ID", "Description"] } else { &["ID", "Name", "Description"] },
-            ));
-            rows.push(row("Datacenters", &names(&object["Datacenters"]), 14));
-            rows.extend(meta.then(|| meta_rows(object, 14)).into_iter().flatten());
-            if !in_list {
-                rows.extend(["Rules:".into(), value_text(&object["Rules"])]);
-            }
+    let keys: &[&str] = match kind {
+        Kind::Token => return [token_head(object, meta), link_rows(object)].concat(),
+        Kind::Policy | Kind::Role => &["ID", "Name", "Description"],
+        Kind::AuthMethod => &["Name", "Type", "DisplayName", "Description", "MaxTokenTTL", "TokenLocality"],
+        Kind::BindingRule => &["ID", "AuthMethod", "Description", "BindType", "BindName", "Selector"],
+    };
+    let width = if kind == Kind::AuthMethod { 15 } else { 14 };
+    let mut keys = keys.to_vec();
+    keys.retain(|key| !in_list || *key != title_key(kind));
+    keys.retain(|key| kind != Kind::AuthMethod || object[*key].is_string() || *key == "Description");
+    let mut rows = texts(object, width, &keys);
+    rows.extend((kind == Kind::Policy).then(|| row("Datacenters", &names(&object["Datacenters"]), width)));
+    rows.extend(meta.then(|| meta_rows(object, width)).into_iter().flatten());
+    rows.extend(match (kind, in_list) {
+        (Kind::Role, _) => link_rows(object),
+        (Kind::Policy, false) => vec!["Rules:".into(), value_text(&object["Rules"])],
+        (Kind::AuthMethod, false) => {
+            vec!["Config:".into(), reformat(&object["Config"].to_string(), Some("  "))]
         }
-        Kind::Role => {
-            rows.extend(texts(
-                object,
-                14,
-                if in_list { &["ID", "Description"] } else { &["ID", "Name", "Description"] },
-            ));
-            rows.extend(meta.then(|| meta_rows(object, 14)).into_iter().flatten());
-            rows.extend(link_rows(object));
-        }
-        Kind::Token => {
-            rows = token_head(object, meta);
-            rows.extend(link_rows(object));
-        }
-        Kind::AuthMethod => {
-            let keys = ["Name", "Type", "DisplayName", "Description", "MaxTokenTTL", "TokenLocality"];
-            let is_shown = |key: &&str| object[*key].is_string() || *key == "Description";
-            let keys: Vec<&str> = keys[usize::from(in_list)..].iter().copied().filter(is_shown).collect();
-            rows.extend(texts(object, 15, &keys));
-            rows.extend(meta.then(|| meta_rows(object, 15)).into_iter().flatten());
-            if !in_list {
-                rows.extend(["Config:".into(), reformat(&object["Config"].to_string(), Some("  "))]);
-            }
-        }
-        Kind::BindingRule => {
-            let keys = ["ID", "AuthMethod", "Description", "BindType", "BindName", "Selector"];
-            rows.extend(texts(object, 14, &keys[usize::from(in_list)..]));
-            rows.extend(meta.then(|| meta_rows(object, 14)).into_iter().flatten());
-        }
-    }
+        _ => Vec::new(),
+    });
     rows
 }
 

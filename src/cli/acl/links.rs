@@ -6,68 +6,65 @@ use serde_json::{Value, json};
 use super::{format::Kind, lookup::full_id};
 use crate::{client::Client, failure::Failure};
 
-#[derive(Args, Default)]
+/// The flags for all lists of a token.
+#[derive(Args)]
+pub struct Links {
+    #[command(flatten)]
+    pub policies: PolicyLinks,
+    #[command(flatten)]
+    pub roles: RoleLinks,
+    #[command(flatten)]
+    pub identities: Identities,
+}
+
+#[derive(Args)]
 pub struct PolicyLinks {
     /// ID of a policy, or its beginning (repeatable)
     #[arg(long, value_name = "ID")]
-    policy_id: Vec<String>,
+    pub policy_id: Vec<String>,
     /// name of a policy (repeatable)
     #[arg(long, value_name = "NAME")]
-    policy_name: Vec<String>,
+    pub policy_name: Vec<String>,
 }
 
 #[derive(Args, Default)]
 pub struct RoleLinks {
     /// ID of a role, or its beginning (repeatable)
     #[arg(long, value_name = "ID")]
-    role_id: Vec<String>,
+    pub role_id: Vec<String>,
     /// name of a role (repeatable)
     #[arg(long, value_name = "NAME")]
-    role_name: Vec<String>,
+    pub role_name: Vec<String>,
 }
 
-#[derive(Args, Default)]
+#[derive(Args)]
 pub struct Identities {
     /// service identity: the rights that this service needs, possibly only in some datacenters (repeatable)
     #[arg(long, value_name = "NAME[:DC,DC]")]
-    service_identity: Vec<String>,
+    pub service_identity: Vec<String>,
     /// node identity: the rights that the agent on this node needs (repeatable)
     #[arg(long, value_name = "NAME:DC")]
-    node_identity: Vec<String>,
+    pub node_identity: Vec<String>,
 }
 
 /// Items of the lists in a token or role. Each list has its key in the API.
 pub type Lists = Vec<(&'static str, Vec<Value>)>;
 
-impl PolicyLinks {
+impl Links {
     pub async fn lists(&self, client: &Client) -> Result<Lists, Failure> {
-        Ok(vec![("Policies", links(client, Kind::Policy, &self.policy_id, &self.policy_name).await?)])
-    }
-}
-
-impl RoleLinks {
-    pub async fn lists(&self, client: &Client) -> Result<Lists, Failure> {
-        Ok(vec![("Roles", links(client, Kind::Role, &self.role_id, &self.role_name).await?)])
-    }
-}
-
-impl Identities {
-    pub fn lists(&self) -> Result<Lists, Failure> {
-        let services = self.service_identity.iter().map(|text| service_identity(text));
-        let nodes = self.node_identity.iter().map(|text| node_identity(text));
+        let Links { policies, roles, identities } = self;
+        let services = identities.service_identity.iter().map(|text| service_identity(text));
+        let nodes = identities.node_identity.iter().map(|text| node_identity(text));
         Ok(vec![
+            ("Policies", links(client, Kind::Policy, &policies.policy_id, &policies.policy_name).await?),
+            ("Roles", links(client, Kind::Role, &roles.role_id, &roles.role_name).await?),
             ("ServiceIdentities", services.collect::<Result<_, _>>()?),
             ("NodeIdentities", nodes.collect::<Result<_, _>>()?),
         ])
     }
 }
 
-pub async fn links(
-    client: &Client,
-    kind: Kind,
-    ids: &[String],
-    names: &[String],
-) -> Result<Vec<Value>, Failure> {
+async fn links(client: &Client, kind: Kind, ids: &[String], names: &[String]) -> Result<Vec<Value>, Failure> {
     let mut links = Vec::new();
     for id in ids {
         links.push(json!({ "ID": full_id(client, kind, id).await? }));
@@ -76,7 +73,7 @@ pub async fn links(
     Ok(links)
 }
 
-pub fn service_identity(text: &str) -> Result<Value, Failure> {
+fn service_identity(text: &str) -> Result<Value, Failure> {
     match text.split(':').collect::<Vec<_>>()[..] {
         [name] => Ok(json!({ "ServiceName": name })),
         [name, datacenters] => {
@@ -86,7 +83,7 @@ pub fn service_identity(text: &str) -> Result<Value, Failure> {
     }
 }
 
-pub fn node_identity(text: &str) -> Result<Value, Failure> {
+fn node_identity(text: &str) -> Result<Value, Failure> {
     match text.split(':').collect::<Vec<_>>()[..] {
         [name, datacenter] => Ok(json!({ "NodeName": name, "Datacenter": datacenter })),
         _ => Err(Failure::new(format!("Malformed -node-identity argument: {text:?}"))),

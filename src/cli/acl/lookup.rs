@@ -5,7 +5,7 @@ use std::fs;
 use clap::Args;
 use serde_json::Value;
 
-use super::format::{Format, Kind};
+use super::format::Kind;
 use crate::{
     client::{Client, ClientError, Request},
     failure::{Failure, ResultExt},
@@ -22,15 +22,6 @@ pub struct Selected {
     /// name
     #[arg(long)]
     pub name: Option<String>,
-}
-
-/// Flags of a command that prints a policy or a role.
-#[derive(Args)]
-pub struct Read {
-    #[command(flatten)]
-    pub selected: Selected,
-    #[command(flatten)]
-    pub format: Format,
 }
 
 const ID_BYTES: usize = 36;

@@ -6,6 +6,7 @@ mod binding_rule;
 mod bootstrap;
 mod check;
 mod expanded;
+mod flags;
 mod format;
 mod identities;
 mod links;
@@ -19,8 +20,9 @@ mod token;
 use clap::Subcommand;
 
 use self::{
+    flags::{Update, WithFormat},
     format::{Format, Kind},
-    lookup::{Read, Selected},
+    lookup::Selected,
 };
 use super::{client::WithServers, failure::Outcome};
 
@@ -59,15 +61,15 @@ pub enum AuthMethod {
     Create(WithServers<auth_method::Create>),
     /// Deletes an auth method, its binding rules and all tokens that it has created
     #[command(after_help = "Example: lictor acl auth-method delete -name ci")]
-    Delete(WithServers<auth_method::Delete>),
+    Delete(WithServers<auth_method::Selected>),
     /// Lists all auth methods
     List(WithServers<Format>),
     /// Prints an auth method
     #[command(after_help = "Example: lictor acl auth-method read -name ci")]
-    Read(WithServers<auth_method::Read>),
+    Read(WithServers<WithFormat<auth_method::Selected>>),
     /// Changes an auth method; fields without a flag stay the same
     #[command(after_help = "Example: lictor acl auth-method update -name ci -max-token-ttl 1h")]
-    Update(WithServers<auth_method::Update>),
+    Update(WithServers<Update<(), auth_method::Fields>>),
 }
 
 #[derive(Subcommand)]
@@ -82,17 +84,17 @@ pub enum BindingRule {
     List(WithServers<Format>),
     /// Prints a binding rule
     #[command(after_help = "Example: lictor acl binding-rule read -id 33ba")]
-    Read(WithServers<binding_rule::Read>),
+    Read(WithServers<WithFormat<binding_rule::Selected>>),
     /// Changes a binding rule; fields without a flag stay the same
     #[command(after_help = "Example: lictor acl binding-rule update -id 33ba -bind-name api")]
-    Update(WithServers<binding_rule::Update>),
+    Update(WithServers<Update<binding_rule::Selected, binding_rule::Fields>>),
 }
 
 #[derive(Subcommand)]
 pub enum Policy {
     /// Creates a policy
     #[command(after_help = "Example: lictor acl policy create -name web -rules @web.hcl")]
-    Create(WithServers<policy::Create>),
+    Create(WithServers<WithFormat<policy::Fields>>),
     /// Deletes a policy
     #[command(after_help = "Example: lictor acl policy delete -name web")]
     Delete(WithServers<Selected>),
@@ -100,17 +102,17 @@ pub enum Policy {
     List(WithServers<Format>),
     /// Prints a policy
     #[command(after_help = "Example: lictor acl policy read -name web")]
-    Read(WithServers<Read>),
+    Read(WithServers<WithFormat<Selected>>),
     /// Changes a policy; fields without a flag stay the same
     #[command(after_help = "Example: lictor acl policy update -name web -rules @web.hcl")]
-    Update(WithServers<policy::Update>),
+    Update(WithServers<Update<policy::Id, policy::Fields>>),
 }
 
 #[derive(Subcommand)]
 pub enum Role {
     /// Creates a role
     #[command(after_help = "Example: lictor acl role create -name dev -policy-name web")]
-    Create(WithServers<role::Create>),
+    Create(WithServers<WithFormat<role::Fields>>),
     /// Deletes a role
     #[command(after_help = "Example: lictor acl role delete -name dev")]
     Delete(WithServers<Selected>),
@@ -118,10 +120,10 @@ pub enum Role {
     List(WithServers<Format>),
     /// Prints a role
     #[command(after_help = "Example: lictor acl role read -name dev")]
-    Read(WithServers<Read>),
+    Read(WithServers<WithFormat<Selected>>),
     /// Changes a role; new policies and identities are added to the others
     #[command(after_help = "Example: lictor acl role update -id 7d81 -policy-name db")]
-    Update(WithServers<role::Update>),
+    Update(WithServers<Update<role::Id, role::Fields>>),
 }
 
 #[derive(Subcommand)]
@@ -163,12 +165,12 @@ impl Acl {
             Acl::Policy(Policy::Create(command)) => command.run(policy::create),
             Acl::Policy(Policy::Delete(command)) => delete(Kind::Policy, command),
             Acl::Policy(Policy::List(command)) => list(Kind::Policy, command),
-            Acl::Policy(Policy::Read(command)) => command.run(policy::read),
+            Acl::Policy(Policy::Read(command)) => read(Kind::Policy, command),
             Acl::Policy(Policy::Update(command)) => command.run(policy::update),
             Acl::Role(Role::Create(command)) => command.run(role::create),
             Acl::Role(Role::Delete(command)) => delete(Kind::Role, command),
             Acl::Role(Role::List(command)) => list(Kind::Role, command),
-            Acl::Role(Role::Read(command)) => command.run(role::read),
+            Acl::Role(Role::Read(command)) => read(Kind::Role, command),
             Acl::Role(Role::Update(command)) => command.run(role::update),
             Acl::SetAgentToken(command) => command.run(agent_token::set_agent_token),
             Acl::Token(Token::Clone(command)) => command.run(token::clone),
@@ -183,6 +185,11 @@ impl Acl {
 
 fn list(kind: Kind, command: WithServers<Format>) -> Outcome {
     command.run(async |client, format| requests::list(&client, kind, &format).await)
+}
+
+/// Prints a policy or a role.
+fn read(kind: Kind, command: WithServers<WithFormat<Selected>>) -> Outcome {
+    command.run(async |client, read| requests::read(&client, kind, read.flags, &read.format).await)
 }
 
 /// Deletes a policy or a role.

@@ -1,11 +1,15 @@
-//! Requests that are the same for all kinds of objects: creates, updates, deletes and lists them.
+//! Requests that are the same for all kinds of objects: creates, reads, updates, deletes and lists them.
 
 use serde_json::Value;
 
-use super::format::{Format, Kind};
+use super::{
+    format::{Format, Kind},
+    lookup::{Selected, id_of},
+};
 use crate::{
-    client::{Client, Request},
-    failure::{Outcome, ResultExt},
+    client::{Client, ClientError, Request},
+    failure::{Failure, Outcome, ResultExt},
+    flags::is_set,
     output::print,
 };
 
@@ -39,6 +43,24 @@ impl Kind {
 pub async fn create(client: &Client, kind: Kind, object: &Value, format: &Format) -> Outcome {
     let response = client.ok(Request::put(kind.path()).body(object.to_string())).await;
     format.print(kind, &response.context(&format!("Failed to create new {}", kind.name()))?)
+}
+
+/// Prints a policy or a role. Consul's errors differ between the two.
+pub async fn read(client: &Client, kind: Kind, Selected { id, name }: Selected, format: &Format) -> Outcome {
+    let (field, folder, value) = match (id.filter(is_set), name.filter(is_set)) {
+        (None, Some(name)) => ("name", "name/", name),
+        (id, name) => ("ID", "", id_of(client, kind, id.as_ref(), name.as_ref()).await?),
+    };
+    let text = match (client.ok(Request::get(format!("{}/{folder}{value}", kind.path()))).await, kind) {
+        (Ok(response), _) => return format.print(kind, &response),
+        (Err(ClientError::Status(404, _)), Kind::Role) => format!("Role not found with {field} {value:?}"),
+        (Err(error), Kind::Role) => format!("Error reading role: {error}"),
+        (Err(ClientError::Status(404, _)), _) if field == "name" => {
+            format!("Error policy not found: {value}")
+        }
+        (Err(error), _) => format!("Error reading policy {:?}: {error}", field.to_lowercase() + ":" + &value),
+    };
+    Err(Failure::new(text))
 }
 
 /// Replaces an object and prints it.

@@ -6,18 +6,18 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{
+    flags::set_fields,
     format::{Format, Kind},
-    links::{Identities, Lists, PolicyLinks, RoleLinks, append, links, node_identity, service_identity},
+    links::{Identities, Links, PolicyLinks, RoleLinks, append},
     lookup::full_id,
     requests,
 };
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    flags::{is_set, parse_duration},
+    flags::{duration_text, is_set, parse_duration},
     output::print_error,
 };
-use lictor_catalog::syntax::format_duration;
 
 #[derive(Args)]
 pub struct Create {
@@ -37,11 +37,7 @@ pub struct Create {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     expires_ttl: Option<Duration>,
     #[command(flatten)]
-    policies: PolicyLinks,
-    #[command(flatten)]
-    roles: RoleLinks,
-    #[command(flatten)]
-    identities: Identities,
+    links: Links,
     #[command(flatten)]
     format: Format,
 }
@@ -89,11 +85,7 @@ pub struct Update {
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     #[command(flatten)]
-    policies: PolicyLinks,
-    #[command(flatten)]
-    roles: RoleLinks,
-    #[command(flatten)]
-    identities: Identities,
+    links: Links,
     #[command(flatten)]
     appended: AppendFlags,
     #[command(flatten)]
@@ -164,35 +156,17 @@ impl Selected {
 
 const MISSING: &str = "Must specify the -accessor-id parameter";
 
-async fn lists(
-    client: &Client,
-    policies: &PolicyLinks,
-    roles: &RoleLinks,
-    identities: &Identities,
-) -> Result<Lists, Failure> {
-    Ok([policies.lists(client).await?, roles.lists(client).await?, identities.lists()?].concat())
-}
-
 pub async fn create(client: Client, arguments: Create) -> Outcome {
-    let Create { accessor, secret, description, local, expires_ttl, policies, roles, identities, format } =
-        arguments;
-    let lists = lists(&client, &policies, &roles, &identities).await?;
+    let Create { accessor, secret, description, local, expires_ttl, links, format } = arguments;
+    let lists = links.lists(&client).await?;
     if lists.iter().all(|(_, items)| items.is_empty()) {
         return Err(Failure::new(
             "Cannot create a token without specifying -policy-name, -policy-id, -role-name, -role-id, -service-identity, or -node-identity at least once",
         ));
     }
     let mut body = json!({ "Local": local });
-    let ttl = expires_ttl.map(|ttl| format_duration(i64::try_from(ttl.as_nanos()).unwrap_or(i64::MAX)));
-    let texts = [
-        ("AccessorID", accessor),
-        ("SecretID", secret),
-        ("Description", description),
-        ("ExpirationTTL", ttl),
-    ];
-    for (key, value) in texts {
-        value.into_iter().for_each(|value| body[key] = value.into());
-    }
+    set_fields(&mut body, &[("AccessorID", accessor), ("SecretID", secret), ("Description", description)]);
+    set_fields(&mut body, &[("ExpirationTTL", expires_ttl.map(duration_text))]);
     append(&mut body, lists);
     requests::create(&client, Kind::Token, &body, &format).await
 }
@@ -225,11 +199,11 @@ pub async fn clone(client: Client, CloneToken { selected, description, format }:
 
 /// Changes only what flags name.
 pub async fn update(client: Client, arguments: Update) -> Outcome {
-    let Update { selected, description, policies, roles, identities, appended, merge, format } = arguments;
+    let Update { selected, description, links, appended, merge, format } = arguments;
     let missing = "Cannot update a token without specifying the -accessor-id parameter";
     let accessor = selected.accessor(&client, missing).await?;
-    let given = lists(&client, &policies, &roles, &identities).await?;
-    let appended = appended.lists(&client).await?;
+    let given = links.lists(&client).await?;
+    let appended = appended.into_links().lists(&client).await?;
     for ((key, given), (_, appended)) in given.iter().zip(&appended) {
         if !given.is_empty() && !appended.is_empty() {
             return Err(Failure::new(conflict(key)));
@@ -239,31 +213,23 @@ pub async fn update(client: Client, arguments: Update) -> Outcome {
     let mut token: Value = client.read(Request::get(&path)).await.context("Error reading token")?;
     // The secret cannot change, and may be hidden from the caller.
     token.as_object_mut().into_iter().for_each(|token| drop(token.remove("SecretID")));
-    description.into_iter().for_each(|description| token["Description"] = description.into());
-    for (key, items) in given.iter().filter(|(_, items)| !items.is_empty()) {
-        if !merge.includes(key) {
-            token[*key] = Value::Null;
-        }
-        append(&mut token, vec![(*key, items.clone())]);
+    set_fields(&mut token, &[("Description", description)]);
+    for (key, _) in given.iter().filter(|(key, items)| !items.is_empty() && !merge.includes(key)) {
+        token[*key] = Value::Null;
     }
-    append(&mut token, appended);
+    append(&mut token, [given, appended].concat());
     let response = client.ok(Request::put(path).body(token.to_string())).await;
     format.print(Kind::Token, &response.context(&format!("Failed to update token {accessor}"))?)
 }
 
 impl AppendFlags {
-    async fn lists(&self, client: &Client) -> Result<Lists, Failure> {
-        let services = self.append_service_identity.iter().map(|text| service_identity(text));
-        let nodes = self.append_node_identity.iter().map(|text| node_identity(text));
-        Ok(vec![
-            (
-                "Policies",
-                links(client, Kind::Policy, &self.append_policy_id, &self.append_policy_name).await?,
-            ),
-            ("Roles", links(client, Kind::Role, &self.append_role_id, &self.append_role_name).await?),
-            ("ServiceIdentities", services.collect::<Result<_, _>>()?),
-            ("NodeIdentities", nodes.collect::<Result<_, _>>()?),
-        ])
+    fn into_links(self) -> Links {
+        let (service_identity, node_identity) = (self.append_service_identity, self.append_node_identity);
+        Links {
+            policies: PolicyLinks { policy_id: self.append_policy_id, policy_name: self.append_policy_name },
+            roles: RoleLinks { role_id: self.append_role_id, role_name: self.append_role_name },
+            identities: Identities { service_identity, node_identity },
+        }
     }
 }
 
