@@ -59,8 +59,8 @@ pub struct ForceLeave {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Member {
-    name: String,
+pub struct Member {
+    pub name: String,
     addr: String,
     port: u16,
     tags: BTreeMap<String, String>,
@@ -68,12 +68,22 @@ struct Member {
 }
 
 impl Member {
-    fn tag(&self, name: &str) -> &str {
+    pub fn tag(&self, name: &str) -> &str {
         self.tags.get(name).map_or("", String::as_str)
     }
 
-    fn is_server(&self) -> bool {
+    pub fn is_server(&self) -> bool {
         self.tag("role") == "consul"
+    }
+
+    pub fn status(&self) -> &'static str {
+        status_name(Some(self.status))
+    }
+
+    /// Returns the address of the member with one of its ports.
+    pub fn address(&self, port: &str) -> String {
+        let ip = &self.addr;
+        if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
     }
 
     /// Returns the last columns of the table without `-detailed`.
@@ -121,11 +131,10 @@ pub async fn members(client: Client, arguments: Members) -> Outcome {
     let columns = if arguments.detailed { "Tags" } else { "Type\tBuild\tProtocol\tDC\tPartition\tSegment" };
     let mut lines = vec![format!("Node\tAddress\tStatus\t{columns}")];
     lines.extend(members.iter().map(|member| {
-        let Member { name, addr, port, tags, status } = member;
-        let address = if addr.contains(':') { format!("[{addr}]:{port}") } else { format!("{addr}:{port}") };
+        let Member { name, port, tags, .. } = member;
         let tags = tags.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
         let columns = if arguments.detailed { tags } else { member.columns() };
-        format!("{name}\t{address}\t{}\t{columns}", status_name(Some(*status)))
+        format!("{name}\t{}\t{}\t{columns}", member.address(&port.to_string()), member.status())
     }));
     print(table(&lines))
 }

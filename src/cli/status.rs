@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
+    members::Member,
     output::{OutputFormat, print, print_json, table},
     problems::{self, Problem},
 };
@@ -108,26 +109,20 @@ pub async fn status(client: Client, output: OutputFormat) -> Outcome {
 }
 
 async fn servers(client: &Client) -> Result<Servers, Failure> {
-    let members: Vec<Value> =
+    let members: Vec<Member> =
         client.read(Request::get("/v1/agent/members")).await.context("Error reading the members")?;
     let leader = client.read(Request::get("/v1/status/leader").deadline(LEADER_TIMEOUT)).await;
     let leader: String = leader.unwrap_or_default();
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    let is_server = |member: &&Value| member["Tags"]["role"] == "consul" && member["Status"] != LEFT;
-    let server = |member: &Value| {
-        let (ip, port) = (text(&member["Addr"]), text(&member["Tags"]["port"]));
-        let address = if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
-        Server { name: text(&member["Name"]), address, is_alive: member["Status"] == ALIVE }
+    let is_server = |member: &&Member| member.is_server() && member.status() != "left";
+    let server = |member: &Member| {
+        let address = member.address(member.tag("port"));
+        Server { name: member.name.clone(), address, is_alive: member.status() == "alive" }
     };
     let mut all: Vec<Server> = members.iter().filter(is_server).map(server).collect();
     all.sort_by(|a, b| a.name.cmp(&b.name));
     let name = all.iter().find(|server| server.address == leader).map(|server| server.name.clone());
     Ok(Servers { all, leader: name.unwrap_or(leader) })
 }
-
-/// Numbers of the states of members.
-const ALIVE: u64 = 1;
-const LEFT: u64 = 3;
 
 impl Server {
     fn to_json(&self) -> Value {
