@@ -51,6 +51,7 @@ use lictor_io::{
     },
     task::spawn,
 };
+use lictor_raft::rpc::ErrorKind;
 
 pub use request::Request;
 pub use tls::TlsFlags;
@@ -143,6 +144,8 @@ pub struct Response {
     pub index: u64,
     /// Whether the response lacks results that the access token does not permit reading.
     pub is_filtered: bool,
+    /// The name of the [`ErrorKind`] of a failed request. Released agents and Consul send none.
+    pub error_kind: Option<String>,
     pub body: Bytes,
 }
 
@@ -361,11 +364,11 @@ impl Client {
             |reason: String| ClientError::Failed(format!("{}: {reason}", self.display_request(&request)));
         let whole = async {
             let (response, connection) = self.exchange(&request).await?;
-            let index = response.headers().get("x-consul-index");
-            let index = index.and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
-            let code = response.status().as_u16();
-            let is_filtered = response.headers().get("x-consul-results-filtered-by-acls");
-            let is_filtered = is_filtered.is_some_and(|value| value == "true");
+            let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
+            let index = header("x-consul-index").and_then(|value| value.parse().ok()).unwrap_or(0);
+            let (code, error_kind) =
+                (response.status().as_u16(), header(ErrorKind::HEADER).map(String::from));
+            let is_filtered = header("x-consul-results-filtered-by-acls") == Some("true");
             if is_filtered && !self.omits_hidden_warning.replace(true) {
                 print_error(
                     "Some results are hidden, because the access token does not permit reading them.",
@@ -374,7 +377,7 @@ impl Client {
             let body =
                 response.into_body().collect().await.map_err(|error| failed(error_cause(&error)))?.to_bytes();
             self.idle.borrow_mut().push(connection);
-            Ok(Response { code, index, is_filtered, body })
+            Ok(Response { code, index, is_filtered, error_kind, body })
         };
         timeout(request.deadline, whole).await.unwrap_or_else(|_| Err(failed(TIMEOUT_MESSAGE.into())))
     }

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde_json::Value;
 
 use super::{
     plan::{BYTES_MAX, NodeChange, OPERATIONS_MAX},
     steps::Steps,
 };
 use crate::client::{Client, ClientError, Request};
+use lictor_raft::rpc::ErrorKind;
 
 /// Result of writing changes.
 #[derive(Debug, Default, PartialEq)]
@@ -22,16 +23,11 @@ pub struct WriteResult {
     pub has_more: bool,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Rejection {
-    errors: Vec<OperationError>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct OperationError {
-    what: String,
+/// The first error of a transaction that lictor has rejected.
+pub struct Rejection {
+    pub text: String,
+    /// Whether a record has changed since it was read.
+    is_outdated: bool,
 }
 
 /// Writes the changes in their order.
@@ -78,7 +74,7 @@ impl WriteResult {
             // The first operation checks that the node is still a copy.
             match commit(client, operations[..1].iter().chain(&operations[range.clone()])).await? {
                 None => self.has_more |= is_partial,
-                Some(error) if is_outdated(&error) => {
+                Some(error) if error.is_outdated => {
                     self.add_error(node, node.clone(), error);
                     break;
                 }
@@ -88,17 +84,13 @@ impl WriteResult {
         Ok(())
     }
 
-    fn add_error(&mut self, node: &str, object: String, error: String) {
-        if is_outdated(&error) {
+    fn add_error(&mut self, node: &str, object: String, error: Rejection) {
+        if error.is_outdated {
             self.outdated.push(node.into());
         } else {
-            self.rejected.insert(object, error);
+            self.rejected.insert(object, error.text);
         }
     }
-}
-
-fn is_outdated(error: &str) -> bool {
-    error.ends_with("index is stale")
 }
 
 /// Returns how many of these groups of operations fit into one transaction. This is at least one.
@@ -116,18 +108,22 @@ pub fn batch_length<'a>(groups: impl Iterator<Item = &'a [String]>) -> usize {
 pub async fn commit<'a>(
     client: &Client,
     operations: impl IntoIterator<Item = &'a String>,
-) -> Result<Option<String>, ClientError> {
+) -> Result<Option<Rejection>, ClientError> {
     let operations: Vec<&str> = operations.into_iter().map(String::as_str).collect();
     let body = format!("[{}]", operations.join(","));
-    match client.ok(Request::put("/v1/txn").body(body)).await {
-        Ok(_) => Ok(None),
-        Err(ClientError::Status(409, body)) => {
-            let rejection: Option<Rejection> = serde_json::from_str(&body).ok();
-            let first = rejection.and_then(|rejection| rejection.errors.into_iter().next());
-            Ok(Some(first.map_or(body, |error| error.what)))
+    let response = client.send(Request::put("/v1/txn").body(body)).await?;
+    match response.code {
+        200 => Ok(None),
+        409 => {
+            let body: Value = response.read().unwrap_or_default();
+            let text = body["Errors"][0]["What"].as_str().map_or_else(|| response.text(), String::from);
+            let kind = ErrorKind::received(response.error_kind.as_deref(), &text);
+            Ok(Some(Rejection { text, is_outdated: kind == ErrorKind::StaleIndex }))
         }
         // An object that lictor cannot store.
-        Err(ClientError::Status(code @ 400..500, body)) => Ok(Some(format!("{body} (status {code})"))),
-        Err(error) => Err(error),
+        code @ 400..500 => {
+            Ok(Some(Rejection { text: format!("{} (status {code})", response.text()), is_outdated: false }))
+        }
+        code => Err(ClientError::Status(code, response.text())),
     }
 }

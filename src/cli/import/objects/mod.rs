@@ -166,7 +166,7 @@ async fn write(
         rest = after;
         if commit(client, batch.iter().map(|(_, operation)| operation)).await?.is_some() {
             for (object, operation) in batch {
-                commit(client, [operation]).await?.inspect(|error| report_error(object, error));
+                commit(client, [operation]).await?.inspect(|error| report_error(object, &error.text));
             }
         }
         steps.add(batch.len());
