@@ -74,6 +74,32 @@ pub enum OpResult {
 pub struct OpError {
     pub at: usize,
     pub what: String,
+    /// Whether a conditional write has found another index. `None` in the errors of older servers, which do not send it.
+    #[serde(default)]
+    pub is_stale: Option<bool>,
+}
+
+/// Reason why an operation has failed.
+enum Fault {
+    /// A conditional write has found another index. The text names the action, such as `set key "a"`.
+    Stale(String),
+    Other(String),
+}
+
+impl<T: Into<String>> From<T> for Fault {
+    fn from(text: T) -> Fault {
+        Fault::Other(text.into())
+    }
+}
+
+impl Fault {
+    fn into_error(self, at: usize) -> OpError {
+        let (what, is_stale) = match self {
+            Fault::Stale(action) => (format!("failed to {action}, index is stale"), true),
+            Fault::Other(text) => (text, false),
+        };
+        OpError { at, what, is_stale: Some(is_stale) }
+    }
 }
 
 impl KvOp {
@@ -153,7 +179,7 @@ impl Catalog {
                 Op::Service { verb, node, service } => write.service_op(verb, &node, *service, &mut results),
                 Op::Check { verb, check } => write.check_op(verb, *check, &mut results),
             };
-            errors.extend(done.err().map(|what| OpError { at, what }));
+            errors.extend(done.err().map(|fault| fault.into_error(at)));
         }
         write.update_virtual_addresses();
         let changes = write.finish();
@@ -162,7 +188,7 @@ impl Catalog {
 }
 
 impl Write<'_> {
-    fn kv_op(&mut self, op: KvOp, results: &mut Vec<OpResult>) -> Result<(), String> {
+    fn kv_op(&mut self, op: KvOp, results: &mut Vec<OpResult>) -> Result<(), Fault> {
         let KvOp { verb, key, value, flags, index, session } = op;
         if key.is_empty() && !matches!(&*verb, "get-tree" | "delete-tree") {
             return Err("Must provide key".into());
@@ -182,18 +208,19 @@ impl Write<'_> {
                 let known = id.filter(|id| self.catalog.session(*id).is_some());
                 KvVerb::Lock(known.ok_or_else(|| format!("invalid session \"{session}\""))?)
             }
-            _ => return self.kv_read(&verb, &key, entry, index, &session, results),
+            _ => return Ok(self.kv_read(&verb, &key, entry, index, &session, results)?),
         };
         let error = match write {
-            KvVerb::Set | KvVerb::Cas(_) => format!("failed to set key \"{key}\", index is stale"),
+            KvVerb::Set | KvVerb::Cas(_) => Fault::Stale(format!("set key \"{key}\"")),
             KvVerb::Lock(_) if self.catalog.lock_delay(&key).is_some() => {
-                format!("failed to lock key \"{key}\" due to lock delay")
+                format!("failed to lock key \"{key}\" due to lock delay").into()
             }
-            KvVerb::Lock(_) => format!("failed to lock key \"{key}\", lock is already held"),
+            KvVerb::Lock(_) => format!("failed to lock key \"{key}\", lock is already held").into(),
             KvVerb::Unlock(_) => {
                 format!("failed to unlock key \"{key}\", lock isn't held, or is held by another session")
+                    .into()
             }
-            _ => format!("failed to delete key \"{key}\", index is stale"),
+            _ => Fault::Stale(format!("delete key \"{key}\"")),
         };
         let write = KvWrite { verb: write, key: key.clone(), value, flags };
         if !self.kv(write).map_err(|refusal| refusal.to_string())? {
@@ -246,7 +273,7 @@ impl Write<'_> {
         Ok(())
     }
 
-    fn node_op(&mut self, verb: RowVerb, node: Node, results: &mut Vec<OpResult>) -> Result<(), String> {
+    fn node_op(&mut self, verb: RowVerb, node: Node, results: &mut Vec<OpResult>) -> Result<(), Fault> {
         let name = node.name.clone();
         let current = match node.id.filter(|_| name.is_empty()) {
             Some(id) => self.catalog.node_by_id(id).cloned(),
@@ -254,13 +281,13 @@ impl Write<'_> {
         };
         let modified = current.as_ref().map(|node_entry| node_entry.node().modified);
         match verb {
-            RowVerb::Unknown(verb) => return Err(format!("unknown Node verb \"{verb}\"")),
+            RowVerb::Unknown(verb) => return Err(format!("unknown Node verb \"{verb}\"").into()),
             RowVerb::Get => {
                 let current = current.ok_or_else(|| format!("node \"{name}\" doesn't exist"))?;
                 results.push(OpResult::Node(current.node().clone()));
             }
             RowVerb::Cas if !is_current(modified, node.modified) => {
-                return Err(format!("failed to set node \"{name}\", index is stale"));
+                return Err(Fault::Stale(format!("set node \"{name}\"")));
             }
             RowVerb::Set | RowVerb::Cas => {
                 self.register_node(node, false).map_err(|refusal| refusal.to_string())?;
@@ -271,7 +298,7 @@ impl Write<'_> {
                 );
             }
             RowVerb::DeleteCas if modified.is_some_and(|modified| modified != node.modified) => {
-                return Err(format!("failed to delete node \"{name}\", index is stale"));
+                return Err(Fault::Stale(format!("delete node \"{name}\"")));
             }
             RowVerb::Delete | RowVerb::DeleteCas => {
                 if let Some(current) = current {
@@ -288,23 +315,23 @@ impl Write<'_> {
         node: &Text,
         mut service: Service,
         results: &mut Vec<OpResult>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Fault> {
         service.id = service.id_or_name().clone();
         let (id, key) = (service.id.clone(), fold_key(node));
         let current = self.instance(&key, &id);
         let modified = current.as_ref().map(|current| current.service.modified);
         let writes = !matches!(verb, RowVerb::Get | RowVerb::Unknown(_));
         if writes && service.name.is_empty() {
-            return Err(Refusal::NoServiceName.to_string());
+            return Err(Refusal::NoServiceName.to_string().into());
         }
         match verb {
-            RowVerb::Unknown(verb) => return Err(format!("unknown Service verb \"{verb}\"")),
+            RowVerb::Unknown(verb) => return Err(format!("unknown Service verb \"{verb}\"").into()),
             RowVerb::Get => {
                 let missing = || format!("service \"{id}\" on node \"{node}\" doesn't exist");
                 results.push(OpResult::Service(current.ok_or_else(missing)?.service.clone()));
             }
             RowVerb::Cas if !is_current(modified, service.modified) => {
-                return Err(format!("failed to set service \"{id}\" on node \"{node}\", index is stale"));
+                return Err(Fault::Stale(format!("set service \"{id}\" on node \"{node}\"")));
             }
             RowVerb::Set | RowVerb::Cas => {
                 let node_entry = self.find_node(&key)?.node().clone();
@@ -315,25 +342,25 @@ impl Write<'_> {
                 );
             }
             RowVerb::DeleteCas if modified.is_some_and(|modified| modified != service.modified) => {
-                return Err(format!("failed to delete service \"{id}\" on node \"{node}\", index is stale"));
+                return Err(Fault::Stale(format!("delete service \"{id}\" on node \"{node}\"")));
             }
             RowVerb::Delete | RowVerb::DeleteCas => self.remove_service(&key, &id),
         }
         Ok(())
     }
 
-    fn check_op(&mut self, verb: RowVerb, check: Check, results: &mut Vec<OpResult>) -> Result<(), String> {
+    fn check_op(&mut self, verb: RowVerb, check: Check, results: &mut Vec<OpResult>) -> Result<(), Fault> {
         let (id, node, key) = (check.id.clone(), check.node.clone(), fold_key(&check.node));
         let current = self.find_check(&key, &id);
         let modified = current.as_ref().map(|current| current.modified);
         match verb {
-            RowVerb::Unknown(verb) => return Err(format!("unknown Check verb \"{verb}\"")),
+            RowVerb::Unknown(verb) => return Err(format!("unknown Check verb \"{verb}\"").into()),
             RowVerb::Get => {
                 let missing = || format!("check \"{id}\" on node \"{node}\" doesn't exist");
                 results.push(OpResult::Check(current.ok_or_else(missing)?));
             }
             RowVerb::Cas if !is_current(modified, check.modified) => {
-                return Err(format!("failed to set check \"{id}\" on node \"{node}\", index is stale"));
+                return Err(Fault::Stale(format!("set check \"{id}\" on node \"{node}\"")));
             }
             RowVerb::Set | RowVerb::Cas => {
                 let node_entry = self.find_node(&key)?;
@@ -341,13 +368,13 @@ impl Write<'_> {
                     return Err("Missing service registration".into());
                 }
                 if id.is_empty() {
-                    return Err(Refusal::NoCheckId(node).to_string());
+                    return Err(Refusal::NoCheckId(node).to_string().into());
                 }
                 self.put_checks(&key, vec![check]);
                 results.extend(self.find_check(&key, &id).map(OpResult::Check));
             }
             RowVerb::DeleteCas if modified.is_some_and(|modified| modified != check.modified) => {
-                return Err(format!("failed to delete check \"{id}\" on node \"{node}\", index is stale"));
+                return Err(Fault::Stale(format!("delete check \"{id}\" on node \"{node}\"")));
             }
             RowVerb::Delete | RowVerb::DeleteCas => self.remove_check(&key, &id),
         }

@@ -21,6 +21,7 @@ use lictor_catalog::{
     syntax::decode::{Ignored, Malformed, Object, from_body, keys},
 };
 use lictor_cluster::Repeat;
+use lictor_raft::rpc::ErrorKind;
 
 const BATCH: BodyRule = BodyRule {
     bytes_max: |limits| limits.txn_bytes_max.max(limits.kv_value_bytes_max),
@@ -67,7 +68,7 @@ async fn txn(call: Call) -> Outcome {
     check_limits(&ops, call.api.settings.load().limits.kv_value_bytes_max)?;
     let denied = denied_lists(&call, &ops);
     if !denied.is_empty() {
-        return Ok(refusal(|json| write_faults(json, &denied)));
+        return Ok(refusal(&denied, |_| ()));
     }
     if ops.is_empty() {
         return Ok(results(&[]));
@@ -83,7 +84,7 @@ async fn txn(call: Call) -> Outcome {
         return read_only(&call, found, bytes_max);
     }
     if !denied.is_empty() {
-        return Ok(refusal(|json| write_faults(json, &denied)));
+        return Ok(refusal(&denied, |_| ()));
     }
     // Servers apply a transaction whatever the size of its results, because older ones know no limit.
     if ops.iter().any(returns_stored_data)
@@ -104,7 +105,7 @@ async fn txn(call: Call) -> Outcome {
             }
             Answer::Done | Answer::NotDone => results(&[]),
         }),
-        Err(Refusal::Txn(faults)) => Ok(refusal(|json| write_faults(json, &faults))),
+        Err(Refusal::Txn(faults)) => Ok(refusal(&faults, |_| ())),
         Err(other) => Err(other.into()),
     }
 }
@@ -141,10 +142,7 @@ fn read_only(call: &Call, found: Result<Vec<OpResult>, Vec<OpError>>, bytes_max:
                 });
             })
         }
-        Err(faults) => refusal(|json| {
-            write_faults(json, &faults);
-            meta(json);
-        }),
+        Err(faults) => refusal(&faults, meta),
     };
     Ok(reply.with_contact(contact))
 }
@@ -174,7 +172,7 @@ fn denied_lists(call: &Call, ops: &[Op]) -> Vec<OpError> {
     let needs_right = call.api.cluster.acls().is_some_and(|acls| acls.settings().key_list_policy);
     let denied = lists(ops).filter(|_| needs_right).filter_map(|(at, prefix)| {
         let error = call.check(Resource::Key, Operation::List, &**prefix).err()?;
-        Some(OpError { at, what: error.text })
+        Some(OpError { at, what: error.text, is_stale: Some(false) })
     });
     denied.collect()
 }
@@ -256,10 +254,20 @@ fn results(found: &[OpResult]) -> Reply {
     Reply::json(|json| json.object(|json| txn_results::write(json, found)))
 }
 
-fn refusal(fill: impl FnOnce(&mut Json)) -> Reply {
+/// Returns the response to a failed transaction, with the kind of its first error. `meta` adds keys to the body.
+fn refusal(faults: &[OpError], meta: impl FnOnce(&mut Json)) -> Reply {
     let mut json = Json::default();
-    json.object(fill);
-    Reply::new(StatusCode::CONFLICT, Body::Json(json.into_bytes()))
+    json.object(|json| {
+        write_faults(json, faults);
+        meta(json);
+    });
+    let reply = Reply::new(StatusCode::CONFLICT, Body::Json(json.into_bytes()));
+    match faults.first().and_then(|fault| fault.is_stale) {
+        Some(true) => reply.with_static(ErrorKind::HEADER, ErrorKind::StaleIndex.as_str()),
+        Some(false) => reply.with_static(ErrorKind::HEADER, ErrorKind::Other.as_str()),
+        // An older leader has applied the transaction, so only the text shows the kind.
+        None => reply,
+    }
 }
 
 fn write_faults(json: &mut Json, faults: &[OpError]) {
