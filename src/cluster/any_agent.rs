@@ -136,8 +136,8 @@ impl Cluster {
         token: Option<&Secret>,
     ) -> Result<Reply, WriteError> {
         match self.server() {
-            Some(server) => Box::pin(server.propose_for(sender, command, token)).await,
-            None => Ok(Box::pin(self.rpc.propose(&command, &token.cloned().unwrap_or_default())).await?),
+            Some(server) => server.propose_for(sender, command, token).await,
+            None => Ok(self.rpc.propose(&command, &token.cloned().unwrap_or_default()).await?),
         }
     }
 

@@ -66,6 +66,5 @@ pub use tokens::{
 pub use write_error::{WriteError, affects_all_calls};
 
 pub use grpc_endpoints::GrpcEndpoint;
-pub use lictor_raft::ArchiveForm;
 pub use proxy_streams::OpenStream;
 pub use sign_error::SignError;

@@ -33,7 +33,7 @@ impl Cluster {
         let (request, token, datacenter) = (request.into(), token.clone(), datacenter.into());
         let request = SignRequest { request, token, datacenter, ..SignRequest::default() };
         let response = match self.server() {
-            Some(server) => Box::pin(server.sign(Sender::Client, request)).await?,
+            Some(server) => server.sign(Sender::Client, request).await?,
             None => self.rpc.sign(&request).await?,
         };
         response.signed.ok_or(SignError::RateLimited)

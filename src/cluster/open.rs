@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::watch,
     task::{JoinHandle, JoinSet},
@@ -61,7 +62,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns an error if the stored data cannot be opened.
-    pub async fn open(
+    pub fn open(
         identity: Arc<Identity>,
         members: watch::Receiver<Members>,
         rpc: rpc::Settings,
@@ -69,48 +70,54 @@ impl Cluster {
         folder: Option<&Path>,
         acls: Option<AclSettings>,
         server: Option<ServerSettings>,
-    ) -> Result<(Arc<Cluster>, ClusterTasks), String> {
-        let (stop, rpc_settings) = (CancellationToken::new(), rpc);
-        let rpc = rpc::Client::new(rpc_settings.clone(), stop.clone());
-        let datacenters = Arc::new(match server {
-            Some(_) => Datacenters::new(rpc_settings, stop.clone()),
-            None => Datacenters::of_client_agent(rpc.clone(), stop.clone()),
-        });
-        let setup = Setup { identity, members, rpc, tokens: AgentTokens::default(), acls, datacenters, stop };
-        let (mut raft, mut raft_task, mut replica) = (None, None, None);
-        let (resolver, role) = match server {
-            Some(settings) => {
-                let (server, task) = Server::open(&setup, settings).await?;
-                (raft, raft_task) = (Some(server.raft().clone()), Some(task));
-                (server.tokens.clone(), Role::Server(server))
-            }
-            None => {
-                let client = ClientAgent::open(&setup, replicas.bytes_max, folder).await;
-                replica = Some(client.replica().clone());
-                (TokenResolver::new(&setup, Arc::new(client.replica().clone()), None), Role::Client(client))
-            }
-        };
-        let Setup { identity, members, rpc, tokens, acls, datacenters, stop } = setup;
-        let token = DnsToken::new(tokens, acls.is_some()).for_other_datacenters(raft.clone());
-        let (bytes_max, folder) = (replicas.others_bytes_max, folder.map(Path::to_path_buf));
-        let others =
-            DatacenterReplicas::new(datacenters.clone(), replica, rpc.clone(), token, bytes_max, folder);
-        let cluster = Cluster {
-            identity,
-            members,
-            role,
-            rpc: rpc.clone(),
-            servers_changed: watch::Sender::new(0),
-            ready: watch::Sender::new(raft.is_none()),
-            admission: Admission::new(raft.as_ref().map(Raft::leadership)),
-            resolver,
-            datacenters,
-            datacenter_replicas: Mutex::new(Some(others)),
-            is_mesh_enabled: Default::default(),
-            ignores_central_config: Default::default(),
-            ignored_keys: Mutex::default(),
-        };
-        Ok((Arc::new(cluster), ClusterTasks { raft: raft_task, rpc, stop }))
+    ) -> BoxFuture<'_, Result<(Arc<Cluster>, ClusterTasks), String>> {
+        Box::pin(async move {
+            let (stop, rpc_settings) = (CancellationToken::new(), rpc);
+            let rpc = rpc::Client::new(rpc_settings.clone(), stop.clone());
+            let datacenters = Arc::new(match server {
+                Some(_) => Datacenters::new(rpc_settings, stop.clone()),
+                None => Datacenters::of_client_agent(rpc.clone(), stop.clone()),
+            });
+            let setup =
+                Setup { identity, members, rpc, tokens: AgentTokens::default(), acls, datacenters, stop };
+            let (mut raft, mut raft_task, mut replica) = (None, None, None);
+            let (resolver, role) = match server {
+                Some(settings) => {
+                    let (server, task) = Server::open(&setup, settings).await?;
+                    (raft, raft_task) = (Some(server.raft().clone()), Some(task));
+                    (server.tokens.clone(), Role::Server(server))
+                }
+                None => {
+                    let client = ClientAgent::open(&setup, replicas.bytes_max, folder).await;
+                    replica = Some(client.replica().clone());
+                    (
+                        TokenResolver::new(&setup, Arc::new(client.replica().clone()), None),
+                        Role::Client(client),
+                    )
+                }
+            };
+            let Setup { identity, members, rpc, tokens, acls, datacenters, stop } = setup;
+            let token = DnsToken::new(tokens, acls.is_some()).for_other_datacenters(raft.clone());
+            let (bytes_max, folder) = (replicas.others_bytes_max, folder.map(Path::to_path_buf));
+            let others =
+                DatacenterReplicas::new(datacenters.clone(), replica, rpc.clone(), token, bytes_max, folder);
+            let cluster = Cluster {
+                identity,
+                members,
+                role,
+                rpc: rpc.clone(),
+                servers_changed: watch::Sender::new(0),
+                ready: watch::Sender::new(raft.is_none()),
+                admission: Admission::new(raft.as_ref().map(Raft::leadership)),
+                resolver,
+                datacenters,
+                datacenter_replicas: Mutex::new(Some(others)),
+                is_mesh_enabled: Default::default(),
+                ignores_central_config: Default::default(),
+                ignored_keys: Mutex::default(),
+            };
+            Ok((Arc::new(cluster), ClusterTasks { raft: raft_task, rpc, stop }))
+        })
     }
 
     /// Starts the tasks that connect this agent with the catalog. [`Cluster::ready`] says when there is a leader.

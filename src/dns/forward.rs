@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -194,53 +195,58 @@ impl ForwardHandler {
     /// # Errors
     /// If the packet is not a query, if the settings cannot be decoded, if the token is invalid, or if the query is for
     /// a server of another datacenter.
-    pub async fn answer(&self, query: ForwardedQuery) -> Result<Option<ForwardedResponse>, AnswerError> {
-        let own_datacenter = self.published.settings.load().datacenter.clone();
-        if !query.datacenter.is_empty() && *query.datacenter != *own_datacenter {
-            let ForwardedQuery { datacenter, .. } = query;
-            let error = format!("this server is in the datacenter {own_datacenter}, not in {datacenter}");
-            return Err(error.into());
-        }
-        if query.target.as_ref().is_some_and(|target| !target.is_valid()) {
-            return Err(AnswerError::InvalidQuery("the filter of the target is invalid".into()));
-        }
-        let settings = self.settings(&query.settings, own_datacenter)?;
-        let token = query.token.clone().unwrap_or_default();
-        let Some(mut readable) = self.readable(token).await? else { return Ok(None) };
-        let stored_token = query.prepared_query.as_ref().map(|query| Secret(query.token.clone()));
-        if let Some(token) = stored_token.filter(|token| !token.0.is_empty()) {
-            let Some(other) = self.readable_for_query(token, readable).await? else { return Ok(None) };
-            readable = other;
-        }
-        let mut result = self.answer_here(&query, &settings, &readable, Forwarding::OtherDatacenters)?;
-        if let LocalResult::QueryToken(token) = result {
-            let Some(other) = self.readable_for_query(token, readable).await? else { return Ok(None) };
-            readable = other;
-            result = self.answer_here(&query, &settings, &readable, Forwarding::OtherDatacenters)?;
-        }
-        let datacenter = match result {
-            LocalResult::Response(response) => return Ok(Some(response)),
-            LocalResult::Incomplete | LocalResult::QueryToken(_) => return Ok(None),
-            LocalResult::Elsewhere(datacenter) => datacenter,
-            LocalResult::Failover(failover) => {
-                let found = forward_in_order(&*self.forwarder, &failover, &query).await;
-                let otherwise = || {
-                    let (reply, name_is_missing) = (failover.otherwise.into(), failover.name_is_missing);
-                    ForwardedResponse { reply, name_is_missing, ..ForwardedResponse::default() }
-                };
-                return Ok(Some(found.unwrap_or_else(otherwise)));
+    pub fn answer(
+        &self,
+        query: ForwardedQuery,
+    ) -> BoxFuture<'_, Result<Option<ForwardedResponse>, AnswerError>> {
+        Box::pin(async move {
+            let own_datacenter = self.published.settings.load().datacenter.clone();
+            if !query.datacenter.is_empty() && *query.datacenter != *own_datacenter {
+                let ForwardedQuery { datacenter, .. } = query;
+                let error = format!("this server is in the datacenter {own_datacenter}, not in {datacenter}");
+                return Err(error.into());
             }
-        };
-        match self.forwarder.ask(ForwardedQuery { datacenter, ..query.clone() }).await {
-            Ok(response) => Ok(Some(response)),
-            Err(error) => {
-                let forwarding = Forwarding::Failed(error.ede());
-                match self.answer_here(&query, &settings, &readable, forwarding)? {
-                    LocalResult::Response(response) => Ok(Some(response)),
-                    _ => Ok(None),
+            if query.target.as_ref().is_some_and(|target| !target.is_valid()) {
+                return Err(AnswerError::InvalidQuery("the filter of the target is invalid".into()));
+            }
+            let settings = self.settings(&query.settings, own_datacenter)?;
+            let token = query.token.clone().unwrap_or_default();
+            let Some(mut readable) = self.readable(token).await? else { return Ok(None) };
+            let stored_token = query.prepared_query.as_ref().map(|query| Secret(query.token.clone()));
+            if let Some(token) = stored_token.filter(|token| !token.0.is_empty()) {
+                let Some(other) = self.readable_for_query(token, readable).await? else { return Ok(None) };
+                readable = other;
+            }
+            let mut result = self.answer_here(&query, &settings, &readable, Forwarding::OtherDatacenters)?;
+            if let LocalResult::QueryToken(token) = result {
+                let Some(other) = self.readable_for_query(token, readable).await? else { return Ok(None) };
+                readable = other;
+                result = self.answer_here(&query, &settings, &readable, Forwarding::OtherDatacenters)?;
+            }
+            let datacenter = match result {
+                LocalResult::Response(response) => return Ok(Some(response)),
+                LocalResult::Incomplete | LocalResult::QueryToken(_) => return Ok(None),
+                LocalResult::Elsewhere(datacenter) => datacenter,
+                LocalResult::Failover(failover) => {
+                    let found = forward_in_order(&*self.forwarder, &failover, &query).await;
+                    let otherwise = || {
+                        let (reply, name_is_missing) = (failover.otherwise.into(), failover.name_is_missing);
+                        ForwardedResponse { reply, name_is_missing, ..ForwardedResponse::default() }
+                    };
+                    return Ok(Some(found.unwrap_or_else(otherwise)));
+                }
+            };
+            match self.forwarder.ask(ForwardedQuery { datacenter, ..query.clone() }).await {
+                Ok(response) => Ok(Some(response)),
+                Err(error) => {
+                    let forwarding = Forwarding::Failed(error.ede());
+                    match self.answer_here(&query, &settings, &readable, forwarding)? {
+                        LocalResult::Response(response) => Ok(Some(response)),
+                        _ => Ok(None),
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Returns what the owner of a token may read. `None` if another server may know the token.

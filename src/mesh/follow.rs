@@ -2,6 +2,7 @@
 
 use std::{mem::take, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use tokio::{
     task::JoinSet,
     time::{Instant, interval, sleep, timeout},
@@ -31,8 +32,10 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 impl Mesh {
     /// Keeps the feeds current and saves them, until the agent stops.
-    pub async fn run(self: Arc<Self>, source: Arc<dyn Source>) {
-        tokio::join!(self.stop.run_until_cancelled(self.run_followers(source)), self.save_changes());
+    pub fn run(self: Arc<Self>, source: Arc<dyn Source>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::join!(self.stop.run_until_cancelled(self.run_followers(source)), self.save_changes());
+        })
     }
 
     async fn run_followers(self: &Arc<Self>, source: Arc<dyn Source>) {

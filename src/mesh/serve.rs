@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -30,61 +31,64 @@ const TOKEN_CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// # Errors
 /// [`Failure::Forbidden`] as soon as the token is deleted or loses its right. [`Failure::NoLeader`] if this server may
 /// miss changes, so that the agent asks another one.
-pub async fn serve(
-    cluster: &Cluster,
+pub fn serve<'a>(
+    cluster: &'a Cluster,
     mut rights: Rights,
-    subject: &Subject,
+    subject: &'a Subject,
     (known, deadline): (Option<Known>, Instant),
-    stop: &CancellationToken,
-) -> Result<Update, Failure> {
-    let server = cluster.require_server()?;
-    // Roots are public, also before the first token exists.
-    rights.authorization.take_if(|_| subject.kind == Kind::Roots);
-    rights.renew(cluster).await?;
-    check(&rights, subject)?;
-    let filter = match &*subject.filter {
-        "" => Filter::everything(),
-        text => Filter::parse(text).map_err(|invalid| Failure::Other(invalid.to_string()))?,
-    };
-    let source = cluster.read_source();
-    loop {
-        let topics_before = topics(cluster, &source.catalog(), subject, &rights);
-        let subscription = source.subscribe(topics_before.clone());
+    stop: &'a CancellationToken,
+) -> BoxFuture<'a, Result<Update, Failure>> {
+    Box::pin(async move {
+        let server = cluster.require_server()?;
+        // Roots are public, also before the first token exists.
+        rights.authorization.take_if(|_| subject.kind == Kind::Roots);
         rights.renew(cluster).await?;
         check(&rights, subject)?;
-        let wake_at = {
-            let view = View::new(source.catalog(), rights.authorization.clone());
-            let catalog = view.unfiltered();
-            // The agent must not return to older intentions. Only a restore lowers the index of the leader.
-            if known.is_some_and(|known| known.index > catalog.index()) && !server.raft().is_leader() {
-                return Err(Failure::NoLeader);
-            }
-            let Some(value) = read(cluster, &view, subject, &filter)? else {
-                return Ok(Update { is_missing: true, ..Update::default() });
-            };
-            // A shared feed stays valid for the other tokens.
-            let own = rights.authorization.as_ref().filter(|_| subject.scope.is_none());
-            let expires_at = own.and_then(|it| it.token().expires_at);
-            let encoded = msgpack::encode(&(&value, expires_at)).map_err(Failure::Other)?;
-            let current = Known { digest: short_digest(&encoded).as_u64_pair().0, index: catalog.index() };
-            let is_changed = known.is_none_or(|known| known.digest != current.digest);
-            if is_changed || Instant::now() >= deadline {
-                let token_expires_secs = expires_at.map(|nanos| (nanos / 1_000_000_000) as i64);
-                let value = is_changed.then_some(value);
-                return Ok(Update { known: current, value, token_expires_secs, is_missing: false });
-            }
-            if topics(cluster, catalog, subject, &rights) != topics_before {
-                continue;
-            }
-            next_token_check(cluster, catalog, &rights).map_or(deadline, |at| at.min(deadline))
+        let filter = match &*subject.filter {
+            "" => Filter::everything(),
+            text => Filter::parse(text).map_err(|invalid| Failure::Other(invalid.to_string()))?,
         };
-        tokio::select! {
-            _ = subscription => {}
-            () = sleep_until(wake_at) => {}
-            () = cluster.leader_lost(Sender::ClientAgent) => return Err(Failure::NoLeader),
-            () = stop.cancelled() => return Err(Failure::NoLeader),
+        let source = cluster.read_source();
+        loop {
+            let topics_before = topics(cluster, &source.catalog(), subject, &rights);
+            let subscription = source.subscribe(topics_before.clone());
+            rights.renew(cluster).await?;
+            check(&rights, subject)?;
+            let wake_at = {
+                let view = View::new(source.catalog(), rights.authorization.clone());
+                let catalog = view.unfiltered();
+                // The agent must not return to older intentions. Only a restore lowers the index of the leader.
+                if known.is_some_and(|known| known.index > catalog.index()) && !server.raft().is_leader() {
+                    return Err(Failure::NoLeader);
+                }
+                let Some(value) = read(cluster, &view, subject, &filter)? else {
+                    return Ok(Update { is_missing: true, ..Update::default() });
+                };
+                // A shared feed stays valid for the other tokens.
+                let own = rights.authorization.as_ref().filter(|_| subject.scope.is_none());
+                let expires_at = own.and_then(|it| it.token().expires_at);
+                let encoded = msgpack::encode(&(&value, expires_at)).map_err(Failure::Other)?;
+                let current =
+                    Known { digest: short_digest(&encoded).as_u64_pair().0, index: catalog.index() };
+                let is_changed = known.is_none_or(|known| known.digest != current.digest);
+                if is_changed || Instant::now() >= deadline {
+                    let token_expires_secs = expires_at.map(|nanos| (nanos / 1_000_000_000) as i64);
+                    let value = is_changed.then_some(value);
+                    return Ok(Update { known: current, value, token_expires_secs, is_missing: false });
+                }
+                if topics(cluster, catalog, subject, &rights) != topics_before {
+                    continue;
+                }
+                next_token_check(cluster, catalog, &rights).map_or(deadline, |at| at.min(deadline))
+            };
+            tokio::select! {
+                _ = subscription => {}
+                () = sleep_until(wake_at) => {}
+                () = cluster.leader_lost(Sender::ClientAgent) => return Err(Failure::NoLeader),
+                () = stop.cancelled() => return Err(Failure::NoLeader),
+            }
         }
-    }
+    })
 }
 
 /// Returns whether connections are allowed if no intention applies.

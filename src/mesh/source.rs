@@ -64,6 +64,12 @@ pub enum MeshError {
     RateLimited,
 }
 
+impl Update {
+    pub fn encode(&self) -> Result<Vec<u8>, String> {
+        lictor_catalog::msgpack::encode(self)
+    }
+}
+
 impl MeshError {
     /// Returns the error for a value that does not belong to the kind of its subject.
     pub fn unexpected() -> MeshError {

@@ -71,14 +71,14 @@ pub enum ArchiveError {
 ///
 /// # Errors
 /// If writing to `out` fails.
-pub fn write_archive(out: impl Write, head: &ArchiveHead, catalog: &Catalog) -> io::Result<()> {
-    write_archive_as(ArchiveForm::Plain, out, head, catalog)
+pub fn write_archive(mut out: impl Write, head: &ArchiveHead, catalog: &Catalog) -> io::Result<()> {
+    write_archive_as(ArchiveForm::Plain, &mut out, head, catalog)
 }
 
 /// Writes an archive in this form, as [`write_archive`] does.
 pub fn write_archive_as(
     form: ArchiveForm,
-    out: impl Write,
+    out: &mut dyn Write,
     head: &ArchiveHead,
     catalog: &Catalog,
 ) -> io::Result<()> {
@@ -111,7 +111,11 @@ pub fn write_archive_as(
 ///
 /// # Errors
 /// Returns the first error found.
-pub fn read_archive(from: impl Read, bytes_max: u64) -> Result<(ArchiveHead, Catalog), ArchiveError> {
+pub fn read_archive(mut from: impl Read, bytes_max: u64) -> Result<(ArchiveHead, Catalog), ArchiveError> {
+    read(&mut from, bytes_max)
+}
+
+fn read(from: &mut dyn Read, bytes_max: u64) -> Result<(ArchiveHead, Catalog), ArchiveError> {
     let mut from = LimitedReader::new(from, bytes_max);
     let mut reader = SnapshotReader::open(&mut from as &mut dyn Read)?;
     let (meta, catalog) = snapshot::read(&mut reader)?;
@@ -124,7 +128,11 @@ pub fn read_archive(from: impl Read, bytes_max: u64) -> Result<(ArchiveHead, Cat
 ///
 /// # Errors
 /// Returns the first error found.
-pub fn inspect_archive(from: impl Read) -> Result<ArchiveSummary, ArchiveError> {
+pub fn inspect_archive(mut from: impl Read) -> Result<ArchiveSummary, ArchiveError> {
+    inspect(&mut from)
+}
+
+fn inspect(from: &mut dyn Read) -> Result<ArchiveSummary, ArchiveError> {
     let mut from = LimitedReader::new(from, u64::MAX);
     let mut reader = SnapshotReader::open(&mut from as &mut dyn Read)?;
     let (head, mut rows) = snapshot::open(&mut reader)?;

@@ -12,7 +12,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Counters, Leadership, Raft, disk_space::Space, reserve::may_use_reserve};
-use lictor_catalog::{Command, Reply, Subscribe, msgpack::bytes_of};
+use crate::encoded::command_bytes;
+use lictor_catalog::{Command, Reply, Subscribe};
 
 /// Reason why a command was not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -106,7 +107,7 @@ async fn send(
     term: Option<u64>,
 ) -> Result<Reply, ProposeError> {
     let (reply, result) = oneshot::channel();
-    let bytes = bytes_of(&command);
+    let bytes = command_bytes(&command);
     proposals.try_send(Proposal { command, term, bytes, reply }).map_err(|error| match error {
         mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
         mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,

@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
 
+use futures_util::future::BoxFuture;
 use openraft::{ChangeMembers, LogId};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -94,12 +95,14 @@ impl Raft {
     ///
     /// # Errors
     /// If this server already has data, or Raft has stopped.
-    pub async fn initialize(&self, voters: BTreeMap<ServerId, Peer>) -> Result<(), String> {
-        let with_version = |(id, peer)| {
-            (id, VersionedPeer { peer, command_version: (id == self.id()).then_some(COMMAND_VERSION) })
-        };
-        let voters: BTreeMap<_, _> = voters.into_iter().map(with_version).collect();
-        self.consensus.initialize(voters).await.map_err(|error| error.to_string())
+    pub fn initialize(&self, voters: BTreeMap<ServerId, Peer>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let with_version = |(id, peer)| {
+                (id, VersionedPeer { peer, command_version: (id == self.id()).then_some(COMMAND_VERSION) })
+            };
+            let voters: BTreeMap<_, _> = voters.into_iter().map(with_version).collect();
+            self.consensus.initialize(voters).await.map_err(|error| error.to_string())
+        })
     }
 
     /// Changes the configuration, and returns when a majority has confirmed it.
@@ -112,17 +115,19 @@ impl Raft {
 
     /// Changes the configuration like [`Raft::change_configuration`]. A server that is added or updated also gets this
     /// command version. With `None`, its stored version remains.
-    pub async fn change_with_version(
+    pub fn change_with_version(
         &self,
         change: Change,
         command_version: Option<u32>,
-    ) -> Result<(), String> {
-        let changed = timeout(CHANGE_WAIT, async {
-            let _change = self.changes.lock().await;
-            self.change(change, command_version).await
-        });
-        let changed = changed.await;
-        changed.unwrap_or_else(|_| Err(format!("the change was not confirmed within {CHANGE_WAIT:?}")))
+    ) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let changed = timeout(CHANGE_WAIT, async {
+                let _change = self.changes.lock().await;
+                self.change(change, command_version).await
+            });
+            let changed = changed.await;
+            changed.unwrap_or_else(|_| Err(format!("the change was not confirmed within {CHANGE_WAIT:?}")))
+        })
     }
 
     /// Prepares for a server without data: it gets a new snapshot, because replaying a long log takes several times as
@@ -194,47 +199,50 @@ impl Raft {
     ///
     /// # Errors
     /// If this server does not lead, there is no such voter, or it was not elected. This server then leads again.
-    pub async fn transfer_leadership(&self, to: Option<ServerId>) -> Result<(), String> {
-        let mut leadership = self.leadership();
-        if !leadership.borrow_and_update().leads() {
-            return Err("this server is not the leader".into());
-        }
-        let is_candidate =
-            |server: &Server| server.votes && server.id != self.id() && to.is_none_or(|to| server.id == to);
-        if !self.servers().iter().any(is_candidate) {
-            return Err("cannot find peer".into());
-        }
-        let candidates = self.voters_with_disk_space().await;
-        let target = candidates.into_iter().find(|server| to.is_none_or(|to| server.id == to));
-        let target = target.ok_or("the other server does not respond, or its disk is almost full")?;
-        // No write is in progress while this is locked, and further ones wait.
-        let writes = timeout(CATCH_UP_WAIT, self.writes.lock()).await;
-        let _writes = writes.map_err(|_| "the last write was not confirmed in time")?;
-        let catch_up = async {
-            while self.replicated_to(target.id) < self.log.last().map(|last| last.index) {
-                sleep(CATCH_UP_POLL).await;
+    pub fn transfer_leadership(&self, to: Option<ServerId>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let mut leadership = self.leadership();
+            if !leadership.borrow_and_update().leads() {
+                return Err("this server is not the leader".into());
             }
-        };
-        tokio::select! {
-            caught_up = timeout(CATCH_UP_WAIT, catch_up) => caught_up
-                .map_err(|_| format!("{} has not received the end of the log in time", target.peer))?,
-            _ = leadership.changed() => return Err("this server is no longer the leader".into()),
-        }
-        let timing = *self.network.election().timing();
-        self.network.election().begin_transfer(Instant::now());
-        self.network.election_changed();
-        // The other servers refuse to vote for a new leader until their lease has ended.
-        sleep(timing.vote_wait() + timing.lease / 10).await;
-        let request = self.network.send(target.id, &target.peer, Lane::Control, Request::TakeOver);
-        match timeout(timing.lost, request).await {
-            Ok(Ok(Response::Done(_))) => {}
-            Ok(Ok(_)) => return Err(format!("{} refused to lead", target.peer)),
-            Ok(Err(error)) => return Err(format!("{}: {error}", target.peer)),
-            Err(_) => return Err(format!("{} did not respond", target.peer)),
-        }
-        let is_elected = |leadership: &Leadership| matches!(leadership, Leadership::Follows { .. });
-        let elected = timeout(timing.lost * 2, leadership.wait_for(is_elected)).await;
-        elected.map(drop).map_err(|_| format!("{} was not elected in time", target.peer))
+            let is_candidate = |server: &Server| {
+                server.votes && server.id != self.id() && to.is_none_or(|to| server.id == to)
+            };
+            if !self.servers().iter().any(is_candidate) {
+                return Err("cannot find peer".into());
+            }
+            let candidates = self.voters_with_disk_space().await;
+            let target = candidates.into_iter().find(|server| to.is_none_or(|to| server.id == to));
+            let target = target.ok_or("the other server does not respond, or its disk is almost full")?;
+            // No write is in progress while this is locked, and further ones wait.
+            let writes = timeout(CATCH_UP_WAIT, self.writes.lock()).await;
+            let _writes = writes.map_err(|_| "the last write was not confirmed in time")?;
+            let catch_up = async {
+                while self.replicated_to(target.id) < self.log.last().map(|last| last.index) {
+                    sleep(CATCH_UP_POLL).await;
+                }
+            };
+            tokio::select! {
+                caught_up = timeout(CATCH_UP_WAIT, catch_up) => caught_up
+                    .map_err(|_| format!("{} has not received the end of the log in time", target.peer))?,
+                _ = leadership.changed() => return Err("this server is no longer the leader".into()),
+            }
+            let timing = *self.network.election().timing();
+            self.network.election().begin_transfer(Instant::now());
+            self.network.election_changed();
+            // The other servers refuse to vote for a new leader until their lease has ended.
+            sleep(timing.vote_wait() + timing.lease / 10).await;
+            let request = self.network.send(target.id, &target.peer, Lane::Control, Request::TakeOver);
+            match timeout(timing.lost, request).await {
+                Ok(Ok(Response::Done(_))) => {}
+                Ok(Ok(_)) => return Err(format!("{} refused to lead", target.peer)),
+                Ok(Err(error)) => return Err(format!("{}: {error}", target.peer)),
+                Err(_) => return Err(format!("{} did not respond", target.peer)),
+            }
+            let is_elected = |leadership: &Leadership| matches!(leadership, Leadership::Follows { .. });
+            let elected = timeout(timing.lost * 2, leadership.wait_for(is_elected)).await;
+            elected.map(drop).map_err(|_| format!("{} was not elected in time", target.peer))
+        })
     }
 
     /// Returns those of the other voters that respond and have enough disk space, or more than this server. The first one has received most of the

@@ -27,6 +27,7 @@ mod disk;
 mod disk_space;
 mod election;
 mod election_task;
+pub mod encoded;
 mod entry_cost;
 mod entry_sizes;
 mod format;
@@ -64,6 +65,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use openraft::{Config, LogId, SnapshotPolicy};
 use tokio::{
     sync::{mpsc, watch},
@@ -203,20 +205,22 @@ impl Raft {
     ///
     /// # Errors
     /// If the settings are invalid, or the log or the snapshots cannot be read or are damaged.
-    pub async fn open(
+    pub fn open(
         settings: Settings,
         transport: Arc<dyn Transport>,
         shutdown: CancellationToken,
-    ) -> Result<(Raft, JoinHandle<()>), String> {
-        let storage = match settings.folder.clone() {
-            None => Storage::in_memory(),
-            Some(folder) => {
-                let open = move || Storage::open(folder, settings.free_bytes_min);
-                let opened = spawn_blocking(open).await;
-                opened.unwrap_or_else(|error| Err(error.to_string()))?
-            }
-        };
-        Self::open_with(settings, storage, transport, shutdown).await
+    ) -> BoxFuture<'static, Result<(Raft, JoinHandle<()>), String>> {
+        Box::pin(async move {
+            let storage = match settings.folder.clone() {
+                None => Storage::in_memory(),
+                Some(folder) => {
+                    let open = move || Storage::open(folder, settings.free_bytes_min);
+                    let opened = spawn_blocking(open).await;
+                    opened.unwrap_or_else(|error| Err(error.to_string()))?
+                }
+            };
+            Self::open_with(settings, storage, transport, shutdown).await
+        })
     }
 
     async fn open_with(

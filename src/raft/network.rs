@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use openraft::{
     Entry, LogId, RaftNetwork, RaftNetworkFactory, Snapshot, Vote,
     error::{Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable},
@@ -172,40 +173,42 @@ impl Network {
         self.0.published.load().as_ref().and_then(|catalog| catalog.datacenter_id())
     }
 
-    pub async fn send(
-        &self,
+    pub fn send<'a>(
+        &'a self,
         to: ServerId,
-        peer: &Peer,
+        peer: &'a Peer,
         lane: Lane,
         request: Request,
-    ) -> Result<Response, LaneError> {
-        let own = &self.0.peer;
-        let envelope = Envelope {
-            from: self.0.id,
-            to,
-            node_id: own.node_id,
-            address: Some(own.address),
-            process: self.0.process,
-            datacenter: self.datacenter_id(),
-            request,
-        };
-        let request = encode(&envelope).map_err(LaneError::Rejected)?;
-        let call = self.0.transport.call(peer, lane, request);
-        let response = match lane {
-            // Callers on the worker threads must neither own the connection for heartbeats nor keep it locked.
-            Lane::Control => {
-                let response = self.0.executors.reserved.run(call).await;
-                response.map_err(|stopped| LaneError::Broken(stopped.to_string()))??
+    ) -> BoxFuture<'a, Result<Response, LaneError>> {
+        Box::pin(async move {
+            let own = &self.0.peer;
+            let envelope = Envelope {
+                from: self.0.id,
+                to,
+                node_id: own.node_id,
+                address: Some(own.address),
+                process: self.0.process,
+                datacenter: self.datacenter_id(),
+                request,
+            };
+            let request = encode(&envelope).map_err(LaneError::Rejected)?;
+            let call = self.0.transport.call(peer, lane, request);
+            let response = match lane {
+                // Callers on the worker threads must neither own the connection for heartbeats nor keep it locked.
+                Lane::Control => {
+                    let response = self.0.executors.reserved.run(call).await;
+                    response.map_err(|stopped| LaneError::Broken(stopped.to_string()))??
+                }
+                Lane::Log | Lane::Snapshot => call.await?,
+            };
+            let response = decode(&response).map_err(LaneError::Broken)?;
+            match &response {
+                Response::IdInUse(address) => drop(self.stop(StopReason::IdInUse(*address))),
+                Response::Done(receiver) => self.space_reports().add(to, receiver.space(), Instant::now()),
+                _ => {}
             }
-            Lane::Log | Lane::Snapshot => call.await?,
-        };
-        let response = decode(&response).map_err(LaneError::Broken)?;
-        match &response {
-            Response::IdInUse(address) => drop(self.stop(StopReason::IdInUse(*address))),
-            Response::Done(receiver) => self.space_reports().add(to, receiver.space(), Instant::now()),
-            _ => {}
-        }
-        Ok(response)
+            Ok(response)
+        })
     }
 
     pub(super) fn space_reports(&self) -> MutexGuard<'_, SpaceReports> {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use futures_util::future::BoxFuture;
 use openraft::{
     CommittedLeaderId, Entry, EntryPayload, LogId, Membership, RaftLogReader, Vote,
     storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
@@ -28,22 +29,25 @@ impl Recovery {
     ///
     /// # Errors
     /// If the files cannot be read or are damaged, or if the server has no data.
-    pub async fn open(folder: PathBuf) -> Result<Recovery, String> {
-        let storage = Storage::open(folder, 0)?;
-        let published = Published::default();
-        let mut state_machine = storage.state_machine(published.clone(), Default::default()).await?;
-        let Some(last) = storage.log.last() else {
-            return Err(format!("{} contains no data of a datacenter", storage.folder.display()));
-        };
-        let (applied, _) = state_machine.applied_state().await.map_err(|error| error.to_string())?;
-        let start = applied.map_or(0, |applied| applied.index + 1);
-        let mut log = storage.log.clone();
-        let entries = log.try_get_log_entries(start..=last.index).await.map_err(|error| error.to_string())?;
-        state_machine.apply(entries).await.map_err(|error| error.to_string())?;
-        let (_, membership) = state_machine.applied_state().await.map_err(|error| error.to_string())?;
-        let servers = membership.membership().nodes().map(|(_, stored)| stored.peer.clone()).collect();
-        let catalog = published.load_full().as_deref().cloned().unwrap_or_default();
-        Ok(Recovery { storage, catalog, last: (last.leader_id.term, last.index), servers })
+    pub fn open(folder: PathBuf) -> BoxFuture<'static, Result<Recovery, String>> {
+        Box::pin(async move {
+            let storage = Storage::open(folder, 0)?;
+            let published = Published::default();
+            let mut state_machine = storage.state_machine(published.clone(), Default::default()).await?;
+            let Some(last) = storage.log.last() else {
+                return Err(format!("{} contains no data of a datacenter", storage.folder.display()));
+            };
+            let (applied, _) = state_machine.applied_state().await.map_err(|error| error.to_string())?;
+            let start = applied.map_or(0, |applied| applied.index + 1);
+            let mut log = storage.log.clone();
+            let entries =
+                log.try_get_log_entries(start..=last.index).await.map_err(|error| error.to_string())?;
+            state_machine.apply(entries).await.map_err(|error| error.to_string())?;
+            let (_, membership) = state_machine.applied_state().await.map_err(|error| error.to_string())?;
+            let servers = membership.membership().nodes().map(|(_, stored)| stored.peer.clone()).collect();
+            let catalog = published.load_full().as_deref().cloned().unwrap_or_default();
+            Ok(Recovery { storage, catalog, last: (last.leader_id.term, last.index), servers })
+        })
     }
 
     /// Adds entries to the log that make this server the only voter. It leads after its next start.
@@ -53,26 +57,28 @@ impl Recovery {
     ///
     /// # Errors
     /// If the log cannot be written.
-    pub async fn make_only_voter(self, own: Peer) -> Result<(), String> {
-        let mut log = self.storage.log.clone();
-        let id: ServerId = log.id();
-        let vote = log.read_vote().await.map_err(|error| error.to_string())?.unwrap_or_default();
-        let (last_term, last_index) = self.last;
-        // The term is new, so that no entry of another server can have the same position.
-        let term = vote.leader_id.term.max(last_term) + 1;
-        log.save_vote(&Vote::new(term, id)).await.map_err(|error| error.to_string())?;
-        let peers = BTreeMap::from([(id, VersionedPeer::from(own))]);
-        let voters = Membership::new(vec![[id].into()], peers);
-        let commands = raised_index(&self.catalog).map(|command| EntryPayload::Normal(vec![command]));
-        let leader = CommittedLeaderId::new(term, id);
-        for (payload, index) in
-            [EntryPayload::Membership(voters)].into_iter().chain(commands).zip(last_index + 1..)
-        {
-            let entry = Entry { log_id: LogId::new(leader, index), payload };
-            log.blocking_append([entry]).await.map_err(|error| error.to_string())?;
-        }
-        log.close().await;
-        Ok(())
+    pub fn make_only_voter(self, own: Peer) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async move {
+            let mut log = self.storage.log.clone();
+            let id: ServerId = log.id();
+            let vote = log.read_vote().await.map_err(|error| error.to_string())?.unwrap_or_default();
+            let (last_term, last_index) = self.last;
+            // The term is new, so that no entry of another server can have the same position.
+            let term = vote.leader_id.term.max(last_term) + 1;
+            log.save_vote(&Vote::new(term, id)).await.map_err(|error| error.to_string())?;
+            let peers = BTreeMap::from([(id, VersionedPeer::from(own))]);
+            let voters = Membership::new(vec![[id].into()], peers);
+            let commands = raised_index(&self.catalog).map(|command| EntryPayload::Normal(vec![command]));
+            let leader = CommittedLeaderId::new(term, id);
+            for (payload, index) in
+                [EntryPayload::Membership(voters)].into_iter().chain(commands).zip(last_index + 1..)
+            {
+                let entry = Entry { log_id: LogId::new(leader, index), payload };
+                log.blocking_append([entry]).await.map_err(|error| error.to_string())?;
+            }
+            log.close().await;
+            Ok(())
+        })
     }
 }
 

@@ -77,8 +77,7 @@ impl Call {
             return Err(error);
         }
         let (secret, datacenter) = (self.token.clone(), self.api.datacenter().clone());
-        let response =
-            Box::pin(resolver.describe(TokenRequest { secret, datacenter, forwarded: false })).await;
+        let response = resolver.describe(TokenRequest { secret, datacenter, forwarded: false }).await;
         let rows = response.map_err(|failure| Status::unavailable(failure.to_string()))?.rows;
         let accessor =
             |row: &AclRow| if let AclRow::Token(token) = row { Some(token.accessor) } else { None };

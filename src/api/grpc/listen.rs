@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -86,29 +87,32 @@ impl GrpcServer {
     ///
     /// # Errors
     /// Fails if a socket cannot be registered with the async runtime.
-    pub async fn run(self, stop: CancellationToken) -> io::Result<()> {
-        let mut tasks = JoinSet::new();
-        let is_open = !self.plain.listeners.is_empty() || !self.secure.listeners.is_empty();
-        if let Some(router) = self.router.as_ref().filter(|_| is_open) {
-            spawn_until(&mut tasks, &stop, router.clone().follow_servers());
-        }
-        let plain = Connection::new(self.router, stop.clone());
-        let secure = plain.clone().with_tls(self.tls);
-        for (port, connection) in [(self.plain, plain), (self.secure, secure)] {
-            for listener in port.listeners {
-                let (listener, connection, stop) =
-                    (Listener::new(listener)?, connection.clone(), stop.clone());
-                tasks.spawn_boxed(async move {
-                    let handle = |(stream, from): (Stream, Option<IpAddr>)| connection.accept(stream, from);
-                    net::serve(listener, &stop, handle).await;
-                });
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async move {
+            let mut tasks = JoinSet::new();
+            let is_open = !self.plain.listeners.is_empty() || !self.secure.listeners.is_empty();
+            if let Some(router) = self.router.as_ref().filter(|_| is_open) {
+                spawn_until(&mut tasks, &stop, router.clone().follow_servers());
             }
-        }
-        while let Some(finished) = tasks.join_next().await {
-            finished.map_err(io::Error::other)?;
-        }
-        stop.cancelled().await;
-        Ok(())
+            let plain = Connection::new(self.router, stop.clone());
+            let secure = plain.clone().with_tls(self.tls);
+            for (port, connection) in [(self.plain, plain), (self.secure, secure)] {
+                for listener in port.listeners {
+                    let (listener, connection, stop) =
+                        (Listener::new(listener)?, connection.clone(), stop.clone());
+                    tasks.spawn_boxed(async move {
+                        let handle =
+                            |(stream, from): (Stream, Option<IpAddr>)| connection.accept(stream, from);
+                        net::serve(listener, &stop, handle).await;
+                    });
+                }
+            }
+            while let Some(finished) = tasks.join_next().await {
+                finished.map_err(io::Error::other)?;
+            }
+            stop.cancelled().await;
+            Ok(())
+        })
     }
 }
 

@@ -75,6 +75,7 @@ impl Export {
     }
 
     /// Decodes the response to a request for the tables with this name. `None` means that nothing has changed.
+    #[inline] // so that only `lictor_raft::encoded` compiles it
     pub fn decode(name: &str, bytes: &[u8]) -> Result<Option<Export>, String> {
         match name {
             ACLS => Ok(msgpack::decode::<Option<AclExport>>(bytes)?.map(Export::from)),

@@ -6,6 +6,7 @@ use std::{io::Write, time::Duration};
 
 use bytes::Bytes;
 use flate2::write::GzDecoder;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
@@ -62,20 +63,27 @@ enum Outcome {
 impl HttpProbe<'_> {
     /// Sends the request and follows redirects. If the timeout expires while the body arrives, the status
     /// code and the received part of the body count.
-    pub async fn run(&self, trust: &Trust, limit: Duration, output_bytes_max: usize) -> ProbeResult {
-        let deadline = Instant::now() + limit;
-        let result = async {
-            let mut hop = self.first_hop()?;
-            for _ in 0..=REDIRECTS_MAX {
-                let (code, to) = match self.send(&hop, trust, deadline, output_bytes_max).await? {
-                    Outcome::Completed(result) => return Ok(result),
-                    Outcome::Redirect(code, to) => (code, to),
-                };
-                hop = hop.after_redirect(code, to);
-            }
-            Err(format!("stopped after {REDIRECTS_MAX} redirects"))
-        };
-        result.await.unwrap_or_else(|error| ProbeResult::critical(self.format_error(&error)))
+    pub fn run<'a>(
+        &'a self,
+        trust: &'a Trust,
+        limit: Duration,
+        output_bytes_max: usize,
+    ) -> BoxFuture<'a, ProbeResult> {
+        Box::pin(async move {
+            let deadline = Instant::now() + limit;
+            let result = async {
+                let mut hop = self.first_hop()?;
+                for _ in 0..=REDIRECTS_MAX {
+                    let (code, to) = match self.send(&hop, trust, deadline, output_bytes_max).await? {
+                        Outcome::Completed(result) => return Ok(result),
+                        Outcome::Redirect(code, to) => (code, to),
+                    };
+                    hop = hop.after_redirect(code, to);
+                }
+                Err(format!("stopped after {REDIRECTS_MAX} redirects"))
+            };
+            result.await.unwrap_or_else(|error| ProbeResult::critical(self.format_error(&error)))
+        })
     }
 
     fn first_hop(&self) -> Result<Hop, String> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use uuid::Uuid;
 
 use super::{
@@ -52,43 +53,49 @@ pub fn check_logins(cluster: &Cluster) -> Result<(), LoginError> {
 
 impl Login {
     /// Verifies the JWT, and creates a token with the rights from the binding rules. Only the leader can do this.
-    pub async fn run(&self, cluster: &Cluster, keys: &LoginKeys) -> Result<Arc<Token>, LoginError> {
-        check_logins(cluster)?;
-        let server = cluster.server().ok_or(LoginError::NoTokens)?;
-        let catalog = || cluster.read_source().catalog();
-        let refused = |refusal| LoginError::Refused(Refusal::Acl(refusal));
-        let unknown = || refused(AclRefusal::NoAuthMethodAtLogin(self.auth_method.as_str().into()));
-        let method = catalog().auth_method(&self.auth_method).cloned().ok_or_else(unknown)?;
-        if self.credentials.is_empty() {
-            return Err(LoginError::Credentials("missing jwt".into()));
-        }
-        let config = JwtConfig::parse(&method.config).map_err(LoginError::Invalid)?;
-        let (now, datacenter) = (unix_nanos().unwrap_or(0), &cluster.identity().datacenter);
-        let claims = keys.verify(&config, &self.credentials, now).await.map_err(|error| match error {
-            VerifyError::Keys(text) => LoginError::Invalid(text),
-            invalid => LoginError::Credentials(invalid.to_string()),
-        })?;
-        let bound = bind(&catalog(), &method, &claims, datacenter).map_err(LoginError::Invalid)?;
-        if bound.roles.is_empty() && bound.services.is_empty() && bound.nodes.is_empty() {
-            return Err(LoginError::NoRights);
-        }
-        let accessor = Uuid::new_v4();
-        let token = TokenWrite {
-            accessor,
-            secret: Secret(Uuid::new_v4().to_string().into()),
-            description: self.description(),
-            is_local: *method.token_locality != *"global"
-                || cluster.token_resolver().primary_datacenter() != datacenter,
-            auth_method: method.name.clone(),
-            expires_at: Some(method.token_ttl_nanos)
-                .filter(|ttl| *ttl > 0)
-                .map(|ttl| now.saturating_add(ttl)),
-            now,
-            ..bound
-        };
-        let reply = server.propose_as_leader(Command::Acl(AclWrite::Login(token.into()))).await?;
-        reply.map_err(LoginError::Refused)?;
-        catalog().token(accessor).cloned().ok_or_else(|| refused(AclRefusal::NotFound))
+    pub fn run<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        keys: &'a LoginKeys,
+    ) -> BoxFuture<'a, Result<Arc<Token>, LoginError>> {
+        Box::pin(async move {
+            check_logins(cluster)?;
+            let server = cluster.server().ok_or(LoginError::NoTokens)?;
+            let catalog = || cluster.read_source().catalog();
+            let refused = |refusal| LoginError::Refused(Refusal::Acl(refusal));
+            let unknown = || refused(AclRefusal::NoAuthMethodAtLogin(self.auth_method.as_str().into()));
+            let method = catalog().auth_method(&self.auth_method).cloned().ok_or_else(unknown)?;
+            if self.credentials.is_empty() {
+                return Err(LoginError::Credentials("missing jwt".into()));
+            }
+            let config = JwtConfig::parse(&method.config).map_err(LoginError::Invalid)?;
+            let (now, datacenter) = (unix_nanos().unwrap_or(0), &cluster.identity().datacenter);
+            let claims = keys.verify(&config, &self.credentials, now).await.map_err(|error| match error {
+                VerifyError::Keys(text) => LoginError::Invalid(text),
+                invalid => LoginError::Credentials(invalid.to_string()),
+            })?;
+            let bound = bind(&catalog(), &method, &claims, datacenter).map_err(LoginError::Invalid)?;
+            if bound.roles.is_empty() && bound.services.is_empty() && bound.nodes.is_empty() {
+                return Err(LoginError::NoRights);
+            }
+            let accessor = Uuid::new_v4();
+            let token = TokenWrite {
+                accessor,
+                secret: Secret(Uuid::new_v4().to_string().into()),
+                description: self.description(),
+                is_local: *method.token_locality != *"global"
+                    || cluster.token_resolver().primary_datacenter() != datacenter,
+                auth_method: method.name.clone(),
+                expires_at: Some(method.token_ttl_nanos)
+                    .filter(|ttl| *ttl > 0)
+                    .map(|ttl| now.saturating_add(ttl)),
+                now,
+                ..bound
+            };
+            let reply = server.propose_as_leader(Command::Acl(AclWrite::Login(token.into()))).await?;
+            reply.map_err(LoginError::Refused)?;
+            catalog().token(accessor).cloned().ok_or_else(|| refused(AclRefusal::NotFound))
+        })
     }
 
     /// Returns the description of the new token, which contains the metadata as JSON.

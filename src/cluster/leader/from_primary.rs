@@ -28,9 +28,9 @@ use crate::{
 };
 use lictor_catalog::{
     ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic, Watcher,
-    msgpack::bytes_of,
 };
 use lictor_io::{backoff::Backoff, mutex::lock};
+use lictor_raft::encoded::{decode_export, row_bytes};
 
 /// Copies tables of the primary datacenter. Clones share the status, which is that of the ACLs.
 #[derive(Clone)]
@@ -221,7 +221,7 @@ impl FromPrimary {
         let request = OwnRequest::new(uri, &secret).waiting(since, WAIT).limited_to(RESPONSE_BYTES_MAX);
         let error = match request.send_to_datacenter(&datacenter).await {
             Ok(response) => {
-                let export = Export::decode(self.name, &response.body);
+                let export = decode_export(self.name, &response.body);
                 return export.map_err(|error| format!("the response is malformed: {error}"));
             }
             Err(error) => error,
@@ -321,7 +321,7 @@ fn batches(rows: Vec<AnyRecord>) -> impl Iterator<Item = Vec<AnyRecord>> {
         while bytes < ROWS_BYTES_MAX
             && let Some(row) = rows.next()
         {
-            bytes += bytes_of(&Row::from(row.clone()));
+            bytes += row_bytes(&Row::from(row.clone()));
             batch.push(row);
         }
         Some(batch)

@@ -4,7 +4,8 @@
 use uuid::Uuid;
 
 use super::term::Term;
-use lictor_catalog::{Catalog, Command, Restore, Row, Subscribe, msgpack::bytes_of};
+use lictor_catalog::{Catalog, Command, Restore, Row, Subscribe};
+use lictor_raft::encoded::row_bytes;
 
 /// Size in bytes of encoded rows at which a command is complete.
 const ROWS_BYTES_MAX: usize = 256 << 10;
@@ -41,7 +42,7 @@ async fn send(term: &Term, id: Uuid, catalog: &Catalog) -> Result<(), String> {
     propose(term, Restore::Begin { id }).await?;
     let (mut rows, mut bytes, mut sent): (Vec<Row>, usize, u64) = (Vec::new(), 0, 0);
     for row in catalog.rows() {
-        bytes += bytes_of(&row);
+        bytes += row_bytes(&row);
         rows.push(row);
         sent += 1;
         if bytes >= ROWS_BYTES_MAX {

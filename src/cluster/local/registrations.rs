@@ -13,6 +13,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use futures_util::future::BoxFuture;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
@@ -237,16 +238,18 @@ impl Registrations {
 
     /// Replaces all definitions from configuration files, and applies new settings. If the definitions cannot be saved,
     /// nothing changes.
-    pub async fn reload(
-        &self,
+    pub fn reload<'a>(
+        &'a self,
         services: Vec<ServiceDefinition>,
         checks: Vec<Definition>,
         settings: Settings,
-        node_meta: &[(String, String)],
-    ) -> Result<(), ChangeError> {
-        self.apply(Change::Reload { services, checks }).await?;
-        self.set(settings, node_meta);
-        Ok(())
+        node_meta: &'a [(String, String)],
+    ) -> BoxFuture<'a, Result<(), ChangeError>> {
+        Box::pin(async move {
+            self.apply(Change::Reload { services, checks }).await?;
+            self.set(settings, node_meta);
+            Ok(())
+        })
     }
 
     /// Requests a change without waiting for its result.

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -212,41 +213,49 @@ impl Registrations {
 }
 
 /// Stores the results of checks, and deregisters services that are critical for too long.
-pub async fn process_check_results(
+pub fn process_check_results(
     registrations: Arc<Registrations>,
     mut results: mpsc::Receiver<CheckUpdate>,
     stop: CancellationToken,
-) {
-    let mut reap = tokio::time::interval(REAP_EVERY);
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            result = results.recv() => {
-                let Some(result) = result else { return };
-                registrations.state.store_result(result);
-            }
-            _ = reap.tick() => {
-                let overdue = registrations.state.lock().local.overdue(now());
-                for id in overdue {
-                    tracing::info!(service = &*id, "deregistering a service, because it was critical for longer than deregister_critical_service_after");
-                    registrations.change_later(Change::DeregisterService(id.to_string()));
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut reap = tokio::time::interval(REAP_EVERY);
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                result = results.recv() => {
+                    let Some(result) = result else { return };
+                    registrations.state.store_result(result);
+                }
+                _ = reap.tick() => {
+                    let overdue = registrations.state.lock().local.overdue(now());
+                    for id in overdue {
+                        tracing::info!(service = &*id, "deregistering a service, because it was critical for longer than deregister_critical_service_after");
+                        registrations.change_later(Change::DeregisterService(id.to_string()));
+                    }
                 }
             }
         }
-    }
+    })
 }
 
 /// Writes local changes at once, and compares everything with the catalog every one to two minutes. When the agent
 /// leaves the datacenter or stops, running writes are abandoned, and clients no longer wait for them.
-pub async fn run(registrations: Arc<Registrations>, leaving: CancellationToken, stop: CancellationToken) {
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = leaving.cancelled() => {}
-        () = anti_entropy_loop(&registrations) => {}
-    }
-    registrations.synced_changes.send_replace(u64::MAX);
-    stop.cancelled().await;
+pub fn run(
+    registrations: Arc<Registrations>,
+    leaving: CancellationToken,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            () = leaving.cancelled() => {}
+            () = anti_entropy_loop(&registrations) => {}
+        }
+        registrations.synced_changes.send_replace(u64::MAX);
+        stop.cancelled().await;
+    })
 }
 
 async fn anti_entropy_loop(registrations: &Registrations) {

@@ -30,10 +30,11 @@ use crate::{
 };
 use lictor_catalog::{
     COMMAND_VERSION, Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe,
-    Subscription, Target, Text, Topic, fold, msgpack::bytes_of,
+    Subscription, Target, Text, Topic, fold,
 };
 use lictor_io::{atomic_file, backoff::Backoff, mutex::lock, task::spawn_blocking, telemetry::Metric};
 use lictor_raft::{
+    encoded::replica_row_bytes,
     publish::{Published, Publisher, Waiters},
     rpc::{self, CallError, REPLICA_LAG_MAX, ReplicaRequest},
 };
@@ -635,7 +636,7 @@ impl Subscribe for Replica {
 
 /// Returns the size of all rows before compression.
 fn encoded_bytes(copy: &Catalog) -> u64 {
-    copy.row_keys().filter_map(|key| copy.replica_row(&key)).map(|row| bytes_of(&row) as u64).sum()
+    copy.row_keys().filter_map(|key| copy.replica_row(&key)).map(|row| replica_row_bytes(&row) as u64).sum()
 }
 
 /// Returns the registrations of this agent without those that its token may not read. These are the services that are

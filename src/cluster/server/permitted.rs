@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future::BoxFuture, stream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -135,12 +135,14 @@ impl Server {
     ///
     /// # Errors
     /// If the token is unknown, or if this server does not have the whole catalog yet.
-    pub async fn catalog_for(&self, token: &Secret) -> Result<Arc<Catalog>, Failure> {
-        if self.tokens.acls().is_none() {
-            return Ok(self.raft.catalog());
-        }
-        let (_, readable) = self.readable(token, PermittedCatalogs::for_dns).await?;
-        timeout(QUERY_WAIT, readable.catalog()).await.map_err(|_| Failure::NoLeader)
+    pub fn catalog_for<'a>(&'a self, token: &'a Secret) -> BoxFuture<'a, Result<Arc<Catalog>, Failure>> {
+        Box::pin(async move {
+            if self.tokens.acls().is_none() {
+                return Ok(self.raft.catalog());
+            }
+            let (_, readable) = self.readable(token, PermittedCatalogs::for_dns).await?;
+            timeout(QUERY_WAIT, readable.catalog()).await.map_err(|_| Failure::NoLeader)
+        })
     }
 
     /// Returns once the owner of a token may read other objects than `former` says, or the token is invalid.
@@ -162,48 +164,54 @@ impl Server {
     /// Publishes what the token for DNS of this server may read, until `stop`. `published` has no catalog while this
     /// token is unknown or has expired. Clients then receive errors, because missing names would look like services
     /// that do not exist.
-    pub async fn publish_permitted(self: Arc<Self>, published: Published, stop: CancellationToken) {
-        if self.tokens.acls().is_none() {
-            return stop.cancelled().await;
-        }
-        let (mut tokens, mut is_valid) = (self.tokens.agent_tokens().subscribe(), true);
-        let mut missing_rights = MissingRights::default();
-        let dns_token = DnsToken::new(self.tokens.agent_tokens().clone(), true);
-        let mut watcher = Watcher::new(&self.raft, acl_topics());
-        while !stop.is_cancelled() {
-            tokens.mark_unchanged();
-            let token = dns_token.get();
-            let publish = async {
-                match self.readable(&token, PermittedCatalogs::for_dns).await {
-                    Ok((authorization, readable)) => {
-                        is_valid = true;
-                        // Shortly after the first start, there is no anonymous token yet.
-                        let is_created = !authorization.token().accessor.is_nil();
-                        let is_missing = is_created && !authorization.may_read_services();
-                        if missing_rights.must_log(&token, is_missing) {
-                            dns_token.warn_of_missing_rights();
-                        }
-                        tokio::select! {
-                            () = readable.copy_to(&published) => {}
-                            () = self.rights_changed(&token, &authorization, Duration::ZERO) => {}
-                        }
-                    }
-                    Err(error) => {
-                        if error.kind().is_forbidden() && replace(&mut is_valid, false) {
-                            dns_token.warn_of_rejection(&error);
-                        }
-                        published.store(None);
-                        watcher.changed().await;
-                    }
-                }
-            };
-            tokio::select! {
-                () = stop.cancelled() => {}
-                _ = tokens.changed() => {}
-                // This also shows that the part of the catalog is in use.
-                _ = timeout(CHECK_INTERVAL, publish) => {}
+    pub fn publish_permitted(
+        self: Arc<Self>,
+        published: Published,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.tokens.acls().is_none() {
+                return stop.cancelled().await;
             }
-        }
+            let (mut tokens, mut is_valid) = (self.tokens.agent_tokens().subscribe(), true);
+            let mut missing_rights = MissingRights::default();
+            let dns_token = DnsToken::new(self.tokens.agent_tokens().clone(), true);
+            let mut watcher = Watcher::new(&self.raft, acl_topics());
+            while !stop.is_cancelled() {
+                tokens.mark_unchanged();
+                let token = dns_token.get();
+                let publish = async {
+                    match self.readable(&token, PermittedCatalogs::for_dns).await {
+                        Ok((authorization, readable)) => {
+                            is_valid = true;
+                            // Shortly after the first start, there is no anonymous token yet.
+                            let is_created = !authorization.token().accessor.is_nil();
+                            let is_missing = is_created && !authorization.may_read_services();
+                            if missing_rights.must_log(&token, is_missing) {
+                                dns_token.warn_of_missing_rights();
+                            }
+                            tokio::select! {
+                                () = readable.copy_to(&published) => {}
+                                () = self.rights_changed(&token, &authorization, Duration::ZERO) => {}
+                            }
+                        }
+                        Err(error) => {
+                            if error.kind().is_forbidden() && replace(&mut is_valid, false) {
+                                dns_token.warn_of_rejection(&error);
+                            }
+                            published.store(None);
+                            watcher.changed().await;
+                        }
+                    }
+                };
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    _ = tokens.changed() => {}
+                    // This also shows that the part of the catalog is in use.
+                    _ = timeout(CHECK_INTERVAL, publish) => {}
+                }
+            }
+        })
     }
 }
 

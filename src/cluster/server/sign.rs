@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
@@ -72,81 +73,94 @@ impl Server {
     }
 
     /// Signs a leaf, or forwards the request to the leader or to another datacenter.
-    pub async fn sign(&self, sender: Sender, request: SignRequest) -> Result<SignResponse, Failure> {
-        let result = if request.datacenter.is_empty() || request.datacenter == self.identity.datacenter {
-            let rules =
-                Rules { consistency: Consistency::Leader, sender, repeat: Repeat::Always, waits: false };
-            let attempt = async |place| match place {
-                Place::Here => Ok(self.sign_here(&request).await),
-                Place::Leader { address, .. } => self.rpc.at(address).sign(&request).await.map(Ok),
-                Place::AnyServer => self.rpc.sign(&request).await.map(Ok),
+    pub fn sign(&self, sender: Sender, request: SignRequest) -> BoxFuture<'_, Result<SignResponse, Failure>> {
+        Box::pin(async move {
+            let result = if request.datacenter.is_empty() || request.datacenter == self.identity.datacenter {
+                let rules =
+                    Rules { consistency: Consistency::Leader, sender, repeat: Repeat::Always, waits: false };
+                let attempt = async |place| match place {
+                    Place::Here => Ok(self.sign_here(&request).await),
+                    Place::Leader { address, .. } => self.rpc.at(address).sign(&request).await.map(Ok),
+                    Place::AnyServer => self.rpc.sign(&request).await.map(Ok),
+                };
+                self.router.handle(rules, attempt).await
+            } else if request.only_agent {
+                let (theirs, own) = (request.datacenter.escape_debug(), &self.identity.datacenter);
+                return Err(Failure::Other(format!(
+                    "mismatched datacenter (client_dc='{theirs}' server_dc='{own}'); check client has same datacenter set as servers"
+                )));
+            } else {
+                let other = self
+                    .datacenters
+                    .get(&request.datacenter)
+                    .map_err(|error| Failure::Other(error.to_string()))?;
+                let token = self.tokens.for_other_datacenters(request.token.clone());
+                other.write(other.rpc().sign(&SignRequest { token, ..request.clone() })).await.map(Ok)
             };
-            self.router.handle(rules, attempt).await
-        } else if request.only_agent {
-            let (theirs, own) = (request.datacenter.escape_debug(), &self.identity.datacenter);
-            return Err(Failure::Other(format!(
-                "mismatched datacenter (client_dc='{theirs}' server_dc='{own}'); check client has same datacenter set as servers"
-            )));
-        } else {
-            let other = self
-                .datacenters
-                .get(&request.datacenter)
-                .map_err(|error| Failure::Other(error.to_string()))?;
-            let token = self.tokens.for_other_datacenters(request.token.clone());
-            other.write(other.rpc().sign(&SignRequest { token, ..request.clone() })).await.map(Ok)
-        };
-        result.unwrap_or_else(|error| {
-            Err(match error {
-                CallError::NoLeader => Failure::NoLeader,
-                CallError::Forbidden(text) => Failure::Forbidden(text),
-                CallError::Refused(text) => Failure::Other(text),
-                CallError::WithKind(kind, text) => Failure::WithKind(kind, text),
-                error => Failure::Other(error.to_string()),
+            result.unwrap_or_else(|error| {
+                Err(match error {
+                    CallError::NoLeader => Failure::NoLeader,
+                    CallError::Forbidden(text) => Failure::Forbidden(text),
+                    CallError::Refused(text) => Failure::Other(text),
+                    CallError::WithKind(kind, text) => Failure::WithKind(kind, text),
+                    error => Failure::Other(error.to_string()),
+                })
             })
         })
     }
 
     /// Replaces the settings of the authority. The caller has checked the right for that.
-    pub async fn set_ca_settings(&self, settings: CaSettings) -> Result<(), Failure> {
-        let primary = self.duties.authority.get().and_then(|task| task.primary().cloned());
-        if primary.is_some() && self.raft.catalog().ca_state().is_none() {
-            return Err(self.missing_authority());
-        }
-        let change = move |authority: &mut Authority| {
-            match &primary {
-                None => authority.configure(settings.clone(), unix_secs()),
-                Some(primary) if !settings.root_cert.is_empty() || !settings.private_key.0.is_empty() => Err(
-                    format!("RootCert and PrivateKey can be set only in the primary datacenter {primary}"),
-                ),
-                Some(_) => {
-                    authority.configure_secondary(settings.clone(), unix_secs());
-                    Ok(())
-                }
+    pub fn set_ca_settings(&self, settings: CaSettings) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let primary = self.duties.authority.get().and_then(|task| task.primary().cloned());
+            if primary.is_some() && self.raft.catalog().ca_state().is_none() {
+                return Err(self.missing_authority());
             }
-            .map(|()| String::new())
-            .map_err(|error| format!("error configuring provider: {error}"))
-        };
-        let (authority, _) = self.change_authority(Arc::new(change)).await?;
-        tracing::info!(root = %authority.roots.active_root_id, "changed the settings of the certificate authority");
-        Ok(())
+            let change = move |authority: &mut Authority| {
+                match &primary {
+                    None => authority.configure(settings.clone(), unix_secs()),
+                    Some(primary) if !settings.root_cert.is_empty() || !settings.private_key.0.is_empty() => {
+                        Err(format!(
+                            "RootCert and PrivateKey can be set only in the primary datacenter {primary}"
+                        ))
+                    }
+                    Some(_) => {
+                        authority.configure_secondary(settings.clone(), unix_secs());
+                        Ok(())
+                    }
+                }
+                .map(|()| String::new())
+                .map_err(|error| format!("error configuring provider: {error}"))
+            };
+            let (authority, _) = self.change_authority(Arc::new(change)).await?;
+            tracing::info!(root = %authority.roots.active_root_id, "changed the settings of the certificate authority");
+            Ok(())
+        })
     }
 
     /// Signs the intermediate of a secondary datacenter. The caller has checked the right for that.
-    pub async fn sign_intermediate(&self, body: IntermediateBody) -> Result<IntermediateResponse, Failure> {
-        if let Some(primary) = self.duties.authority.get().and_then(AuthorityTask::primary) {
-            return Err(Failure::Other(format!("this is not the primary datacenter, which is {primary}")));
-        }
-        let datacenter = body.datacenter.clone();
-        // Only known names are stored and logged.
-        if self.datacenters.names_by_distance().iter().all(|known| *known != datacenter) {
-            return Err(Failure::Other(format!("the datacenter {datacenter:?} is not known here")));
-        }
-        let sign = move |authority: &mut Authority| {
-            authority.sign_intermediate(&body.request, &body.datacenter, body.leaf_secs, unix_secs())
-        };
-        let (authority, certificate) = self.change_authority(Arc::new(sign)).await?;
-        tracing::info!(%datacenter, "signed an intermediate certificate for a secondary datacenter");
-        Ok(IntermediateResponse { certificate, roots: authority.roots })
+    pub fn sign_intermediate(
+        &self,
+        body: IntermediateBody,
+    ) -> BoxFuture<'_, Result<IntermediateResponse, Failure>> {
+        Box::pin(async move {
+            if let Some(primary) = self.duties.authority.get().and_then(AuthorityTask::primary) {
+                return Err(Failure::Other(format!(
+                    "this is not the primary datacenter, which is {primary}"
+                )));
+            }
+            let datacenter = body.datacenter.clone();
+            // Only known names are stored and logged.
+            if self.datacenters.names_by_distance().iter().all(|known| *known != datacenter) {
+                return Err(Failure::Other(format!("the datacenter {datacenter:?} is not known here")));
+            }
+            let sign = move |authority: &mut Authority| {
+                authority.sign_intermediate(&body.request, &body.datacenter, body.leaf_secs, unix_secs())
+            };
+            let (authority, certificate) = self.change_authority(Arc::new(sign)).await?;
+            tracing::info!(%datacenter, "signed an intermediate certificate for a secondary datacenter");
+            Ok(IntermediateResponse { certificate, roots: authority.roots })
+        })
     }
 
     /// Changes a copy of the authority, and writes it if it differs. Returns it with the text that `change` returns.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
+use futures_util::future::BoxFuture;
 use tokio::{
     runtime::Handle,
     sync::{
@@ -84,7 +85,7 @@ impl SnapshotTasks {
             // complete one.
             let last = pieces.clone().try_reserve_owned();
             let out = BufWriter::with_capacity(PIECE_BYTES, PieceWriter { pieces, wait: SEND_WAIT });
-            if let (Err(error), Ok(last)) = (write_archive_as(form, out, &head, &catalog), last) {
+            if let (Err(error), Ok(last)) = (write_archive_as(form, &mut { out }, &head, &catalog), last) {
                 let _gone = last.send(Err(error));
             }
         });
@@ -93,24 +94,31 @@ impl SnapshotTasks {
 
     /// Restores a snapshot. Once it has been read completely, it is written to the log even if the client
     /// disconnects.
-    pub async fn restore(&self, raft: &Raft, pieces: Pieces, bytes_max: u64) -> Result<(), Failure> {
-        let permit = self.try_acquire()?;
-        let broken = |error: tokio::task::JoinError| Failure::Other(error.to_string());
-        let received = PieceReader { pieces, piece: Bytes::new() };
-        let read = self.tasks.spawn_blocking(move || read_archive(received, bytes_max));
-        let (head, catalog) =
-            read.await.map_err(broken)?.map_err(|error| Failure::Other(error.to_string()))?;
-        let term = Term::current(raft).ok_or(Failure::NoLeader)?;
-        let restored = self.tasks.spawn_boxed(async move {
-            let _turn = permit;
-            let restored = restore(&term, &catalog).await;
-            match &restored {
-                Ok(()) => tracing::info!(id = head.id, "restored a snapshot"),
-                Err(error) => tracing::error!(id = head.id, error, "failed to restore a snapshot"),
-            }
-            restored
-        });
-        restored.await.map_err(broken)?.map_err(Failure::Other)
+    pub fn restore<'a>(
+        &'a self,
+        raft: &'a Raft,
+        pieces: Pieces,
+        bytes_max: u64,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let permit = self.try_acquire()?;
+            let broken = |error: tokio::task::JoinError| Failure::Other(error.to_string());
+            let received = PieceReader { pieces, piece: Bytes::new() };
+            let read = self.tasks.spawn_blocking(move || read_archive(received, bytes_max));
+            let (head, catalog) =
+                read.await.map_err(broken)?.map_err(|error| Failure::Other(error.to_string()))?;
+            let term = Term::current(raft).ok_or(Failure::NoLeader)?;
+            let restored = self.tasks.spawn_boxed(async move {
+                let _turn = permit;
+                let restored = restore(&term, &catalog).await;
+                match &restored {
+                    Ok(()) => tracing::info!(id = head.id, "restored a snapshot"),
+                    Err(error) => tracing::error!(id = head.id, error, "failed to restore a snapshot"),
+                }
+                restored
+            });
+            restored.await.map_err(broken)?.map_err(Failure::Other)
+        })
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
 use super::Server;
 use crate::{
     clock::now,
@@ -19,30 +21,36 @@ const CHECKS_MAX: usize = 16;
 impl Server {
     /// Writes a command that another agent has sent, or one of this agent. The leader executes it. Without a token, no
     /// rights are checked.
-    pub async fn propose_for(
-        &self,
+    pub fn propose_for<'a>(
+        &'a self,
         sender: Sender,
         command: Command,
-        token: Option<&Secret>,
-    ) -> Result<Reply, WriteError> {
-        let rules =
-            Rules { consistency: Consistency::Leader, sender, repeat: repeat(&command), waits: false };
-        let sent = token.cloned().unwrap_or_default();
-        let attempt = async |place| match place {
-            Place::Here => match self.propose_with(command.clone(), token).await {
-                Err(WriteError::Raft(ProposeError::NoLeader)) => Err(CallError::NoLeader),
-                Err(WriteError::Raft(error @ ProposeError::Unknown)) if rules.repeat == Repeat::Always => {
-                    Err(CallError::Broken(error.to_string()))
+        token: Option<&'a Secret>,
+    ) -> BoxFuture<'a, Result<Reply, WriteError>> {
+        Box::pin(async move {
+            let rules =
+                Rules { consistency: Consistency::Leader, sender, repeat: repeat(&command), waits: false };
+            let sent = token.cloned().unwrap_or_default();
+            let attempt = async |place| match place {
+                Place::Here => match self.propose_with(command.clone(), token).await {
+                    Err(WriteError::Raft(ProposeError::NoLeader)) => Err(CallError::NoLeader),
+                    Err(WriteError::Raft(error @ ProposeError::Unknown))
+                        if rules.repeat == Repeat::Always =>
+                    {
+                        Err(CallError::Broken(error.to_string()))
+                    }
+                    result => Ok(result),
+                },
+                Place::Leader { address, .. } => {
+                    Ok(Ok(self.rpc.at(address).propose(&command, &sent).await?))
                 }
-                result => Ok(result),
-            },
-            Place::Leader { address, .. } => Ok(Ok(self.rpc.at(address).propose(&command, &sent).await?)),
-            Place::AnyServer => Ok(Ok(self.rpc.propose(&command, &sent).await?)),
-        };
-        match self.router.handle(rules, attempt).await {
-            Err(CallError::NoLeader) => Err(ProposeError::NoLeader.into()),
-            result => result?,
-        }
+                Place::AnyServer => Ok(Ok(self.rpc.propose(&command, &sent).await?)),
+            };
+            match self.router.handle(rules, attempt).await {
+                Err(CallError::NoLeader) => Err(ProposeError::NoLeader.into()),
+                result => result?,
+            }
+        })
     }
 
     async fn propose_with(&self, command: Command, token: Option<&Secret>) -> Result<Reply, WriteError> {
@@ -61,41 +69,46 @@ impl Server {
     ///
     /// # Errors
     /// If the caller lacks a right, or if the write fails.
-    pub async fn propose_permitted(
-        &self,
+    pub fn propose_permitted<'a>(
+        &'a self,
         command: Command,
-        authorization: &Authorization,
-    ) -> Result<Reply, WriteError> {
-        for _ in 0..CHECKS_MAX {
-            let needs = self.raft.catalog().needs(&command);
-            if let Command::Txn(_) = command {
-                let denied = authorization.denied_ops(&needs);
-                if !denied.is_empty() {
-                    return Ok(Err(Refusal::Txn(denied)));
+        authorization: &'a Authorization,
+    ) -> BoxFuture<'a, Result<Reply, WriteError>> {
+        Box::pin(async move {
+            for _ in 0..CHECKS_MAX {
+                let needs = self.raft.catalog().needs(&command);
+                if let Command::Txn(_) = command {
+                    let denied = authorization.denied_ops(&needs);
+                    if !denied.is_empty() {
+                        return Ok(Err(Refusal::Txn(denied)));
+                    }
+                }
+                let rights =
+                    needs.iter().map(|need| authorization.meet(need)).collect::<Result<_, Denied>>()?;
+                let checked = match &command {
+                    // The right for a write to a key does not depend on the stored data.
+                    Command::Kv(_) => command.clone(),
+                    _ => Command::Permitted { command: Box::new(command.clone()), rights },
+                };
+                match self.propose_as_leader(checked).await? {
+                    Err(Refusal::OtherRights) => {}
+                    reply => return Ok(reply),
                 }
             }
-            let rights = needs.iter().map(|need| authorization.meet(need)).collect::<Result<_, Denied>>()?;
-            let checked = match &command {
-                // The right for a write to a key does not depend on the stored data.
-                Command::Kv(_) => command.clone(),
-                _ => Command::Permitted { command: Box::new(command.clone()), rights },
-            };
-            match self.propose_as_leader(checked).await? {
-                Err(Refusal::OtherRights) => {}
-                reply => return Ok(reply),
-            }
-        }
-        Ok(Err(Refusal::OtherRights))
+            Ok(Err(Refusal::OtherRights))
+        })
     }
 
     /// Writes a command to the catalog if this server leads. Rights are not checked.
-    pub async fn propose_as_leader(&self, command: Command) -> Result<Reply, WriteError> {
-        let (summary, start) = (self.write_durations.of(&command), now());
-        let reply = self.raft.propose(command).await?;
-        if let Some(summary) = summary {
-            summary.record_time(start.elapsed());
-        }
-        Ok(reply)
+    pub fn propose_as_leader(&self, command: Command) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        Box::pin(async move {
+            let (summary, start) = (self.write_durations.of(&command), now());
+            let reply = self.raft.propose(command).await?;
+            if let Some(summary) = summary {
+                summary.record_time(start.elapsed());
+            }
+            Ok(reply)
+        })
     }
 
     /// Writes network coordinates through the leader. If this fails, agents send their coordinates again.

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::timeout,
@@ -148,27 +149,31 @@ impl TokenResolver {
     ///
     /// # Errors
     /// If it is not known whether the token exists.
-    pub async fn describe(&self, request: TokenRequest) -> Result<TokenResponse, Failure> {
-        let acls = self.acls().ok_or_else(|| Failure::Other("ACL support disabled".into()))?;
-        if let Some(remote) = acls.remote_for(&self.source.catalog(), &request.secret) {
-            return describe_remote_token(remote, &request.secret).await;
-        }
-        let response = self.describe_own_token(acls, &request);
-        let is_unknown = matches!(response.refusal, Some(AclRefusal::NotFound | AclRefusal::NotBootstrapped));
-        let Some(router) = self.router.as_ref().filter(|_| is_unknown) else { return Ok(response) };
-        let sender = if request.forwarded { Sender::Server } else { Sender::ClientAgent };
-        let rules = Rules { consistency: Consistency::Leader, sender, repeat: Repeat::Always, waits: false };
-        let attempt = async |place| match place {
-            Place::Here => Ok(self.describe_own_token(acls, &request)),
-            Place::Leader { address, .. } => {
-                let _permit = wait_for_permit(&self.leader_requests).await?;
-                self.rpc.at(address).token(&request, LEADER_TIME_LIMIT).await
+    pub fn describe(&self, request: TokenRequest) -> BoxFuture<'_, Result<TokenResponse, Failure>> {
+        Box::pin(async move {
+            let acls = self.acls().ok_or_else(|| Failure::Other("ACL support disabled".into()))?;
+            if let Some(remote) = acls.remote_for(&self.source.catalog(), &request.secret) {
+                return describe_remote_token(remote, &request.secret).await;
             }
-            Place::AnyServer => self.rpc.token(&request, LEADER_TIME_LIMIT).await,
-        };
-        router.handle(rules, attempt).await.map_err(|error| match affects_all_calls(&error) {
-            true => Failure::NoLeader,
-            false => Failure::Other(error.to_string()),
+            let response = self.describe_own_token(acls, &request);
+            let is_unknown =
+                matches!(response.refusal, Some(AclRefusal::NotFound | AclRefusal::NotBootstrapped));
+            let Some(router) = self.router.as_ref().filter(|_| is_unknown) else { return Ok(response) };
+            let sender = if request.forwarded { Sender::Server } else { Sender::ClientAgent };
+            let rules =
+                Rules { consistency: Consistency::Leader, sender, repeat: Repeat::Always, waits: false };
+            let attempt = async |place| match place {
+                Place::Here => Ok(self.describe_own_token(acls, &request)),
+                Place::Leader { address, .. } => {
+                    let _permit = wait_for_permit(&self.leader_requests).await?;
+                    self.rpc.at(address).token(&request, LEADER_TIME_LIMIT).await
+                }
+                Place::AnyServer => self.rpc.token(&request, LEADER_TIME_LIMIT).await,
+            };
+            router.handle(rules, attempt).await.map_err(|error| match affects_all_calls(&error) {
+                true => Failure::NoLeader,
+                false => Failure::Other(error.to_string()),
+            })
         })
     }
 

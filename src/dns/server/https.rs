@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::timeout,
@@ -90,18 +91,20 @@ impl HttpsQueries {
 
     /// Answers a DNS message of a client. Returns `None` if it is not a query. The response is empty if the agent stops
     /// or the time limit passes before there is one.
-    pub async fn answer(&self, message: &[u8], client: IpAddr) -> Option<HttpsResponse> {
-        // The size of the response is limited as over TCP.
-        let client = Client { transport: Transport::Tcp, ip: client.to_canonical() };
-        let mut response = self.respond(message, &client).await?;
-        let cache_secs = match wire::parse(message) {
-            Parsed::Query(query) => Question::new(&query).cache_secs(&response),
-            _ => 0,
-        };
-        if !response.is_empty() && padding::is_requested(message) {
-            padding::pad(&mut response, RESPONSE_BLOCK_BYTES);
-        }
-        Some(HttpsResponse { message: response, cache_secs })
+    pub fn answer<'a>(&'a self, message: &'a [u8], client: IpAddr) -> BoxFuture<'a, Option<HttpsResponse>> {
+        Box::pin(async move {
+            // The size of the response is limited as over TCP.
+            let client = Client { transport: Transport::Tcp, ip: client.to_canonical() };
+            let mut response = self.respond(message, &client).await?;
+            let cache_secs = match wire::parse(message) {
+                Parsed::Query(query) => Question::new(&query).cache_secs(&response),
+                _ => 0,
+            };
+            if !response.is_empty() && padding::is_requested(message) {
+                padding::pad(&mut response, RESPONSE_BLOCK_BYTES);
+            }
+            Some(HttpsResponse { message: response, cache_secs })
+        })
     }
 
     /// Returns what the name in a query refers to. `None` if this agent cannot parse the name.

@@ -18,6 +18,7 @@ use std::{
     thread,
 };
 
+use futures_util::future::BoxFuture;
 use socket2::{Domain, Socket, Type};
 use tokio::{runtime::Handle, task::JoinSet, time};
 use tokio_util::sync::CancellationToken;
@@ -211,7 +212,8 @@ impl Server {
         );
         let https_stats = published.counters.add_stats(QueryTransport::Https);
         let https_queries = HttpsQueries::new(published.clone(), deferred_queries.clone(), https_stats);
-        (https_queries, self.serve(published, deferred_queries, shutdown))
+        let serve: BoxFuture<io::Result<()>> = Box::pin(self.serve(published, deferred_queries, shutdown));
+        (https_queries, serve)
     }
 
     async fn serve(

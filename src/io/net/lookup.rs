@@ -14,7 +14,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::{
+    future::BoxFuture,
+    stream::{FuturesUnordered, StreamExt},
+};
 use hickory_proto::{
     op::{Header, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{Name, RecordType},
@@ -89,25 +92,27 @@ enum Response {
 ///
 /// # Errors
 /// The name has no address, or no DNS server has responded.
-pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(address) = host.parse::<IpAddr>() {
-        return Ok(vec![(address, port).into()]);
-    }
-    let found = addresses_in_hosts(&read_file("/etc/hosts", HOSTS_BYTES_MAX)?, host);
-    let found = match found.is_empty() {
-        true if is_localhost(host) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
-        true => {
-            let text = read_file("/etc/resolv.conf", RESOLV_CONF_BYTES_MAX)?;
-            let resolver = Resolver::parse(&text, &Environment::current());
-            let slow = |_| io::Error::new(ErrorKind::TimedOut, "the DNS servers did not respond in time");
-            timeout(LOOKUP_LIMIT, resolver.lookup(host)).await.map_err(slow)??
+pub fn lookup(host: &str, port: u16) -> BoxFuture<'_, io::Result<Vec<SocketAddr>>> {
+    Box::pin(async move {
+        if let Ok(address) = host.parse::<IpAddr>() {
+            return Ok(vec![(address, port).into()]);
         }
-        false => found,
-    };
-    let mut found: Vec<SocketAddr> = found.into_iter().map(|address| (address, port).into()).collect();
-    found.sort_by_key(|address| (!has_route(*address), address.is_ipv6()));
-    found.dedup();
-    Ok(found)
+        let found = addresses_in_hosts(&read_file("/etc/hosts", HOSTS_BYTES_MAX)?, host);
+        let found = match found.is_empty() {
+            true if is_localhost(host) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+            true => {
+                let text = read_file("/etc/resolv.conf", RESOLV_CONF_BYTES_MAX)?;
+                let resolver = Resolver::parse(&text, &Environment::current());
+                let slow = |_| io::Error::new(ErrorKind::TimedOut, "the DNS servers did not respond in time");
+                timeout(LOOKUP_LIMIT, resolver.lookup(host)).await.map_err(slow)??
+            }
+            false => found,
+        };
+        let mut found: Vec<SocketAddr> = found.into_iter().map(|address| (address, port).into()).collect();
+        found.sort_by_key(|address| (!has_route(*address), address.is_ipv6()));
+        found.dedup();
+        Ok(found)
+    })
 }
 
 /// Like [`lookup`], for code that runs outside the async runtime or may block.

@@ -200,27 +200,45 @@ impl Client {
     }
 
     /// Proposes a command to Raft and returns the result of applying it.
-    pub async fn propose(&self, command: &Command, token: &Secret) -> Result<Reply, CallError> {
-        let request = ProposeRequest {
-            command: Some(command.clone()),
-            forwarded: self.target.is_some(),
-            token: token.clone(),
-            is_from_server: false,
-        };
-        let response: ProposeResponse =
-            self.unary(dispatch::PROPOSE, Kind::Write, self.time_limit(), &request).await?;
-        response.reply.ok_or_else(|| CallError::Refused("the server sent an empty response".into()))
+    pub fn propose<'a>(
+        &'a self,
+        command: &'a Command,
+        token: &'a Secret,
+    ) -> BoxFuture<'a, Result<Reply, CallError>> {
+        Box::pin(async move {
+            let request = ProposeRequest {
+                command: Some(command.clone()),
+                forwarded: self.target.is_some(),
+                token: token.clone(),
+                is_from_server: false,
+            };
+            let response: ProposeResponse =
+                self.unary(dispatch::PROPOSE, Kind::Write, self.time_limit(), &request).await?;
+            response.reply.ok_or_else(|| CallError::Refused("the server sent an empty response".into()))
+        })
     }
 
     /// Returns the catalog's rows of a node. Returns `None` if their digest is `known`.
-    pub async fn node(&self, node: &Text, known: &Bytes, token: Secret) -> Result<Option<Rows>, CallError> {
-        let request = NodeRequest { node: node.clone(), known: known.clone(), token };
-        self.call(Kind::Read, self.time_limit(), move |sender| Box::pin(rows(sender, request.clone()))).await
+    pub fn node<'a>(
+        &'a self,
+        node: &'a Text,
+        known: &'a Bytes,
+        token: Secret,
+    ) -> BoxFuture<'a, Result<Option<Rows>, CallError>> {
+        Box::pin(async move {
+            let request = NodeRequest { node: node.clone(), known: known.clone(), token };
+            self.call(Kind::Read, self.time_limit(), move |sender| Box::pin(rows(sender, request.clone())))
+                .await
+        })
     }
 
     /// Forwards a DNS query.
-    pub async fn dns(&self, request: &DnsRequest, time_limit: Duration) -> Result<DnsResponse, CallError> {
-        self.unary(dispatch::DNS, Kind::Read, time_limit, request).await
+    pub fn dns<'a>(
+        &'a self,
+        request: &'a DnsRequest,
+        time_limit: Duration,
+    ) -> BoxFuture<'a, Result<DnsResponse, CallError>> {
+        Box::pin(async move { self.unary(dispatch::DNS, Kind::Read, time_limit, request).await })
     }
 
     /// Asks a server for a replica of its catalog, or for the changes since an index. Each server is tried once.
@@ -229,31 +247,34 @@ impl Client {
     }
 
     /// Asks for a replica as [`Client::replica`] does. The servers in `avoided` are tried last, in this order.
-    pub async fn replica_avoiding(
-        &self,
+    pub fn replica_avoiding<'a>(
+        &'a self,
         request: ReplicaRequest,
-        avoided: &[SocketAddr],
-    ) -> Result<ReplicaStream, CallError> {
-        self.shared.counters.calls.add(1);
-        let (mut tried, mut last) = (avoided.to_vec(), CallError::NoServers);
-        let mut avoided = avoided.iter().copied().filter(|server| self.shared.servers().contains(*server));
-        while let Some(server) = self.server_except(&tried).or_else(|| avoided.next()) {
-            let open = ReplicaStream::open(self.connector(), server, &request);
-            match timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut)) {
-                Ok(stream) => {
-                    self.shared.report(None);
-                    return Ok(stream);
+        avoided: &'a [SocketAddr],
+    ) -> BoxFuture<'a, Result<ReplicaStream, CallError>> {
+        Box::pin(async move {
+            self.shared.counters.calls.add(1);
+            let (mut tried, mut last) = (avoided.to_vec(), CallError::NoServers);
+            let mut avoided =
+                avoided.iter().copied().filter(|server| self.shared.servers().contains(*server));
+            while let Some(server) = self.server_except(&tried).or_else(|| avoided.next()) {
+                let open = ReplicaStream::open(self.connector(), server, &request);
+                match timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut)) {
+                    Ok(stream) => {
+                        self.shared.report(None);
+                        return Ok(stream);
+                    }
+                    // If a server has rejected the token, report that, even if other servers cannot be reached.
+                    Err(_) if matches!(last, CallError::Forbidden(_)) => {}
+                    Err(error) => last = error,
                 }
-                // If a server has rejected the token, report that, even if other servers cannot be reached.
-                Err(_) if matches!(last, CallError::Forbidden(_)) => {}
-                Err(error) => last = error,
+                self.server_failed(server);
+                tried.push(server);
             }
-            self.server_failed(server);
-            tried.push(server);
-        }
-        self.shared.counters.failed.add(1);
-        self.shared.report(Some(&last));
-        Err(last)
+            self.shared.counters.failed.add(1);
+            self.shared.report(Some(&last));
+            Err(last)
+        })
     }
 
     /// Asks all servers to create a replica of another datacenter, in the background. A server that refuses, because it
@@ -302,26 +323,36 @@ impl Client {
     }
 
     /// Sends the network coordinate of a node to a server.
-    pub async fn coordinate(&self, coordinate: &NodeCoordinate, token: &Secret) -> Result<(), CallError> {
-        let request = CoordinateRequest { coordinate: Some(coordinate.clone()), token: token.clone() };
-        let Empty {} = self.unary(dispatch::COORDINATE, Kind::Read, self.time_limit(), &request).await?;
-        Ok(())
+    pub fn coordinate<'a>(
+        &'a self,
+        coordinate: &'a NodeCoordinate,
+        token: &'a Secret,
+    ) -> BoxFuture<'a, Result<(), CallError>> {
+        Box::pin(async move {
+            let request = CoordinateRequest { coordinate: Some(coordinate.clone()), token: token.clone() };
+            let Empty {} = self.unary(dispatch::COORDINATE, Kind::Read, self.time_limit(), &request).await?;
+            Ok(())
+        })
     }
 
     /// Asks a server what the owner of a secret may do.
-    pub async fn token(
-        &self,
-        request: &TokenRequest,
+    pub fn token<'a>(
+        &'a self,
+        request: &'a TokenRequest,
         time_limit: Duration,
-    ) -> Result<TokenResponse, CallError> {
-        let request = TokenRequest { forwarded: self.target.is_some(), ..request.clone() };
-        self.unary(dispatch::TOKEN, Kind::Read, time_limit, &request).await
+    ) -> BoxFuture<'a, Result<TokenResponse, CallError>> {
+        Box::pin(async move {
+            let request = TokenRequest { forwarded: self.target.is_some(), ..request.clone() };
+            self.unary(dispatch::TOKEN, Kind::Read, time_limit, &request).await
+        })
     }
 
     /// Requests a certificate. The request may be sent to several servers, because signing stores nothing.
-    pub async fn sign(&self, request: &SignRequest) -> Result<SignResponse, CallError> {
-        let request = SignRequest { forwarded: self.target.is_some(), ..request.clone() };
-        self.unary(dispatch::SIGN, Kind::Read, self.time_limit(), &request).await
+    pub fn sign<'a>(&'a self, request: &'a SignRequest) -> BoxFuture<'a, Result<SignResponse, CallError>> {
+        Box::pin(async move {
+            let request = SignRequest { forwarded: self.target.is_some(), ..request.clone() };
+            self.unary(dispatch::SIGN, Kind::Read, self.time_limit(), &request).await
+        })
     }
 
     /// Runs a task until this agent stops. [`Client::stopped`] waits for it.
@@ -330,28 +361,34 @@ impl Client {
     }
 
     /// Asks the server at this address for its identity and state.
-    pub async fn describe(&self, address: SocketAddr) -> Result<Description, CallError> {
-        self.at(address).unary(dispatch::DESCRIBE, Kind::Read, PEER_WAIT, &Empty {}).await
+    pub fn describe(&self, address: SocketAddr) -> BoxFuture<'_, Result<Description, CallError>> {
+        Box::pin(
+            async move { self.at(address).unary(dispatch::DESCRIBE, Kind::Read, PEER_WAIT, &Empty {}).await },
+        )
     }
 
     /// Asks the server at this address for the proxies that have a stream to it. `version` is that of its last list.
-    pub async fn proxy_streams(
+    pub fn proxy_streams(
         &self,
         address: SocketAddr,
         version: uuid::Uuid,
-    ) -> Result<StreamList, CallError> {
-        self.at(address)
-            .unary(dispatch::STREAMS, Kind::Read, PEER_WAIT, &StreamList { version, proxies: None })
-            .await
+    ) -> BoxFuture<'_, Result<StreamList, CallError>> {
+        Box::pin(async move {
+            self.at(address)
+                .unary(dispatch::STREAMS, Kind::Read, PEER_WAIT, &StreamList { version, proxies: None })
+                .await
+        })
     }
 
     /// Asks the server at this address to take part in a new datacenter that this server creates.
-    pub async fn follow(
-        &self,
+    pub fn follow<'a>(
+        &'a self,
         address: SocketAddr,
-        request: &FollowRequest,
-    ) -> Result<FollowResponse, CallError> {
-        self.at(address).unary(dispatch::FOLLOW, Kind::Read, PEER_WAIT, request).await
+        request: &'a FollowRequest,
+    ) -> BoxFuture<'a, Result<FollowResponse, CallError>> {
+        Box::pin(
+            async move { self.at(address).unary(dispatch::FOLLOW, Kind::Read, PEER_WAIT, request).await },
+        )
     }
 
     async fn unary<A: DeserializeOwned>(

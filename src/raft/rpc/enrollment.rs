@@ -3,6 +3,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc};
 
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -34,21 +35,28 @@ pub struct EnrollRequest {
 impl EnrollRequest {
     /// Sends the request to a server. Returns the certificate and its intermediates as PEM. The caller sets the time
     /// limit.
-    pub async fn send(&self, connector: &Connector, server: SocketAddr) -> Result<String, String> {
-        let request = msgpack::encode(self)?;
-        let mut stream = connector.connect_anonymously(server).await.map_err(|error| error.to_string())?;
-        let exchange = async {
-            stream.write_all(&OPENING).await?;
-            frame::write(&mut stream, frame::REQUEST, request.into()).await?;
-            frame::read(&mut stream).await
-        };
-        match exchange.await {
-            Ok(Some(Frame { kind, content })) if kind <= frame::FORBIDDEN && !content.is_empty() => {
-                let text = String::from_utf8_lossy(&content).into_owned();
-                if kind == frame::RESPONSE { Ok(text) } else { Err(text) }
+    pub fn send<'a>(
+        &'a self,
+        connector: &'a Connector,
+        server: SocketAddr,
+    ) -> BoxFuture<'a, Result<String, String>> {
+        Box::pin(async move {
+            let request = msgpack::encode(self)?;
+            let mut stream =
+                connector.connect_anonymously(server).await.map_err(|error| error.to_string())?;
+            let exchange = async {
+                stream.write_all(&OPENING).await?;
+                frame::write(&mut stream, frame::REQUEST, request.into()).await?;
+                frame::read(&mut stream).await
+            };
+            match exchange.await {
+                Ok(Some(Frame { kind, content })) if kind <= frame::FORBIDDEN && !content.is_empty() => {
+                    let text = String::from_utf8_lossy(&content).into_owned();
+                    if kind == frame::RESPONSE { Ok(text) } else { Err(text) }
+                }
+                _ => Err(format!("the server {server} did not respond; it may have an older version")),
             }
-            _ => Err(format!("the server {server} did not respond; it may have an older version")),
-        }
+        })
     }
 }
 

@@ -16,6 +16,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use hyper::{body::Body as _, rt::Executor as _};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -112,15 +113,17 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the thread of the listener cannot be started, or the socket cannot be registered with it.
-    pub async fn run(
+    pub fn run(
         self,
         handler: Arc<dyn Handler>,
         limits: Arc<ArcSwap<Limits>>,
         shutdown: CancellationToken,
-    ) -> io::Result<()> {
-        let thread = ReservedThread::start("rpc")?;
-        let listen = self.listen(handler, limits, shutdown, Executor::current());
-        thread.executor().run(listen).await.map_err(io::Error::other)?
+    ) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async move {
+            let thread = ReservedThread::start("rpc")?;
+            let listen = self.listen(handler, limits, shutdown, Executor::current());
+            thread.executor().run(listen).await.map_err(io::Error::other)?
+        })
     }
 
     async fn listen(

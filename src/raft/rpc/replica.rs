@@ -92,6 +92,10 @@ const UNPACKED_BYTES_MAX: u64 = 64 << 20;
 /// # Errors
 /// If a row cannot be encoded.
 pub fn pack_rows(rows: impl IntoIterator<Item = ReplicaRow>) -> Result<Vec<Bytes>, String> {
+    pack_all(&mut rows.into_iter())
+}
+
+fn pack_all(rows: &mut dyn Iterator<Item = ReplicaRow>) -> Result<Vec<Bytes>, String> {
     let (mut parts, mut part) = (Vec::new(), Vec::new());
     for row in rows {
         msgpack::append(&mut part, &row)?;

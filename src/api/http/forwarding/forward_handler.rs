@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use http_body_util::BodyDataStream;
 use hyper::{
     Response,
@@ -34,15 +35,17 @@ impl ForwardHandler {
     ///
     /// # Errors
     /// If the request is malformed.
-    pub async fn answer(
+    pub fn answer(
         &self,
         forwarded: HttpRequest,
         body: Pieces,
-    ) -> Result<(HttpResponse, Pieces), Failure> {
-        let request =
-            forward::head(&forwarded).map_err(Failure::Other)?.map(|()| RequestBody::Forwarded(body));
-        let (head, body) = into_parts(self.0.answer(request, Origin::Agent(forwarded)).await);
-        Ok((HttpResponse { leader: self.0.api().cluster.leader(), ..head }, body))
+    ) -> BoxFuture<'_, Result<(HttpResponse, Pieces), Failure>> {
+        Box::pin(async move {
+            let request =
+                forward::head(&forwarded).map_err(Failure::Other)?.map(|()| RequestBody::Forwarded(body));
+            let (head, body) = into_parts(self.0.answer(request, Origin::Agent(forwarded)).await);
+            Ok((HttpResponse { leader: self.0.api().cluster.leader(), ..head }, body))
+        })
     }
 }
 

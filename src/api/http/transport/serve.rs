@@ -10,6 +10,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use rustls::ServerConfig;
 use tokio::{io::AsyncWriteExt, sync::Semaphore, task::JoinSet, time::timeout};
 use tokio_rustls::TlsAcceptor;
@@ -162,31 +163,33 @@ impl Server {
     ///
     /// # Errors
     /// Fails if a socket cannot be registered with the async runtime.
-    pub async fn run(self, api: Arc<Api>) -> io::Result<()> {
-        let (settings, shutdown) = (api.settings.clone(), api.stop.clone());
-        let limiter = Arc::<ClientLimiter>::default();
-        let router = Arc::new(Router::new(api, self.counters.clone(), self.rate_limiter.clone()));
-        let mut tasks = JoinSet::new();
-        let handshake_log = Arc::<HandshakeLog>::default();
-        let plain = self.listeners.into_iter().map(|listener| (listener, None));
-        let https = self.https_listeners.into_iter().map(|listener| (listener, self.tls.clone()));
-        for (listener, tls) in plain.chain(https) {
-            let task = ListenerTask {
-                router: router.clone(),
-                limiter: limiter.clone(),
-                settings: settings.clone(),
-                counters: self.counters.clone(),
-                tls,
-                handshake_log: handshake_log.clone(),
-                shutdown: shutdown.clone(),
-            };
-            tasks.spawn_boxed(task.serve(Listener::new(listener)?));
-        }
-        while let Some(finished) = tasks.join_next().await {
-            finished.expect("listener tasks do not panic");
-        }
-        shutdown.cancelled().await; // without listeners, the loop above ends at once
-        Ok(())
+    pub fn run(self, api: Arc<Api>) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async move {
+            let (settings, shutdown) = (api.settings.clone(), api.stop.clone());
+            let limiter = Arc::<ClientLimiter>::default();
+            let router = Arc::new(Router::new(api, self.counters.clone(), self.rate_limiter.clone()));
+            let mut tasks = JoinSet::new();
+            let handshake_log = Arc::<HandshakeLog>::default();
+            let plain = self.listeners.into_iter().map(|listener| (listener, None));
+            let https = self.https_listeners.into_iter().map(|listener| (listener, self.tls.clone()));
+            for (listener, tls) in plain.chain(https) {
+                let task = ListenerTask {
+                    router: router.clone(),
+                    limiter: limiter.clone(),
+                    settings: settings.clone(),
+                    counters: self.counters.clone(),
+                    tls,
+                    handshake_log: handshake_log.clone(),
+                    shutdown: shutdown.clone(),
+                };
+                tasks.spawn_boxed(task.serve(Listener::new(listener)?));
+            }
+            while let Some(finished) = tasks.join_next().await {
+                finished.expect("listener tasks do not panic");
+            }
+            shutdown.cancelled().await; // without listeners, the loop above ends at once
+            Ok(())
+        })
     }
 }
 

@@ -20,7 +20,6 @@ use crate::http::{
 use lictor_catalog::{
     Authorization, Service,
     acl::{Operation, Resource, Right},
-    msgpack,
     syntax::decode::{Ignored, keys},
 };
 use lictor_cluster::{Contact, Repeat, pki::SpiffeId};
@@ -210,7 +209,7 @@ async fn update(call: Call) -> Outcome {
     let (api, rights) = (call.api.clone(), call.rights());
     drop(call);
     let update = mesh::serve(&api.cluster, rights, &subject, (known, deadline), &api.stop).await?;
-    let body = msgpack::encode(&update).map_err(HttpError::failed)?;
+    let body = update.encode().map_err(HttpError::failed)?;
     Ok(Reply::new(StatusCode::OK, Body::File(body, "application/msgpack")))
 }
 

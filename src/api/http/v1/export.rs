@@ -8,7 +8,8 @@ use crate::http::{
     response::reply::{Body, HttpError, Outcome, Reply},
     routing::route::{Requirement::Objects, Route},
 };
-use lictor_catalog::{ACLS, Export, View, msgpack};
+use lictor_catalog::{ACLS, Export, View};
+use lictor_raft::encoded::encode_export;
 
 pub const ROUTES: &[Route] = &[Route::get("/v1/internal/export/", Objects, |call| Box::pin(export(call)))];
 
@@ -23,7 +24,7 @@ async fn export(call: Call) -> Outcome {
             Export::tables(name).try_for_each(|table| authorization.check_table(table))?;
         }
         let bytes =
-            msgpack::encode(&view.unfiltered().export(name, since, None)).map_err(HttpError::failed)?;
+            encode_export(view.unfiltered().export(name, since, None).as_ref()).map_err(HttpError::failed)?;
         Ok(Reply::new(StatusCode::OK, Body::Raw(bytes)))
     };
     call.read_plain(Scope::Copied(name), |view| respond(view).unwrap_or_else(Reply::from)).await

@@ -9,7 +9,8 @@ use crate::http::{
     routing::route::{BodyRule, Enterprise, Requirement::Write, Route},
 };
 use lictor_catalog::acl::Resource;
-use lictor_cluster::{ArchiveForm, Repeat};
+use lictor_cluster::Repeat;
+use lictor_raft::ArchiveForm;
 
 /// Both methods need the highest right, because an archive contains all secrets.
 #[rustfmt::skip]

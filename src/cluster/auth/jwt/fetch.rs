@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     Request, StatusCode,
@@ -46,18 +47,20 @@ enum Fetched {
 ///
 /// # Errors
 /// If the identity provider does not respond with valid keys. The text names the setting with the URL.
-pub async fn keys(config: &JwtConfig) -> Result<Vec<Key>, String> {
-    match &config.keys {
-        KeySource::Static(keys) => keys::of_pem(keys),
-        KeySource::KeySet { url, authorities } => {
-            let keys = get(url, authorities).await.and_then(|json| keys::of_key_set(&json));
-            keys.map_err(|fault| format!("error checking JWKSURL: {fault}"))
+pub fn keys(config: &JwtConfig) -> BoxFuture<'_, Result<Vec<Key>, String>> {
+    Box::pin(async move {
+        match &config.keys {
+            KeySource::Static(keys) => keys::of_pem(keys),
+            KeySource::KeySet { url, authorities } => {
+                let keys = get(url, authorities).await.and_then(|json| keys::of_key_set(&json));
+                keys.map_err(|fault| format!("error checking JWKSURL: {fault}"))
+            }
+            KeySource::Discovery { url, authorities } => {
+                let keys = discover(url, authorities).await;
+                keys.map_err(|fault| format!("error checking OIDCDiscoveryURL: {fault}"))
+            }
         }
-        KeySource::Discovery { url, authorities } => {
-            let keys = discover(url, authorities).await;
-            keys.map_err(|fault| format!("error checking OIDCDiscoveryURL: {fault}"))
-        }
-    }
+    })
 }
 
 async fn discover(issuer: &str, authorities: &str) -> Result<Vec<Key>, String> {

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tonic::Status;
@@ -37,38 +38,42 @@ impl Client {
 
     /// Forwards a request as [`Client::http`] does, but calls `request` for each attempt. So a blocking query can
     /// subtract the time that it has waited at a failed server.
-    pub async fn http_with(
-        &self,
-        request: &(dyn Fn() -> HttpRequest + Sync),
+    pub fn http_with<'a>(
+        &'a self,
+        request: &'a (dyn Fn() -> HttpRequest + Sync),
         body: Body,
         is_read: bool,
         time_limit: Duration,
-    ) -> Result<(HttpResponse, Pieces), CallError> {
-        let (bytes, mut stream) = match body {
-            Body::Whole(bytes) => (bytes, None),
-            Body::Stream(pieces) => (Bytes::new(), Some(pieces)),
-        };
-        let is_streamed = stream.is_some();
-        let attempt = |sender| -> Pending<Result<(SocketAddr, HttpResponse, Pieces), Status>> {
-            let request = HttpRequest { forwarded: self.target.is_some(), ..request() };
-            let (stream, bytes) = (stream.take(), bytes.clone());
-            let body: Pieces = match (is_streamed, stream) {
-                (false, _) => Box::pin(tokio_stream::once(Ok(bytes))),
-                (true, Some(stream)) => stream,
-                (true, None) => return Box::pin(std::future::ready(Err(Status::unknown("stream closed")))),
+    ) -> BoxFuture<'a, Result<(HttpResponse, Pieces), CallError>> {
+        Box::pin(async move {
+            let (bytes, mut stream) = match body {
+                Body::Whole(bytes) => (bytes, None),
+                Body::Stream(pieces) => (Bytes::new(), Some(pieces)),
             };
-            Box::pin(forward_http(sender, request, body, is_streamed))
-        };
-        let kind = match (is_streamed, is_read) {
-            (true, _) => Kind::Upload,
-            (false, true) => Kind::Read,
-            (false, false) => Kind::Write,
-        };
-        let (server, response, body) = self.call(kind, time_limit, attempt).await?;
-        if self.prefers_leader {
-            self.learn_leader(server, response.leader);
-        }
-        Ok((response, body))
+            let is_streamed = stream.is_some();
+            let attempt = |sender| -> Pending<Result<(SocketAddr, HttpResponse, Pieces), Status>> {
+                let request = HttpRequest { forwarded: self.target.is_some(), ..request() };
+                let (stream, bytes) = (stream.take(), bytes.clone());
+                let body: Pieces = match (is_streamed, stream) {
+                    (false, _) => Box::pin(tokio_stream::once(Ok(bytes))),
+                    (true, Some(stream)) => stream,
+                    (true, None) => {
+                        return Box::pin(std::future::ready(Err(Status::unknown("stream closed"))));
+                    }
+                };
+                Box::pin(forward_http(sender, request, body, is_streamed))
+            };
+            let kind = match (is_streamed, is_read) {
+                (true, _) => Kind::Upload,
+                (false, true) => Kind::Read,
+                (false, false) => Kind::Write,
+            };
+            let (server, response, body) = self.call(kind, time_limit, attempt).await?;
+            if self.prefers_leader {
+                self.learn_leader(server, response.leader);
+            }
+            Ok((response, body))
+        })
     }
 
     /// Records which leader a server has named. Probes that leader in the background, if it should get the next requests.

@@ -12,8 +12,8 @@ use crate::http::{
 use lictor_catalog::{
     ACLS,
     acl::{Operation, Resource, Right},
-    msgpack,
 };
+use lictor_raft::encoded::encode_acl_export;
 
 /// Time that Consul uses for `never`.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -60,11 +60,10 @@ pub async fn export(call: Call) -> Outcome {
         if let (Some(export), true, Err(denied)) = (&mut export, wants_tokens, checked) {
             export.tokens_denied = denied.to_string().as_str().into();
         }
-        encoded(&export)
+        Ok(Reply::new(
+            hyper::StatusCode::OK,
+            Body::Raw(encode_acl_export(export.as_ref()).map_err(HttpError::failed)?),
+        ))
     })
     .await
-}
-
-fn encoded(export: &impl serde::Serialize) -> Outcome {
-    Ok(Reply::new(hyper::StatusCode::OK, Body::Raw(msgpack::encode(export).map_err(HttpError::failed)?)))
 }
