@@ -80,7 +80,8 @@ pub use model::map::Map;
 pub use model::meta::{InvalidMeta, check_meta};
 pub use model::network::{Network, ParseNetworkError};
 pub use model::proxy::{InvalidMesh, Proxy, ProxySettings, Upstream as ProxyUpstream, check_mesh};
-pub use model::record::{Check, Health, Locality, Node, Service, ServiceAddress, Status, Text, Weights};
+pub use model::record::{Check, Health, Locality, Node, Service, ServiceAddress, Status, Weights};
+pub use model::text::{Key, Text, fold, fold_key};
 pub use query::{
     Exclusion, Failover, FailoverTarget, InvalidTemplate, Query, QueryNotFound, QueryResult, QueryWrite,
     ServiceQuery, Source, Template,
@@ -102,9 +103,6 @@ pub use table::{ACLS, AnyRecord, Export, RELEASED_VERSION, RecordKey, TABLES, Ta
 
 use index::{address_index::AddressEntry, check_owners::CheckOwners};
 use table::Stored;
-
-/// A lower-cased name, used as key in lookups.
-pub type Key = Arc<str>;
 
 type HashMap<K, V> = imbl::GenericHashMap<K, V, ahash::RandomState, imbl::shared_ptr::DefaultSharedPtr>;
 
@@ -380,23 +378,6 @@ fn worst_health(checks: &[Arc<Check>]) -> Health {
 
 fn reversed(name: &str) -> Key {
     name.chars().rev().collect::<String>().into()
-}
-
-/// Returns a name in lower case, as used in lookups.
-pub fn fold(name: &str) -> Cow<'_, str> {
-    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        Cow::Owned(name.to_ascii_lowercase())
-    } else {
-        Cow::Borrowed(name)
-    }
-}
-
-/// Returns a name in lower case as an owned key. If the name is lower-cased already, both share memory.
-pub fn fold_key(name: &Text) -> Key {
-    match fold(name) {
-        Cow::Borrowed(_) => name.clone(),
-        Cow::Owned(folded) => folded.into(),
-    }
 }
 
 /// Returns the lowest and the highest ID that start with these hexadecimal digits. Returns `None` if the

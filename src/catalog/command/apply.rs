@@ -10,13 +10,10 @@ use uuid::Uuid;
 
 use super::{restore::Restore, write::Write};
 use crate::{
-    AclRefusal, AclWrite, Blob, Catalog, Key, KvWrite, NodeCoordinate, NodeEntry, Op, OpError, OpResult,
-    OwnedRight, QueryWrite, SessionWrite, SetAutopilot, SetCa, VirtualRange, ZoneWrite, check_meta,
-    config_entry::{EntryWrite, IntentionWrite},
-    copies::{replica::RowKey, rows::Row},
-    fold, fold_key,
-    model::record::{Check, Node, Service, Status, Text},
-    table::{AnyRecord, RecordKey, Table, newest_version},
+    AclRefusal, AclWrite, AnyRecord, Blob, Catalog, Check, EntryWrite, Key, KvWrite, Node, NodeCoordinate,
+    NodeEntry, Op, OpError, OpResult, OwnedRight, QueryWrite, RecordKey, Row, RowKey, Service, SessionWrite,
+    SetAutopilot, SetCa, Status, Table, Text, VirtualRange, ZoneWrite, check_meta,
+    config_entry::IntentionWrite, fold, fold_key, table::newest_version,
 };
 
 /// ID of the check that reports whether a node is alive in the gossip pool. Consul uses the same ID.

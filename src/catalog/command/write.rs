@@ -6,14 +6,9 @@
 use std::sync::Arc;
 
 use crate::{
-    Access, Catalog, Changes, Instance, Key, Mismatch, NodeEntry, RowKey, ServiceEntry, Table, Topic,
-    copies::replica::differ_in_replicas,
-    fold, fold_key,
-    index::address_index::AddressEntry,
-    model::{
-        intern::alike,
-        record::{Check, Node, Service, Text},
-    },
+    Access, Catalog, Changes, Check, Instance, Key, Mismatch, Node, NodeEntry, RowKey, Service, ServiceEntry,
+    Table, Text, Topic, copies::replica::differ_in_replicas, fold, fold_key,
+    index::address_index::AddressEntry, model::intern::alike,
 };
 
 pub(crate) struct Write<'a> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::fields::{DefaultOnly, Nanos, error_list, fields};
+use super::fields::{DefaultOnly, Nanos, check_name, error_list, fields};
 use crate::{
     Text, fold,
     syntax::decode::{Settings, Unsupported},
@@ -113,7 +113,7 @@ const LISTENER_KEYS: [&str; 2] = ["envoy_public_listener_json", "envoy_listener_
 impl ServiceDefaults {
     pub(super) fn normalize(&mut self) -> Result<(), String> {
         self.protocol = self.protocol.to_lowercase().into();
-        super::check_name("Protocol", &self.protocol)?;
+        check_name("Protocol", &self.protocol)?;
         check_mutual_tls_mode(&self.mutual_tls_mode)?;
         let mut errors = Vec::new();
         errors.extend(check_balance("balance_inbound_connections", &self.balance_inbound_connections).err());
@@ -154,7 +154,7 @@ impl ProxyDefaults {
         match config.get_mut("protocol") {
             Some(Value::String(protocol)) => {
                 *protocol = protocol.to_lowercase();
-                super::check_name("Config.protocol", protocol)
+                check_name("Config.protocol", protocol)
             }
             Some(Value::Null) | None => Ok(()),
             Some(_) => Err("Config.protocol must be a string, such as \"http\"".into()),

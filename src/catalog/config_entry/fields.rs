@@ -197,3 +197,13 @@ pub(crate) fn error_list(errors: &[String]) -> String {
     let count = if errors.len() == 1 { "1 error".into() } else { format!("{} errors", errors.len()) };
     format!("{count} occurred:\n{}\n", errors.iter().map(|text| format!("\t* {text}\n")).collect::<String>())
 }
+
+/// Maximum length of the name of an entry, or of a service or datacenter in it. Longer ones are rejected.
+const NAME_BYTES_MAX: usize = 512;
+
+pub(super) fn check_name(field: &str, name: &str) -> Result<(), String> {
+    match name.len() {
+        0..=NAME_BYTES_MAX => Ok(()),
+        length => Err(format!("{field} has {length} bytes; at most {NAME_BYTES_MAX} are allowed")),
+    }
+}

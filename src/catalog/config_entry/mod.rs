@@ -101,8 +101,6 @@ pub enum KindError {
 pub const GLOBAL: &str = "global";
 /// Key in `Meta` with which a service lets its resolver and its splitter decide about DNS responses.
 const DNS_RULES_KEY: &str = "lictor-dns";
-/// Maximum length of the name of an entry, or of a service or datacenter in it. Longer ones are rejected.
-const NAME_BYTES_MAX: usize = 512;
 
 /// Consul's other kinds, each with the feature that it configures.
 const UNSUPPORTED_KINDS: [(&str, &str); 11] = [
@@ -205,7 +203,7 @@ impl ConfigEntry {
         if name.is_empty() {
             return Err("Name is required".into());
         }
-        check_name("Name", name)?;
+        fields::check_name("Name", name)?;
         let only_name = match kind {
             EntryKind::Mesh => "mesh",
             EntryKind::ProxyDefaults => GLOBAL,
@@ -228,7 +226,7 @@ impl ConfigEntry {
             EntryBody::Router(router) => router.normalize(),
             EntryBody::Splitter(splitter) => splitter.check(name),
         }?;
-        self.services().into_iter().try_for_each(|service| check_name("Service", service))
+        self.services().into_iter().try_for_each(|service| fields::check_name("Service", service))
     }
 
     fn check_meta(&self) -> Result<(), String> {
@@ -343,11 +341,4 @@ impl Catalog {
 /// Returns whether a protocol has requests that a proxy can route.
 pub(crate) fn is_http(protocol: &str) -> bool {
     matches!(protocol, "http" | "http2" | "grpc")
-}
-
-fn check_name(field: &str, name: &str) -> Result<(), String> {
-    match name.len() {
-        0..=NAME_BYTES_MAX => Ok(()),
-        length => Err(format!("{field} has {length} bytes; at most {NAME_BYTES_MAX} are allowed")),
-    }
 }

@@ -3,9 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    check_name,
     defaults::FailoverPolicy,
-    fields::{DefaultOnly, Nanos, Span, fields},
+    fields::{DefaultOnly, Nanos, Span, check_name, fields},
 };
 use crate::{HealthService, Text, filter::Filter, syntax::decode::Unsupported};
 

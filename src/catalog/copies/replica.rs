@@ -14,11 +14,9 @@ use uuid::Uuid;
 
 use super::rows::INDEX_MAX;
 use crate::{
-    Access, Catalog, Changes, Indexes, Key, Mismatch, NodeEntry, Query, ServiceEntry, Table, Topic,
-    command::write::Write,
-    fold_key,
-    model::record::{Check, Node, Service, Status, Text},
-    table::{AnyRecord, RELEASED_VERSION, RecordKey, replicated},
+    Access, AnyRecord, Catalog, Changes, Check, Indexes, Key, Mismatch, Node, NodeEntry, Query,
+    RELEASED_VERSION, RecordKey, Service, ServiceEntry, Status, Table, Text, Topic, command::write::Write,
+    fold_key, table::replicated,
 };
 
 /// Identifies a row of a replica. Rows must be passed to [`Catalog::merge`] in the order of their keys.

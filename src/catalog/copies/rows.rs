@@ -6,16 +6,10 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    AclRow, Autopilot, Blob, Catalog, Entry, HashMap, Instance, Key, LockDelay, NodeCoordinate, NodeEntry,
-    Query, ServiceEntry, Session, Table,
-    command::restore::Staging,
-    fold, fold_key,
-    index::address_index::AddressEntry,
-    model::{
-        intern::alike,
-        record::{Check, Node, Service, Text},
-    },
-    table::{AnyRecord, TABLES, replicated},
+    AclRow, AnyRecord, Autopilot, Blob, Catalog, Check, Entry, HashMap, Instance, Key, LockDelay, Node,
+    NodeCoordinate, NodeEntry, Query, Service, ServiceEntry, Session, TABLES, Table, Text,
+    command::restore::Staging, fold, fold_key, index::address_index::AddressEntry, model::intern::alike,
+    table::replicated,
 };
 
 /// A part of a catalog. The rows have this order: indexes, service names, nodes with their services and

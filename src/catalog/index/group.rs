@@ -12,10 +12,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use crate::{
-    Key,
-    model::record::{Check, Health, Node, Service, Text},
-};
+use crate::{Check, Health, Key, Node, Service, Text};
 
 /// Maximum number of instances in a chunk. Larger chunks are split. Neighbouring chunks are merged if they
 /// have at most half as many instances together.

@@ -5,9 +5,10 @@ use serde_json::Value;
 
 use super::{
     map::Map,
-    record::{Check, Node, Service, ServiceAddress, Text},
+    record::{Check, Node, Service, ServiceAddress},
 };
 use crate::{
+    Text,
     filter::{Field, Found, Kind, Predicate, Shape},
     index::group::Instance,
 };

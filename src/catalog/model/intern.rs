@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use super::{
     map::Map,
-    record::{Check, Node, Service, Text},
+    record::{Check, Node, Service},
+    text::Text,
 };
 
 /// A fixed-size cache of short texts that were used recently, such as tags and metadata keys. A text that

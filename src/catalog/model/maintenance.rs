@@ -1,6 +1,6 @@
 //! The checks that put a node or an instance into maintenance mode.
 
-use super::record::{Check, Text};
+use super::{record::Check, text::Text};
 
 /// ID of the check that puts a node into maintenance mode. DNS responses then leave out all its instances.
 pub const NODE_MAINTENANCE: &str = "_node_maintenance";

@@ -2,9 +2,8 @@
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
+use super::text::Text;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-
-use super::record::Text;
 
 /// A map stored as one sorted slice. Cloning is cheap, because clones share the slice.
 #[derive(PartialEq, Eq)]

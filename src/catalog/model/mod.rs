@@ -10,3 +10,4 @@ pub(crate) mod meta;
 pub(crate) mod network;
 pub(crate) mod proxy;
 pub(crate) mod record;
+pub(crate) mod text;

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{Service, Text};
-use crate::syntax::decode::{Ignored, Malformed, Settings, from_body, keys};
+use super::record::Service;
+use crate::{
+    Text,
+    syntax::decode::{Ignored, Malformed, Settings, from_body, keys},
+};
 
 /// The `Proxy` object of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,10 +6,7 @@ use std::{fmt, net::Ipv4Addr, sync::Arc};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{map::Map, proxy::Proxy};
-
-/// Immutable text that is cheap to clone. An empty text needs no allocation.
-pub type Text = Arc<str>;
+use super::{map::Map, proxy::Proxy, text::Text};
 
 /// A host in the catalog. It may run no agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

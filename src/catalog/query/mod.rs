@@ -18,9 +18,9 @@ use super::{
     table::{AnyRecord, Distribution, Lookups, Reader, Record, RecordKey, ToReplicas, indexes_in_fields},
 };
 use crate::{
+    Text,
     acl::{Operation, Resource, Right},
     command::write::Write,
-    model::record::Text,
 };
 
 pub use execute::{Exclusion, QueryResult, Source};

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Catalog, Mismatch,
+    Catalog, Mismatch, Text,
     acl::{Operation, Resource, Right},
     command::write::Write,
-    model::record::Text,
     table::{Distribution, Reader, Record, indexes_in_fields},
 };
 

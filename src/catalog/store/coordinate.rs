@@ -6,11 +6,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Catalog, Key, Mismatch,
+    Catalog, Key, Mismatch, Text,
     acl::{Operation, Resource, Right},
     command::write::Write,
     fold, fold_key,
-    model::record::Text,
     table::{Distribution, Reader, Record, RecordKey, Stored},
 };
 

@@ -13,7 +13,9 @@ use super::{
 };
 use crate::{
     suggest::nearest,
-    syntax::{Diagnostic, DurationText, Kind, Member, Value, format_duration, parse_duration},
+    syntax::{
+        Diagnostic, DurationText, Kind, Member, SourceLocation, Value, format_duration, parse_duration,
+    },
 };
 
 /// A value of the tree, and the way to it.
@@ -71,6 +73,32 @@ struct Children<'a> {
     current: Option<Node<'a>>,
     /// The error for an unknown key. It is returned after all fields.
     unknown: Option<Error>,
+}
+
+impl Decoder<'_> {
+    pub(crate) const BODY: Decoder<'static> = Decoder { source: Source::Body, is_weak: false };
+
+    /// Decodes a value. `path` is its name in errors.
+    pub fn decode<T: DeserializeOwned>(&self, path: &str, value: &Value) -> Result<T, Malformed> {
+        Node::new(self, None, Step::Root(path), (path, value)).decode()
+    }
+
+    /// Decodes the members of an object that the caller has not read itself. `known` has the keys that the caller
+    /// accepts, for suggestions.
+    pub fn decode_rest<T: DeserializeOwned>(
+        &self,
+        (path, location): (&str, &SourceLocation),
+        members: Vec<(&str, &Value)>,
+        known: Vec<String>,
+    ) -> Result<T, Malformed> {
+        let object = Value { kind: Kind::Null, location: location.clone() };
+        let root = Node::new(self, None, Step::Root(path), (path, &object));
+        Node::new(self, Some(&root), Step::Rest { members, known }, (path, &object)).decode()
+    }
+
+    pub(super) fn is_file(&self) -> bool {
+        matches!(self.source, Source::File(_))
+    }
 }
 
 impl<'a> Node<'a> {

@@ -36,8 +36,7 @@ use serde::{
     de::{DeserializeOwned, MapAccess, Visitor},
 };
 
-use super::{Diagnostic, Kind, SourceLocation, Value};
-use deserializer::{Node, Step};
+use super::Diagnostic;
 
 pub use deserializer::unknown_key;
 pub use object::{Object, parse as parse_body};
@@ -110,32 +109,6 @@ pub struct Unsupported;
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename = "$Unknown")]
 pub struct Unknown;
-
-impl Decoder<'_> {
-    pub(crate) const BODY: Decoder<'static> = Decoder { source: Source::Body, is_weak: false };
-
-    /// Decodes a value. `path` is its name in errors.
-    pub fn decode<T: DeserializeOwned>(&self, path: &str, value: &Value) -> Result<T, Malformed> {
-        Node::new(self, None, Step::Root(path), (path, value)).decode()
-    }
-
-    /// Decodes the members of an object that the caller has not read itself. `known` has the keys that the caller
-    /// accepts, for suggestions.
-    pub fn decode_rest<T: DeserializeOwned>(
-        &self,
-        (path, location): (&str, &SourceLocation),
-        members: Vec<(&str, &Value)>,
-        known: Vec<String>,
-    ) -> Result<T, Malformed> {
-        let object = Value { kind: Kind::Null, location: location.clone() };
-        let root = Node::new(self, None, Step::Root(path), (path, &object));
-        Node::new(self, Some(&root), Step::Rest { members, known }, (path, &object)).decode()
-    }
-
-    fn is_file(&self) -> bool {
-        matches!(self.source, Source::File(_))
-    }
-}
 
 impl Malformed {
     /// Returns the error for a number that does not fit into its type, such as `uint16`.
