@@ -1,16 +1,18 @@
 //! Computes the metrics of one interval, in the JSON format of Consul's `/v1/agent/metrics`.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
 use serde::{Serialize, Serializer};
 use serde_json::Number;
 
-use super::counter::SummaryValue;
 use super::{
-    INTERVAL,
+    counter::SummaryValue,
     filter::Filter,
     metric::{Labels, Metric, Names, Value},
 };
+
+/// Length of an interval.
+pub const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The metrics of one interval.
 #[derive(Debug, PartialEq, Serialize)]

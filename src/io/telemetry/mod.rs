@@ -36,7 +36,7 @@ pub use counter::{Counter, Summary, SummaryValue, nanos};
 pub use escape::escape_controls;
 pub use filter::{Filter, InvalidRule};
 pub use histogram::{Histogram, HistogramValue};
-pub use interval::Interval;
+pub use interval::{INTERVAL, Interval};
 pub use level::log_filter;
 pub use line::Line;
 pub use log_file::{LogFile, LogFileSettings};
@@ -80,8 +80,6 @@ impl Default for Settings {
     }
 }
 
-/// Length of an interval.
-pub const INTERVAL: Duration = Duration::from_secs(10);
 /// How early an interval may end because the clock was adjusted, in milliseconds.
 const EARLY_MILLIS_MAX: i64 = 100;
 
