@@ -12,7 +12,7 @@ mod spec;
 mod verdict;
 
 pub use counters::Counters;
-pub use definition::{Alias, Definition, Kind, ServiceDefinition, Thresholds, Tls};
+pub use definition::{Alias, CheckSpec, Definition, Kind, ServiceDefinition, ServiceSpec, Thresholds, Tls};
 pub use keys::{CheckKeys, ServiceKeys};
 pub use output::cut_output;
 #[cfg(any(test, feature = "fuzz"))]
@@ -20,7 +20,7 @@ pub use probe::fuzz;
 pub use probe::{HttpProbe, Trust, run_command};
 pub use runner::{CheckUpdate, Runner, Settings};
 pub use sidecar::{SIDECAR_CHECK, SIDECAR_SUFFIX, default_check_ids};
-pub use spec::{CheckSpec, Invalid, ServiceSpec};
+pub use spec::Invalid;
 pub use verdict::Verdict;
 
 #[cfg(test)]

@@ -1,77 +1,14 @@
-//! Check and service definitions as an operator or a program wrote them, and the rules that validate them.
+//! Validates check and service definitions as an operator or a program wrote them.
 //!
 //! Every field of `CheckSpec` and `ServiceSpec` is optional. Configuration files and HTTP requests are both
 //! decoded into these types, so the rules exist only once.
 
 use std::{sync::Arc, time::Duration};
 
-use serde::{Deserialize, Serialize};
-
-use super::{Alias, Definition, Kind, ServiceDefinition, Thresholds, Tls};
+use super::{Alias, CheckSpec, Definition, Kind, ServiceDefinition, ServiceSpec, Thresholds, Tls};
 use lictor_catalog::{
-    InvalidMeta, Secret, Service, ServiceAddress, Status, Text, Weights, check_meta, syntax::DurationText,
+    InvalidMeta, Service, ServiceAddress, Status, Text, Weights, check_meta, syntax::DurationText,
 };
-
-/// A check definition as written in a file or an HTTP request. Durations are already parsed.
-///
-/// The agent also saves this type on disk (`docs/formats.md`). Fields may be added, but the meaning of a
-/// field must never change.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct CheckSpec {
-    pub id: Option<String>,
-    pub name: Option<String>,
-    pub notes: Option<String>,
-    pub status: Option<String>,
-    pub service_id: Option<String>,
-    pub token: Option<Secret>,
-    pub args: Option<Vec<String>>,
-    pub shell: Option<String>,
-    pub docker_container_id: Option<String>,
-    pub http: Option<String>,
-    pub method: Option<String>,
-    pub header: Option<Vec<(String, Vec<String>)>>,
-    pub body: Option<String>,
-    pub disable_redirects: Option<bool>,
-    pub tcp: Option<String>,
-    pub tcp_use_tls: Option<bool>,
-    pub udp: Option<String>,
-    pub grpc: Option<String>,
-    pub grpc_use_tls: Option<bool>,
-    pub h2ping: Option<String>,
-    pub h2ping_use_tls: Option<bool>,
-    pub alias_node: Option<String>,
-    pub alias_service: Option<String>,
-    pub os_service: Option<String>,
-    pub ttl: Option<DurationText>,
-    pub interval: Option<DurationText>,
-    pub timeout: Option<DurationText>,
-    pub tls_server_name: Option<String>,
-    pub tls_skip_verify: Option<bool>,
-    pub success_before_passing: Option<i64>,
-    pub failures_before_warning: Option<i64>,
-    pub failures_before_critical: Option<i64>,
-    pub deregister_critical_service_after: Option<DurationText>,
-    pub output_max_size: Option<i64>,
-}
-
-/// A service definition as written in a file or an HTTP request.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ServiceSpec {
-    pub id: Option<String>,
-    pub name: Option<String>,
-    pub tags: Option<Vec<String>>,
-    pub address: Option<String>,
-    pub port: Option<i64>,
-    pub socket_path: Option<String>,
-    pub tagged_addresses: Option<Vec<(String, String, i64)>>,
-    pub meta: Option<Vec<(String, String)>>,
-    pub weights: Option<(Option<i64>, Option<i64>)>,
-    pub enable_tag_override: Option<bool>,
-    pub token: Option<Secret>,
-    pub kind: Option<String>,
-    pub checks: Vec<CheckSpec>,
-}
 
 /// Reason why a definition is rejected. The texts are Consul's. The caller adds which definition it was.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
