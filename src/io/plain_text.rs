@@ -107,6 +107,15 @@ pub fn from_utf16(bytes: &[u8]) -> Option<Result<String, String>> {
     Some(text.ok_or_else(|| String::from_utf16_lossy(&units)))
 }
 
+/// Returns an I/O error in Consul's wording, which scripts may parse.
+pub fn display_io_error(error: &io::Error) -> String {
+    match error.kind() {
+        ErrorKind::NotFound => "no such file or directory".into(),
+        ErrorKind::PermissionDenied => "permission denied".into(),
+        _ => error.to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,8 +2,9 @@
 
 use std::{path::Path, sync::Arc};
 
-use super::{file_text, reader::Fields, sources::display_io_error};
+use super::{file_text, reader::Fields};
 use lictor_dns::{KeyError, PrivateKey, PublicKey, ZoneKeys};
+use lictor_io::plain_text::display_io_error;
 
 /// Maximum number of further keys. With more, the DNSKEY records would not fit into a UDP response.
 const PUBLISHED_MAX: usize = 8;

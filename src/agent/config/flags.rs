@@ -1,14 +1,11 @@
 //! Flags of `lictor agent`. Most of them set a key, so they are read into the same tree as configuration files.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 
 use self::ValueType::{Bool, Int, List, Pair, Text};
-use super::{
-    go_flags::{self, FlagError},
-    sources::Format,
-};
+use super::go_flags::{self, FlagError};
 use lictor_catalog::syntax::{Kind, Member, SourceLocation, Value};
 
 /// The parsed command line of the agent.
@@ -206,6 +203,27 @@ const COMPATIBILITY: &[KeyFlag] = &[
     ("protocol", Int, "protocol", IGNORED),
     ("raft-protocol", Int, "raft_protocol", IGNORED),
 ];
+
+/// Syntax of a configuration file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Hcl,
+    Json,
+}
+
+impl Format {
+    pub fn parse(word: &str) -> Result<Format, &'static str> {
+        match word {
+            "hcl" => Ok(Format::Hcl),
+            "json" => Ok(Format::Json),
+            _ => Err("-config-format must be either 'hcl' or 'json"),
+        }
+    }
+
+    pub(super) fn from_path(path: &Path) -> Option<Format> {
+        path.extension().and_then(|extension| Format::parse(extension.to_str()?).ok())
+    }
+}
 
 /// Parses the arguments after `lictor agent`.
 ///

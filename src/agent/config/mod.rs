@@ -50,11 +50,11 @@ use lictor_cluster::Identity;
 use lictor_io::file_watch::FileStates;
 
 pub use dnssec::read_key;
-pub use flags::{Flags, parse_flags};
+pub use flags::{Flags, Format, parse_flags};
 pub use go_flags::{FlagError, command, is_switch, parse, parse_bool};
 pub use load::{ConfigErrors, load, load_services};
 pub use log::Log;
-pub use sources::{Format, file_states};
+pub use sources::file_states;
 pub use watches::{Handler, Watch, WatchParameters, WatchTarget};
 
 /// The complete configuration of an agent.

@@ -14,9 +14,7 @@ use super::{
     Config, Flags, Scripts, acl, addresses, autopilot, connect, definitions, encryption, gossip, grpc, log,
     page,
     reader::{Diagnostics, Fields, is_datacenter_name},
-    recursors, rpc,
-    sources::display_io_error,
-    telemetry, tls,
+    recursors, rpc, telemetry, tls,
     unsupported_keys::{DNS_CONFIG, LIMITS, TOP_LEVEL, take_unsupported, unsupported_warning},
     watches,
 };
@@ -26,7 +24,7 @@ use lictor_catalog::{Network, check_meta, syntax::Member};
 use lictor_check as check;
 use lictor_cluster::{MassFailure, MeshSettings, ReplicaLimits, local};
 use lictor_dns as dns;
-use lictor_io::net;
+use lictor_io::{net, plain_text::display_io_error};
 
 /// Default for the free disk space below which writes are rejected, in bytes. It is several times the size of
 /// Raft's log.

@@ -9,33 +9,15 @@ use std::{
 use ahash::AHashMap;
 
 use super::{
-    Flags,
+    Flags, Format,
     file_text::{self, FILE_BYTES_MAX},
     reader::Diagnostics,
 };
 use lictor_catalog::syntax::{Diagnostic, Kind, Member, SourceLocation, Value, hcl, json};
-use lictor_io::file_watch::{self, FileStates};
-
-/// Syntax of a configuration file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
-    Hcl,
-    Json,
-}
-
-impl Format {
-    pub fn parse(word: &str) -> Result<Format, &'static str> {
-        match word {
-            "hcl" => Ok(Format::Hcl),
-            "json" => Ok(Format::Json),
-            _ => Err("-config-format must be either 'hcl' or 'json"),
-        }
-    }
-
-    fn from_path(path: &Path) -> Option<Format> {
-        path.extension().and_then(|extension| Format::parse(extension.to_str()?).ok())
-    }
-}
+use lictor_io::{
+    file_watch::{self, FileStates},
+    plain_text::display_io_error,
+};
 
 /// Maps whose keys the user chooses. Only these keys are case-sensitive.
 const FREE_MAPS: &[&str] = &["node_meta", "service_ttl", "response_headers"];
@@ -213,15 +195,6 @@ fn into_members(parsed: Result<Value, Diagnostic>, diagnostics: &Diagnostics) ->
     };
     diagnostics.error(location, format!("failed to parse: {reason}"));
     None
-}
-
-/// Returns an I/O error in Consul's wording, which scripts may parse.
-pub fn display_io_error(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::NotFound => "no such file or directory".into(),
-        io::ErrorKind::PermissionDenied => "permission denied".into(),
-        _ => error.to_string(),
-    }
 }
 
 #[cfg(test)]

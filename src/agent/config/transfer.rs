@@ -6,8 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use super::{addresses, file_text, reader::Fields, sources::display_io_error};
+use super::{addresses, file_text, reader::Fields};
 use lictor_dns::{Settings, TransferSettings, TsigKey};
+use lictor_io::plain_text::display_io_error;
 
 /// Default of `records_max`. BIND rejects a zone with a larger set.
 const RECORDS_MAX: u32 = 100;

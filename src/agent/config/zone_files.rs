@@ -2,8 +2,9 @@
 
 use std::{fs, path::PathBuf};
 
-use super::{reader::Fields, sources::display_io_error};
+use super::reader::Fields;
 use lictor_dns::parse_origin;
+use lictor_io::plain_text::display_io_error;
 
 /// Returns each name with its file. The files are loaded later, and errors in them do not prevent the start.
 pub fn read(dns: &mut Fields) -> Vec<(String, PathBuf)> {

@@ -23,7 +23,10 @@ use super::{
     output::Tail,
     script::{ProgramExit, timeout_message},
 };
-use lictor_io::net::http1::{RequestError, send_request};
+use lictor_io::{
+    net::http1::{RequestError, send_request},
+    plain_text::display_io_error,
+};
 
 /// Path of Docker's socket, or the reason why it is unknown.
 pub struct Host(Result<PathBuf, String>);
@@ -186,10 +189,8 @@ impl Frames {
 
 fn display_error(error: &std::io::Error) -> String {
     match error.kind() {
-        std::io::ErrorKind::NotFound => "no such file or directory".into(),
-        std::io::ErrorKind::PermissionDenied => "permission denied".into(),
         std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
-        _ => error.to_string(),
+        _ => display_io_error(error),
     }
 }
 

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{ProbeResult, display_timeout, output};
 use lictor_catalog::Status;
+use lictor_io::plain_text::display_io_error;
 
 /// How long to wait for a killed program to exit.
 const REAP_LIMIT: Duration = Duration::from_secs(5);
@@ -77,7 +78,7 @@ pub async fn run_command(
         .process_group(0)
         .spawn();
     let mut child =
-        spawned.map_err(|error| format!("fork/exec {}: {}", program.display(), display_error(&error)))?;
+        spawned.map_err(|error| format!("fork/exec {}: {}", program.display(), display_io_error(&error)))?;
     let mut tail = output::Tail::new(output_bytes_max);
     let stdin = child.stdin.take();
     let write_input = async {
@@ -148,13 +149,5 @@ async fn read<R: AsyncRead + Unpin>(stream: &mut Option<R>, buffer: &mut [u8]) -
     match stream {
         Some(stream) => stream.read(buffer).await.unwrap_or(0),
         None => std::future::pending().await,
-    }
-}
-
-fn display_error(error: &std::io::Error) -> String {
-    match error.kind() {
-        std::io::ErrorKind::NotFound => "no such file or directory".into(),
-        std::io::ErrorKind::PermissionDenied => "permission denied".into(),
-        _ => error.to_string(),
     }
 }
