@@ -46,12 +46,13 @@ mod wire;
 pub use coordinates::Coordinates;
 pub use counters::Counters;
 pub use driver::BindError;
+pub use driver::interface::{Encryption, EndReason, JoinOutcome, Settings as PoolSettings, StartError};
 pub use keyring::{Key, Keyring, Operation, ParseKeyError, Refusal, Report};
 pub use machine::{
     Effect, Machine, PoolEvent, Query, RequestError, RequestId, TooLarge, UnknownMember, UserEvent,
 };
 pub use member::{Member, Members, Status, Tags};
-pub use pool::{Encryption, EndReason, JoinOutcome, Pool, PoolEnded, Settings as PoolSettings, StartError};
+pub use pool::{Pool, PoolEnded};
 pub use seal::{OpenError, Seal, Settings as SealSettings};
 pub use settings::{DATACENTER_ID, JournalEntry, Kind, SavedState, Settings, Timing};
 pub use traffic::Traffic;

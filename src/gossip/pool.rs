@@ -1,11 +1,7 @@
 //! Handle of a gossip pool: members, events, and requests such as join and leave. The work is done by one
 //! task, see [`super::driver`].
 
-use std::{
-    net::SocketAddr,
-    path::PathBuf,
-    sync::{Arc, Mutex},
-};
+use std::{net::SocketAddr, sync::Arc};
 
 use tokio::{
     sync::{broadcast, mpsc, oneshot, watch},
@@ -14,15 +10,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    counters::Counters,
-    driver::{self, BindError},
-    keyring::{Key, Operation, Report},
-    machine::{TooLarge, UnknownMember, UserEvent},
-    member::{Members, Tags},
-    settings,
-    traffic::Traffic,
+    Counters, EndReason, JoinOutcome, Members, Operation, Report, StartError, Tags, TooLarge, Traffic,
+    UnknownMember, UserEvent,
+    driver::{
+        self,
+        interface::{Request, Settings, Shared},
+    },
 };
-use lictor_catalog::{Coordinate, Network, Text};
+use lictor_catalog::{Coordinate, Text};
 use lictor_io::{mutex::lock, threads::ReservedThread};
 
 /// Handle of a running pool. The pool keeps running if all handles are dropped.
@@ -32,103 +27,13 @@ pub struct Pool {
     shared: Arc<Shared>,
 }
 
-/// Settings of a pool and its sockets.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// Settings of this member. The driver fills in the saved state, and the port if the system chose it.
-    pub node: settings::Settings,
-    /// Address and port to listen on, both UDP and TCP.
-    pub bind: SocketAddr,
-    pub encryption: Encryption,
-    /// File in which the members are saved. Without it, nothing is saved.
-    pub journal: Option<PathBuf>,
-    /// Whether a node that had left contacts its former peers when it starts again.
-    pub rejoin_after_leave: bool,
-    /// Networks whose hosts may take part. If empty, all hosts may.
-    pub allowed: Vec<Network>,
-}
-
-/// Encryption settings of a pool.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Encryption {
-    /// First key of the keyring. It is used only if the keyring has no file yet.
-    pub key: Option<Key>,
-    /// File in which the keyring is saved. Without it, the keyring is only in memory.
-    pub keyring: Option<PathBuf>,
-    pub verify_incoming: bool,
-    pub verify_outgoing: bool,
-}
-
-impl Default for Encryption {
-    fn default() -> Self {
-        Encryption { key: None, keyring: None, verify_incoming: true, verify_outgoing: true }
-    }
-}
-
-/// Error returned when a pool cannot start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    /// The keyring cannot be loaded. The pool does not start, because it would be isolated or unencrypted.
-    #[error("Failed to configure keyring: {0}")]
-    Keyring(String),
-    /// The name or tags of this member do not fit into a packet.
-    #[error(transparent)]
-    Node(#[from] TooLarge),
-    #[error("cannot start the thread for gossip: {0}")]
-    Thread(std::io::Error),
-}
-
-/// Why a pool ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EndReason {
-    /// The pool was stopped without leaving. Other members will detect a failure.
-    Stopped,
-    /// This member left the pool, and the others know it.
-    Left,
-    /// Another agent with the same name, which started earlier, is in the pool.
-    Conflict(String),
-}
-
 /// Error returned if the pool has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the pool has ended")]
 pub struct PoolEnded;
 
-/// A request from a [`Pool`] handle to the pool's task.
-pub(super) enum Request {
-    Join { addresses: Vec<SocketAddr>, reply: oneshot::Sender<Vec<JoinOutcome>> },
-    Leave,
-    Ping { name: Text, reply: oneshot::Sender<bool> },
-    ForceLeave { name: Text, prune: bool, reply: oneshot::Sender<Result<(), UnknownMember>> },
-    Fire { name: Text, payload: Vec<u8>, reply: oneshot::Sender<Result<u64, TooLarge>> },
-    SetTags { tags: Tags, reply: oneshot::Sender<Result<(), TooLarge>> },
-    Coordinates { reply: oneshot::Sender<Vec<(Text, Coordinate)>> },
-    Keyring { operation: Operation, local_only: bool, reply: oneshot::Sender<Report> },
-}
-
-/// Outcome of a join request to one address: the number of members, or the error.
-pub type JoinOutcome = (SocketAddr, Result<usize, String>);
-
-/// State that callers read without a request to the pool's task.
-pub(super) struct Shared {
-    pub events: broadcast::Sender<UserEvent>,
-    pub members: watch::Receiver<Members>,
-    pub admitted: watch::Receiver<bool>,
-    pub ended: watch::Receiver<Option<EndReason>>,
-    pub coordinate: Mutex<Coordinate>,
-    pub encrypted: watch::Receiver<bool>,
-    pub counters: Arc<Counters>,
-    pub traffic: Arc<Traffic>,
-    pub local: SocketAddr,
-}
-
 /// Maximum number of waiting requests; further callers wait.
 const REQUESTS_MAX: usize = 256;
-/// Maximum number of events that a slow subscriber may be behind. Older events are lost, and the subscriber
-/// gets an error.
-pub(super) const EVENTS_MAX: usize = 256;
 
 impl Pool {
     /// Binds the sockets and starts the pool's task, which runs until the pool is stopped or left. The task has a

@@ -2,9 +2,8 @@
 
 use std::{collections::HashMap, net::SocketAddr};
 
+use crate::driver::interface::JoinOutcome;
 use tokio::sync::oneshot;
-
-use crate::pool::JoinOutcome;
 
 /// Join requests that wait for their outcome.
 #[derive(Default)]

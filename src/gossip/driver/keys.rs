@@ -10,11 +10,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use crate::{
-    keyring::{Key, Keyring, KeyringReply, Operation, Report},
-    machine::Query,
-    pool::Encryption,
-};
+use crate::{Encryption, Key, Keyring, Operation, Query, Report, keyring::KeyringReply};
 use lictor_catalog::Text;
 use lictor_io::atomic_file;
 

@@ -10,6 +10,7 @@
 
 mod exchange;
 mod host_load;
+pub(crate) mod interface;
 mod joining;
 mod keys;
 mod persist;
@@ -35,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     host_load::HostLoad,
+    interface::{EVENTS_MAX, EndReason, Request, Settings, Shared, StartError},
     joining::Joining,
     keys::KeyringOperations,
     rejection_log::{RejectedContent, RejectionLog},
@@ -43,13 +45,8 @@ use self::{
 };
 pub use self::{keys::load_keyring, socket::BindError};
 use super::{
-    keyring::Keyring,
-    machine::{Effect, Machine, PoolEvent, RequestError, RequestId},
-    member::Members,
-    member_journal::MemberJournal,
-    pool::{EVENTS_MAX, EndReason, Request, Settings, Shared, StartError},
-    seal::{self, Seal},
-    settings::JournalEntry,
+    Effect, JournalEntry, Keyring, Machine, Members, PoolEvent, RequestError, RequestId, Seal,
+    member_journal::MemberJournal, seal,
 };
 use lictor_catalog::{Network, Text};
 use lictor_io::mutex::lock;

@@ -9,7 +9,7 @@ use std::{
 use tokio::time::timeout_at;
 
 use super::{Driver, TaskResult, now};
-use crate::{member_journal::MemberJournal, pool::EndReason, settings::JournalEntry};
+use crate::{driver::interface::EndReason, member_journal::MemberJournal, settings::JournalEntry};
 use lictor_io::task::spawn_blocking;
 
 /// Interval at which changes are saved.
@@ -92,8 +92,8 @@ mod tests {
 
     use super::*;
     use crate::{
+        driver::interface::{Encryption, Settings},
         keyring::Keyring,
-        pool::{Encryption, Settings},
         settings::{self, Kind, SavedState, Timing},
     };
 

@@ -7,11 +7,7 @@ use super::{
     keys::{self, Recipient, Step},
     now,
 };
-use crate::{
-    keyring::{Operation, Report},
-    member::Status,
-    pool::Request,
-};
+use crate::{Operation, Report, Status, driver::interface::Request};
 use lictor_io::{atomic_file, mutex::lock};
 
 impl Driver {
