@@ -1,6 +1,6 @@
-//! Error for damaged files of Raft, with advice for the operator.
+//! Errors for damaged or unusable files of Raft, with advice for the operator.
 
-use std::path::PathBuf;
+use std::{io, path::PathBuf};
 
 /// A file or folder with invalid or missing data. Its log cannot be trusted, so the advice must be right with and
 /// without other servers.
@@ -13,4 +13,15 @@ use std::path::PathBuf;
 pub struct Damage {
     pub path: PathBuf,
     pub fault: String,
+}
+
+/// Reason why the log cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum DiskError {
+    #[error("{path}: {error}", path = .0.display(), error = .1)]
+    Redb(PathBuf, Box<redb::Error>),
+    #[error("{path}: {error}", path = .0.display(), error = .1)]
+    Io(PathBuf, io::Error),
+    #[error(transparent)]
+    Damaged(Damage),
 }

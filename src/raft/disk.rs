@@ -23,26 +23,24 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::Ordering,
         mpsc::{SyncSender, sync_channel},
     },
     thread,
 };
 
 use openraft::{Entry, LogId, Vote, storage::LogFlushed};
-use redb::{
-    Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend,
-    TableDefinition,
-};
+use redb::{Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend};
 use tokio::sync::{oneshot, watch};
 use uuid::Uuid;
 
-use self::writer::{SyncedMarker, Writer};
+use self::writer::{COMMITTED, Callback, ID, LOG, META, NUMBER, PURGED, SALT, SyncedMarker, VOTE, Writer};
+pub use self::writer::{Job, Shared, Work};
 #[cfg(test)]
 use super::sim_disk;
 use super::{
     Types,
-    damage::Damage,
+    damage::{Damage, DiskError},
     format,
     peer::{self, ServerId},
     wal::{Update, Wal},
@@ -72,17 +70,6 @@ struct OpenFile {
     thread: thread::JoinHandle<()>,
 }
 
-/// State that the writer of the log shares with the other tasks.
-#[derive(Clone)]
-pub struct Shared {
-    /// Entries below this index are durable.
-    durable_end: Arc<AtomicU64>,
-    /// Log ID of the last committed entry. It is saved with the next transaction.
-    committed: Arc<Mutex<Option<LogId<u64>>>>,
-    /// Reason why writing has failed.
-    failure: watch::Sender<Option<String>>,
-}
-
 /// What the log file contained when it was opened.
 #[derive(Debug, PartialEq)]
 pub struct StoredState {
@@ -95,54 +82,6 @@ pub struct StoredState {
     /// Sizes of all entries in bytes, in order of their index.
     pub sizes: Vec<usize>,
 }
-
-/// Reason why the log cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum DiskError {
-    #[error("{path}: {error}", path = .0.display(), error = .1)]
-    Redb(PathBuf, Box<redb::Error>),
-    #[error("{path}: {error}", path = .0.display(), error = .1)]
-    Io(PathBuf, io::Error),
-    #[error(transparent)]
-    Damaged(Damage),
-}
-
-/// A change to the log file, and the caller to notify when it is durable.
-pub struct Job {
-    pub work: Work,
-    done: Callback,
-}
-
-pub enum Work {
-    /// Writes only the number of the transaction, to measure how long the disk takes.
-    Test,
-    Append {
-        entries: Vec<(u64, Vec<u8>)>,
-        has_commands: bool,
-    },
-    Vote(Vec<u8>),
-    /// Removes this entry and all later ones.
-    Truncate(u64),
-    /// Removes this entry and all earlier ones. The bytes are the encoded log ID of the entry.
-    Purge(u64, Vec<u8>),
-}
-
-enum Callback {
-    Flushed(LogFlushed<Types>),
-    Reply(oneshot::Sender<Result<(), String>>),
-}
-
-const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
-/// Key under which the ID of this server is stored.
-const ID: &str = "id";
-const VOTE: &str = "vote";
-const COMMITTED: &str = "committed";
-const PURGED: &str = "purged";
-/// Key under which the number of the last transaction is stored.
-const NUMBER: &str = "number";
-/// Key under which the salt of the write-ahead file is stored.
-const SALT: &str = "salt";
 
 /// Size of redb's cache. It is small because the whole log is read only at the start, and the newest entries
 /// are also in memory.
@@ -184,7 +123,7 @@ impl Disk {
         state.add(&ahead).map_err(|fault| DiskError::Damaged(Damage { path: wal_path, fault }))?;
         let ahead = Arc::new(Mutex::new(ahead));
         let (jobs, jobs_receiver) = sync_channel(JOBS_MAX);
-        let (shared, syncs) = (Shared::new(&state), Arc::default());
+        let (shared, syncs) = (Shared::new(state.last), Arc::default());
         let writer = Writer {
             database: database.clone(),
             wal,
@@ -206,7 +145,7 @@ impl Disk {
     #[cfg(test)]
     pub fn simulated(disk: sim_disk::Mounted) -> (Disk, StoredState) {
         let state = disk.stored_state();
-        let (path, shared, syncs) = (PathBuf::from("simulated"), Shared::new(&state), Arc::default());
+        let (path, shared, syncs) = (PathBuf::from("simulated"), Shared::new(state.last), Arc::default());
         (Disk { path, open: Mutex::new(Some(Open::Simulated(disk))), shared, syncs }, state)
     }
 
@@ -452,60 +391,5 @@ fn redb_error(path: &Path, error: impl Into<redb::Error>) -> DiskError {
     match error.into() {
         redb::Error::Corrupted(fault) => DiskError::Damaged(Damage { path: path.into(), fault }),
         other => DiskError::Redb(path.into(), Box::new(other)),
-    }
-}
-
-impl Shared {
-    fn new(state: &StoredState) -> Self {
-        let durable_end = state.last.map_or(0, |last| last.index + 1);
-        Shared {
-            durable_end: Arc::new(AtomicU64::new(durable_end)),
-            committed: Arc::default(),
-            failure: watch::Sender::default(),
-        }
-    }
-
-    /// Returns the encoded log ID of the last committed entry, unless it is already saved.
-    pub fn take_committed(&self) -> Option<Vec<u8>> {
-        lock(&self.committed).take().and_then(|committed| format::log_id_bytes(committed).ok())
-    }
-
-    /// Reports the result of a transaction to the callers that wait for it.
-    pub fn complete(&self, jobs: Vec<Job>, written: Result<(), String>) {
-        let written = written.map_err(|error| format!("the log cannot be written: {error}"));
-        match &written {
-            Ok(()) => {
-                if let Some(durable_end) = jobs.iter().rev().find_map(|job| job.work.end()) {
-                    self.durable_end.store(durable_end, Ordering::Release);
-                }
-            }
-            Err(text) => drop(self.failure.send_replace(Some(text.clone()))),
-        }
-        for job in jobs {
-            job.done.complete(&written);
-        }
-    }
-}
-
-impl Work {
-    /// Returns the index after the last entry, if this job changes it.
-    fn end(&self) -> Option<u64> {
-        match self {
-            Work::Append { entries, .. } => entries.last().map(|(index, _)| index + 1),
-            Work::Truncate(from) => Some(*from),
-            Work::Test | Work::Vote(_) | Work::Purge(..) => None,
-        }
-    }
-}
-
-impl Callback {
-    fn complete(self, written: &Result<(), String>) {
-        match self {
-            Callback::Flushed(flushed) => {
-                flushed.log_io_completed(written.clone().map_err(io::Error::other));
-            }
-            // The caller may have been cancelled.
-            Callback::Reply(reply) => drop(reply.send(written.clone())),
-        }
     }
 }

@@ -41,6 +41,7 @@ mod network;
 mod on_workers;
 mod peer;
 mod processes;
+mod propose_error;
 pub mod publish;
 mod recover;
 mod reserve;
@@ -53,6 +54,7 @@ mod snapshot_transfer;
 mod state_machine;
 mod stop_reason;
 mod storage;
+mod types;
 mod wal;
 
 use std::{
@@ -88,25 +90,16 @@ pub use archive::{
     ArchiveError, ArchiveForm, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive,
     write_archive, write_archive_as,
 };
-pub use batch::ProposeError;
 pub use configuration::{Change, Server};
 pub use counters::Counters;
 pub use election::Timing;
 pub use leadership::Leadership;
 pub use network::{NoPeers, Transport};
 pub use peer::{Peer, ServerId};
+pub use propose_error::ProposeError;
 pub use recover::Recovery;
 pub use state_machine::RecentChanges;
-
-openraft::declare_raft_types!(
-    /// Each log entry contains all commands that were waiting when it was created.
-    pub Types:
-        D = Vec<Command>,
-        R = Vec<Reply>,
-        NodeId = ServerId,
-        Node = peer::VersionedPeer,
-        SnapshotData = snapshot_store::SnapshotData,
-);
+pub use types::Types;
 
 /// Settings of Raft on this server.
 #[derive(Clone, Debug, PartialEq)]

@@ -13,8 +13,8 @@ use super::{
     ServerId, Types,
     peer::VersionedPeer,
     snapshot::Meta,
-    snapshot_store::SnapshotData,
     state_machine::{CatalogSnapshot, StateMachine},
+    types::SnapshotData,
 };
 use lictor_catalog::{Catalog, Reply};
 use lictor_io::threads::Executor;

@@ -18,10 +18,10 @@ use openraft::Snapshot;
 #[cfg(test)]
 use super::sim_disk;
 use super::{
-    Types,
     damage::Damage,
     disk_space::FreeSpace,
     snapshot::{self, FRAME_BYTES, Fault, Meta},
+    types::{SnapshotData, Types},
 };
 use lictor_catalog::Catalog;
 use lictor_io::{mutex::lock, task::spawn_blocking};
@@ -47,18 +47,6 @@ pub struct Folder {
     path: PathBuf,
     /// Size of the newest snapshot.
     bytes: Arc<AtomicU64>,
-}
-
-/// The contents of a snapshot, as openraft passes them on.
-#[derive(Clone)]
-#[expect(clippy::large_enum_variant, reason = "openraft always keeps it in a box")]
-pub enum SnapshotData {
-    Catalog(Catalog),
-    /// A file in the format of [`snapshot`]. It remains readable after it was deleted.
-    File(PathBuf, Arc<File>),
-    /// The bytes of such a file on a simulated disk.
-    #[cfg(test)]
-    Bytes(Arc<[u8]>),
 }
 
 /// Reason why a snapshot cannot be read or written.

@@ -22,9 +22,8 @@ use openraft::Snapshot;
 use super::{
     Types,
     snapshot::{self, FRAME_BYTES, Fault, Meta},
-    snapshot_store::{
-        SYNCED_BYTES, SnapshotData, SnapshotError, Snapshots, encode, run_blocking, run_in_background,
-    },
+    snapshot_store::{SYNCED_BYTES, SnapshotError, Snapshots, encode, run_blocking, run_in_background},
+    types::SnapshotData,
 };
 use lictor_catalog::Catalog;
 

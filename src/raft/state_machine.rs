@@ -15,7 +15,8 @@ use super::{
     log::Log,
     peer::{ServerId, VersionedPeer},
     snapshot::Meta,
-    snapshot_store::{SnapshotData, SnapshotError, Snapshots},
+    snapshot_store::{SnapshotError, Snapshots},
+    types::SnapshotData,
 };
 use crate::publish::{Published, Publisher, Waiters};
 use lictor_catalog::{Catalog, Command, Journal, Reply, Restore, Topic};

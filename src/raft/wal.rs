@@ -10,7 +10,10 @@ use bytes::Bytes;
 use redb::StorageBackend;
 use serde::{Deserialize, Serialize};
 
-use super::{damage::Damage, disk::DiskError, format};
+use super::{
+    damage::{Damage, DiskError},
+    format,
+};
 
 /// The write-ahead file.
 pub(super) struct Wal {

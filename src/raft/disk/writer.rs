@@ -5,17 +5,27 @@ use std::{
     io,
     os::unix::fs::FileExt,
     path::Path,
-    sync::{Arc, Mutex, mpsc::Receiver},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+        mpsc::Receiver,
+    },
     thread,
     time::Instant,
 };
 
 use bytes::Bytes;
-use redb::{Database, Durability};
+use openraft::{LogId, storage::LogFlushed};
+use redb::{Database, Durability, TableDefinition};
+use tokio::sync::{oneshot, watch};
 
-use super::{COMMITTED, DiskError, Job, LOG, META, NUMBER, PURGED, Shared, VOTE, Work, lock};
-use crate::wal::{self, Update, Wal};
-use lictor_io::telemetry::Summary;
+use crate::{
+    Types,
+    damage::DiskError,
+    format,
+    wal::{self, Update, Wal},
+};
+use lictor_io::{mutex::lock, telemetry::Summary};
 
 /// State of the writer thread.
 pub(super) struct Writer {
@@ -32,6 +42,54 @@ pub(super) struct Writer {
     pub marker: SyncedMarker,
     pub syncs: Arc<Summary>,
 }
+
+/// State that the writer of the log shares with the other tasks.
+#[derive(Clone)]
+pub struct Shared {
+    /// Entries below this index are durable.
+    pub(super) durable_end: Arc<AtomicU64>,
+    /// Log ID of the last committed entry. It is saved with the next transaction.
+    pub(super) committed: Arc<Mutex<Option<LogId<u64>>>>,
+    /// Reason why writing has failed.
+    pub(super) failure: watch::Sender<Option<String>>,
+}
+
+/// A change to the log file, and the caller to notify when it is durable.
+pub struct Job {
+    pub work: Work,
+    pub(super) done: Callback,
+}
+
+pub enum Work {
+    /// Writes only the number of the transaction, to measure how long the disk takes.
+    Test,
+    Append {
+        entries: Vec<(u64, Vec<u8>)>,
+        has_commands: bool,
+    },
+    Vote(Vec<u8>),
+    /// Removes this entry and all later ones.
+    Truncate(u64),
+    /// Removes this entry and all earlier ones. The bytes are the encoded log ID of the entry.
+    Purge(u64, Vec<u8>),
+}
+
+pub(super) enum Callback {
+    Flushed(LogFlushed<Types>),
+    Reply(oneshot::Sender<Result<(), String>>),
+}
+
+pub(super) const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
+pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+/// Key under which the ID of this server is stored.
+pub(super) const ID: &str = "id";
+/// Key under which the salt of the write-ahead file is stored.
+pub(super) const SALT: &str = "salt";
+pub(super) const VOTE: &str = "vote";
+pub(super) const COMMITTED: &str = "committed";
+pub(super) const PURGED: &str = "purged";
+/// Key under which the number of the last transaction is stored.
+pub(super) const NUMBER: &str = "number";
 
 impl Writer {
     /// Writes jobs until all senders are dropped or a write fails.
@@ -177,5 +235,60 @@ impl SyncedMarker {
         bytes[..8].copy_from_slice(&number);
         bytes[8..].copy_from_slice(&crc32fast::hash(&number).to_le_bytes());
         self.0.write_all_at(&bytes, 0)
+    }
+}
+
+impl Shared {
+    pub(super) fn new(last: Option<LogId<u64>>) -> Self {
+        let durable_end = last.map_or(0, |last| last.index + 1);
+        Shared {
+            durable_end: Arc::new(AtomicU64::new(durable_end)),
+            committed: Arc::default(),
+            failure: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the encoded log ID of the last committed entry, unless it is already saved.
+    pub fn take_committed(&self) -> Option<Vec<u8>> {
+        lock(&self.committed).take().and_then(|committed| format::log_id_bytes(committed).ok())
+    }
+
+    /// Reports the result of a transaction to the callers that wait for it.
+    pub fn complete(&self, jobs: Vec<Job>, written: Result<(), String>) {
+        let written = written.map_err(|error| format!("the log cannot be written: {error}"));
+        match &written {
+            Ok(()) => {
+                if let Some(durable_end) = jobs.iter().rev().find_map(|job| job.work.end()) {
+                    self.durable_end.store(durable_end, Ordering::Release);
+                }
+            }
+            Err(text) => drop(self.failure.send_replace(Some(text.clone()))),
+        }
+        for job in jobs {
+            job.done.complete(&written);
+        }
+    }
+}
+
+impl Work {
+    /// Returns the index after the last entry, if this job changes it.
+    pub(super) fn end(&self) -> Option<u64> {
+        match self {
+            Work::Append { entries, .. } => entries.last().map(|(index, _)| index + 1),
+            Work::Truncate(from) => Some(*from),
+            Work::Test | Work::Vote(_) | Work::Purge(..) => None,
+        }
+    }
+}
+
+impl Callback {
+    pub(super) fn complete(self, written: &Result<(), String>) {
+        match self {
+            Callback::Flushed(flushed) => {
+                flushed.log_io_completed(written.clone().map_err(io::Error::other));
+            }
+            // The caller may have been cancelled.
+            Callback::Reply(reply) => drop(reply.send(written.clone())),
+        }
     }
 }

@@ -16,8 +16,9 @@ use super::*;
 use crate::{
     sim_disk::SimDisk,
     snapshot::Meta,
-    snapshot_store::{SnapshotData, SnapshotError, Snapshots},
+    snapshot_store::{SnapshotError, Snapshots},
     snapshot_transfer::{Reader, Receiver},
+    types::SnapshotData,
 };
 
 /// Raft IDs of the first leader, which wrote the old entries, and of the next one, which sends the snapshot.
