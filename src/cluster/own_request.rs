@@ -9,7 +9,7 @@ use hyper::StatusCode;
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 
-use super::{datacenters::known::Datacenter, identity::Identity, state::Cluster};
+use super::{datacenters::known::Datacenter, identity::Identity};
 use lictor_catalog::Secret;
 use lictor_raft::rpc::{self, CallError, ErrorKind, HttpRequest, HttpResponse, Pending, Pieces};
 
@@ -82,14 +82,6 @@ impl OwnRequest {
 
     pub(crate) fn limited_to(self, bytes_max: usize) -> OwnRequest {
         OwnRequest { bytes_max, ..self }
-    }
-
-    /// Sends the request to a server of this datacenter. A server passes it to its own routes.
-    pub async fn send(self, cluster: &Cluster, routes: &dyn Routes) -> Result<OwnResponse, RequestError> {
-        match cluster.server() {
-            Some(_) => self.send_here(routes).await,
-            None => self.send_to(cluster.rpc()).await,
-        }
     }
 
     /// Passes the request to the routes of this agent.

@@ -10,11 +10,7 @@ use std::{mem::discriminant, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{
-    leaf::Leaf,
-    source::{Known, MeshError, Update},
-    subject::{Kind, Value},
-};
+use super::{Kind, Known, Leaf, MeshError, Update, Value};
 use lictor_catalog::Text;
 use lictor_io::backoff::Backoff;
 use lictor_raft::rpc::ErrorKind;

@@ -9,10 +9,8 @@ use tokio::{
 };
 
 use super::{
+    Kind, Mesh, MeshError, Source, Subject, Update,
     feed::{FETCH_LIMIT, Feed, Now, Step},
-    source::{MeshError, Source, Update},
-    state::Mesh,
-    subject::{Kind, Subject},
     table::{FeedKey, SharedFeed},
 };
 use lictor_catalog::Secret;

@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{
-    state::Mesh,
-    subject::{Kind, Value},
-};
+use super::{state::Mesh, subject::Kind, value::Value};
 use lictor_catalog::config_entry::IntentionList;
 use lictor_io::mutex::lock;
 

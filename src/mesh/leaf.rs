@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{source::MeshError, subject::Subject};
+use super::{error::MeshError, subject::Subject};
 use lictor_catalog::{Secret, Text};
 use lictor_cluster::{
     Cluster, SignError,

@@ -15,6 +15,7 @@
 //!
 //! Feeds are stored with a digest of their token. After a restart, the first request with this token starts the task.
 
+mod error;
 mod feed;
 mod follow;
 mod known;
@@ -33,15 +34,18 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod upstream;
+mod value;
 pub mod xds;
 
+pub use error::MeshError;
 pub use feed::Snapshot;
 pub use leaf::Leaf;
 pub(crate) use proxy::{ProxyData, Routes};
 pub(crate) use reader::Reader;
 pub use serve::{allows_by_default, serve};
 pub use servers::{Servers, UPDATE_PATH, requested};
-pub use source::{Known, MeshError, Source, Update};
+pub use source::{Known, Source, Update};
 pub use state::{Mesh, Wait};
-pub use subject::{Kind, Subject, Value};
-pub use upstream::{Endpoint, QueryEndpoints, Upstream, UpstreamTarget};
+pub use subject::{Kind, Subject};
+pub use upstream::{Upstream, UpstreamTarget};
+pub use value::{Endpoint, QueryEndpoints, Value};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{serve::require, subject::Subject};
+use super::subject::Subject;
 use lictor_catalog::{
-    Catalog, Instance, Service, Text, Topic, View,
+    Authorization, Catalog, Instance, Service, Text, Topic, View,
     acl::{Operation, Resource, Right},
     config_entry::{
         self, Chain, EntryBody, EntryKind, GLOBAL, IntentionList, ProxyDefaults, ServiceDefaults, WILDCARD,
@@ -88,6 +88,13 @@ impl ProxyData {
 /// Returns the scope of the token that reads a catalog. `None` without access control.
 pub(super) fn scope_of(view: &View) -> Option<Uuid> {
     view.authorization().map(|authorization| authorization.read_scope().services)
+}
+
+/// Fails if a token lacks a right.
+pub(super) fn require(authorization: &Authorization, right: &Right<'_>) -> Result<(), Failure> {
+    authorization.check(right).map_err(|denied| {
+        if authorization.is_unchecked() { Failure::unchecked_token() } else { denied.into() }
+    })
 }
 
 fn instance_of<'a>(catalog: &'a Catalog, subject: &Subject) -> Option<&'a Arc<Instance>> {

@@ -6,13 +6,9 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
 };
+use tokio_util::sync::CancellationToken;
 
-use super::{
-    feed::{Feed, Snapshot},
-    source::MeshError,
-    state::Mesh,
-    table::SharedFeed,
-};
+use super::{MeshError, Snapshot, feed::Feed, table::SharedFeed};
 
 /// Reads a feed. The feed counts as used while a reader exists.
 pub struct Reader {
@@ -36,16 +32,17 @@ impl Reader {
     }
 
     /// Waits for the refresh that this request needs, but not beyond `limit`.
-    pub(super) async fn refreshed(&mut self, mesh: &Mesh, limit: Option<Instant>) {
+    pub(super) async fn refreshed(&mut self, stop: &CancellationToken, limit: Option<Instant>) {
         let Some(deadline) = self.refresh_deadline(Instant::now()) else { return };
         let refresh = self.refresh;
         let refreshed = async { drop(self.feed.wait_for(|feed| feed.is_refreshed(refresh)).await) };
         let deadline = limit.map_or(deadline, |limit| limit.min(deadline));
-        let _is_late = timeout_at(deadline, mesh.stop.run_until_cancelled(refreshed)).await;
+        let _is_late = timeout_at(deadline, stop.run_until_cancelled(refreshed)).await;
     }
 
-    pub fn read(&mut self, mesh: &Mesh) -> Result<Snapshot, MeshError> {
-        self.feed.borrow_and_update().read(Instant::now(), (mesh.settings.clock)(), self.grace)
+    /// Returns the current value. `clock` returns the seconds since 1970.
+    pub fn read(&mut self, clock: fn() -> i64) -> Result<Snapshot, MeshError> {
+        self.feed.borrow_and_update().read(Instant::now(), clock(), self.grace)
     }
 
     /// Returns whether the feed gets no more changes. A new reader starts another one.

@@ -7,15 +7,15 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    proxy::{ProxyData, Routes, scope_of},
+    proxy::{ProxyData, Routes, require, scope_of},
     source::{Known, Update},
-    subject::{Kind, Subject, Value},
+    subject::{Kind, Subject},
     table::short_digest,
-    upstream::{ChainSplit, ChainTarget, Endpoint},
+    value::{ChainSplit, ChainTarget, Endpoint, Value},
 };
 use lictor_catalog::{
     Access, AclRow, Authorization, Catalog, HealthService, Table, Topic, View,
-    acl::{DefaultPolicy, Resource, Right},
+    acl::{DefaultPolicy, Resource},
     config_entry::{Chain, ChainOptions, EntryKind, IntentionList, Resolution, Span, Target, WILDCARD},
     filter::Filter,
     fold_key, msgpack,
@@ -106,13 +106,6 @@ fn check(rights: &Rights, subject: &Subject) -> Result<(), Failure> {
         return Err(Failure::Forbidden("Permission denied: the rules of the token have changed".into()));
     }
     subject.right().map_or(Ok(()), |right| require(authorization, &right))
-}
-
-/// Fails if a token lacks a right.
-pub(super) fn require(authorization: &Authorization, right: &Right<'_>) -> Result<(), Failure> {
-    authorization.check(right).map_err(|denied| {
-        if authorization.is_unchecked() { Failure::unchecked_token() } else { denied.into() }
-    })
 }
 
 /// Returns the value of a subject. `None` if it is a proxy that the catalog does not have.

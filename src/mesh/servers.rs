@@ -7,12 +7,7 @@ use serde::Deserialize;
 use tokio::time::interval;
 use url::form_urlencoded::{Serializer, byte_serialize};
 
-use super::{
-    leaf::Leaf,
-    source::{Known, MeshError, Source, Update},
-    subject::{Kind, Subject, Value},
-    upstream::{Endpoint, QueryEndpoints},
-};
+use super::{Endpoint, Kind, Known, Leaf, MeshError, QueryEndpoints, Source, Subject, Update, Value};
 use lictor_catalog::{Secret, Text, Weights, msgpack};
 use lictor_cluster::{
     Cluster,
@@ -72,15 +67,22 @@ impl Source for Servers {
             let is_query = subject.kind == Kind::Query;
             let uri = if is_query { query_uri(&subject, known) } else { uri(&subject, known) };
             let request = || OwnRequest::new(uri.clone(), &token).of_agent(cluster.identity());
+            // A server passes the request to its own routes.
+            let send = |request: OwnRequest| async {
+                match cluster.server() {
+                    Some(_) => request.send_here(&*routes).await,
+                    None => request.send_to(cluster.rpc()).await,
+                }
+            };
             let changed = async {
                 tokio::select! {
-                    response = request().waiting(1, WAIT).send(&cluster, &*routes) => Some(response),
+                    response = send(request().waiting(1, WAIT)) => Some(response),
                     () = server_replaced(&cluster) => None,
                 }
             };
             let response = match if known.is_some() && !is_query { changed.await } else { None } {
                 Some(response) => response,
-                None => request().send(&cluster, &*routes).await,
+                None => send(request()).await,
             };
             match response {
                 Ok(response) if is_query => decode_query_result(&response.body),

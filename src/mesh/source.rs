@@ -2,12 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    leaf::Leaf,
-    subject::{Subject, Value},
-};
+use super::{error::MeshError, leaf::Leaf, subject::Subject, value::Value};
 use lictor_catalog::{Secret, Text};
-use lictor_raft::rpc::{ErrorKind, Pending};
+use lictor_raft::rpc::Pending;
 
 /// The servers. Tests have simulated ones.
 pub trait Source: Send + Sync {
@@ -47,32 +44,8 @@ pub struct Update {
     pub is_missing: bool,
 }
 
-/// Reason why an agent cannot respond. The texts are for the client.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MeshError {
-    /// The token is unknown or lacks the right. The agent forgets what it had for this token.
-    #[error("{1}")]
-    Forbidden(ErrorKind, String),
-    /// The prepared query or the proxy does not exist. The agent forgets what it had.
-    #[error("{0}")]
-    Missing(String),
-    /// A later attempt may succeed. The agent keeps what it has.
-    #[error("{0}")]
-    Unavailable(String),
-    /// The leader signs too many certificates. The agent keeps what it has.
-    #[error("Rate limit reached, try again later")]
-    RateLimited,
-}
-
 impl Update {
     pub fn encode(&self) -> Result<Vec<u8>, String> {
         lictor_catalog::msgpack::encode(self)
-    }
-}
-
-impl MeshError {
-    /// Returns the error for a value that does not belong to the kind of its subject.
-    pub fn unexpected() -> MeshError {
-        MeshError::Unavailable("a server has sent another kind of data than was requested".into())
     }
 }

@@ -19,14 +19,11 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    feed::{Feed, Now, Snapshot},
-    reader::Reader,
+    Kind, MeshError, Reader, Snapshot, Subject, Upstream, Value,
+    feed::{Feed, Now},
     report::Refusals,
-    source::MeshError,
     store,
-    subject::{Kind, Subject, Value},
     table::{FeedKey, KIND_MAX, SERVER_KIND_MAX, SharedFeed, Table},
-    upstream::Upstream,
 };
 use lictor_catalog::{Secret, Text, acl::DefaultPolicy};
 use lictor_cluster::{Acls, Cluster, DownPolicy, unix_nanos};
@@ -128,9 +125,9 @@ impl Mesh {
     /// Returns roots, a leaf or intentions. An upstream has several subjects; see [`Mesh::upstream`].
     pub async fn read(&self, subject: Subject, token: &Secret, wait: Wait) -> Result<Snapshot, MeshError> {
         let mut reader = self.reader(subject, token, wait)?;
-        reader.refreshed(self, None).await;
+        reader.refreshed(&self.stop, None).await;
         loop {
-            let snapshot = reader.read(self)?;
+            let snapshot = reader.read(self.settings.clock)?;
             let Some(deadline) = self.waits_until(wait, snapshot.index) else { return Ok(snapshot) };
             self.changed(vec![&mut reader], deadline).await;
         }
@@ -145,13 +142,13 @@ impl Mesh {
         wait: Wait,
     ) -> Result<(Upstream, u64), MeshError> {
         let (name, mut head) = (subject.name.clone(), self.reader(subject, token, wait)?);
-        head.refreshed(self, None).await;
-        head.read(self)?;
+        head.refreshed(&self.stop, None).await;
+        head.read(self.settings.clock)?;
         let roots = self.read(Subject::default(), token, Wait::Cached).await?.value;
         let trust_domain = &roots.roots().ok_or_else(MeshError::unexpected)?.trust_domain;
         let (mut readers, mut retry_at) = (AHashMap::new(), Instant::now() + TARGET_RETRY);
         loop {
-            let snapshot = head.read(self)?;
+            let snapshot = head.read(self.settings.clock)?;
             let subjects = Upstream::subjects(&snapshot.value);
             let wanted: AHashSet<&Subject> = subjects.iter().collect();
             readers.retain(|subject, _| wanted.contains(subject));
@@ -163,10 +160,10 @@ impl Mesh {
             // A datacenter that does not respond delays only the first response with this chain.
             let start = if wait == Wait::Current { Instant::now() } else { head.feed.borrow().changed_at() };
             for reader in readers.values_mut() {
-                reader.refreshed(self, Some(start + TARGET_WAIT)).await;
+                reader.refreshed(&self.stop, Some(start + TARGET_WAIT)).await;
             }
             let results: AHashMap<_, _> =
-                readers.iter_mut().map(|(key, it)| (key.clone(), it.read(self))).collect();
+                readers.iter_mut().map(|(key, it)| (key.clone(), it.read(self.settings.clock))).collect();
             let known = results.values().flatten();
             let index = known.clone().map(|it| it.index).fold(snapshot.index, u64::max);
             if let (0, Some(Err(error))) = (known.count(), subjects.first().and_then(|it| results.get(it))) {

@@ -1,18 +1,11 @@
-//! The things that an agent follows, and their values.
-
-use std::sync::Arc;
+//! The things that an agent follows.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{
-    proxy::{ProxyData, Routes},
-    upstream::{ChainSplit, Endpoint, QueryEndpoints},
-};
 use lictor_catalog::{
-    CaRoots, Text,
+    Text,
     acl::{Operation, Resource, Right},
-    config_entry::IntentionList,
 };
 
 /// Something that an agent follows.
@@ -34,7 +27,7 @@ pub struct Subject {
     pub protocol: Text,
     /// Replaces the timeouts for connections in [`Kind::Routes`], unless it is 0.
     pub connect_timeout_ms: u32,
-    /// If it is set, all tokens with this [`Value::Scope`] share one feed of routes or endpoints. Only a caller that
+    /// If it is set, all tokens with this [`Value::Scope`](crate::Value::Scope) share one feed of routes or endpoints. Only a caller that
     /// has got the scope for its own token may set it.
     pub scope: Option<Uuid>,
 }
@@ -53,26 +46,12 @@ pub enum Kind {
     Endpoints,
     /// The result of a prepared query.
     Query,
-    /// What Envoy needs for its own service: see [`ProxyData`].
+    /// What Envoy needs for its own service: see `ProxyData`.
     Proxy,
     /// The whole discovery chain of a service.
     Routes,
     /// The nodes and services that a token may read in a datacenter.
     Scope,
-}
-
-/// What a server sends for a subject. Clones share their memory.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Value {
-    Roots(Arc<CaRoots>),
-    Intentions(Arc<IntentionList>),
-    Chain(Arc<[ChainSplit]>),
-    Endpoints(Arc<[Endpoint]>),
-    Query(Arc<QueryEndpoints>),
-    Proxy(Arc<ProxyData>),
-    Routes(Routes),
-    /// Digest of a token's rules for reading nodes and services. `None` without access control.
-    Scope(Option<Uuid>),
 }
 
 impl Subject {
@@ -120,15 +99,5 @@ impl Kind {
             Kind::Routes => "routes",
             Kind::Scope => "scope",
         }
-    }
-}
-
-impl Value {
-    pub fn roots(&self) -> Option<&CaRoots> {
-        if let Value::Roots(roots) = self { Some(roots) } else { None }
-    }
-
-    pub fn intentions(&self) -> Option<&IntentionList> {
-        if let Value::Intentions(intentions) = self { Some(intentions) } else { None }
     }
 }

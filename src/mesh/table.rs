@@ -8,11 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
 use uuid::Uuid;
 
-use super::{
-    feed::Feed,
-    source::MeshError,
-    subject::{Kind, Subject},
-};
+use super::{Kind, MeshError, Subject, feed::Feed};
 use lictor_catalog::Secret;
 
 /// Identifies a feed.

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     state::Settings,
     table::{KIND_MAX, REPLACEABLE_AFTER, UNUSED_MAX},
-    upstream::{ChainSplit, ChainTarget},
+    value::{ChainSplit, ChainTarget},
     *,
 };
 use lictor_catalog::{CaRoot, CaRoots, Secret, Text, config_entry::IntentionList};

@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     leaf::service_id,
-    subject::{Subject, Value},
+    subject::Subject,
+    value::{ChainSplit, ChainTarget, Endpoint, Value},
 };
-use lictor_catalog::{Health, Instance, Text};
+use lictor_catalog::Text;
 
 /// The response of `/v1/agent/connect/upstream/:name`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -37,43 +38,6 @@ pub struct UpstreamTarget {
     #[serde(rename = "SNI")]
     pub sni: Text,
     pub connect_timeout_ms: u64,
-    pub endpoints: Arc<[Endpoint]>,
-}
-
-/// A proxy or a native instance that accepts mesh connections.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct Endpoint {
-    /// IP address or host name.
-    pub address: Text,
-    pub port: u16,
-    pub weight: u32,
-}
-
-/// A split of a discovery chain, without endpoints.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ChainSplit {
-    pub weight: f64,
-    pub targets: Vec<ChainTarget>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ChainTarget {
-    /// Selects the endpoints. Its datacenter is never empty.
-    pub subject: Subject,
-    pub sni: Text,
-    pub connect_timeout_ms: u64,
-}
-
-/// The result of a prepared query.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct QueryEndpoints {
-    pub service: Text,
-    /// The datacenter that has the endpoints.
-    pub datacenter: Text,
     pub endpoints: Arc<[Endpoint]>,
 }
 
@@ -127,31 +91,5 @@ impl Upstream {
         let Value::Chain(splits) = head else { return Vec::new() };
         let targets = splits.iter().flat_map(|split| &split.targets);
         targets.map(|target| target.subject.clone()).collect()
-    }
-}
-
-impl Endpoint {
-    /// Returns the endpoint of an instance. `None` if it must get no connections. For another datacenter, `is_remote`
-    /// selects the WAN address.
-    pub fn of(instance: &Instance, only_passing: bool, is_remote: bool) -> Option<Endpoint> {
-        let Instance { node, service, health, .. } = instance;
-        let weight = match health {
-            Health::Passing => service.weights.passing,
-            Health::Warning | Health::Unknown if !only_passing => service.weights.warning,
-            Health::Warning | Health::Unknown | Health::Critical => return None,
-        };
-        let of_service = service.tagged_addresses.as_ref().filter(|_| is_remote).and_then(|it| it.get("wan"));
-        let of_node = node.tagged_addresses.as_ref().filter(|_| is_remote).and_then(|it| it.get("wan"));
-        let addresses =
-            [of_service.map(|it| &it.address), Some(&service.address), of_node, Some(&node.address)];
-        let address = addresses.into_iter().flatten().find(|address| !address.is_empty())?;
-        let port = of_service.map(|it| it.port).filter(|port| *port != 0).unwrap_or(service.port);
-        Endpoint::new(address.clone(), port, weight)
-    }
-
-    /// Returns `None` if the port or the weight is 0. An invalid weight counts as 1, as in DNS.
-    pub fn new(address: Text, port: u16, weight: i32) -> Option<Endpoint> {
-        let weight = u16::try_from(weight).map_or(1, u32::from);
-        (port != 0 && weight != 0).then_some(Endpoint { address, port, weight })
     }
 }

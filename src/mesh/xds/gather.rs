@@ -12,6 +12,7 @@ use super::{
     log_fallback::LogFallback,
     resources::{Config as Keys, Destination, Input, Resource, ResourceType, resources},
     service::Xds,
+    status::Authorized,
     wire::{Encoded, Identity},
 };
 use crate::{Kind, MeshError, ProxyData, QueryEndpoints, Routes, Subject, Value};
@@ -32,15 +33,6 @@ pub(super) struct Gathering<'a> {
     is_confirmed: bool,
     /// Whether servers confirm the results of all prepared queries.
     are_queries_confirmed: bool,
-}
-
-/// A proxy as its registration spells it.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Authorized {
-    /// `None` if it is registered on this agent.
-    pub node: Option<Text>,
-    pub id: Text,
-    pub service: Text,
 }
 
 /// The configuration of a proxy.

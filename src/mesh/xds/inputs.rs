@@ -155,7 +155,8 @@ impl Input {
         if let Some(deadline) = reader.refresh_deadline(now).filter(|deadline| *deadline > now) {
             return Ok(Some(deadline));
         }
-        (reading.snapshot, reading.error, reading.failures) = (Some(reader.read(mesh)?), None, 0);
+        (reading.snapshot, reading.error, reading.failures) =
+            (Some(reader.read(mesh.settings.clock)?), None, 0);
         let checks_token = reading.subject.kind == Kind::Proxy && !reading.is_confirmed();
         Ok(checks_token.then(|| now + TOKEN_CHECK_INTERVAL))
     }

@@ -1,22 +1,12 @@
 //! [`Xds`], which all streams of an agent share.
 
-use std::{
-    convert::Infallible,
-    net::IpAddr,
-    sync::{Arc, Mutex},
-};
+use std::sync::{Arc, Mutex};
 
-use futures_util::stream::unfold;
-use http_body_util::StreamBody;
-use hyper::{HeaderMap, body::Frame};
 use tokio_util::sync::CancellationToken;
-use tonic::body::Body;
 
-use super::{
-    delta::Wanted, inputs::Reading, shared_endpoints::SharedEndpoints, status::Registry, stream::Stream,
-};
+use super::{delta::Wanted, inputs::Reading, shared_endpoints::SharedEndpoints, status::Registry};
 use crate::{Mesh, Value};
-use lictor_catalog::{Secret, Text};
+use lictor_catalog::Text;
 use lictor_cluster::{Cluster, local::Registrations};
 use lictor_io::{
     mutex::lock,
@@ -47,26 +37,6 @@ impl Xds {
     ) -> Xds {
         let (registry, shared_endpoints, responses, rejections) = Default::default();
         Xds { cluster, registrations, mesh, registry, shared_endpoints, responses, rejections, stop }
-    }
-
-    /// Returns the body of the response to a call of `DeltaAggregatedResources`, with its trailers. It checks the token
-    /// itself. The stream has no task and no queue: it runs while the connection can take more of this body.
-    pub fn stream(self: &Arc<Self>, token: Secret, peer: Option<IpAddr>, requests: Body) -> Body {
-        let first = Some(Box::new(Stream::new(self.clone(), token, peer, requests)));
-        let frames = unfold(first, |stream| async move {
-            let mut stream = stream?;
-            let (frame, stream) = match stream.next().await {
-                Ok(message) => (Frame::data(message), Some(stream)),
-                Err(status) => {
-                    let mut trailers = HeaderMap::new();
-                    // The text is percent-encoded, so it is always a valid header.
-                    let _is_valid = status.add_header(&mut trailers);
-                    (Frame::trailers(trailers), None)
-                }
-            };
-            Some((Ok::<_, Infallible>(frame), stream))
-        });
-        Body::new(StreamBody::new(frames))
     }
 
     pub fn metrics(&self) -> [Metric; 4] {

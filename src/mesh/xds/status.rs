@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     delta::{Completeness, Delta, Rejection},
-    gather::Authorized,
     service::Xds,
     wire::Identity,
 };
@@ -72,6 +71,15 @@ pub(super) struct StreamState {
     /// Why there is no configuration now.
     pub obstacle: Option<String>,
     pub warnings: Vec<String>,
+}
+
+/// A proxy as its registration spells it.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Authorized {
+    /// `None` if it is registered on this agent.
+    pub node: Option<Text>,
+    pub id: Text,
+    pub service: Text,
 }
 
 /// The open streams of an agent.

@@ -1,6 +1,7 @@
 //! The loop of one stream: waits for requests of Envoy and for changes of its inputs.
 
 use std::{
+    convert::Infallible,
     future::pending,
     net::IpAddr,
     pin::Pin,
@@ -10,20 +11,20 @@ use std::{
 
 use ahash::AHashMap;
 use bytes::Bytes;
-use futures_util::FutureExt;
-use http_body_util::BodyExt;
-use hyper::body::Frame;
+use futures_util::{FutureExt, stream::unfold};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::{HeaderMap, body::Frame};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Status, body::Body};
 
 use super::{
     delta::Rejection,
-    gather::{Authorized, Gathering, Obstacle},
+    gather::{Gathering, Obstacle},
     inputs::{Inputs, Reading},
     log_fallback::LogFallback,
     service::Xds,
-    status::StreamState,
+    status::{Authorized, StreamState},
     wire::{Decoder, Identity, Request, Response},
 };
 use crate::Subject;
@@ -55,6 +56,28 @@ pub(super) struct Stream {
 
 /// Time limit for the first request. After it, the stream ends.
 const FIRST_REQUEST_LIMIT: Duration = Duration::from_secs(30);
+
+impl Xds {
+    /// Returns the body of the response to a call of `DeltaAggregatedResources`, with its trailers. It checks the token
+    /// itself. The stream has no task and no queue: it runs while the connection can take more of this body.
+    pub fn stream(self: &Arc<Self>, token: Secret, peer: Option<IpAddr>, requests: Body) -> Body {
+        let first = Some(Box::new(Stream::new(self.clone(), token, peer, requests)));
+        let frames = unfold(first, |stream| async move {
+            let mut stream = stream?;
+            let (frame, stream) = match stream.next().await {
+                Ok(message) => (Frame::data(message), Some(stream)),
+                Err(status) => {
+                    let mut trailers = HeaderMap::new();
+                    // The text is percent-encoded, so it is always a valid header.
+                    let _is_valid = status.add_header(&mut trailers);
+                    (Frame::trailers(trailers), None)
+                }
+            };
+            Some((Ok::<_, Infallible>(frame), stream))
+        });
+        Body::new(StreamBody::new(frames))
+    }
+}
 
 impl Stream {
     pub fn new(xds: Arc<Xds>, token: Secret, peer: Option<IpAddr>, requests: Body) -> Stream {
