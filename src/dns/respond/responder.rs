@@ -10,7 +10,7 @@ use std::{
 use super::{
     address::AddressKind,
     chase::NO_REPLICA,
-    context::{AnswerContext, secs},
+    context::AnswerContext,
     from_zone::ZoneQuery,
     name::{CatalogZones, DatacenterPosition, Lookup, Name},
     request::{
@@ -21,20 +21,17 @@ use super::{
     service_query::ServiceQuery,
 };
 use crate::{
+    CatalogState, Datacenter, QueryKind, QueryTransport, Settings,
     explain::trace::Trace,
     fast,
-    outage::freshness::CatalogState,
     protocol::{
         message::{AA, Ede, Parsed, QUESTION_AT, Query, Rcode, class, kind},
+        record::Answer,
         response_writer::{ResponseWriter, put_header_response, put_refusal},
         wire,
     },
-    select::{datacenters::Datacenter, rules::Rules},
-    settings::Settings,
-    stats::{
-        query_log,
-        query_stats::{QueryKind, QueryStats, QueryTransport},
-    },
+    select::rules::Rules,
+    stats::{query_log, query_stats::QueryStats},
     transfer::query::is_wanted,
     zones::Served,
 };
@@ -312,7 +309,7 @@ impl Responder {
             return self.answer_for_datacenter(view, position, &catalog_query, &mut limits, out);
         }
         if let (Some(target), Lookup::Service { .. }) = (view.target, &lookup) {
-            let query = RulesQuery { view, other: None, catalog_query: &catalog_query, lookup: &lookup };
+            let query = CatalogLookup { view, other: None, catalog_query: &catalog_query, lookup: &lookup };
             return self.answer_forwarded_target(&query, target, &mut limits, out);
         }
         self.answer_from_catalog(view, None, &catalog_query, &lookup, &mut limits, out)
@@ -328,47 +325,39 @@ impl Responder {
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
     ) -> Option<WaitsFor> {
-        let CatalogQuery { query, name, depth, source } = *catalog_query;
+        let CatalogQuery { name, depth, .. } = *catalog_query;
         if view.former.is_some()
             && let Some((view, prepared_query)) = view.for_former_name(name, lookup)
         {
             let view = &View { prepared_query: prepared_query.as_deref(), ..view };
             return self.answer_from_catalog(view, other, catalog_query, lookup, limits, out);
         }
-        let (settings, zone_at) = (view.settings, catalog_query.zone_at());
         self.query_kind = query_kind(lookup);
         if let Some(trace) = &mut self.trace {
             trace.add_name(name, lookup, &self.zones.own, other.map(Datacenter::name));
         }
+        let request = &CatalogLookup { view, other, catalog_query, lookup };
         if let (Some(catalog), None) = (view.catalog, view.target) {
-            let datacenter = (other.map_or(&*settings.datacenter, Datacenter::name), other.is_some());
+            let datacenter = (other.map_or(&*view.settings.datacenter, Datacenter::name), other.is_some());
             if let Some(rules) = Rules::find(catalog, datacenter, (name, depth), lookup) {
-                return self.answer_by_rules(
-                    &RulesQuery { view, other, catalog_query, lookup },
-                    rules,
-                    limits,
-                    out,
-                );
+                return self.answer_by_rules(request, rules, limits, out);
             }
         }
-        let answers_max = match settings.a_record_limit {
-            limit @ 1..
-                if lookup.is_of_service() && matches!(query.qtype, kind::A | kind::AAAA | kind::ANY) =>
-            {
-                limits.answers_max.min(limit)
-            }
-            _ => limits.answers_max,
-        };
-        let (forwards, ede) = match self.forwarding {
-            Forwarding::Failed(ede) => (false, ede),
-            Forwarding::OtherDatacenters if view.state == CatalogState::Forwarded => (true, NOT_READY),
-            // Without a valid token, a server has no catalog for DNS.
-            Forwarding::OtherDatacenters if view.rights == Rights::OwnToken => {
-                (other.is_some(), INVALID_TOKEN)
-            }
-            Forwarding::OtherDatacenters => (other.is_some(), NOT_READY),
-            Forwarding::All => (true, NOT_READY),
-        };
+        self.answer_without_rules(request, limits, out)
+    }
+
+    /// Answers a query to which no traffic rules apply, or defers it if the catalog is not sufficient.
+    #[inline]
+    fn answer_without_rules(
+        &mut self,
+        request: &CatalogLookup,
+        limits: &mut ResponseLimits,
+        out: &mut Vec<u8>,
+    ) -> Option<WaitsFor> {
+        let CatalogLookup { view, other, catalog_query, lookup } = *request;
+        let (query, zone_at) = (catalog_query.query, catalog_query.zone_at());
+        let answers_max = request.answers_max(limits);
+        let (forwards, ede) = request.forwards(self.forwarding);
         let forwarded = || {
             // Client agents forward all queries to the servers of their own datacenter.
             let other = other.filter(|_| self.forwarding == Forwarding::OtherDatacenters);
@@ -385,29 +374,7 @@ impl Responder {
             put_refusal(out, query, limits, Rcode::ServFail, AA, Some(ede));
             return None;
         };
-        let is_replica = other.is_some() || self.forwarding != Forwarding::OtherDatacenters;
-        let context = AnswerContext {
-            catalog,
-            hosts: view.hosts.unwrap_or(catalog),
-            is_without_catalog: false,
-            settings,
-            name,
-            qtype: query.qtype,
-            zones: &self.zones,
-            datacenter: other.map_or(&self.zones.own, |other| &other.labels),
-            addresses: settings.address_kind(other.is_some()),
-            others: view.datacenters,
-            static_zones: view.zones,
-            prepared_query: view.prepared_query,
-            target: view.target,
-            is_replica,
-            is_former: view.is_former(),
-            failed_hosts: view.failed_hosts.filter(|_| view.is_stale()),
-            rights: view.rights,
-            source,
-            zone_bytes: query.name.len() - name.offset(depth),
-            items_max: limits.items_max(),
-        };
+        let context = request.context(catalog, &self.zones, self.forwarding, limits);
         if let Some(trace) = &mut self.trace {
             trace.add_instances(&context, lookup);
         }
@@ -422,47 +389,22 @@ impl Responder {
                 put_refusal(out, query, limits, Rcode::ServFail, AA, Some(ede));
                 return None;
             }
-            let asks_server = forwards && view.state == CatalogState::Current;
-            if let Some(prepared) = prepared.as_deref().filter(|it| !it.token.is_empty())
-                && view.has_other_rights_than_queries()
-            {
-                // Only servers know the token and its rights.
-                if asks_server {
+            if let Some(prepared) = &prepared {
+                if forwards && request.needs_server(prepared) {
                     return forwarded();
                 }
-                if self.forwarding == Forwarding::OtherDatacenters && other.is_none() {
+                let is_server = self.forwarding == Forwarding::OtherDatacenters;
+                if is_server && other.is_none() && request.needs_token(prepared) {
                     return Some(WaitsFor::QueryToken(Secret(prepared.token.clone())));
                 }
-            }
-            let is_by_distance = prepared.as_deref().is_some_and(|it| !it.service.near.is_empty());
-            if asks_server && is_by_distance && view.prepared_query.is_none() {
-                // Replicas do not have the network coordinates of nodes.
-                return forwarded();
             }
         }
         let service_query =
             ServiceQuery { context: &context, query, limits, zone_at, stale: view.is_stale() };
         let service = context.find_service(lookup, &mut self.texts).filter(|_| self.fast);
-        let subset = context.subset(service);
-        let service = subset.as_deref().or(service);
-        let marked = context.mark_failed(service);
-        let preferred = context.preferred(service, marked.as_ref(), &self.texts);
-        let (service, marked) =
-            preferred.as_deref().map_or((service, marked.as_ref()), |near| (Some(near), None));
-        let write =
-            |service| service_query.write(service, &self.texts, &mut self.writer, &mut self.random, out);
-        let mut answer = match service.map(|service| context.draw_living(service, marked, write)) {
-            Some(fast::Outcome::Written { .. }) => return None,
-            Some(outcome) => {
-                context.drawn_answer(outcome, secs(settings.service_ttl.for_service(&self.texts[0])))
-            }
-            None => match prepared.as_deref().filter(|_| self.fast) {
-                Some(prepared) => {
-                    service_query.write_prepared(prepared, &mut self.writer, &mut self.random, out)?
-                }
-                None => context.answer(lookup, &mut self.random),
-            },
-        };
+        let found = (service, prepared.as_deref().filter(|_| self.fast));
+        let (texts, writer, random) = (&self.texts, &mut self.writer, &mut self.random);
+        let mut answer = service_query.write_or_answer(lookup, found, texts, writer, random, out)?;
         self.name_is_missing = answer.rcode == Some(Rcode::NxDomain) && !context.has(lookup, &answer);
         context.resolve_own_hosts(&mut answer, &mut self.random);
         if forwards && other.is_none() && answer.ede == Some(NO_REPLICA) {
@@ -472,22 +414,14 @@ impl Responder {
         if is_missing && view.state == CatalogState::Incomplete {
             return Some(WaitsFor::CompleteCatalog { has_alternative: false });
         }
-        view.mark_stale(&mut answer);
-        answer.truncate(answers_max, |_| true);
-        let for_subnet = matches!(lookup, Lookup::Query(_)) && answer.rcode.is_none();
-        if limits.recursion == RecursionPolicy::Allowed && !answer.unresolved.is_empty() {
-            return Some(WaitsFor::Hosts { answer, zone_at, answers_max, for_subnet });
+        if let Some(hosts) = request.write_answer(answer, answers_max, limits, out) {
+            return Some(hosts);
         }
-        answer.resolve(vec![]);
-        if for_subnet {
-            limits.scope_to_subnet();
+        if !is_missing || other.is_some() {
+            return None;
         }
-        ResponseWriter { query, settings, limits, zone_at, answer: &answer }.write(out);
-        let failover = match other {
-            None if is_missing => context.failover(view, depth, lookup),
-            _ => None,
-        };
-        failover.and_then(|failover| self.fail_over(view, failover, catalog_query, lookup, limits, out))
+        let failover = context.failover(view, catalog_query.depth, lookup)?;
+        self.fail_over(view, failover, catalog_query, lookup, limits, out)
     }
 
     /// Answers a query for a name outside the catalog's zones. PTR records of registered addresses come
@@ -529,28 +463,8 @@ impl Responder {
             return None;
         }
         let catalog = view.catalog.or_else(|| forwards.then_some(&*EMPTY_CATALOG));
-        let context = catalog.map(|catalog| AnswerContext {
-            catalog,
-            hosts: catalog,
-            is_without_catalog: view.catalog.is_none(),
-            settings,
-            name,
-            qtype: query.qtype,
-            zones: &self.zones,
-            datacenter: &self.zones.own,
-            addresses: AddressKind::Lan,
-            others: view.datacenters,
-            static_zones: view.zones,
-            prepared_query: None,
-            target: None,
-            is_replica: forwards,
-            is_former: view.is_former(),
-            failed_hosts: view.failed_hosts.filter(|_| view.is_stale()),
-            rights: view.rights,
-            source: None,
-            zone_bytes: query.name.len(),
-            items_max: limits.items_max(),
-        });
+        let context = catalog
+            .map(|catalog| plain_context(view, (catalog, forwards), &self.zones, (query, name), limits));
         let known = reverse.as_ref().zip(context.as_ref());
         let ptr = known.and_then(|(reverse, context)| context.ptr(reverse));
         let exists =
@@ -599,10 +513,10 @@ pub struct CatalogQuery<'a> {
     pub source: Option<IpAddr>,
 }
 
-/// A query for a name with traffic rules.
+/// A query for a name in the catalog's zones, with its meaning and the catalog that answers it.
 #[derive(Clone, Copy)]
-pub struct RulesQuery<'a> {
-    /// Has the catalog with the rules.
+pub struct CatalogLookup<'a> {
+    /// Has the catalog, including its traffic rules.
     pub view: &'a View<'a>,
     /// The datacenter of that catalog, unless it is that of this agent.
     pub other: Option<&'a Datacenter>,
@@ -614,6 +528,124 @@ impl CatalogQuery<'_> {
     /// Returns the position of the zone's name in the message.
     pub fn zone_at(&self) -> usize {
         QUESTION_AT + self.name.offset(self.depth)
+    }
+}
+
+impl<'a> CatalogLookup<'a> {
+    /// Returns the maximum number of records in the answer section.
+    #[inline]
+    fn answers_max(&self, limits: &ResponseLimits) -> usize {
+        let is_for_addresses = || matches!(self.catalog_query.query.qtype, kind::A | kind::AAAA | kind::ANY);
+        match self.view.settings.a_record_limit {
+            limit @ 1.. if self.lookup.is_of_service() && is_for_addresses() => limits.answers_max.min(limit),
+            _ => limits.answers_max,
+        }
+    }
+
+    /// Returns the data from which the response is built.
+    #[inline]
+    fn context(
+        &self,
+        catalog: &'a Catalog,
+        zones: &'a CatalogZones,
+        forwarding: Forwarding,
+        limits: &ResponseLimits,
+    ) -> AnswerContext<'a> {
+        let (view, &CatalogQuery { query, name, depth, source }) = (self.view, self.catalog_query);
+        let is_replica = self.other.is_some() || forwarding != Forwarding::OtherDatacenters;
+        AnswerContext {
+            hosts: view.hosts.unwrap_or(catalog),
+            datacenter: self.other.map_or(&zones.own, |other| &other.labels),
+            addresses: view.settings.address_kind(self.other.is_some()),
+            prepared_query: view.prepared_query,
+            target: view.target,
+            source,
+            zone_bytes: query.name.len() - name.offset(depth),
+            ..plain_context(view, (catalog, is_replica), zones, (query, name), limits)
+        }
+    }
+
+    /// Returns whether a prepared query must run with the rights of its own token.
+    fn needs_token(&self, prepared: &lictor_catalog::Query) -> bool {
+        !prepared.token.is_empty() && self.view.has_other_rights_than_queries()
+    }
+
+    /// Returns whether a current replica leaves a prepared query to a server. Only servers know the rights of its token
+    /// and the network coordinates of nodes.
+    fn needs_server(&self, prepared: &lictor_catalog::Query) -> bool {
+        let is_by_distance = !prepared.service.near.is_empty() && self.view.prepared_query.is_none();
+        self.view.state == CatalogState::Current && (self.needs_token(prepared) || is_by_distance)
+    }
+
+    /// Writes the response with this answer, unless the recursors must first resolve host names in it.
+    #[inline]
+    fn write_answer(
+        &self,
+        mut answer: Answer,
+        answers_max: usize,
+        limits: &mut ResponseLimits,
+        out: &mut Vec<u8>,
+    ) -> Option<WaitsFor> {
+        let (query, zone_at) = (self.catalog_query.query, self.catalog_query.zone_at());
+        self.view.mark_stale(&mut answer);
+        answer.truncate(answers_max, |_| true);
+        let for_subnet = matches!(self.lookup, Lookup::Query(_)) && answer.rcode.is_none();
+        if limits.recursion == RecursionPolicy::Allowed && !answer.unresolved.is_empty() {
+            return Some(WaitsFor::Hosts { answer, zone_at, answers_max, for_subnet });
+        }
+        answer.resolve(vec![]);
+        if for_subnet {
+            limits.scope_to_subnet();
+        }
+        ResponseWriter { query, settings: self.view.settings, limits, zone_at, answer: &answer }.write(out);
+        None
+    }
+
+    /// Returns whether a query is forwarded if this agent cannot answer it, and otherwise the extended error.
+    #[inline]
+    fn forwards(&self, forwarding: Forwarding) -> (bool, Ede) {
+        let (rights, state, is_remote) = (self.view.rights, self.view.state, self.other.is_some());
+        match forwarding {
+            Forwarding::Failed(ede) => (false, ede),
+            Forwarding::OtherDatacenters if state == CatalogState::Forwarded => (true, NOT_READY),
+            // Without a valid token, a server has no catalog for DNS.
+            Forwarding::OtherDatacenters if rights == Rights::OwnToken => (is_remote, INVALID_TOKEN),
+            Forwarding::OtherDatacenters => (is_remote, NOT_READY),
+            Forwarding::All => (true, NOT_READY),
+        }
+    }
+}
+
+/// Returns the context of a query whose name selects no datacenter, prepared query or target.
+#[inline]
+fn plain_context<'a>(
+    view: &View<'a>,
+    (catalog, is_replica): (&'a Catalog, bool),
+    zones: &'a CatalogZones,
+    (query, name): (&Query, &'a Name<'a>),
+    limits: &ResponseLimits,
+) -> AnswerContext<'a> {
+    AnswerContext {
+        catalog,
+        hosts: catalog,
+        is_without_catalog: view.catalog.is_none(),
+        settings: view.settings,
+        name,
+        qtype: query.qtype,
+        zones,
+        datacenter: &zones.own,
+        addresses: AddressKind::Lan,
+        others: view.datacenters,
+        static_zones: view.zones,
+        prepared_query: None,
+        target: None,
+        is_replica,
+        is_former: view.is_former(),
+        failed_hosts: view.failed_hosts.filter(|_| view.is_stale()),
+        rights: view.rights,
+        source: None,
+        zone_bytes: query.name.len(),
+        items_max: limits.items_max(),
     }
 }
 

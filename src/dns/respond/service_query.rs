@@ -1,13 +1,15 @@
 //! Writes responses for services from precomputed tables.
 
 use super::{
-    context::AnswerContext,
+    context::{AnswerContext, secs},
+    name::Lookup,
     request::{ResponseLimits, STALE, STALE_TTL_SECS},
 };
 use crate::{
     fast,
     protocol::{
         message::{AA, QUESTION_AT, Query, Rcode, TC},
+        record::Answer,
         response_writer::put_question,
         wire,
     },
@@ -26,6 +28,36 @@ pub struct ServiceQuery<'a, 'q> {
 }
 
 impl<'a> ServiceQuery<'a, '_> {
+    /// Writes the response from the tables of the service or the prepared query, and returns `None`. If the tables are
+    /// not sufficient, returns the answer instead.
+    #[inline]
+    pub fn write_or_answer(
+        &self,
+        lookup: &Lookup,
+        (service, prepared): (Option<&ServiceEntry>, Option<&lictor_catalog::Query>),
+        texts: &[String; 2],
+        writer: &mut fast::Writer,
+        random: &mut fastrand::Rng,
+        out: &mut Vec<u8>,
+    ) -> Option<Answer> {
+        let context = self.context;
+        let subset = context.subset(service);
+        let service = subset.as_deref().or(service);
+        let marked = context.mark_failed(service);
+        let preferred = context.preferred(service, marked.as_ref(), texts);
+        let (service, marked) =
+            preferred.as_deref().map_or((service, marked.as_ref()), |near| (Some(near), None));
+        let write = |service| self.write(service, texts, writer, random, out);
+        match (service.map(|service| context.draw_living(service, marked, write)), prepared) {
+            (Some(fast::Outcome::Written { .. }), _) => None,
+            (Some(outcome), _) => {
+                Some(context.drawn_answer(outcome, secs(context.settings.service_ttl.for_service(&texts[0]))))
+            }
+            (None, Some(prepared)) => self.write_prepared(prepared, writer, random, out),
+            (None, None) => Some(context.answer(lookup, random)),
+        }
+    }
+
     /// Writes the whole response to `out` from precomputed records. If that is not possible, returns what
     /// [`AnswerContext::drawn_answer`] needs to build the response. `name` and `tag` are in lower case. `tag`
     /// is empty if the query has none.

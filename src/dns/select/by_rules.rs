@@ -15,7 +15,7 @@ use crate::{
     },
     respond::{
         request::{FailoverQuery, NOT_READY, ResponseLimits, View, WaitsFor},
-        responder::{CatalogQuery, Forwarding, Responder, RulesQuery},
+        responder::{CatalogLookup, CatalogQuery, Forwarding, Responder},
     },
 };
 use lictor_catalog::DnsTarget;
@@ -40,7 +40,7 @@ impl Responder {
     #[inline]
     pub(crate) fn answer_by_rules(
         &mut self,
-        query: &RulesQuery,
+        query: &CatalogLookup,
         rules: Rules,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
@@ -68,7 +68,7 @@ impl Responder {
     #[cold]
     pub(crate) fn answer_forwarded_target(
         &mut self,
-        query: &RulesQuery,
+        query: &CatalogLookup,
         target: &DnsTarget,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
@@ -84,7 +84,7 @@ impl Responder {
     #[inline]
     fn answer_for_target(
         &mut self,
-        RulesQuery { view, other, catalog_query, lookup }: &RulesQuery,
+        CatalogLookup { view, other, catalog_query, lookup }: &CatalogLookup,
         target: &DnsTarget,
         elsewhere: Option<&Datacenter>,
         limits: &mut ResponseLimits,
@@ -102,7 +102,7 @@ impl Responder {
     #[cold]
     fn search_targets<'a>(
         &mut self,
-        query: &RulesQuery<'a>,
+        query: &CatalogLookup<'a>,
         (mut next, mut order): (Option<Step<'a>>, Order<'a>),
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
@@ -215,7 +215,7 @@ impl Responder {
     /// Searches the datacenters of `lictor.dns.failover`, unless the rules name datacenters themselves.
     fn fail_over_by_settings(
         &mut self,
-        RulesQuery { view, other, catalog_query, lookup }: &RulesQuery,
+        CatalogLookup { view, other, catalog_query, lookup }: &CatalogLookup,
         rules: Rules,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
@@ -230,7 +230,7 @@ impl Responder {
     #[cold]
     fn trace_rules(
         &mut self,
-        query: &RulesQuery,
+        query: &CatalogLookup,
         rules: Rules,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,

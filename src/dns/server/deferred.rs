@@ -18,28 +18,22 @@ use super::{
     signing::{self, SigningQueue, TOO_MANY_SIGNATURES},
 };
 use crate::{
-    forward::{
-        ForwardError, ForwardedQuery, ForwardedResponse, Forwarder, NO_SERVER, PartialAnswer,
-        forward_in_order,
-    },
-    outage::freshness::CatalogState,
+    CatalogState, Client, Counters, ForwardError, ForwardedQuery, ForwardedResponse, Forwarder, Forwarding,
+    Outcome, Published, QueryKind, QueryTransport, Responder, Rights, Settings, Transport, View,
+    forward::{NO_SERVER, PartialAnswer, forward_in_order},
     protocol::{
         message::{Ede, Parsed},
         response_writer::{ResponseWriter, put_servfail},
         wire,
     },
     recursor::{LoopMarker, Recursors},
-    respond::{
-        request::{
-            COMPLETION_TIMEOUT, Client, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN,
-            NOT_READY, Outcome, Published, ResponseLimits, Rights, Transport, View, WaitsFor,
-        },
-        responder::{Forwarding, Responder},
+    respond::request::{
+        COMPLETION_TIMEOUT, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN, NOT_READY,
+        ResponseLimits, WaitsFor,
     },
-    settings::Settings,
     stats::{
         query_log,
-        query_stats::{Counters, QueryKind, QueryStats, QueryTransport, Stopwatch},
+        query_stats::{QueryStats, Stopwatch},
     },
 };
 use lictor_catalog::{Catalog, Secret, Text, msgpack};
@@ -304,12 +298,7 @@ impl Shared {
         }
         let catalog = view.catalog.or(has_alternative.then_some(&empty));
         let state = if is_complete { view.state } else { CatalogState::Stale };
-        let mut responder = Responder::unsigned().with_forwarding(self.forwarding);
-        let mut response = Vec::new();
-        match responder.respond(&View { catalog, state, ..view }, client, packet, &mut response) {
-            Outcome::Deferred(deferred) => Ok(deferred.waits_for),
-            _ => Err(response),
-        }
+        respond_again(&View { catalog, state, ..view }, client, packet, self.forwarding)
     }
 
     /// Answers a query with the rights of the token of a prepared query.
@@ -338,12 +327,7 @@ impl Shared {
         };
         let (catalog, hosts) = (Some(&*catalog), Some(hosts));
         let view = View { catalog, hosts, rights: Rights::PreparedQuery, ..view };
-        let mut responder = Responder::unsigned().with_forwarding(self.forwarding);
-        let mut response = Vec::new();
-        match responder.respond(&view, client, packet, &mut response) {
-            Outcome::Deferred(deferred) => Ok(deferred.waits_for),
-            _ => Err(response),
-        }
+        respond_again(&view, client, packet, self.forwarding)
     }
 
     /// Forwards a query to a server of `datacenter`, or of this one if it is `None`. `zone_at` and `answers_max` are
@@ -434,13 +418,7 @@ impl Shared {
         tracing::debug!(%error, "no server answers a DNS query: using the replica on this agent, if there is one");
         let snapshot = self.published.load();
         let view = View { settings, state: CatalogState::Stale, ..snapshot.view() };
-        let responder = Responder::unsigned();
-        let mut responder = responder.with_forwarding(Forwarding::Failed(error.ede()));
-        let mut response = Vec::new();
-        match responder.respond(&view, client, packet, &mut response) {
-            Outcome::Deferred(deferred) => Ok(deferred.waits_for),
-            _ => Err(response),
-        }
+        respond_again(&view, client, packet, Forwarding::Failed(error.ede()))
     }
 
     async fn forward(
@@ -485,6 +463,15 @@ impl Shared {
         let stats = &self.stats[transport as usize];
         stats.counter(kind, qtype, response).add(1);
         stats.count_name(kind, response);
+    }
+}
+
+/// Answers a deferred query from another view. Returns what it waits for next, or its response as the error.
+fn respond_again(view: &View, client: &Client, packet: &[u8], mode: Forwarding) -> Result<WaitsFor, Vec<u8>> {
+    let mut response = Vec::new();
+    match Responder::unsigned().with_forwarding(mode).respond(view, client, packet, &mut response) {
+        Outcome::Deferred(deferred) => Ok(deferred.waits_for),
+        _ => Err(response),
     }
 }
 
