@@ -33,7 +33,7 @@ mod transfers;
 mod wan;
 mod zones;
 
-use std::{mem::take, net::SocketAddr, sync::Arc, time::Duration};
+use std::{mem::take, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use chrono::Utc;
@@ -51,19 +51,20 @@ use lictor_cluster::{
     local::{self, Local, Registrations},
 };
 use lictor_dns as dns;
+use lictor_gossip::EndReason;
 use lictor_io::{
     net::tls::Tls,
     task::{SpawnBoxed, spawn_until},
-    telemetry::{Telemetry, send_statsd},
+    telemetry::{self, Telemetry, send_statsd},
 };
 use lictor_mesh::{Mesh, xds::Xds};
 use lictor_raft::{self as raft, rpc};
+use membership::Membership;
 use shared::{Addresses, LiveSettings, Metrics, Shared};
 
 pub use data_dir::DataDir;
 pub use join::{JoinAddress, JoinSettings, ParseJoinAddressError};
-pub use membership::PoolSettings;
-pub use settings::{IgnoredSecurity, ReadConfig, Reloadable, Resources, Settings};
+pub use settings::{IgnoredSecurity, PoolSettings, ReadConfig, Reloadable, Resources, Settings};
 pub use socket_activation::{Activation, Configured};
 
 /// A running agent.
@@ -73,7 +74,7 @@ pub struct Agent {
     /// Thread that saves the registrations. `None` without a data directory.
     storage_thread: Option<JoinHandle<()>>,
     cluster_tasks: ClusterTasks,
-    services: CancellationToken,
+    stop: CancellationToken,
     /// Keeps the lock on the data directory until the agent has stopped.
     _data_dir: Option<DataDir>,
 }
@@ -102,39 +103,16 @@ impl Agent {
     /// Returns what could not be bound or started. No task keeps running then.
     pub async fn start(
         identity: Arc<Identity>,
-        settings: Settings,
+        mut settings: Settings,
         resources: Resources,
         read_config: ReadConfig,
     ) -> Result<Agent, String> {
-        let mut listeners = Listeners::bind(
-            &settings.reloadable.dns,
-            resources.activation,
-            &settings,
-            &resources.tls,
-            identity.server.then_some((settings.rpc.local_address, identity.server_port).into()),
-        )?;
+        let mut listeners = Listeners::bind(&identity, &settings, resources.activation, &resources.tls)?;
         grpc_ports::bind_optional(&mut listeners.grpc, &settings, &identity);
-        let Settings { mut reloadable, mut rpc, mut pool, mut wan_pool, encryption, .. } = settings;
-        let agent_tls =
-            rpc::AgentTls::new(resources.tls.clone(), &reloadable.dns.domain, &identity.datacenter);
-        rpc.tls = Some(agent_tls.clone());
-        if identity.server {
-            let use_tls = agent_tls.has_authorities().then(|| ("use_tls".into(), "1".into()));
-            let grpc =
-                [("grpc_port", listeners.grpc.plain_addrs()), ("grpc_tls_port", listeners.grpc.tls_addrs())];
-            let grpc_port = grpc
-                .into_iter()
-                .filter_map(|(tag, addrs)| Some((tag.into(), addrs.first()?.port().to_string().into())));
-            let acls = settings.acls.as_ref().map(|_| ("acls".into(), "1".into()));
-            pool.server_tags = use_tls.into_iter().chain(grpc_port).chain(acls).collect();
-            wan_pool.server_tags = pool.server_tags.clone();
-        }
-        if identity.server && agent_tls.accepts_plain() {
-            warn_of_plain_rpc((rpc.local_address, identity.server_port).into(), settings.acls.is_some());
-        }
-        let services = CancellationToken::new();
+        let agent_tls = secure_rpc(&identity, &mut settings, &resources.tls, &listeners.grpc);
+        let stop = CancellationToken::new();
         // Stops the tasks that were already started if a later step fails.
-        let stop_on_error = services.clone().drop_guard();
+        let stop_on_error = stop.clone().drop_guard();
         let data_dir = resources.data_dir.as_ref().map(DataDir::path);
         if !settings.https_addrs.is_empty() && resources.tls.current().settings().https.verify_incoming {
             tracing::info!(
@@ -142,77 +120,15 @@ impl Agent {
             );
         }
         let state_dir = data_dir.filter(|_| !settings.in_memory);
-        let (membership, pool_task) = membership::start(
-            identity.clone(),
-            &pool,
-            reloadable.http.coordinates,
-            encryption.clone(),
-            state_dir,
-            services.clone(),
-        )?;
-        let server = identity.server.then(|| ServerSettings {
-            pool: Some(membership.pool.clone()),
-            raft: raft::Settings {
-                peer: raft::Peer {
-                    node_id: identity.node_id,
-                    name: identity.node_name.clone(),
-                    address: (identity.advertise, identity.server_port).into(),
-                },
-                timing: raft::Timing::new(settings.raft_multiplier),
-                log_bytes_max: LOG_BYTES_MAX[usize::from(state_dir.is_none())],
-                folder: state_dir.map(|folder| folder.join("raft")),
-                free_bytes_min: settings.free_bytes_min,
-            },
-            mass_failure: settings.mass_failure,
-            suspicion: Suspicion {
-                multiplier: pool.timing.suspicion_mult,
-                probe_interval: pool.timing.probe_interval,
-            },
-            coordinate_interval: COORDINATE_INTERVAL,
-        });
-        let rpc_address = rpc.local_address;
-        let members = membership.pool.members();
-        let opened = Cluster::open(
-            identity.clone(),
-            members,
-            rpc,
-            settings.replicas,
-            state_dir,
-            settings.acls,
-            server,
-        )
-        .await?;
-        let (cluster, cluster_tasks) = opened;
-        cluster.set_ignored_keys(settings.ignored_security.keys);
-        if let Some(raft) = cluster.raft().filter(|_| settings.ignored_security.lacks_acls) {
-            let gate = &raft.waiters().token_gate;
-            gate.close(|| raft.catalog());
-            if gate.refused.is_cancelled() {
-                let _timeout = tokio::time::timeout(STOP_LIMIT, cluster_tasks.stop()).await;
-                return Err(TOKENS_REFUSED.into());
-            }
-        }
-        cluster.admission().follow(membership.pool.admitted());
-        let (domain, signs_agents) =
-            (reloadable.dns.domain.as_str().into(), reloadable.tls.auto_encrypt.allows);
-        cluster.configure_mesh(MeshSettings { domain, signs_agents, ..settings.mesh });
-        if let Some(server) = cluster.server() {
-            settings.autopilot.into_iter().for_each(|autopilot| server.configure_autopilot(autopilot));
-            server.set_joining(!pool.joining.addresses.is_empty());
-        }
-        let token_file =
-            data_dir.filter(|_| settings.saves_tokens).map(|folder| folder.join("acl-tokens.json"));
-        cluster.tokens().open(take(&mut reloadable.tokens), token_file).await;
-        let wan = wan::start(
-            identity.clone(),
-            &wan_pool,
-            reloadable.http.coordinates,
-            &encryption,
-            state_dir,
-            cluster.raft().and_then(|raft| raft.catalog().datacenter_id()),
-            services.clone(),
-        )?;
-        let (wan, wan_task) = wan.unzip();
+        let (membership, pool_task) =
+            membership::start(identity.clone(), &settings, state_dir, stop.clone())?;
+        let (cluster, cluster_tasks) = open_cluster(&identity, &mut settings, &membership, state_dir).await?;
+        configure_cluster(&cluster, &mut settings, data_dir).await;
+        let datacenter_id = cluster.raft().and_then(|raft| raft.catalog().datacenter_id());
+        let (wan, wan_task) =
+            wan::start(identity.clone(), &settings, state_dir, datacenter_id, stop.clone())?.unzip();
+        let addresses = listeners.addresses(&settings);
+        let Settings { mut reloadable, pool, wan_pool, .. } = settings;
         let (results, results_queue) = mpsc::channel(CHECK_RESULTS_MAX);
         let runner =
             Runner::new(settings.checks, results, identity.node_name.clone(), cluster.alias_targets());
@@ -233,20 +149,11 @@ impl Agent {
             Registrations::open(cluster.clone(), local, data_dir, runner, reloadable.local)?;
         registrations.advertise(settings.tagged_addresses);
         registrations.set_locality(&reloadable.dns.locality);
-        let mesh = Arc::new(Mesh::open(&cluster, state_dir, services.clone()));
+        let mesh = Arc::new(Mesh::open(&cluster, state_dir, stop.clone()));
         let shared = Arc::new(Shared {
             settings: LiveSettings::new(&reloadable),
-            addresses: Addresses {
-                dns: listeners.dns.addrs().to_vec(),
-                http: listeners.http.addrs().to_vec(),
-                https: listeners.http.https_addrs().to_vec(),
-                grpc: listeners.grpc.plain_addrs().to_vec(),
-                grpc_sockets: settings.grpc_sockets.into_iter().map(|socket| socket.path).collect(),
-                grpc_tls: listeners.grpc.tls_addrs().to_vec(),
-                gossip: pool.bind,
-                rpc: rpc_address,
-            },
-            xds: Arc::new(Xds::new(cluster.clone(), registrations.clone(), mesh.clone(), services.clone())),
+            addresses,
+            xds: Arc::new(Xds::new(cluster.clone(), registrations.clone(), mesh.clone(), stop.clone())),
             mesh,
             cluster,
             registrations,
@@ -262,68 +169,20 @@ impl Agent {
         if let (Some(datacenters), Some(_)) = (shared.cluster.datacenters(), &shared.wan) {
             datacenters.set_joining(true);
         }
-        let (dns_handler, https_dns) = shared.serve_dns(listeners.dns, &mut tasks, &services);
-        shared.cluster.start(&mut tasks, &services);
+        let (dns_handler, https_dns) = shared.serve_dns(listeners.dns, &mut tasks, &stop);
+        shared.cluster.start(&mut tasks, &stop);
         shared.registrations.set(reloadable.local, &reloadable.node_meta);
         let storage_thread = shared.registrations.start(storage_files);
-        let Shared { cluster, registrations, membership, settings, .. } = &*shared;
-        tasks.spawn_boxed(local::process_check_results(
-            registrations.clone(),
-            results_queue,
-            services.clone(),
-        ));
-        tasks.spawn_boxed(local::run(
-            registrations.clone(),
-            membership.leave_started.clone(),
-            services.clone(),
-        ));
-        tasks.spawn_boxed(membership::run_gossip(
-            membership.clone(),
-            cluster.clone(),
-            registrations.clone(),
-            settings.http.clone(),
-            pool,
-            pool_task,
-            services.clone(),
-        ));
-        if let (Some(wan), Some(task)) = (&shared.wan, wan_task) {
-            tasks.spawn_boxed(wan::run(
-                wan.clone(),
-                cluster.clone(),
-                wan_pool,
-                agent_tls.clone(),
-                membership.join_failed.clone(),
-                task,
-                services.clone(),
-            ));
-        }
-        let record = history::record(membership.history.clone(), cluster.clone(), registrations.clone());
-        spawn_until(&mut tasks, &services, record);
-        spawn_until(&mut tasks, &services, zones::watch(settings.zones.clone(), settings.dns.clone()));
-        let own_certificate = identity.server.then(|| agent_tls.clone());
-        spawn_until(&mut tasks, &services, certificates::watch(shared.tls.clone(), own_certificate));
-        auto_encrypt::start(&shared, &identity, &mut tasks, &services);
-        spawn_until(&mut tasks, &services, interfaces::watch(settings.dns.clone()));
-        spawn_until(&mut tasks, &services, metrics::close_intervals(shared.clone()));
-        if let Some(address) = reloadable.telemetry.statsd {
-            let intervals = shared.metrics.telemetry.follow();
-            tasks.spawn_boxed(send_statsd(address, intervals, services.clone()));
-        }
-        if let Some(server) = reloadable.telemetry.dogstatsd {
-            let node = reloadable.telemetry.with_node.then(|| identity.node_name.to_string());
-            tasks.spawn_boxed(server.send(node, shared.metrics.telemetry.follow(), services.clone()));
-        }
-        let rpc_listener = listeners.rpc.map(|server| server.with_tls(agent_tls));
-        shared.serve_api(
-            (listeners.http, listeners.grpc),
-            rpc_listener,
-            dns_handler,
-            https_dns,
-            &mut tasks,
-            &services,
-        );
+        let Shared { registrations, membership, .. } = &*shared;
+        tasks.spawn_boxed(local::process_check_results(registrations.clone(), results_queue, stop.clone()));
+        tasks.spawn_boxed(local::run(registrations.clone(), membership.leave_started.clone(), stop.clone()));
+        shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
+        shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
+        shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
+        let rpc = listeners.rpc.map(|server| server.with_tls(agent_tls));
+        shared.serve_api((listeners.http, listeners.grpc), rpc, dns_handler, https_dns, &mut tasks, &stop);
         stop_on_error.disarm();
-        Ok(Agent { shared, tasks, storage_thread, cluster_tasks, services, _data_dir: resources.data_dir })
+        Ok(Agent { shared, tasks, storage_thread, cluster_tasks, stop, _data_dir: resources.data_dir })
     }
 
     /// Reads the configuration again and applies it. If it has any error, nothing changes.
@@ -398,7 +257,7 @@ impl Agent {
         if let Some(server) = server {
             server.transfer_leadership().await;
         }
-        self.services.cancel();
+        self.stop.cancel();
         let all = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(STOP_LIMIT, all).await.is_err() {
             tracing::warn!("some tasks of the agent did not stop in time");
@@ -426,15 +285,15 @@ struct Listeners {
 
 impl Listeners {
     fn bind(
-        settings: &dns::Settings,
+        identity: &Identity,
+        settings: &Settings,
         activation: Activation,
-        addresses: &Settings,
         tls: &Arc<Tls>,
-        rpc_addr: Option<SocketAddr>,
-    ) -> Result<Listeners, String> {
-        let dns_addrs = activation.dns_addrs(&addresses.dns_addrs);
-        let http_addrs = activation.http_addrs(&addresses.http_addrs);
-        let https_addrs = activation.https_addrs(&addresses.https_addrs);
+    ) -> Result<Self, String> {
+        let rpc_addr = identity.server.then_some((settings.rpc.local_address, identity.server_port).into());
+        let dns_addrs = activation.dns_addrs(&settings.dns_addrs);
+        let http_addrs = activation.http_addrs(&settings.http_addrs);
+        let https_addrs = activation.https_addrs(&settings.https_addrs);
         let listeners = dns::Listeners::new(&dns_addrs).map_err(|dns::DuplicateAddress(addr)| {
             format!(
                 "the DNS address {addr} is both configured and passed by socket activation, as two sockets"
@@ -443,10 +302,10 @@ impl Listeners {
         for (addr, wildcard) in &listeners.covered {
             tracing::warn!("ignoring the DNS address {addr}, because {wildcard} includes it");
         }
-        let transports = dns::TransportSettings::new(settings);
+        let transports = dns::TransportSettings::new(&settings.reloadable.dns);
         let dns = dns::Server::bind_with_sockets(&listeners.addrs, activation.dns, &transports)
-            .and_then(|server| server.with_tls(&addresses.dns_tls_addrs, tls.clone()));
-        let grpc_addrs = if addresses.is_grpc_tls_default { &[] } else { &addresses.grpc_tls_addrs[..] };
+            .and_then(|server| server.with_tls(&settings.dns_tls_addrs, tls.clone()));
+        let grpc_addrs = if settings.is_grpc_tls_default { &[] } else { &settings.grpc_tls_addrs[..] };
         let http = http::Server::bind_with_inherited(&http_addrs, activation.http)
             .and_then(|server| server.with_https(&https_addrs, activation.https, tls.clone()))
             .and_then(|server| Ok((server, GrpcServer::bind(grpc_addrs, tls.clone())?)))
@@ -458,15 +317,81 @@ impl Listeners {
         Ok(Listeners {
             dns,
             grpc,
-            http: http.with_unix_sockets(&addresses.http_sockets).map_err(|error| error.to_string())?,
+            http: http.with_unix_sockets(&settings.http_sockets).map_err(|error| error.to_string())?,
             rpc: rpc_addr.map(rpc::Server::bind).transpose().map_err(|error| {
                 format!("{error}{}", port_conflict::explain(&error.source, "TCP", error.address))
             })?,
         })
     }
+
+    fn addresses(&self, settings: &Settings) -> Addresses {
+        Addresses {
+            dns: self.dns.addrs().to_vec(),
+            http: self.http.addrs().to_vec(),
+            https: self.http.https_addrs().to_vec(),
+            grpc: self.grpc.plain_addrs().to_vec(),
+            grpc_sockets: settings.grpc_sockets.iter().map(|socket| socket.path.clone()).collect(),
+            grpc_tls: self.grpc.tls_addrs().to_vec(),
+            gossip: settings.pool.bind,
+            rpc: settings.rpc.local_address,
+        }
+    }
 }
 
 impl Shared {
+    /// Starts the tasks that follow the LAN pool and the WAN pool, and the task that records the history.
+    fn run_pools(
+        &self,
+        (pool, task): (PoolSettings, JoinHandle<EndReason>),
+        (wan_pool, wan_task): (PoolSettings, Option<JoinHandle<EndReason>>),
+        tls: &rpc::AgentTls,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        let Shared { cluster, registrations, membership, settings, .. } = self;
+        let (lan, local, http) = (membership.clone(), registrations.clone(), settings.http.clone());
+        let gossip = membership::run_gossip(lan, cluster.clone(), local, http, pool, task, stop.clone());
+        tasks.spawn_boxed(gossip);
+        if let (Some(wan), Some(task)) = (self.wan.clone(), wan_task) {
+            let (tls, failed) = (tls.clone(), membership.join_failed.clone());
+            tasks.spawn_boxed(wan::run(wan, cluster.clone(), wan_pool, tls, failed, task, stop.clone()));
+        }
+        let record = history::record(membership.history.clone(), cluster.clone(), registrations.clone());
+        spawn_until(tasks, stop, record);
+    }
+
+    /// Starts the tasks that keep the zone files, the certificates and the networks of this host current.
+    fn watch_host(
+        &self,
+        identity: &Arc<Identity>,
+        tls: &rpc::AgentTls,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        let dns = &self.settings.dns;
+        spawn_until(tasks, stop, zones::watch(self.settings.zones.clone(), dns.clone()));
+        spawn_until(tasks, stop, certificates::watch(self.tls.clone(), identity.server.then(|| tls.clone())));
+        auto_encrypt::start(self, identity, tasks, stop);
+        spawn_until(tasks, stop, interfaces::watch(dns.clone()));
+    }
+
+    /// Starts the tasks that end each interval of the metrics and send it to statsd servers.
+    fn send_metrics(
+        self: &Arc<Self>,
+        to: telemetry::Settings,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        spawn_until(tasks, stop, metrics::close_intervals(self.clone()));
+        if let Some(address) = to.statsd {
+            tasks.spawn_boxed(send_statsd(address, self.metrics.telemetry.follow(), stop.clone()));
+        }
+        if let Some(server) = to.dogstatsd {
+            let node = to.with_node.then(|| self.cluster.identity().node_name.to_string());
+            tasks.spawn_boxed(server.send(node, self.metrics.telemetry.follow(), stop.clone()));
+        }
+    }
+
     /// Starts to answer DNS queries. Returns the handlers for queries that other agents forward, and for those over
     /// HTTPS.
     fn serve_dns(
@@ -587,6 +512,90 @@ impl Shared {
             }
         });
     }
+}
+
+/// Adds TLS to the settings of RPC. A server also gets the gossip tags with which it announces TLS, gRPC and access
+/// control.
+fn secure_rpc(
+    identity: &Identity,
+    settings: &mut Settings,
+    tls: &Arc<Tls>,
+    grpc: &GrpcServer,
+) -> rpc::AgentTls {
+    let agent_tls = rpc::AgentTls::new(tls.clone(), &settings.reloadable.dns.domain, &identity.datacenter);
+    settings.rpc.tls = Some(agent_tls.clone());
+    if identity.server {
+        let use_tls = agent_tls.has_authorities().then(|| ("use_tls".into(), "1".into()));
+        let ports = [("grpc_port", grpc.plain_addrs()), ("grpc_tls_port", grpc.tls_addrs())];
+        let grpc_port = ports
+            .into_iter()
+            .filter_map(|(tag, addrs)| Some((tag.into(), addrs.first()?.port().to_string().into())));
+        let acls = settings.acls.as_ref().map(|_| ("acls".into(), "1".into()));
+        settings.pool.server_tags = use_tls.into_iter().chain(grpc_port).chain(acls).collect();
+        settings.wan_pool.server_tags = settings.pool.server_tags.clone();
+    }
+    if identity.server && agent_tls.accepts_plain() {
+        warn_of_plain_rpc((settings.rpc.local_address, identity.server_port).into(), settings.acls.is_some());
+    }
+    agent_tls
+}
+
+/// Opens Raft on a server, or the connection to the servers on a client agent.
+///
+/// # Errors
+/// If the stored state cannot be used, or if it has tokens although this server ignores access control.
+async fn open_cluster(
+    identity: &Arc<Identity>,
+    settings: &mut Settings,
+    membership: &Membership,
+    state_dir: Option<&Path>,
+) -> Result<(Arc<Cluster>, ClusterTasks), String> {
+    let timing = &settings.pool.timing;
+    let server = identity.server.then(|| ServerSettings {
+        pool: Some(membership.pool.clone()),
+        raft: raft::Settings {
+            peer: raft::Peer {
+                node_id: identity.node_id,
+                name: identity.node_name.clone(),
+                address: (identity.advertise, identity.server_port).into(),
+            },
+            timing: raft::Timing::new(settings.raft_multiplier),
+            log_bytes_max: LOG_BYTES_MAX[usize::from(state_dir.is_none())],
+            folder: state_dir.map(|folder| folder.join("raft")),
+            free_bytes_min: settings.free_bytes_min,
+        },
+        mass_failure: settings.mass_failure,
+        suspicion: Suspicion { multiplier: timing.suspicion_mult, probe_interval: timing.probe_interval },
+        coordinate_interval: COORDINATE_INTERVAL,
+    });
+    let (members, rpc, acls) = (membership.pool.members(), settings.rpc.clone(), settings.acls.take());
+    let replicas = settings.replicas.clone();
+    let (cluster, cluster_tasks) =
+        Cluster::open(identity.clone(), members, rpc, replicas, state_dir, acls, server).await?;
+    cluster.set_ignored_keys(take(&mut settings.ignored_security.keys));
+    if let Some(raft) = cluster.raft().filter(|_| settings.ignored_security.lacks_acls) {
+        let gate = &raft.waiters().token_gate;
+        gate.close(|| raft.catalog());
+        if gate.refused.is_cancelled() {
+            let _timeout = tokio::time::timeout(STOP_LIMIT, cluster_tasks.stop()).await;
+            return Err(TOKENS_REFUSED.into());
+        }
+    }
+    cluster.admission().follow(membership.pool.admitted());
+    Ok((cluster, cluster_tasks))
+}
+
+/// Passes the settings of the mesh and of autopilot to the cluster, and loads the tokens of this agent.
+async fn configure_cluster(cluster: &Cluster, settings: &mut Settings, data_dir: Option<&Path>) {
+    let Reloadable { dns, tls, tokens, .. } = &mut settings.reloadable;
+    let (domain, signs_agents) = (dns.domain.as_str().into(), tls.auto_encrypt.allows);
+    cluster.configure_mesh(MeshSettings { domain, signs_agents, ..settings.mesh.clone() });
+    if let Some(server) = cluster.server() {
+        settings.autopilot.take().into_iter().for_each(|autopilot| server.configure_autopilot(autopilot));
+        server.set_joining(!settings.pool.joining.addresses.is_empty());
+    }
+    let token_file = data_dir.filter(|_| settings.saves_tokens).map(|folder| folder.join("acl-tokens.json"));
+    cluster.tokens().open(take(tokens), token_file).await;
 }
 
 /// Warns if other hosts can use the RPC port of this server without TLS. `acls` says whether access control is enabled.

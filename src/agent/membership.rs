@@ -2,7 +2,7 @@
 //! leaving. Servers decide what failed members mean for the catalog.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
@@ -16,51 +16,18 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{events::Events, history::History, join::JoinSettings, members::http_member, port_conflict};
-use lictor_api::http::{self, AgentEvent};
-use lictor_catalog::{
-    Coordinate, Network, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration,
+use super::{
+    JoinSettings, PoolSettings, Settings, events::Events, history::History, members::http_member,
+    port_conflict,
 };
+use lictor_api::http::{self, AgentEvent};
+use lictor_catalog::{Coordinate, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration};
 use lictor_cluster::{COMPATIBLE_VERSION, Cluster, Identity, local::Registrations, now};
 use lictor_gossip::{
-    self as gossip, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, Timing, UserEvent,
+    self as gossip, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, UserEvent,
 };
 use lictor_io::telemetry::Counter;
 use lictor_raft::Leadership;
-
-/// Settings of the gossip pool.
-#[derive(Clone, Debug, PartialEq)]
-pub struct PoolSettings {
-    pub bind: IpAddr,
-    pub timing: Timing,
-    /// Networks whose agents may be members. All are allowed if the list is empty.
-    pub allowed: Vec<Network>,
-    pub joining: JoinSettings,
-    /// Whether the agent joins its former members again after it had left them.
-    pub rejoin_after_leave: bool,
-    /// How long other members remember this agent after it has failed.
-    pub advertise_reconnect_timeout: Option<Duration>,
-    /// Minimum interval between updates of this node's network coordinate. It grows with the number of
-    /// members.
-    pub coordinate_interval: Duration,
-    /// Tags of a server that follow from settings for TLS and access control. The agent adds them at its start.
-    pub server_tags: Tags,
-}
-
-impl Default for PoolSettings {
-    fn default() -> Self {
-        PoolSettings {
-            bind: Ipv4Addr::UNSPECIFIED.into(),
-            timing: Timing::lan(),
-            allowed: vec![],
-            joining: JoinSettings::default(),
-            rejoin_after_leave: false,
-            advertise_reconnect_timeout: None,
-            coordinate_interval: Duration::from_secs(15),
-            server_tags: Tags::new(),
-        }
-    }
-}
 
 /// This agent as a member of the gossip pool, with the user events that it received.
 pub struct Membership {
@@ -103,19 +70,18 @@ const COORDINATE_RESEND_AFTER: Duration = Duration::from_secs(600);
 /// Maximum number of log lines for members that changed at the same time. Further ones are only counted.
 const LOG_LINES_MAX: usize = 20;
 
-/// Starts gossip with this agent as the only member. `coordinates` enables network coordinates.
+/// Starts gossip with this agent as the only member.
 ///
 /// # Errors
 /// Returns an error if an address cannot be bound or a file cannot be read.
 pub fn start(
     identity: Arc<Identity>,
-    settings: &PoolSettings,
-    coordinates: bool,
-    encryption: gossip::Encryption,
+    settings: &Settings,
     data_dir: Option<&Path>,
     stop: CancellationToken,
 ) -> Result<(Arc<Membership>, JoinHandle<EndReason>), String> {
-    let mut settings = settings.of_lan(&identity, coordinates, encryption);
+    let mut settings =
+        settings.pool.of_lan(&identity, settings.reloadable.http.coordinates, settings.encryption.clone());
     settings.journal = data_dir.map(|folder| folder.join("serf/local.snapshot"));
     let (pool, task) = Pool::start(settings, stop)
         .map_err(|error| explain_start_error(&error, "-bind, -serf-lan-bind or -serf-lan-port"))?;

@@ -1,17 +1,18 @@
 //! Settings of an agent, as the configuration provides them.
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
-use super::{data_dir::DataDir, membership::PoolSettings, socket_activation::Activation};
+use super::{data_dir::DataDir, join::JoinSettings, socket_activation::Activation};
 use lictor_api::http;
-use lictor_catalog::Autopilot;
+use lictor_catalog::{Autopilot, Network};
 use lictor_check::{self as check, Definition, ServiceDefinition};
 use lictor_cluster::{AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits, local};
 use lictor_dns as dns;
-use lictor_gossip as gossip;
+use lictor_gossip::{self as gossip, Tags, Timing};
 use lictor_io::{
     net::tls::{self, Tls},
     telemetry,
@@ -84,6 +85,40 @@ pub struct Settings {
     /// Further addresses of the node by their tags, such as `lan_ipv6`.
     pub tagged_addresses: Vec<(&'static str, IpAddr)>,
     pub ignored_security: IgnoredSecurity,
+}
+
+/// Settings of the gossip pool.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PoolSettings {
+    pub bind: IpAddr,
+    pub timing: Timing,
+    /// Networks whose agents may be members. All are allowed if the list is empty.
+    pub allowed: Vec<Network>,
+    pub joining: JoinSettings,
+    /// Whether the agent joins its former members again after it had left them.
+    pub rejoin_after_leave: bool,
+    /// How long other members remember this agent after it has failed.
+    pub advertise_reconnect_timeout: Option<Duration>,
+    /// Minimum interval between updates of this node's network coordinate. It grows with the number of
+    /// members.
+    pub coordinate_interval: Duration,
+    /// Tags of a server that follow from settings for TLS and access control. The agent adds them at its start.
+    pub server_tags: Tags,
+}
+
+impl Default for PoolSettings {
+    fn default() -> Self {
+        PoolSettings {
+            bind: Ipv4Addr::UNSPECIFIED.into(),
+            timing: Timing::lan(),
+            allowed: vec![],
+            joining: JoinSettings::default(),
+            rejoin_after_leave: false,
+            advertise_reconnect_timeout: None,
+            coordinate_interval: Duration::from_secs(15),
+            server_tags: Tags::new(),
+        }
+    }
 }
 
 /// Security settings that have no effect because of `-ignore-security-key`.

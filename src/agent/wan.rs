@@ -12,12 +12,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::membership::{self, MemberCounters, PoolSettings};
+use super::{
+    membership::{self, MemberCounters},
+    settings::{PoolSettings, Settings},
+};
 use lictor_catalog::{Coordinate, Text, fold};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer};
-use lictor_gossip::{
-    self as gossip, DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags,
-};
+use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags};
 use lictor_io::backoff::Backoff;
 use lictor_raft::rpc;
 
@@ -49,9 +50,7 @@ const ADD_RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::f
 /// Returns an error if `retry_join_wan` is set and the address cannot be bound, or if a file cannot be read.
 pub fn start(
     identity: Arc<Identity>,
-    settings: &PoolSettings,
-    coordinates: bool,
-    encryption: &gossip::Encryption,
+    Settings { wan_pool, encryption, reloadable, .. }: &Settings,
     data_dir: Option<&Path>,
     datacenter_id: Option<Uuid>,
     stop: CancellationToken,
@@ -59,8 +58,8 @@ pub fn start(
     let Some(port) = identity.serf_wan_port.filter(|_| identity.server) else { return Ok(None) };
     let name = self::name(&identity.node_name, &identity.datacenter);
     let address = SocketAddr::from((identity.advertise_wan, port));
-    let has_joins = !settings.joining.addresses.is_empty();
-    let mut settings = settings.of_lan(&identity, coordinates, encryption.clone());
+    let has_joins = !wan_pool.joining.addresses.is_empty();
+    let mut settings = wan_pool.of_lan(&identity, reloadable.http.coordinates, encryption.clone());
     let node = &mut settings.node;
     (node.kind, node.name, node.advertise, node.members_max) =
         (Kind::Wan, name.clone(), address, MEMBERS_MAX);
