@@ -116,20 +116,28 @@ fn alias_check_follows_its_target() {
 #[test]
 fn aliases_of_each_other_do_not_change_forever() {
     let agent = Agent::start(&["-dev"]);
-    for (name, other, status) in [("a", "b", "passing"), ("b", "a", "critical")] {
+    let register = |name: &str, other: &str, status: &str| {
         let body = format!(r#"{{"Name":"{name}","Check":{{"AliasService":"{other}","Status":"{status}"}}}}"#);
-        assert_eq!(agent.request("PUT", "/v1/agent/service/register", &body).0, 200);
-    }
-    let outputs = || {
-        let checks = agent.get("/v1/agent/checks");
-        ["service:a", "service:b"].map(|id| checks[id]["Output"].as_str().unwrap_or_default().to_string())
+        agent.put_ok("/v1/agent/service/register", &body);
     };
-    let said = ["No checks found.", "No checks found."];
-    wait_for("both results", || (outputs() == said).then_some(()), || format!("{:?}", outputs()));
-    let index = || agent.get("/v1/health/state/any")[0]["ModifyIndex"].clone();
-    let before = index();
-    assert_eq!(agent.request("PUT", "/v1/agent/reload", "").0, 200);
-    assert_eq!((outputs(), index()), (said.map(String::from), before));
+    // Waits until the catalog has the final result of a service's check, and returns the index of its last change.
+    let settled = |name: &str| {
+        let check = || agent.get(&format!("/v1/health/checks/{name}"))[0].clone();
+        let index = || {
+            let check = check();
+            let is_final = check["Status"] == "passing" && check["Output"] == "No checks found.";
+            check["ModifyIndex"].as_u64().filter(|_| is_final)
+        };
+        wait_for(&format!("the result of {name}"), index, || check().to_string())
+    };
+    register("a", "b", "passing");
+    register("b", "a", "critical");
+    let before = ["a", "b"].map(settled);
+    agent.put_ok("/v1/agent/reload", "");
+    // A new service makes the agent evaluate all aliases of its node again.
+    register("c", "a", "critical");
+    settled("c");
+    assert_eq!(["a", "b"].map(settled), before);
 }
 
 /// Field names have alternative spellings, for example `GRPCUseTLS` and `grpc_use_tls`.

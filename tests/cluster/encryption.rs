@@ -37,10 +37,12 @@ fn lan(agent: &Agent) -> Value {
 
 #[test]
 fn one_command_replaces_the_key_on_all_agents() {
-    let oak = start("oak", &["-encrypt", ONE]);
+    // With the short times of `-dev`, a slow machine would be enough to make a member fail.
+    let times = r#"-hcl=gossip_lan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 6 }"#;
+    let oak = start("oak", &["-encrypt", ONE, times]);
     assert!(oak.log().contains("Gossip Encryption: true"), "{}", oak.log());
     let join = format!("-retry-join={}", oak.address);
-    let elm = start("elm", &["-encrypt", ONE, &join]);
+    let elm = start("elm", &["-encrypt", ONE, times, &join]);
     for agent in [&oak, &elm] {
         wait_for_alive(agent, &["elm", "oak"]);
     }
@@ -54,7 +56,7 @@ fn one_command_replaces_the_key_on_all_agents() {
     assert!(said.ends_with(&format!("dc1 (LAN):\n  {OTHER} [2/2]\n")), "{said}");
     for agent in [&oak, &elm] {
         wait_for_alive(agent, &["elm", "oak"]);
-        assert!(!agent.log().contains("failed: it does not answer"), "{}", agent.log());
+        assert_eq!(agent.metric("consul_serf_member_failed"), 0.0, "{}", agent.log());
     }
 
     // The old key is no longer accepted. This is logged once, not for each packet.
