@@ -3,7 +3,7 @@
 //! ```text
 //! == title of the case
 //! -config-file=$a.hcl             flags, one per line; `$` is the directory of the files
-//! -- a.hcl                        a file; `␍` is a carriage return
+//! -- a.hcl                        a file; `␍` is a carriage return, and `"$/` starts a path in that directory
 //! port = 1
 //! -- expect                       settings that differ from an agent with only `-dev` or `-data-dir`, warnings, errors
 //! fault: a.hcl:1:1: ...
@@ -128,13 +128,13 @@ fn run(path: &Path) {
 
 fn outcome(case: &str) -> String {
     let scratch = Folder::new();
+    let root = format!("{}/", scratch.display());
     let mut parts = case.split("\n-- ");
     let flags = parts.next().and_then(|head| head.split_once('\n')).map_or("", |(_, flags)| flags);
     for part in parts.filter(|part| !part.is_empty()) {
         let (name, text) = part.split_once('\n').unwrap_or((part, ""));
-        scratch.write(name, &text.replace('␍', "\r"));
+        scratch.write(name, &text.replace('␍', "\r").replace("\"$/", &format!("\"{root}")));
     }
-    let root = format!("{}/", scratch.display());
     let mut words: Vec<String> =
         flags.lines().filter(|line| !line.trim().is_empty()).map(|word| word.replace("$", &root)).collect();
     if words.first().is_none_or(|word| word != "-dev" && !word.starts_with("-data-dir")) {

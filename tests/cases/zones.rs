@@ -460,7 +460,7 @@ fn reload_adds_and_removes_zones() {
     agent.wait_for_answers("www.a.example.", RecordType::A, &["A 192.0.2.1"]);
     fs::write(folder.join("a.example.zone"), format!("{SOA}www A 192.0.2.2\n")).unwrap();
     agent.wait_for_answers("www.a.example.", RecordType::A, &["A 192.0.2.2"]);
-    config("\"/nonexistent/zones\"");
+    config(&format!("{:?}", folder.join("missing")));
     agent.wait_for_log("no such file or directory; expected a directory of master files");
     assert_eq!(
         agent.answers("www.a.example.", RecordType::A),
