@@ -15,8 +15,8 @@ use super::{
     Counters, Leadership, ProposeError, Raft, disk_space::Space, propose_error::REPLY_TIMEOUT,
     reserve::may_use_reserve,
 };
-use lictor_catalog::{Command, Reply, Subscribe};
 use crate::encoded::command_bytes;
+use lictor_catalog::{Command, Reply, Subscribe};
 
 pub struct Proposal {
     command: Command,
