@@ -11,7 +11,7 @@ use crate::support::{
     certificate::describe_pem,
     exchange, exchange_bytes,
     host::{Host, NAMES, ONE_OF_THREE, addresses, create_datacenter, leader},
-    index_in, released_program, run_cli, wait_for,
+    index_in, program_without_mesh, run_cli, wait_for,
 };
 
 const ROOTS: &str = "/v1/connect/ca/roots";
@@ -298,7 +298,7 @@ fn secondary_datacenter_follows_a_rotation_and_no_key_leaves_the_servers() {
 
 #[test]
 fn authority_is_created_when_the_last_server_is_upgraded_and_outlives_its_leader() {
-    let Some(previous) = released_program() else { return };
+    let Some(previous) = program_without_mesh() else { return };
     let mut hosts = NAMES.map(Host::new);
     hosts[2].program = previous;
     create_datacenter(&mut hosts);

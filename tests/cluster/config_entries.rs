@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{
     replica::wait_for_replica,
-    support::{Agent, host::Host, released_program, try_request, wait_for},
+    support::{Agent, host::Host, program_without_mesh, try_request, wait_for},
 };
 
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
@@ -101,8 +101,8 @@ fn unsupported_entry_in_the_configuration_leaves_the_mesh_off() {
 }
 
 #[test]
-fn released_client_agent_keeps_its_replica_while_entries_change() {
-    let Some(previous) = released_program() else { return };
+fn older_client_agent_keeps_its_replica_while_entries_change() {
+    let Some(previous) = program_without_mesh() else { return };
     let (mut server, mut old, mut new) =
         (Host::new("oak"), Host::with_program("elm", &previous), Host::new("fir"));
     server.start(&[], &[&SERVER[..], &[BOOTSTRAP, METRICS]].concat());

@@ -22,7 +22,7 @@ use self::traffic::{Traffic, exchange, open, start_proxy, start_service, wait_fo
 use crate::support::{
     Agent, DEADLINE, ExampleCluster, Folder, Process, SetOnDrop, cli,
     host::{Host, addresses, leader, three_servers},
-    released_program, run, run_cli,
+    program_without_mesh, run, run_cli,
     security::{self, ROOT},
     try_request, wait_for,
 };
@@ -351,7 +351,7 @@ fn sidecar_from_a_file_keeps_its_port_and_leaves_with_a_reload() {
 
 #[test]
 fn services_get_virtual_addresses_after_an_upgrade() {
-    let Some(released) = released_program() else { return };
+    let Some(released) = program_without_mesh() else { return };
     let [mut server, mut old] = ["oak", "ash"].map(|name| Host::with_program(name, &released));
     let mut new = Host::new("elm");
     let arguments = ["-server", "-bootstrap-expect=1"];

@@ -4,7 +4,9 @@
 use hickory_proto::rr::{Record, RecordType};
 use serde_json::{Value, json};
 
-use crate::support::{Agent, Folder, ask_tcp, host::Host, released_program, run_cli, try_request, wait_for};
+use crate::support::{
+    Agent, Folder, ask_tcp, host::Host, program_without_mesh, run_cli, try_request, wait_for,
+};
 
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
 const WEB: &str = "web.service.consul.";
@@ -141,8 +143,8 @@ fn each_agent_answers_with_the_instances_near_itself() {
 }
 
 #[test]
-fn released_client_agent_keeps_its_replica_when_nodes_have_a_locality() {
-    let Some(previous) = released_program() else { return };
+fn older_client_agent_keeps_its_replica_when_nodes_have_a_locality() {
+    let Some(previous) = program_without_mesh() else { return };
     let (mut server, mut old) = (Host::new("oak"), Host::with_program("elm", &previous));
     let service =
         r#"-hcl=service { name = "db" address = "10.9.0.1" locality { region = "eu" zone = "z2" } }"#;

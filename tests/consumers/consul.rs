@@ -14,8 +14,8 @@ use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Folder, LICTOR, Process, fresh_address, host::Host, installed, piped, released_program, request,
-    run, run_cli, security::ROOT, try_request, wait_for,
+    Agent, Folder, LICTOR, Process, fresh_address, host::Host, installed, piped, program_without_mesh,
+    request, run, run_cli, security::ROOT, try_request, wait_for,
 };
 
 /// Returns a command that uses the agent at this address, and does not check for updates.
@@ -93,18 +93,18 @@ fn datacenter(hcl: &str) -> (Host, Host) {
 
 #[test]
 fn consul_and_lictor_save_and_restore_snapshots_of_lictor() {
-    let (Some(consul), Some(released)) = (program(), released_program()) else { return };
-    // The released program cannot read a snapshot that has the authority of the mesh.
+    let (Some(consul), Some(older)) = (program(), program_without_mesh()) else { return };
+    // The older program cannot read a snapshot that has the authority of the mesh.
     let ((server, client), folder) = (datacenter("connect { enabled = false }"), Folder::new());
     let snapshot = |program: &Path, agent: &Agent, verb: &str, file: &str| {
         run(command(program, agent.http()).current_dir(&folder).args(["snapshot", verb, file])).success()
     };
-    let (consul, current, released) = (&*consul, Path::new(LICTOR), &*released);
+    let (consul, current, older) = (&*consul, Path::new(LICTOR), &*older);
     for (agent, saver, inspector, restorer) in [
         (&client, consul, consul, consul),
         (&server, consul, current, current),
-        (&client, released, released, released),
-        (&server, current, released, consul),
+        (&client, older, older, older),
+        (&server, current, older, consul),
     ] {
         agent.put_ok("/v1/kv/a", "saved");
         assert!(snapshot(saver, agent, "save", "file").starts_with("Saved and verified snapshot to index "));
@@ -118,8 +118,7 @@ fn consul_and_lictor_save_and_restore_snapshots_of_lictor() {
     let (server, _client) = datacenter(WITH_MESH);
     let has_root = || (server.request("GET", "/v1/connect/ca/roots", "").0 == 200).then_some(());
     wait_for("the authority", has_root, || server.log());
-    let refused =
-        run(command(released, server.http()).current_dir(&folder).args(["snapshot", "save", "file"]));
+    let refused = run(command(older, server.http()).current_dir(&folder).args(["snapshot", "save", "file"]));
     assert!(!refused.is_success() && refused.text().contains("format version is 5"), "{}", refused.text());
     snapshot(consul, &server, "save", "file");
     assert_eq!(snapshot(consul, &server, "restore", "file"), "Restored snapshot\n");

@@ -104,3 +104,8 @@ pub fn released_program() -> Option<PathBuf> {
     let path = env::var("LICTOR_PREVIOUS").unwrap_or("target/previous/lictor".into());
     existing(repository().join(path), "build-release")
 }
+
+/// Works like [`released_program`] for the release before it, which has no mesh and no localities.
+pub fn program_without_mesh() -> Option<PathBuf> {
+    existing(released_program()?.with_file_name("without-mesh/lictor"), "build-release")
+}
