@@ -1,0 +1,2 @@
+channels: [conda-forge]
+dependencies: [cargo-deny=0.19.0]
