@@ -19,16 +19,11 @@ use tokio::time::timeout;
 
 use super::{settings::Settings, zones::StaticZones};
 use crate::{
-    outage::freshness::CatalogState,
-    protocol::{
-        message::{Ede, Rcode},
-        record::Answer,
-    },
+    outage::CatalogState,
+    protocol::{Answer, Ede, Rcode},
     respond::{
-        request::{
-            Client, FailoverQuery, INVALID_TOKEN, Outcome, Published, Rights, Transport, View, WaitsFor,
-        },
-        responder::{Forwarding, Responder},
+        Client, FailoverQuery, Forwarding, INVALID_TOKEN, Outcome, Published, Responder, Rights, Transport,
+        View, WaitsFor,
     },
     select::elsewhere::is_for_prepared_query,
 };

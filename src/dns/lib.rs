@@ -37,15 +37,19 @@ pub use explain::{
     Explanation, ExtendedError, Response, ResponseRecord, Viewpoint, explain,
 };
 pub use forward::{AnswerError, ForwardError, ForwardHandler, ForwardedQuery, ForwardedResponse, Forwarder};
-pub use outage::freshness::{CatalogState, Freshness};
+pub use outage::{CatalogState, Freshness};
 pub use respond::address::is_host_name;
-pub use respond::request::{
-    Client, Outcome, PendingCatalog, Published, Rights, TokenCatalogs, Transport, View,
-};
-pub use respond::responder::{Forwarding, Responder};
 pub use respond::reverse::{PRIVATE_NETWORKS, private_networks};
-pub use select::area::{Level, Prefer};
-pub use select::datacenters::{Datacenter, Datacenters, UnknownDatacenters};
+pub use respond::{
+    Client, Outcome, Published, Rights, Transport, View,
+    request::{PendingCatalog, TokenCatalogs},
+};
+pub use respond::{Forwarding, Responder};
+pub use select::{
+    Datacenters,
+    datacenters::{Datacenter, UnknownDatacenters},
+};
+pub use select::{Level, area::Prefer};
 #[cfg(target_os = "linux")]
 pub use server::udp_batch;
 pub use server::{
@@ -60,7 +64,7 @@ pub use sign::keys::{KeyError, PrivateKey, PublicKey, ZoneKeys};
 pub use stats::history::{
     Disclosure, INTERVAL_SECS as HISTORY_INTERVAL_SECS, Interval as HistoryInterval, NameCount,
 };
-pub use stats::query_stats::{Counters, QueryCount, QueryKind, QueryTransport};
+pub use stats::{Counters, QueryKind, QueryTransport, query_stats::QueryCount};
 #[cfg(any(test, feature = "fuzz"))]
 pub use transfer::fuzz as transfer_fuzz;
 pub use transfer::{key::TsigKey, notify::Notifier, primary::Primary, settings::TransferSettings};

@@ -13,7 +13,7 @@ use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
 use super::{authority::Authority, sign::keys::ZoneKeys, transfer::settings::TransferSettings};
-use crate::{protocol::wire::name_of, respond::address::AddressKind, select::area::Prefer};
+use crate::{protocol::wire::name_of, respond::AddressKind, select::area::Prefer};
 use lictor_catalog::{Locality, Network};
 use lictor_io::net::ClientLimits;
 

@@ -9,7 +9,7 @@ use super::{
     call::{Call, check_default_scope, decode, encode, query_string, status},
     messages::{LoginRequest, LoginResponse, LoginToken, LogoutRequest},
 };
-use crate::http::response::reply::HttpError;
+use crate::http::response::HttpError;
 use lictor_catalog::Secret;
 use lictor_raft::rpc::ErrorKind;
 

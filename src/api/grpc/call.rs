@@ -12,7 +12,7 @@ use url::form_urlencoded::Serializer;
 use uuid::Uuid;
 
 use super::server_lists::ServerLists;
-use crate::http::{forwarding::own_routes::OwnRoutes, request::call::Api, response::reply::HttpError};
+use crate::http::{forwarding::own_routes::OwnRoutes, request::Api, response::HttpError};
 use lictor_catalog::{ANONYMOUS, AclRow, Secret, Topic, Watcher};
 use lictor_cluster::{
     TokenScope,

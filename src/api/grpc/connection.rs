@@ -13,11 +13,7 @@ use super::router::Router;
 use crate::http::{
     agent::Pending,
     settings::{Limits, Settings},
-    transport::{
-        connection::Tasks,
-        requests::Requests,
-        stream::{Stream, TimedStream},
-    },
+    transport::{Stream, connection::Tasks, requests::Requests, stream::TimedStream},
 };
 use lictor_io::net::{
     AnyStream, ClientLimiter, ClientLimits, LimitReached, Permit, http2,

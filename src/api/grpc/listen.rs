@@ -12,11 +12,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{connection::Connection, router::Router};
 use crate::http::{
-    request::call::Api,
+    request::Api,
     settings::UnixSocket,
     transport::{
+        Stream,
         serve::{BindError, Server, bind_all},
-        stream::{Bound, Listener, Stream},
+        stream::{Bound, Listener},
     },
 };
 use lictor_io::{

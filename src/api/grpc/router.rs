@@ -21,12 +21,9 @@ use super::{
 };
 use crate::http::{
     counters::{Counters, Refused},
-    request::{call::Api, query::Query},
-    response::reply::HttpError,
-    routing::{
-        access::{self, RateLimiter},
-        rights,
-    },
+    request::{Api, Query},
+    response::HttpError,
+    routing::{RateLimiter, access, rights},
     settings::Settings,
 };
 use lictor_catalog::Secret;

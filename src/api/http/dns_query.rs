@@ -12,11 +12,11 @@ use hyper::{
 use tokio::time::timeout;
 
 use super::{
-    request::query::Query,
-    response::reply::{HttpError, Reply},
+    request::Query,
+    response::{HttpError, Reply},
     routing::access,
     settings::Settings,
-    transport::{request_body, response_body::ResponseBody, unread_body::SharedBody},
+    transport::{ResponseBody, request_body, unread_body::SharedBody},
 };
 use lictor_dns::{HttpsQueries, HttpsResponse};
 

@@ -34,7 +34,7 @@ pub use agent::{
 pub use counters::{Counters, Refused};
 pub use forwarding::forward_handler::ForwardHandler;
 pub use page::{PATH as PAGE_PATH, PageFiles};
-pub use request::call::Api;
+pub use request::Api;
 pub use response::proxy::{Key, PROXY, Shape, decode_proxy, stored_proxy};
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
 pub use transport::serve::{BindError, Server, UnixError};

@@ -13,12 +13,7 @@ use crate::{
         message::kind,
         raw_record::{name_at, records},
     },
-    respond::{
-        chase::zone_file_answer,
-        name::{CatalogZones, Name},
-        request::{Outcome, View, WaitsFor},
-        responder::{Forwarding, Responder},
-    },
+    respond::{CatalogZones, Forwarding, Name, Outcome, Responder, View, WaitsFor, chase::zone_file_answer},
 };
 use lictor_catalog::View as Reader;
 

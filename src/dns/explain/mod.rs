@@ -23,17 +23,9 @@ use self::{
 };
 use super::zones::{display_name, type_name};
 use crate::{
-    protocol::{
-        message::{Parsed, Query, kind},
-        wire,
-    },
-    respond::{
-        address::{self, Addresses},
-        name::Name,
-        request::{Outcome, ResponseLimits, View, WaitsFor},
-        responder::{Forwarding, Responder},
-    },
-    stats::query_stats::QueryKind,
+    protocol::{Parsed, Query, message::kind, wire},
+    respond::{Addresses, Forwarding, Name, Outcome, Responder, ResponseLimits, View, WaitsFor, address},
+    stats::QueryKind,
 };
 use lictor_catalog::{Check, Exclusion, Instance, View as Reader, output_or_reason};
 

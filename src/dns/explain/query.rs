@@ -4,10 +4,11 @@ use std::net::IpAddr;
 
 use crate::{
     protocol::{
-        message::{HEADER_BYTES, Opt, RD, Rcode, class, kind},
+        HEADER_BYTES, Opt, RD, Rcode,
+        message::{class, kind},
         wire,
     },
-    respond::request::{Client, Transport},
+    respond::{Client, Transport},
     zones::type_number,
 };
 

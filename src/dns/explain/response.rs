@@ -4,11 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     protocol::{
-        message::{AA, AD, CD, HEADER_BYTES, RA, RD, TC, kind},
-        raw_record::{RawRecord, extended_errors, name_at, records},
+        AA, AD, CD, HEADER_BYTES, RA, RD, RawRecord, TC,
+        message::kind,
+        raw_record::{extended_errors, name_at, records},
     },
     respond::request::{STALE, STALE_NXDOMAIN},
-    stats::query_stats::{QueryKind, code_name},
+    stats::{QueryKind, query_stats::code_name},
     zones::{data_text, display_name, type_name},
 };
 

@@ -3,10 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    respond::{
-        context::AnswerContext,
-        name::{DatacenterPosition, Lookup, NamePart},
-    },
+    respond::{AnswerContext, DatacenterPosition, Lookup, NamePart},
     zones::display_name,
 };
 use lictor_catalog::{Catalog, ServiceEntry, View, suggest::similar};

@@ -8,15 +8,12 @@ use ahash::AHashSet;
 use crate::{
     explain::suggestions,
     protocol::{
+        Data, Owner, RawRecord,
         message::kind,
-        raw_record::{RawRecord, name_at, records},
-        record::{Data, Owner},
+        raw_record::{name_at, records},
     },
     respond::{
-        address::{self, AddressKind},
-        answer::wanted_tags,
-        context::AnswerContext,
-        name::{DatacenterLabels, Lookup, Name, NamePart},
+        AddressKind, AnswerContext, DatacenterLabels, Lookup, Name, NamePart, address, answer::wanted_tags,
         prepared::ignores_failed_hosts,
     },
 };

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{select::area::Level, settings::Settings};
+use crate::{select::Level, settings::Settings};
 use lictor_catalog::{Locality, fold};
 
 /// Where an agent is, and which instances of one service it prefers.

@@ -2,7 +2,7 @@
 
 use super::table::Table;
 use crate::{
-    respond::{address::AddressKind, name::labels_of},
+    respond::{AddressKind, name::labels_of},
     select::area::Count,
 };
 use lictor_catalog::ServiceEntry;

@@ -6,7 +6,7 @@ use super::{
     ranking::{Layout, Place},
     table::{ServiceData, Source, Table},
 };
-use crate::respond::address::AddressKind;
+use crate::respond::AddressKind;
 use lictor_catalog::{Catalog, Health, ServiceEntry};
 
 /// Returns the candidates of a service with the coordinates that their nodes have in `catalog`.

@@ -12,7 +12,7 @@ use super::{
     sampling::{Candidate, Weights},
     table::{Lists, Source, Table, Tagged, Whole},
 };
-use crate::respond::{address::AddressKind, name::labels_of};
+use crate::respond::{AddressKind, name::labels_of};
 use lictor_catalog::{Chunk, ServiceEntry};
 
 /// One chunk of instances, its table of precomputed records, and the candidates among its instances.

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{request::Request, table::Record};
 use crate::protocol::{
-    message::{HEAD_BYTES, NAME_BYTES_MAX, POINTER_END, QUESTION_AT, class, kind},
-    record_writer::PRIORITY,
+    HEAD_BYTES, NAME_BYTES_MAX, POINTER_END, PRIORITY, QUESTION_AT,
+    message::{class, kind},
     txt, wire,
 };
 use lictor_catalog::{Chunk, Instance};

@@ -1,7 +1,7 @@
 //! What a query asks of a service, and the result of writing its response.
 
 use super::ranking::Origin;
-use crate::{protocol::message::kind, respond::address::AddressKind};
+use crate::{protocol::message::kind, respond::AddressKind};
 use lictor_catalog::{Instance, ServiceEntry};
 
 /// What a queried name asks of the instances of a service.

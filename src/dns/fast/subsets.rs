@@ -12,7 +12,7 @@ use arc_swap::{ArcSwap, Guard};
 
 use crate::{
     respond::address,
-    select::area::{Area, Level},
+    select::{Level, area::Area},
 };
 use lictor_catalog::{
     Chunk, DnsTarget, Exclusion, Health, HealthCounts, Instance, Locality, Service, ServiceEntry,

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     protocol::wire::put_labels,
-    respond::address::{self, AddressKind, SrvTarget},
+    respond::{AddressKind, SrvTarget, address},
 };
 use lictor_catalog::{Chunk, Health, Instance, ServiceEntry, Text, fold};
 

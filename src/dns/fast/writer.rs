@@ -19,11 +19,8 @@ use super::{
     table::{ServiceData, Source},
 };
 use crate::{
-    protocol::{
-        message::{HEAD_BYTES, NAME_BYTES_MAX, kind},
-        record::HOSTS_MAX,
-    },
-    respond::address::AddressKind,
+    protocol::{HEAD_BYTES, HOSTS_MAX, NAME_BYTES_MAX, message::kind},
+    respond::AddressKind,
 };
 use lictor_catalog::ServiceEntry;
 

@@ -5,7 +5,7 @@
 
 use std::{ops::Deref, ptr};
 
-use crate::{fast, respond::context::AnswerContext};
+use crate::{fast, respond::AnswerContext};
 use lictor_catalog::{Instance, ServiceEntry};
 
 impl AnswerContext<'_> {

@@ -2,11 +2,8 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use super::freshness::CatalogState;
-use crate::respond::{
-    name::{Lookup, Name, NamePart, unescaped},
-    request::{Rights, View},
-};
+use super::CatalogState;
+use crate::respond::{Lookup, Name, NamePart, Rights, View, name::unescaped};
 use lictor_catalog::{FormerCatalog, Node, Query, RowKey, Service, fold_key};
 
 impl<'a> View<'a> {

@@ -3,3 +3,5 @@
 pub(crate) mod failed_hosts;
 pub(crate) mod former;
 pub(crate) mod freshness;
+
+pub use freshness::{CatalogState, Freshness};

@@ -89,7 +89,7 @@ pub struct Ede {
 pub mod ede_by_code {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::Ede;
+    use crate::protocol::Ede;
 
     pub fn serialize<S: Serializer>(ede: &Option<Ede>, to: S) -> Result<S::Ok, S::Error> {
         ede.map(|ede| ede.code).serialize(to)

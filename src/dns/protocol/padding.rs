@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use super::{
-    message::{HEADER_BYTES, kind, option},
+    HEADER_BYTES,
+    message::{kind, option},
     wire,
 };
 

@@ -3,7 +3,8 @@
 use std::{iter, ops::Range};
 
 use super::{
-    message::{Ede, HEADER_BYTES, NAME_BYTES_MAX, POINTER_END, QUESTION_AT, kind, option},
+    Ede, HEADER_BYTES, NAME_BYTES_MAX, POINTER_END, QUESTION_AT,
+    message::{kind, option},
     wire,
 };
 

@@ -5,7 +5,7 @@ use std::{mem, net::IpAddr};
 use ahash::AHashSet;
 use serde::{Deserialize, Serialize};
 
-use super::message::{Ede, Rcode};
+use super::{Ede, Rcode};
 
 /// Records and response code of a response, before records that do not fit are left out.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

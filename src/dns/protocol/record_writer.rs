@@ -4,11 +4,7 @@ use std::net::IpAddr;
 
 use ahash::AHashMap;
 
-use super::{
-    message::{HEAD_BYTES, POINTER_END, QUESTION_AT, kind},
-    record::{Data, Owner, Record},
-    txt, wire,
-};
+use super::{Data, HEAD_BYTES, Owner, POINTER_END, QUESTION_AT, Record, message::kind, txt, wire};
 
 /// Encoder for the records of one message. It remembers which names the message contains.
 pub struct RecordWriter {

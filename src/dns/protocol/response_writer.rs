@@ -3,13 +3,11 @@
 use ahash::AHashSet;
 
 use super::{
-    message::{AA, CD, Ede, HEADER_BYTES, QR, Query, RA, RD, Rcode, TC},
-    record::{Answer, Record},
-    record_writer::RecordWriter,
+    AA, Answer, CD, Ede, HEADER_BYTES, QR, Query, RA, RD, Rcode, Record, TC, record_writer::RecordWriter,
     wire,
 };
 use crate::{
-    respond::request::{RecursionPolicy, ResponseLimits},
+    respond::{ResponseLimits, request::RecursionPolicy},
     settings::Settings,
 };
 

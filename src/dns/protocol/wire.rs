@@ -4,8 +4,9 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use bytes::{Buf, BytesMut};
 
-use super::message::{
-    Ede, Edns, HEADER_BYTES, NAME_BYTES_MAX, Opt, Parsed, Query, Rcode, Subnet, class, kind, option,
+use super::{
+    Ede, HEADER_BYTES, NAME_BYTES_MAX, Opt, Parsed, Query, Rcode,
+    message::{Edns, Subnet, class, kind, option},
 };
 const OPT_BYTES: usize = 11;
 /// Parses a packet. Like Consul, it accepts messages that end early.

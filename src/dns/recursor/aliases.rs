@@ -17,12 +17,12 @@ use super::{
 };
 use crate::{
     protocol::{
-        message::{CD, Opt, PLAIN_UDP_BYTES, Query, RD, Rcode, TC, class, kind},
+        CD, Data, Opt, Owner, PLAIN_UDP_BYTES, Query, RD, Rcode, TC,
+        message::{class, kind},
         raw_record::records,
-        record::{Data, Owner},
         wire,
     },
-    respond::request::ResponseLimits,
+    respond::ResponseLimits,
 };
 
 /// A response to a client, of which only the CNAMEs are known so far.

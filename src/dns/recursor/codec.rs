@@ -8,9 +8,7 @@ use super::{
     response::{Response, TTL_SECS_MAX},
 };
 use crate::protocol::{
-    message::{AD, CD, HEADER_BYTES, PLAIN_UDP_BYTES, QR, Query, RD, Rcode, TC, kind},
-    raw_record::RawRecord,
-    wire,
+    AD, CD, HEADER_BYTES, PLAIN_UDP_BYTES, QR, Query, RD, RawRecord, Rcode, TC, message::kind, wire,
 };
 
 /// Question for recursors, and the flags that affect the response.

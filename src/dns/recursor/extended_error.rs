@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use crate::{
     protocol::{
-        message::{Ede, Query, Rcode, kind, option},
+        Ede, Query, Rcode,
+        message::{kind, option},
         raw_record::{extended_errors, records},
         response_writer::put_refusal,
         wire,
     },
-    respond::request::ResponseLimits,
+    respond::ResponseLimits,
 };
 
 /// Extended error whose text is not known before the agent runs.

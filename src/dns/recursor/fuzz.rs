@@ -11,12 +11,8 @@ use super::{
 };
 use crate::{
     Client, Settings, Transport,
-    protocol::{
-        message::{NAME_BYTES_MAX, Parsed},
-        record::{Data, Owner},
-        wire,
-    },
-    respond::request::ResponseLimits,
+    protocol::{Data, NAME_BYTES_MAX, Owner, Parsed, wire},
+    respond::ResponseLimits,
 };
 
 const ID: u16 = 0x1234;

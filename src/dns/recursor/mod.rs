@@ -48,7 +48,7 @@ use response::Response;
 use transport::QueryError;
 
 use super::settings::{DomainRecursors, Recursion, Recursor};
-use crate::stats::query_stats::Counters;
+use crate::stats::Counters;
 use lictor_io::{mutex::lock, net::tls::Tls, task::SpawnBoxed};
 
 pub use aliases::{Aliases, encode_query};

@@ -6,12 +6,13 @@ use std::{collections::BTreeMap, net::IpAddr};
 use super::extended_error::ReportedError;
 use crate::{
     protocol::{
-        message::{AA, AD, CD, Ede, HEADER_BYTES, QR, QUESTION_AT, Query, RA, RD, Rcode, TC, class, kind},
-        raw_record::{RawRecord, name_at, records},
-        record::{Data, Owner, Record},
+        AA, AD, CD, Data, Ede, HEADER_BYTES, Owner, QR, QUESTION_AT, Query, RA, RD, RawRecord, Rcode, Record,
+        TC,
+        message::{class, kind},
+        raw_record::{name_at, records},
         wire,
     },
-    respond::request::ResponseLimits,
+    respond::ResponseLimits,
 };
 
 /// Response of a recursor that can be cached and sent to clients.

@@ -4,15 +4,11 @@
 use std::net::IpAddr;
 
 use super::{
-    address::{self, SrvTarget},
-    context::{AnswerContext, NONE_HEALTHY, meta_records, secs, shuffle_by_weight},
-    name::{Lookup, NamePart, labels_of, unescaped},
+    AnswerContext, Lookup, NamePart, SrvTarget, address,
+    context::{NONE_HEALTHY, meta_records, secs, shuffle_by_weight},
+    name::{labels_of, unescaped},
 };
-use crate::protocol::{
-    message::{Ede, kind},
-    record::{Answer, Data, Item, Owner, Record},
-    wire::name_of,
-};
+use crate::protocol::{Answer, Data, Ede, Item, Owner, Record, message::kind, wire::name_of};
 use lictor_catalog::{Access, DnsTarget, Exclusion, Instance, Node, NodeEntry, ServiceEntry, Text, fold};
 
 const NO_SUCH_DATACENTER: Ede = Ede { code: 0, text: "no datacenter has this name" };

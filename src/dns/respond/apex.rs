@@ -1,13 +1,9 @@
 //! Finds the apex of the zone that contains a name, and builds its SOA record and its configured NS records.
 
-use super::{context::AnswerContext, name::Name};
+use super::{AnswerContext, Name};
 use crate::{
     authority::{Authority, NAME_SERVER_TTL_SECS},
-    protocol::{
-        message::kind,
-        record::{Data, Owner, Record},
-        wire::name_of,
-    },
+    protocol::{Data, Owner, Record, message::kind, wire::name_of},
 };
 
 impl Authority {

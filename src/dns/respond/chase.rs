@@ -4,19 +4,15 @@
 //! that name in caches (RFC 2181 §10.1), so there is one only if the host cannot be resolved. CNAMEs of zone
 //! files are kept.
 
-use super::{
-    context::AnswerContext,
-    name::{DatacenterPosition, Lookup, Name},
-    request::mark_stale,
-};
+use super::{AnswerContext, DatacenterPosition, Lookup, Name, request::mark_stale};
 use crate::{
     fast,
-    outage::freshness::CatalogState,
+    outage::CatalogState,
     protocol::{
-        message::{Ede, Rcode, kind},
-        record::{Answer, Data, HostRecords, Item, Owner, Record, TARGET_ADDRESSES_MAX, UnresolvedHost},
+        Answer, Data, Ede, HostRecords, Item, Owner, Rcode, Record, UnresolvedHost, message::kind,
+        record::TARGET_ADDRESSES_MAX,
     },
-    select::{datacenters::Datacenter, rules::Rules},
+    select::{Rules, datacenters::Datacenter},
     zones::{Found, RecordSet, StaticZones},
 };
 use lictor_catalog::Catalog;

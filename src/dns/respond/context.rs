@@ -5,19 +5,16 @@ use std::{net::IpAddr, ptr};
 use ahash::AHashSet;
 
 use super::{
-    address::{self, AddressKind, SrvTarget},
-    name::{CatalogZones, DatacenterLabels, Lookup, Name, NamePart},
-    request::Rights,
+    AddressKind, CatalogZones, DatacenterLabels, Lookup, Name, NamePart, Rights, SrvTarget, address,
 };
 use crate::{
     authority::NEGATIVE_TTL_SECS,
     fast,
     protocol::{
-        message::{Ede, NAME_BYTES_MAX, Rcode, kind},
-        record::{Answer, Data, Item, Owner, Record, UnresolvedHost},
+        Answer, Data, Ede, Item, NAME_BYTES_MAX, Owner, Rcode, Record, UnresolvedHost, message::kind,
         wire::name_of,
     },
-    select::datacenters::Datacenters,
+    select::Datacenters,
     settings::Settings,
     zones::StaticZones,
 };
@@ -32,7 +29,7 @@ pub const HOST_TYPES: [u16; 8] =
 /// A query and the data for its response.
 pub struct AnswerContext<'a> {
     pub catalog: &'a Catalog,
-    /// See [`View::hosts`](super::request::View::hosts).
+    /// See [`View::hosts`](super::View::hosts).
     pub hosts: &'a Catalog,
     /// Whether `catalog` is empty because the agent has none. Nothing is known about its names then.
     pub is_without_catalog: bool,

@@ -2,16 +2,15 @@
 //! it leads out of all zones, recursors resolve it.
 
 use super::{
+    AnswerContext, Name, ResponseLimits, View, WaitsFor,
     chase::{INSTANCES_MAX, INVALID_ZONE, records_of_set, without_root},
-    context::{AnswerContext, HOST_TYPES},
-    name::Name,
-    request::{ResponseLimits, View, WaitsFor},
+    context::HOST_TYPES,
 };
 use crate::{
-    outage::freshness::CatalogState,
+    outage::CatalogState,
     protocol::{
-        message::{AA, NAME_BYTES_MAX, QUESTION_AT, Query, Rcode, TC, kind},
-        record::{Answer, Data, Item, Owner, Record, UnresolvedHost},
+        AA, Answer, Data, Item, NAME_BYTES_MAX, Owner, QUESTION_AT, Query, Rcode, Record, TC, UnresolvedHost,
+        message::kind,
         record_writer::RecordWriter,
         response_writer::{put_question, put_refusal},
         wire,

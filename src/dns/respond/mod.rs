@@ -13,3 +13,12 @@ pub(crate) mod responder;
 pub(crate) mod reverse;
 pub(crate) mod service_query;
 pub(crate) mod signed;
+
+pub use address::{AddressKind, Addresses, SrvTarget};
+pub use context::AnswerContext;
+pub use name::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart};
+pub use request::{
+    Client, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN, NOT_READY, Outcome, Published,
+    ResponseLimits, Rights, Transport, View, WaitsFor,
+};
+pub use responder::{CatalogQuery, Forwarding, Responder};

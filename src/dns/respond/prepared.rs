@@ -3,17 +3,13 @@
 use std::borrow::Cow;
 
 use super::{
-    context::{AnswerContext, secs, shuffle_by_weight},
-    name::NamePart,
-    request::Rights,
+    AnswerContext, NamePart, Rights,
+    context::{secs, shuffle_by_weight},
     service_query::ServiceQuery,
 };
 use crate::{
     fast,
-    protocol::{
-        message::{Ede, Rcode},
-        record::Answer,
-    },
+    protocol::{Answer, Ede, Rcode},
 };
 use lictor_catalog::{Caller, Instance, Query, QueryNotFound, SERF_HEALTH, ServiceEntry, Source, fold};
 

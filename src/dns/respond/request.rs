@@ -12,15 +12,11 @@ use std::{
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 
 use crate::{
-    outage::freshness::{CatalogState, Freshness},
-    protocol::{
-        message::{Ede, HEAD_BYTES, Opt, PLAIN_UDP_BYTES, Parsed, Query, Rcode, kind},
-        record::Answer,
-        wire,
-    },
-    select::datacenters::Datacenters,
+    outage::{CatalogState, Freshness},
+    protocol::{Answer, Ede, HEAD_BYTES, Opt, PLAIN_UDP_BYTES, Parsed, Query, Rcode, message::kind, wire},
+    select::Datacenters,
     settings::{Recursion, Settings, is_private},
-    stats::query_stats::{Counters, QueryKind, QueryTransport},
+    stats::{Counters, QueryKind, QueryTransport},
     transfer::primary::Primary,
     zones::StaticZones,
 };

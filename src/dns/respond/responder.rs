@@ -8,30 +8,22 @@ use std::{
 };
 
 use super::{
-    address::AddressKind,
-    chase::NO_REPLICA,
-    context::AnswerContext,
-    from_zone::ZoneQuery,
-    name::{CatalogZones, DatacenterPosition, Lookup, Name},
-    request::{
-        Client, DeferredQuery, INVALID_TOKEN, NOT_READY, Outcome, RecursionPolicy, ResponseLimits, Rights,
-        View, WaitsFor,
-    },
-    reverse::Reverse,
-    service_query::ServiceQuery,
+    AddressKind, AnswerContext, CatalogZones, Client, DatacenterPosition, DeferredQuery, INVALID_TOKEN,
+    Lookup, NOT_READY, Name, Outcome, ResponseLimits, Rights, View, WaitsFor, chase::NO_REPLICA,
+    from_zone::ZoneQuery, request::RecursionPolicy, reverse::Reverse, service_query::ServiceQuery,
 };
 use crate::{
     CatalogState, Datacenter, QueryKind, QueryTransport, Settings,
     explain::trace::Trace,
     fast,
     protocol::{
-        message::{AA, Ede, Parsed, QUESTION_AT, Query, Rcode, class, kind},
-        record::Answer,
-        response_writer::{ResponseWriter, put_header_response, put_refusal},
+        AA, Answer, Ede, Parsed, QUESTION_AT, Query, Rcode, ResponseWriter,
+        message::{class, kind},
+        response_writer::{put_header_response, put_refusal},
         wire,
     },
-    select::rules::Rules,
-    stats::{query_log, query_stats::QueryStats},
+    select::Rules,
+    stats::{QueryStats, query_log},
     transfer::query::is_wanted,
     zones::Served,
 };

@@ -3,15 +3,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{
-    context::{AnswerContext, secs},
-    name::Name,
-};
-use crate::protocol::{
-    message::{Rcode, kind},
-    record::{Answer, Data, Item, Owner, Record},
-    wire::name_of,
-};
+use super::{AnswerContext, Name, context::secs};
+use crate::protocol::{Answer, Data, Item, Owner, Rcode, Record, message::kind, wire::name_of};
 use lictor_catalog::{Network, Node, Service};
 
 /// Private, shared and link-local networks (RFC 1918, 3927, 4193, 4291, 6598).

@@ -1,18 +1,13 @@
 //! Writes responses for services from precomputed tables.
 
 use super::{
-    context::{AnswerContext, secs},
-    name::Lookup,
-    request::{ResponseLimits, STALE, STALE_TTL_SECS},
+    AnswerContext, Lookup, ResponseLimits,
+    context::secs,
+    request::{STALE, STALE_TTL_SECS},
 };
 use crate::{
     fast,
-    protocol::{
-        message::{AA, QUESTION_AT, Query, Rcode, TC},
-        record::Answer,
-        response_writer::put_question,
-        wire,
-    },
+    protocol::{AA, Answer, QUESTION_AT, Query, Rcode, TC, response_writer::put_question, wire},
 };
 use lictor_catalog::ServiceEntry;
 

@@ -3,22 +3,19 @@
 use std::mem;
 
 use super::{
-    context::NONE_HEALTHY,
-    name::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name},
-    request::{Client, ResponseLimits, STALE_NXDOMAIN, Transport, View, WaitsFor},
-    responder::Responder,
+    CatalogZones, Client, DatacenterLabels, DatacenterPosition, Lookup, Name, Responder, ResponseLimits,
+    Transport, View, WaitsFor, context::NONE_HEALTHY, request::STALE_NXDOMAIN,
 };
 use crate::{
     protocol::{
-        message::{QUESTION_AT, Query, Rcode, class, kind},
+        Answer, Data, Item, Owner, QUESTION_AT, Query, Rcode, Record, ResponseWriter,
+        message::{class, kind},
         raw_record::has_extended_error,
-        record::{Answer, Data, Item, Owner, Record},
-        response_writer::ResponseWriter,
     },
-    select::rules::Rules,
+    select::Rules,
     settings::Settings,
     sign::{self, Draw, keys::ZoneKeys},
-    stats::query_stats::QueryKind,
+    stats::QueryKind,
 };
 use lictor_catalog::{Catalog, fold};
 

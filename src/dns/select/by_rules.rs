@@ -3,19 +3,17 @@
 use std::{mem, sync::Arc};
 
 use super::{
+    Rules,
     datacenters::{Datacenter, UnknownDatacenters},
     elsewhere::Failover,
-    rules::{Order, Rules, Step},
+    rules::{Order, Step},
 };
 use crate::{
-    outage::freshness::CatalogState,
-    protocol::{
-        message::{AA, Ede, Rcode},
-        response_writer::{ResponseWriter, put_refusal},
-    },
+    outage::CatalogState,
+    protocol::{AA, Ede, Rcode, ResponseWriter, response_writer::put_refusal},
     respond::{
-        request::{FailoverQuery, NOT_READY, ResponseLimits, View, WaitsFor},
-        responder::{CatalogLookup, CatalogQuery, Forwarding, Responder},
+        CatalogQuery, FailoverQuery, Forwarding, NOT_READY, Responder, ResponseLimits, View, WaitsFor,
+        responder::CatalogLookup,
     },
 };
 use lictor_catalog::DnsTarget;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use arc_swap::ArcSwapOption;
 
-use crate::{outage::freshness::Freshness, respond::name::DatacenterLabels};
+use crate::{outage::Freshness, respond::DatacenterLabels};
 use lictor_catalog::{Catalog, Text};
 use lictor_io::telemetry::Counter;
 

@@ -5,17 +5,11 @@ use std::{mem, sync::Arc};
 
 use super::datacenters::{Datacenter, UnknownDatacenters};
 use crate::{
-    outage::freshness::CatalogState,
-    protocol::{
-        message::{AA, Ede, Parsed, Rcode},
-        response_writer::{ResponseWriter, put_refusal},
-        wire,
-    },
+    outage::CatalogState,
+    protocol::{AA, Ede, Parsed, Rcode, ResponseWriter, response_writer::put_refusal, wire},
     respond::{
-        context::AnswerContext,
-        name::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart},
-        request::{FailoverQuery, ResponseLimits, View, WaitsFor},
-        responder::{CatalogQuery, Forwarding, Responder},
+        AnswerContext, CatalogQuery, CatalogZones, DatacenterLabels, DatacenterPosition, FailoverQuery,
+        Forwarding, Lookup, Name, NamePart, Responder, ResponseLimits, View, WaitsFor,
     },
     settings::Settings,
 };

@@ -6,3 +6,7 @@ pub(crate) mod datacenters;
 pub(crate) mod elsewhere;
 pub(crate) mod prefer;
 pub(crate) mod rules;
+
+pub use area::Level;
+pub use datacenters::Datacenters;
+pub use rules::Rules;

@@ -1,7 +1,10 @@
 //! Limits the responses for a service to the instances near the agent that the client has asked (`lictor.dns.prefer`).
 
-use super::area::{Area, Count, Level};
-use crate::{fast, respond::context::AnswerContext};
+use super::{
+    Level,
+    area::{Area, Count},
+};
+use crate::{fast, respond::AnswerContext};
 use lictor_catalog::{Instance, ServiceEntry};
 
 /// The areas that were tried for a response, from the smallest one.

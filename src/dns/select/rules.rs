@@ -3,7 +3,7 @@
 //! One split is drawn by its weight. If neither its target nor its failover has a healthy instance, the next split is
 //! drawn from the remaining ones. So a name has records as long as any of its targets does.
 
-use crate::respond::name::{DatacenterPosition, Lookup, Name, NamePart};
+use crate::respond::{DatacenterPosition, Lookup, Name, NamePart};
 use lictor_catalog::{Catalog, DnsRoute, DnsSplit, DnsTarget};
 
 /// The traffic rules of a queried name.

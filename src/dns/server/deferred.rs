@@ -21,20 +21,13 @@ use crate::{
     CatalogState, Client, Counters, ForwardError, ForwardedQuery, ForwardedResponse, Forwarder, Forwarding,
     Outcome, Published, QueryKind, QueryTransport, Responder, Rights, Settings, Transport, View,
     forward::{NO_SERVER, PartialAnswer, forward_in_order},
-    protocol::{
-        message::{Ede, Parsed},
-        response_writer::{ResponseWriter, put_servfail},
-        wire,
-    },
+    protocol::{Ede, Parsed, ResponseWriter, response_writer::put_servfail, wire},
     recursor::{LoopMarker, Recursors},
-    respond::request::{
-        COMPLETION_TIMEOUT, DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN, NOT_READY,
-        ResponseLimits, WaitsFor,
+    respond::{
+        DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN, NOT_READY, ResponseLimits, WaitsFor,
+        request::COMPLETION_TIMEOUT,
     },
-    stats::{
-        query_log,
-        query_stats::{QueryStats, Stopwatch},
-    },
+    stats::{QueryStats, Stopwatch, query_log},
 };
 use lictor_catalog::{Catalog, Secret, Text, msgpack};
 use lictor_io::net::{ClientLimiter, ClientLimits, Permit, tls::Tls};

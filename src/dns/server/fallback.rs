@@ -6,14 +6,11 @@ use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    protocol::{
-        message::{Ede, Query},
-        response_writer::put_servfail,
-    },
+    protocol::{Ede, Query, response_writer::put_servfail},
     recursor::{Failure, LookupResult, LoopMarker, Question, Recursors, is_from_fallback},
-    respond::request::{ResponseLimits, WaitsFor},
+    respond::{ResponseLimits, WaitsFor},
     settings::{Recursion, Settings},
-    stats::query_stats::Counters,
+    stats::Counters,
 };
 
 /// Client for the servers in [`Settings::fallback`].
@@ -100,12 +97,9 @@ mod tests {
     use super::{super::DeferredQueries, *};
     use crate::{
         forward::{ForwardError, ForwardedQuery, ForwardedResponse, Forwarder},
-        respond::{
-            request::{Client, DeferredQuery, Published, Transport},
-            responder::Forwarding,
-        },
+        respond::{Client, DeferredQuery, Forwarding, Published, Transport},
         settings::Recursor,
-        stats::query_stats::{QueryKind, QueryTransport},
+        stats::{QueryKind, QueryTransport},
     };
     use lictor_io::net::ClientLimits;
 

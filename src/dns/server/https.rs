@@ -16,21 +16,13 @@ use super::deferred::DeferredQueries;
 use crate::{
     explain::{ExplainedQuery, Explanation, Viewpoint, explain, subject, trace::Subject},
     forward::NO_SERVER,
-    outage::freshness::CatalogState,
-    protocol::{
-        message::Parsed,
-        padding::{self, RESPONSE_BLOCK_BYTES},
-        wire,
-    },
+    outage::CatalogState,
+    protocol::{Parsed, RESPONSE_BLOCK_BYTES, padding, wire},
     recursor::Question,
-    respond::{
-        name::CatalogZones,
-        request::{Client, Outcome, Published, Transport, View},
-        responder::{Forwarding, Responder},
-    },
+    respond::{CatalogZones, Client, Forwarding, Outcome, Published, Responder, Transport, View},
     stats::{
+        QueryStats, Stopwatch,
         history::{NameReader, Report, wall_clock},
-        query_stats::{QueryStats, Stopwatch},
     },
 };
 use lictor_catalog as catalog;

@@ -25,13 +25,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{forward::Forwarder, settings::Settings};
 use crate::{
-    respond::{
-        request::{NOT_READY, Published},
-        responder::Forwarding,
-    },
+    respond::{Forwarding, NOT_READY, Published},
     stats::{
+        Counters, QueryTransport,
         history::{until_next_interval, wall_clock},
-        query_stats::{Counters, QueryTransport},
     },
 };
 use lictor_io::{

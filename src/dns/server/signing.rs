@@ -5,18 +5,14 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time};
 
 use crate::{
-    protocol::{
-        message::{Ede, Query},
-        response_writer::put_servfail,
-    },
+    protocol::{Ede, Query, response_writer::put_servfail},
     respond::{
-        name::{CatalogZones, Name},
-        request::{Client, Published, ResponseLimits, Rights, Transport},
+        CatalogZones, Client, Name, Published, ResponseLimits, Rights, Transport,
         signed::{is_parent, signed_depth},
     },
     settings::Settings,
     sign::{self, Outcome},
-    stats::query_stats::QueryStats,
+    stats::QueryStats,
 };
 use lictor_io::net::{ClientLimiter, ClientLimits};
 

@@ -23,15 +23,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
 use crate::{
-    protocol::{
-        padding::{self, RESPONSE_BLOCK_BYTES},
-        wire,
-    },
-    respond::{
-        request::{Client, Outcome, Published, Transport, WaitsFor},
-        responder::Responder,
-    },
-    stats::query_stats::{QueryStats, Stopwatch},
+    protocol::{RESPONSE_BLOCK_BYTES, padding, wire},
+    respond::{Client, Outcome, Published, Responder, Transport, WaitsFor},
+    stats::{QueryStats, Stopwatch},
     transfer::stream::Transfer,
 };
 use lictor_io::net::{

@@ -33,11 +33,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
 use crate::{
-    respond::{
-        request::{Client, Outcome, Published, Transport},
-        responder::Responder,
-    },
-    stats::query_stats::{QueryTransport, Stopwatch},
+    respond::{Client, Outcome, Published, Responder, Transport},
+    stats::{QueryTransport, Stopwatch},
 };
 
 /// Threads that serve UDP sockets. Dropping it stops them and waits for them.

@@ -1,10 +1,6 @@
 //! Converts records to the canonical form in which they are signed (RFC 4034 §6.2).
 
-use crate::protocol::{
-    message::kind,
-    raw_record::{RawRecord, name_at},
-    wire,
-};
+use crate::protocol::{RawRecord, message::kind, raw_record::name_at, wire};
 
 /// Returns the data of a record, with all names uncompressed and in lower case. `None` if the data are malformed.
 #[inline]

@@ -4,7 +4,7 @@
 //! All names are in wire form and lower case, and include the root.
 
 use crate::{
-    protocol::message::{NAME_BYTES_MAX, kind},
+    protocol::{NAME_BYTES_MAX, message::kind},
     respond::context::HOST_TYPES,
 };
 

@@ -8,14 +8,8 @@ use super::{
     now, with_signer,
 };
 use crate::{
-    protocol::{
-        message::{HEADER_BYTES, Opt, Parsed, Rcode},
-        wire,
-    },
-    respond::{
-        name::Name,
-        request::{Client, ResponseLimits, Transport},
-    },
+    protocol::{HEADER_BYTES, Opt, Parsed, Rcode, wire},
+    respond::{Client, Name, ResponseLimits, Transport},
     settings::Settings,
 };
 

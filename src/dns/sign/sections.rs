@@ -4,12 +4,8 @@ use std::ops::Range;
 
 use super::canonical;
 use crate::{
-    protocol::{
-        message::{POINTER_END, QUESTION_AT, kind},
-        raw_record::RawRecord,
-        wire,
-    },
-    respond::name::Name,
+    protocol::{POINTER_END, QUESTION_AT, RawRecord, message::kind, wire},
+    respond::Name,
 };
 
 /// Positions of the records in a response. Its buffers are reused.

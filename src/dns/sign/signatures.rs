@@ -19,7 +19,7 @@ use super::{
     budget::Budget,
     keys::{ALGORITHM, ZoneKeys},
 };
-use crate::{protocol::wire, respond::name::Name, stats::query_stats::Stopwatch};
+use crate::{protocol::wire, respond::Name, stats::Stopwatch};
 
 /// The current time.
 #[derive(Clone, Copy)]

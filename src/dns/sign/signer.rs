@@ -15,11 +15,12 @@ use super::{
 };
 use crate::{
     protocol::{
-        message::{AA, AD, Ede, HEAD_BYTES, POINTER_END, Query, Rcode, TC, kind},
+        AA, AD, Ede, HEAD_BYTES, POINTER_END, Query, Rcode, TC,
+        message::kind,
         response_writer::{put_refusal, put_servfail},
         wire,
     },
-    respond::{name::Name, request::ResponseLimits},
+    respond::{Name, ResponseLimits},
     settings::Settings,
 };
 

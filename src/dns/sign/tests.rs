@@ -18,16 +18,8 @@ use super::{Outcome, Request, Signer, fuzz, keys::*, now, signatures::Time};
 use crate::{
     CatalogState, Client, DeferredQueries, Forwarding, Published, Responder, Settings, StaticZones,
     Transport, View,
-    protocol::{
-        message::{Opt, Parsed, Rcode, kind},
-        wire,
-    },
-    respond::{
-        context::NONE_HEALTHY,
-        name::{CatalogZones, Name},
-        request::{self, ResponseLimits},
-        signed::is_parent,
-    },
+    protocol::{Opt, Parsed, Rcode, message::kind, wire},
+    respond::{CatalogZones, Name, ResponseLimits, context::NONE_HEALTHY, request, signed::is_parent},
 };
 use lictor_catalog::{Catalog, Command, EntryWrite, Node, Register, Service};
 

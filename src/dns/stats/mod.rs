@@ -3,3 +3,5 @@
 pub(crate) mod history;
 pub(crate) mod query_log;
 pub(crate) mod query_stats;
+
+pub use query_stats::{Counters, QueryKind, QueryStats, QueryTransport, Stopwatch};

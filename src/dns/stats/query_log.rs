@@ -2,9 +2,12 @@
 
 use std::net::IpAddr;
 
-use super::query_stats::{QueryKind, code_name, type_name};
+use super::{
+    QueryKind,
+    query_stats::{code_name, type_name},
+};
 use crate::{
-    protocol::{message::Parsed, wire},
+    protocol::{Parsed, wire},
     zones::display_name,
 };
 

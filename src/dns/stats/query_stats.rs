@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::history::{History, Report};
-use crate::protocol::message::{Rcode, kind};
+use crate::protocol::{Rcode, message::kind};
 use lictor_io::{
     mutex::lock,
     telemetry::{Counter, Histogram, HistogramValue, Metric, ReadSummary, Summary, SummaryValue, nanos},

@@ -14,12 +14,9 @@ use super::{
     settings::TransferSettings,
 };
 use crate::{
-    outage::freshness::CatalogState,
-    protocol::{message::Parsed, wire},
-    respond::{
-        request::{Client, Transport, View},
-        responder::Responder,
-    },
+    outage::CatalogState,
+    protocol::{Parsed, wire},
+    respond::{Client, Responder, Transport, View},
     settings::Settings,
     zones::StaticZones,
 };

@@ -14,7 +14,11 @@ use super::record::{ZoneData, ZoneRecord};
 use crate::{
     authority::{Authority, NAME_SERVER_TTL_SECS, NEGATIVE_TTL_SECS},
     protocol::{txt, wire::name_of},
-    respond::address::{self, AddressKind::Lan, Addresses, SrvTarget, is_host_name},
+    respond::{
+        AddressKind::Lan,
+        Addresses, SrvTarget,
+        address::{self, is_host_name},
+    },
     settings::{ServiceTtl, Settings},
 };
 use lictor_catalog::{

@@ -14,11 +14,12 @@ use super::{
 };
 use crate::{
     protocol::{
-        message::{AA, Ede, PLAIN_UDP_BYTES, Query, Rcode, TC, class, kind},
+        AA, Ede, PLAIN_UDP_BYTES, Query, Rcode, TC,
+        message::{class, kind},
         response_writer::{put_question, put_refusal},
         wire::{self, name_of},
     },
-    respond::request::{Client, ResponseLimits},
+    respond::{Client, ResponseLimits},
     settings::Settings,
 };
 use lictor_catalog::{Text, ZoneVersion, is_newer_serial};

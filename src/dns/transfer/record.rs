@@ -11,7 +11,7 @@ use hickory_proto::{
     },
 };
 
-use crate::protocol::record_writer::PRIORITY;
+use crate::protocol::PRIORITY;
 use lictor_catalog::Text;
 
 /// A record. Names are in lower case, without a final dot.

@@ -11,10 +11,7 @@ use super::{
     record::ZoneRecord,
     tsig::{Signer, unix_secs},
 };
-use crate::protocol::{
-    message::{Ede, Opt, Rcode},
-    wire,
-};
+use crate::protocol::{Ede, Opt, Rcode, wire};
 use lictor_catalog::{Text, ZoneVersion};
 use lictor_io::task::spawn_blocking;
 

@@ -23,7 +23,7 @@ use super::{
     query::Decision,
     settings::TransferSettings,
 };
-use crate::respond::request::{Client, Transport};
+use crate::respond::{Client, Transport};
 use lictor_catalog::{
     Authorization, Check, Command, KvVerb, KvWrite, Node, ReadRules, Register, Service, Status, Target,
     config_entry::{ConfigEntry, EntryChange, EntryWrite},

@@ -13,10 +13,7 @@ use hickory_proto::{
 };
 
 use super::key::{FUDGE_SECS, TsigKey};
-use crate::protocol::{
-    message::{HEADER_BYTES, Query},
-    wire,
-};
+use crate::protocol::{HEADER_BYTES, Query, wire};
 
 /// Type of the record that has the signature.
 pub const TYPE: u16 = 250;

@@ -6,11 +6,8 @@ use super::{
     zone::{Data, EmbeddedName, Found, RecordSet, Zone},
 };
 use crate::{
-    protocol::{
-        message::{NAME_BYTES_MAX, POINTER_END, QUESTION_AT, Rcode, kind},
-        wire,
-    },
-    respond::name::Name,
+    protocol::{NAME_BYTES_MAX, POINTER_END, QUESTION_AT, Rcode, message::kind, wire},
+    respond::Name,
 };
 
 /// Maximum number of CNAME and DNAME records that are followed.

@@ -8,7 +8,7 @@ use super::{
     builtin,
     zone::{self, Zone},
 };
-use crate::respond::name::Name;
+use crate::respond::Name;
 
 /// All static zones of an agent. A reload replaces the whole set.
 #[derive(Clone, Debug, Default)]

@@ -1,7 +1,7 @@
 //! Parses single tokens of a zone file: names, numbers, durations and bytes.
 
 use super::lex::{SyntaxError, Token, syntax_error};
-use crate::protocol::message::NAME_BYTES_MAX;
+use crate::protocol::NAME_BYTES_MAX;
 
 /// Maximum TTL or duration (RFC 2181 §8).
 pub const SECS_MAX: u64 = i32::MAX as u64;

@@ -5,8 +5,8 @@ use ahash::{AHashMap, AHashSet};
 
 use super::rdata::{self, Rdata};
 use crate::{
-    protocol::message::{NAME_BYTES_MAX, kind},
-    respond::name::Name,
+    protocol::{NAME_BYTES_MAX, message::kind},
+    respond::Name,
 };
 
 pub const DNAME: u16 = 39;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use fastrand::Rng;
 use serde_json::Value;
 
-use crate::http::response::encode::{self, Json};
+use crate::http::response::{Json, encode};
 use lictor_catalog::{
     self as catalog, CatalogService, Check, HealthService, Map, Node, NodeRecord, Service, ServiceAddress,
     Text,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use crate::http::{
-    request::call::Call,
-    response::reply::HttpError,
-    routing::route::{DatacenterIn, Route},
+    request::Call,
+    response::HttpError,
+    routing::{DatacenterIn, Route},
 };
 use lictor_catalog::{Text, Token};
 use lictor_cluster::{Acls, Consistency, DatacenterError, Place, Sender};

@@ -13,12 +13,9 @@ use hyper::{
 use super::forward;
 use crate::http::{
     counters::Counters,
-    request::call::Api,
-    routing::{
-        access::RateLimiter,
-        router::{Origin, Router},
-    },
-    transport::{request_body::RequestBody, response_body::ResponseBody},
+    request::Api,
+    routing::{Origin, RateLimiter, Router},
+    transport::{RequestBody, ResponseBody},
 };
 use lictor_raft::rpc::{ErrorKind, Failure, HttpRequest, HttpResponse, Pieces};
 

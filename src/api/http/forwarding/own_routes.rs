@@ -6,11 +6,8 @@ use bytes::Bytes;
 
 use super::{forward_handler::into_parts, relay};
 use crate::http::{
-    request::{
-        call::{Api, Call},
-        new_call::call_again,
-    },
-    response::reply::HttpError,
+    request::{Api, Call, new_call::call_again},
+    response::HttpError,
     routing::route_table::{Found, find},
 };
 use lictor_cluster::{

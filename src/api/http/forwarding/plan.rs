@@ -9,8 +9,8 @@ use std::time::Duration;
 use hyper::Method;
 
 use crate::http::{
-    response::reply::HttpError,
-    routing::route::{AnsweredBy, DatacenterIn, Route},
+    response::HttpError,
+    routing::{AnsweredBy, DatacenterIn, Route},
 };
 use lictor_catalog::Text;
 use lictor_cluster::{Consistency, Repeat, Rules, Sender};

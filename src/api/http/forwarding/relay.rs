@@ -20,12 +20,9 @@ use super::{
 };
 use crate::http::{
     agent::Pending,
-    request::{
-        call::{Api, Call, Stream},
-        new_call::call_again,
-    },
-    response::reply::{HttpError, Outcome, Reply},
-    routing::{rights, route::Route},
+    request::{Api, Call, Stream, new_call::call_again},
+    response::{HttpError, Outcome, Reply},
+    routing::{Route, rights},
 };
 use lictor_catalog::Text;
 use lictor_cluster::{

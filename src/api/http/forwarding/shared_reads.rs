@@ -20,7 +20,7 @@ use tokio::{
 
 use crate::http::{
     agent::Pending,
-    response::reply::{Body, Outcome, Reply},
+    response::{Body, Outcome, Reply},
 };
 use lictor_io::{mutex::lock, telemetry::Counter};
 use lictor_raft::rpc::{CallError, HttpRequest};

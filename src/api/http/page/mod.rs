@@ -6,7 +6,7 @@ use hyper::{Method, Request, StatusCode, header::IF_NONE_MATCH};
 
 use super::{
     agent::Pending,
-    response::reply::{Body, HttpError, Outcome, Reply},
+    response::{Body, HttpError, Outcome, Reply},
 };
 
 /// The path of the page. Its files are below it.

@@ -8,10 +8,7 @@ use std::collections::BTreeSet;
 
 use hyper::Method;
 
-use super::routing::{
-    route::{AnsweredBy, DatacenterIn, Requirement, Route},
-    route_table::routes,
-};
+use super::routing::{AnsweredBy, DatacenterIn, Requirement, Route, route_table::routes};
 use bodies::Bodies;
 use page::{Section, table};
 

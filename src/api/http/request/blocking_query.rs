@@ -10,16 +10,13 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{
-    call::{Api, Call, Options},
+    Api, Call,
+    call::Options,
     empty_prefix::{self, may_read},
 };
 use crate::http::{
     agent::Pending,
-    response::{
-        encode::Json,
-        instance_list::{Form, List},
-        reply::{Body, HttpError, Outcome, Reply, header},
-    },
+    response::{Body, Form, HttpError, Json, Outcome, Reply, instance_list::List, reply::header},
 };
 use lictor_catalog::{
     Access, Authorization, Blob, Catalog, Export, Health, Instance, Key, NodeEntry, Status, Table, Topic,

@@ -12,13 +12,13 @@ use hyper::Method;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::query::Query;
+use super::Query;
 use crate::http::{
     agent::Agent,
     forwarding::shared_reads::SharedReads,
-    response::{encode::Json, reply::HttpError},
+    response::{HttpError, Json},
     settings::Settings,
-    transport::request_body::RequestBody,
+    transport::RequestBody,
 };
 use lictor_catalog::{
     Authorization, Caller, OwnedRight, Text, View,

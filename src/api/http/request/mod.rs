@@ -6,3 +6,7 @@ pub(crate) mod empty_prefix;
 pub(crate) mod new_call;
 pub(crate) mod query;
 pub(crate) mod selection;
+
+pub use blocking_query::Scope;
+pub use call::{Api, Call, Stream};
+pub use query::Query;

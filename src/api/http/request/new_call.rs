@@ -8,14 +8,11 @@ use hyper::{
     header::{ACCEPT, CACHE_CONTROL, HeaderName, USER_AGENT},
 };
 
-use super::{
-    call::{Api, Call},
-    query::{self, Query},
-};
+use super::{Api, Call, Query, query};
 use crate::http::{
     forwarding::forward,
-    response::reply::HttpError,
-    routing::{rights, route::Route},
+    response::HttpError,
+    routing::{Route, rights},
 };
 use lictor_catalog::{Caller, Secret, Text};
 use lictor_io::net::percent;

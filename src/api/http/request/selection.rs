@@ -1,7 +1,7 @@
 //! The parameters that select nodes and instances: `tag`, `node-meta`, `peer` and `filter`.
 
-use super::call::Call;
-use crate::http::response::reply::HttpError;
+use super::Call;
+use crate::http::response::HttpError;
 use lictor_catalog::{Instance, Node, filter::Shape};
 
 /// Returns whether a request selects an instance. It has its own copy of the parameters, so that a waiting request need

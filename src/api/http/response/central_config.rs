@@ -3,7 +3,7 @@
 use std::{borrow::Cow, sync::Arc};
 
 use super::proxy::stored_proxy;
-use crate::http::request::{blocking_query::Scope, call::Call};
+use crate::http::request::{Call, Scope};
 use lictor_catalog::{Catalog, Instance, ProxySettings, Service, Topic, View};
 
 pub const PARAMETER: &str = "merge-central-config";

@@ -26,11 +26,8 @@ use crc32fast::Hasher;
 use flate2::{Compression, write::DeflateEncoder};
 use tokio::sync::OnceCell;
 
-use super::{
-    encode::{self, Json},
-    recent::Recent,
-};
-use crate::http::transport::{gzip::compress_with, response_body::ResponseBody};
+use super::{Json, encode, recent::Recent};
+use crate::http::transport::{ResponseBody, gzip::compress_with};
 use lictor_catalog::{Chunk, Instance, ServiceEntry};
 
 /// A list of instances of a service, with one part for each chunk that has some of them.

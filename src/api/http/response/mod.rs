@@ -7,3 +7,7 @@ pub(crate) mod proxy;
 pub(crate) mod recent;
 pub(crate) mod reply;
 pub(crate) mod service_list;
+
+pub use encode::Json;
+pub use instance_list::Form;
+pub use reply::{Body, HttpError, Outcome, Reply};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::encode::{Json, NO_PROXY};
+use super::{Json, encode::NO_PROXY};
 use lictor_catalog::{
     Proxy, ProxySettings, Text,
     syntax::decode::{Malformed, Object, Settings},

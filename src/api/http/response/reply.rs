@@ -11,13 +11,10 @@ use hyper::{
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 
-use super::{encode::Json, instance_list::List};
+use super::{Json, instance_list::List};
 use crate::http::{
     agent::ByteStream,
-    transport::{
-        gzip::{self, SharedJson},
-        response_body::ResponseBody,
-    },
+    transport::{ResponseBody, SharedJson, gzip},
 };
 use lictor_catalog::{Refusal, syntax::decode::Malformed};
 use lictor_cluster::{

@@ -8,8 +8,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use uuid::Uuid;
 
-use super::{encode::Json, recent::Recent};
-use crate::http::{request::selection::InstanceTest, transport::gzip::SharedJson};
+use super::{Json, recent::Recent};
+use crate::http::{request::selection::InstanceTest, transport::SharedJson};
 use lictor_catalog::{Authorization, Instance, ServiceEntry, Text, View};
 
 /// Maximum size of all cached lists as JSON. Beyond it, the list that was unused for the longest time is removed.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::http::{
     counters::{Counters, Refused},
-    response::reply::HttpError,
+    response::HttpError,
     settings::{Mode, Rates, Settings},
 };
 use lictor_io::{

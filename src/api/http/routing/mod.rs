@@ -7,3 +7,8 @@ pub(crate) mod rights;
 pub(crate) mod route;
 pub(crate) mod route_table;
 pub(crate) mod router;
+
+pub use access::RateLimiter;
+pub use rights::FILTERED;
+pub use route::{AnsweredBy, BodyRule, DatacenterIn, Enterprise, Requirement, Route};
+pub use router::{Origin, Router};

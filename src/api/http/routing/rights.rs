@@ -9,14 +9,11 @@ use hyper::{
     header::{AUTHORIZATION, HeaderValue},
 };
 
-use super::route::{Requirement, Route};
+use super::{Requirement, Route};
 use crate::http::{
     agent::Pending,
-    request::{
-        call::{Api, Call},
-        query::Query,
-    },
-    response::reply::{HttpError, Outcome},
+    request::{Api, Call, Query},
+    response::{HttpError, Outcome},
 };
 use lictor_catalog::{
     Authorization, Caller, Command, Denied, OwnedRight, Reply, Secret, Status, Token, TokenError,

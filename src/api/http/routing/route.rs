@@ -4,8 +4,8 @@ use hyper::{HeaderMap, Method, header::HeaderName};
 
 use crate::http::{
     agent::Pending,
-    request::{call::Call, query::Query},
-    response::reply::{HttpError, Outcome},
+    request::{Call, Query},
+    response::{HttpError, Outcome},
     settings::Limits,
 };
 use lictor_catalog::acl::Resource;

@@ -6,7 +6,7 @@ use std::{
     sync::LazyLock,
 };
 
-use super::route::{AnsweredBy, Route};
+use super::{AnsweredBy, Route};
 use crate::http::v1;
 
 /// The result of looking up a path.
@@ -73,7 +73,7 @@ mod tests {
     use hyper::Method;
 
     use super::*;
-    use crate::http::routing::route::DatacenterIn;
+    use crate::http::routing::DatacenterIn;
 
     #[test]
     fn paths_are_cleaned() {

@@ -14,9 +14,7 @@ use tokio::{
 use tracing::Instrument;
 
 use super::{
-    access::{self, RateLimiter},
-    rights,
-    route::{AnsweredBy, Route},
+    AnsweredBy, RateLimiter, Route, access, rights,
     route_table::{Found, clean, find},
 };
 use crate::http::{
@@ -25,19 +23,16 @@ use crate::http::{
     forwarding::{datacenter::check_datacenter, forward, relay},
     page,
     request::{
-        call::{Api, Call, Stream},
+        Api, Call, Query, Stream,
         new_call::{caller_of, header_list, new_call},
-        query::{self, Query},
+        query,
     },
     response::{
-        encode,
-        reply::{Body, HttpError, Outcome, Reply, header, recycle},
+        Body, HttpError, Outcome, Reply, encode,
+        reply::{header, recycle},
     },
     settings::Settings,
-    transport::{
-        request_body::{self, RequestBody},
-        response_body::ResponseBody,
-    },
+    transport::{RequestBody, ResponseBody, request_body},
 };
 use lictor_catalog::{Caller, acl::DefaultPolicy};
 use lictor_cluster::{Acls, Sender};

@@ -24,16 +24,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 use super::{
+    RequestBody, ResponseBody,
     head_timer::HeadTimer,
-    request_body::RequestBody,
     requests::Requests,
-    response_body::ResponseBody,
     unread_body::{SharedBody, discard_body, discard_input},
 };
 use crate::http::{
     counters::{Counters, Refused},
     dns_query,
-    routing::router::{Origin, Router},
+    routing::{Origin, Router},
     settings::Limits,
 };
 use lictor_dns::HttpsQueries;

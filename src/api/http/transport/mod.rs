@@ -9,3 +9,8 @@ pub(crate) mod response_body;
 pub(crate) mod serve;
 pub(crate) mod stream;
 pub(crate) mod unread_body;
+
+pub use gzip::SharedJson;
+pub use request_body::RequestBody;
+pub use response_body::ResponseBody;
+pub use stream::Stream;

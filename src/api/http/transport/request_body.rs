@@ -16,7 +16,7 @@ use hyper::{
 };
 
 use super::unread_body::SharedBody;
-use crate::http::response::reply::HttpError;
+use crate::http::response::HttpError;
 use lictor_raft::rpc::Pieces;
 
 pub enum RequestBody {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, sleep_until};
 
-use super::response_body::ResponseBody;
+use super::ResponseBody;
 use lictor_io::{mutex::lock, net::Permit};
 
 /// The requests of one connection whose responses are not complete.

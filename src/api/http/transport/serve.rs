@@ -17,16 +17,17 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    Stream,
     connection::{Connection, rejection},
-    stream::{Bound, Listener, Stream, TimedStream},
+    stream::{Bound, Listener, TimedStream},
     unread_body::discard_input,
 };
 use crate::http::{
     agent::Pending,
     counters::Counters,
     forwarding::forward_handler::ForwardHandler,
-    request::call::Api,
-    routing::{access::RateLimiter, router::Router},
+    request::Api,
+    routing::{RateLimiter, Router},
     settings::{Settings, UnixSocket},
 };
 use lictor_io::{

@@ -7,13 +7,9 @@ use hyper::StatusCode;
 
 use super::definition;
 use crate::http::{
-    request::{blocking_query::jitter, call::Call},
-    response::{
-        central_config,
-        encode::{self, Json},
-        reply::{Body, HttpError, Outcome, Reply},
-    },
-    routing::route::{
+    request::{Call, blocking_query::jitter},
+    response::{Body, HttpError, Json, Outcome, Reply, central_config, encode},
+    routing::{
         Enterprise,
         Requirement::{Nothing, Objects, Read, ReadOwn, WriteOwn},
         Route,

@@ -10,12 +10,9 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::http::{
-    request::{blocking_query::jitter, call::Call},
-    response::{
-        encode,
-        reply::{Body, HttpError, Outcome, Reply},
-    },
-    routing::route::{Requirement::Nothing, Route},
+    request::{Call, blocking_query::jitter},
+    response::{Body, HttpError, Outcome, Reply, encode},
+    routing::{Requirement::Nothing, Route},
 };
 use lictor_catalog::{
     Authorization, Service,

@@ -4,12 +4,9 @@ use std::sync::Arc;
 
 use crate::http::{
     agent::AgentEvent,
-    request::{blocking_query::jitter, call::Call},
-    response::{
-        encode::Json,
-        reply::{Outcome, Reply},
-    },
-    routing::route::{Enterprise, Requirement::ReadOwn, Route},
+    request::{Call, blocking_query::jitter},
+    response::{Json, Outcome, Reply},
+    routing::{Enterprise, Requirement::ReadOwn, Route},
 };
 use lictor_catalog::acl::Resource;
 

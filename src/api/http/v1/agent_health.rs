@@ -5,12 +5,9 @@ use std::sync::Arc;
 use hyper::StatusCode;
 
 use crate::http::{
-    request::call::Call,
-    response::{
-        encode::{self, Json},
-        reply::{Body, HttpError, Outcome, Reply},
-    },
-    routing::route::{
+    request::Call,
+    response::{Body, HttpError, Json, Outcome, Reply, encode},
+    routing::{
         Requirement::{Objects, ReadNamed},
         Route,
     },

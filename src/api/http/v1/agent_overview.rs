@@ -6,12 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::http::{
-    request::call::Call,
-    response::{
-        encode::Json,
-        reply::{Outcome, Reply},
-    },
-    routing::route::{Enterprise, Requirement::Objects, Route},
+    request::Call,
+    response::{Json, Outcome, Reply},
+    routing::{Enterprise, Requirement::Objects, Route},
 };
 use lictor_catalog::acl::Resource;
 use lictor_cluster::Replica;

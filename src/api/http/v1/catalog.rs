@@ -8,16 +8,11 @@ use super::register;
 use crate::http::{
     agent::Pending,
     request::{
-        blocking_query::{Scope, or_error, visible_node},
-        call::Call,
+        Call, Scope,
+        blocking_query::{or_error, visible_node},
     },
-    response::{
-        encode::{self, Json},
-        instance_list::Form,
-        reply::{Body, HttpError, Outcome, Reply},
-        service_list::ServiceList,
-    },
-    routing::route::{
+    response::{Body, Form, HttpError, Json, Outcome, Reply, encode, service_list::ServiceList},
+    routing::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Nothing, Objects, ReadNamed},
         Route,

@@ -5,7 +5,7 @@ use std::iter::{once, repeat_n};
 
 use hyper::StatusCode;
 
-use crate::http::response::reply::HttpError;
+use crate::http::response::HttpError;
 use lictor_catalog::{Catalog, Register, Service, Text, fold};
 use lictor_check::ServiceDefinition;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use hyper::StatusCode;
 
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::reply::{Body, HttpError, Outcome, Reply},
-    routing::route::{DatacenterIn, Requirement::Objects, Route},
+    request::{Call, Scope},
+    response::{Body, HttpError, Outcome, Reply},
+    routing::{DatacenterIn, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Answer, Command, View,

@@ -2,9 +2,9 @@
 //! the catalog until an operator confirms here that they have failed.
 
 use crate::http::{
-    request::call::Call,
-    response::reply::{Outcome, Reply},
-    routing::route::{
+    request::Call,
+    response::{Outcome, Reply},
+    routing::{
         AnsweredBy, Enterprise,
         Requirement::{Read, Write},
         Route,

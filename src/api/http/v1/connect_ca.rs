@@ -4,12 +4,9 @@ use hyper::StatusCode;
 use serde::Serialize;
 
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::{
-        encode::{self, Json},
-        reply::{Body, HttpError, Outcome, Reply},
-    },
-    routing::route::{
+    request::{Call, Scope},
+    response::{Body, HttpError, Json, Outcome, Reply, encode},
+    routing::{
         AnsweredBy,
         Requirement::{Nothing, Write},
         Route,

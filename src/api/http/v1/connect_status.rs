@@ -10,12 +10,9 @@ use tokio::time::timeout;
 
 use super::agent_connect::json;
 use crate::http::{
-    request::call::Call,
-    response::reply::Outcome,
-    routing::{
-        rights::FILTERED,
-        route::{AnsweredBy, Requirement::Objects, Route},
-    },
+    request::Call,
+    response::Outcome,
+    routing::{AnsweredBy, FILTERED, Requirement::Objects, Route},
 };
 use lictor_cluster::own_request::OwnRequest;
 use lictor_mesh::xds::{ProxyStatus, Selection};

@@ -5,12 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use hyper::StatusCode;
 
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::{
-        encode::{self, Json},
-        reply::{Body, HttpError, Outcome, Reply},
-    },
-    routing::route::{
+    request::{Call, Scope},
+    response::{Body, HttpError, Json, Outcome, Reply, encode},
+    routing::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Nothing, Objects, ReadNamed},
         Route,

@@ -6,12 +6,9 @@ use serde_json::{Map, Value};
 use uuid::Uuid;
 
 use crate::http::{
-    request::call::Call,
-    response::{
-        central_config::with_defaults,
-        reply::{Body, HttpError, Outcome, Reply},
-    },
-    routing::route::{Requirement::Objects, Route},
+    request::Call,
+    response::{Body, HttpError, Outcome, Reply, central_config::with_defaults},
+    routing::{Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Authorization, Text,

@@ -2,7 +2,7 @@
 //! `check` decides which definitions are valid.
 
 use super::register::ServiceBody;
-use crate::http::response::reply::HttpError;
+use crate::http::response::HttpError;
 use lictor_catalog::{
     Secret, Service, Status, check_mesh,
     syntax::{

@@ -3,12 +3,9 @@
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::{
-        encode::Json,
-        reply::{HttpError, Outcome, Reply},
-    },
-    routing::route::{Requirement::Objects, Route},
+    request::{Call, Scope},
+    response::{HttpError, Json, Outcome, Reply},
+    routing::{Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Table, Text, View,

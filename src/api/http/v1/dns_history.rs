@@ -3,15 +3,9 @@
 use chrono::{DateTime, SecondsFormat};
 
 use crate::http::{
-    request::call::Call,
-    response::{
-        encode::Json,
-        reply::{Outcome, Reply},
-    },
-    routing::{
-        rights::FILTERED,
-        route::{Enterprise, Requirement::ReadOwn, Route},
-    },
+    request::Call,
+    response::{Json, Outcome, Reply},
+    routing::{Enterprise, FILTERED, Requirement::ReadOwn, Route},
 };
 use lictor_catalog::{
     Authorization,

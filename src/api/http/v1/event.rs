@@ -7,12 +7,9 @@ use uuid::Uuid;
 
 use crate::http::{
     agent::Event,
-    request::call::Call,
-    response::{
-        encode::Json,
-        reply::{HttpError, Outcome, Reply},
-    },
-    routing::route::{
+    request::Call,
+    response::{HttpError, Json, Outcome, Reply},
+    routing::{
         AnsweredBy, Enterprise,
         Requirement::{Objects, WriteNamed},
         Route,

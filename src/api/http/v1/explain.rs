@@ -14,12 +14,9 @@ use tokio_stream::StreamExt;
 
 use super::explain_connection;
 use crate::http::{
-    request::call::Call,
-    response::reply::{Body, HttpError, Outcome, Reply},
-    routing::{
-        rights::FILTERED,
-        route::{AnsweredBy, Requirement::Objects, Route},
-    },
+    request::Call,
+    response::{Body, HttpError, Outcome, Reply},
+    routing::{AnsweredBy, FILTERED, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Service, Text,

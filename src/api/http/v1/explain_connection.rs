@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::http::request::call::Call;
+use crate::http::request::Call;
 use lictor_catalog::{
     Access, Health, Instance, View,
     acl::Resource,

@@ -4,9 +4,9 @@
 use hyper::StatusCode;
 
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::reply::{Body, HttpError, Outcome, Reply},
-    routing::route::{Requirement::Objects, Route},
+    request::{Call, Scope},
+    response::{Body, HttpError, Outcome, Reply},
+    routing::{Requirement::Objects, Route},
 };
 use lictor_catalog::{ACLS, Export, View};
 use lictor_raft::encoded::encode_export;

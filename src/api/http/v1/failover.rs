@@ -6,8 +6,8 @@ use bytes::Bytes;
 use hyper::StatusCode;
 
 use crate::http::{
-    request::call::Call,
-    response::reply::{HttpError, Reply},
+    request::Call,
+    response::{HttpError, Reply},
 };
 use lictor_catalog::{Query, Secret, Text};
 use lictor_cluster::{Consistency, DatacenterError, Datacenters};

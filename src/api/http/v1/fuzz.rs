@@ -4,11 +4,8 @@ use fastrand::Rng;
 
 use super::{connect_ca, coordinate, definition, intention, operator, query, register, session, txn};
 use crate::http::{
-    request::query::{Query, without_token},
-    response::{
-        proxy::decode_proxy,
-        reply::{Body, HttpError, Reply},
-    },
+    request::{Query, query::without_token},
+    response::{Body, HttpError, Reply, proxy::decode_proxy},
 };
 use lictor_catalog::{
     Catalog, Command, Coordinate, QueryWrite, Secret, SessionWrite, Source, Text,

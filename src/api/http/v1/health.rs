@@ -5,15 +5,11 @@ use std::sync::Arc;
 use crate::http::{
     agent::Pending,
     request::{
-        blocking_query::{ANY, Scope, or_error},
-        call::Call,
+        Call, Scope,
+        blocking_query::{ANY, or_error},
     },
-    response::{
-        encode::{self, Json},
-        instance_list::Form,
-        reply::Outcome,
-    },
-    routing::route::{
+    response::{Form, Json, Outcome, encode},
+    routing::{
         Requirement::{Objects, ReadNamed},
         Route,
     },

@@ -5,9 +5,9 @@ use ahash::AHashSet;
 
 use crate::http::{
     agent::AgentEvent,
-    request::call::Call,
-    response::reply::{Outcome, Reply},
-    routing::route::{Requirement::Objects, Route},
+    request::Call,
+    response::{Outcome, Reply},
+    routing::{Requirement::Objects, Route},
 };
 use lictor_catalog::{Access, acl::Resource, fold};
 

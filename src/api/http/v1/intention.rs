@@ -7,9 +7,9 @@ use hyper::Method;
 use uuid::Uuid;
 
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::reply::{HttpError, Outcome, Reply},
-    routing::route::{DatacenterIn, Requirement::Objects, Route},
+    request::{Call, Scope},
+    response::{HttpError, Outcome, Reply},
+    routing::{DatacenterIn, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Command, Table, Text, View,

@@ -7,9 +7,9 @@ use tokio_stream::StreamExt;
 
 use crate::http::{
     agent::{KeyOperation, KeyReport, KeyScope},
-    request::call::Call,
-    response::reply::{HttpError, Outcome, Reply},
-    routing::route::{
+    request::Call,
+    response::{HttpError, Outcome, Reply},
+    routing::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Read, Write},
         Route,

@@ -6,15 +6,9 @@ use hyper::Method;
 
 use crate::http::{
     agent::Pending,
-    request::{
-        blocking_query::{Scope, or_error},
-        call::Call,
-    },
-    response::{
-        encode,
-        reply::{Body, HttpError, Outcome, Reply},
-    },
-    routing::route::{BodyRule, Requirement::Objects, Route},
+    request::{Call, Scope, blocking_query::or_error},
+    response::{Body, HttpError, Outcome, Reply, encode},
+    routing::{BodyRule, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Answer, Blob, Command, KvVerb, KvWrite, Refusal, View,

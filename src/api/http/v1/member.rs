@@ -2,12 +2,9 @@
 
 use crate::http::{
     filter::AgentMember,
-    request::call::Call,
-    response::{
-        encode,
-        reply::{HttpError, Outcome, Reply},
-    },
-    routing::route::{
+    request::Call,
+    response::{HttpError, Outcome, Reply, encode},
+    routing::{
         Enterprise,
         Requirement::{Objects, Write, WriteOwn},
         Route,

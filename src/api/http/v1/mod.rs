@@ -44,7 +44,7 @@ mod txn;
 mod txn_results;
 mod unsupported;
 
-use super::routing::route::Route;
+use super::routing::Route;
 
 /// Routes that the agent which received the request always answers itself.
 pub static AGENT_ROUTES: &[&[Route]] = &[

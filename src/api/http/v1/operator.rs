@@ -3,12 +3,9 @@
 use hyper::StatusCode;
 
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::{
-        encode::{self, Json},
-        reply::{HttpError, Outcome, Reply},
-    },
-    routing::route::{
+    request::{Call, Scope},
+    response::{HttpError, Json, Outcome, Reply, encode},
+    routing::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Read, Write},
         Route,

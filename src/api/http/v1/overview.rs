@@ -4,15 +4,9 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::http::{
-    request::{
-        blocking_query::{Scope, visible_node},
-        call::Call,
-    },
-    response::{
-        encode::{self, Json},
-        reply::{HttpError, Outcome},
-    },
-    routing::route::{Requirement::Objects, Route},
+    request::{Call, Scope, blocking_query::visible_node},
+    response::{HttpError, Json, Outcome, encode},
+    routing::{Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Access, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, fold, output_or_reason,

@@ -2,9 +2,9 @@
 //! as a full disk. The web page and `lictor status` use them.
 
 use crate::http::{
-    request::call::Call,
-    response::reply::{Outcome, Reply},
-    routing::route::{AnsweredBy, Enterprise, Requirement::Objects, Route},
+    request::Call,
+    response::{Outcome, Reply},
+    routing::{AnsweredBy, Enterprise, Requirement::Objects, Route},
 };
 use lictor_catalog::acl::{Operation, Resource};
 use lictor_cluster::problems::{self, Problem};

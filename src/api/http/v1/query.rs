@@ -7,12 +7,9 @@ use uuid::Uuid;
 
 use super::failover::{self, NotFound};
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::{
-        encode::{self, Json},
-        reply::{Body, HttpError, Outcome, Reply},
-    },
-    routing::route::{Enterprise, Requirement::Objects, Route},
+    request::{Call, Scope},
+    response::{Body, HttpError, Json, Outcome, Reply, encode},
+    routing::{Enterprise, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Authorization, Caller, Command, Failover, FailoverTarget, Map, Query, QueryNotFound, QueryWrite, Refusal,

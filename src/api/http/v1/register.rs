@@ -6,9 +6,8 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use crate::http::response::{
-    encode::Json,
+    HttpError, Json,
     proxy::{catalog_proxy, stored_proxy},
-    reply::HttpError,
 };
 use lictor_catalog::{
     Check, Command, Locality, Map, Node, Proxy, ProxySettings, Register, Service, ServiceAddress, Status,

@@ -5,12 +5,9 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::{
-        encode,
-        reply::{HttpError, Outcome, Reply},
-    },
-    routing::route::{DatacenterIn, Requirement::Objects, Route},
+    request::{Call, Scope},
+    response::{HttpError, Outcome, Reply, encode},
+    routing::{DatacenterIn, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Behavior, Catalog, Command, SERF_HEALTH, Session, SessionCheck, SessionWrite, Text,

@@ -4,9 +4,9 @@ use hyper::StatusCode;
 use tokio::sync::mpsc;
 
 use crate::http::{
-    request::call::Call,
-    response::reply::{Body, HttpError, Outcome, Reply},
-    routing::route::{BodyRule, Enterprise, Requirement::Write, Route},
+    request::Call,
+    response::{Body, HttpError, Outcome, Reply},
+    routing::{BodyRule, Enterprise, Requirement::Write, Route},
 };
 use lictor_catalog::acl::Resource;
 use lictor_cluster::Repeat;

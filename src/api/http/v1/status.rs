@@ -1,9 +1,9 @@
 //! `/v1/status`: the leader and the voters of Raft.
 
 use crate::http::{
-    request::call::Call,
-    response::reply::{Outcome, Reply},
-    routing::route::{AnsweredBy, Enterprise, Requirement::Nothing, Route},
+    request::Call,
+    response::{Outcome, Reply},
+    routing::{AnsweredBy, Enterprise, Requirement::Nothing, Route},
 };
 
 pub const ROUTES: &[Route] = &[

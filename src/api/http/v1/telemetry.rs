@@ -8,9 +8,9 @@ use tracing::Level;
 
 use crate::http::{
     agent::ByteStream,
-    request::call::Call,
-    response::reply::{Body, HttpError, Outcome, Reply},
-    routing::route::{Enterprise, Requirement::ReadOwn, Route},
+    request::Call,
+    response::{Body, HttpError, Outcome, Reply},
+    routing::{Enterprise, Requirement::ReadOwn, Route},
 };
 use lictor_catalog::acl::Resource;
 

@@ -3,12 +3,9 @@
 
 use super::{intention::require_copy, overview::write_counts};
 use crate::http::{
-    request::call::Call,
-    response::{
-        encode::Json,
-        reply::{Outcome, Reply},
-    },
-    routing::route::{Requirement::ReadNamed, Route},
+    request::Call,
+    response::{Json, Outcome, Reply},
+    routing::{Requirement::ReadNamed, Route},
 };
 use lictor_catalog::{
     Access, Branch, BranchKind, Neighbour, Topology, View, acl::Resource, config_entry::WILDCARD, fold,

@@ -8,12 +8,9 @@ use super::{
     txn_results,
 };
 use crate::http::{
-    request::call::Call,
-    response::{
-        encode::{self, Json},
-        reply::{Body, HttpError, Outcome, Reply},
-    },
-    routing::route::{BodyRule, Requirement::Objects, Route},
+    request::Call,
+    response::{Body, HttpError, Json, Outcome, Reply, encode},
+    routing::{BodyRule, Requirement::Objects, Route},
 };
 use lictor_catalog::{
     Answer, Authorization, Blob, Catalog, Command, KvOp, Op, OpError, OpResult, Refusal, RowVerb, Text,

@@ -3,10 +3,7 @@
 use hyper::StatusCode;
 
 use crate::http::{
-    response::{
-        encode::{self, Json},
-        reply::HttpError,
-    },
+    response::{HttpError, Json, encode},
     settings::Limits,
 };
 use lictor_catalog::{Entry, OpResult};

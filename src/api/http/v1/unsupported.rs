@@ -2,9 +2,9 @@
 //! continue to work. Writes fail, because nothing is stored.
 
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::reply::{HttpError, Outcome, Reply},
-    routing::route::{
+    request::{Call, Scope},
+    response::{HttpError, Outcome, Reply},
+    routing::{
         Requirement::{Read, Write},
         Route,
     },

@@ -11,20 +11,17 @@ use tokio::{task::JoinSet, time};
 use super::Shared;
 use crate::{
     protocol::{
-        message::{Ede, Opt, Parsed, Query, Rcode},
-        record::{Answer, HOSTS_MAX, HostRecords, Record},
-        response_writer::put_servfail,
-        wire,
+        Answer, Ede, HOSTS_MAX, HostRecords, Opt, Parsed, Query, Rcode, Record,
+        response_writer::put_servfail, wire,
     },
     recursor::{Age, Aliases, Failure, LookupResult, Question, encode_query},
     respond::{
+        CatalogZones, Client, DeferredQuery, FORWARD_TIMEOUT, Name, Outcome, Published, Responder,
+        ResponseLimits, Transport,
         chase::{host_types, zone_file_answer},
-        name::{CatalogZones, Name},
-        request::{Client, DeferredQuery, FORWARD_TIMEOUT, Outcome, Published, ResponseLimits, Transport},
-        responder::Responder,
     },
     settings::Settings,
-    stats::query_stats::QueryKind,
+    stats::QueryKind,
 };
 use lictor_io::task::SpawnBoxed;
 

@@ -5,11 +5,8 @@ use std::sync::{Arc, Mutex};
 use super::DeferredQueries;
 use crate::{
     authority::Authority,
-    outage::freshness::CatalogState,
-    respond::{
-        request::{DeferredQuery, Outcome, View},
-        responder::Responder,
-    },
+    outage::CatalogState,
+    respond::{DeferredQuery, Outcome, Responder, View},
     settings::Settings,
     stats::query_log,
     transfer::{

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use crate::{
-    respond::name::{CatalogZones, DatacenterLabels, DatacenterPosition, KEYWORDS, Lookup, Name, NamePart},
-    select::datacenters::Datacenters,
+    respond::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart, name::KEYWORDS},
+    select::Datacenters,
 };
 use lictor_catalog::Catalog;
 

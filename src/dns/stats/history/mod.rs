@@ -15,7 +15,7 @@ pub(crate) use disclosure::NameReader;
 pub use names::NameCount;
 use names::{INTERVALS, NameCounter};
 
-use crate::protocol::message::Rcode;
+use crate::protocol::Rcode;
 use lictor_io::mutex::lock;
 
 /// Length of an interval. Intervals start at multiples of it on the wall clock.

@@ -15,10 +15,7 @@ use std::{
 
 use ahash::AHashMap;
 
-use crate::protocol::{
-    message::{NAME_BYTES_MAX, QUESTION_AT},
-    wire,
-};
+use crate::protocol::{NAME_BYTES_MAX, QUESTION_AT, wire};
 use lictor_io::mutex::lock;
 
 /// Number of intervals for which the queries of a name are remembered, including the current one.

@@ -2,8 +2,8 @@
 
 use super::shared::authorization;
 use crate::http::{
-    request::call::Call,
-    response::reply::{HttpError, Outcome, Reply},
+    request::Call,
+    response::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{Secret, syntax::decode::keys};
 use lictor_cluster::TokenPurpose;

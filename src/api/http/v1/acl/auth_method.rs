@@ -7,12 +7,8 @@ use super::{
     shared::{check_logins, other_primary, read, write},
 };
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::{
-        encode::{Json, indexes},
-        proxy::settings_text,
-        reply::{HttpError, Outcome, Reply},
-    },
+    request::{Call, Scope},
+    response::{HttpError, Json, Outcome, Reply, encode::indexes, proxy::settings_text},
 };
 use lictor_catalog::{
     AclWrite, AuthMethod, Refusal, Table, Text,

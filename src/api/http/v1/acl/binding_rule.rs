@@ -8,11 +8,8 @@ use super::{
     shared::{check_logins, read, write},
 };
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::{
-        encode::{Json, indexes},
-        reply::{HttpError, Outcome, Reply},
-    },
+    request::{Call, Scope},
+    response::{HttpError, Json, Outcome, Reply, encode::indexes},
 };
 use lictor_catalog::{
     AclWrite, BindingRule, Catalog, Table, Text,

@@ -12,8 +12,8 @@ use super::{
     shared::{authorization, now, other_primary},
 };
 use crate::http::{
-    request::call::Call,
-    response::reply::{HttpError, Outcome, Reply},
+    request::Call,
+    response::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
     AclRefusal, AclWrite, Bootstrap, Catalog, Command, Refusal, Secret, Table, Topic,

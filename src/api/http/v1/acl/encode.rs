@@ -4,7 +4,7 @@ use chrono::{DateTime, SecondsFormat};
 use ring::digest::{SHA256, digest};
 use uuid::Uuid;
 
-use crate::http::response::encode::{Json, indexes};
+use crate::http::response::{Json, encode::indexes};
 use lictor_catalog::{Catalog, Links, Policy, Role, Text, Token};
 
 pub fn policy(json: &mut Json, policy: &Policy) {

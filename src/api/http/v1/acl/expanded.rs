@@ -4,7 +4,7 @@ use ring::digest::{SHA256, digest};
 use uuid::Uuid;
 
 use super::encode::{self, Secrets};
-use crate::http::response::reply::Reply;
+use crate::http::response::Reply;
 use lictor_catalog::{
     Catalog, Links, Policy, Role, Text, Token,
     acl::{DefaultPolicy, node_identity_rules, service_identity_rules},

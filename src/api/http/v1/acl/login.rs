@@ -8,8 +8,8 @@ use super::{
     shared::{authorization, check_logins},
 };
 use crate::http::{
-    request::call::Call,
-    response::reply::{HttpError, Outcome, Reply},
+    request::Call,
+    response::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
     AclWrite, Command,

@@ -26,9 +26,9 @@ use self::{
 };
 use crate::http::{
     forwarding::datacenter::has_tokens,
-    request::{blocking_query::Scope, call::Call},
-    response::reply::{HttpError, Outcome, Reply},
-    routing::route::{
+    request::{Call, Scope},
+    response::{HttpError, Outcome, Reply},
+    routing::{
         AnsweredBy, DatacenterIn, Enterprise,
         Requirement::{Nothing, Objects, Read, Write, WriteOwn},
         Route,

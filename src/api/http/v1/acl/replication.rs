@@ -6,8 +6,8 @@ use super::{
     shared::{authorization, read},
 };
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::reply::{Body, HttpError, Outcome, Reply},
+    request::{Call, Scope},
+    response::{Body, HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
     ACLS,

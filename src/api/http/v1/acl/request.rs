@@ -8,8 +8,8 @@ use super::{
     expanded,
 };
 use crate::http::{
-    request::query::{Query, decode},
-    response::reply::{HttpError, Outcome, Reply},
+    request::{Query, query::decode},
+    response::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
     AclRefusal, AclWrite, Answer, Catalog, CloneToken, Link, NodeIdentity, Policy, Refusal, RoleWrite,

@@ -4,8 +4,8 @@ use hyper::StatusCode;
 
 use super::request::refused;
 use crate::http::{
-    request::{blocking_query::Scope, call::Call},
-    response::reply::{HttpError, Outcome, Reply},
+    request::{Call, Scope},
+    response::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{AclWrite, Answer, Authorization, Catalog, Command, Text, View};
 use lictor_cluster::{auth, unix_nanos};

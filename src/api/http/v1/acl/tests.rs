@@ -4,7 +4,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::http::{request::query::Query, response::reply::Body};
+use crate::http::{request::Query, response::Body};
 use lictor_catalog::{ANONYMOUS, AclWrite, Catalog, Command, acl::DefaultPolicy};
 use lictor_cluster::DownPolicy;
 
