@@ -3,7 +3,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -45,7 +45,7 @@ impl Freshness {
             (_, Leadership::Leads { .. }) => self.set_fresh(),
             // A leader whose process was frozen lacks the writes of the next leader.
             (Leadership::Leads { .. }, _) | (_, Leadership::None) => {
-                self.progress().target = None;
+                lock(&self.progress).target = None;
                 self.is_fresh.store(false, Ordering::Release);
             }
             (_, Leadership::Follows { .. }) => {}
@@ -54,7 +54,7 @@ impl Freshness {
 
     /// Compares the log index that the leader had applied at a heartbeat with that of this server.
     pub fn heartbeat(&self, leader_applied: u64, own_applied: u64, now: Instant) {
-        let mut progress = self.progress();
+        let mut progress = lock(&self.progress);
         let (target, reported_at) = *progress.target.get_or_insert((leader_applied, now));
         if own_applied < target {
             if now - reported_at > LAG_MAX {
@@ -70,11 +70,7 @@ impl Freshness {
 
     /// Returns the time before which all confirmed writes are in the catalog.
     pub fn confirmed_at(&self) -> Option<Instant> {
-        self.progress().confirmed_at
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        lock(&self.progress)
+        lock(&self.progress).confirmed_at
     }
 
     fn set_fresh(&self) {

@@ -236,13 +236,9 @@ impl Network {
         found.expect("the sender is in this object, and a reason was found")
     }
 
-    fn confirmed(&self) -> MutexGuard<'_, Confirmed> {
-        lock(&self.0.confirmed)
-    }
-
     /// Records that a server has confirmed an entry. A delayed message confirms an earlier one, which changes nothing.
     fn add_confirmation(&self, server: ServerId, vote: Vote<ServerId>, last: LogId<ServerId>) {
-        let mut confirmed = self.confirmed();
+        let mut confirmed = lock(&self.0.confirmed);
         let known = confirmed.entry(server).or_insert((vote, last));
         if *known < (vote, last) {
             *known = (vote, last);
@@ -251,7 +247,7 @@ impl Network {
 
     /// Returns the last entry that a server has confirmed under this vote. If its log ends before, it has lost data.
     pub fn confirmed_by(&self, server: ServerId, vote: Vote<ServerId>) -> Option<LogId<ServerId>> {
-        let confirmed = self.confirmed().get(&server).copied();
+        let confirmed = lock(&self.0.confirmed).get(&server).copied();
         confirmed.filter(|(under, _)| *under == vote).map(|(_, last)| last)
     }
 }

@@ -6,7 +6,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -115,7 +115,7 @@ impl FromPrimary {
     }
 
     pub fn status(&self) -> AclReplicationStatus {
-        self.lock().clone()
+        lock(&self.status).clone()
     }
 
     pub fn copy_state(&self) -> CopyState {
@@ -131,9 +131,10 @@ impl FromPrimary {
     /// Copies all changes of the ACLs until `ended` is cancelled.
     pub async fn run(self, term: Term, ended: CancellationToken) {
         let (source, with_tokens) = (self.source.clone(), self.with_tokens);
-        *self.lock() = AclReplicationStatus { is_running: true, source, with_tokens, ..Default::default() };
+        *lock(&self.status) =
+            AclReplicationStatus { is_running: true, source, with_tokens, ..Default::default() };
         ended.run_until_cancelled(self.copy_changes(&term)).await;
-        self.lock().is_running = false;
+        lock(&self.status).is_running = false;
     }
 
     /// Copies all changes of the other tables, which belong to the service mesh. Never returns.
@@ -184,7 +185,7 @@ impl FromPrimary {
     async fn copy_next(&self, term: &Term, copied: &mut Progress) -> Result<(), String> {
         let Some(export) = self.request(copied.index).await? else {
             self.set_copy_state(CopyState::Current);
-            self.lock().last_success = Some(now());
+            lock(&self.status).last_success = Some(now());
             return Ok(());
         };
         self.set_copy_state(CopyState::Pending);
@@ -200,7 +201,7 @@ impl FromPrimary {
         *copied = Progress { index, objects: export.keys.into_iter().collect() };
         let has_tokens = self.with_tokens && export.tokens_denied.is_empty();
         let [policies, roles, tokens] = export.indexes.try_into().unwrap_or([0; 3]);
-        let mut status = self.lock();
+        let mut status = lock(&self.status);
         status.indexes = [policies, roles, if has_tokens { tokens } else { 0 }];
         status.last_success = Some(now());
         drop(status);
@@ -255,7 +256,7 @@ impl FromPrimary {
     fn report(&self, error: &str) {
         let text =
             format!("failed to copy the {} of the primary datacenter {}: {error}", self.name, self.source);
-        let mut status = self.lock();
+        let mut status = lock(&self.status);
         if status.last_error.as_ref().is_none_or(|(_, last)| *last != text) {
             tracing::warn!("{text}");
         }
@@ -270,10 +271,6 @@ impl FromPrimary {
         if Export::tables(self.name).any(|table| table.table == Table::Intentions) {
             self.intentions.send_replace(state);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, AclReplicationStatus> {
-        lock(&self.status)
     }
 }
 

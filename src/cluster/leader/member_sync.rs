@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -69,14 +69,14 @@ impl MemberSync {
     /// Confirms that members have failed: the one with this name, or all unconfirmed ones. Returns their
     /// number.
     pub fn confirm(&self, name: Option<&str>) -> usize {
-        let confirmed = self.reconciler().confirm(name);
+        let confirmed = lock(&self.0.reconciler).confirm(name);
         self.0.confirmed_by_operator.notify_one();
         confirmed
     }
 
     /// Returns the lower-case names of members that do not respond but are not confirmed as failed.
     pub fn unconfirmed(&self) -> Vec<Key> {
-        self.reconciler().unconfirmed()
+        lock(&self.0.reconciler).unconfirmed()
     }
 
     /// Writes changes of the members to the catalog until `ended` is cancelled. `registered` is notified once this
@@ -101,7 +101,7 @@ impl MemberSync {
     ) {
         ended.run_until_cancelled(self.follow_members(&term, members, every, registered)).await;
         // The next leader decides about failures.
-        self.reconciler().reset();
+        lock(&self.0.reconciler).reset();
     }
 
     async fn follow_members(
@@ -115,16 +115,16 @@ impl MemberSync {
         let mut replaced = Watcher::new(term, vec![Topic::Everything]);
         // Wakes the task if a node of a member that has left is registered again.
         let mut nodes = Watcher::new(term, vec![Topic::Nodes]);
-        self.reconciler().take_over(&members.borrow_and_update(), &term.catalog(), now());
+        lock(&self.0.reconciler).take_over(&members.borrow_and_update(), &term.catalog(), now());
         let mut recheck_at = now();
         let mut pings = JoinSet::new();
         loop {
             if recheck_at <= now() {
-                self.reconciler().recheck_all(&term.catalog(), now());
+                lock(&self.0.reconciler).recheck_all(&term.catalog(), now());
                 recheck_at = now() + every;
             }
-            self.reconciler().follow(&members.borrow_and_update(), &term.catalog(), now());
-            let to_ping = self.reconciler().judge(&term.catalog(), now());
+            lock(&self.0.reconciler).follow(&members.borrow_and_update(), &term.catalog(), now());
+            let to_ping = lock(&self.0.reconciler).judge(&term.catalog(), now());
             if let Some(to_ping) = to_ping {
                 pings.spawn_boxed(ping(self.0.pool.clone(), to_ping));
             }
@@ -134,7 +134,9 @@ impl MemberSync {
                 let _ = registered.take().map(|registered| registered.send(()));
             }
             let wake = match sync_state {
-                SyncState::Done => self.reconciler().due().map_or(recheck_at, |due| due.min(recheck_at)),
+                SyncState::Done => {
+                    lock(&self.0.reconciler).due().map_or(recheck_at, |due| due.min(recheck_at))
+                }
                 SyncState::Retry | SyncState::DiskFull => now() + RETRY_PAUSE.min(every),
             };
             tokio::select! {
@@ -142,7 +144,7 @@ impl MemberSync {
                 () = changed(&mut members) => {}
                 responding = pings.join_next(), if !pings.is_empty() => {
                     // Members may have recovered in the meantime.
-                    self.reconciler().follow(&members.borrow_and_update(), &term.catalog(), now());
+                    lock(&self.0.reconciler).follow(&members.borrow_and_update(), &term.catalog(), now());
                     self.pinged(&responding.and_then(Result::ok).unwrap_or_default());
                 }
                 () = self.0.confirmed_by_operator.notified() => {}
@@ -154,7 +156,7 @@ impl MemberSync {
     }
 
     fn pinged(&self, responding: &BTreeSet<Key>) {
-        let notices = self.reconciler().pinged(responding, now());
+        let notices = lock(&self.0.reconciler).pinged(responding, now());
         for notice in notices {
             match notice {
                 Notice::Unconfirmed { members, first } => tracing::warn!(
@@ -175,7 +177,7 @@ impl MemberSync {
     async fn settle(&self, term: &Term) -> SyncState {
         let (mut sync_state, mut without_space) = (SyncState::Done, Vec::new());
         while sync_state == SyncState::Done {
-            let batch = self.reconciler().next_commands(&term.catalog(), now(), BATCH_MAX);
+            let batch = lock(&self.0.reconciler).next_commands(&term.catalog(), now(), BATCH_MAX);
             if batch.is_empty() {
                 break;
             }
@@ -191,14 +193,14 @@ impl MemberSync {
                         tracing::error!(member = &*key, %rejection, "the catalog rejected the update of a member");
                         if key == self.0.own {
                             sync_state = SyncState::Retry;
-                            self.reconciler().retry(key);
+                            lock(&self.0.reconciler).retry(key);
                         } else {
-                            self.reconciler().skip(&key);
+                            lock(&self.0.reconciler).skip(&key);
                         }
                     }
                     // Other members go first, because changes of health may use the reserve of the disk.
                     Err(ProposeError::DiskFull) => {
-                        self.reconciler().skip(&key);
+                        lock(&self.0.reconciler).skip(&key);
                         without_space.push(key);
                     }
                     Err(error) => {
@@ -207,7 +209,7 @@ impl MemberSync {
                             tracing::warn!(member = &*key, %error, "failed to update a member in the catalog, will retry");
                         }
                         sync_state = SyncState::Retry;
-                        self.reconciler().retry(key);
+                        lock(&self.0.reconciler).retry(key);
                     }
                 }
             }
@@ -215,12 +217,8 @@ impl MemberSync {
         if sync_state == SyncState::Done && !without_space.is_empty() {
             sync_state = SyncState::DiskFull;
         }
-        without_space.into_iter().for_each(|key| self.reconciler().retry(key));
+        without_space.into_iter().for_each(|key| lock(&self.0.reconciler).retry(key));
         sync_state
-    }
-
-    fn reconciler(&self) -> MutexGuard<'_, MemberReconciler> {
-        lock(&self.0.reconciler)
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     collections::HashMap,
     io,
     net::Ipv4Addr,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -52,7 +52,7 @@ impl Connections {
 
     /// Closes the connections to all recursors except these, as soon as their queries have responses.
     pub fn retain(&self, recursors: &[&Recursor]) {
-        self.queues().retain(|recursor, _| recursors.contains(&recursor));
+        lock(&self.queues).retain(|recursor, _| recursors.contains(&recursor));
     }
 
     /// Sends a query and returns the response. The caller must limit the time.
@@ -82,13 +82,9 @@ impl Connections {
         Err(io::ErrorKind::ConnectionAborted.into())
     }
 
-    fn queues(&self) -> MutexGuard<'_, HashMap<Recursor, mpsc::Sender<Exchange>>> {
-        lock(&self.queues)
-    }
-
     /// Returns the queue of the connection to a recursor. Starts to open a connection if there is none.
     fn queue(self: &Arc<Self>, recursor: &Recursor) -> mpsc::Sender<Exchange> {
-        let mut queues = self.queues();
+        let mut queues = lock(&self.queues);
         if let Some(queue) = queues.get(recursor).filter(|queue| !queue.is_closed()) {
             return queue.clone();
         }

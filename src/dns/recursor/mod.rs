@@ -154,13 +154,9 @@ impl Recursors {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-
     /// Returns the state for the configured recursors. It is reset if they have changed.
     fn state_for(&self, settings: &Recursion) -> MutexGuard<'_, State> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if !state.is_for(settings) {
             let all: Vec<&Recursor> = settings.recursors.iter().chain(settings.forward.recursors()).collect();
             state.recursors = settings.recursors.clone();
@@ -322,7 +318,7 @@ impl Shared {
         match outcome {
             // A recursor that refuses one query may still answer others.
             Ok(_) | Err(QueryError::Unusable(_)) => {
-                if self.state().health.record_response(recursor) == Some(HealthChange::Recovered) {
+                if lock(&self.state).health.record_response(recursor) == Some(HealthChange::Recovered) {
                     tracing::info!(address = %recursor, "the {} responds again", self.marker.receiver());
                 }
             }
@@ -332,7 +328,7 @@ impl Shared {
     }
 
     fn record_failure(&self, recursor: &Recursor) {
-        if self.state().health.record_failure(recursor, now()) == Some(HealthChange::Failing) {
+        if lock(&self.state).health.record_failure(recursor, now()) == Some(HealthChange::Failing) {
             let kind = self.marker.receiver();
             tracing::warn!(address = %recursor, "the {kind} does not respond; others are queried first");
         }
@@ -345,7 +341,7 @@ impl Shared {
         outcome: Result<Response, Failure>,
         settings: &Recursion,
     ) -> LookupResult {
-        let (mut state, bytes_max) = (self.state(), settings.cache_bytes_max);
+        let (mut state, bytes_max) = (lock(&self.state), settings.cache_bytes_max);
         // If the recursors were changed in the meantime, the result must not be cached.
         let is_current = state.is_for(settings);
         if is_current {

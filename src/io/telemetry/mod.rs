@@ -24,7 +24,7 @@ mod statsd;
 mod syslog;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -126,7 +126,7 @@ impl Telemetry {
     /// Ends the current interval with these metrics and publishes it.
     pub fn end_interval(&self, metrics: Vec<Metric>) {
         let interval = {
-            let mut current = self.current();
+            let mut current = lock(&self.current);
             let (interval, totals) = self.metrics_since(&current, metrics);
             *current = CurrentInterval { at: Utc::now(), totals };
             interval
@@ -141,7 +141,7 @@ impl Telemetry {
 
     /// Returns the metrics of the current interval up to now.
     pub fn current_interval(&self, metrics: Vec<Metric>) -> Interval {
-        self.metrics_since(&self.current(), metrics).0
+        self.metrics_since(&lock(&self.current), metrics).0
     }
 
     /// Returns a channel with each completed interval. A slow receiver misses intervals and gets only the
@@ -164,11 +164,6 @@ impl Telemetry {
         let start = if first { current.at.duration_trunc(length) } else { current.at.duration_round(length) };
         let stamp = start.unwrap_or(current.at).format("%Y-%m-%d %H:%M:%S +0000 UTC").to_string();
         interval::compute(&current.totals, metrics, &self.names, &self.filter.load(), stamp)
-    }
-
-    /// A poisoned lock is safe to use, because no code that holds it can leave the data incomplete.
-    fn current(&self) -> MutexGuard<'_, CurrentInterval> {
-        lock(&self.current)
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     collections::HashMap,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -92,7 +92,7 @@ impl Lanes {
         if request.len() > CONTENT_BYTES_MAX {
             return Err(LaneError::TooLarge(request.len()));
         }
-        let connection = self.connections().entry((to, lane)).or_default().clone();
+        let connection = lock(&self.connections).entry((to, lane)).or_default().clone();
         let mut connection = connection.lock().await;
         let response = self.call_over(&mut connection, to, request).await;
         self.log_denial((to, lane), response.as_ref().err());
@@ -126,13 +126,13 @@ impl Lanes {
 
     /// Closes the connections to servers that are not in use any more. Requests that are being answered still finish.
     pub fn retain(&self, mut is_used: impl FnMut(SocketAddr) -> bool) {
-        self.connections().retain(|(address, _), _| is_used(*address));
-        self.denials().retain(|(address, _), _| is_used(*address));
+        lock(&self.connections).retain(|(address, _), _| is_used(*address));
+        lock(&self.denials).retain(|(address, _), _| is_used(*address));
     }
 
     /// Logs why a server does not accept the connections of this one, if the reason is new.
     fn log_denial(&self, lane: (SocketAddr, Lane), error: Option<&LaneError>) {
-        let mut denials = self.denials();
+        let mut denials = lock(&self.denials);
         match error {
             None if !denials.is_empty() => drop(denials.remove(&lane)),
             Some(LaneError::Denied(reason)) if denials.get(&lane) != Some(reason) => {
@@ -146,14 +146,6 @@ impl Lanes {
             }
             _ => {}
         }
-    }
-
-    fn denials(&self) -> MutexGuard<'_, HashMap<(SocketAddr, Lane), String>> {
-        lock(&self.denials)
-    }
-
-    fn connections(&self) -> MutexGuard<'_, HashMap<(SocketAddr, Lane), Arc<Connection>>> {
-        lock(&self.connections)
     }
 }
 
