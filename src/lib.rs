@@ -4,8 +4,9 @@
 //! from a replica of it, and send writes to a server over RPC. Servers of several datacenters are connected by gossip.
 //!
 //! The code is in the crates `lictor-*`, one in each folder of `src`. `docs/architecture.md` shows how they depend on each
-//! other. This crate is their stable interface: it names each item that a release has published. Other public items of
-//! those crates, and members that are hidden in the documentation, can change in any version.
+//! other. This crate is their stable interface: it names each item that a release has published. The other public items
+//! of those crates exist only so that one crate can use another, and can change in any version. That includes the methods
+//! and fields that `tests/repository/released.rs` does not list.
 
 /// Rules of access control, and decisions with them.
 pub mod acl {

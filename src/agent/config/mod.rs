@@ -168,7 +168,6 @@ impl Config {
 
 impl Config {
     /// Returns the names and addresses of the agent with this ID.
-    #[doc(hidden)]
     pub fn identity(&self, node_id: Uuid) -> Identity {
         Identity {
             node_name: self.node_name.as_str().into(),

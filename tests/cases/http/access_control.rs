@@ -169,6 +169,13 @@ async fn requests_need_rights() {
 }
 
 #[tokio::test]
+async fn errors_have_kinds() {
+    let mut secured = Secured::start(DefaultPolicy::Deny).await;
+    secured.run(include_str!("../../http/error_kinds.txt")).await;
+    secured.api.stop().await;
+}
+
+#[tokio::test]
 async fn default_policy_applies_without_a_rule() {
     let mut secured = Secured::start(DefaultPolicy::Allow).await;
     secured.run(include_str!("../../http/allowed_by_default.txt")).await;

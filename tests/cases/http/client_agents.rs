@@ -52,6 +52,12 @@ fn assert_answer(answer: &Answer, (status, text): (u16, &str)) {
 }
 
 #[tokio::test]
+async fn kinds_of_errors_pass_through_a_client_agent() {
+    let (mut secured, _server) = start_client(strict_acls("north")).await;
+    secured.run(include_str!("../../http/error_kinds.txt")).await;
+}
+
+#[tokio::test]
 async fn client_agent_checks_the_rights_to_its_own_functions() {
     let (mut secured, _server) = start_client(strict_acls("north")).await;
     let script = include_str!("../../http/access_control.txt");
