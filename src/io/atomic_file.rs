@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn private_output_changes_the_mode_only_of_a_regular_file() {
-        let folder = std::env::temp_dir().join(format!("lictor-private-{}", uuid::Uuid::new_v4()));
+        let temporary = tempfile::tempdir().unwrap();
+        let folder = temporary.path().join("private");
         fs::create_dir(&folder).unwrap();
         let (file, pipe) = (folder.join("file"), folder.join("pipe"));
         fs::write(&file, "old").unwrap();
@@ -128,6 +129,5 @@ mod tests {
             let mode = create_private(path).unwrap().metadata().unwrap().permissions().mode();
             assert_eq!(mode & 0o777, expected, "{path:?}");
         }
-        fs::remove_dir_all(folder).unwrap();
     }
 }

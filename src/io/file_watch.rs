@@ -67,13 +67,13 @@ mod tests {
     /// An operator may correct the permissions after the agent could not read a file.
     #[test]
     fn new_permissions_are_a_change() {
-        let path = std::env::temp_dir().join(format!("lictor-watch-{}", uuid::Uuid::new_v4()));
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("watch");
         fs::write(&path, "a").unwrap();
         let before = file_state(&path);
         let mut permissions = fs::metadata(&path).unwrap().permissions();
         permissions.set_readonly(true);
         fs::set_permissions(&path, permissions).unwrap();
         assert_ne!(file_state(&path), before);
-        fs::remove_file(&path).unwrap();
     }
 }

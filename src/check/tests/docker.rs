@@ -1,7 +1,5 @@
 //! Tests of Docker probes against a simulated Docker API.
 
-use std::path::PathBuf;
-
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -12,7 +10,7 @@ use tokio::{
 use super::{CheckSpec, ProbeContext, probe::DockerHost, run_probe_with, text, timeout_of};
 
 struct Docker {
-    socket: PathBuf,
+    _folder: tempfile::TempDir,
     context: ProbeContext,
     served: JoinHandle<()>,
 }
@@ -22,8 +20,8 @@ impl Docker {
     /// never exits.
     fn start(printed: &[u8], code: Option<i32>) -> Docker {
         let printed = printed.to_vec();
-        let name = format!("lictor-docker-{}-{}.sock", std::process::id(), fastrand::u64(..));
-        let socket = std::env::temp_dir().join(name);
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("docker.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         let served = tokio::spawn(async move {
             let mut exit_requests = 0;
@@ -33,7 +31,7 @@ impl Docker {
             }
         });
         let docker = DockerHost::from_env(Some(&format!("unix://{}", socket.display())));
-        Docker { socket, context: ProbeContext { docker, ..ProbeContext::from_env() }, served }
+        Docker { _folder: folder, context: ProbeContext { docker, ..ProbeContext::from_env() }, served }
     }
 
     async fn run_probe(&self, container: &str, args: &[&str]) -> (char, String) {
@@ -53,7 +51,6 @@ fn spec(container: &str, args: &[&str]) -> CheckSpec {
 impl Drop for Docker {
     fn drop(&mut self) {
         self.served.abort();
-        let _best_effort = std::fs::remove_file(&self.socket);
     }
 }
 

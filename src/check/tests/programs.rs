@@ -1,6 +1,6 @@
 //! Tests of script and OS service probes.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc};
+use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -87,29 +87,24 @@ async fn running_script_survives_its_agent_but_not_its_check() {
     }
 }
 
-/// A script that replaces `systemctl`. It is deleted at the end of the test.
-struct Systemctl(PathBuf);
+/// A folder with a script that replaces `systemctl`. It is deleted at the end of the test.
+struct Systemctl(tempfile::TempDir);
 
 impl Systemctl {
     fn new(program: &str) -> Systemctl {
-        let name = format!("lictor-systemctl-{}-{}", std::process::id(), fastrand::u64(..));
-        let path = std::env::temp_dir().join(name);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("systemctl");
         fs::write(&path, format!("#!/bin/sh\n{program}\n")).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-        Systemctl(path)
+        Systemctl(folder)
     }
 
     async fn run_probe(&self, name: &str) -> (char, String) {
-        let context = ProbeContext { systemctl: self.0.clone().into(), ..ProbeContext::from_env() };
+        let context =
+            ProbeContext { systemctl: self.0.path().join("systemctl").into(), ..ProbeContext::from_env() };
         let os_service = text(name);
         run_probe_with(&context, CheckSpec { os_service, timeout: timeout_of(1000), ..CheckSpec::default() })
             .await
-    }
-}
-
-impl Drop for Systemctl {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_file(&self.0);
     }
 }
 
@@ -143,7 +138,9 @@ async fn state_of_a_systemd_unit_determines_the_status() {
         format!("OS service -H x: systemctl: {expected}"),
         "a name is never parsed as an option"
     );
-    let missing = Systemctl("/nope".into()).run_probe("web").await;
+    let context = ProbeContext { systemctl: "/nope".into(), ..ProbeContext::from_env() };
+    let missing =
+        run_probe_with(&context, CheckSpec { os_service: text("web"), ..CheckSpec::default() }).await;
     let why = "OS service web: fork/exec /nope: no such file or directory (os_service checks need systemd and systemctl)";
     assert_eq!(missing, ('c', why.into()));
 }

@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn flags_override_variables_and_files_override_tokens() {
-        let file = std::env::temp_dir().join(format!("lictor-token-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let file = temporary.path().join("token");
         fs::write(&file, "from file\n").unwrap();
         let path = file.display().to_string();
         let found = |flags: &[(&str, &str)], variables: &[(&str, &str)]| {
@@ -116,6 +117,5 @@ mod tests {
         assert_eq!(found(&[("token", "f"), ("token-file", &path)], &[]).unwrap().unwrap(), "from file");
         let expected = "Error loading token file /nope : open /nope: no such file or directory";
         assert_eq!(found(&[("token-file", "/nope")], &[]).unwrap_err(), expected);
-        fs::remove_file(file).unwrap();
     }
 }

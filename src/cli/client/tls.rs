@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn agent_uses_its_renewed_certificate_for_new_connections() {
-        let folder = std::env::temp_dir().join(format!("lictor-identity-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let folder = temporary.path().join("identity");
         fs::create_dir_all(&folder).unwrap();
         let files = IdentityFiles { certificate: folder.join("certificate"), key: folder.join("key") };
         let client = TlsClient::of_own_agent(Some(&files), "127.0.0.1").unwrap();
@@ -132,6 +133,5 @@ mod tests {
             let presented = client.config.client_auth_cert_resolver.resolve(&[], &[]).unwrap();
             assert_eq!(presented.cert, [renewed.cert.der().clone()]);
         }
-        fs::remove_dir_all(folder).unwrap();
     }
 }

@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn stored_replica_belongs_to_the_token_with_which_it_was_received() {
-        let folder = std::env::temp_dir().join(format!("lictor-replica-{}", Uuid::new_v4()));
+        let temporary = tempfile::tempdir().unwrap();
+        let folder = temporary.path().join("replica");
         let path = folder.join("replica.snapshot");
         let scope = ReadScope { services: Uuid::from_u128(7), queries: Uuid::from_u128(8) };
         let [disabled, enabled] =
@@ -112,6 +113,5 @@ mod tests {
             let expected = if label.fingerprint.is_some() { scope } else { ReadScope::default() };
             assert_eq!(label.scope, expected);
         }
-        std::fs::remove_dir_all(&folder).unwrap();
     }
 }

@@ -148,7 +148,8 @@ mod tests {
 
     #[tokio::test]
     async fn saved_tokens_replace_those_in_the_configuration() {
-        let folder = std::env::temp_dir().join(format!("lictor-tokens-{}", uuid::Uuid::new_v4()));
+        let temporary = tempfile::tempdir().unwrap();
+        let folder = temporary.path().join("tokens");
         let file = folder.join("acl-tokens.json");
         let tokens = start("a", &file).await;
         assert_eq!(default_of(&tokens), "a");
@@ -174,7 +175,6 @@ mod tests {
         let error = tokens.save(TokenPurpose::Default, Secret("d".into())).await.unwrap_err();
         assert!(error.starts_with(&file.display().to_string()), "{error}");
         assert_eq!(default_of(&tokens), "c", "a token that cannot be saved is not used");
-        fs::remove_dir_all(&folder).unwrap();
     }
 
     #[tokio::test]

@@ -132,7 +132,8 @@ mod tests {
 
     #[tokio::test]
     async fn failed_write_is_repeated_without_further_changes() {
-        let folder = std::env::temp_dir().join(format!("lictor-persist-{}", Uuid::new_v4()));
+        let temporary = tempfile::tempdir().unwrap();
+        let folder = temporary.path().join("persist");
         let path = folder.join("local.snapshot");
         // A folder with the name of the temporary file makes the write fail.
         let obstacle = folder.join("local.snapshot.tmp");
@@ -150,6 +151,5 @@ mod tests {
         write(&mut driver).await;
         assert_eq!(MemberJournal::open(&path, false).saved_state().clock, 8);
         assert_eq!(driver.save_at, None, "a successful write is not repeated");
-        fs::remove_dir_all(folder).unwrap();
     }
 }

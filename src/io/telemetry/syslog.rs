@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn lines_have_a_priority_and_survive_a_restart_of_the_service() {
-        let path = std::env::temp_dir().join(format!("lictor-syslog-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("syslog");
         let mut syslog = Syslog::new(&path, Facility::parse("local3").unwrap(), false).unwrap();
         let error = syslog.write(&Line::warning("lost".into())).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn stalled_service_does_not_stop_the_agent() {
-        let path = std::env::temp_dir().join(format!("lictor-stalled-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("stalled");
         let service = UnixDatagram::bind(&path).unwrap();
         let mut syslog = Syslog::new(&path, Facility::default(), false).unwrap();
         let line = Line::warning(String::new());
@@ -125,6 +127,5 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         service.recv(&mut [0; 100]).unwrap();
         syslog.write(&line).unwrap();
-        std::fs::remove_file(&path).unwrap();
     }
 }

@@ -132,7 +132,7 @@ async fn explain_connection(call: &Call, from: &str, explanation: &mut Explanati
     let is_forwarded = call.query.get("response").is_some();
     let mut of_server = None;
     if call.api.cluster.raft().is_none() {
-        let source = utf8_percent_encode(&from, NON_ALPHANUMERIC);
+        let source = utf8_percent_encode(from, NON_ALPHANUMERIC);
         match request_explanation(call, own.clone(), explanation, &format!("&from={source}")).await {
             Ok((server, _)) => of_server = server.connection,
             Err(error) => explanation.notes.push(format!("no server could explain the connection: {error}")),

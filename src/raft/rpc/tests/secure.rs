@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    path::PathBuf,
     sync::atomic::{AtomicUsize, Ordering},
 };
 
@@ -24,7 +23,7 @@ use tokio::sync::Notify;
 /// An authority that signs certificates. Its files are deleted with it.
 struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
-    folder: PathBuf,
+    folder: tempfile::TempDir,
 }
 
 impl Authority {
@@ -32,9 +31,8 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let folder = std::env::temp_dir().join(format!("lictor-rpc-{}", uuid::Uuid::new_v4()));
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("ca.pem"), issuer.pem()).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("ca.pem"), issuer.pem()).unwrap();
         Authority { issuer, folder }
     }
 
@@ -54,7 +52,7 @@ impl Authority {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().unwrap();
-        let file = |kind: &str| self.folder.join(format!("{name}-{year}-{kind}.pem"));
+        let file = |kind: &str| self.folder.path().join(format!("{name}-{year}-{kind}.pem"));
         let identity = IdentityFiles { certificate: file("certificate"), key: file("key") };
         fs::write(&identity.certificate, params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
         fs::write(&identity.key, key.serialize_pem()).unwrap();
@@ -63,14 +61,8 @@ impl Authority {
 
     /// Returns settings with this authority, and without a certificate.
     fn trust(&self) -> ConnectionSettings {
-        let authorities = Some(AuthorityFiles::File(self.folder.join("ca.pem")));
+        let authorities = Some(AuthorityFiles::File(self.folder.path().join("ca.pem")));
         ConnectionSettings { authorities, ..ConnectionSettings::default() }
-    }
-}
-
-impl Drop for Authority {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_dir_all(&self.folder);
     }
 }
 
