@@ -13,8 +13,8 @@ const PARTS: [(&str, &str); 8] = [
     ("config", "lictor_agent::config"),
     ("auth", "lictor_cluster::auth"),
     ("local", "lictor_cluster::local"),
-    ("net", "crate::net"),
-    ("telemetry", "crate::telemetry"),
+    ("net", "lictor_io::net"),
+    ("telemetry", "lictor_io::telemetry"),
     ("xds", "lictor_mesh::xds"),
     ("rpc", "lictor_raft::rpc"),
 ];
@@ -83,9 +83,11 @@ mod tests {
 
     #[test]
     fn parts_of_lictor_can_have_their_own_level() {
-        let filter = log_filter("warn,lictor::dns=debug,lictor::rpc::listen=debug").unwrap();
+        let filter =
+            log_filter("warn,lictor::dns=debug,lictor::rpc::listen=debug,lictor::net=debug").unwrap();
         let is_detailed = |module| filter.would_enable(module, &Level::DEBUG);
         assert!(is_detailed("lictor_dns::server") && is_detailed("lictor_raft::rpc::listen"));
+        assert!(is_detailed("lictor_io::net::tls"));
         assert!(!is_detailed("lictor_raft::rpc::call") && filter.would_enable("lictor_raft", &Level::WARN));
     }
 

@@ -188,7 +188,7 @@ mod tests {
             ("lictor_cluster::local::sync_loop", "agent"),
             ("lictor_mesh::feed", "mesh"),
             ("lictor_mesh::xds::stream", "xds"),
-            ("crate::net::listen", "net"),
+            ("lictor_io::net::listen", "net"),
             ("lictor_gossip::driver", "gossip"),
             ("lictor_cli::agent", "agent"),
             ("openraft::core", "openraft"),
