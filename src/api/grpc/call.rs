@@ -119,7 +119,7 @@ impl Call {
         let request = if let Some(body) = body { request.post(body) } else { request };
         match request.send_here(&OwnRoutes(self.api.clone())).await {
             Ok(response) => Ok(response.body),
-            Err(RequestError { status, kind, text, .. }) => Err(HttpError { status, text, kind }),
+            Err(RequestError { status, kind, text, .. }) => Err(HttpError::new(status, text).with_kind(kind)),
         }
     }
 }

@@ -46,6 +46,7 @@ impl CallError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             CallError::Broken(_) | CallError::TimedOut => ErrorKind::MayHaveHappened,
+            CallError::NoLeader => ErrorKind::NoLeader,
             CallError::WithKind(kind, _) => *kind,
             _ => ErrorKind::Other,
         }

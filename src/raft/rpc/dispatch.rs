@@ -161,9 +161,9 @@ async fn http(handler: Arc<dyn Handler>, request: Streaming<Bytes>) -> Result<Pa
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Status {
-        let code = match failure.kind() {
-            ErrorKind::NoLeader => Code::FailedPrecondition,
-            kind if kind.is_forbidden() => Code::Unauthenticated,
+        let code = match failure {
+            Failure::NoLeader => Code::FailedPrecondition,
+            _ if failure.kind().is_forbidden() => Code::Unauthenticated,
             _ => Code::Aborted,
         };
         let mut status = Status::new(code, failure.to_string());

@@ -8,13 +8,15 @@ use lictor_catalog::AclRefusal;
 pub enum ErrorKind {
     /// No valid token has the secret.
     UnknownToken,
+    /// No token is valid yet, because access control was not bootstrapped.
+    NotBootstrapped,
     /// The token lacks a right, or the client may not send this request.
     Denied,
     /// The auth method of a login does not exist.
     UnknownAuthMethod,
     /// The JWT of a login is missing or invalid.
     InvalidCredentials,
-    /// The leader is not known. The request was not executed, so another server may get it.
+    /// The leader is not known. The request was not executed.
     NoLeader,
     /// Something that the request needs does not exist yet, or does not respond. The same request may succeed later.
     NotReady,
@@ -30,7 +32,8 @@ pub enum ErrorKind {
 }
 
 /// The names are sent, so they must never change.
-const NAMES: [(ErrorKind, &str); 12] = [
+const NAMES: [(ErrorKind, &str); 13] = [
+    (ErrorKind::NotBootstrapped, "not-bootstrapped"),
     (ErrorKind::UnknownToken, "unknown-token"),
     (ErrorKind::Denied, "denied"),
     (ErrorKind::UnknownAuthMethod, "unknown-auth-method"),
@@ -46,7 +49,8 @@ const NAMES: [(ErrorKind, &str); 12] = [
 ];
 
 /// Parts of the texts of released agents, which send no kind. The first one that a text contains decides.
-const RELEASED_TEXTS: [(&str, ErrorKind); 10] = [
+const RELEASED_TEXTS: [(&str, ErrorKind); 11] = [
+    ("must be bootstrapped", ErrorKind::NotBootstrapped),
     ("Permission denied", ErrorKind::Denied),
     ("ACL not found: auth method", ErrorKind::UnknownAuthMethod),
     ("ACL not found", ErrorKind::UnknownToken),
@@ -79,14 +83,21 @@ impl ErrorKind {
 
     /// Returns whether the token or the login was rejected. Such errors have the HTTP status 403.
     pub fn is_forbidden(self) -> bool {
-        matches!(self, ErrorKind::UnknownToken | ErrorKind::Denied | ErrorKind::UnknownAuthMethod)
+        matches!(
+            self,
+            ErrorKind::UnknownToken
+                | ErrorKind::NotBootstrapped
+                | ErrorKind::Denied
+                | ErrorKind::UnknownAuthMethod
+        )
     }
 }
 
 impl From<&AclRefusal> for ErrorKind {
     fn from(refusal: &AclRefusal) -> ErrorKind {
         match refusal {
-            AclRefusal::NotFound | AclRefusal::NotBootstrapped => ErrorKind::UnknownToken,
+            AclRefusal::NotFound => ErrorKind::UnknownToken,
+            AclRefusal::NotBootstrapped => ErrorKind::NotBootstrapped,
             AclRefusal::AlreadyBootstrapped(_) | AclRefusal::NoTokenToClone => ErrorKind::Denied,
             AclRefusal::NoAuthMethodAtLogin(_) => ErrorKind::UnknownAuthMethod,
             _ => ErrorKind::Other,
@@ -115,12 +126,19 @@ mod tests {
     }
 
     #[test]
+    fn refused_tokens_and_a_missing_leader_have_their_own_kinds() {
+        let kind = |refusal| Failure::from(lictor_catalog::TokenError::Refused(refusal)).kind();
+        assert_eq!(kind(AclRefusal::NotFound), ErrorKind::UnknownToken);
+        assert_eq!(kind(AclRefusal::NotBootstrapped), ErrorKind::NotBootstrapped);
+        assert_eq!(CallError::from(Status::from(Failure::NoLeader)).kind(), ErrorKind::NoLeader);
+    }
+
+    #[test]
     fn kind_crosses_rpc_beside_any_text() {
         for (kind, name) in NAMES {
             assert_eq!(ErrorKind::received(Some(name), ""), kind);
             let received = CallError::from(Status::from(Failure::WithKind(kind, "reworded".into())));
             match kind {
-                ErrorKind::NoLeader => assert_eq!(received, CallError::NoLeader),
                 _ if kind.is_forbidden() => assert_eq!(received, CallError::Forbidden("reworded".into())),
                 _ => assert_eq!(
                     (received.kind(), &*received.to_string()),

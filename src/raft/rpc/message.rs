@@ -161,9 +161,11 @@ impl From<Denied> for Failure {
 
 impl From<TokenError> for Failure {
     fn from(error: TokenError) -> Self {
-        match error.is_unknown_token() {
-            true => Failure::WithKind(ErrorKind::UnknownToken, error.to_string()),
-            false => Failure::Other(error.to_string()),
+        match &error {
+            TokenError::Refused(refusal) if error.is_unknown_token() => {
+                Failure::WithKind(refusal.into(), error.to_string())
+            }
+            _ => Failure::Other(error.to_string()),
         }
     }
 }

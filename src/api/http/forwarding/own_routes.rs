@@ -43,7 +43,7 @@ impl Routes for OwnRoutes {
 }
 
 impl From<HttpError> for RequestError {
-    fn from(HttpError { status, text, kind }: HttpError) -> RequestError {
+    fn from(HttpError { status, text, kind, .. }: HttpError) -> RequestError {
         RequestError { status, kind, text, is_response: false }
     }
 }

@@ -52,7 +52,7 @@ function Page() {
   }, []);
   const { data, error } = agent;
   if (!data) {
-    const isRejected = error?.kind === "unknown-token";
+    const isRejected = ["unknown-token", "not-bootstrapped"].includes(error?.kind ?? "");
     return html`
       <header><div class="top"><span class="brand">lictor</span></div></header>
       <main>

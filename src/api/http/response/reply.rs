@@ -58,6 +58,8 @@ pub struct HttpError {
     pub status: StatusCode,
     pub text: String,
     pub kind: ErrorKind,
+    /// Whether this server has found no leader, so that another server of this datacenter may get the request.
+    is_no_leader: bool,
 }
 
 pub type Outcome = Result<Reply, HttpError>;
@@ -258,10 +260,14 @@ impl HttpError {
     pub fn new(status: StatusCode, text: impl Into<String>) -> HttpError {
         let kind = match status {
             StatusCode::FORBIDDEN => ErrorKind::Denied,
-            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => ErrorKind::RateLimited,
+            StatusCode::TOO_MANY_REQUESTS => ErrorKind::RateLimited,
             _ => ErrorKind::Other,
         };
-        HttpError { status, text: text.into(), kind }
+        HttpError { status, text: text.into(), kind, is_no_leader: false }
+    }
+
+    pub fn with_kind(self, kind: ErrorKind) -> HttpError {
+        HttpError { kind, ..self }
     }
 
     pub fn bad(text: impl Into<String>) -> HttpError {
@@ -278,7 +284,7 @@ impl HttpError {
     }
 
     pub fn is_no_leader(&self) -> bool {
-        self.kind == ErrorKind::NoLeader
+        self.is_no_leader
     }
 
     /// Returns an error with status 500. Consul uses it for rejected writes and for temporary errors, and clients retry
@@ -306,7 +312,7 @@ impl From<Failure> for HttpError {
         let kind = failure.kind();
         let status =
             if kind.is_forbidden() { StatusCode::FORBIDDEN } else { StatusCode::INTERNAL_SERVER_ERROR };
-        HttpError { status, text: failure.to_string(), kind }
+        HttpError { status, text: failure.to_string(), kind, is_no_leader: failure == Failure::NoLeader }
     }
 }
 
@@ -351,5 +357,7 @@ mod tests {
         assert!(error.is_no_leader());
         assert_eq!((error.status.as_u16(), &*error.text), (500, "No cluster leader"));
         assert!(!HttpError::failed(error.text).is_no_leader());
+        let received = HttpError::from(CallError::NoLeader);
+        assert_eq!((received.kind, received.is_no_leader()), (ErrorKind::NoLeader, false));
     }
 }

@@ -15,6 +15,7 @@ use lictor_io::{
     mutex::lock,
     rate::{Bucket, Rate},
 };
+use lictor_raft::rpc::ErrorKind;
 
 // These texts are Consul's.
 const BLOCKED: &str = "Endpoint is blocked by agent configuration";
@@ -111,7 +112,8 @@ impl RateLimiter {
         }
         match (rates.mode, is_read) {
             (Mode::Enforcing, true) => Err(HttpError::new(StatusCode::TOO_MANY_REQUESTS, RETRY_ELSEWHERE)),
-            (Mode::Enforcing, false) => Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, RETRY_LATER)),
+            (Mode::Enforcing, false) => Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, RETRY_LATER)
+                .with_kind(ErrorKind::RateLimited)),
             _ => Ok(()),
         }
     }

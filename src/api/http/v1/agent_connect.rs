@@ -21,6 +21,7 @@ use lictor_catalog::{
 };
 use lictor_cluster::{Contact, Repeat, pki::SpiffeId};
 use lictor_mesh::{self as mesh, Kind, MeshError, Snapshot, Subject, Wait};
+use lictor_raft::rpc::ErrorKind;
 
 #[rustfmt::skip]
 pub const AGENT_ROUTES: &[Route] = &[
@@ -80,9 +81,9 @@ impl Call {
 impl From<MeshError> for HttpError {
     fn from(error: MeshError) -> HttpError {
         match error {
-            MeshError::Forbidden(kind, text) => HttpError { status: StatusCode::FORBIDDEN, text, kind },
+            MeshError::Forbidden(kind, text) => HttpError::new(StatusCode::FORBIDDEN, text).with_kind(kind),
             MeshError::Missing(text) => HttpError::missing(text),
-            MeshError::Unavailable(text) => HttpError::failed(text),
+            MeshError::Unavailable(text) => HttpError::failed(text).with_kind(ErrorKind::NotReady),
             MeshError::RateLimited => HttpError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
         }
     }
