@@ -10,7 +10,7 @@ use std::{
 use regex::{Captures, Regex};
 
 /// The files outside of `src/api/http` with structs that bodies contain.
-const OTHER_FILES: [&str; 2] = ["../check/keys.rs", "../catalog/proxy.rs"];
+const OTHER_FILES: [&str; 2] = ["../check/keys.rs", "../catalog/model/proxy.rs"];
 
 /// A field: its attribute, identifier, type and keys.
 static FIELD: LazyLock<Regex> = LazyLock::new(|| {
