@@ -129,6 +129,18 @@ fn unsafe_code_is_forbidden_in_every_crate() {
     }
 }
 
+/// A larger crate needs too much memory and time to compile. Comments and tests do not count.
+#[test]
+fn crates_have_at_most_25000_lines() {
+    for folder in crates() {
+        let files = sources(folder.to_str().unwrap());
+        let product = files.iter().filter(|(file, _)| !file.to_string_lossy().contains("/tests"));
+        let lines = product.flat_map(|(_, text)| text.lines().take_while(|line| *line != "mod tests {"));
+        let count = lines.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count();
+        assert!(count <= 25_000, "{} has {count} lines; split it", folder.display());
+    }
+}
+
 /// Returns the folders of the crates in `src`.
 fn crates() -> Vec<PathBuf> {
     let entries = fs::read_dir("src").unwrap().map(|entry| entry.unwrap().path());
