@@ -9,8 +9,8 @@ use std::{
 
 use regex::{Captures, Regex};
 
-/// The files outside of `src/api/http` with structs that bodies contain.
-const OTHER_FILES: [&str; 2] = ["../check/keys.rs", "../catalog/model/proxy.rs"];
+/// The files outside of `src/api/http` with structs that bodies contain, or that read parameters.
+const OTHER_FILES: [&str; 3] = ["../check/keys.rs", "../mesh/servers.rs", "../catalog/model/proxy.rs"];
 
 /// A field: its attribute, identifier, type and keys.
 static FIELD: LazyLock<Regex> = LazyLock::new(|| {
@@ -122,8 +122,9 @@ impl Bodies {
     /// Finds a struct in this file, or else one that another file exports.
     fn find(&self, file: usize, name: &str) -> Result<Declared, String> {
         let declaration = format!("struct {name} {{");
-        let exported =
-            || self.sources.iter().position(|(_, text)| text.contains(&format!(") {declaration}")));
+        let is_exported =
+            |text: &str| [") ", "pub "].iter().any(|start| text.contains(&format!("{start}{declaration}")));
+        let exported = || self.sources.iter().position(|(_, text)| is_exported(text));
         let found = self.sources[file].1.contains(&declaration).then_some(file).or_else(exported);
         Ok((found.ok_or(format!("the type {name} is unknown"))?, name.into()))
     }
