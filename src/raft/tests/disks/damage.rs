@@ -87,7 +87,10 @@ async fn damaged_snapshot_is_rejected_and_incomplete_one_is_deleted() {
     }
     let before = rows_as_text(&raft.catalog());
     raft.stop().await;
-    let path = fs::read_dir(folder.path().join("snapshots")).unwrap().next().unwrap().unwrap().path();
+    // If the server stops while it writes a snapshot, the folder also has an older or an incomplete one.
+    let paths = fs::read_dir(folder.path().join("snapshots")).unwrap().map(|entry| entry.unwrap().path());
+    let path =
+        paths.filter(|path| path.extension().is_none_or(|extension| extension != "tmp")).max().unwrap();
     let (bytes, mut random) = (fs::read(&path).unwrap(), fastrand::Rng::with_seed(5));
     for turn in 0..60 {
         let mut damaged = bytes.clone();
