@@ -8,6 +8,7 @@ mod agent;
 pub mod authority;
 pub mod browser;
 pub mod certificate;
+pub mod clock;
 mod dns;
 mod envoy;
 mod example;
