@@ -7,6 +7,7 @@
 //!     sync         comparison of member tables     member_table      all known members, with digests
 //!     join_leave   join, leave, force-leave        broadcast_queue   information sent along with packets
 //!     admission    which agents may be members     rejoin            members of the previous run
+//!     datacenter_id   keeps datacenters with the same name apart
 //!     sweep        further pings while many members are suspected
 //!     congestion   fewer packets while the host is overloaded
 //!     events       user events and queries         recent_events     events that were received already

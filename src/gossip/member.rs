@@ -63,11 +63,16 @@ impl Member {
     }
 
     pub fn is_server(&self) -> bool {
-        self.tag_or_empty("role") == "consul"
+        is_server(&self.tags)
     }
 
     /// Returns the address at which a server receives RPCs.
     pub fn rpc_address(&self) -> Option<SocketAddr> {
         Some((self.address.ip(), self.tag("port")?.parse().ok()?).into())
     }
+}
+
+/// Returns whether these are the tags of a server.
+pub(crate) fn is_server(tags: &Tags) -> bool {
+    tags.get("role").is_some_and(|role| &**role == "consul")
 }

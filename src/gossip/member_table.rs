@@ -10,7 +10,7 @@ use rand::{Rng, RngExt};
 
 use super::{
     identity::{Id, mix},
-    member::{Member, Members, Status, Tags},
+    member::{Member, Members, Status, Tags, is_server},
     settings::DATACENTER_ID,
     wire::{
         item::Record,
@@ -56,6 +56,8 @@ pub(crate) struct MemberTable {
     /// Node IDs and keys of the members that are present. Two of them have the same node ID only until one fails or
     /// stops.
     owners: BTreeSet<(Text, u64)>,
+    /// The datacenter IDs of the servers that are alive and have one, by key.
+    servers: BTreeMap<u64, Text>,
     changed: bool,
 }
 
@@ -68,6 +70,7 @@ impl Default for MemberTable {
             failed: 0,
             members: Members::new(),
             owners: BTreeSet::new(),
+            servers: BTreeMap::new(),
             changed: false,
         }
     }
@@ -104,6 +107,11 @@ impl MemberTable {
         self.failed
     }
 
+    /// Returns the servers that are alive and have a datacenter ID, each with this ID.
+    pub fn living_servers(&self) -> impl Iterator<Item = (&Entry, &Text)> {
+        self.servers.iter().filter_map(|(key, id)| Some((self.get(*key)?, id)))
+    }
+
     /// Returns whether [`MemberTable::members`] has changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
@@ -120,6 +128,10 @@ impl MemberTable {
         if let Some(id) = entry.node_id().filter(|_| entry.state.is_present()) {
             self.owners.insert((id, entry.id.key));
         }
+        let server = entry.record.as_ref().filter(|it| entry.state == State::Alive && is_server(&it.tags));
+        if let Some(id) = server.and_then(|it| it.tags.get(DATACENTER_ID)).filter(|id| !id.is_empty()) {
+            self.servers.insert(entry.id.key, id.clone());
+        }
         self.publish(old.as_ref(), Some(&entry));
     }
 
@@ -134,6 +146,7 @@ impl MemberTable {
         self.present -= usize::from(old.state.is_present());
         self.failed -= usize::from(old.state == State::Failed);
         self.bucket_digests[bucket(old.id.key)] ^= old.digest();
+        self.servers.remove(&old.id.key);
         if let Some(id) = old.node_id() {
             self.owners.remove(&(id, old.id.key));
         }

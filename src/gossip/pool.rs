@@ -147,6 +147,14 @@ impl Pool {
         self.request(|reply| Request::SetTags { tags, reply }).await
     }
 
+    /// Sets the ID of this member's datacenter. Pools whose living servers have different IDs refuse each other.
+    ///
+    /// # Errors
+    /// If the tags of a server become too large.
+    pub async fn set_datacenter_id(&self, id: Option<uuid::Uuid>) -> Result<Result<(), TooLarge>, PoolEnded> {
+        self.request(|reply| Request::SetDatacenterId { id, reply }).await
+    }
+
     /// Runs a keyring operation on every member, or with `local_only` on this one, and returns the results.
     ///
     /// # Errors

@@ -40,7 +40,8 @@ pub enum Kind {
     Wan,
 }
 
-/// Name of the tag with the ID of a server's datacenter. Only members of a [`Kind::Wan`] pool have it.
+/// Name of the tag with the ID of a server's datacenter. In a [`Kind::Lan`] pool, it is empty while the server has
+/// no data, and servers of earlier versions lack it.
 pub const DATACENTER_ID: &str = "dc_id";
 
 /// State of a pool that was saved by the previous run of this agent.

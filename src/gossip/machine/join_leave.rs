@@ -35,6 +35,8 @@ pub(super) struct LocalState {
     pub contacts: Contacts,
     /// Whether the last member that was asked has accepted this node.
     pub is_admitted: bool,
+    /// ID of the datacenter of this client agent. Empty if it knows none, and on a server.
+    pub datacenter_id: Text,
     /// Short forms of this node's last identities before its current one.
     pub former_identities: VecDeque<u32>,
     /// The current second, and the number of announcements sent in it.
@@ -82,6 +84,7 @@ impl LocalState {
             next_comparison: now,
             contacts: Contacts::new(settings),
             is_admitted: false,
+            datacenter_id: Text::default(),
             former_identities: VecDeque::new(),
             announcements: (0, 0),
             last_conflict_sent: None,

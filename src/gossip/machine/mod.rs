@@ -3,6 +3,7 @@
 
 mod admission;
 mod congestion;
+mod datacenter_id;
 mod events;
 mod health;
 mod identity_renewal;

@@ -105,9 +105,10 @@ impl Machine {
     pub(super) fn request_sync(&mut self, to: SocketAddr, purpose: Purpose, now: Instant) -> bool {
         let join = matches!(purpose, Purpose::Join { .. } | Purpose::RepeatedJoin { .. });
         let at = self.age(now);
-        let Some(me) = self.table.get(self.me().key).map(|entry| entry.row(at)) else {
+        let Some(mut me) = self.table.get(self.me().key).map(|entry| entry.row(at)) else {
             return false;
         };
+        self.add_datacenter_id(&mut me);
         // A node that is alone has nothing to compare.
         let sums = if self.table.len() > 1 { self.table.bucket_digests() } else { Vec::new() };
         let request = Request::Sync { me, join, clock: self.recent_events.clock(), sums };
@@ -189,12 +190,14 @@ impl Machine {
 
     fn handle_request(&mut self, from: SocketAddr, request: Request, now: Instant) -> Option<Reply> {
         match request {
-            Request::Sync { me: row, join, clock, sums } => {
+            Request::Sync { me: mut row, join, clock, sums } => {
                 // This is usual while servers start, so it is not logged.
                 if let Err(text) = self.check_datacenter() {
                     return Some(Reply::Refused(text));
                 }
-                if let Some(text) = self.join_refusal(&row, now) {
+                if let Some(text) =
+                    self.datacenter_refusal(&mut row, now).or_else(|| self.join_refusal(&row, now))
+                {
                     self.counters.rejected_members.add(1);
                     let at = self.age(now);
                     if at >= self.local.next_refusal_log {

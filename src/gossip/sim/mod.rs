@@ -4,6 +4,8 @@
 //! `LICTOR_GOSSIP_NODES` sets the number of members in scenarios that support it.
 
 #[cfg(test)]
+mod datacenter_id;
+#[cfg(test)]
 mod dissemination;
 #[cfg(test)]
 mod fuzz;
