@@ -22,7 +22,9 @@ use super::{
 };
 use lictor_api::http::{self, AgentEvent};
 use lictor_catalog::{Coordinate, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration};
-use lictor_cluster::{COMPATIBLE_VERSION, Cluster, Identity, local::Registrations, now};
+use lictor_cluster::{
+    COMPATIBLE_VERSION, Cluster, Identity, local::Registrations, now, stored_datacenter_id,
+};
 use lictor_gossip::{
     self as gossip, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, UserEvent,
 };
@@ -83,6 +85,11 @@ pub fn start(
     let mut settings =
         settings.pool.of_lan(&identity, settings.reloadable.http.coordinates, settings.encryption.clone());
     settings.journal = data_dir.map(|folder| folder.join("serf/local.snapshot"));
+    if identity.server {
+        // Other agents must not take a restarting server for one without data.
+        let id = data_dir.and_then(stored_datacenter_id).map(|id| id.to_string());
+        settings.node.tags.insert(gossip::DATACENTER_ID.into(), id.unwrap_or_default().into());
+    }
     let (pool, task) = Pool::start(settings, stop)
         .map_err(|error| explain_start_error(&error, "-bind, -serf-lan-bind or -serf-lan-port"))?;
     let membership = Membership {
@@ -183,6 +190,7 @@ pub async fn run_gossip(
     let rest = async {
         tokio::join!(
             membership.announce_leader(&cluster),
+            membership.announce_datacenter(&cluster),
             membership.join(&settings.joining, &cluster, &stop),
             membership.send_coordinates(&cluster, &http_settings, settings.coordinate_interval),
             membership.process_events(&cluster, &registrations),
@@ -216,10 +224,9 @@ impl Membership {
             tracing::error!(error = "agent: max join LAN retry exhausted, exiting", "Retry join failed");
             return self.join_failed.cancel();
         }
-        let is_server = |member: &Arc<gossip::Member>| member.status == Status::Alive && member.is_server();
         let is_lost = || match self.identity.server {
             true => cluster.leader().is_none(),
-            false => !self.pool.members().borrow().values().any(is_server),
+            false => cluster.other_live_servers().is_empty(),
         };
         self.leave_started.run_until_cancelled(joining.join_again(&self.pool, "LAN", own, is_lost)).await;
     }
@@ -237,6 +244,21 @@ impl Membership {
             name: self.identity.node_name.clone(),
             ..http::Member::default()
         })
+    }
+
+    /// Reports the ID of the datacenter to the pool, which then refuses agents with another one.
+    async fn announce_datacenter(&self, cluster: &Cluster) {
+        let mut changes = cluster.datacenter_id();
+        loop {
+            let chosen = *changes.borrow_and_update();
+            let id = cluster.raft().map_or(chosen, |raft| raft.datacenter_id());
+            if let Ok(Err(error)) = self.pool.set_datacenter_id(id).await {
+                tracing::error!(%error, "cannot announce the ID of the datacenter to other agents");
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Sends an event when this server begins to lead, and whenever a snapshot has replaced the catalog while it leads.

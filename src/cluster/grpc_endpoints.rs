@@ -24,6 +24,7 @@ impl Cluster {
         let servers =
             members.values().filter(|it| it.status == Status::Alive && it.is_server() && has_port(it));
         let mut endpoints: Vec<_> = servers
+            .filter(|member| !self.is_foreign(member))
             .map(|member| Member::from(&**member))
             .filter(|member| member.datacenter == self.identity.datacenter)
             .filter_map(|Member { name, id, address, version, .. }| {

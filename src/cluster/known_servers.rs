@@ -1,44 +1,143 @@
-//! Updates the list of servers to which this agent sends requests.
+//! Updates the list of servers to which this agent sends requests, and stores the ID of its datacenter.
 
-use std::{collections::HashSet, net::SocketAddr, sync::Arc};
+use std::{
+    collections::HashSet,
+    future::pending,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
-use super::{identity::Identity, server_member::server_members, state::Cluster};
-use lictor_gossip::{Members, Status};
+use tokio::{sync::watch, time::sleep_until};
+use uuid::Uuid;
+
+use super::{
+    clock::now,
+    server_choice::{Affiliation, ServerChoice, announced_id, is_foreign},
+    server_member::server_members,
+    state::Cluster,
+};
+use lictor_catalog::{Subscribe, Text};
+use lictor_gossip::{Member, Members, Status};
+use lictor_io::{atomic_file, task::spawn_blocking};
 use lictor_raft::rpc::Address;
+
+/// The datacenter to which this agent belongs.
+pub(super) struct OwnDatacenter {
+    id: watch::Sender<Option<Uuid>>,
+    /// `None` without a data directory.
+    file: Option<PathBuf>,
+    /// Content of the file at the start.
+    stored: Affiliation,
+}
+
+const FILE: &str = "datacenter.json";
+
+impl OwnDatacenter {
+    /// `folder` is the data directory.
+    pub fn open(folder: Option<&Path>) -> OwnDatacenter {
+        let stored = folder.map(load).unwrap_or_default();
+        OwnDatacenter { id: watch::Sender::new(None), file: folder.map(|it| it.join(FILE)), stored }
+    }
+
+    async fn save(&self, affiliation: Affiliation) {
+        let Some(file) = self.file.clone() else { return };
+        let bytes = serde_json::to_vec(&affiliation).expect("IDs can be encoded");
+        if let Ok(Err(error)) = spawn_blocking(move || atomic_file::write(&file, &bytes)).await {
+            tracing::warn!(error, "failed to store the ID of the datacenter");
+        }
+    }
+}
+
+/// Returns the datacenter ID that a server had when it stopped. It is available before the Raft log is open.
+pub fn stored_datacenter_id(folder: &Path) -> Option<Uuid> {
+    load(folder).id.filter(|_| folder.join("raft").exists())
+}
+
+/// A file that cannot be used counts as missing, because the servers have the ID.
+fn load(folder: &Path) -> Affiliation {
+    let bytes = atomic_file::read(&folder.join(FILE)).ok().flatten();
+    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
 
 /// Updates the list of other servers whenever the members change.
 pub async fn follow_servers(cluster: Arc<Cluster>) {
-    let mut members = cluster.members.clone();
+    let (mut members, own) = (cluster.members.clone(), &cluster.own_datacenter);
+    let (mut choice, mut saved) = (ServerChoice::new(own.stored, now()), own.stored);
     loop {
         let known = members.borrow_and_update().clone();
-        let servers = other_servers(&known, &cluster.identity);
-        if cluster.rpc.update(&servers, known.len()) {
-            tracing::info!(servers = servers.len(), "found a server");
-            cluster.servers_changed();
-        }
+        let mut next_update = None;
         if let Some(server) = cluster.server() {
+            choice.affiliation = Affiliation { id: server.raft().datacenter_id(), foreign_id: None };
             let members = server_members(&known, &cluster.identity.datacenter);
             let present = members.values().filter(|member| member.status != Status::Left);
             let addresses: HashSet<SocketAddr> = present.map(|member| member.address).collect();
             server.lanes.retain(|address| addresses.contains(&address));
+        } else {
+            // Servers of earlier versions send their ID only with the replica.
+            let before = choice.affiliation.id.or_else(|| cluster.replica()?.catalog().datacenter_id());
+            choice.affiliation.id = before;
+            next_update = choice.update(&known, now());
+            if let Some((old, new)) = before.zip(choice.affiliation.id).filter(|(old, new)| old != new) {
+                tracing::warn!(%old, %new, "changing to servers with another datacenter ID, because no former server is alive");
+            }
         }
-        if members.changed().await.is_err() {
-            // Gossip has ended. Keep the servers that are known.
-            return;
+        let id = choice.affiliation.id;
+        own.id.send_if_modified(|known| std::mem::replace(known, id) != id);
+        let is_confirmed = known.values().any(|it| it.status == Status::Alive && announced_id(it) == id);
+        cluster.rpc.expect_datacenter(id.filter(|_| is_confirmed));
+        let servers = cluster.other_servers(&known);
+        if cluster.rpc.update(&servers, known.len()) {
+            tracing::info!(servers = servers.len(), "found a server");
+            cluster.servers_changed();
+        }
+        if saved != choice.affiliation {
+            saved = choice.affiliation;
+            own.save(saved).await;
+        }
+        let is_due = async {
+            match (next_update, cluster.server()) {
+                (Some(at), _) => sleep_until(at.into()).await,
+                (None, Some(server)) if id.is_none() => _ = server.wait_for_datacenter_id().await,
+                (None, _) => pending().await,
+            }
+        };
+        tokio::select! {
+            // If gossip has ended, the known servers stay.
+            changed = members.changed() => if changed.is_err() { return },
+            () = is_due => {}
         }
     }
 }
 
 impl Cluster {
+    /// Reports the ID of the datacenter to which this agent belongs. `None` until it knows one.
+    pub fn datacenter_id(&self) -> watch::Receiver<Option<Uuid>> {
+        self.own_datacenter.id.subscribe()
+    }
+
     /// Returns the servers of this datacenter that are alive, except this agent.
     pub fn other_live_servers(&self) -> Vec<Address> {
-        other_servers(&self.members.borrow(), &self.identity)
+        self.other_servers(&self.members.borrow())
     }
-}
 
-/// Returns the RPC addresses of the other servers that are alive and in this datacenter.
-fn other_servers(members: &Members, own: &Identity) -> Vec<Address> {
-    let servers = members.values().filter(|it| it.status == Status::Alive && it.is_server());
-    let others = servers.filter(|it| it.tag("dc") == Some(&own.datacenter) && it.name != own.node_name);
-    others.filter_map(|it| Some(Address { name: it.name.clone(), address: it.rpc_address()? })).collect()
+    /// Returns the names of the living servers in the gossip pool that have another datacenter ID.
+    pub fn foreign_servers(&self) -> Vec<Text> {
+        let members = self.members.borrow();
+        let foreign = members.values().filter(|it| it.status == Status::Alive && self.is_foreign(it));
+        foreign.map(|it| it.name.clone()).collect()
+    }
+
+    pub(super) fn is_foreign(&self, member: &Member) -> bool {
+        member.is_server() && is_foreign(member, *self.own_datacenter.id.borrow())
+    }
+
+    /// Returns the RPC addresses of the other servers that are alive and in this datacenter.
+    fn other_servers(&self, members: &Members) -> Vec<Address> {
+        let own = &self.identity;
+        let servers = members.values().filter(|it| it.status == Status::Alive && it.is_server());
+        let others = servers.filter(|it| it.tag("dc") == Some(&own.datacenter) && it.name != own.node_name);
+        let others = others.filter(|it| !self.is_foreign(it));
+        others.filter_map(|it| Some(Address { name: it.name.clone(), address: it.rpc_address()? })).collect()
+    }
 }

@@ -33,6 +33,7 @@ mod proxy_streams;
 mod replica;
 mod router;
 mod server;
+mod server_choice;
 mod server_member;
 mod setup;
 mod sign_error;
@@ -45,10 +46,11 @@ pub use client::{ClientAgent, node_cache::NodeCache};
 pub use clock::{now, unix_nanos};
 pub use datacenters::known::{Datacenter, DatacenterError, Datacenters, RemoteServer};
 pub use identity::{COMPATIBLE_VERSION, Identity};
+pub use known_servers::stored_datacenter_id;
 pub use leader::{AclReplicationStatus, MassFailure, Suspicion};
 pub use mesh_settings::MeshSettings;
 pub use open::{ClusterTasks, ReplicaLimits};
-pub use replica::{Replica, ReplicaSettings, ReplicaState};
+pub use replica::{RETENTION_TIME, Replica, ReplicaSettings, ReplicaState};
 pub use router::{Consistency, Contact, Place, Repeat, Rules, Sender};
 pub use server::{
     Server, ServerSettings,

@@ -17,7 +17,7 @@ use super::{
     client::ClientAgent,
     datacenters::{known::Datacenters, replicas::DatacenterReplicas},
     identity::Identity,
-    known_servers::follow_servers,
+    known_servers::{OwnDatacenter, follow_servers},
     server::{Server, ServerSettings},
     setup::Setup,
     state::{Cluster, Role},
@@ -98,6 +98,7 @@ impl Cluster {
             };
             let Setup { identity, members, rpc, tokens, acls, datacenters, stop } = setup;
             let token = DnsToken::new(tokens, acls.is_some()).for_other_datacenters(raft.clone());
+            let own_datacenter = OwnDatacenter::open(folder);
             let (bytes_max, folder) = (replicas.others_bytes_max, folder.map(Path::to_path_buf));
             let others =
                 DatacenterReplicas::new(datacenters.clone(), replica, rpc.clone(), token, bytes_max, folder);
@@ -105,6 +106,7 @@ impl Cluster {
                 identity,
                 members,
                 role,
+                own_datacenter,
                 rpc: rpc.clone(),
                 servers_changed: watch::Sender::new(0),
                 ready: watch::Sender::new(raft.is_none()),

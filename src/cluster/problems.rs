@@ -25,13 +25,14 @@ pub struct Problem {
 
 const CERTIFICATE: &str = "certificate_expired";
 const DISK: &str = "disk_full";
+const FOREIGN: &str = "foreign_server";
 const MASS_FAILURE: &str = "mass_failure";
 /// A certificate of the service mesh is not renewed in time. Agents count their leaves in the same metric.
 pub const NOT_RENEWED: &str = "certificate_not_renewed";
 const REPLICA: &str = "replica_lags";
 const SERVER: &str = "server_unhealthy";
 const SECURITY: &str = "security_ignored";
-const KINDS: [&str; 6] = [CERTIFICATE, DISK, MASS_FAILURE, REPLICA, SECURITY, SERVER];
+const KINDS: [&str; 7] = [CERTIFICATE, DISK, FOREIGN, MASS_FAILURE, REPLICA, SECURITY, SERVER];
 
 /// Age from which the catalog of a server lags. Each heartbeat confirms it.
 const CATALOG_AGE_MAX: Duration = Duration::from_secs(10);
@@ -51,6 +52,10 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
     }
     if cluster.raft().is_some_and(|raft| raft.is_disk_full()) {
         problems.push(Problem::of_server(node, Fault::DiskFull));
+    }
+    for node in cluster.foreign_servers() {
+        let text = "this server has the catalog of another datacenter with the same name; stop it and delete its data directory, or run `lictor force-leave` for the servers that it replaces";
+        problems.push(Problem { kind: FOREIGN, node, text: text.into() });
     }
     let ignored = lock(&cluster.ignored_keys).join(", ");
     if !ignored.is_empty() {

@@ -9,6 +9,7 @@ use super::{
     client::ClientAgent,
     datacenters::{known::Datacenters, replicas::DatacenterReplicas},
     identity::Identity,
+    known_servers::OwnDatacenter,
     replica::Replica,
     server::Server,
     tokens::{acls::Acls, agent::AgentTokens, resolver::TokenResolver},
@@ -25,6 +26,7 @@ pub struct Cluster {
     pub(super) identity: Arc<Identity>,
     pub(super) members: watch::Receiver<Members>,
     pub(super) role: Role,
+    pub(super) own_datacenter: OwnDatacenter,
     pub(super) rpc: rpc::Client,
     /// Number of times that a server joined or the leader changed.
     pub(super) servers_changed: watch::Sender<u64>,

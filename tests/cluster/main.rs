@@ -16,6 +16,7 @@ mod durability;
 mod encryption;
 mod existing_files;
 mod explain;
+mod foreign_servers;
 mod grpc;
 mod import;
 mod members;

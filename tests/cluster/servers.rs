@@ -262,34 +262,6 @@ fn operator_can_move_the_leadership_and_remove_servers() {
 }
 
 #[test]
-fn two_datacenters_that_meet_continue_separately() {
-    let mut hosts = ["ash", "elm"].map(Host::new);
-    for host in &mut hosts {
-        host.start(&[], &["-server", "-bootstrap-expect=1"]);
-        host.wait_for_write(host.name);
-    }
-    let [ash, elm] = &hosts;
-    ash.run(&["join", &elm.address.to_string()]);
-    // Returns the ID of the other datacenter and the own one.
-    let ids = |host: &Host, other: &Host| {
-        let name = format!("{} at {}:8300 is not added", other.name, other.address);
-        host.wait_for_log(&name);
-        let log = host.log();
-        let line = log.lines().find(|line| line.contains(&name)).unwrap();
-        let (_, ids) = line.split_once("its ID is ").expect("the log contains both IDs");
-        let (other, own) = ids.split_once(", here ").expect("the log contains both IDs");
-        [other, own].map(|id| id[..36].to_string())
-    };
-    let ([elm_id, ash_id], found) = (ids(ash, elm), ids(elm, ash));
-    assert_eq!(found, [ash_id, elm_id], "both servers report the same IDs");
-    for host in &hosts {
-        assert!(host.put("after"), "{}", host.log());
-        assert_eq!(host.get("/v1/kv/?keys"), json!(["after", host.name]));
-        assert_eq!(host.wait_for_voters(&[host.name]), host.name);
-    }
-}
-
-#[test]
 fn servers_that_all_have_new_addresses_find_each_other() {
     let mut hosts = three_servers();
     hosts[0].wait_for_write("a");

@@ -325,7 +325,10 @@ impl MemberReconciler {
             return None;
         }
         if let Some(member) = self.members.get(key) {
-            let member = Member::from(&**member);
+            // A server with another catalog does not keep its node in this one current.
+            let is_foreign = crate::server_choice::is_foreign(member, catalog.datacenter_id());
+            let status = if is_foreign { gossip::Status::Left } else { member.status };
+            let member = Member { status, ..Member::from(&**member) };
             // A living member with the ID of this server is its former name.
             let is_former =
                 member.status == gossip::Status::Alive && member.id.is_some() && member.id == self.own.id;

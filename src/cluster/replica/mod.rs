@@ -29,6 +29,7 @@ mod source;
 
 pub use feed::Feed;
 pub use follower::{Replica, ReplicaState, Settings as ReplicaSettings};
+pub use retention::RETENTION_TIME;
 pub use selection::{Action, Observed, Selection};
 pub use source::Source;
 

@@ -87,6 +87,8 @@ struct Shared {
     problem: ArcSwapOption<String>,
     /// Identity of this server, which each request contains.
     identity: ArcSwapOption<ServerIdentity>,
+    /// See [`Client::expect_datacenter`].
+    expected_datacenter: ArcSwapOption<uuid::Uuid>,
     servers: Mutex<Servers>,
     connections: Mutex<HashMap<SocketAddr, Arc<ServerConnection>>>,
     tasks: Tasks,
@@ -126,7 +128,17 @@ impl Client {
         let (identity, connections, counters) = (ArcSwapOption::empty(), Mutex::default(), Arc::default());
         let connector = Connector { local_address: settings.local_address, tls: settings.tls.clone() };
         let problem = ArcSwapOption::empty();
-        let shared = Shared { settings, connector, problem, identity, servers, connections, tasks, counters };
+        let shared = Shared {
+            settings,
+            connector,
+            problem,
+            identity,
+            expected_datacenter: ArcSwapOption::empty(),
+            servers,
+            connections,
+            tasks,
+            counters,
+        };
         Client { shared: Arc::new(shared), target: None, prefers_leader: false }
     }
 
@@ -145,6 +157,12 @@ impl Client {
 
     pub fn identity(&self) -> Option<Arc<ServerIdentity>> {
         self.shared.identity.load_full()
+    }
+
+    /// Sets the ID of the datacenter whose servers may send a replica. The list of servers alone does not ensure this,
+    /// because gossip reports the ID of a server late, and not at all for earlier versions.
+    pub fn expect_datacenter(&self, id: Option<uuid::Uuid>) {
+        self.shared.expected_datacenter.store(id.map(Arc::new));
     }
 
     /// Replaces the list of servers. `members` is the number of agents in the datacenter. Returns whether a server was
@@ -259,7 +277,12 @@ impl Client {
                 avoided.iter().copied().filter(|server| self.shared.servers().contains(*server));
             while let Some(server) = self.server_except(&tried).or_else(|| avoided.next()) {
                 let open = ReplicaStream::open(self.connector(), server, &request);
-                match timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut)) {
+                let opened = timeout(PEER_WAIT, open).await.unwrap_or(Err(CallError::TimedOut));
+                let expected = self.shared.expected_datacenter.load().as_deref().copied();
+                match opened {
+                    Ok(stream) if stream.datacenter_id().zip(expected).is_some_and(|(id, own)| id != own) => {
+                        last = CallError::Refused(format!("the server {server} has another datacenter ID"));
+                    }
                     Ok(stream) => {
                         self.shared.report(None);
                         return Ok(stream);
