@@ -44,6 +44,9 @@ pub(super) struct Content {
     /// Seconds since 1970 at which the token expires.
     #[serde(default)]
     pub token_expires_secs: Option<i64>,
+    /// ID of the datacenter that has sent the value.
+    #[serde(default)]
+    pub datacenter_id: Option<uuid::Uuid>,
 }
 
 /// What a request gets.
@@ -243,7 +246,9 @@ impl Feed {
             (self.index, self.changed_at) = (now.index, now.instant);
         }
         let leaf = former.and_then(|former| former.leaf);
-        self.content = Some(Content { value, leaf, token_expires_secs: update.token_expires_secs });
+        let datacenter_id = update.origin.map(|origin| origin.datacenter_id);
+        self.content =
+            Some(Content { value, leaf, token_expires_secs: update.token_expires_secs, datacenter_id });
         (self.contact, self.known, self.failures) = (Contact::Confirmed, Some(update.known), 0);
         self.fetch_at = now.instant + pause;
         if self.kind == Kind::Leaf {
@@ -321,8 +326,8 @@ impl Feed {
     }
 
     /// Returns a value that changes whenever the file of this feed must be written.
-    pub fn version(&self) -> Option<(u64, Option<i64>)> {
-        self.content().map(|content| (self.index, content.token_expires_secs))
+    pub fn version(&self) -> Option<(u64, Option<i64>, Option<uuid::Uuid>)> {
+        self.content().map(|content| (self.index, content.token_expires_secs, content.datacenter_id))
     }
 
     /// Returns a value that changes when a refresh ends, and when a server is reached or lost.

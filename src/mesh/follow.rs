@@ -11,6 +11,7 @@ use tokio::{
 use super::{
     Kind, Mesh, MeshError, Source, Subject, Update,
     feed::{FETCH_LIMIT, Feed, Now, Step},
+    former::FormerData,
     table::{FeedKey, SharedFeed},
 };
 use lictor_catalog::Secret;
@@ -70,6 +71,7 @@ impl Follower {
         let Follower { source, key: FeedKey { subject, .. }, token, .. } = &self;
         let too_late = || MeshError::Unavailable("no server has responded in time".into());
         let mut changes = self.feed.subscribe();
+        let mut former = FormerData::new(&self.mesh, &**source, subject, &self.feed);
         loop {
             let interrupted = async { drop(changes.wait_for(Feed::is_interrupted).await) };
             match self.apply(Feed::next) {
@@ -80,11 +82,11 @@ impl Follower {
                 },
                 Step::Fetch => {
                     let result = timeout(FETCH_LIMIT, source.fetch(subject, token, None)).await;
-                    self.fetched(result.unwrap_or_else(|_| Err(too_late())));
+                    self.fetched(former.protect(result.unwrap_or_else(|_| Err(too_late()))).await);
                 }
                 Step::Follow { known, limit } => tokio::select! {
                     result = timeout(limit, source.fetch(subject, token, Some(known))) => match result {
-                        Ok(result) => self.fetched(result),
+                        Ok(result) => self.fetched(former.protect(result).await),
                         Err(_) => self.apply(|feed, _| feed.timed_out()),
                     },
                     () = interrupted => {}

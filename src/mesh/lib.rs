@@ -18,6 +18,7 @@
 mod error;
 mod feed;
 mod follow;
+mod former;
 mod known;
 mod leaf;
 mod prefetch;
@@ -44,7 +45,7 @@ pub(crate) use proxy::{ProxyData, Routes};
 pub(crate) use reader::Reader;
 pub use serve::{allows_by_default, serve};
 pub use servers::{Servers, UPDATE_PATH, requested};
-pub use source::{Known, Source, Update};
+pub use source::{Known, Origin, Source, Update};
 pub use state::{Mesh, Wait};
 pub use subject::{Kind, Subject};
 pub use upstream::{Upstream, UpstreamTarget};

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     proxy::{ProxyData, Routes, require, scope_of},
-    source::{Known, Update},
+    source::{Known, Origin, Update},
     subject::{Kind, Subject},
     table::short_digest,
     value::{ChainSplit, ChainTarget, Endpoint, Value},
@@ -74,7 +74,14 @@ pub fn serve<'a>(
                 if is_changed || Instant::now() >= deadline {
                     let token_expires_secs = expires_at.map(|nanos| (nanos / 1_000_000_000) as i64);
                     let value = is_changed.then_some(value);
-                    return Ok(Update { known: current, value, token_expires_secs, is_missing: false });
+                    let origin = Origin::of(catalog);
+                    return Ok(Update {
+                        known: current,
+                        value,
+                        token_expires_secs,
+                        is_missing: false,
+                        origin,
+                    });
                 }
                 if topics(cluster, catalog, subject, &rights) != topics_before {
                     continue;

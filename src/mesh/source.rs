@@ -1,9 +1,10 @@
 //! The requests of an agent to the servers, and their results.
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::{error::MeshError, leaf::Leaf, subject::Subject, value::Value};
-use lictor_catalog::{Secret, Text};
+use lictor_catalog::{Catalog, Secret, Text};
 use lictor_raft::rpc::Pending;
 
 /// The servers. Tests have simulated ones.
@@ -42,6 +43,23 @@ pub struct Update {
     pub token_expires_secs: Option<i64>,
     /// Whether the catalog does not have the requested proxy.
     pub is_missing: bool,
+    /// `None` for a prepared query, and if the server has an earlier version.
+    pub origin: Option<Origin>,
+}
+
+/// The catalog from which a value was read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Origin {
+    pub datacenter_id: Uuid,
+    /// Whether a snapshot was ever restored to it.
+    pub is_restored: bool,
+}
+
+impl Origin {
+    pub fn of(catalog: &Catalog) -> Option<Origin> {
+        Some(Origin { datacenter_id: catalog.datacenter_id()?, is_restored: catalog.indexes().restore > 0 })
+    }
 }
 
 impl Update {

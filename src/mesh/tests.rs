@@ -40,6 +40,7 @@ struct World {
     port: u16,
     deleted_token: &'static str,
     token_expires_secs: Option<i64>,
+    origin: Origin,
 }
 
 #[derive(Clone, Default)]
@@ -85,6 +86,7 @@ impl World {
             value: Some(value),
             token_expires_secs,
             is_missing: false,
+            origin: Some(self.origin),
         })
     }
 }
@@ -374,4 +376,50 @@ async fn number_of_feeds_is_limited_and_unused_ones_are_removed() {
     advance(UNUSED_MAX).await;
     sleep(MINUTE).await;
     assert_eq!(count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn servers_that_have_lost_their_data_change_nothing_until_a_restore_or_for_ten_minutes() {
+    for (deleted_token, is_restored) in [("", true), ("", false), ("web", true), ("web", false)] {
+        let (servers, folder) = (Servers::default(), TempDir::new().unwrap());
+        let agent = servers.start_agent(Some(folder.path()), None);
+        let (leaf, _) = agent.leaf(None).await;
+        assert_eq!(agent.allows("web").await, Ok(false));
+        let datacenter_id = uuid::Uuid::from_u128(2);
+        let origin = Origin { datacenter_id, is_restored: false };
+        let new = World { allows: true, signing_key: 1, deleted_token, origin, ..World::default() };
+        servers.change(|world| *world = new).await;
+        agent.stop().await;
+        let agent = servers.start_agent(Some(folder.path()), None);
+        for pause in [Duration::ZERO, 9 * MINUTE] {
+            sleep(pause).await;
+            assert_eq!((agent.allows("web").await, agent.leaf(None).await.0), (Ok(false), leaf.clone()));
+        }
+        assert_eq!(agent.allows("other").await, Ok(true), "the agent has nothing for this token");
+        if is_restored {
+            let origin = Origin { datacenter_id, is_restored };
+            servers.change(|world| *world = World { allows: true, origin, ..World::default() }).await;
+        }
+        sleep(if is_restored { MINUTE / 10 } else { 2 * MINUTE }).await;
+        let expected =
+            if is_restored || deleted_token.is_empty() { Ok(true) } else { error("ACL not found") };
+        assert_eq!(agent.allows("web").await, expected);
+        servers.change(|world| world.deleted_token = "other").await;
+        assert_eq!(agent.allows("other").await, error("ACL not found"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn endpoints_from_before_the_loss_of_data_stay_until_the_new_catalog_has_some() {
+    let servers = Servers::default();
+    servers.change(|world| world.port = 1).await;
+    let agent = servers.start_agent(None, None);
+    for (datacenter_id, port, expected) in [(0, 1, &[1][..]), (2, 0, &[1]), (2, 5, &[5]), (2, 0, &[])] {
+        let datacenter_id = uuid::Uuid::from_u128(datacenter_id);
+        servers.change(|world| (world.origin.datacenter_id, world.port) = (datacenter_id, port)).await;
+        sleep(MINUTE).await;
+        let value = agent.read(Kind::Endpoints, "web", Wait::Cached).await.unwrap().value;
+        let Value::Endpoints(endpoints) = value else { panic!("{value:?}") };
+        assert_eq!(endpoints.iter().map(|it| it.port).collect::<Vec<_>>(), expected);
+    }
 }

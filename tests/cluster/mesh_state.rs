@@ -6,7 +6,7 @@ use chrono::DateTime;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, exchange,
+    Agent, Folder, exchange,
     host::{Host, ONE_OF_THREE, addresses, leader, three_servers},
     index_in, run_cli, wait_for,
 };
@@ -290,4 +290,36 @@ fn secondary_datacenter_has_the_intentions_and_reaches_the_primary_one() {
     north.kill();
     register_native(&south, "disk-2", "10.0.0.2");
     wait_for_endpoints(json!([["10.0.0.2"], ["192.0.2.1"]]));
+}
+
+#[test]
+fn leaves_and_intentions_outlast_new_servers_until_the_restore() {
+    let [mut server, mut client] = ["oak", "fir"].map(Host::new);
+    server.start(&[], ALONE);
+    client.start(&[server.address], &[]);
+    [&server, &client].iter().for_each(|host| host.wait_for_log("agent running!"));
+    create_token(&client, DB);
+    set_intention(&client, "web", "allow");
+    let domain = eventually(&client, "GET", "/v1/agent/connect/ca/roots", "")["TrustDomain"].clone();
+    let path = format!("/v1/agent/connect/ca/leaf/db?token={DB}");
+    let leaf = eventually(&client, "GET", &path, "")["SerialNumber"].clone();
+    wait_for_verdict(&client, &domain, "web", true);
+    let (_, archive) = server.request_bytes("GET", "/v1/snapshot", b"");
+
+    server.kill();
+    server.data = Folder::new();
+    server.start(&[], ALONE);
+    client.wait_for_log("changing to servers with another datacenter ID");
+    // The agent has nothing for this service, so the new servers sign its leaf.
+    eventually(&client, "GET", "/v1/agent/connect/ca/leaf/new", "");
+    client.wait_for_log("the mesh keeps its data: kind=leaf");
+    client.wait_for_log("the mesh keeps its data: kind=intentions");
+    assert_eq!(eventually(&client, "GET", &path, "")["SerialNumber"], leaf);
+    assert_eq!(eventually(&client, "GET", "/v1/agent/connect/ca/roots", "")["TrustDomain"], domain);
+    assert!(authorize(&client, &domain, DB, "web").unwrap().0);
+
+    assert_eq!(server.request_bytes("PUT", "/v1/snapshot", &archive).0, 200);
+    set_intention(&client, "web", "deny");
+    wait_for_verdict(&client, &domain, "web", false);
+    assert_eq!(eventually(&client, "GET", &path, "")["SerialNumber"], leaf);
 }
