@@ -443,6 +443,9 @@ impl Shared {
                 settings: self.settings.dns.clone(),
                 primary: published.primary.clone(),
                 listeners: self.addresses.dns.iter().map(SocketAddr::ip).collect(),
+                is_durable: self.data_dir.is_some(),
+                former_zone_expiry: Default::default(),
+                secondary_serial: Default::default(),
             };
             spawn_until(tasks, stop, marker.run());
         }

@@ -2,16 +2,28 @@
 //!
 //! The leader marks a version when the content of the zone has changed, and notifies the secondary DNS servers. A
 //! follower asks for a mark if it lacks the catalog of the last one.
+//!
+//! The leader also asks the secondaries for their serial. A newer one means that the servers have lost marks, and any
+//! serial before the first mark means that they have lost all data.
 
-use std::{future::pending, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
 use lictor_catalog::{
     Command, ReadRules, Subscribe, Table, TokenError, Topic, Watcher, ZoneSettings, ZoneWrite,
+    is_newer_serial,
 };
-use lictor_cluster::{Cluster, Sender, Server, TokenScope, unix_nanos};
+use lictor_cluster::{Cluster, RETENTION_TIME, Sender, Server, TokenScope, unix_nanos};
 use lictor_dns::{self as dns, Notifier, Primary};
 use lictor_io::task::spawn_blocking;
 use lictor_raft::Leadership;
@@ -24,6 +36,12 @@ pub struct Marker {
     pub primary: Arc<Primary>,
     /// The addresses of the DNS listeners.
     pub listeners: Vec<IpAddr>,
+    /// Whether the catalog is stored. If not, its loss is no accident.
+    pub is_durable: bool,
+    /// The time until which the secondaries keep the zone from before a loss of data. Empty at the start.
+    pub former_zone_expiry: OnceLock<Instant>,
+    /// The newest serial of a secondary when they were last asked. `None` at the start.
+    pub secondary_serial: watch::Sender<Option<u32>>,
 }
 
 /// Shortest time between two marks, so that serials do not run ahead of the clock. Changes of the settings and of the
@@ -33,6 +51,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_PAUSE: Duration = Duration::from_secs(5);
 /// Number of intervals without any version after which a follower warns.
 const INTERVALS_UNTIL_WARNING: u32 = 10;
+/// Interval at which the leader asks the secondary DNS servers for their serial.
+const PROBE_INTERVAL: Duration = Duration::from_secs(20);
+
+const FORMER_ZONE: &str = "the servers have lost their data, so the secondaries keep their zone for 10 minutes, or until a snapshot is restored";
 
 impl Marker {
     pub async fn run(mut self) {
@@ -43,7 +65,9 @@ impl Marker {
             let current = *leadership.borrow_and_update();
             let work = async {
                 match current {
-                    Leadership::Leads { term } => self.lead(term).await,
+                    Leadership::Leads { term } => {
+                        tokio::join!(self.lead(term), self.probe_regularly());
+                    }
                     Leadership::Follows { .. } => self.follow().await,
                     Leadership::None => pending().await,
                 }
@@ -76,7 +100,7 @@ impl Marker {
             let settings = self.settings.load_full();
             let wanted = self.zone_settings(&settings).await;
             let zone = wanted.clone().unwrap_or_default().map(Arc::new);
-            let must_check = zone.is_none() || zone != checked;
+            let must_check = zone.is_none() || zone != checked || self.newer_serial().is_some();
             let result = if must_check { self.update(term, zone.clone()).await } else { Ok(()) };
             checked = zone.filter(|_| result.is_ok());
             let error = wanted.err().or(result.err());
@@ -94,6 +118,41 @@ impl Marker {
                 checked = None;
             }
         }
+    }
+
+    async fn probe_regularly(&self) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            self.probe().await;
+        }
+    }
+
+    async fn probe(&self) -> Option<u32> {
+        let serial = dns::serial_of_secondaries(&self.settings.load_full(), &self.listeners).await;
+        self.secondary_serial.send_replace(serial);
+        serial
+    }
+
+    /// Returns the serial of a secondary DNS server that would ignore the last version.
+    fn newer_serial(&self) -> Option<u32> {
+        let own = self.server.raft().catalog().zone_serial();
+        self.secondary_serial.borrow().filter(|serial| own.is_none_or(|own| is_newer_serial(*serial, own)))
+    }
+
+    /// Asks the secondaries for their serial, before a mark that follows no other.
+    ///
+    /// # Errors
+    /// If they must keep their zone, as client agents keep their former replica.
+    async fn prepare_first_mark(&self) -> Result<(), String> {
+        let is_new = || {
+            let catalog = self.server.raft().catalog();
+            self.is_durable && !catalog.has_had_zone() && catalog.indexes().restore == 0
+        };
+        let is_kept = || self.former_zone_expiry.get().is_some_and(|at| Instant::now() < *at) && is_new();
+        if !is_kept() && self.probe().await.is_some() && is_new() {
+            self.former_zone_expiry.get_or_init(|| Instant::now() + RETENTION_TIME);
+        }
+        if is_kept() { Err(FORMER_ZONE.into()) } else { Ok(()) }
     }
 
     /// Returns the settings for the next mark. `None` if this server has no transfers.
@@ -128,7 +187,14 @@ impl Marker {
                 ZoneWrite::Stop
             }
             Some(settings) => {
-                let last = catalog.zone_version().filter(|last| last.settings == settings).cloned();
+                if catalog.zone_serial().is_none() {
+                    self.prepare_first_mark().await?;
+                }
+                let newer = self.newer_serial();
+                let last = catalog
+                    .zone_version()
+                    .filter(|last| last.settings == settings && newer.is_none())
+                    .cloned();
                 if let Some(last) = last.filter(|_| !catalog.is_zone_mark_requested()) {
                     let primary = self.primary.clone();
                     let has_changed = spawn_blocking(move || primary.has_changed(&last, &catalog)).await;
@@ -136,7 +202,12 @@ impl Marker {
                         return Ok(());
                     }
                 }
-                ZoneWrite::Mark { unix_secs: unix_nanos().unwrap_or(0) / 1_000_000_000, settings }
+                let now_secs = unix_nanos().unwrap_or(0) / 1_000_000_000;
+                let ahead = newer.filter(|serial| !is_newer_serial(now_secs as u32, *serial));
+                ZoneWrite::Mark {
+                    unix_secs: ahead.map_or(now_secs, |serial| u64::from(serial) + 1),
+                    settings,
+                }
             }
         };
         let reply = self.server.raft().propose_in(term, Command::Zone(write)).await;

@@ -67,7 +67,10 @@ pub use stats::history::{
 pub use stats::{Counters, QueryKind, QueryTransport, query_stats::QueryCount};
 #[cfg(any(test, feature = "fuzz"))]
 pub use transfer::fuzz as transfer_fuzz;
-pub use transfer::{key::TsigKey, notify::Notifier, primary::Primary, settings::TransferSettings};
+pub use transfer::{
+    key::TsigKey, notify::Notifier, primary::Primary, probe::serial_of_secondaries,
+    settings::TransferSettings,
+};
 pub use zones::{LoadEvent as ZoneLoadEvent, StaticZones, ZoneFiles, display_name, parse_origin};
 #[cfg(any(test, feature = "fuzz"))]
 pub use {recursor::fuzz as recursor_fuzz, sign::fuzz as sign_fuzz, zones::fuzz as zone_fuzz};

@@ -54,6 +54,7 @@ impl Recovery {
     ///
     /// Other servers may have confirmed writes that this one lacks. So the index of the catalog is raised above theirs:
     /// clients that have seen a higher index, and replicas on client agents, then notice that the catalog was replaced.
+    /// The DNS zone gets a new serial for the same reason.
     ///
     /// # Errors
     /// If the log cannot be written.
@@ -68,7 +69,9 @@ impl Recovery {
             log.save_vote(&Vote::new(term, id)).await.map_err(|error| error.to_string())?;
             let peers = BTreeMap::from([(id, VersionedPeer::from(own))]);
             let voters = Membership::new(vec![[id].into()], peers);
-            let commands = raised_index(&self.catalog).map(|command| EntryPayload::Normal(vec![command]));
+            let zone = self.catalog.zone_restart(chrono::Utc::now().timestamp().unsigned_abs());
+            let commands = raised_index(&self.catalog).chain(zone.into_iter().map(Command::Zone));
+            let commands = commands.map(|command| EntryPayload::Normal(vec![command]));
             let leader = CommittedLeaderId::new(term, id);
             for (payload, index) in
                 [EntryPayload::Membership(voters)].into_iter().chain(commands).zip(last_index + 1..)

@@ -7,6 +7,7 @@ use std::{
     env, fs,
     net::{SocketAddr, UdpSocket},
     path::Path,
+    process::Command,
 };
 
 use hickory_proto::{
@@ -19,9 +20,11 @@ use hickory_proto::{
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, ExampleCluster, Folder, LICTOR, examples, fresh_address,
+    Agent, ExampleCluster, Folder, LICTOR,
+    clock::Clock,
+    examples, fresh_address,
     host::{Host, NAMES, ONE_OF_THREE, addresses, leader, time_until},
-    piped, require, run, wait_for,
+    piped, require, run, run_with_input, wait_for,
 };
 use programs::{Program, SECRET, free_local_address, primary_config, secondary_addresses, serial, transfer};
 
@@ -234,7 +237,77 @@ fn secondaries_equal_all_servers_after_faults_and_follow_a_rebuilt_cluster() {
     hosts[1].start(&[], &["-server", "-bootstrap-expect=1", &file]);
     hosts[1].wait_for_write("ready");
     create_token(&hosts[1]);
-    assert!(!compare(&hosts).iter().any(|record| record.starts_with("web.")));
+    hosts[1].wait_for_log("so the secondaries keep their zone");
+    assert_eq!(transfer(hosts[1].dns(), ZONE, &["-y", &key()]), BTreeSet::new());
+    secondaries.iter().for_each(|it| it.wait_for_records("round-4.service.consul.", A, 1));
+    assert_eq!(hosts[1].request_bytes("PUT", "/v1/snapshot", &archive).0, 200);
+    let has_name = |zone: &BTreeSet<String>, name| zone.iter().any(|record| record.starts_with(name));
+    let zone = compare(&hosts);
+    assert!(has_name(&zone, "web.") && !has_name(&zone, "round-4."), "{zone:#?}");
+}
+
+#[test]
+fn secondaries_follow_a_server_that_has_lost_their_serial() {
+    require!("named", "knotd", "nsd", "dig");
+    const ZONE: &str = "consul.";
+    let (folder, listeners, mut host) = (Folder::new(), secondary_addresses(), Host::unsecured("oak"));
+    let Some(clock) = Clock::of(&mut host) else { return };
+    let file = |notified: &[SocketAddr]| {
+        folder.write("a.hcl", &primary_config(&folder, "domain", notified));
+        format!("-config-file={}", folder.join("a.hcl").display())
+    };
+    let start = |host: &mut Host, notified: &[SocketAddr]| {
+        host.start(&[], &["-server", "-bootstrap-expect=1", &file(notified)]);
+        host.wait_for_write("ready");
+    };
+    // The clock stays within the tolerance of TSIG.
+    clock.set_offset_secs(280);
+    start(&mut host, &listeners);
+    let secondaries = Program::secondaries(ZONE, &[host.address], listeners);
+    let compare = |host: &Host, name: &str| {
+        write(host, instance(1, name, "", "passing"));
+        secondaries.iter().for_each(|it| it.wait_for_records(&format!("{name}.service.{ZONE}"), A, 1));
+    };
+    compare(&host, "first");
+    let ((_, archive), copy) = (host.request_bytes("GET", "/v1/snapshot", b""), Folder::new());
+    host.kill();
+    run(piped("cp").arg("-aT").arg(&*host.data).arg(&*copy)).success();
+    start(&mut host, &listeners);
+    compare(&host, "lost");
+    let lost = serial(host.dns(), ZONE).unwrap();
+    host.kill();
+
+    // The server cannot ask the secondaries here.
+    let rises = |host: &Host| {
+        let is_higher = || serial(host.dns(), ZONE).filter(|serial| *serial > lost);
+        wait_for("a higher serial", is_higher, || host.log());
+    };
+    (host.data, host.environment) = (copy, Vec::new());
+    let mut recover = Command::new(LICTOR);
+    recover.args(["operator", "raft", "recover", &host.data.data_flag()]);
+    run_with_input(&mut recover, "dc1\n").success();
+    start(&mut host, &[]);
+    rises(&host);
+    for notified in [None, Some(0), Some(1), Some(2)] {
+        host.kill();
+        host.data = Folder::new();
+        let Some(at) = notified else {
+            start(&mut host, &[]);
+            assert_eq!(host.request_bytes("PUT", "/v1/snapshot", &archive).0, 200);
+            rises(&host);
+            continue;
+        };
+        // Each of the programs tells the server that it has the zone.
+        start(&mut host, &listeners[at..=at]);
+        host.wait_for_log("so the secondaries keep their zone");
+    }
+
+    // This snapshot has no serial.
+    let (_, empty) = host.request_bytes("GET", "/v1/snapshot", b"");
+    file(&listeners);
+    host.put_ok("/v1/agent/reload", "");
+    assert_eq!(host.request_bytes("PUT", "/v1/snapshot", &empty).0, 200);
+    compare(&host, "last");
 }
 
 /// Runs each command of the README, and compares what it prints. Queries are repeated until they have that result.
@@ -331,7 +404,8 @@ fn notified_serials(socket: &UdpSocket) -> BTreeSet<u32> {
     socket.set_nonblocking(true).unwrap();
     let (mut serials, mut buffer) = (BTreeSet::new(), [0; 512]);
     while let Ok(length) = socket.recv(&mut buffer) {
-        if let RData::SOA(soa) = &Message::from_vec(&buffer[..length]).unwrap().answers[0].data {
+        let message = Message::from_vec(&buffer[..length]).unwrap();
+        if let Some(RData::SOA(soa)) = message.answers.first().map(|record| &record.data) {
             serials.insert(soa.serial);
         }
     }

@@ -98,6 +98,8 @@ pub(crate) struct ZoneVersions {
 
 /// Maximum number of versions in memory. A secondary DNS server with an older one receives the whole zone.
 const VERSIONS_MAX: usize = 64;
+/// Number of serials that are skipped after the loss of later marks, if the clock does not give a higher serial.
+const SERIAL_GAP: u32 = 1 << 16;
 
 impl Catalog {
     /// Returns the version of the last mark. `None` if this catalog was loaded from a later snapshot.
@@ -112,6 +114,21 @@ impl Catalog {
     /// Returns the serial of the last mark. `None` if there was none, or if the leader has stopped marking.
     pub fn zone_serial(&self) -> Option<u32> {
         self.zone_versions.as_ref().filter(|it| !it.last.is_stopped).map(|it| it.last.serial)
+    }
+
+    /// Returns whether the leaders of this datacenter have ever marked a version.
+    pub fn has_had_zone(&self) -> bool {
+        self.zone_versions.is_some()
+    }
+
+    /// Returns the writes after which the leader marks a new version, with a serial above those that may have followed
+    /// this catalog. They are needed if it replaces a later one, whose versions secondary DNS servers have.
+    pub fn zone_restart(&self, unix_secs: u64) -> Vec<ZoneWrite> {
+        let Some(last) = self.zone_serial() else { return Vec::new() };
+        // No server transfers a version with these settings.
+        let gap =
+            ZoneWrite::Mark { unix_secs: last.wrapping_add(SERIAL_GAP).into(), settings: Arc::default() };
+        is_newer_serial(last, unix_secs as u32).then_some(gap).into_iter().chain([ZoneWrite::Stop]).collect()
     }
 
     /// Returns whether a server has asked for a mark since the last one.
@@ -250,6 +267,20 @@ mod tests {
         let serials = times.map(|time| mark(&mut catalog, time));
         assert_eq!(serials, [4_294_967_290, 4_294_967_291, 4_294_967_292, 4_294_967_295, 0, 10]);
         assert_eq!(catalog.index(), 0);
+    }
+
+    #[test]
+    fn serial_after_a_restart_of_the_zone_is_above_the_lost_ones() {
+        assert_eq!(Catalog::default().zone_restart(1000), []);
+        for (saved_at, expected) in [(900, 1001), (5000, 5001 + SERIAL_GAP)] {
+            let mut saved = Catalog::default();
+            mark(&mut saved, saved_at);
+            // The first one is recovered, and the second one is that of new servers after a restore.
+            for mut catalog in [saved.clone(), Catalog::default()] {
+                saved.zone_restart(1000).into_iter().for_each(|write| drop(catalog.write_zone(write)));
+                assert_eq!((catalog.zone_serial(), mark(&mut catalog, 1001)), (None, expected));
+            }
+        }
     }
 
     #[test]

@@ -4,7 +4,8 @@
 use uuid::Uuid;
 
 use super::term::Term;
-use lictor_catalog::{Catalog, Command, Restore, Row, Subscribe};
+use crate::clock::unix_nanos;
+use lictor_catalog::{Catalog, Command, Restore, Row, Subscribe, is_newer_serial};
 use lictor_raft::encoded::row_bytes;
 
 /// Size in bytes of encoded rows at which a command is complete.
@@ -23,7 +24,23 @@ pub async fn restore(term: &Term, catalog: &Catalog) -> Result<(), String> {
     if restored.is_err() && term.catalog().restoring() == Some(id) {
         give_up(term).await;
     }
+    if restored.is_ok() {
+        restart_zone(term, catalog).await;
+    }
     restored
+}
+
+/// Raises the serial of the DNS zone above that of the snapshot, unless it is there already.
+async fn restart_zone(term: &Term, snapshot: &Catalog) {
+    let serials = term.catalog().zone_serial().zip(snapshot.zone_serial());
+    if serials.is_some_and(|(own, saved)| !is_newer_serial(saved, own)) {
+        return;
+    }
+    for write in snapshot.zone_restart(unix_nanos().unwrap_or(0) / 1_000_000_000) {
+        if let Err(error) = term.propose(Command::Zone(write)).await {
+            tracing::warn!(%error, "failed to raise the serial of the DNS zone after a restore");
+        }
+    }
 }
 
 /// Cancels an incomplete restore, and frees its memory.

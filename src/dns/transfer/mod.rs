@@ -7,6 +7,7 @@
 //! query       decides what a signed query, or a query for a transfer, gets
 //! stream      the messages of one transfer
 //! notify      reports new versions to secondary DNS servers
+//! probe       asks secondary DNS servers for their serial
 //! primary     what the transfers of a server share: versions, computed contents, and limits
 //! content     all records of one version, and the difference between two versions
 //! layout      the records of one node, one service, or the apex
@@ -21,6 +22,7 @@ pub mod key;
 mod layout;
 pub mod notify;
 pub mod primary;
+pub mod probe;
 pub mod query;
 mod record;
 pub mod settings;

@@ -66,7 +66,7 @@ impl Notifier {
 }
 
 /// Returns the address from which to send, because a secondary accepts NOTIFY only from an address of its primary.
-fn source_for(listeners: &[IpAddr], secondary: IpAddr) -> IpAddr {
+pub(super) fn source_for(listeners: &[IpAddr], secondary: IpAddr) -> IpAddr {
     let any = if secondary.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let can_reach =
         |ip: &&IpAddr| ip.is_ipv4() == secondary.is_ipv4() && (secondary.is_loopback() || !ip.is_loopback());
