@@ -8,6 +8,7 @@ pub mod mutex;
 pub mod net;
 pub mod plain_text;
 pub mod rate;
+pub mod supervisor;
 pub mod task;
 pub mod telemetry;
 pub mod threads;

@@ -1,0 +1,244 @@
+//! Knows which work of an agent keeps failing. A loop that keeps something current needs a [`Job`], which only the
+//! [`Supervisor`] hands out, and tells it the result of each attempt. What has failed for [`GRACE`] is a problem of the
+//! agent, without any further code.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
+
+use chrono::{DateTime, Utc};
+use tokio::time::Instant;
+
+use crate::mutex::lock;
+
+/// The jobs of one agent. Clones share them.
+#[derive(Clone, Default)]
+pub struct Supervisor(Arc<Mutex<Vec<Weak<JobState>>>>);
+
+/// Describes work that can fail, for operators.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Work {
+    pub kind: Kind,
+    /// What does not work, such as `the zone files cannot be loaded`.
+    pub failure: &'static str,
+    /// What an operator can do.
+    pub advice: &'static str,
+}
+
+/// What it means if some work fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// The catalog does not have a registration of this agent as it is.
+    RegistrationBlocked,
+    /// DNS queries for the catalog fail, because of the token for DNS.
+    DnsTokenInvalid,
+    /// The replica of this agent is not current, although servers respond.
+    ReplicaUnusable,
+    /// This datacenter lacks changes of the primary one.
+    ReplicaLags,
+    /// A restart would lose something.
+    NotSaved,
+    /// The datacenter tolerates fewer failures of servers than it should.
+    ServerUnhealthy,
+    Other,
+}
+
+/// The handle with which one loop reports its results. Clones share it. Its failures end with the last clone.
+#[derive(Clone)]
+pub struct Job(Arc<JobState>);
+
+struct JobState {
+    work: &'static Work,
+    /// By the part of the work that fails. The key is empty if the work has no parts.
+    failing: Mutex<BTreeMap<String, Failing>>,
+}
+
+/// Why an attempt has failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cause {
+    pub text: String,
+    /// Name of the service that is affected, if there is one.
+    pub service: String,
+    /// Name of the node that has the fault, if it is not that of this agent.
+    pub node: String,
+}
+
+/// Work that has failed for long enough.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    pub work: &'static Work,
+    pub since: DateTime<Utc>,
+    /// The latest cause.
+    pub cause: Cause,
+}
+
+struct Failing {
+    failure: Failure,
+    /// Time from which the failure is a problem.
+    due: Instant,
+    /// Time of the latest attempt, if the failure counts only while attempts are repeated.
+    attempted: Option<Instant>,
+}
+
+/// Time for which work may fail before it is a problem. An election or a restart of a server takes less.
+pub const GRACE: Duration = Duration::from_secs(20);
+/// Time without a further attempt after which a failed attempt is forgotten, because it is not needed any more.
+const ATTEMPT_AGE_MAX: Duration = Duration::from_secs(35);
+
+impl Supervisor {
+    pub fn job(&self, work: &'static Work) -> Job {
+        let job = Arc::new(JobState { work, failing: Mutex::default() });
+        let mut jobs = lock(&self.0);
+        jobs.retain(|job| job.strong_count() > 0);
+        jobs.push(Arc::downgrade(&job));
+        Job(job)
+    }
+
+    /// Takes over the jobs of a part that was started before this supervisor.
+    pub fn include(&self, part: &Supervisor) {
+        let jobs = lock(&part.0).clone();
+        lock(&self.0).extend(jobs);
+    }
+
+    /// Returns the work that has failed for [`GRACE`], and has not succeeded since.
+    pub fn failures(&self) -> Vec<Failure> {
+        let (now, mut failures) = (Instant::now(), Vec::new());
+        for job in lock(&self.0).iter().filter_map(Weak::upgrade) {
+            let failing = lock(&job.failing);
+            let is_due = |it: &&Failing| !it.is_over(now) && it.due <= it.attempted.unwrap_or(now);
+            failures.extend(failing.values().filter(is_due).map(|it| it.failure.clone()));
+        }
+        failures
+    }
+}
+
+impl Job {
+    /// Records the result of an attempt. A failure lasts until the next success.
+    pub fn report<T>(&self, result: &Result<T, impl Display>) {
+        match result {
+            Ok(_) => self.succeeded(),
+            Err(error) => self.failed(error),
+        }
+    }
+
+    pub fn succeeded(&self) {
+        lock(&self.0.failing).clear();
+    }
+
+    pub fn failed(&self, cause: impl Display) {
+        self.set([(String::new(), Cause::new(cause))].into());
+    }
+
+    /// Makes the current failures problems at once, because waiting will not end them.
+    pub fn escalate(&self) {
+        lock(&self.0.failing).values_mut().for_each(|failing| failing.due = Instant::now());
+    }
+
+    /// Sets all parts of the work that fail now. Each has its own start.
+    pub fn set(&self, parts: BTreeMap<String, Cause>) {
+        let mut failing = lock(&self.0.failing);
+        failing.retain(|part, _| parts.contains_key(part));
+        parts.into_iter().for_each(|(part, cause)| self.add(&mut failing, part, cause, None));
+    }
+
+    /// Records an attempt that may never be repeated. It is a problem only while attempts for this part keep failing.
+    pub fn attempted(&self, part: impl FnOnce() -> String, error: Option<String>) {
+        let (mut failing, now) = (lock(&self.0.failing), Instant::now());
+        failing.retain(|_, failing| !failing.is_over(now));
+        match error {
+            Some(error) => self.add(&mut failing, part(), Cause::new(error), Some(now)),
+            None if failing.is_empty() => {}
+            None => drop(failing.remove(&part())),
+        }
+    }
+
+    fn add(
+        &self,
+        all: &mut BTreeMap<String, Failing>,
+        part: String,
+        cause: Cause,
+        attempted: Option<Instant>,
+    ) {
+        let former = all.get(&part).map(|former| (former.failure.since, former.due));
+        let (since, due) = former.unwrap_or_else(|| (Utc::now(), Instant::now() + GRACE));
+        all.insert(part, Failing { failure: Failure { work: self.0.work, since, cause }, due, attempted });
+    }
+}
+
+impl Cause {
+    pub fn new(text: impl Display) -> Cause {
+        Cause { text: text.to_string(), ..Cause::default() }
+    }
+}
+
+impl Failing {
+    fn is_over(&self, now: Instant) -> bool {
+        self.attempted.is_some_and(|attempted| attempted + ATTEMPT_AGE_MAX <= now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const WORK: Work = Work { kind: Kind::Other, failure: "it fails", advice: "repair it" };
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn causes(supervisor: &Supervisor) -> Vec<String> {
+        supervisor.failures().into_iter().map(|failure| failure.cause.text).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failure_is_a_problem_after_the_grace_and_until_a_success() {
+        let supervisor = Supervisor::default();
+        let job = supervisor.job(&WORK);
+        job.failed("first");
+        advance(GRACE - SECOND).await;
+        job.failed("second");
+        assert!(causes(&supervisor).is_empty());
+        advance(SECOND).await;
+        assert_eq!(causes(&supervisor), ["second"]);
+        advance(100 * GRACE).await;
+        assert_eq!(causes(&supervisor), ["second"], "a loop that hangs stays a problem");
+        job.report(&Ok::<_, String>(()));
+        job.report(&Err::<(), _>("third"));
+        assert!(causes(&supervisor).is_empty(), "the grace starts again");
+        job.escalate();
+        assert_eq!(causes(&supervisor), ["third"]);
+        drop(job);
+        assert!(causes(&supervisor).is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_part_has_its_own_start() {
+        let supervisor = Supervisor::default();
+        let job = supervisor.job(&WORK);
+        let set = |parts: &[&str]| job.set(parts.iter().map(|it| (it.to_string(), Cause::new(it))).collect());
+        set(&["db", "web"]);
+        advance(GRACE).await;
+        set(&["mail", "web"]);
+        assert_eq!(causes(&supervisor), ["web"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn attempts_are_a_problem_only_while_they_keep_failing() {
+        let supervisor = Supervisor::default();
+        let job = supervisor.job(&WORK);
+        let attempt = |part: &str, error: Option<&str>| job.attempted(|| part.into(), error.map(Into::into));
+        attempt("sessions", Some("full"));
+        advance(GRACE).await;
+        assert!(causes(&supervisor).is_empty(), "it has failed only once");
+        attempt("sessions", Some("still full"));
+        attempt("members", None);
+        assert_eq!(causes(&supervisor), ["still full"]);
+        advance(ATTEMPT_AGE_MAX).await;
+        assert!(causes(&supervisor).is_empty());
+        attempt("sessions", Some("full again"));
+        assert!(causes(&supervisor).is_empty());
+    }
+}
