@@ -20,6 +20,9 @@ pub struct AclExport {
     pub rows: Vec<AclRow>,
     /// Why the tokens are missing, although they were requested. Otherwise empty.
     pub tokens_denied: Text,
+    /// The accessor IDs of the tokens that are missing for that reason, so that others can still be deleted. `None` from
+    /// older versions.
+    pub denied_accessors: Option<Vec<Uuid>>,
 }
 
 /// Identifies an object that is copied to other datacenters.
@@ -49,6 +52,12 @@ impl Catalog {
 }
 
 impl AclExport {
+    /// Records why the tokens of `catalog` are missing.
+    pub fn deny_tokens(&mut self, reason: Text, catalog: &Catalog) {
+        let accessors = catalog.tokens().filter(|token| !token.is_local).map(|token| token.accessor);
+        (self.tokens_denied, self.denied_accessors) = (reason, Some(accessors.collect()));
+    }
+
     /// Returns the index of the last change.
     pub fn index(&self) -> u64 {
         self.indexes.into_iter().max().unwrap_or(0)

@@ -8,6 +8,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::{ACLS, AnyRecord, Declaration, Listed, Origin, Record, RecordKey, TABLES, Table, with_type};
 use crate::{AclExport, Catalog, Text, msgpack};
@@ -24,6 +25,9 @@ pub struct Export {
     /// See [`AclExport::tokens_denied`].
     #[serde(skip)]
     pub tokens_denied: Text,
+    /// See [`AclExport::denied_accessors`].
+    #[serde(skip)]
+    pub denied_accessors: Option<Vec<Uuid>>,
 }
 
 impl Catalog {
@@ -31,7 +35,8 @@ impl Catalog {
     /// if nothing has changed since the index `since`.
     pub fn export(&self, name: &str, since: u64, hidden: Option<Table>) -> Option<Export> {
         let indexes = Export::tables(name).map(|table| self.table_index(table.table)).collect();
-        let mut export = Export { indexes, keys: vec![], records: vec![], tokens_denied: Text::default() };
+        let (keys, records, tokens_denied, denied_accessors) = Default::default();
+        let mut export = Export { indexes, keys, records, tokens_denied, denied_accessors };
         if since > 0 && export.index() == since {
             return None;
         }
@@ -98,10 +103,12 @@ impl Export {
     /// Returns what a catalog must delete in the tables with this name, starting with the last table, and what it must
     /// write. Its local records stay as they are.
     pub fn difference(&self, name: &str, catalog: &Catalog) -> (Vec<RecordKey>, Vec<AnyRecord>) {
-        let exported: HashSet<&RecordKey> = self.keys.iter().map(|(key, _)| key).collect();
+        let denied = self.denied_accessors.iter().flatten().map(|accessor| RecordKey::AclTokens(*accessor));
+        let exported: HashSet<RecordKey> =
+            self.keys.iter().map(|(key, _)| key.clone()).chain(denied).collect();
         // Tokens that could not be read have not necessarily been deleted.
-        let is_known =
-            |table: &&Declaration| table.table != Table::AclTokens || self.tokens_denied.is_empty();
+        let are_tokens_known = self.tokens_denied.is_empty() || self.denied_accessors.is_some();
+        let is_known = |table: &&Declaration| table.table != Table::AclTokens || are_tokens_known;
         let own = Export::tables(name).rev().filter(is_known).flat_map(|table| (table.records)(catalog));
         let copies =
             own.filter(|record| record.origin(catalog) == Origin::Primary).map(|record| record.key());

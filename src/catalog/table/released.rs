@@ -160,17 +160,23 @@ impl Command {
 }
 
 impl From<AclExport> for Export {
-    fn from(AclExport { indexes, objects, rows, tokens_denied }: AclExport) -> Export {
+    fn from(AclExport { indexes, objects, rows, tokens_denied, denied_accessors }: AclExport) -> Export {
         let keys = objects.into_iter().map(|(id, modified)| (id.into(), modified)).collect();
         let records = rows.into_iter().filter_map(AclRow::into_record).collect();
-        Export { indexes: indexes.into(), keys, records, tokens_denied }
+        Export { indexes: indexes.into(), keys, records, tokens_denied, denied_accessors }
     }
 }
 
 impl From<Export> for AclExport {
-    fn from(Export { indexes, keys, records, tokens_denied }: Export) -> AclExport {
+    fn from(Export { indexes, keys, records, tokens_denied, denied_accessors }: Export) -> AclExport {
         let objects = keys.iter().filter_map(|(key, modified)| Some((key.acl_id()?, *modified))).collect();
         let rows = records.into_iter().filter_map(AclRow::of).collect();
-        AclExport { indexes: indexes.try_into().unwrap_or_default(), objects, rows, tokens_denied }
+        AclExport {
+            indexes: indexes.try_into().unwrap_or_default(),
+            objects,
+            rows,
+            tokens_denied,
+            denied_accessors,
+        }
     }
 }

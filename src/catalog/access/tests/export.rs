@@ -152,6 +152,10 @@ fn tokens_are_optional() {
     assert_eq!(export.difference(&pair.copy.0).deleted, [AclId::Token(id(1))]);
     export.tokens_denied = "Permission denied".into();
     assert!(export.difference(&pair.copy.0).deleted.is_empty(), "the tokens may still exist");
+    export.deny_tokens("Permission denied".into(), &pair.primary.0);
+    assert!(export.difference(&pair.copy.0).deleted.is_empty(), "the token exists");
+    export.deny_tokens("Permission denied".into(), &Default::default());
+    assert_eq!(export.difference(&pair.copy.0).deleted, [AclId::Token(id(1))]);
 }
 
 #[test]

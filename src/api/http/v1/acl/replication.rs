@@ -58,7 +58,7 @@ pub async fn export(call: Call) -> Outcome {
         let checked = authorization.check(&Right::new(Resource::Acl, Operation::Write, ""));
         let mut export = catalog.export_acls(since, wants_tokens && checked.is_ok());
         if let (Some(export), true, Err(denied)) = (&mut export, wants_tokens, checked) {
-            export.tokens_denied = denied.to_string().as_str().into();
+            export.deny_tokens(denied.to_string().as_str().into(), catalog);
         }
         Ok(Reply::new(
             hyper::StatusCode::OK,
