@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use lictor_io::{
     file_watch::FileWatch,
     net::tls::{Certificate, Tls},
+    supervisor::{Kind, Supervisor, Work},
     task::spawn_blocking,
     telemetry::Metric,
 };
@@ -21,9 +22,16 @@ const DAY_SECS: i64 = 24 * 60 * 60;
 /// Days before the end of a certificate at which a warning is logged, and 0 for an expired certificate.
 const WARNING_DAYS: [i64; 4] = [0, 1, 7, 30];
 
+const LOAD: Work = Work {
+    kind: Kind::Other,
+    failure: "this agent cannot use its changed certificates for TLS, and would not start with them",
+    advice: "correct the files",
+};
+
 /// Loads changed certificates, and logs warnings about their end. A server passes `agent_tls`, so that
 /// its own certificate is checked.
-pub async fn watch(tls: Arc<Tls>, agent_tls: Option<AgentTls>) {
+pub async fn watch(tls: Arc<Tls>, agent_tls: Option<AgentTls>, supervisor: Supervisor) {
+    let (loads, mut in_use) = (supervisor.job(&LOAD), tls.current());
     let (mut files, mut warnings) = (FileWatch::default(), ExpiryWarnings::default());
     let mut invalid = None;
     loop {
@@ -54,12 +62,17 @@ pub async fn watch(tls: Arc<Tls>, agent_tls: Option<AgentTls>) {
                 Err(panicked.to_string())
             }
         };
+        // A reload can also bring other files.
+        if !Arc::ptr_eq(&std::mem::replace(&mut in_use, tls.current()), &in_use) {
+            loads.succeeded();
+        }
         match loaded {
             Ok(true) => {
                 tracing::info!("the certificates for TLS have changed and are used for new connections")
             }
             Ok(false) => {}
             Err(error) => {
+                loads.failed(&error);
                 tracing::error!(
                     error,
                     "the changed certificates for TLS cannot be used; the old ones stay in use"

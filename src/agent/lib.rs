@@ -49,6 +49,7 @@ use lictor_check::Runner;
 use lictor_cluster::{
     Cluster, ClusterTasks, Identity, MeshSettings, ServerSettings, Suspicion,
     local::{self, Local, Registrations},
+    problems,
 };
 use lictor_dns as dns;
 use lictor_gossip::EndReason;
@@ -177,6 +178,7 @@ impl Agent {
         tasks.spawn_boxed(local::process_check_results(registrations.clone(), results_queue, stop.clone()));
         tasks.spawn_boxed(local::run(registrations.clone(), membership.leave_started.clone(), stop.clone()));
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
+        shared.report_problems(&mut tasks, &stop);
         shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
         shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
         let rpc = listeners.rpc.map(|server| server.with_tls(agent_tls));
@@ -360,6 +362,14 @@ impl Shared {
         spawn_until(tasks, stop, record);
     }
 
+    /// Starts the task that tells the servers about the problems of this agent.
+    fn report_problems(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+        self.cluster.supervisor().include(self.membership.pool.supervisor());
+        let own = self.clone();
+        let of_mesh = move || own.mesh.problems(&own.cluster.identity().node_name, &own.registrations);
+        spawn_until(tasks, stop, problems::report(self.cluster.clone(), of_mesh));
+    }
+
     /// Starts the tasks that keep the zone files, the certificates and the networks of this host current.
     fn watch_host(
         &self,
@@ -368,9 +378,10 @@ impl Shared {
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
     ) {
-        let dns = &self.settings.dns;
-        spawn_until(tasks, stop, zones::watch(self.settings.zones.clone(), dns.clone()));
-        spawn_until(tasks, stop, certificates::watch(self.tls.clone(), identity.server.then(|| tls.clone())));
+        let (dns, supervisor) = (&self.settings.dns, self.cluster.supervisor());
+        spawn_until(tasks, stop, zones::watch(self.settings.zones.clone(), dns.clone(), supervisor.clone()));
+        let server_tls = identity.server.then(|| tls.clone());
+        spawn_until(tasks, stop, certificates::watch(self.tls.clone(), server_tls, supervisor.clone()));
         auto_encrypt::start(self, identity, tasks, stop);
         spawn_until(tasks, stop, interfaces::watch(dns.clone()));
     }

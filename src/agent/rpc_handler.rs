@@ -106,6 +106,10 @@ impl rpc::Handler for RpcHandler {
         self.server.proxy_streams().list(known)
     }
 
+    fn problems(&self, report: rpc::ProblemReport) -> Result<(), Failure> {
+        self.server.receive_problems(report)
+    }
+
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
         self.server.feed_replica(request)
     }

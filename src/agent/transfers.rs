@@ -25,7 +25,10 @@ use lictor_catalog::{
 };
 use lictor_cluster::{Cluster, RETENTION_TIME, Sender, Server, TokenScope, unix_nanos};
 use lictor_dns::{self as dns, Notifier, Primary};
-use lictor_io::task::spawn_blocking;
+use lictor_io::{
+    supervisor::{Kind, Work},
+    task::spawn_blocking,
+};
 use lictor_raft::Leadership;
 
 /// The task of one server.
@@ -55,6 +58,12 @@ const INTERVALS_UNTIL_WARNING: u32 = 10;
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 
 const FORMER_ZONE: &str = "the servers have lost their data, so the secondaries keep their zone for 10 minutes, or until a snapshot is restored";
+
+const MARK: Work = Work {
+    kind: Kind::Other,
+    failure: "secondary DNS servers receive no changes of the zone",
+    advice: "set lictor.dns.transfer on all servers, and give them a valid token for DNS",
+};
 
 impl Marker {
     pub async fn run(mut self) {
@@ -96,6 +105,7 @@ impl Marker {
         let (mut notifier, mut watcher) = (Notifier::new(self.listeners.clone()), Watcher::new(raft, topics));
         // The settings for which the last version is known to be current, and the last logged problem.
         let (mut checked, mut problem) = (None, None);
+        let job = self.cluster.supervisor().job(&MARK);
         loop {
             let settings = self.settings.load_full();
             let wanted = self.zone_settings(&settings).await;
@@ -107,6 +117,7 @@ impl Marker {
             if let Some(error) = error.as_ref().filter(|_| error != problem) {
                 tracing::warn!(error, "secondary DNS servers receive no changes of the zone");
             }
+            job.report(&error.as_ref().map_or(Ok(()), Err));
             problem = error;
             if let (Some(version), Some(transfer)) = (raft.catalog().zone_version(), &settings.transfer) {
                 notifier.report(version, transfer);
@@ -215,7 +226,7 @@ impl Marker {
     }
 
     async fn follow(&self) {
-        let mut intervals_without_version = 0_u32;
+        let (mut intervals_without_version, job) = (0_u32, self.cluster.supervisor().job(&MARK));
         loop {
             sleep(INTERVAL).await;
             let (serial, has_version) = {
@@ -227,13 +238,16 @@ impl Marker {
             }
             if has_version || self.settings.load().transfer.is_none() || self.server.lags_behind_leader() {
                 intervals_without_version = 0;
+                job.succeeded();
             } else if serial.is_some() {
+                job.failed("this server lacks the last version, and the leader marks no new one");
                 let request = Command::Zone(ZoneWrite::RequestMark);
                 if let Err(error) = self.server.propose_for(Sender::Client, request, None).await {
                     tracing::debug!(%error, "cannot ask the leader for a new version of the DNS zone");
                 }
                 sleep(REQUEST_PAUSE).await;
             } else {
+                job.failed("the leader marks no versions");
                 intervals_without_version = intervals_without_version.saturating_add(1);
                 if intervals_without_version == INTERVALS_UNTIL_WARNING {
                     tracing::warn!(

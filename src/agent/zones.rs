@@ -9,16 +9,28 @@ use arc_swap::ArcSwap;
 use tokio::{sync::Notify, time};
 
 use lictor_dns::{Settings, StaticZones, ZoneFiles, ZoneLoadEvent};
-use lictor_io::{mutex::lock, task::spawn_blocking};
+use lictor_io::{
+    mutex::lock,
+    supervisor::{Cause, Kind, Supervisor, Work},
+    task::spawn_blocking,
+};
 
 /// Interval at which the files are checked. A change is loaded by the second check that sees it, so that the
 /// file is complete.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+const LOAD: Work = Work {
+    kind: Kind::Other,
+    failure: "a zone file has errors, so DNS responses come from its last valid version or fail",
+    advice: "correct it; `lictor validate` lists all errors",
+};
+
 #[derive(Default)]
 pub struct Zones {
     pub published: Arc<ArcSwap<StaticZones>>,
     files: Mutex<ZoneFiles>,
+    /// The first error of each file. Separate from `files`, which is locked while they are read.
+    errors: Mutex<Vec<(String, String)>>,
     reloaded: Notify,
 }
 
@@ -56,6 +68,7 @@ impl Zones {
                 _ => tracing::info!("{message}"),
             }
         }
+        *lock(&self.errors) = files.errors();
         // With recursors, the built-in zones for private addresses are not needed: the recursors answer for
         // them.
         let builtin = settings.recursion.recursors.is_empty();
@@ -64,8 +77,10 @@ impl Zones {
 }
 
 /// Reloads changed zone files.
-pub async fn watch(zones: Arc<Zones>, settings: Arc<ArcSwap<Settings>>) {
+pub async fn watch(zones: Arc<Zones>, settings: Arc<ArcSwap<Settings>>, supervisor: Supervisor) {
+    let job = supervisor.job(&LOAD);
     loop {
+        job.set(lock(&zones.errors).iter().map(|(file, error)| (file.clone(), Cause::new(error))).collect());
         let none = settings.load().zones.is_empty() && settings.load().zone_files.is_empty();
         tokio::select! {
             () = zones.reloaded.notified() => continue,

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    output::{print, value_text},
+    output::{print, print_error, value_text},
 };
 use lictor_io::telemetry::escape_controls;
 
@@ -62,7 +62,8 @@ pub async fn maint(client: Client, arguments: Maint) -> Outcome {
     if enable {
         request = request.with("reason", reason);
     }
-    client.ok(request).await.context(&format!("Error {doing} {what} maintenance"))?;
+    let response = client.ok(request).await.context(&format!("Error {doing} {what} maintenance"))?;
+    response.warning.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
     let what = if service.is_empty() { "Node" } else { "Service" };
     print(format_args!("{what} maintenance is now {done}{of}"))
 }

@@ -22,13 +22,15 @@ const UNKNOWN: &str = "unknown";
 const UNSUPPORTED: &str = "unsupported";
 /// Kind of the entry for security settings that the operator ignores on purpose.
 const IGNORED: &str = "security_ignored";
+/// Kind of the entry for a replica that will soon be too large.
+const NEAR_LIMIT: &str = "replica_near_limit";
 /// Timeout of each request. An agent waits some seconds for a leader.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Problem {
-    /// Returns whether this is a fault, and not a note about missing information or a choice of the operator.
+    /// Returns whether this is a fault, and not a note: about missing information, a choice of the operator, or a limit.
     pub fn is_fault(&self) -> bool {
-        ![UNKNOWN, UNSUPPORTED, IGNORED].contains(&&*self.kind)
+        ![UNKNOWN, UNSUPPORTED, IGNORED, NEAR_LIMIT].contains(&&*self.kind)
     }
 
     /// Returns whether this says that problems could not be read, although the agent would report them.
@@ -43,7 +45,7 @@ pub async fn read(client: &Client) -> Vec<Problem> {
         read_list(client, "/v1/agent/problems", "this agent"),
         read_list(client, "/v1/operator/problems", "the servers")
     );
-    // Both lists have the problems of this agent if it is a server.
+    // Both lists can have the problems of this agent.
     let own = problems.clone();
     problems.extend(of_servers.into_iter().filter(|problem| !own.contains(problem)));
     problems

@@ -9,7 +9,7 @@ use super::{
     state::{Cluster, Role},
     write_error::WriteError,
 };
-use lictor_catalog::{Command, NodeCoordinate, Reply, RowKey, Secret, Subscribe};
+use lictor_catalog::{Command, Key, NodeCoordinate, Reply, RowKey, Secret, Subscribe};
 use lictor_io::telemetry::{Metric, ReadSummary};
 use lictor_raft::{
     publish::Published,
@@ -147,6 +147,15 @@ impl Cluster {
         match &self.role {
             Role::Server(server) => server.update_coordinate(coordinate),
             Role::Client(client) => client.update_coordinate(coordinate),
+        }
+    }
+
+    /// Leaves instances of this agent out of its own DNS responses, whatever the catalog says. `ids` replaces those of
+    /// the last call.
+    pub(crate) fn leave_out(&self, ids: BTreeSet<Key>) {
+        match &self.role {
+            Role::Server(server) => server.leave_out(ids),
+            Role::Client(client) => client.replica().leave_out(ids),
         }
     }
 

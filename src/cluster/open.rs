@@ -78,8 +78,8 @@ impl Cluster {
                 Some(_) => Datacenters::new(rpc_settings, stop.clone()),
                 None => Datacenters::of_client_agent(rpc.clone(), stop.clone()),
             });
-            let setup =
-                Setup { identity, members, rpc, tokens: AgentTokens::default(), acls, datacenters, stop };
+            let (tokens, supervisor): (AgentTokens, _) = Default::default();
+            let setup = Setup { identity, members, rpc, tokens, acls, datacenters, supervisor, stop };
             let (mut raft, mut raft_task, mut replica) = (None, None, None);
             let (resolver, role) = match server {
                 Some(settings) => {
@@ -96,7 +96,7 @@ impl Cluster {
                     )
                 }
             };
-            let Setup { identity, members, rpc, tokens, acls, datacenters, stop } = setup;
+            let Setup { identity, members, rpc, tokens, acls, datacenters, supervisor, stop } = setup;
             let token = DnsToken::new(tokens, acls.is_some()).for_other_datacenters(raft.clone());
             let own_datacenter = OwnDatacenter::open(folder);
             let (bytes_max, folder) = (replicas.others_bytes_max, folder.map(Path::to_path_buf));
@@ -112,6 +112,7 @@ impl Cluster {
                 ready: watch::Sender::new(raft.is_none()),
                 admission: Admission::new(raft.as_ref().map(Raft::leadership)),
                 resolver,
+                supervisor,
                 datacenters,
                 datacenter_replicas: Mutex::new(Some(others)),
                 is_mesh_enabled: Default::default(),
@@ -128,11 +129,11 @@ impl Cluster {
         spawn_until(tasks, stop, follow_servers(self.clone()));
         let others = lock(&self.datacenter_replicas).take();
         if let Some(others) = others {
-            tasks.spawn_boxed(others.run(stop.clone()));
+            tasks.spawn_boxed(others.run(self.supervisor.clone(), stop.clone()));
         }
         match &self.role {
             Role::Server(server) => server.start(self.ready.clone(), tasks, stop),
-            Role::Client(client) => client.start(tasks, stop),
+            Role::Client(client) => client.start(&self.supervisor, tasks, stop),
         }
     }
 

@@ -1,27 +1,22 @@
 //! Finds faults of this agent and of the servers that no health check shows. `lictor status`, the web page and the
 //! metric `lictor.problems` report them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{
-    leader::{CopyState, Fault},
+    leader::Fault,
+    server::reports::{REPORT_INTERVAL, shorten},
     state::Cluster,
 };
 use lictor_catalog::Text;
-use lictor_io::{mutex::lock, telemetry::Metric};
-
-/// A fault that needs the attention of an operator.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
-    /// One of [`KINDS`], or [`NOT_RENEWED`].
-    pub kind: &'static str,
-    /// The agent that has the fault. Empty if it concerns the datacenter.
-    pub node: Text,
-    /// What is wrong. It names no node, because a client may lack the right to read its name.
-    pub text: String,
-}
+use lictor_io::{
+    mutex::lock,
+    supervisor::{Failure, Kind},
+    telemetry::Metric,
+};
+use lictor_raft::rpc::{Problem, ProblemReport};
 
 const CERTIFICATE: &str = "certificate_expired";
 const DISK: &str = "disk_full";
@@ -32,39 +27,78 @@ pub const NOT_RENEWED: &str = "certificate_not_renewed";
 const REPLICA: &str = "replica_lags";
 const SERVER: &str = "server_unhealthy";
 const SECURITY: &str = "security_ignored";
-const KINDS: [&str; 7] = [CERTIFICATE, DISK, FOREIGN, MASS_FAILURE, REPLICA, SECURITY, SERVER];
+const BLOCKED: &str = "registration_blocked";
+const DNS_TOKEN: &str = "dns_token_invalid";
+const NEAR_LIMIT: &str = "replica_near_limit";
+const NOT_SAVED: &str = "not_saved";
+const UNUSABLE: &str = "replica_unusable";
+const OTHER: &str = "work_fails";
+const KINDS: &[&str] = &[
+    BLOCKED,
+    CERTIFICATE,
+    DISK,
+    DNS_TOKEN,
+    FOREIGN,
+    MASS_FAILURE,
+    NEAR_LIMIT,
+    NOT_SAVED,
+    OTHER,
+    REPLICA,
+    SECURITY,
+    SERVER,
+    UNUSABLE,
+];
 
+/// Share of `lictor.replica.bytes_max` from which the size of a replica is worth a note.
+const NEAR_LIMIT_PERCENT: u64 = 80;
+/// Interval at which an agent looks for changes of its problems. It sends nothing while it has none.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Age from which the catalog of a server lags. Each heartbeat confirms it.
 const CATALOG_AGE_MAX: Duration = Duration::from_secs(10);
 /// Age from which the replica of another datacenter lags. Its servers confirm it at least every 10 s.
 const REPLICA_AGE_MAX: Duration = Duration::from_secs(25);
 
+/// Returns the problems of this agent that the others learn from its reports.
+fn shared(cluster: &Cluster) -> Vec<Problem> {
+    let (node, tls) = (&cluster.identity.node_name, cluster.rpc.connector().tls.as_ref());
+    let mut problems: Vec<_> = cluster.supervisor.failures().iter().map(|it| of_failure(it, node)).collect();
+    if tls.is_some_and(|tls| tls.has_expired_certificate()) {
+        problems.push(of_certificate(node));
+    }
+    if let Some(reason) = tls.and_then(|tls| tls.enrollment_problem()) {
+        let text = format!("auto_encrypt cannot get or renew the certificate of this agent: {reason}");
+        problems.push(Problem::new(NOT_RENEWED, node, text));
+    }
+    if let Some(replica) = cluster.replica() {
+        let (state, bytes_max) = (*replica.state().borrow(), replica.bytes_max());
+        if !state.is_unusable && state.bytes >= bytes_max / 100 * NEAR_LIMIT_PERCENT {
+            let text = format!(
+                "the replica of the catalog uses more than {NEAR_LIMIT_PERCENT} % of lictor.replica.bytes_max, which is {bytes_max}; raise it in time"
+            );
+            problems.push(Problem::new(NEAR_LIMIT, node, text));
+        }
+    }
+    problems
+}
+
 /// Returns the problems of this agent. It needs no other agent for this.
 pub fn own(cluster: &Cluster) -> Vec<Problem> {
-    let node = &cluster.identity.node_name;
-    let mut problems = Vec::new();
-    if cluster.rpc.connector().tls.as_ref().is_some_and(|tls| tls.has_expired_certificate()) {
-        problems.push(Problem::of_certificate(node));
-    }
-    if let Some(reason) = cluster.rpc.connector().tls.as_ref().and_then(|tls| tls.enrollment_problem()) {
-        let text = format!("auto_encrypt cannot get or renew the certificate of this agent: {reason}");
-        problems.push(Problem { kind: NOT_RENEWED, node: node.clone(), text });
-    }
+    let (node, mut problems) = (&cluster.identity.node_name, shared(cluster));
     if cluster.raft().is_some_and(|raft| raft.is_disk_full()) {
-        problems.push(Problem::of_server(node, Fault::DiskFull));
+        problems.push(of_server(node, Fault::DiskFull));
     }
     for node in cluster.foreign_servers() {
         let text = "this server has the catalog of another datacenter with the same name; stop it and delete its data directory, or run `lictor force-leave` for the servers that it replaces";
-        problems.push(Problem { kind: FOREIGN, node, text: text.into() });
+        problems.push(Problem::new(FOREIGN, &node, text));
     }
     let ignored = lock(&cluster.ignored_keys).join(", ");
     if !ignored.is_empty() {
         let text =
             format!("these settings do not secure this agent, because of -ignore-security-key: {ignored}");
-        problems.push(Problem { kind: SECURITY, node: node.clone(), text });
+        problems.push(Problem::new(SECURITY, node, text));
     }
     let lags = own_lag(cluster).into_iter().chain(lags_of_other_datacenters(cluster));
-    problems.extend(lags.map(|text| Problem { kind: REPLICA, node: node.clone(), text }));
+    problems.extend(lags.map(|text| Problem::new(REPLICA, node, text)));
     problems
 }
 
@@ -76,39 +110,72 @@ pub fn known(cluster: &Cluster) -> Vec<Problem> {
     for other in server.raft().servers().into_iter().filter(|other| other.id != server.raft().id()) {
         let (health, node) = (health.get(&other.id), &other.peer.name);
         if health.is_some_and(|health| health.has_expired_certificate) {
-            problems.push(Problem::of_certificate(node));
+            problems.push(of_certificate(node));
         }
         let fault = health.map_or(Some(Fault::Silent), |health| health.fault);
-        problems.extend(fault.map(|fault| Problem::of_server(node, fault)));
+        problems.extend(fault.map(|fault| of_server(node, fault)));
     }
     problems.extend(server.authority_error().map(|reason| {
         let text = format!("the authority of the service mesh cannot get or renew its certificate: {reason}");
-        Problem { kind: NOT_RENEWED, node: Text::default(), text }
-    }));
-    let cause = match server.copy_of_entries() {
-        Some(CopyState::Forbidden) => Some("the primary datacenter rejects acl.tokens.replication"),
-        Some(CopyState::Failed) => {
-            Some("the leader cannot copy from the primary datacenter (its log says why)")
-        }
-        Some(CopyState::Pending | CopyState::Current) | None => None,
-    };
-    problems.extend(cause.map(|cause| {
-        let text = format!("{cause}, so intentions and config entries may be outdated");
-        Problem { kind: REPLICA, node: Text::default(), text }
+        Problem::new(NOT_RENEWED, &Text::default(), text)
     }));
     let doubted = server.unconfirmed().len();
     if doubted > 0 {
         let text = format!(
             "the leader doubts that members have failed, and DNS still returns {doubted} of them; see `lictor operator confirm-failed -list`"
         );
-        problems.push(Problem { kind: MASS_FAILURE, node: Text::default(), text });
+        problems.push(Problem::new(MASS_FAILURE, &Text::default(), text));
     }
+    add_reported(cluster, &mut problems);
     problems
 }
 
-pub(super) fn metrics(cluster: &Cluster) -> [Metric; KINDS.len()] {
+/// Adds what other agents have reported, if this is a server.
+fn add_reported(cluster: &Cluster, problems: &mut Vec<Problem>) {
+    for problem in cluster.server().map(|server| server.reported_problems()).unwrap_or_default() {
+        if problem.node != cluster.identity.node_name && !problems.contains(&problem) {
+            problems.push(problem);
+        }
+    }
+}
+
+/// Returns the problems because of which a response for the catalog may be wrong. `service` is that of the name, if it
+/// has one. A server also knows those of other agents.
+pub fn affecting(cluster: &Cluster, service: &str) -> Vec<Problem> {
+    let (node, mut problems) = (&cluster.identity.node_name, shared(cluster));
+    add_reported(cluster, &mut problems);
+    problems.retain(|problem| match &*problem.kind {
+        BLOCKED => !service.is_empty() && problem.service.eq_ignore_ascii_case(service),
+        DNS_TOKEN | UNUSABLE => problem.node == *node,
+        _ => false,
+    });
+    problems
+}
+
+/// Reports the problems of this agent to a server, so that `lictor status` shows them on every host. `further` returns
+/// those that only other crates know. Never returns.
+pub async fn report(cluster: Arc<Cluster>, further: impl Fn() -> Vec<Problem>) {
+    let (node, node_id) = (cluster.identity.node_name.clone(), cluster.identity.node_id);
+    let (mut sent, mut due) = (Vec::new(), Instant::now());
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let problems = shorten(shared(&cluster).iter().chain(&further()));
+        if problems == sent && (problems.is_empty() || Instant::now() < due) {
+            continue;
+        }
+        let report = ProblemReport { node: node.clone(), node_id, problems: problems.clone() };
+        // A server forgets a report that is not repeated, and one of an older version accepts none.
+        let _is_accepted = match cluster.server() {
+            Some(server) => server.receive_problems(report).is_ok(),
+            None => cluster.rpc.problems(&report).await.is_ok(),
+        };
+        (sent, due) = (problems, Instant::now() + REPORT_INTERVAL);
+    }
+}
+
+pub(super) fn metrics(cluster: &Cluster) -> Vec<Metric> {
     let problems = known(cluster);
-    KINDS.map(|kind| metric(kind, &problems))
+    KINDS.iter().map(|kind| metric(kind, &problems)).collect()
 }
 
 /// Returns the number of the problems of one kind.
@@ -145,22 +212,39 @@ fn lags_of_other_datacenters(cluster: &Cluster) -> impl Iterator<Item = String> 
     })
 }
 
-impl Problem {
-    fn of_certificate(node: &Text) -> Problem {
-        let text = "a TLS certificate has expired, so new connections fail; see `lictor tls cert renew`";
-        Problem { kind: CERTIFICATE, node: node.clone(), text: text.into() }
+fn of_failure(Failure { work, since, cause }: &Failure, own: &Text) -> Problem {
+    let kind = match work.kind {
+        Kind::RegistrationBlocked => BLOCKED,
+        Kind::DnsTokenInvalid => DNS_TOKEN,
+        Kind::ReplicaUnusable => UNUSABLE,
+        Kind::ReplicaLags => REPLICA,
+        Kind::NotSaved => NOT_SAVED,
+        Kind::ServerUnhealthy => SERVER,
+        Kind::Other => OTHER,
+    };
+    let what = format!("{} (since {})", work.failure, since.format("%F %T UTC"));
+    let node = if cause.node.is_empty() { own.clone() } else { cause.node.as_str().into() };
+    Problem {
+        service: cause.service.as_str().into(),
+        full_text: format!("{what}: {}; {}", cause.text, work.advice),
+        ..Problem::new(kind, &node, format!("{what}; {}", work.advice))
     }
+}
 
-    fn of_server(node: &Text, fault: Fault) -> Problem {
-        let (kind, text) = match fault {
-            Fault::DiskFull => (DISK, "the disk of this server is almost full, so it rejects writes"),
-            Fault::Lags => (REPLICA, "the log of this server lags behind that of the leader"),
-            Fault::Silent => (SERVER, "this server does not respond to the leader"),
-            Fault::NotInGossip => (SERVER, "this server responds to the leader, but not to gossip"),
-            Fault::NoContact => (SERVER, "the heartbeats of the leader reach this server late or not at all"),
-        };
-        Problem { kind, node: node.clone(), text: text.into() }
-    }
+fn of_certificate(node: &Text) -> Problem {
+    let text = "a TLS certificate has expired, so new connections fail; see `lictor tls cert renew`";
+    Problem::new(CERTIFICATE, node, text)
+}
+
+fn of_server(node: &Text, fault: Fault) -> Problem {
+    let (kind, text) = match fault {
+        Fault::DiskFull => (DISK, "the disk of this server is almost full, so it rejects writes"),
+        Fault::Lags => (REPLICA, "the log of this server lags behind that of the leader"),
+        Fault::Silent => (SERVER, "this server does not respond to the leader"),
+        Fault::NotInGossip => (SERVER, "this server responds to the leader, but not to gossip"),
+        Fault::NoContact => (SERVER, "the heartbeats of the leader reach this server late or not at all"),
+    };
+    Problem::new(kind, node, text)
 }
 
 fn lag(what: &str, age: Duration) -> String {

@@ -11,6 +11,7 @@ use super::{
     tokens::{acls::AclSettings, agent::AgentTokens},
 };
 use lictor_gossip::Members;
+use lictor_io::supervisor::Supervisor;
 use lictor_raft::rpc;
 
 /// Handles that exist before the server or the client agent does. Each part clones those that it needs.
@@ -23,6 +24,7 @@ pub struct Setup {
     /// `None` if access control is disabled.
     pub acls: Option<AclSettings>,
     pub datacenters: Arc<Datacenters>,
+    pub supervisor: Supervisor,
     /// Cancelled after all users of the cluster have stopped.
     pub stop: CancellationToken,
 }

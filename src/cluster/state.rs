@@ -15,6 +15,7 @@ use super::{
     tokens::{acls::Acls, agent::AgentTokens, resolver::TokenResolver},
 };
 use lictor_gossip::Members;
+use lictor_io::supervisor::Supervisor;
 use lictor_raft::{
     Raft,
     rpc::{self, Failure},
@@ -33,6 +34,7 @@ pub struct Cluster {
     pub(super) ready: watch::Sender<bool>,
     pub(super) admission: Admission,
     pub(super) resolver: Arc<TokenResolver>,
+    pub(super) supervisor: Supervisor,
     pub(super) datacenters: Arc<Datacenters>,
     /// Replicas of the other datacenters. `None` after the start, because a task owns them then.
     pub(super) datacenter_replicas: Mutex<Option<DatacenterReplicas>>,
@@ -85,6 +87,11 @@ impl Cluster {
     /// Returns the entry point for finding out what a token may do.
     pub fn token_resolver(&self) -> &TokenResolver {
         &self.resolver
+    }
+
+    /// Returns what knows the work of this agent that keeps failing.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     pub fn admission(&self) -> &Admission {

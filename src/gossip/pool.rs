@@ -18,7 +18,7 @@ use super::{
     },
 };
 use lictor_catalog::{Coordinate, Text};
-use lictor_io::{mutex::lock, threads::ReservedThread};
+use lictor_io::{mutex::lock, supervisor::Supervisor, threads::ReservedThread};
 
 /// Handle of a running pool. The pool keeps running if all handles are dropped.
 #[derive(Clone)]
@@ -101,6 +101,11 @@ impl Pool {
 
     pub fn counters(&self) -> &Arc<Counters> {
         &self.shared.counters
+    }
+
+    /// Returns what knows whether the members can be saved.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.shared.supervisor
     }
 
     pub fn traffic(&self) -> &Arc<Traffic> {

@@ -15,7 +15,11 @@ use super::{
     table::{FeedKey, SharedFeed},
 };
 use lictor_catalog::Secret;
-use lictor_io::{mutex::lock, task::SpawnBoxed};
+use lictor_io::{
+    mutex::lock,
+    supervisor::{self, Cause, Job, Work},
+    task::SpawnBoxed,
+};
 
 /// The task of one feed.
 struct Follower {
@@ -24,7 +28,14 @@ struct Follower {
     key: FeedKey,
     feed: SharedFeed,
     token: Secret,
+    job: Job,
 }
+
+const FOLLOW: Work = Work {
+    kind: supervisor::Kind::Other,
+    failure: "this agent cannot read roots or intentions of the service mesh, so proxies use outdated ones",
+    advice: "look at the servers, and test their port 8300",
+};
 
 /// Interval at which unused feeds are removed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -44,7 +55,8 @@ impl Mesh {
                 () = self.has_starts.notified() => {
                     for (key, feed, token) in take(&mut *lock(&self.starts)) {
                         let (mesh, source) = (self.clone(), source.clone());
-                        tasks.spawn_boxed(Follower { mesh, source, key, feed, token }.run());
+                        let job = self.supervisor.job(&FOLLOW);
+                        tasks.spawn_boxed(Follower { mesh, source, key, feed, token, job }.run());
                     }
                 }
                 Some(ended) = tasks.join_next() => {
@@ -124,6 +136,13 @@ impl Follower {
             tracing::debug!(kind, name, %error, "failed to read data of the mesh from a server");
             self.record_refusal(error);
         }
+        // Endpoints stay for days after their last use, and their datacenter may be gone.
+        let Subject { kind, name, .. } = &self.key.subject;
+        let is_in_use =
+            matches!(kind, Kind::Roots | Kind::Intentions) && self.feed.borrow().content().is_some();
+        let error = result.as_ref().err().filter(|_| is_in_use);
+        let cause = error.map(|error| Cause { service: name.to_string(), ..Cause::new(error) });
+        self.job.set(cause.into_iter().map(|cause| (String::new(), cause)).collect());
         self.apply(|feed, now| feed.fetched(result, now));
     }
 

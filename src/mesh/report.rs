@@ -7,9 +7,10 @@ use lictor_catalog::Text;
 use lictor_cluster::{
     Cluster,
     local::Registrations,
-    problems::{self, NOT_RENEWED, Problem},
+    problems::{self, NOT_RENEWED},
 };
 use lictor_io::{mutex::lock, telemetry::Metric};
+use lictor_raft::rpc::Problem;
 
 /// The end of each service's last leaf whose token was rejected, in seconds since 1970.
 #[derive(Default)]
@@ -47,7 +48,7 @@ impl StuckLeaf {
             minutes => format!("expires in {} h", minutes / 60),
         };
         let text = format!("the certificate of {service} {end} and cannot be renewed: {}", self.reason);
-        Problem { kind: NOT_RENEWED, node: node.clone(), text }
+        Problem::new(NOT_RENEWED, node, text)
     }
 }
 
@@ -57,6 +58,15 @@ impl Mesh {
     pub fn stuck_leaves(&self, registrations: &Registrations) -> Vec<StuckLeaf> {
         let services = registrations.mesh_services();
         self.stuck_leaves_of(&|name| services.iter().any(|(service, _)| service.mesh_name() == Some(name)))
+    }
+
+    /// Returns the stuck leaves as problems of the agent `node`.
+    pub fn problems(&self, node: &Text, registrations: &Registrations) -> Vec<Problem> {
+        let problem = |leaf: &StuckLeaf| {
+            let (service, full_text) = (leaf.service.clone(), leaf.problem(node, true).text);
+            Problem { service, full_text, ..leaf.problem(node, false) }
+        };
+        self.stuck_leaves(registrations).iter().map(problem).collect()
     }
 
     pub(super) fn stuck_leaves_of(&self, is_registered: &dyn Fn(&Text) -> bool) -> Vec<StuckLeaf> {

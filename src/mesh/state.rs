@@ -27,7 +27,7 @@ use super::{
 };
 use lictor_catalog::{Secret, Text, acl::DefaultPolicy};
 use lictor_cluster::{Acls, Cluster, DownPolicy, unix_nanos};
-use lictor_io::{mutex::lock, telemetry::Counter};
+use lictor_io::{mutex::lock, supervisor::Supervisor, telemetry::Counter};
 
 /// The feeds of an agent. [`Mesh::run`] keeps them current.
 pub struct Mesh {
@@ -44,6 +44,7 @@ pub struct Mesh {
     pub(super) sign_failures: Counter,
     /// The last index that was given out.
     index: AtomicU64,
+    pub(super) supervisor: Supervisor,
     pub(super) stop: CancellationToken,
 }
 
@@ -94,7 +95,7 @@ impl Mesh {
             // An unknown time must not make expired certificates valid.
             clock: || unix_nanos().map_or(i64::from(u32::MAX) << 8, |nanos| (nanos / 1_000_000_000) as i64),
         };
-        Mesh::new(settings, stop)
+        Mesh { supervisor: cluster.supervisor().clone(), ..Mesh::new(settings, stop) }
     }
 
     pub(super) fn new(settings: Settings, stop: CancellationToken) -> Mesh {
@@ -103,6 +104,7 @@ impl Mesh {
         let (table, starts, has_starts, unsaved, has_unsaved, refusals, sign_failures) = Default::default();
         let mesh = Mesh {
             settings,
+            supervisor: Supervisor::default(),
             table,
             starts,
             has_starts,

@@ -13,7 +13,12 @@ use super::{
     table::{FeedKey, short_digest},
 };
 use lictor_catalog::msgpack;
-use lictor_io::{atomic_file, mutex::lock, task::spawn_blocking};
+use lictor_io::{
+    atomic_file,
+    mutex::lock,
+    supervisor::{self, Work},
+    task::spawn_blocking,
+};
 
 #[derive(Serialize, Deserialize)]
 enum StoredFeed {
@@ -24,6 +29,12 @@ enum StoredFeed {
 const SAVE_PAUSE: Duration = Duration::from_millis(500);
 /// Pause after a failed write.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+const SAVE: Work = Work {
+    kind: supervisor::Kind::NotSaved,
+    failure: "this agent cannot store its data of the service mesh, so a restart needs a server",
+    advice: "free some space in its data directory, or repair the disk",
+};
 
 impl Mesh {
     /// Has the file of a feed written, or removed if the feed does not exist any more.
@@ -37,19 +48,21 @@ impl Mesh {
     /// Writes the changed feeds until the agent stops, and then the remaining ones.
     pub(super) async fn save_changes(&self) {
         let Some(folder) = &self.settings.folder else { return };
+        let job = self.supervisor.job(&SAVE);
         loop {
             self.stop.run_until_cancelled(self.has_unsaved.notified()).await;
             let is_last = self.stop.is_cancelled();
-            let is_saved = self.save_unsaved(folder).await;
+            let saved = self.save_unsaved(folder).await;
+            job.report(&saved);
             if is_last {
                 return;
             }
-            self.stop.run_until_cancelled(sleep(if is_saved { SAVE_PAUSE } else { RETRY_PAUSE })).await;
+            self.stop.run_until_cancelled(sleep(if saved.is_ok() { SAVE_PAUSE } else { RETRY_PAUSE })).await;
         }
     }
 
-    /// Returns whether all files were written.
-    async fn save_unsaved(&self, folder: &Path) -> bool {
+    /// Returns the first error if a file was not written.
+    async fn save_unsaved(&self, folder: &Path) -> Result<(), String> {
         let keys = take(&mut *lock(&self.unsaved));
         let content = |key: &FeedKey| lock(&self.table).get(key)?.borrow().content().cloned();
         let changes: Vec<_> = keys.into_iter().map(|key| (content(&key), key)).collect();
@@ -59,13 +72,13 @@ impl Mesh {
             changes.into_iter().filter_map(failed).collect::<Vec<_>>()
         };
         let failures = spawn_blocking(save_all).await.unwrap_or_default();
-        let Some((_, error)) = failures.first() else { return true };
+        let Some((_, error)) = failures.first().cloned() else { return Ok(()) };
         tracing::warn!(
             error,
             "failed to store data of the mesh; after a restart, this agent needs a server for it"
         );
         failures.into_iter().for_each(|(key, _)| self.save_later(key));
-        false
+        Err(error)
     }
 }
 

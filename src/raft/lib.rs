@@ -81,6 +81,7 @@ use self::{stop_reason::StopReason, storage::Storage};
 use crate::publish::{Published, Waiters};
 use lictor_catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic};
 use lictor_io::{
+    supervisor::Supervisor,
     task::{spawn, spawn_blocking},
     threads::{Executor, ReservedThread},
 };
@@ -152,6 +153,7 @@ pub struct Raft {
     fixed_command_version: Arc<AtomicU32>,
     processes: processes::Processes,
     counters: Arc<Counters>,
+    supervisor: Supervisor,
     peer: Peer,
 }
 
@@ -227,7 +229,7 @@ impl Raft {
         let state_machine = storage.state_machine(published.clone(), waiters.clone()).await?;
         let Storage { log, snapshots, space, folder } = storage;
         let snapshots_written = state_machine.snapshots_written().clone();
-        let changes = state_machine.changes().clone();
+        let (changes, supervisor) = (state_machine.changes().clone(), state_machine.supervisor.clone());
         let counters = Arc::new(Counters::new(log.syncs().unwrap_or_default(), snapshots_written));
         // `Config::validate` is not called, because it expects heartbeats by openraft.
         let config = Arc::new(Config {
@@ -285,6 +287,7 @@ impl Raft {
             fixed_command_version: Arc::default(),
             processes: processes::Processes::default(),
             counters,
+            supervisor,
             peer,
         };
         let (writer, own) = (batch::Writer::new(raft.clone()), raft.clone());
@@ -478,6 +481,11 @@ impl Raft {
     /// Returns the catalog after the last applied entry.
     pub fn published(&self) -> &Published {
         &self.published
+    }
+
+    /// Returns what knows whether snapshots can be written.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     /// Returns the rows that were changed last.

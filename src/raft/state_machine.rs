@@ -20,7 +20,12 @@ use super::{
 };
 use crate::publish::{Published, Publisher, Waiters};
 use lictor_catalog::{Catalog, Command, Journal, Reply, Restore, Topic};
-use lictor_io::{mutex::lock, task::spawn_blocking, telemetry::Counter};
+use lictor_io::{
+    mutex::lock,
+    supervisor::{Job, Kind, Supervisor, Work},
+    task::spawn_blocking,
+    telemetry::Counter,
+};
 
 pub struct StateMachine {
     catalog: Catalog,
@@ -30,6 +35,8 @@ pub struct StateMachine {
     changes: RecentChanges,
     /// Number of snapshots written.
     snapshots_written: Arc<Counter>,
+    saves: Job,
+    pub(crate) supervisor: Supervisor,
     snapshots: Snapshots,
     log: Log,
 }
@@ -52,6 +59,7 @@ pub struct CatalogSnapshot {
     catalog: Catalog,
     snapshots: Snapshots,
     snapshots_written: Arc<Counter>,
+    saves: Job,
 }
 
 /// Result of applying log entries.
@@ -65,6 +73,12 @@ struct Applied {
 
 /// Log entries of this size are applied outside the async worker threads, because it takes a few milliseconds.
 const LARGE_BYTES: usize = 64 << 10;
+
+const SAVE: Work = Work {
+    kind: Kind::NotSaved,
+    failure: "this server could not write its last snapshot, so its Raft log keeps growing",
+    advice: "free some space in its data directory, or repair the disk; it tries again after further writes",
+};
 
 type StorageResult<T> = Result<T, StorageError<u64>>;
 
@@ -80,7 +94,7 @@ impl StateMachine {
         published: Published,
         waiters: Arc<Waiters>,
     ) -> Result<Self, SnapshotError> {
-        let newest = snapshots.newest().await?;
+        let (newest, supervisor) = (snapshots.newest().await?, Supervisor::default());
         let mut state_machine = StateMachine {
             catalog: Catalog::default(),
             applied: None,
@@ -88,6 +102,8 @@ impl StateMachine {
             publisher: Publisher::new(published, waiters),
             changes: RecentChanges::default(),
             snapshots_written: Arc::default(),
+            saves: supervisor.job(&SAVE),
+            supervisor,
             snapshots,
             log,
         };
@@ -229,7 +245,13 @@ impl RaftStateMachine<Types> for StateMachine {
             snapshot_id: id,
         };
         let (snapshots, snapshots_written) = (self.snapshots.clone(), self.snapshots_written.clone());
-        CatalogSnapshot { meta, catalog: self.catalog.clone(), snapshots, snapshots_written }
+        CatalogSnapshot {
+            meta,
+            catalog: self.catalog.clone(),
+            snapshots,
+            snapshots_written,
+            saves: self.saves.clone(),
+        }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> StorageResult<Box<SnapshotData>> {
@@ -260,7 +282,9 @@ impl RaftSnapshotBuilder<Types> for CatalogSnapshot {
     /// openraft. openraft ignores the empty snapshot as outdated, and does not truncate the log, so nothing
     /// is lost.
     async fn build_snapshot(&mut self) -> StorageResult<Snapshot<Types>> {
-        let meta = match self.snapshots.save(&self.meta, &self.catalog).await {
+        let saved = self.snapshots.save(&self.meta, &self.catalog).await;
+        self.saves.report(&saved);
+        let meta = match saved {
             Ok(()) => {
                 self.snapshots_written.add(1);
                 self.meta.clone()

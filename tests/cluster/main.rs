@@ -26,6 +26,7 @@ mod mesh_state;
 mod metrics;
 mod monitor;
 mod near;
+mod problems;
 mod process;
 mod remote_requests;
 mod replica;

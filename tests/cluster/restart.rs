@@ -344,8 +344,6 @@ fn registration_that_cannot_be_saved_changes_nothing() {
     assert_eq!(status, 500);
     let named = format!("nothing was changed: failed to save the change: {}: ", in_the_way.display());
     assert!(text.starts_with(&named) && text.contains("os error"), "{text}");
-    let (status, _) = agent.request("PUT", "/v1/agent/service/maintenance/web?enable=true", "");
-    assert_eq!(status, 500);
     assert_eq!(agent.get("/v1/agent/services")["web"]["Port"], 80);
     assert_eq!(check_status(&agent), ["c passing"]);
     assert_eq!(fs::read(&file).unwrap(), before);

@@ -17,6 +17,25 @@ fn files_start_with_module_documentation() {
     assert!(missing.is_empty(), "these files do not start with `//! `: {}", missing.join(", "));
 }
 
+/// Otherwise `lictor status` stays green while the loop fails. Duties of the leader report through `Term`.
+#[test]
+fn loops_that_retry_report_to_the_supervisor() {
+    // The configured addresses may be gone for good, a single datacenter needs no WAN pool, an old snapshot does no
+    // harm, and an alias check shows its own errors.
+    const HARMLESS: [&str; 4] =
+        ["agent/join.rs", "agent/wan.rs", "raft/snapshot_store.rs", "cluster/client/followed_nodes.rs"];
+    let is_unsupervised = |(file, text): &(PathBuf, String)| {
+        let is_harmless = HARMLESS.iter().any(|harmless| file.ends_with(harmless));
+        text.contains("will retry")
+            && !text.contains("supervisor::")
+            && !text.contains("term::Term")
+            && !is_harmless
+    };
+    let files: Vec<PathBuf> =
+        sources("src").into_iter().filter(is_unsupervised).map(|(file, _)| file).collect();
+    assert!(files.is_empty(), "these files retry without a `Job` of `lictor_io::supervisor`: {files:?}");
+}
+
 /// These words usually hide who does something, or are unusual in technical English. A few uses are allowed.
 #[test]
 fn comments_and_names_are_in_plain_english() {

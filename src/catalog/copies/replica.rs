@@ -14,9 +14,9 @@ use uuid::Uuid;
 
 use super::rows::INDEX_MAX;
 use crate::{
-    Access, AnyRecord, Catalog, Changes, Check, Indexes, Key, Mismatch, Node, NodeEntry, Query,
-    RELEASED_VERSION, RecordKey, Service, ServiceEntry, Status, Table, Text, Topic, command::write::Write,
-    fold_key, table::replicated,
+    Access, AnyRecord, Catalog, Changes, Check, Command, Indexes, Key, Mismatch, Node, NodeEntry, Query,
+    RELEASED_VERSION, RecordKey, Service, ServiceEntry, Status, Table, Target, Text, Topic,
+    command::write::Write, fold_key, table::replicated,
 };
 
 /// Identifies a row of a replica. Rows must be passed to [`Catalog::merge`] in the order of their keys.
@@ -325,6 +325,20 @@ impl Catalog {
             }
         }
         *self = copy;
+    }
+
+    /// Removes instances of a node, by their IDs in lower case. All indexes stay as they are.
+    pub fn leave_out(&mut self, node: &Key, ids: &BTreeSet<Key>) {
+        let Some(entry) = self.nodes.get(node).filter(|it| ids.iter().any(|id| it.instance(id).is_some()))
+        else {
+            return;
+        };
+        let mut without = self.clone();
+        for instance in ids.iter().filter_map(|id| entry.instance(id)) {
+            let target = Target::Service(instance.service.id.clone());
+            let _never_refused = without.apply(Command::Deregister { node: entry.node.name.clone(), target });
+        }
+        self.copy_node_from(&without, node);
     }
 
     /// Takes over rows and indexes from the original, see [`ReplicaUpdate`]. Returns the topics of the changes.

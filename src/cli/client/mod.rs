@@ -146,6 +146,8 @@ pub struct Response {
     pub is_filtered: bool,
     /// The name of the [`ErrorKind`] of a failed request. Released agents and Consul send none.
     pub error_kind: Option<String>,
+    /// What the user should know about a request that has succeeded.
+    pub warning: Option<String>,
     pub body: Bytes,
 }
 
@@ -368,6 +370,7 @@ impl Client {
             let index = header("x-consul-index").and_then(|value| value.parse().ok()).unwrap_or(0);
             let (code, error_kind) =
                 (response.status().as_u16(), header(ErrorKind::HEADER).map(String::from));
+            let warning = header("x-lictor-warning").map(String::from);
             let is_filtered = header("x-consul-results-filtered-by-acls") == Some("true");
             if is_filtered && !self.omits_hidden_warning.replace(true) {
                 print_error(
@@ -377,7 +380,7 @@ impl Client {
             let body =
                 response.into_body().collect().await.map_err(|error| failed(error_cause(&error)))?.to_bytes();
             self.idle.borrow_mut().push(connection);
-            Ok(Response { code, index, is_filtered, error_kind, body })
+            Ok(Response { code, index, is_filtered, error_kind, warning, body })
         };
         timeout(request.deadline, whole).await.unwrap_or_else(|_| Err(failed(TIMEOUT_MESSAGE.into())))
     }

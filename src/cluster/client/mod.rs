@@ -28,6 +28,7 @@ use followed_nodes::FollowedNodes;
 use lictor_catalog::{Command, NodeCoordinate, NodeEntry, Service, Subscribe, Text};
 use lictor_io::{
     mutex::lock,
+    supervisor::Supervisor,
     task::{SpawnBoxed, spawn_until},
 };
 use lictor_raft::rpc::{self, CallError};
@@ -72,8 +73,13 @@ impl ClientAgent {
     }
 
     /// Starts to follow a server.
-    pub(super) fn start(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
-        tasks.spawn_boxed(self.replica.clone().run(stop.clone()));
+    pub(super) fn start(
+        self: &Arc<Self>,
+        supervisor: &Supervisor,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        tasks.spawn_boxed(self.replica.clone().run_supervised(supervisor.clone(), stop.clone()));
         spawn_until(tasks, stop, self.clone().watch_server());
     }
 

@@ -26,6 +26,7 @@ use crate::{
 use lictor_catalog::Text;
 use lictor_io::{
     atomic_file,
+    supervisor::Supervisor,
     task::{spawn, spawn_blocking},
 };
 use lictor_raft::rpc;
@@ -51,6 +52,7 @@ pub struct DatacenterReplicas {
     stored_names: BTreeSet<Text>,
     /// Time since which the server of a client agent does not report all known datacenters.
     missing_since: Option<Instant>,
+    supervisor: Supervisor,
 }
 
 /// A replica that receives changes.
@@ -97,6 +99,7 @@ impl DatacenterReplicas {
             running: BTreeMap::new(),
             stored_names: BTreeSet::new(),
             missing_since: None,
+            supervisor: Supervisor::default(),
         };
         let Some(folder) = replicas.folder.clone() else { return replicas };
         replicas.stored_names = read_names(&folder);
@@ -105,7 +108,8 @@ impl DatacenterReplicas {
     }
 
     /// Loads the stored replicas, starts and drops replicas until `stop`, and then stores them.
-    pub async fn run(mut self, stop: CancellationToken) {
+    pub async fn run(mut self, supervisor: Supervisor, stop: CancellationToken) {
+        self.supervisor = supervisor;
         for datacenter in self.datacenters.by_distance() {
             if self.path(datacenter.name()).is_some_and(|path| path.exists()) {
                 self.start(datacenter).await;
@@ -211,7 +215,7 @@ impl DatacenterReplicas {
         };
         let replica = Replica::open(settings, datacenter.rpc().clone(), self.token.clone(), None).await;
         let stop = CancellationToken::new();
-        let task = spawn(replica.clone().run(stop.clone()));
+        let task = spawn(replica.clone().run_supervised(self.supervisor.clone(), stop.clone()));
         self.datacenters.set_replica(&datacenter, Some(replica.clone()));
         self.running.insert(name, Running { datacenter, replica, task, stop });
     }

@@ -31,7 +31,10 @@ use super::{
 use crate::{proxy_streams::ProxyStreams, tokens::acls::AclSettings};
 use lictor_catalog::{ANONYMOUS, Subscribe, VirtualRange};
 use lictor_gossip::Members;
-use lictor_io::task::{SpawnBoxed, spawn_until};
+use lictor_io::{
+    supervisor::Supervisor,
+    task::{SpawnBoxed, spawn_until},
+};
 use lictor_raft::{Leadership, Raft};
 
 /// Tasks that run only while this server leads. Clones share the same state, which is empty under another leader.
@@ -51,6 +54,7 @@ pub struct Duties {
     pub virtual_range: Arc<OnceLock<Option<VirtualRange>>>,
     /// Writes or copies config entries. Empty while the service mesh is disabled.
     pub entries: Arc<OnceLock<EntriesTask>>,
+    pub supervisor: Supervisor,
 }
 
 /// Role of this server.
@@ -100,6 +104,7 @@ impl Duties {
             authority: Arc::default(),
             virtual_range: Arc::default(),
             entries: Arc::default(),
+            supervisor: Supervisor::default(),
         }
     }
 
@@ -126,7 +131,7 @@ impl Duties {
                         }
                     }
                     Role::Leader { term } => {
-                        let term = Term::new(raft.clone(), term);
+                        let term = Term::supervised(raft.clone(), term, self.supervisor.clone());
                         self.lead(&raft, &term, &members, &ready, &ended).await;
                     }
                 }

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     term::Term,
-    tokens::{now, propose},
+    tokens::{now, try_propose},
 };
 use crate::{
     datacenters::known::{Datacenter, Datacenters},
@@ -29,7 +29,11 @@ use crate::{
 use lictor_catalog::{
     ACLS, Answer, AnyRecord, Command, Export, RecordKey, Row, Subscribe, Table, Text, Topic, Watcher,
 };
-use lictor_io::{backoff::Backoff, mutex::lock};
+use lictor_io::{
+    backoff::Backoff,
+    mutex::lock,
+    supervisor::{Job, Kind, Work},
+};
 use lictor_raft::encoded::{decode_export, row_bytes};
 
 /// Copies tables of the primary datacenter. Clones share the status, which is that of the ACLs.
@@ -79,7 +83,20 @@ struct Progress {
     index: u64,
     /// All objects in the primary datacenter, with the index there of their last change.
     objects: HashMap<RecordKey, u64>,
+    /// Whether the last response lacked the tokens, because of the rights of the replication token.
+    lacks_tokens: bool,
 }
+
+const COPY_ACLS: Work = Work {
+    kind: Kind::ReplicaLags,
+    failure: "the leader cannot copy the tokens, policies and roles of the primary datacenter, so changes of rights do not apply here",
+    advice: "test the connection to that datacenter, and give acl.tokens.replication of the servers the rule acl = \"write\"",
+};
+const COPY_ENTRIES: Work = Work {
+    kind: Kind::ReplicaLags,
+    failure: "the leader cannot copy from the primary datacenter, so intentions and config entries may be outdated",
+    advice: "test the connection to that datacenter, and the rights of acl.tokens.replication of the servers",
+};
 
 /// How long a request waits for a change.
 const WAIT: Duration = Duration::from_secs(60);
@@ -87,7 +104,7 @@ const WAIT: Duration = Duration::from_secs(60);
 const INTERVAL: Duration = Duration::from_secs(1);
 const BURST: u32 = 5;
 /// Pauses after errors.
-const RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
+const RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(15));
 /// Maximum size of a response in bytes.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Size in bytes of encoded objects at which a command is complete.
@@ -118,7 +135,7 @@ impl FromPrimary {
         lock(&self.status).clone()
     }
 
-    pub fn copy_state(&self) -> CopyState {
+    fn copy_state(&self) -> CopyState {
         *self.intentions.borrow()
     }
 
@@ -148,6 +165,7 @@ impl FromPrimary {
     async fn copy_changes(&self, term: &Term) {
         let (mut copied, mut failures) = (Progress::default(), 0);
         let mut next = Instant::now();
+        let job = term.job(if self.name == ACLS { &COPY_ACLS } else { &COPY_ENTRIES });
         let mut token_changes = self.tokens.subscribe();
         let mut restores = Watcher::new(term, vec![Topic::Everything]);
         loop {
@@ -155,7 +173,7 @@ impl FromPrimary {
             sleep(early.saturating_sub(INTERVAL * BURST)).await;
             next = next.max(Instant::now()) + INTERVAL;
             let outcome = tokio::select! {
-                outcome = self.copy_next(term, &mut copied) => outcome,
+                outcome = self.copy_next(term, &mut copied, &job) => outcome,
                 _ = restores.changed() => {
                     copied = Progress::default();
                     continue;
@@ -168,9 +186,19 @@ impl FromPrimary {
             };
             let Err(error) = outcome else {
                 failures = 0;
+                if !copied.lacks_tokens {
+                    job.succeeded();
+                }
                 continue;
             };
-            self.report(&error);
+            self.report(&error, &job);
+            if self.name != ACLS && self.copy_state() == CopyState::Forbidden {
+                job.failed(format!("the primary datacenter rejects acl.tokens.replication: {error}"));
+                // Services of the mesh use outdated intentions.
+                if term.catalog().ca_roots().is_some() {
+                    job.escalate();
+                }
+            }
             copied = Progress::default();
             let wait = RETRY.pause(failures);
             failures += 1;
@@ -182,8 +210,8 @@ impl FromPrimary {
     }
 
     /// Waits for a change in the primary datacenter, and writes it to the catalog.
-    async fn copy_next(&self, term: &Term, copied: &mut Progress) -> Result<(), String> {
-        let Some(export) = self.request(copied.index).await? else {
+    async fn copy_next(&self, term: &Term, copied: &mut Progress, job: &Job) -> Result<(), String> {
+        let Some(export) = self.request(copied.index, job).await? else {
             self.set_copy_state(CopyState::Current);
             lock(&self.status).last_success = Some(now());
             return Ok(());
@@ -198,22 +226,23 @@ impl FromPrimary {
         self.set_copy_state(CopyState::Current);
         // A request with index 0 does not wait, but most tables may stay empty forever.
         let index = export.index().max((self.name != ACLS).into());
-        *copied = Progress { index, objects: export.keys.into_iter().collect() };
-        let has_tokens = self.with_tokens && export.tokens_denied.is_empty();
+        let lacks_tokens = !export.tokens_denied.is_empty();
+        *copied = Progress { index, objects: export.keys.into_iter().collect(), lacks_tokens };
+        let has_tokens = self.with_tokens && !lacks_tokens;
         let [policies, roles, tokens] = export.indexes.try_into().unwrap_or([0; 3]);
         let mut status = lock(&self.status);
         status.indexes = [policies, roles, if has_tokens { tokens } else { 0 }];
         status.last_success = Some(now());
         drop(status);
-        if !export.tokens_denied.is_empty() {
-            self.report(&format!("the tokens are missing: {}", export.tokens_denied));
+        if lacks_tokens {
+            self.report(&format!("the tokens are missing: {}", export.tokens_denied), job);
         }
         Ok(())
     }
 
     /// Requests all changes since an index. Waits if there are none, and returns `None` if that takes too long.
-    async fn request(&self, since: u64) -> Result<Option<Export>, String> {
-        let datacenter = self.datacenter().await;
+    async fn request(&self, since: u64, job: &Job) -> Result<Option<Export>, String> {
+        let datacenter = self.datacenter(job).await;
         let secret = self.tokens.get(TokenPurpose::Replication);
         let uri = match self.name {
             ACLS => format!("/v1/internal/acl/export?{}", if self.with_tokens { "tokens" } else { "" }),
@@ -240,12 +269,12 @@ impl FromPrimary {
     }
 
     /// Returns the primary datacenter as soon as it can be reached.
-    async fn datacenter(&self) -> Arc<Datacenter> {
+    async fn datacenter(&self, job: &Job) -> Arc<Datacenter> {
         let mut changes = self.datacenters.changes();
         loop {
             match self.datacenters.get(&self.source) {
                 Ok(datacenter) => return datacenter,
-                Err(error) => self.report(&error.to_string()),
+                Err(error) => self.report(&error.to_string(), job),
             }
             // `self.datacenters` owns the sender, so this cannot fail.
             drop(changes.changed().await);
@@ -253,7 +282,8 @@ impl FromPrimary {
     }
 
     /// Logs an error if it is a new one, and adds it to the status.
-    fn report(&self, error: &str) {
+    fn report(&self, error: &str, job: &Job) {
+        job.failed(error);
         let text =
             format!("failed to copy the {} of the primary datacenter {}: {error}", self.name, self.source);
         let mut status = lock(&self.status);
@@ -278,7 +308,8 @@ impl FromPrimary {
 async fn write(term: &Term, name: &str, export: &Export) -> Result<(), String> {
     let (deleted, records) = export.difference(name, &term.catalog());
     for command in commands(name, deleted, records) {
-        match propose(term, command).await {
+        // After an error, the next attempt begins with the newest deletions, which need no disk space.
+        match try_propose(term, &command).await.map_err(|error| error.to_string())? {
             Ok(applied) if applied.answer == Answer::NotDone => {
                 return Err("an object refers to one that is missing here".into());
             }

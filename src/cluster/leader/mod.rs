@@ -27,7 +27,7 @@ mod voters_task;
 pub(crate) use authority::{Authority, AuthorityTask, IntermediateBody, IntermediateResponse, unix_secs};
 pub use config_entries::EntriesTask;
 pub use duties::Duties;
-pub use from_primary::{AclReplicationStatus, CopyState, FromPrimary};
+pub use from_primary::{AclReplicationStatus, FromPrimary};
 pub use mass_failure::MassFailure;
 pub use member::Member;
 pub use member_reconciler::Suspicion;

@@ -1,8 +1,9 @@
 //! One leadership of this server, through which the leader's duties write to the catalog.
 
-use std::sync::Arc;
+use std::{mem::discriminant, sync::Arc};
 
 use lictor_catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic};
+use lictor_io::supervisor::{Job, Kind, Supervisor, Work};
 use lictor_raft::{Leadership, ProposeError, Raft};
 
 /// One leadership of this server. Its commands are written in this term only, and never forwarded. A deposed leader
@@ -11,11 +12,30 @@ use lictor_raft::{Leadership, ProposeError, Raft};
 pub struct Term {
     raft: Raft,
     number: u64,
+    supervisor: Supervisor,
+    /// Receives the result of each write, so that no duty can fail unnoticed.
+    writes: Job,
 }
+
+const WRITES: Work = Work {
+    kind: Kind::Other,
+    failure: "the leader cannot write its own changes, such as failed members or expired sessions",
+    advice: "look at the disks and the load of the servers",
+};
 
 impl Term {
     pub fn new(raft: Raft, number: u64) -> Term {
-        Term { raft, number }
+        Term::supervised(raft, number, Supervisor::default())
+    }
+
+    /// Returns the leadership for the duties, which repeat what fails.
+    pub fn supervised(raft: Raft, number: u64, supervisor: Supervisor) -> Term {
+        Term { raft, number, writes: supervisor.job(&WRITES), supervisor }
+    }
+
+    /// Returns a job for a duty that can fail in other ways than by a write.
+    pub fn job(&self, work: &'static Work) -> Job {
+        self.supervisor.job(work)
     }
 
     /// Returns the current leadership. `None` if this server does not lead.
@@ -31,7 +51,13 @@ impl Term {
     /// # Errors
     /// [`ProposeError::NoLeader`] if this leadership has ended. The next leader then decides again.
     pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
-        self.raft.propose_in(self.number, command).await
+        let kind = discriminant(&command);
+        let result = self.raft.propose_in(self.number, command).await;
+        // Servers of an older version are no fault.
+        let is_fault = |error: &&_| !matches!(error, ProposeError::NoLeader | ProposeError::Unsupported);
+        let error = result.as_ref().err().filter(is_fault).map(ToString::to_string);
+        self.writes.attempted(|| format!("{kind:?}"), error);
+        result
     }
 }
 

@@ -70,17 +70,23 @@ pub async fn delete_expired_tokens(term: Term, only_local: bool) {
 /// because its callers are cancelled when the leadership ends.
 pub async fn propose(term: &Term, command: Command) -> Reply {
     loop {
-        match term.propose(command.clone()).await {
+        match try_propose(term, &command).await {
             Ok(reply) => return reply,
-            Err(ProposeError::NoLeader) => std::future::pending().await,
-            // The leader of a new datacenter does not know yet which commands the other servers understand.
-            Err(ProposeError::Unsupported) => {
-                sleep(VERSION_INTERVAL).await;
-                continue;
-            }
             Err(error) => tracing::warn!(%error, "failed to maintain the ACL tokens, will retry"),
         }
         sleep(PAUSE).await;
+    }
+}
+
+/// Writes a command as soon as all servers understand it. Never returns if this server is no longer the leader.
+pub async fn try_propose(term: &Term, command: &Command) -> Result<Reply, ProposeError> {
+    loop {
+        match term.propose(command.clone()).await {
+            Err(ProposeError::NoLeader) => std::future::pending().await,
+            // The leader of a new datacenter does not know yet which commands the other servers understand.
+            Err(ProposeError::Unsupported) => sleep(VERSION_INTERVAL).await,
+            result => return result,
+        }
     }
 }
 

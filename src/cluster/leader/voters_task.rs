@@ -16,10 +16,17 @@ use super::{
     term::Term,
     voters::{Action, Description, Health, Input, Server, Voters},
 };
-use crate::server_member::server_members;
+use crate::{
+    server::reports::{Reporter, Reports},
+    server_member::{ServerMember, ServerMembers, server_members},
+};
 use lictor_catalog::{Autopilot, Command, SetAutopilot, Subscribe, Text, fold_key};
-use lictor_gossip::{Members, Pool};
-use lictor_io::{mutex::lock, task::SpawnBoxed};
+use lictor_gossip::{Members, Pool, Status};
+use lictor_io::{
+    mutex::lock,
+    supervisor::{Cause, Kind, Work},
+    task::SpawnBoxed,
+};
 use lictor_raft::{Change, Peer, Raft, rpc};
 
 /// Manages the Raft configuration. Clones share the health of the servers.
@@ -32,9 +39,26 @@ pub struct VotersTask {
     pub pool: Option<Pool>,
     /// The health of the servers, by Raft ID. Empty if this server does not lead.
     pub health: Arc<Mutex<BTreeMap<u64, Health>>>,
+    /// The problems of other agents. The answers of the servers add to them.
+    pub reports: Arc<Mutex<Reports>>,
+    /// The value of `bootstrap_expect` on this server.
+    pub expected: u64,
     /// The block `autopilot` in the configuration of this server, if there is one.
     pub configured: Arc<OnceLock<Autopilot>>,
 }
+
+const ADD: Work = Work {
+    kind: Kind::ServerUnhealthy,
+    failure: "this server is alive in gossip, but the leader cannot add it, so it does not vote",
+    advice: "test its port 8300, and make sure that it has the certificate of a server (`lictor tls cert create -server`)",
+};
+const QUORUM: Work =
+    Work { kind: Kind::ServerUnhealthy, failure: "only two servers vote", advice: "add a third one" };
+const CHANGE: Work = Work {
+    kind: Kind::ServerUnhealthy,
+    failure: "the leader cannot change which servers vote",
+    advice: "see `lictor operator raft list-peers` and the log of the leader",
+};
 
 /// Pause after a failed change.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -67,11 +91,15 @@ impl VotersTask {
         let datacenter_id = self.datacenter_id(&term).await;
         let mut voters = Voters::new(raft.id(), self.node_id, Instant::now().into_std());
         let mut answers = JoinSet::new();
+        let (add, quorum, changes) = (term.job(&ADD), term.job(&QUORUM), term.job(&CHANGE));
+        // Why servers have not answered their last request.
+        let mut errors = BTreeMap::new();
         self.warn_of_ignored_settings(&term);
         loop {
             // A restored snapshot may lack the settings.
             self.store_autopilot(&term).await;
             if let Err(error) = raft.complete_change().await {
+                changes.attempted(String::new, Some(error.clone()));
                 tracing::warn!(error, "failed to complete a change of the Raft configuration, will retry");
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
@@ -81,9 +109,16 @@ impl VotersTask {
             let servers = servers(&raft);
             let stored = raft.catalog().autopilot();
             let configured = self.configured.get().filter(|_| stored.modified == 0);
+            let pool = server_members(&members.borrow_and_update(), &self.datacenter);
+            errors.retain(|node_id, _| pool.contains_key(node_id));
+            add.set(not_added(&pool, &servers, &errors));
+            match servers.iter().filter(|server| server.votes).count() {
+                2 if self.expected != 2 => quorum.failed("if either of them fails, no write is possible"),
+                _ => quorum.succeeded(),
+            }
             let actions = voters.next(
                 &Input {
-                    members: &server_members(&members.borrow_and_update(), &self.datacenter),
+                    members: &pool,
                     servers: &servers,
                     autopilot: configured.unwrap_or(&stored),
                     datacenter_id,
@@ -122,7 +157,9 @@ impl VotersTask {
                         Change::Remove(id)
                     }
                 };
-                match raft.change_with_version(change.clone(), version).await {
+                let changed = raft.change_with_version(change.clone(), version).await;
+                changes.attempted(String::new, changed.clone().err());
+                match changed {
                     Ok(()) => {
                         tracing::info!("changed the Raft configuration: {change}");
                         // If many members have failed at once, they may return.
@@ -141,8 +178,18 @@ impl VotersTask {
             }
             tokio::select! {
                 Some(answer) = answers.join_next() => match answer {
-                    Ok((node_id, sent, Ok(described))) => voters.described(node_id, sent, described.into()),
-                    Ok((node_id, sent, Err(_))) => voters.not_described(node_id, sent),
+                    Ok((node_id, sent, Ok(mut described))) => {
+                        errors.remove(&node_id);
+                        let problems = std::mem::take(&mut described.problems);
+                        if described.datacenter_id == Some(datacenter_id) {
+                            lock(&self.reports).put(Reporter::Server(node_id), problems, crate::now());
+                        }
+                        voters.described(node_id, sent, described.into());
+                    }
+                    Ok((node_id, sent, Err(error))) => {
+                        errors.insert(node_id, error.to_string());
+                        voters.not_described(node_id, sent);
+                    }
                     Err(error) => tracing::error!(%error, "a request to another server panicked"),
                 },
                 () = tokio::time::sleep_until(voters.next_timer().into()) => {}
@@ -193,6 +240,21 @@ impl VotersTask {
             }
         }
     }
+}
+
+/// Returns the servers that are alive in gossip and not in the Raft configuration, each with the cause.
+fn not_added(
+    members: &ServerMembers,
+    servers: &[Server],
+    errors: &BTreeMap<Uuid, String>,
+) -> BTreeMap<String, Cause> {
+    let is_added = |node_id: &Uuid| servers.iter().any(|server| server.node_id == *node_id);
+    let missing = members.iter().filter(|(id, member)| member.status == Status::Alive && !is_added(id));
+    let cause = |(id, member): (&Uuid, &ServerMember)| {
+        let text = errors.get(id).map_or("it responds, and the log of the leader has the reason", |it| it);
+        (id.to_string(), Cause { node: member.name.to_string(), ..Cause::new(text) })
+    };
+    missing.map(cause).collect()
 }
 
 /// Returns the Raft configuration.

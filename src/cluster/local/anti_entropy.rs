@@ -153,7 +153,11 @@ pub fn difference(
         let command = register(node, true, None, vec![check.clone()]);
         let needs_service = !service.is_empty() && !has_service(entry, &service);
         let token = local.token_of_check(id, tokens);
-        Write { needs_service, ..Write::new(command, token, &check.service_id, &check.id) }
+        // The failure of a known check must reach the catalog, also if the token of the check is not valid any more.
+        let of_owner = || local.token_of_service(&service, tokens).unwrap_or_else(|| own_token.clone());
+        let other_token = (stored_check(id).is_some() && local.check_fails(id)).then(of_owner);
+        let other_token = other_token.filter(|other| other.secret != token.secret);
+        Write { needs_service, other_token, ..Write::new(command, token, &check.service_id, &check.id) }
     }));
     let removed = ids.checks.iter().filter_map(|id| check_to_remove(local, stored_check(id)?, id));
     writes.extend(removed.map(|check| {
@@ -164,6 +168,21 @@ pub fn difference(
         local.refusals.remove(item);
     }
     writes
+}
+
+/// Returns the write that takes a failed instance out of the catalog, after the token of its service was refused for
+/// `refused`. The token of the agent may remove every service of its node.
+pub fn withdrawal(local: &Local, refused: &Write, tokens: &AgentTokens) -> Option<Write> {
+    let Command::Register(register) = &refused.command else { return None };
+    let id: Key = fold(&refused.service).into();
+    let of_service = local.token_of_service(&id, tokens)?.secret;
+    // A valid token of the service would register the instance again.
+    let was_tried =
+        [&refused.token].into_iter().chain(&refused.other_token).any(|it| it.secret == of_service);
+    let (node, target) = (register.node.name.clone(), Target::Service(refused.service.clone()));
+    let command = Command::Deregister { node, target };
+    let removal = || Write::new(command, WriteToken::own(tokens), &refused.service, &Text::default());
+    (was_tried && local.service_fails(&id)).then(removal)
 }
 
 /// Returns the services that are written together with their checks, because many of the checks differ. `services` has

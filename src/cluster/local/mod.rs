@@ -7,13 +7,14 @@
 //! ```
 //!
 //! - `registry`: services and checks, without I/O
-//! - `refusals`, `write_token`: writes that lack a right, and the tokens of all writes
+//! - `refusals`, `blocked`, `write_token`: writes that lack a right, what follows from them, and the tokens of all writes
 //! - `state`: the registry with the checks that run
 //! - `persistence`: files in the data directory
 //! - `anti_entropy`, `sync_loop`: comparison with the catalog, and the task that writes the differences
 //! - `schedule`, `own_writes`: when everything is compared; confirmed writes that a server has not applied yet
 
 mod anti_entropy;
+mod blocked;
 mod own_writes;
 mod persistence;
 mod refusals;

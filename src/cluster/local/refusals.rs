@@ -96,6 +96,11 @@ impl Refusals {
         self.pending.values_mut().for_each(|pending| pending.due = now);
     }
 
+    /// Makes a write due, if it was refused.
+    pub fn repeat(&mut self, item: &Item, now: Instant) {
+        self.pending.get_mut(item).into_iter().for_each(|pending| pending.due = now);
+    }
+
     /// Returns writes that are due, and sets the time of their next attempt.
     pub fn take_due(&mut self, now: Instant) -> BTreeSet<Item> {
         let due = self.pending.iter_mut().filter(|(_, pending)| pending.due <= now).take(REPEATED_MAX);

@@ -85,7 +85,9 @@ impl Registrations {
     /// Starts all checks, and the thread that owns the files.
     pub fn start(&self, storage: Option<StorageThread>) -> Option<JoinHandle<()>> {
         self.state.start_checks();
-        storage.map(|StorageThread(store, queue)| store.start(queue, self.state.clone()))
+        storage.map(|StorageThread(store, queue)| {
+            store.start(queue, self.state.clone(), self.cluster.supervisor())
+        })
     }
 
     /// Stops all checks, and waits until all changes so far are saved.
@@ -226,6 +228,11 @@ impl Registrations {
         self.apply(change).await?;
         self.wait_for_sync().await;
         Ok(())
+    }
+
+    /// Returns why a restart would lose a change that is in effect, such as maintenance mode on a full disk.
+    pub fn unsaved(&self) -> Option<String> {
+        lictor_io::mutex::lock(&self.state.unsaved).clone()
     }
 
     /// Saves a change if there is a data directory, then applies it. The catalog is updated later.

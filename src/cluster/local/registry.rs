@@ -273,6 +273,11 @@ impl Local {
     ) -> Result<bool, Unknown> {
         let id = fold(id);
         let own = self.checks.get_mut(&*id).ok_or_else(|| Unknown::Check(id.to_string()))?;
+        if status == Status::Critical && own.critical_since.is_none() {
+            // If the write is refused again, the instance must leave DNS in another way.
+            self.refusals.repeat(&Item::Check((&*id).into()), now);
+            self.refusals.repeat(&Item::Service(fold(&own.record.service_id).into()), now);
+        }
         own.critical_since = (status == Status::Critical).then(|| own.critical_since.unwrap_or(now));
         let status_changed = own.record.status != status;
         if !status_changed && &*own.record.output == output {

@@ -36,6 +36,8 @@ pub struct LocalState {
     pub changes: watch::Sender<u64>,
     /// Number of changes to services and checks.
     pub registration_changes: watch::Sender<u64>,
+    /// Why the saved registrations differ from the current ones. `None` if they do not.
+    pub unsaved: Mutex<Option<String>>,
 }
 
 /// The registry and the runner of its checks. One lock guards both.
@@ -65,6 +67,7 @@ impl LocalState {
             settings: ArcSwap::from_pointee(settings),
             changes: watch::channel(0).0,
             registration_changes: watch::channel(0).0,
+            unsaved: Mutex::default(),
         }
     }
 

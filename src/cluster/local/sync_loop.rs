@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     anti_entropy::{self, Scope, Write},
+    blocked::Blocked,
     own_writes::OwnWrites,
     refusals::Item,
     registrations::Registrations,
@@ -23,6 +24,7 @@ use super::{
 use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, now};
 use lictor_catalog::{Command, Key, Reply, Service, Subscribe, Topic, WakeReason, Watcher, fold};
 use lictor_check::CheckUpdate;
+use lictor_io::supervisor::{Kind, Work};
 use lictor_raft::rpc::CallError;
 
 /// Interval at which services that are critical for too long are removed.
@@ -31,6 +33,12 @@ const REAP_EVERY: Duration = Duration::from_secs(30);
 const LEADER_WAIT_MIN: Duration = Duration::from_secs(1);
 /// Minimum time between two log messages about failed requests.
 const LOG_INTERVAL: Duration = Duration::from_secs(15);
+
+const WORK: Work = Work {
+    kind: Kind::Other,
+    failure: "this agent cannot write its registrations to the catalog, so DNS may have old ones",
+    advice: "look at the servers, and at acl.tokens.agent if access is denied",
+};
 
 /// What anti-entropy remembers from one comparison to the next.
 #[derive(Default)]
@@ -41,6 +49,8 @@ struct SyncState {
     /// Whether the last comparison has reached no server. The next one is then a full one, because a changed check may
     /// belong to a service that was not written.
     was_cut_off: bool,
+    /// Why the last request has failed or was rejected.
+    error: String,
 }
 
 impl SyncState {
@@ -78,6 +88,7 @@ impl Registrations {
                     "failed to read this node from a server before comparing registrations"
                 );
             }
+            sync.error = error.to_string();
             outcome = if is_forbidden { Outcome::Rejected } else { Outcome::Failed };
             // If a server responded, local changes can still be written.
             (scope, servers_reachable) = (Scope::Changed, !affects_all_calls(&error));
@@ -109,8 +120,11 @@ impl Registrations {
         let commands: Vec<Command> = writes.iter().map(|write| write.command.clone()).collect();
         let are_copied = client.map_or_else(|| vec![false; commands.len()], |it| it.expect_writes(&commands));
         let (mut last_index, mut refused) = (0, BTreeSet::new());
+        let mut withdrawn: Vec<Write> = Vec::new();
         for (write, is_in_replica) in writes.iter().zip(are_copied) {
-            if write.needs_service && refused.contains(&Item::Service(fold(&write.service).into())) {
+            if write.needs_service && refused.contains(&Item::Service(fold(&write.service).into()))
+                || withdrawn.last().is_some_and(|removal| removal.service == write.service)
+            {
                 refused.insert(write.item());
                 continue;
             }
@@ -131,10 +145,20 @@ impl Registrations {
                 }
                 Ok(Err(rejection)) => {
                     tracing::error!(%rejection, "the catalog rejected a registration of this agent");
-                    outcome = outcome.max(Outcome::Rejected);
+                    (outcome, sync.error) = (outcome.max(Outcome::Rejected), rejection.to_string());
                 }
                 Err(error) if error.is_forbidden() => {
-                    self.refused(write, &error);
+                    match self.withdraw(write, sync).await {
+                        // The service is registered again with its checks.
+                        Some(removal) => {
+                            if !write.check.is_empty() {
+                                self.state.lock().local.refusals.remove(&write.item());
+                            }
+                            self.refused(&Write { check: removal.check.clone(), ..write.clone() }, &error);
+                            withdrawn.push(removal);
+                        }
+                        None => self.refused(write, &error),
+                    }
                     refused.insert(write.item());
                 }
                 Err(error) if error.is_stopping() => return Outcome::Failed,
@@ -145,6 +169,7 @@ impl Registrations {
                     if let Some(service) = write.written_service() {
                         self.state.lock().local.tags_failed(&fold(&service.id).into(), service, now());
                     }
+                    sync.error = error.to_string();
                     (outcome, servers_reachable) = (Outcome::Failed, !error.affects_all_calls());
                     // Servers with almost full disks still accept changes of health.
                     if servers_reachable && let Some(checks) = write.only_checks(entry) {
@@ -157,12 +182,31 @@ impl Registrations {
         let Some(client) = client else { return outcome };
         if !refused.is_empty() {
             let accepted = writes.into_iter().filter(|write| !refused.contains(&write.item()));
-            client.correct_writes(entry, &accepted.map(|write| write.command).collect::<Vec<_>>());
+            client.correct_writes(
+                entry,
+                &accepted.chain(withdrawn).map(|write| write.command).collect::<Vec<_>>(),
+            );
         }
         if outcome == Outcome::Written && scope == Scope::Everything {
             client.replica().registrations_written(last_index);
         }
         outcome
+    }
+
+    /// Removes a failed instance from the catalog, because its write was refused. Returns the removal if it has worked.
+    async fn withdraw(&self, refused: &Write, sync: &mut SyncState) -> Option<Write> {
+        let removal = anti_entropy::withdrawal(&self.state.lock().local, refused, self.cluster.tokens())?;
+        let applied = self.write(&removal).await.ok()?.ok()?;
+        if let Some(raft) = self.cluster.raft() {
+            sync.own_writes.add(&removal.command, applied.index, raft.catalog());
+        }
+        if applied.changed {
+            tracing::warn!(
+                service = &*removal.service,
+                "removed a failed instance from the catalog, because its token may not write the failure"
+            );
+        }
+        Some(removal)
     }
 
     /// Records that the leader has applied a write at `index`.
@@ -247,19 +291,23 @@ pub fn run(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
+        let blocked = Blocked::new(&registrations);
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             () = leaving.cancelled() => {}
-            () = anti_entropy_loop(&registrations) => {}
+            () = anti_entropy_loop(&registrations, &blocked) => {}
+            () = blocked.check_tokens() => {}
         }
+        drop(blocked);
         registrations.synced_changes.send_replace(u64::MAX);
         stop.cancelled().await;
     })
 }
 
-async fn anti_entropy_loop(registrations: &Registrations) {
+async fn anti_entropy_loop(registrations: &Registrations, blocked: &Blocked<'_>) {
     let Registrations { cluster, state, .. } = registrations;
+    let job = cluster.supervisor().job(&WORK);
     let (mut schedule, mut sync) = (Schedule::new(now()), SyncState::default());
     let mut changed = state.changes.subscribe();
     let next_restore = || match cluster.raft() {
@@ -326,6 +374,13 @@ async fn anti_entropy_loop(registrations: &Registrations) {
         let start = now();
         let scope = if schedule.due() <= start { Scope::Everything } else { Scope::Changed };
         let outcome = registrations.sync(scope, &mut sync).await;
+        match outcome {
+            Outcome::Written if scope == Scope::Everything => job.succeeded(),
+            // What has failed before was not tried.
+            Outcome::Written => {}
+            Outcome::Rejected | Outcome::Failed => job.failed(&sync.error),
+        }
+        blocked.update();
         schedule.done(outcome, start, now(), fastrand::f64(), cluster.member_count());
         registrations.synced_changes.send_replace(change_count);
     }

@@ -32,7 +32,14 @@ use lictor_catalog::{
     COMMAND_VERSION, Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe,
     Subscription, Target, Text, Topic, fold,
 };
-use lictor_io::{atomic_file, backoff::Backoff, mutex::lock, task::spawn_blocking, telemetry::Metric};
+use lictor_io::{
+    atomic_file,
+    backoff::Backoff,
+    mutex::lock,
+    supervisor::{Job, Kind, Supervisor, Work},
+    task::spawn_blocking,
+    telemetry::Metric,
+};
 use lictor_raft::{
     encoded::replica_row_bytes,
     publish::{Published, Publisher, Waiters},
@@ -104,6 +111,8 @@ struct ReplicaData {
     has_own_changes: bool,
     /// Index of the original at which it has all registrations of this agent.
     registrations_index: Option<u64>,
+    /// Instances of this agent that the published replica lacks.
+    left_out: BTreeSet<Key>,
 }
 
 /// How up to date the replica is.
@@ -157,10 +166,11 @@ const RETRY: Backoff =
     Backoff::doubling(Duration::from_millis(100), Duration::from_secs(1)).with_jitter(0.5, 1.0);
 /// Number of failed attempts after which a warning is logged. They take about three seconds.
 const FAILURES_UNTIL_WARNING: u32 = 6;
-/// Pause until this agent asks again whether the catalog has become small enough.
-const TOO_LARGE_PAUSE: Duration = Duration::from_secs(3600);
+/// Pauses until this agent asks again whether the catalog has become small enough. They grow only while it has no
+/// replica, because each attempt then transfers much more than the changes.
+const TOO_LARGE_RETRY: Backoff = Backoff::doubling(Duration::from_secs(30), Duration::from_secs(3600));
 /// Pause after a server has sent a replica that this agent cannot use.
-const UNUSABLE_PAUSE: Duration = Duration::from_secs(60);
+const UNUSABLE_PAUSE: Duration = Duration::from_secs(40);
 /// Number of consecutive rejections after which the token is considered invalid. A server may receive a new token later
 /// than others.
 const REJECTIONS_MAX: u32 = 3;
@@ -169,6 +179,8 @@ const REJECTED_PAUSE: Duration = Duration::from_secs(10);
 /// The same pause while a former replica is in use, because a restore makes the token valid again.
 const RESTORE_PAUSE: Duration = Duration::from_secs(2);
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
+/// Pause after the replica could not be stored.
+const SAVE_RETRY: Duration = Duration::from_secs(15);
 /// Pause before the replica is stored after a server was reached. Often, several agents start together.
 const SETTLE_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of rows in the journal of a replica that no other agent follows. After more changes within a second,
@@ -176,6 +188,22 @@ const SETTLE_WAIT: Duration = Duration::from_secs(1);
 const OWN_ROWS_MAX: usize = 4096;
 /// How much more memory a row needs than its size before compression, measured with `cargo bench --bench replica`.
 const MEMORY_FACTOR: u64 = 2;
+
+const APPLY: Work = Work {
+    kind: Kind::ReplicaUnusable,
+    failure: "this agent cannot apply a row of the catalog to its replica, so DNS depends on the servers",
+    advice: "upgrade this agent, or remove what was written at that time",
+};
+const FIT: Work = Work {
+    kind: Kind::ReplicaUnusable,
+    failure: "the catalog is too large for the replica of this agent, so DNS depends on the servers",
+    advice: "raise that limit and restart this agent, or make the catalog smaller",
+};
+const SAVE: Work = Work {
+    kind: Kind::NotSaved,
+    failure: "this agent cannot store its replica of the catalog, so a restart needs a server",
+    advice: "free some space in its data directory, or repair the disk",
+};
 
 impl Replica {
     /// Reads the stored replica, if there is one. [`Replica::run`] publishes it.
@@ -216,6 +244,7 @@ impl Replica {
             journal,
             has_own_changes: false,
             registrations_index: None,
+            left_out: BTreeSet::new(),
         };
         let state = ReplicaState {
             server: None,
@@ -244,6 +273,11 @@ impl Replica {
     /// Returns the published replica. It is empty until there is one.
     pub fn published(&self) -> &Published {
         &self.0.published
+    }
+
+    /// Returns the maximum size of this replica in memory. 0 if it is turned off.
+    pub(crate) fn bytes_max(&self) -> u64 {
+        self.0.settings.bytes_max
     }
 
     pub fn state(&self) -> watch::Receiver<ReplicaState> {
@@ -278,15 +312,20 @@ impl Replica {
 
     /// Receives changes until `stop`, and stores the replica regularly and at the end.
     pub async fn run(self, stop: CancellationToken) {
+        self.run_supervised(Supervisor::default(), stop).await;
+    }
+
+    pub(crate) async fn run_supervised(self, supervisor: Supervisor, stop: CancellationToken) {
+        let saves = supervisor.job(&SAVE);
         if self.0.settings.bytes_max > 0 {
             self.use_stored();
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = self.follow() => {}
-                () = self.save_regularly() => {}
+                () = self.follow(&supervisor) => {}
+                () = self.save_regularly(&saves) => {}
                 () = self.expire_former() => {}
             }
-            self.save().await;
+            self.save(&saves).await;
         }
         stop.cancelled().await;
     }
@@ -314,8 +353,11 @@ impl Replica {
         *lock(&self.0.saved) = saved;
     }
 
-    async fn follow(&self) {
+    async fn follow(&self, supervisor: &Supervisor) {
         let (mut retry, datacenter) = (Retry::default(), &*self.0.settings.datacenter);
+        let (applies, fits, has_token) =
+            (supervisor.job(&APPLY), supervisor.job(&FIT), self.0.token.job(supervisor));
+        retry.jobs = vec![applies.clone(), fits.clone(), has_token.clone()];
         loop {
             let (token, (known, scope)) = (self.0.token.get(), {
                 let data = self.data();
@@ -342,6 +384,9 @@ impl Replica {
                 Err(error) => Fault::Disconnected(error),
             };
             self.0.state.send_modify(|state| state.server = None);
+            if matches!(fault, Fault::Invalid(_) | Fault::TooLarge(_)) {
+                has_token.succeeded();
+            }
             match fault {
                 Fault::Disconnected(error) => {
                     self.use_own_registrations();
@@ -349,6 +394,10 @@ impl Replica {
                 }
                 Fault::Rejected(error, datacenter_id) => {
                     retry.rejections += 1;
+                    // Another datacenter may reject the token, and still answer forwarded queries.
+                    if self.0.node_cache.is_some() {
+                        has_token.failed(self.0.token.cause(&error));
+                    }
                     match retry.rejections {
                         ..REJECTIONS_MAX => sleep(RETRY.first).await,
                         rejections => {
@@ -373,19 +422,32 @@ impl Replica {
                         error,
                         "cannot use the replica of the catalog from a server: DNS queries are forwarded"
                     );
+                    applies.failed(format!("datacenter {datacenter}: {error}"));
                     self.set_unusable(UNUSABLE_PAUSE).await;
                 }
                 Fault::TooLarge(bytes) => {
                     let setting = if self.0.node_cache.is_some() { "bytes_max" } else { "others_bytes_max" };
-                    tracing::warn!(
-                        datacenter,
-                        bytes,
-                        bytes_max = self.0.settings.bytes_max,
-                        "the catalog is larger than lictor.replica.{setting}: this agent forwards DNS queries to servers"
-                    );
-                    self.data().retention = Retention::default();
-                    self.drop_received(None);
-                    self.set_unusable(TOO_LARGE_PAUSE).await;
+                    let bytes_max = self.bytes_max();
+                    fits.failed(format!(
+                        "datacenter {datacenter} needs at least {bytes} bytes, and lictor.replica.{setting} is {bytes_max}"
+                    ));
+                    if retry.too_large == 0 {
+                        tracing::warn!(
+                            datacenter,
+                            bytes,
+                            bytes_max,
+                            "the catalog is larger than lictor.replica.{setting}: this agent forwards DNS queries to servers"
+                        );
+                    }
+                    // The last replica answers if no server responds. A stored one may be from a higher limit.
+                    if self.data().memory() > bytes_max {
+                        self.data().retention = Retention::default();
+                        self.drop_received(None);
+                    }
+                    let has_replica = position(&self.data().received).is_some();
+                    let pause = TOO_LARGE_RETRY.pause(if has_replica { 0 } else { retry.too_large });
+                    retry.too_large = retry.too_large.saturating_add(1);
+                    self.set_unusable(pause).await;
                 }
             }
         }
@@ -491,6 +553,9 @@ impl Replica {
                 catalog.copy_node_from(&own, node);
             }
         }
+        if let Some(node_cache) = self.0.node_cache.as_ref().filter(|_| !copy.left_out.is_empty()) {
+            catalog.leave_out(node_cache.own_node(), &copy.left_out);
+        }
         copy.publisher.publish(catalog, &topics.into_iter().collect());
     }
 
@@ -512,6 +577,14 @@ impl Replica {
         }
     }
 
+    /// Publishes the replica without these instances of this agent.
+    pub(crate) fn leave_out(&self, ids: BTreeSet<Key>) {
+        let mut copy = self.data();
+        if std::mem::replace(&mut copy.left_out, ids) != copy.left_out {
+            self.own_node_changed(&mut copy);
+        }
+    }
+
     fn own_node_changed(&self, copy: &mut ReplicaData) {
         if let (Some(_), Some(node_cache)) = (position(&copy.received), &self.0.node_cache) {
             let node = node_cache.own_node().clone();
@@ -527,22 +600,28 @@ impl Replica {
     }
 
     /// Stores the first replica soon, and later ones every ten minutes and when no server can be reached.
-    async fn save_regularly(&self) {
+    async fn save_regularly(&self, job: &Job) {
         let mut state = self.state();
         loop {
             // `self` owns the sender, so this cannot fail.
             drop(state.wait_for(|state| state.server.is_some()).await);
             sleep(SETTLE_WAIT).await;
-            self.save().await;
+            self.save_until_done(job).await;
             let disconnected = state.wait_for(|state| state.server.is_none());
             drop(timeout(SAVE_INTERVAL.mul_f64(0.9 + fastrand::f64() / 5.0), disconnected).await);
-            self.save().await;
+            self.save_until_done(job).await;
         }
     }
 
-    /// Stores the replica if it has changed.
-    async fn save(&self) {
-        let Some(path) = self.0.settings.file.clone() else { return };
+    async fn save_until_done(&self, job: &Job) {
+        while !self.save(job).await {
+            sleep(SAVE_RETRY).await;
+        }
+    }
+
+    /// Stores the replica if it has changed. Returns `false` if that fails.
+    async fn save(&self, job: &Job) -> bool {
+        let Some(path) = self.0.settings.file.clone() else { return true };
         let (catalog, generation, scope, secret) = {
             let data = self.data();
             (data.received.clone(), data.generation, data.scope, data.token.clone())
@@ -557,11 +636,13 @@ impl Replica {
             }
             Ok(())
         };
-        let done = spawn_blocking(save).await;
-        if let Err(error) = done.unwrap_or_else(|error| Err(error.to_string())) {
+        let done = spawn_blocking(save).await.unwrap_or_else(|error| Err(error.to_string()));
+        if let Err(error) = &done {
             let datacenter = &*self.0.settings.datacenter;
             tracing::warn!(datacenter, error, "cannot store the replica of the catalog, will retry");
         }
+        job.report(&done);
+        done.is_ok()
     }
 
     fn digester(&self) -> MutexGuard<'_, Digester> {
@@ -581,7 +662,11 @@ struct Retry {
     rejections: u32,
     /// Whether the last changes did not fit. A complete copy may help.
     needs_complete_copy: bool,
+    /// Number of times in a row that the catalog was too large.
+    too_large: u32,
     choice: ServerChoice,
+    /// The jobs that succeed with each batch that is applied.
+    jobs: Vec<Job>,
 }
 
 impl Retry {
@@ -595,7 +680,8 @@ impl Retry {
     }
 
     fn succeeded(&mut self, datacenter: &str) {
-        (self.needs_complete_copy, self.rejections) = (false, 0);
+        (self.needs_complete_copy, self.rejections, self.too_large) = (false, 0, 0);
+        self.jobs.iter().for_each(Job::succeeded);
         if std::mem::take(&mut self.failures) >= FAILURES_UNTIL_WARNING {
             tracing::info!(datacenter, "catalog changes are received again");
         }
@@ -604,13 +690,13 @@ impl Retry {
 
 impl ReplicaData {
     fn memory(&self) -> u64 {
-        self.memory_of(&self.received)
+        memory_of(&self.received, (self.rows, self.bytes))
     }
+}
 
-    /// Returns the estimated size of a catalog in memory, if its rows are as large as those that have arrived.
-    fn memory_of(&self, catalog: &Catalog) -> u64 {
-        self.bytes * MEMORY_FACTOR * catalog.row_count() as u64 / self.rows.max(1)
-    }
+/// Returns the estimated size of a catalog in memory, if its rows are as large as those that have arrived.
+fn memory_of(catalog: &Catalog, (rows, bytes): (u64, u64)) -> u64 {
+    bytes * MEMORY_FACTOR * catalog.row_count() as u64 / rows.max(1)
 }
 
 impl Replica {

@@ -5,7 +5,7 @@
 //! - `bootstrap`, `bootstrap_task`: creation of a datacenter by several servers
 //! - `departure`, `operator`: changes of the leader and of the Raft configuration
 //! - `sign`, `signing`, `sign_limit`: the certificate authority of the service mesh
-//! - `status`, `health`, `metrics`: what operators see
+//! - `status`, `health`, `reports`, `metrics`: what operators see
 
 mod bootstrap;
 mod bootstrap_task;
@@ -15,6 +15,7 @@ pub(super) mod health;
 pub(super) mod metrics;
 pub(super) mod operator;
 mod permitted;
+pub(super) mod reports;
 mod sign;
 mod sign_limit;
 mod signing;
@@ -24,6 +25,7 @@ mod transport;
 mod writes;
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, OnceLock, atomic::Ordering},
     time::Duration,
 };
@@ -39,8 +41,7 @@ use super::{
     datacenters::known::Datacenters,
     identity::Identity,
     leader::{
-        AclReplicationStatus, CopyState, Duties, EntriesTask, FromPrimary, MassFailure, Member, Suspicion,
-        VotersTask,
+        AclReplicationStatus, Duties, EntriesTask, FromPrimary, MassFailure, Member, Suspicion, VotersTask,
     },
     replica::{Feed, permitted_catalogs::PermittedCatalogs},
     router::Router,
@@ -52,10 +53,11 @@ use bootstrap_task::BootstrapTask;
 use coordinates::CoordinateUpdates;
 use health::ReportedHealth;
 use lictor_catalog::{
-    Autopilot, NodeCoordinate, Subscribe, Text, Topic, View, config_entry::ConfigEntry, wait_until,
+    Autopilot, Key, NodeCoordinate, Subscribe, Text, Topic, View, config_entry::ConfigEntry, wait_until,
 };
 use lictor_gossip::{Members, Pool};
 use lictor_io::{
+    supervisor::Supervisor,
     task::{SpawnBoxed, spawn_until},
     telemetry::{Metric, ReadSummary},
 };
@@ -91,6 +93,9 @@ pub struct Server {
     bootstrap: BootstrapTask,
     /// The health of the servers, as the leader has last reported it to this follower.
     reported_health: Mutex<Option<ReportedHealth>>,
+    supervisor: Supervisor,
+    /// Instances of this agent that its own DNS responses leave out.
+    left_out: watch::Sender<BTreeSet<Key>>,
     pub(super) write_durations: WriteDurations,
     row_counter: RowCounter,
     /// Empty while the service mesh is disabled.
@@ -120,16 +125,20 @@ impl Server {
         let lanes = Arc::new(Lanes::new(rpc.connector().clone()));
         let transport = RaftTransport { lanes: lanes.clone(), addresses: addresses.clone() };
         let (raft, task) = Raft::open(settings.raft, Arc::new(transport), stop.clone()).await?;
+        setup.supervisor.include(raft.supervisor());
         let voters = VotersTask {
             node_id: identity.node_id,
             datacenter: identity.datacenter.clone(),
             rpc: rpc.clone(),
             pool: settings.pool,
             health: Arc::default(),
+            reports: Arc::default(),
+            expected: identity.bootstrap_expect,
             configured: Arc::default(),
         };
         let own = Member::from(&**identity);
         let mut duties = Duties::new(own, settings.mass_failure, settings.suspicion, voters, acls.clone());
+        duties.supervisor = setup.supervisor.clone();
         let secondary = acls.as_ref().filter(|acls| acls.primary_datacenter != identity.datacenter);
         duties.from_primary = secondary.map(|acls| {
             let (source, with_tokens) = (acls.primary_datacenter.clone(), acls.replicates_tokens);
@@ -148,6 +157,8 @@ impl Server {
             snapshots: SnapshotTasks::default(),
             bootstrap: BootstrapTask::new(setup, raft.clone()),
             reported_health: Mutex::default(),
+            supervisor: setup.supervisor.clone(),
+            left_out: watch::Sender::default(),
             write_durations: WriteDurations::default(),
             row_counter: RowCounter::default(),
             signing: OnceLock::new(),
@@ -239,13 +250,6 @@ impl Server {
                 EntriesTask::Copy(FromPrimary::new(primary, false, datacenters, tokens))
             }
         });
-    }
-
-    /// Returns whether this leader has the config entries of the primary datacenter. `None` in that datacenter, and in
-    /// one that does not take part in the mesh.
-    pub(super) fn copy_of_entries(&self) -> Option<CopyState> {
-        let EntriesTask::Copy(copy) = self.duties.entries.get()? else { return None };
-        self.raft.catalog().ca_roots().map(|_| copy.copy_state())
     }
 
     /// Returns how this server copies the ACLs of the primary datacenter. `None` if it never does that.

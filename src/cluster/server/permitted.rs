@@ -2,6 +2,7 @@
 //! token may read. The token is checked after changes, and not for each query or each changed row.
 
 use std::{
+    collections::BTreeSet,
     mem::replace,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -24,7 +25,9 @@ use crate::{
         resolver::TokenScope,
     },
 };
-use lictor_catalog::{Authorization, Catalog, Secret, Subscribe, Table, TokenError, Topic, Watcher};
+use lictor_catalog::{
+    Authorization, Catalog, Key, Secret, Subscribe, Table, TokenError, Topic, Watcher, fold_key,
+};
 use lictor_raft::{
     publish::Published,
     rpc::{Failure, ReplicaPart, ReplicaParts, ReplicaRequest},
@@ -176,6 +179,7 @@ impl Server {
             let (mut tokens, mut is_valid) = (self.tokens.agent_tokens().subscribe(), true);
             let mut missing_rights = MissingRights::default();
             let dns_token = DnsToken::new(self.tokens.agent_tokens().clone(), true);
+            let job = dns_token.job(&self.supervisor);
             let mut watcher = Watcher::new(&self.raft, acl_topics());
             while !stop.is_cancelled() {
                 tokens.mark_unchanged();
@@ -184,6 +188,7 @@ impl Server {
                     match self.readable(&token, PermittedCatalogs::for_dns).await {
                         Ok((authorization, readable)) => {
                             is_valid = true;
+                            job.succeeded();
                             // Shortly after the first start, there is no anonymous token yet.
                             let is_created = !authorization.token().accessor.is_nil();
                             let is_missing = is_created && !authorization.may_read_services();
@@ -191,13 +196,17 @@ impl Server {
                                 dns_token.warn_of_missing_rights();
                             }
                             tokio::select! {
-                                () = readable.copy_to(&published) => {}
+                                () = self.copy(&readable, &published) => {}
                                 () = self.rights_changed(&token, &authorization, Duration::ZERO) => {}
                             }
                         }
                         Err(error) => {
                             if error.kind().is_forbidden() && replace(&mut is_valid, false) {
                                 dns_token.warn_of_rejection(&error);
+                            }
+                            // Without a leader, the cause is not the token.
+                            if error != Failure::NoLeader {
+                                job.failed(dns_token.cause(&error));
                             }
                             published.store(None);
                             watcher.changed().await;
@@ -212,6 +221,31 @@ impl Server {
                 }
             }
         })
+    }
+
+    /// Copies each version of a part of the catalog to `published`, without the instances that this agent leaves out.
+    /// Never returns.
+    async fn copy(&self, readable: &Readable, published: &Published) {
+        let mut watcher = Watcher::new(&*readable.source, catalog_topics());
+        let (node, mut left_out) = (fold_key(&self.identity.node_name), self.left_out.subscribe());
+        loop {
+            let ids = left_out.borrow_and_update().clone();
+            if let Some(mut catalog) = readable.source.published().load_full() {
+                if !ids.is_empty() {
+                    Arc::make_mut(&mut catalog).leave_out(&node, &ids);
+                }
+                published.store(Some(catalog));
+            }
+            tokio::select! {
+                _ = watcher.changed() => {}
+                // `self` owns the sender, so this cannot fail.
+                _ = left_out.changed() => {}
+            }
+        }
+    }
+
+    pub(crate) fn leave_out(&self, ids: BTreeSet<Key>) {
+        self.left_out.send_if_modified(|former| replace(former, ids) != *former);
     }
 }
 
@@ -229,17 +263,6 @@ impl Readable {
                 return catalog;
             }
             self.update_wanted.notify_one();
-            watcher.changed().await;
-        }
-    }
-
-    /// Copies each version of the catalog to `published`. Never returns.
-    async fn copy_to(&self, published: &Published) {
-        let mut watcher = Watcher::new(&*self.source, catalog_topics());
-        loop {
-            if let Some(catalog) = self.source.published().load_full() {
-                published.store(Some(catalog));
-            }
             watcher.changed().await;
         }
     }

@@ -5,9 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use super::{
     Server,
     health::{HealthSummary, ReportedHealth, ServerStatus},
+    reports::Reporter,
 };
 use crate::{clock::now, identity::COMPATIBLE_VERSION, leader::Health, server_member::server_members};
-use lictor_catalog::COMMAND_VERSION;
+use lictor_catalog::{COMMAND_VERSION, fold_key};
 use lictor_io::mutex::lock;
 use lictor_raft::{self as raft, Leadership, ServerId, rpc};
 
@@ -45,7 +46,31 @@ impl Server {
                 .is_some_and(|tls| tls.has_expired_certificate()),
             are_servers_healthy: summary.is_healthy,
             failure_tolerance: summary.failure_tolerance,
+            problems: lock(&self.duties.voters.reports).list(self.raft.is_leader(), now()),
         }
+    }
+
+    /// Stores the problems of a client agent or of this server. It needs no token, because that may be the problem.
+    ///
+    /// # Errors
+    /// If the sender is not a member. That limits the number of reports.
+    pub fn receive_problems(&self, report: rpc::ProblemReport) -> Result<(), rpc::Failure> {
+        let rpc::ProblemReport { node, node_id, mut problems } = report;
+        if node_id != self.identity.node_id {
+            let members = self.members.borrow();
+            let member = members.get(&fold_key(&node)).filter(|member| member.status.is_present());
+            if member.and_then(|member| member.tag("id")?.parse().ok()) != Some(node_id) {
+                return Err(rpc::Failure::Other("Problems: the sender is not a member".into()));
+            }
+            problems.iter_mut().for_each(|problem| problem.node = node.clone());
+        }
+        lock(&self.duties.voters.reports).put(Reporter::Agent(fold_key(&node)), problems, now());
+        Ok(())
+    }
+
+    /// Returns the problems that agents of the datacenter have reported.
+    pub(crate) fn reported_problems(&self) -> Vec<rpc::Problem> {
+        lock(&self.duties.voters.reports).list(true, now())
     }
 
     /// Returns the status of all servers, voters or not. Only the leader knows their health.
@@ -107,6 +132,8 @@ impl Server {
             if let Some(leader) = self.router.leader().filter(|_| !self.raft.is_leader()) {
                 let asked = now();
                 let reported = self.rpc.describe(leader).await.ok().map(|described| {
+                    let reporter = Reporter::Server(described.node_id);
+                    lock(&self.duties.voters.reports).put(reporter, described.problems, now());
                     let summary = HealthSummary {
                         is_healthy: described.are_servers_healthy,
                         failure_tolerance: described.failure_tolerance,

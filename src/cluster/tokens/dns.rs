@@ -7,6 +7,7 @@ use ring::digest::{Context, SHA256};
 
 use super::{agent::AgentTokens, purpose::TokenPurpose};
 use lictor_catalog::{Catalog, Secret, Subscribe};
+use lictor_io::supervisor::{Job, Kind, Supervisor, Work};
 use lictor_raft::Raft;
 
 /// The token for DNS of this agent. Clones share it.
@@ -42,7 +43,23 @@ pub fn valid_elsewhere(catalog: &Catalog, secret: Secret) -> Secret {
     if is_local { Secret::default() } else { secret }
 }
 
+const WORK: Work = Work {
+    kind: Kind::DnsTokenInvalid,
+    failure: "DNS queries for the catalog fail, because the servers reject the token for DNS",
+    advice: "set a valid one with `lictor acl set-agent-token dns`, and in the configuration",
+};
+
 impl DnsToken {
+    /// Returns the job of a loop that notices if this token is invalid.
+    pub(crate) fn job(&self, supervisor: &Supervisor) -> Job {
+        supervisor.job(&WORK)
+    }
+
+    /// Describes a rejection for that job.
+    pub(crate) fn cause(&self, error: &dyn Display) -> String {
+        format!("acl.tokens.{}: {error}", self.config_key())
+    }
+
     pub fn new(tokens: AgentTokens, has_acls: bool) -> DnsToken {
         DnsToken { tokens, has_acls, raft: None }
     }

@@ -39,6 +39,8 @@ struct LoadedFile {
     served: Served,
     /// State of the file and of all files that it includes.
     file_states: FileStates,
+    /// The first error of the current version of the file.
+    error: Option<String>,
 }
 
 /// Result of reading a file, for the log.
@@ -115,6 +117,14 @@ impl ZoneFiles {
         events
     }
 
+    /// Returns each file that has errors, with the first one.
+    pub fn errors(&self) -> Vec<(String, String)> {
+        let error = |(source, loaded): (&Source, &LoadedFile)| {
+            Some((source.path.display().to_string(), loaded.error.clone()?))
+        };
+        self.loaded.iter().filter_map(error).collect()
+    }
+
     /// Returns the zones that are served. `builtin`: includes the zones of `localhost`.
     pub fn zones(&self, builtin: bool) -> StaticZones {
         let named = self
@@ -140,12 +150,13 @@ impl ZoneFiles {
         {
             found = Err(vec![ZoneFileError { file: location.0.clone(), at: location.1, text }]);
         }
+        let error = found.as_ref().err().and_then(|errors| errors.first()).map(ToString::to_string);
         let loaded = match found {
             Ok(zone) => {
                 let zone = Arc::new(zone);
                 events.extend(read.warnings.into_iter().map(LoadEvent::Warning));
                 events.push(LoadEvent::Loaded { file, zone: zone.clone() });
-                LoadedFile { name: Some(zone.name.to_vec()), served: Some(zone), file_states }
+                LoadedFile { name: Some(zone.name.to_vec()), served: Some(zone), file_states, error }
             }
             Err(errors) => {
                 events.extend(errors.into_iter().map(LoadEvent::Error));
@@ -154,13 +165,13 @@ impl ZoneFiles {
                         if self.invalid_name(source, &name, domains).is_none() =>
                     {
                         events.push(LoadEvent::KeptOldZone(file, display_name(&name)));
-                        LoadedFile { name: Some(name), served: Some(zone), file_states }
+                        LoadedFile { name: Some(name), served: Some(zone), file_states, error }
                     }
                     _ => {
                         let name = read.name.map(|(name, _)| name).or_else(|| source.origin.clone());
                         let name = name.filter(|name| self.invalid_name(source, name, domains).is_none());
                         events.push(LoadEvent::Invalid(file, name.as_deref().map(display_name)));
-                        LoadedFile { name, served: None, file_states }
+                        LoadedFile { name, served: None, file_states, error }
                     }
                 }
             }

@@ -13,6 +13,7 @@ use crate::{
     settings,
 };
 use lictor_catalog::{Coordinate, Network, Text};
+use lictor_io::supervisor::Supervisor;
 
 /// Settings of a pool and its sockets.
 #[derive(Clone, Debug)]
@@ -99,6 +100,7 @@ pub(crate) struct Shared {
     pub encrypted: watch::Receiver<bool>,
     pub counters: Arc<Counters>,
     pub traffic: Arc<Traffic>,
+    pub supervisor: Supervisor,
     pub local: SocketAddr,
 }
 

@@ -49,7 +49,7 @@ use super::{
     member_journal::MemberJournal, seal,
 };
 use lictor_catalog::{Network, Text};
-use lictor_io::mutex::lock;
+use lictor_io::{mutex::lock, supervisor::Job};
 
 /// Maximum size of a packet including encryption. It is small enough to avoid IP fragmentation.
 const PACKET_BYTES_MAX: usize = 1400;
@@ -101,6 +101,7 @@ pub struct Driver {
     /// The journal, or `None` while a task writes to it.
     journal: Option<MemberJournal>,
     has_journal: bool,
+    saves: Job,
     unsaved: Vec<JournalEntry>,
     save_at: Option<Instant>,
     rejections: RejectionLog,
@@ -188,6 +189,7 @@ impl Driver {
             encrypted: is_encrypted,
             counters: Arc::clone(machine.counters()),
             traffic: Arc::default(),
+            supervisor: Default::default(),
             local: sockets.local,
         });
         let driver = Driver {
@@ -213,6 +215,7 @@ impl Driver {
             admitted,
             keys: KeyringOperations::new(settings.encryption.keyring),
             has_journal: journal.is_some(),
+            saves: shared.supervisor.job(&persist::SAVE),
             journal,
             unsaved: Vec::new(),
             save_at: None,

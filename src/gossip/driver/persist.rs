@@ -10,7 +10,10 @@ use tokio::time::timeout_at;
 
 use super::{Driver, TaskResult, now};
 use crate::{driver::interface::EndReason, member_journal::MemberJournal, settings::JournalEntry};
-use lictor_io::task::spawn_blocking;
+use lictor_io::{
+    supervisor::{Kind, Work},
+    task::spawn_blocking,
+};
 
 /// Interval at which changes are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,6 +22,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Maximum number of unsaved changes while the disk does not respond; further ones are dropped.
 const UNSAVED_MAX: usize = 1 << 16;
 const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) const SAVE: Work = Work {
+    kind: Kind::NotSaved,
+    failure: "this agent cannot save the members of the gossip pool, so its next start may not find them",
+    advice: "free some space in its data directory, or repair the disk",
+};
 
 impl Driver {
     pub(super) fn add_unsaved(&mut self, entry: JournalEntry) {
@@ -44,6 +53,7 @@ impl Driver {
     }
 
     pub(super) fn on_journal_saved(&mut self, journal: MemberJournal, outcome: Result<(), String>) {
+        self.saves.report(&outcome);
         if let Err(error) = outcome {
             tracing::warn!(%error, "cannot save the members of the gossip pool; the next start may not find them");
             // The journal keeps its entries in memory, so the next write saves them, too.

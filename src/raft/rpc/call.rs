@@ -34,6 +34,7 @@ use super::{
         NodeRequest, Pending, ProposeRequest, ProposeResponse, ServerIdentity, SignRequest, SignResponse,
         StreamList, TokenRequest, TokenResponse,
     },
+    problem::ProblemReport,
     replica::ReplicaRequest,
     replica_connection::ReplicaStream,
     rows::{NodeResponse, Rows},
@@ -354,6 +355,14 @@ impl Client {
         Box::pin(async move {
             let request = CoordinateRequest { coordinate: Some(coordinate.clone()), token: token.clone() };
             let Empty {} = self.unary(dispatch::COORDINATE, Kind::Read, self.time_limit(), &request).await?;
+            Ok(())
+        })
+    }
+
+    /// Sends the problems of this client agent to a server.
+    pub fn problems<'a>(&'a self, report: &'a ProblemReport) -> BoxFuture<'a, Result<(), CallError>> {
+        Box::pin(async move {
+            let Empty {} = self.unary(dispatch::PROBLEMS, Kind::Read, self.time_limit(), report).await?;
             Ok(())
         })
     }

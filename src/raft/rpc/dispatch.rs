@@ -42,6 +42,7 @@ pub const TOKEN: &str = "/lictor.agents.v1/Token";
 pub const SIGN: &str = "/lictor.agents.v1/Sign";
 pub const DESCRIBE: &str = "/lictor.agents.v1/Describe";
 pub const STREAMS: &str = "/lictor.agents.v1/ProxyStreams";
+pub const PROBLEMS: &str = "/lictor.agents.v1/Problems";
 pub const FOLLOW: &str = "/lictor.agents.v1/FollowBootstrap";
 
 /// A response of several messages. It is a type of its own because tonic needs one without lifetimes.
@@ -99,6 +100,9 @@ pub fn answer(
         FOLLOW => unary(request, move |request| handler.clone().follow(request)),
         STREAMS => unary(request, move |known: StreamList| {
             Box::pin(std::future::ready(Ok(handler.proxy_streams(known.version))))
+        }),
+        PROBLEMS => unary(request, move |report| {
+            Box::pin(std::future::ready(handler.problems(report).map(|()| Empty {})))
         }),
         NODE => {
             let method: Method<Bytes, Parts> =

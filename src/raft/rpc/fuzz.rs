@@ -15,6 +15,7 @@ pub fn frames(input: &[u8]) -> bool {
         is_stable::<BodyPart<HttpRequest>>,
         is_stable::<BodyPart<HttpResponse>>,
         is_stable::<CoordinateRequest>,
+        is_stable::<super::ProblemReport>,
         is_stable::<DnsRequest>,
         is_stable::<NodeResponse>,
         is_stable::<ProposeRequest>,

@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 use super::{
     error_kind::ErrorKind,
+    problem::{Problem, ProblemReport},
     replica::{ReplicaParts, ReplicaRequest},
 };
 use lictor_catalog::{
@@ -65,6 +66,11 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns the proxies that have a stream to this server, unless the list has the version `known`.
     fn proxy_streams(&self, _known: Uuid) -> StreamList {
         StreamList::default()
+    }
+
+    /// Receives the problems of a client agent.
+    fn problems(&self, _report: ProblemReport) -> Result<(), Failure> {
+        Ok(())
     }
 
     /// Sends a replica, and then its changes, until the receiver is dropped.
@@ -287,6 +293,8 @@ pub struct Description {
     pub are_servers_healthy: bool,
     /// Number of servers that can fail while writes remain possible. 0 unless it leads.
     pub failure_tolerance: usize,
+    /// Its own problems and those of its client agents. The leader adds those of the other servers.
+    pub problems: Vec<Problem>,
 }
 
 /// The proxies that have an xDS stream to a server. A request contains only the version that the leader has.

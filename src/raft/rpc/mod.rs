@@ -33,6 +33,7 @@ mod lanes;
 mod leader_route;
 mod listen;
 mod message;
+mod problem;
 mod raft_connection;
 mod replica;
 mod replica_connection;
@@ -56,6 +57,7 @@ pub use message::{
     Handler, HttpRequest, HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ServerIdentity,
     SignRequest, SignResponse, Signed, StreamList, TokenRequest, TokenResponse,
 };
+pub use problem::{Problem, ProblemReport};
 pub use replica::{
     REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaPart, ReplicaParts, ReplicaRequest,
     pack_rows, unpack_rows,

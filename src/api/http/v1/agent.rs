@@ -161,7 +161,9 @@ async fn maintenance(call: Call, target: MaintenanceTarget) -> Outcome {
     let service = (target == MaintenanceTarget::Service).then(|| call.rest.clone());
     let change = if enable { Change::Maintain { service, reason } } else { Change::Resume { service } };
     call.change(change).await?;
-    Ok(Reply::empty())
+    let Some(error) = call.api.registrations.unsaved() else { return Ok(Reply::empty()) };
+    let warning = format!("the change is in effect, but not saved, so a restart would undo it: {error}");
+    Ok(Reply::empty().with("x-lictor-warning", warning.replace(|char| !(' '..='~').contains(&char), "?")))
 }
 
 async fn checks(call: Call) -> Outcome {

@@ -23,6 +23,7 @@ use lictor_catalog::{
     acl::{Operation, Resource},
     fold, msgpack,
 };
+use lictor_cluster::problems;
 use lictor_dns::{
     ConditionStatus, ExplainedCheck, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
     Subject, Viewpoint,
@@ -37,6 +38,9 @@ pub const ROUTES: &[Route] = &[Route::get("/v1/agent/explain", Objects, |call| B
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of the parameter `from`. A longer one is an error.
 const SERVICE_BYTES_MAX: usize = 256;
+
+/// Start of each note about a problem.
+const PROBLEM: &str = "problem of ";
 
 async fn explain(call: Call) -> Outcome {
     let about = call.api.agent.about();
@@ -54,10 +58,15 @@ async fn explain(call: Call) -> Outcome {
         let server = ask_server(&call, &explanation).await;
         is_permitted |= matches!(server, Some(Ok(_)));
         add_notes(&call, &mut explanation);
+        add_problems(&call, &mut explanation);
         match server {
             None => {}
-            Some(Ok((server, is_incomplete))) => {
+            Some(Ok((mut server, is_incomplete))) => {
                 is_filtered = is_incomplete;
+                let is_new = |note: &&String| note.starts_with(PROBLEM) && !explanation.notes.contains(note);
+                let problems: Vec<String> = server.notes.iter().filter(is_new).cloned().collect();
+                server.notes.retain(|note| !note.starts_with(PROBLEM));
+                explanation.notes.extend(problems);
                 explanation.add_from_server(server, missing_reason(&call));
             }
             Some(Err(error)) if !explanation.has_reasons => {
@@ -196,6 +205,21 @@ fn add_notes(call: &Call, explanation: &mut Explanation) {
                 "no instance of the service {service} is registered; if an agent should register one, run lictor explain on its host"
             ),
         });
+    }
+}
+
+/// Adds the problems that affect the response.
+fn add_problems(call: &Call, explanation: &mut Explanation) {
+    let cluster = &call.api.cluster;
+    let is_here = *explanation.datacenter == *cluster.identity().datacenter;
+    for problem in problems::affecting(cluster, if is_here { &explanation.service } else { "" }) {
+        // The response of another agent does not depend on the replica and the token for DNS of this one.
+        if call.query.get("response").is_none() || !problem.service.is_empty() {
+            let (node, text) = super::problems::visible(call, &problem);
+            explanation
+                .notes
+                .push(format!("{PROBLEM}{}: {text}", if node.is_empty() { "an agent" } else { node }));
+        }
     }
 }
 

@@ -7,7 +7,8 @@ use crate::http::{
     routing::{AnsweredBy, Enterprise, Requirement::Objects, Route},
 };
 use lictor_catalog::acl::{Operation, Resource};
-use lictor_cluster::problems::{self, Problem};
+use lictor_cluster::problems;
+use lictor_raft::rpc::Problem;
 
 pub const AGENT_ROUTES: &[Route] =
     &[Route::get("/v1/agent/problems", Objects, |call| Box::pin(of_agent(call))).rejects(Enterprise::None)];
@@ -18,32 +19,38 @@ pub const ROUTES: &[Route] =
         .answered_by(AnsweredBy::Leader)];
 
 async fn of_agent(call: Call) -> Outcome {
-    let (api, mut problems) = (&call.api, problems::own(&call.api.cluster));
-    for leaf in api.mesh.stuck_leaves(&api.registrations) {
-        let may_name = call.may_list(Resource::Service, &*leaf.service);
-        problems.push(leaf.problem(&api.cluster.identity().node_name, may_name));
-    }
-    list(&call, &problems)
+    list(&call, problems::own(&call.api.cluster))
 }
 
 async fn of_datacenter(call: Call) -> Outcome {
     call.consistency()?;
-    list(&call, &problems::known(&call.api.cluster))
+    list(&call, problems::known(&call.api.cluster))
+}
+
+/// Returns the name of the node and the text of a problem, without the names that the caller may not read.
+pub(super) fn visible<'a>(call: &Call, problem: &'a Problem) -> (&'a str, &'a str) {
+    let Problem { node, service, text, full_text, .. } = problem;
+    let may_read = |resource, name: &str| name.is_empty() || call.may_list(resource, name);
+    let has_node = may_read(Resource::Node, node);
+    let is_full = may_read(Resource::Service, service) && (has_node || !full_text.contains(&**node));
+    (if has_node { node } else { "" }, if is_full && !full_text.is_empty() { full_text } else { text })
 }
 
 /// Lists problems. Each token may see all of them, so that missing rights do not look like health. Only the names of
 /// nodes and services need a right. A client without a token needs the right to read the node of this agent.
-fn list(call: &Call, problems: &[Problem]) -> Outcome {
+fn list(call: &Call, mut problems: Vec<Problem>) -> Outcome {
     if call.authorization.as_ref().is_some_and(|authorization| authorization.is_anonymous()) {
         call.check(Resource::Node, Operation::Read, &*call.api.cluster.identity().node_name)?;
     }
+    let api = &call.api;
+    problems.extend(api.mesh.problems(&api.cluster.identity().node_name, &api.registrations));
     Ok(Reply::json(|json| {
         json.list(|json| {
-            for Problem { kind, node, text } in problems {
-                let is_visible = node.is_empty() || call.may_list(Resource::Node, &**node);
+            for problem in &problems {
+                let (node, text) = visible(call, problem);
                 json.object(|json| {
-                    json.key("Kind").text(kind);
-                    json.key("Node").text(if is_visible { node } else { "" });
+                    json.key("Kind").text(&problem.kind);
+                    json.key("Node").text(node);
                     json.key("Text").text(text);
                 });
             }

@@ -21,7 +21,12 @@ use crate::{
     tokens::agent::AgentTokens,
 };
 use lictor_catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic, Watcher};
-use lictor_io::{backoff::Backoff, mutex::lock, task::spawn_blocking};
+use lictor_io::{
+    backoff::Backoff,
+    mutex::lock,
+    supervisor::{Kind, Work},
+    task::spawn_blocking,
+};
 use lictor_raft::Raft;
 
 /// The duty of the leader for the authority. Clones share the last error.
@@ -42,6 +47,22 @@ pub(crate) struct AuthorityError {
     /// Whether a certificate should have been renewed. Otherwise there is none yet, or it has time.
     pub is_overdue: bool,
 }
+
+const CREATE: Work = Work {
+    kind: Kind::Other,
+    failure: "the leader cannot create the authority of the service mesh, so services get no certificates",
+    advice: "correct connect.ca_config of the servers",
+};
+const START: Work = Work {
+    kind: Kind::Other,
+    failure: "this datacenter has not joined the service mesh, so its services get no certificates",
+    advice: "test the connection to the primary datacenter and the rights of acl.tokens.replication, or set connect.enabled = false",
+};
+const FOLLOW: Work = Work {
+    kind: Kind::ReplicaLags,
+    failure: "the leader cannot read the roots of the service mesh, so it would miss a new one",
+    advice: "test the connection to the primary datacenter",
+};
 
 /// Version of commands that all servers must understand.
 const VERSION: u32 = 5;
@@ -100,7 +121,7 @@ impl AuthorityTask {
             sleep(VERSION_PAUSE.pause(attempts)).await;
             attempts = attempts.saturating_add(1);
         }
-        let mut failures = 0;
+        let (mut failures, create) = (0, term.job(&CREATE));
         match self.primary.as_ref().zip(copy) {
             Some((primary, copy)) => self.follow(&term, primary, copy).await,
             None => loop {
@@ -108,6 +129,7 @@ impl AuthorityTask {
                 let result = self.maintain(&term).await;
                 drop(started.take());
                 let is_overdue = term.catalog().ca_state().is_some();
+                create.report(if is_overdue { &Ok(()) } else { &result });
                 let pause = self.report(result, is_overdue, &mut failures).unwrap_or(CLOCK_INTERVAL);
                 tokio::select! {
                     _ = changed => {}
@@ -146,6 +168,7 @@ impl AuthorityTask {
     async fn follow(&self, term: &Term, primary: &Primary, mut copy: watch::Receiver<CopyState>) {
         let (mut index, mut failures, mut unsigned) = (0, 0, None);
         let (mut tokens, mut datacenters) = (primary.tokens.subscribe(), primary.datacenters.changes());
+        let (start, follow) = (term.job(&START), term.job(&FOLLOW));
         let mut watcher = Watcher::new(term, vec![Table::CaState.topic(), Topic::Everything]);
         loop {
             let roots = tokio::select! {
@@ -172,6 +195,10 @@ impl AuthorityTask {
             index = *result.as_ref().unwrap_or(&0);
             let result =
                 result.map(drop).map_err(|error| format!("primary datacenter {}: {error}", primary.name));
+            // An overdue renewal is a problem of its own.
+            for (job, applies) in [(&start, !stored.exists()), (&follow, stored.exists() && !is_overdue)] {
+                job.report(if applies { &result } else { &Ok(()) });
+            }
             if let Some(pause) = self.report(result, is_overdue, &mut failures) {
                 // The duties of the leader own the senders, so these cannot fail.
                 tokio::select! {

@@ -26,6 +26,8 @@ fn voters_task(shutdown: &CancellationToken) -> VotersTask {
         datacenter: "dc1".into(),
         rpc,
         pool: None,
+        reports: Default::default(),
+        expected: 1,
         health: Default::default(),
         configured: Default::default(),
     }

@@ -3,6 +3,7 @@
 //!
 //! One thread owns the files. It applies each change to a copy of the registrations, writes the files, and only then
 //! changes the registrations. A registration is confirmed once it is durable. If it cannot be saved, nothing changes.
+//! Only maintenance mode takes effect in any case, and is saved later.
 //!
 //! ```text
 //! change by HTTP or reload ─> queue ─> apply to a copy ─> write files ─> apply ─> respond
@@ -20,6 +21,7 @@ mod ttl_journal;
 
 use std::{
     collections::BTreeSet,
+    mem::replace,
     path::Path,
     sync::{
         Arc,
@@ -37,7 +39,11 @@ use super::{
 use crate::now;
 use lictor_catalog::Key;
 use lictor_check::Kind;
-use lictor_io::task::spawn_blocking;
+use lictor_io::{
+    mutex::lock,
+    supervisor::{self, Supervisor, Work},
+    task::spawn_blocking,
+};
 use registrations::{Files, RegistrationFiles};
 use ttl_journal::{TtlJournal, TtlState};
 
@@ -49,8 +55,10 @@ pub struct Store {
     journal: TtlJournal,
     /// Time at which the journal must be synced to disk.
     sync_due: Option<Instant>,
-    /// Whether the last write to the journal failed. Only the first of several failures is logged.
-    has_failed: bool,
+    /// Why the last write to the journal has failed. Only the first of several failures is logged.
+    journal_error: Option<String>,
+    /// Entries whose files are outdated.
+    unsaved: Ids,
 }
 
 /// Sends jobs to the thread that owns the files.
@@ -68,6 +76,12 @@ enum Job {
 }
 
 type Reply = oneshot::Sender<Result<(), ChangeError>>;
+
+const WORK: Work = Work {
+    kind: supervisor::Kind::NotSaved,
+    failure: "this agent cannot save its registrations, so a restart would lose maintenance mode or the status of TTL checks",
+    advice: "free some space in its data directory, or repair the disk",
+};
 
 /// Maximum number of jobs that wait for the thread that owns the files. Further ones fail at once.
 const JOBS_MAX: usize = 1024;
@@ -156,12 +170,13 @@ impl Store {
     /// Returns an error if a directory cannot be created or listed.
     pub fn open(data_dir: &Path, local: &mut Local) -> Result<Store, String> {
         let (files, entries) = RegistrationFiles::open(data_dir)?;
-        let mut store =
-            Store { files, journal: TtlJournal::open(data_dir), sync_due: None, has_failed: false };
+        let (journal, unsaved) = (TtlJournal::open(data_dir), Ids::default());
+        let mut store = Store { files, journal, sync_due: None, journal_error: None, unsaved };
         local.restore(entries);
         let unsaved = local.take_unsaved();
         if let Err(error) = store.files.write(files_of(local, &unsaved)) {
             tracing::warn!(error, "failed to update the saved registrations");
+            store.unsaved = unsaved;
         }
         let unix_secs = unix_time_secs();
         store.journal.retain(|id, state| local.saves_ttl_state(id) && state.expires > unix_secs);
@@ -173,11 +188,18 @@ impl Store {
     }
 
     /// Starts the thread that owns the files. TTL checks continue with their saved status.
-    pub fn start(mut self, queue: Queue, state: Arc<LocalState>) -> JoinHandle<()> {
+    pub fn start(mut self, queue: Queue, state: Arc<LocalState>, supervisor: &Supervisor) -> JoinHandle<()> {
         let mut locked = state.lock();
         self.journal.states().iter().for_each(|(id, saved)| locked.runner.record_report(id, &saved.output));
         drop(locked);
-        tokio::task::spawn_blocking(move || while self.next(&queue.0, &state) {})
+        let job = supervisor.job(&WORK);
+        tokio::task::spawn_blocking(move || {
+            while self.next(&queue.0, &state) {
+                job.report(
+                    &lock(&state.unsaved).as_ref().or(self.journal_error.as_ref()).map_or(Ok(()), Err),
+                );
+            }
+        })
     }
 
     /// Waits for jobs and does them. Returns `false` if the thread must end.
@@ -185,12 +207,12 @@ impl Store {
         let timeout = self.sync_due.map_or(Duration::MAX, |due| due.saturating_duration_since(now()));
         let first = queue.recv_timeout(timeout);
         let mut continues = !matches!(first, Err(RecvTimeoutError::Disconnected));
-        let (mut changes, mut ttl_updates, mut unsaved) = (Vec::new(), Vec::new(), Ids::default());
+        let (mut changes, mut ttl_updates) = (Vec::new(), Vec::new());
         for job in first.into_iter().chain(queue.try_iter()).take(BATCH_MAX) {
             match job {
                 Job::Change(change, reply) => changes.push((*change, reply)),
                 Job::TtlUpdate(id, reply) => ttl_updates.push((id, reply)),
-                Job::SaveService(id) => drop(unsaved.services.insert(id)),
+                Job::SaveService(id) => drop(self.unsaved.services.insert(id)),
                 Job::Stop => {
                     continues = false;
                     break;
@@ -200,12 +222,7 @@ impl Store {
         if !changes.is_empty() {
             self.change(changes, state);
         }
-        if !unsaved.services.is_empty() {
-            let files = files_of(&state.lock().local, &unsaved);
-            if let Err(error) = self.files.write(files) {
-                tracing::warn!(error, "failed to update the saved registrations");
-            }
-        }
+        self.save_unsaved(state);
         if !ttl_updates.is_empty() {
             self.save_ttl_updates(ttl_updates, state);
         }
@@ -221,7 +238,11 @@ impl Store {
         let mut tried = before.clone();
         let outcomes: Vec<_> = changes.iter().map(|(change, _)| tried.apply(change.clone())).collect();
         let unsaved = tried.take_unsaved();
-        if let Err(error) = self.files.write(files_of(&tried, &unsaved)) {
+        let written = self.files.write(files_of(&tried, &unsaved));
+        if written.is_err() && changes.iter().all(|(change, _)| change.is_maintenance()) {
+            self.unsaved.services.extend(unsaved.services);
+            self.unsaved.checks.extend(unsaved.checks);
+        } else if let Err(error) = written {
             // Some files may have the new content already.
             if let Err(error) = self.files.write(files_of(&before, &unsaved)) {
                 tracing::error!(
@@ -244,11 +265,40 @@ impl Store {
         if !removed.is_empty() {
             self.append(removed.into_iter().map(|check| TtlState { check, ..TtlState::default() }).collect());
         }
-        for ((change, reply), outcome) in changes.into_iter().zip(outcomes) {
-            let result = outcome.and_then(|()| state.apply(change));
+        let apply = |((change, reply), outcome): (_, Result<(), _>)| {
+            (reply, outcome.and_then(|()| state.apply(change)))
+        };
+        let results: Vec<(Reply, _)> = changes.into_iter().zip(outcomes).map(apply).collect();
+        // Clients ask next whether their change is saved.
+        self.save_unsaved(state);
+        for (reply, result) in results {
             // The client may no longer wait for the result.
             let _client_is_gone = reply.send(result.map_err(ChangeError::from));
         }
+    }
+
+    /// Writes the files that are outdated. If that fails, it is tried again later.
+    fn save_unsaved(&mut self, state: &LocalState) {
+        if !self.has_unsaved() {
+            return;
+        }
+        let files = files_of(&state.lock().local, &self.unsaved);
+        let error = self.files.write(files).err();
+        match (&error, replace(&mut *lock(&state.unsaved), error.clone())) {
+            (None, _) => self.unsaved = Ids::default(),
+            (Some(error), None) => tracing::warn!(
+                error,
+                "a change of the registrations is in effect, but not saved: a restart would undo it; will retry"
+            ),
+            (Some(_), Some(_)) => {}
+        }
+        if error.is_some() {
+            self.sync_due.get_or_insert_with(|| now() + SYNC_INTERVAL);
+        }
+    }
+
+    fn has_unsaved(&self) -> bool {
+        !self.unsaved.services.is_empty() || !self.unsaved.checks.is_empty()
     }
 
     /// Appends the current status of these checks to the journal.
@@ -277,21 +327,23 @@ impl Store {
     fn sync(&mut self) {
         let synced = self.journal.sync();
         self.log_journal_result(&synced);
-        self.sync_due = synced.is_err().then(|| now() + SYNC_INTERVAL);
+        self.sync_due = (synced.is_err() || self.has_unsaved()).then(|| now() + SYNC_INTERVAL);
     }
 
     fn log_journal_result(&mut self, outcome: &Result<(), String>) {
         match outcome {
-            Err(error) if !self.has_failed => {
+            Err(error) if self.journal_error.is_none() => {
                 tracing::error!(
                     error,
                     "failed to save the status of TTL checks: after a restart they may start as critical"
                 );
             }
-            Ok(()) if self.has_failed => tracing::info!("the status of TTL checks is saved again"),
+            Ok(()) if self.journal_error.is_some() => {
+                tracing::info!("the status of TTL checks is saved again")
+            }
             _ => {}
         }
-        self.has_failed = outcome.is_err();
+        self.journal_error = outcome.clone().err();
     }
 }
 

@@ -39,6 +39,14 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns whether this begins or ends maintenance mode. An operator needs that most when the disk is full.
+    pub(crate) fn is_maintenance(&self) -> bool {
+        match self {
+            Change::Permitted { change, .. } => change.is_maintenance(),
+            change => matches!(change, Change::Maintain { .. } | Change::Resume { .. }),
+        }
+    }
+
     /// Returns the targets of the alias checks that a change registers.
     pub fn aliases(&self) -> impl Iterator<Item = &Alias> {
         let (checks, definition) = match self {

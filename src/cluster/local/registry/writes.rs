@@ -9,6 +9,7 @@ use crate::{
     },
 };
 use lictor_catalog::{Key, fold};
+use std::collections::BTreeSet;
 
 impl Local {
     /// Returns the token for writing a service. `id` is in lower case.
@@ -65,6 +66,30 @@ impl Local {
     pub fn checks_of(&self, service: &Key) -> Vec<Key> {
         let following = self.checks_by_service.range((service.clone(), Key::default())..);
         following.take_while(|(owner, _)| owner == service).map(|(_, id)| id.clone()).collect()
+    }
+
+    /// Returns whether a check has reported that it is critical, or is that of maintenance mode. `id` is in lower case.
+    pub fn check_fails(&self, id: &str) -> bool {
+        self.checks.get(id).is_some_and(|own| own.critical_since.is_some() || own.definition.is_none())
+    }
+
+    pub fn service_fails(&self, id: &Key) -> bool {
+        self.service(id).is_some() && self.checks_of(id).iter().any(|check| self.check_fails(check))
+    }
+
+    /// Returns the services that have failed or were removed, and of which the catalog may not know that.
+    pub fn left_out(&self) -> BTreeSet<Key> {
+        let mut ids = BTreeSet::new();
+        for refusal in self.refusals.iter() {
+            let id: Key = fold(&refusal.service).into();
+            if id.is_empty() && self.check_fails(&fold(&refusal.check)) {
+                ids.extend(self.services.keys().cloned());
+            } else if self.service_fails(&id) || refusal.is_removal && self.removed_services.contains_key(&id)
+            {
+                ids.insert(id);
+            }
+        }
+        ids
     }
 
     /// Records that a write succeeded.

@@ -1,12 +1,18 @@
 //! Receives the batches of one server, checks them, and adds them to the replica.
 
-use std::{mem::replace, net::SocketAddr, time::Duration};
+use std::{
+    mem::replace,
+    net::SocketAddr,
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
 use super::{
     Fault, MEMORY_FACTOR, OLD_REPORT_INTERVAL, Replica, ReplicaData, ReplicaState, Retry, SERVER_TIMEOUT,
+    memory_of,
 };
 use crate::replica::choice::Followed;
 use lictor_catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic};
@@ -72,7 +78,7 @@ impl Replica {
             let (is_small, generation) =
                 (std::mem::take(&mut bytes) <= INLINE_BYTES_MAX && end.digest.is_none(), self.generation());
             let (replica, parts, token) = (self.clone(), std::mem::take(&mut parts), token.clone());
-            let merge = move || replica.merge(&end, part.is_complete, &parts, token);
+            let merge = move || survive(|| replica.merge(&end, part.is_complete, &parts, token));
             if is_small {
                 merge()?;
             } else {
@@ -157,11 +163,9 @@ impl Replica {
         }
         let is_replaced = is_complete || end.indexes.index < before.index();
         let mut copy = self.data();
-        if is_complete {
-            (copy.rows, copy.bytes) = (0, 0);
-        }
-        (copy.rows, copy.bytes) = (copy.rows + rows, copy.bytes + bytes);
-        self.check_size(copy.memory_of(&catalog))?;
+        let arrived = if is_complete { (rows, bytes) } else { (copy.rows + rows, copy.bytes + bytes) };
+        self.check_size(memory_of(&catalog, arrived))?;
+        (copy.rows, copy.bytes) = arrived;
         let is_missing = !end.scope.services.is_nil() && self.0.node_cache.is_some();
         if copy.missing_rights.must_log(&token, is_missing) {
             self.0.token.warn_of_missing_rights();
@@ -184,5 +188,26 @@ impl Replica {
         }
         self.publish(&mut copy, if is_replaced { vec![Topic::Everything] } else { changes.topics });
         Ok(())
+    }
+}
+
+/// Turns a panic into a fault. One row reaches all agents within seconds, so it must not stop them. A merge works on a
+/// copy, so the last replica stays whole.
+fn survive(merge: impl FnOnce() -> Result<(), Fault>) -> Result<(), Fault> {
+    catch_unwind(AssertUnwindSafe(merge)).unwrap_or_else(|panic| {
+        let text =
+            panic.downcast_ref::<String>().map(|text| &**text).or(panic.downcast_ref::<&str>().copied());
+        Err(Fault::Invalid(format!("internal error: {}", text.unwrap_or("panic"))))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn panic_while_rows_are_applied_is_a_fault() {
+        let fault = survive(|| panic!("row {}", 7));
+        assert!(matches!(fault, Err(Fault::Invalid(text)) if text == "internal error: row 7"));
     }
 }
