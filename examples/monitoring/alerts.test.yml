@@ -8,6 +8,7 @@ tests:
     input_series:
       - {series: 'up{job="lictor", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="disk_full", instance="a"}', values: 0x60}
+      - {series: 'lictor_problems{job="lictor", kind="security_ignored", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="replica_lags", instance="a"}', values: 0x60}
       - {series: 'lictor_problems{job="lictor", kind="certificate_expired", instance="a"}', values: 0x60}
       - {series: 'lictor_problems{job="lictor", kind="certificate_not_renewed", instance="a"}', values: 1x4 0x55}
@@ -40,6 +41,8 @@ tests:
     input_series:
       - {series: 'up{job="lictor", instance="a"}', values: 0x60}
       - {series: 'lictor_problems{job="lictor", kind="disk_full", instance="a"}', values: 1x60}
+      - {series: 'lictor_problems{job="lictor", kind="dns_token_invalid", instance="a"}', values: 1x60}
+      - {series: 'lictor_problems{job="lictor", kind="replica_near_limit", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="replica_lags", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="certificate_expired", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="certificate_not_renewed", instance="a"}', values: 1x60}
@@ -87,6 +90,8 @@ tests:
           - {labels: '{alertname="LictorFilesRunOut"}', value: 1}
           - {labels: '{alertname="LictorServersUnhealthy"}', value: 1}
           - {labels: '{alertname="LictorDiskFull"}', value: 1}
+          - {labels: '{alertname="LictorWorkFails"}', value: 1}
+          - {labels: '{alertname="LictorReplicaNearLimit"}', value: 1}
           - {labels: '{alertname="LictorReplicaLags"}', value: 1}
           - {labels: '{alertname="LictorCertificateExpired"}', value: 1}
           - {labels: '{alertname="LictorCertificateNotRenewed"}', value: 1}

@@ -143,6 +143,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot renew a certificate of the service mesh; `lictor status` there says why"
           runbook: docs/intentions.md#certificates-that-are-not-renewed
+      # Every other kind, also of later versions. The last two are notes.
+      - alert: LictorWorkFails
+        expr: lictor_problems{kind!~"disk_full|replica_lags|mass_failure|certificate_.*|security_ignored|replica_near_limit"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.kind }}; `lictor status` says why, and what to do"
+          runbook: docs/monitoring.md#problems
+      - alert: LictorReplicaNearLimit
+        expr: max by (job) (lictor_problems{kind="replica_near_limit"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The catalog of {{ $labels.job }} is near lictor.replica.bytes_max"
+          runbook: docs/members.md#size-of-the-replica
       - alert: LictorFilesRunOut
         expr: process_open_fds{job=~"lictor.*"} / process_max_fds > 0.8
         for: 5m
