@@ -1,6 +1,7 @@
 //! Tests of the stream between a server and its followers. Several servers are simulated by single ones that apply the
 //! same commands at different speeds.
 
+mod bad_row;
 mod faults;
 mod versions;
 
