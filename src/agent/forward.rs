@@ -1,5 +1,5 @@
 //! Forwards DNS queries to servers: those of this datacenter, or of another one. Servers answer them with the rights of
-//! the token for DNS of the agent that has received the query from its client.
+//! the token for DNS of the agent that has received the query from its client, unless that has sent a token.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,8 +24,9 @@ pub struct DatacenterForward {
 const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl dns::Forwarder for DnsForward {
-    fn ask(&self, query: ForwardedQuery) -> Pending<'static, Result<ForwardedResponse, ForwardError>> {
-        Box::pin(ask_own_server(Some(self.cluster.rpc().clone()), query, self.cluster.tokens().dns()))
+    fn ask(&self, mut query: ForwardedQuery) -> Pending<'static, Result<ForwardedResponse, ForwardError>> {
+        let token = query.token.take().unwrap_or_else(|| self.cluster.tokens().dns());
+        Box::pin(ask_own_server(Some(self.cluster.rpc().clone()), query, token))
     }
 }
 
@@ -46,7 +47,8 @@ impl dns::Forwarder for DatacenterForward {
     fn ask(&self, mut query: ForwardedQuery) -> Pending<'static, Result<ForwardedResponse, ForwardError>> {
         if query.datacenter.is_empty() {
             let leader = self.cluster.leader().map(|leader| self.cluster.rpc().at(leader));
-            return Box::pin(ask_own_server(leader, query, self.cluster.tokens().dns()));
+            let token = query.token.take().unwrap_or_else(|| self.cluster.tokens().dns());
+            return Box::pin(ask_own_server(leader, query, token));
         }
         let token = self.token_elsewhere(&mut query);
         let datacenters = self.cluster.datacenters();

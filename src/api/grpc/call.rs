@@ -23,8 +23,10 @@ use lictor_raft::rpc::{ErrorKind, TokenRequest};
 #[derive(Clone)]
 pub struct Call {
     pub api: Arc<Api>,
-    /// Empty if the client has sent none.
+    /// Empty if the client has sent none, and does not get the default token.
     pub token: Secret,
+    /// Whether the client has sent the token itself.
+    pub has_own_token: bool,
     /// Address of the client. A Unix socket has none.
     pub client: Option<IpAddr>,
     pub servers: watch::Receiver<ServerLists>,

@@ -9,7 +9,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, body::Body};
 
-use super::router::Router;
+use super::{
+    method::{self, Traffic},
+    router::Router,
+};
 use crate::http::{
     agent::Pending,
     settings::{Limits, Settings},
@@ -29,12 +32,17 @@ pub struct Connection {
     /// Limits the connections and calls of both ports. Those of HTTP are counted separately, so that proxies cannot
     /// lock out other clients.
     limiter: Arc<ClientLimiter>,
+    /// Limits DNS calls, so that a slow recursor does not use up the other limit.
+    dns_limiter: Arc<ClientLimiter>,
     log: Arc<HandshakeLog>,
     stop: CancellationToken,
 }
 
 /// Maximum number of calls that a connection can have at the same time. Clients wait before they start more.
 const STREAMS_MAX: u32 = 2048;
+/// Maximum number of DNS calls in progress. Further ones get the status UNAVAILABLE. The DNS server has lower limits for
+/// the queries that wait for recursors.
+const DNS_CALLS_MAX: ClientLimits = ClientLimits { all: 16_384, per_client: 768 };
 /// A silent client gets a ping after this time. Its connection is closed if it does not respond within the same time.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// How long calls may continue when the agent stops. Streams have no end, so this is shorter than for HTTP.
@@ -44,7 +52,8 @@ const TLS_HANDSHAKE: u8 = 22;
 
 impl Connection {
     pub fn new(router: Option<Arc<Router>>, stop: CancellationToken) -> Connection {
-        Connection { router, tls: None, limiter: Arc::default(), log: Arc::default(), stop }
+        let (limiter, dns_limiter, log) = Default::default();
+        Connection { router, tls: None, limiter, dns_limiter, log, stop }
     }
 
     pub fn with_tls(self, tls: Arc<Tls>) -> Connection {
@@ -142,7 +151,8 @@ impl Connection {
         tasks.stop().await;
     }
 
-    /// Answers a call. If a connection has several at the same time, each further one counts as a connection.
+    /// Answers a call. If a connection has several at the same time, each further one counts as a connection, except
+    /// for DNS calls.
     async fn answer(
         self: Arc<Self>,
         request: Request<Incoming>,
@@ -150,7 +160,15 @@ impl Connection {
         requests: Arc<Requests>,
     ) -> Result<Response<Body>, Infallible> {
         let (is_first, tracked) = requests.start();
-        let permit = match (!is_first).then(|| self.permit(from)).transpose() {
+        let permit = match method::find(request.uri().path()) {
+            // A dataplane would leave its server after RESOURCE_EXHAUSTED.
+            Ok(method) if method.traffic == Traffic::Dns => Some(
+                (self.dns_limiter.acquire(from, DNS_CALLS_MAX))
+                    .map_err(|_| Status::unavailable("too many DNS queries are in progress")),
+            ),
+            _ => (!is_first).then(|| self.permit(from)),
+        };
+        let permit = match permit.transpose() {
             Ok(permit) => permit,
             Err(status) => return Ok(status.into_http()),
         };

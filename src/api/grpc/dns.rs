@@ -1,4 +1,5 @@
 //! `DNSService`: DNS queries that a proxy relays. The DNS server answers them with its own limits and rules for clients.
+//! A call with a token has the rights of that token.
 
 use std::net::Ipv4Addr;
 
@@ -29,7 +30,14 @@ pub async fn query(call: Call, request: Bytes) -> Result<Bytes, Status> {
         )));
     }
     let client = Client { transport, ip: call.client.unwrap_or(Ipv4Addr::LOCALHOST.into()) };
-    match call.api.dns.respond(&message, &client).await {
+    let (cluster, dns) = (&call.api.cluster, &call.api.dns);
+    let response = if call.has_own_token && cluster.acls().is_some() && call.token != cluster.tokens().dns() {
+        let is_local = cluster.token_resolver().for_other_datacenters(call.token.clone()).0.is_empty();
+        dns.respond_with_token(&message, &client, call.token.clone(), is_local).await
+    } else {
+        dns.respond(&message, &client).await
+    };
+    match response {
         None => Err(Status::internal("msg: this is not a DNS query")),
         Some(message) if message.is_empty() => Err(Status::unavailable(
             "the agent could not finish this query, because it is stopping or the query took too long",

@@ -72,7 +72,9 @@ impl Router {
             return Status::unimplemented(text).into_http();
         }
         let token = token(&head.headers, client, self.api.cluster.tokens().get(TokenPurpose::Default));
-        let call = Call { api: self.api.clone(), token, client, servers: self.servers.subscribe() };
+        let has_own_token = !rights::token(&Query::default(), &head.headers).0.is_empty();
+        let call =
+            Call { api: self.api.clone(), token, has_own_token, client, servers: self.servers.subscribe() };
         let outcome = self.call(head.uri.path(), call, body).await;
         let (code, from) =
             (outcome.as_ref().err().map_or(Code::Ok, Status::code), client.map(tracing::field::display));

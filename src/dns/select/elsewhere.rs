@@ -270,6 +270,6 @@ pub(crate) fn is_for_prepared_query(packet: &[u8], settings: &Settings) -> bool 
 }
 
 /// Returns whether a message is a response with this code.
-fn has_code(message: &[u8], code: Rcode) -> bool {
+pub(crate) fn has_code(message: &[u8], code: Rcode) -> bool {
     message.get(3).is_some_and(|flags| flags & 0xf == code as u8)
 }

@@ -20,13 +20,14 @@ use super::{
 use crate::{
     CatalogState, Client, Counters, ForwardError, ForwardedQuery, ForwardedResponse, Forwarder, Forwarding,
     Outcome, Published, QueryKind, QueryTransport, Responder, Rights, Settings, Transport, View,
-    forward::{NO_SERVER, PartialAnswer, forward_in_order},
-    protocol::{Ede, Parsed, ResponseWriter, response_writer::put_servfail, wire},
+    forward::{AnswerError, ForwardHandler, NO_SERVER, PartialAnswer, forward_in_order},
+    protocol::{Ede, Parsed, Rcode, ResponseWriter, response_writer::put_servfail, wire},
     recursor::{LoopMarker, Recursors},
     respond::{
         DeferredQuery, FORWARD_TIMEOUT, FailoverQuery, INVALID_TOKEN, NOT_READY, ResponseLimits, WaitsFor,
         request::COMPLETION_TIMEOUT,
     },
+    select::elsewhere::has_code,
     stats::{QueryStats, Stopwatch, query_log},
 };
 use lictor_catalog::{Catalog, Secret, Text, msgpack};
@@ -52,6 +53,8 @@ struct Shared {
     forwarding: Forwarding,
     /// Sends queries to a server. `None` if this agent forwards none.
     forwarder: Option<Arc<dyn Forwarder>>,
+    /// Answers the queries that have a token of their own. `None` on client agents, and without access control.
+    own_handler: Option<ForwardHandler>,
     /// Limits the queries that wait for a server.
     forward_limiter: Arc<ClientLimiter>,
     signing: SigningQueue,
@@ -89,6 +92,8 @@ impl DeferredQueries {
             Box::new(Shared::own_names(published)),
         );
         let stats = QueryTransport::ALL.map(|transport| counters.add_stats(transport));
+        let own_handler = (forwarder.clone().filter(|_| published.token_catalogs.is_some()))
+            .map(|forwarder| ForwardHandler::new(published.clone(), forwarder));
         let shared = Shared {
             runtime,
             tasks,
@@ -100,6 +105,7 @@ impl DeferredQueries {
             fallback_limiter: Arc::default(),
             forwarding,
             forwarder,
+            own_handler,
             forward_limiter: Arc::default(),
             signing: SigningQueue::default(),
             stats,
@@ -121,6 +127,17 @@ impl DeferredQueries {
         out: &mut Vec<u8>,
         send: impl FnOnce(Vec<u8>) + Send + 'static,
     ) {
+        self.run_with_token(query, None, out, send);
+    }
+
+    /// Does the same as [`Self::run`]. Servers answer with the rights of `token` instead of the agent's token for DNS.
+    pub(super) fn run_with_token(
+        &self,
+        query: Box<DeferredQuery>,
+        token: Option<Secret>,
+        out: &mut Vec<u8>,
+        send: impl FnOnce(Vec<u8>) + Send + 'static,
+    ) {
         if matches!(query.waits_for, WaitsFor::Tsig) {
             return drop(self.run_tsig(&query, false, out, Box::new(send)));
         }
@@ -135,7 +152,7 @@ impl DeferredQueries {
             }
         };
         let log_later = log.clone();
-        self.start(query, out, move |response| {
+        self.start(query, token, out, move |response| {
             counters.deferred_times.record_many(1, stopwatch.nanos());
             log_later(&response);
             send(response);
@@ -150,6 +167,7 @@ impl DeferredQueries {
     fn start(
         &self,
         deferred: Box<DeferredQuery>,
+        token: Option<Secret>,
         out: &mut Vec<u8>,
         send: impl FnOnce(Vec<u8>) + Send + 'static,
     ) {
@@ -175,7 +193,8 @@ impl DeferredQueries {
         let in_progress = InProgress::new(&shared.published.counters);
         let task = async move {
             let _in_progress = in_progress;
-            if let Some(response) = stop.run_until_cancelled(task_state.respond(*deferred, permit, 0)).await {
+            let response = task_state.respond(*deferred, token, permit, 0);
+            if let Some(response) = stop.run_until_cancelled(response).await {
                 send(response);
             }
         };
@@ -213,7 +232,13 @@ impl Shared {
     }
 
     /// Waits for the missing data, and returns the response. `hops` is 0 for the query of a client, see [`recursion`].
-    async fn respond(self: Arc<Self>, deferred: DeferredQuery, mut permit: Permit, hops: u8) -> Vec<u8> {
+    async fn respond(
+        self: Arc<Self>,
+        deferred: DeferredQuery,
+        token: Option<Secret>,
+        mut permit: Permit,
+        hops: u8,
+    ) -> Vec<u8> {
         let settings = self.published.settings.load_full();
         let DeferredQuery { client, packet, mut waits_for, kind, transport } = deferred;
         let Parsed::Query(query) = wire::parse(&packet) else { return Vec::new() };
@@ -224,7 +249,14 @@ impl Shared {
                     self.answer_when_complete(&client, &packet, has_alternative).await
                 }
                 WaitsFor::Catalog { datacenter, zone_at, answers_max } => {
-                    self.ask_server(&client, &packet, datacenter, (zone_at, answers_max), &settings).await
+                    self.ask_server(
+                        &client,
+                        &packet,
+                        (datacenter, token.as_ref()),
+                        (zone_at, answers_max),
+                        &settings,
+                    )
+                    .await
                 }
                 WaitsFor::Signature { unsigned } => Err(unsigned),
                 WaitsFor::QueryToken(token) => self.answer_with_token(&client, &packet, token).await,
@@ -233,7 +265,9 @@ impl Shared {
                 }
                 // `run` completes these queries without a task.
                 WaitsFor::Tsig => Err(servfail(&client, &packet, &settings, NOT_READY)),
-                WaitsFor::ReverseName => self.ask_for_reverse_name(&client, &packet, &settings).await,
+                WaitsFor::ReverseName => {
+                    self.ask_for_reverse_name(&client, &packet, token.as_ref(), &settings).await
+                }
                 WaitsFor::Recursors => Err(self.recurse(&client, &query, &settings, hops).await),
                 WaitsFor::Fallback { otherwise } => {
                     let limits = ResponseLimits::new(&settings, &client, &query);
@@ -329,12 +363,12 @@ impl Shared {
         &self,
         client: &Client,
         packet: &[u8],
-        datacenter: Option<Text>,
+        (datacenter, token): (Option<Text>, Option<&Secret>),
         (zone_at, answers_max): (usize, usize),
         settings: &Settings,
     ) -> Result<WaitsFor, Vec<u8>> {
         let is_own = datacenter.is_none();
-        match self.forward(client, packet, datacenter, settings).await {
+        match self.forward(client, packet, (datacenter, token), settings).await {
             Ok(response) if response.name_is_missing => fall_back(response.reply.into(), true, settings),
             Ok(response) => complete(response, (zone_at, answers_max))
                 .unwrap_or_else(|| Err(servfail(client, packet, settings, NO_SERVER))),
@@ -344,7 +378,13 @@ impl Shared {
                 Err(servfail(client, packet, settings, error.ede()))
             }
             Err(error) if settings.allow_stale && (!is_own || self.has_catalog()) => {
-                self.answer_from_replica(client, packet, settings, &error)
+                match self.answer_from_replica(client, packet, settings, &error) {
+                    // The name may exist for this token, although the agent's token may not read it.
+                    Err(response) if token.is_some() && has_code(&response, Rcode::NxDomain) => {
+                        Err(servfail(client, packet, settings, error.ede()))
+                    }
+                    other => other,
+                }
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot forward a DNS query to a server");
@@ -376,9 +416,10 @@ impl Shared {
         &self,
         client: &Client,
         packet: &[u8],
+        token: Option<&Secret>,
         settings: &Settings,
     ) -> Result<WaitsFor, Vec<u8>> {
-        match self.forward(client, packet, None, settings).await {
+        match self.forward(client, packet, (None, token), settings).await {
             Ok(response) if !response.reply.is_empty() && !response.unsure => Err(response.reply.into()),
             Ok(response) => self.resolve_reverse(client, packet, settings, response),
             Err(error) if settings.allow_stale && self.has_catalog() => {
@@ -418,15 +459,28 @@ impl Shared {
         &self,
         client: &Client,
         packet: &[u8],
-        datacenter: Option<Text>,
+        (datacenter, token): (Option<Text>, Option<&Secret>),
         settings: &Settings,
     ) -> Result<ForwardedResponse, ForwardError> {
         let failed = |text: &str| ForwardError::Failed(text.into());
         let forwarder =
             self.forwarder.as_ref().ok_or_else(|| failed("this agent does not forward queries"))?;
         let query = forwarded_query(client, packet, settings).map_err(|error| failed(&error))?;
-        let query = ForwardedQuery { datacenter: datacenter.unwrap_or_default(), ..query };
-        let result = time::timeout(FORWARD_TIMEOUT, forwarder.ask(query)).await;
+        let query =
+            ForwardedQuery { datacenter: datacenter.unwrap_or_default(), token: token.cloned(), ..query };
+        let asked = async {
+            let Some(handler) = self.own_handler.as_ref().filter(|_| token.is_some()) else {
+                return forwarder.ask(query).await;
+            };
+            let rejection = match handler.answer(query.clone()).await {
+                Ok(Some(response)) => return Ok(response),
+                Err(AnswerError::InvalidToken(reason)) => Some(ForwardError::Forbidden(reason)),
+                Ok(None) | Err(AnswerError::InvalidQuery(_)) => None,
+            };
+            // Only the leader may know a token that was just created.
+            forwarder.ask(query).await.map_err(|error| rejection.unwrap_or(error))
+        };
+        let result = time::timeout(FORWARD_TIMEOUT, asked).await;
         result.unwrap_or_else(|_| Err(failed("no server responded in time")))
     }
 

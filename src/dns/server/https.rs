@@ -19,13 +19,16 @@ use crate::{
     outage::CatalogState,
     protocol::{Parsed, RESPONSE_BLOCK_BYTES, padding, wire},
     recursor::Question,
-    respond::{CatalogZones, Client, Forwarding, Outcome, Published, Responder, Transport, View},
+    respond::{
+        CatalogZones, Client, Forwarding, Name, Outcome, Published, Responder, Rights, Transport, View,
+        name::DatacenterPosition,
+    },
     stats::{
         QueryStats, Stopwatch,
         history::{NameReader, Report, wall_clock},
     },
 };
-use lictor_catalog as catalog;
+use lictor_catalog::{self as catalog, Secret};
 use lictor_io::{mutex::lock, task::spawn_blocking};
 
 /// Answers DNS messages from the body of a request, with the limits and rules of the other transports.
@@ -164,8 +167,32 @@ impl HttpsQueries {
     /// Returns the response to a message. `None` if it is not a query. The response is empty if the agent stops or the
     /// time limit passes before there is one.
     pub async fn respond(&self, message: &[u8], client: &Client) -> Option<Vec<u8>> {
+        self.respond_for(message, client, None).await
+    }
+
+    /// Does the same as [`HttpsQueries::respond`] with the rights of a token. If the token `is_local`, names of other
+    /// datacenters are answered with the agent's token for DNS.
+    pub async fn respond_with_token(
+        &self,
+        message: &[u8],
+        client: &Client,
+        token: Secret,
+        is_local: bool,
+    ) -> Option<Vec<u8>> {
+        let is_invalid_there = is_local && self.is_for_other_datacenter(message);
+        self.respond_for(message, client, Some(token).filter(|_| !is_invalid_there)).await
+    }
+
+    fn is_for_other_datacenter(&self, message: &[u8]) -> bool {
+        let Parsed::Query(query) = wire::parse(message) else { return false };
+        let (name, zones) = (Name::new(query.name), CatalogZones::new(&self.published.settings.load()));
+        let position = zones.split(&name).and_then(|depth| DatacenterPosition::find(&name, depth));
+        position.is_some_and(|it| self.published.datacenters.load().find(name.label(it.label)).is_some())
+    }
+
+    async fn respond_for(&self, message: &[u8], client: &Client, token: Option<Secret>) -> Option<Vec<u8>> {
         let mut response = Vec::new();
-        match self.answer_now(message, client, &mut response) {
+        match self.answer_now(message, client, token, &mut response) {
             Attempt::NoResponse => return None,
             Attempt::Answered => {}
             Attempt::Deferred(deferred, limit) => {
@@ -176,22 +203,34 @@ impl HttpsQueries {
     }
 
     /// Writes the response to `out`, unless the query must wait for recursors or a server.
-    fn answer_now(&self, message: &[u8], client: &Client, out: &mut Vec<u8>) -> Attempt {
+    fn answer_now(
+        &self,
+        message: &[u8],
+        client: &Client,
+        token: Option<Secret>,
+        out: &mut Vec<u8>,
+    ) -> Attempt {
         let stopwatch = Stopwatch::start();
         let unused = lock(&self.responders).pop();
-        let mut responder = unused.unwrap_or_else(|| {
-            Responder::with_stats(self.stats.clone(), false)
-                .with_forwarding(self.deferred_queries.forwarding())
-        });
+        let responder = unused.unwrap_or_else(|| Responder::with_stats(self.stats.clone(), false));
         let snapshot = self.published.load();
-        let view = snapshot.view();
+        let (view, forwarding) = match token {
+            None => (snapshot.view(), self.deferred_queries.forwarding()),
+            // The catalogs of this agent are for another token, so it acts as a client agent without a replica.
+            Some(_) => {
+                let (state, rights) = (CatalogState::Forwarded, Rights::ForwardedToken);
+                (View { catalog: None, state, rights, ..snapshot.view() }, Forwarding::All)
+            }
+        };
+        let mut responder = responder.with_forwarding(forwarding);
         let attempt = match responder.respond(&view, client, message, out) {
             Outcome::NoResponse => Attempt::NoResponse,
             Outcome::Answered => Attempt::Answered,
             Outcome::Deferred(deferred) => {
                 let time_limit = deferred.total_timeout(&view.settings.recursion) + DEFERRED_MARGIN;
                 let (sender, receiver) = oneshot::channel();
-                self.deferred_queries.run(deferred, out, move |response| drop(sender.send(response)));
+                let send = move |response| drop(sender.send(response));
+                self.deferred_queries.run_with_token(deferred, token, out, send);
                 if out.is_empty() { Attempt::Deferred(receiver, time_limit) } else { Attempt::Answered }
             }
         };

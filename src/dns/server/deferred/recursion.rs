@@ -151,7 +151,7 @@ impl Shared {
         hops: u8,
     ) -> Result<BoxFuture<'static, Vec<u8>>, Ede> {
         let permit = self.acquire(&deferred.waits_for, &deferred.client, settings)?;
-        Ok(self.clone().respond(deferred, permit, hops).boxed())
+        Ok(self.clone().respond(deferred, None, permit, hops).boxed())
     }
 
     /// Asks recursors for the unresolved hosts of a response, all at the same time. A host that takes long
