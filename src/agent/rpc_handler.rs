@@ -110,6 +110,10 @@ impl rpc::Handler for RpcHandler {
         self.server.receive_problems(report)
     }
 
+    fn report(&self) -> rpc::Report {
+        self.server.report()
+    }
+
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
         self.server.feed_replica(request)
     }

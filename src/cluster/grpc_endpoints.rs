@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use super::{leader::Member, state::Cluster};
+use super::{leader::Member, server_member::has_grpc_port, state::Cluster};
 use lictor_catalog::Text;
-use lictor_gossip::{self as gossip, Status};
+use lictor_gossip::Status;
 
-/// A server that is alive and has a gRPC port.
+/// A server that has a gRPC port.
 pub struct GrpcEndpoint {
     pub name: Text,
     pub id: uuid::Uuid,
@@ -16,13 +16,17 @@ pub struct GrpcEndpoint {
 }
 
 impl Cluster {
-    /// Returns the servers of this datacenter that serve gRPC, sorted by ID.
+    /// Returns the servers of this datacenter that serve gRPC, sorted by ID. A server without a leader also returns failed
+    /// ones, because it may be cut off itself, and its proxies must then find the others.
     pub fn grpc_endpoints(&self) -> Vec<GrpcEndpoint> {
-        let has_port =
-            |member: &gossip::Member| member.tag("grpc_port").or(member.tag("grpc_tls_port")).is_some();
+        let may_be_cut_off = self.raft().is_some_and(|raft| raft.leader().is_none());
+        let is_listed = |status| match status {
+            Status::Failed => may_be_cut_off,
+            other => other == Status::Alive,
+        };
         let members = self.members.borrow().clone();
         let servers =
-            members.values().filter(|it| it.status == Status::Alive && it.is_server() && has_port(it));
+            members.values().filter(|it| is_listed(it.status) && it.is_server() && has_grpc_port(it));
         let mut endpoints: Vec<_> = servers
             .filter(|member| !self.is_foreign(member))
             .map(|member| Member::from(&**member))

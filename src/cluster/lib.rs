@@ -18,6 +18,7 @@ mod clock;
 mod datacenters;
 #[cfg(not(test))]
 mod delegates;
+mod departures;
 mod grpc_endpoints;
 mod identity;
 mod known_servers;

@@ -19,6 +19,7 @@ use lictor_io::{
 use lictor_raft::rpc::{Problem, ProblemReport};
 
 const CERTIFICATE: &str = "certificate_expired";
+const CLOCK: &str = "clock_differs";
 const DISK: &str = "disk_full";
 const FOREIGN: &str = "foreign_server";
 const MASS_FAILURE: &str = "mass_failure";
@@ -36,6 +37,7 @@ const OTHER: &str = "work_fails";
 const KINDS: &[&str] = &[
     BLOCKED,
     CERTIFICATE,
+    CLOCK,
     DISK,
     DNS_TOKEN,
     FOREIGN,
@@ -115,6 +117,7 @@ pub fn known(cluster: &Cluster) -> Vec<Problem> {
         let fault = health.map_or(Some(Fault::Silent), |health| health.fault);
         problems.extend(fault.map(|fault| of_server(node, fault)));
     }
+    problems.extend(server.clock_problems().into_iter().map(|(node, text)| Problem::new(CLOCK, &node, text)));
     problems.extend(server.authority_error().map(|reason| {
         let text = format!("the authority of the service mesh cannot get or renew its certificate: {reason}");
         Problem::new(NOT_RENEWED, &Text::default(), text)

@@ -59,6 +59,10 @@ pub fn server_members(members: &Members, datacenter: &str) -> ServerMembers {
     by_id
 }
 
+pub fn has_grpc_port(member: &Member) -> bool {
+    member.tag("grpc_port").or(member.tag("grpc_tls_port")).is_some()
+}
+
 /// Parses the tags of a member. Returns `None` if it is no server of the datacenter.
 fn parse(member: &Member, datacenter: &str) -> Option<(Uuid, ServerMember)> {
     let tag = |name| member.tag_or_empty(name);

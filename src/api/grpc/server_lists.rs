@@ -1,6 +1,7 @@
 //! Follows the servers that serve gRPC, and encodes their list once for all streams.
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use prost::Message;
 use tokio::sync::watch;
 
@@ -15,9 +16,10 @@ pub struct ServerLists {
     pub wan: Bytes,
 }
 
-/// Publishes the servers after each change of the members. The catalog has their WAN addresses.
+/// Publishes the servers after each change of the members or of the leader. The catalog has their WAN addresses.
 pub async fn follow(cluster: &Cluster, lists: &watch::Sender<ServerLists>) {
     let (mut members, source) = (cluster.members(), cluster.read_source());
+    let mut leadership = cluster.raft().map(|raft| raft.leadership());
     loop {
         members.mark_unchanged();
         let servers = cluster.grpc_endpoints();
@@ -34,6 +36,7 @@ pub async fn follow(cluster: &Cluster, lists: &watch::Sender<ServerLists>) {
         }
         tokio::select! {
             Ok(()) = members.changed() => {}
+            Some(Ok(())) = OptionFuture::from(leadership.as_mut().map(watch::Receiver::changed)) => {}
             _ = changed => {}
         }
     }

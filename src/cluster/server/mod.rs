@@ -6,6 +6,7 @@
 //! - `departure`, `operator`: changes of the leader and of the Raft configuration
 //! - `sign`, `signing`, `sign_limit`: the certificate authority of the service mesh
 //! - `status`, `health`, `reports`, `metrics`: what operators see
+//! - `survey`, `survey_task`: comparison with the other servers, for clocks and for the streams of proxies
 
 mod bootstrap;
 mod bootstrap_task;
@@ -21,6 +22,8 @@ mod sign_limit;
 mod signing;
 pub(super) mod snapshot;
 mod status;
+mod survey;
+mod survey_task;
 mod transport;
 mod writes;
 
@@ -96,6 +99,8 @@ pub struct Server {
     supervisor: Supervisor,
     /// Instances of this agent that its own DNS responses leave out.
     left_out: watch::Sender<BTreeSet<Key>>,
+    /// The servers whose clock differs, with the seconds that it is ahead. Empty unless this server leads.
+    wrong_clocks: Mutex<Vec<(Text, i64)>>,
     pub(super) write_durations: WriteDurations,
     row_counter: RowCounter,
     /// Empty while the service mesh is disabled.
@@ -159,6 +164,7 @@ impl Server {
             reported_health: Mutex::default(),
             supervisor: setup.supervisor.clone(),
             left_out: watch::Sender::default(),
+            wrong_clocks: Mutex::default(),
             write_durations: WriteDurations::default(),
             row_counter: RowCounter::default(),
             signing: OnceLock::new(),
@@ -183,6 +189,7 @@ impl Server {
         tasks.spawn_boxed(self.duties.clone().run(raft, leadership, members, ready, stop.clone()));
         tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));
         spawn_until(tasks, stop, self.clone().follow_health());
+        spawn_until(tasks, stop, self.clone().compare_with_others());
         spawn_until(tasks, stop, self.clone().identify());
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use ahash::AHashMap;
 use bytes::Bytes;
-use futures_util::{FutureExt, stream::unfold};
+use futures_util::{FutureExt, future::BoxFuture, stream::unfold};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::{HeaderMap, body::Frame};
 use tokio::{sync::watch, time::sleep};
@@ -51,6 +51,8 @@ pub(super) struct Stream {
     local_changes: Option<watch::Receiver<u64>>,
     /// Shows the leader that a proxy without an agent is alive.
     presence: Option<OpenStream>,
+    /// Completes when a proxy without an agent must leave this server, because the server may be cut off.
+    departure: Option<BoxFuture<'static, &'static str>>,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
@@ -95,6 +97,7 @@ impl Stream {
             local: None,
             local_changes: None,
             presence: None,
+            departure: None,
             stopped: Box::pin(xds.stop.clone().cancelled_owned()),
             xds,
         }
@@ -112,6 +115,10 @@ impl Stream {
             tokio::select! {
                 biased;
                 () = &mut self.stopped => return Err(Status::unavailable("the agent stops")),
+                reason = or_never(self.departure.as_mut()) => return Err(Status::resource_exhausted(reason)),
+                reason = or_never(self.presence.as_ref().map(OpenStream::must_move)) => {
+                    return Err(Status::resource_exhausted(reason));
+                }
                 reading = self.inputs.changed() => self.apply_changes(reading)?,
                 _ = or_never(self.local_changes.as_mut().map(watch::Receiver::changed)) => {
                     if self.read_registration() {
@@ -157,6 +164,8 @@ impl Stream {
             || identity.node.eq_ignore_ascii_case(&self.xds.cluster.identity().node_name)
         {
             self.local_changes = Some(self.xds.registrations.changes());
+        } else if let Some(server) = self.xds.cluster.server() {
+            self.departure = Some(server.proxy_streams().departures().due(lock(&self.state).peer).boxed());
         }
         lock(&self.state).identity = identity.clone();
         self.identity = Some(identity);

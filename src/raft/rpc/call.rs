@@ -31,8 +31,8 @@ use super::{
     dispatch,
     message::{
         CoordinateRequest, Description, DnsRequest, DnsResponse, Empty, FollowRequest, FollowResponse,
-        NodeRequest, Pending, ProposeRequest, ProposeResponse, ServerIdentity, SignRequest, SignResponse,
-        StreamList, TokenRequest, TokenResponse,
+        NodeRequest, Pending, ProposeRequest, ProposeResponse, Report, ServerIdentity, SignRequest,
+        SignResponse, StreamList, TokenRequest, TokenResponse,
     },
     problem::ProblemReport,
     replica::ReplicaRequest,
@@ -396,6 +396,13 @@ impl Client {
     pub fn describe(&self, address: SocketAddr) -> BoxFuture<'_, Result<Description, CallError>> {
         Box::pin(
             async move { self.at(address).unary(dispatch::DESCRIBE, Kind::Read, PEER_WAIT, &Empty {}).await },
+        )
+    }
+
+    /// Asks the server at this address for its clock and its load.
+    pub fn report(&self, address: SocketAddr) -> BoxFuture<'_, Result<Report, CallError>> {
+        Box::pin(
+            async move { self.at(address).unary(dispatch::REPORT, Kind::Read, PEER_WAIT, &Empty {}).await },
         )
     }
 

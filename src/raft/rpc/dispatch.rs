@@ -43,6 +43,7 @@ pub const SIGN: &str = "/lictor.agents.v1/Sign";
 pub const DESCRIBE: &str = "/lictor.agents.v1/Describe";
 pub const STREAMS: &str = "/lictor.agents.v1/ProxyStreams";
 pub const PROBLEMS: &str = "/lictor.agents.v1/Problems";
+pub const REPORT: &str = "/lictor.agents.v1/Report";
 pub const FOLLOW: &str = "/lictor.agents.v1/FollowBootstrap";
 
 /// A response of several messages. It is a type of its own because tonic needs one without lifetimes.
@@ -64,7 +65,9 @@ pub fn answer(
     permission: &Permission,
     request: Request<Incoming>,
 ) -> Pending<Response<Body>> {
-    if let Err(reason) = permission.check(matches!(request.uri().path(), DESCRIBE | FOLLOW | STREAMS)) {
+    if let Err(reason) =
+        permission.check(matches!(request.uri().path(), DESCRIBE | FOLLOW | REPORT | STREAMS))
+    {
         return Box::pin(std::future::ready(Status::permission_denied(reason).into_http()));
     }
     // Servers of other datacenters may ask who this server is, so that both can report the mistake.
@@ -98,6 +101,7 @@ pub fn answer(
         SIGN => unary(request, move |request| handler.clone().sign(request)),
         DESCRIBE => unary(request, move |Empty {}| handler.clone().describe()),
         FOLLOW => unary(request, move |request| handler.clone().follow(request)),
+        REPORT => unary(request, move |Empty {}| Box::pin(std::future::ready(Ok(handler.report())))),
         STREAMS => unary(request, move |known: StreamList| {
             Box::pin(std::future::ready(Ok(handler.proxy_streams(known.version))))
         }),

@@ -73,6 +73,11 @@ pub trait Handler: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns the clock and the load of this server.
+    fn report(&self) -> Report {
+        Report::default()
+    }
+
     /// Sends a replica, and then its changes, until the receiver is dropped.
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure>;
 
@@ -304,6 +309,18 @@ pub struct StreamList {
     pub version: Uuid,
     /// A digest of the node and the ID of each proxy. `None` if the version is that of the request.
     pub proxies: Option<Vec<Uuid>>,
+}
+
+/// What servers compare with each other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// Its wall clock, in seconds since 1970.
+    pub unix_secs: Option<i64>,
+    /// Whether it leads, or follows a leader.
+    pub has_leader: bool,
+    /// Number of proxies without an agent that have a stream to it. `None` if it has no gRPC port.
+    pub proxies: Option<usize>,
 }
 
 /// Asks a server to take part in a new datacenter.

@@ -54,8 +54,8 @@ pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{
     Body, Description, DnsRequest, DnsResponse, FailoverQuery, Failure, FollowRequest, FollowResponse,
-    Handler, HttpRequest, HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ServerIdentity,
-    SignRequest, SignResponse, Signed, StreamList, TokenRequest, TokenResponse,
+    Handler, HttpRequest, HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, Report,
+    ServerIdentity, SignRequest, SignResponse, Signed, StreamList, TokenRequest, TokenResponse,
 };
 pub use problem::{Problem, ProblemReport};
 pub use replica::{
