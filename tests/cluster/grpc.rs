@@ -3,7 +3,9 @@
 
 use std::{
     io::Write,
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpStream, UdpSocket},
+    sync::mpsc,
+    thread,
 };
 
 use hickory_proto::{op, rr::RecordType};
@@ -74,8 +76,12 @@ fn bootstrap_of(node: &str, id: &str) -> Message {
 
 /// Returns the first request of the proxy of `db1`.
 fn clusters_of_proxy() -> Message {
+    clusters_of_proxy_on("pod")
+}
+
+fn clusters_of_proxy_on(node: &str) -> Message {
     let metadata =
-        Message::new().with(1, Message::new().with(1, "node_name").with(2, Message::new().with(3, "pod")));
+        Message::new().with(1, Message::new().with(1, "node_name").with(2, Message::new().with(3, node)));
     let node = Message::new().with(1, "db1-proxy").with(3, metadata);
     Message::new().with(1, node).with(2, "type.googleapis.com/envoy.config.cluster.v3.Cluster")
 }
@@ -88,7 +94,41 @@ fn signing_request(uris: &[&str], names: &[&str]) -> Message {
 }
 
 fn dns_query(name: &str, protocol: u64) -> Message {
-    Message::new().with(1, query_packet(7, name, 1)).with_number(2, protocol)
+    let kind = if name.ends_with(".arpa") { RecordType::PTR } else { RecordType::A };
+    Message::new().with(1, query_packet(7, name, kind.into())).with_number(2, protocol)
+}
+
+/// Returns the response code for a name, and the number of records.
+fn resolve(client: &Client, token: &str, name: &str) -> (op::ResponseCode, usize) {
+    let response = client.call(DNS, token, &dns_query(name, 2)).unwrap().get(1);
+    let message = op::Message::from_vec(&response.0).unwrap();
+    (message.response_code, message.answers.len())
+}
+
+/// Registers a node with a proxy, and with a passing check of the type `xds` that has a timeout of one second.
+fn register_watched(host: &Host, node: &str) {
+    let service = json!({"ID": "db1-proxy", "Service": "proxy", "Kind": "connect-proxy", "Port": 21000,
+        "Proxy": {"DestinationServiceName": "other"}});
+    let check =
+        json!({"CheckID": "envoy", "Type": "xds", "Status": "passing", "Definition": {"Timeout": "1s"}});
+    let body = json!({"Node": node, "Address": "10.0.0.1", "Service": service, "Check": check}).to_string();
+    let is_done = || (host.request("PUT", "/v1/catalog/register", &body).0 == 200).then_some(());
+    wait_for("a registration", is_done, || host.log());
+}
+
+fn check_of(host: &Host, node: &str) -> Value {
+    host.get(&format!("/v1/health/node/{node}"))[0].clone()
+}
+
+/// Opens a stream for the proxy of a new node, and waits until the leader has seen it.
+fn connect_watched(client: &Client, host: &Host, node: &str) -> Call {
+    register_watched(host, node);
+    let is_critical = || (check_of(host, node)["Status"] == "critical").then_some(());
+    wait_for("the check without a proxy to fail", is_critical, || host.log());
+    let stream = client.open(ADS, ROOT, &clusters_of_proxy_on(node));
+    let passes = || (check_of(host, node)["Status"] == "passing").then_some(());
+    wait_for("the check to pass", passes, || host.log());
+    stream
 }
 
 /// Waits until the leader has created the authority, and returns its trust domain.
@@ -329,6 +369,11 @@ fn each_method_needs_exactly_its_rights() {
     assert_eq!(stored["Description"], r#"token created via login: {"pod":"p7"}"#);
     let mut streams = [SERVERS, ROOTS].map(|path| client.open(path, &token.text(2), &empty));
     assert!(streams.iter_mut().all(|stream| stream.receive().is_ok()));
+    for name in ["db.service.consul", "77.0.0.127.in-addr.arpa"] {
+        assert_eq!(resolve(&client, &token.text(2), name), (op::ResponseCode::NoError, 1), "{name}");
+        assert_eq!(resolve(&client, "", name).1, 0, "the agent's token may not read {name}");
+    }
+    assert_eq!(resolve(&client, UNKNOWN, "db.service.consul").0, op::ResponseCode::ServFail);
     assert_eq!(client.call(LOGOUT, "", &Message::new().with(1, token.text(2))), Ok(Message::new()));
     assert_eq!(streams.map(|mut stream| stream.receive().unwrap_err()), [NOT_FOUND; 2]);
     for (path, request, expected) in [
@@ -359,7 +404,9 @@ fn access_rules_and_limits_of_http_apply() {
           http_max_conns_per_client = 3
           request_limits { mode = "enforcing", read_rate = 0.4 }
         }"#;
-    let agent = Agent::start_with(&["-dev"], &[("limits.hcl", settings)]);
+    let silent = UdpSocket::bind((fresh_address(), 0)).unwrap();
+    let recursor = format!("-recursor={}", silent.local_addr().unwrap());
+    let agent = Agent::start_with(&["-dev", &recursor], &[("limits.hcl", settings)]);
     let (client, empty) = (connect(&agent), Message::new());
     let status = |path, request: &Message| client.call(path, "", request).err().unwrap_or_default();
     assert_eq!(status(ROOTS, &empty), "PermissionDenied: Endpoint is blocked by agent configuration");
@@ -375,7 +422,10 @@ fn access_rules_and_limits_of_http_apply() {
             .starts_with("ResourceExhausted: this address already has 3 gRPC connections")
     );
     assert_eq!(agent.request("GET", "/v1/status/leader", "").0, 200, "HTTP has its own connections");
-    drop(streams);
+    let waiting =
+        Vec::from_iter((0..10).map(|at| client.open(DNS, "", &dns_query(&format!("{at}.example"), 2))));
+    assert_eq!(resolve(&client, "", "consul.service.consul").1, 1, "DNS calls have their own limits");
+    drop((streams, waiting));
 
     let is_limited =
         || status(FEATURES, &empty).starts_with("ResourceExhausted: rate limit exceeded").then_some(());
@@ -457,6 +507,9 @@ fn proxy_uses_any_agent_and_its_check_follows_its_stream_under_a_new_leader() {
         let invalid = client.call(SIGN, &token, &Message::new().with(1, "text")).unwrap_err();
         assert!(invalid.starts_with("InvalidArgument: no PEM-encoded data found"), "{invalid}");
         assert_eq!(client.call(FEATURES, UNKNOWN, &empty).unwrap_err(), NOT_FOUND);
+        let is_found = |token: &str| resolve(&client, token, "db.service.consul").1 == 1;
+        wait_for("a DNS response", || (is_found(&token) && is_found("")).then_some(()), || host.log());
+        assert!(!is_found("anonymous"), "the token of the call counts");
         (client, token, servers)
     });
 
@@ -472,12 +525,24 @@ fn proxy_uses_any_agent_and_its_check_follows_its_stream_under_a_new_leader() {
     stream.receive().unwrap();
     other.wait_for_answers("db.service.consul.", RecordType::A, &["A 127.0.0.77"]);
 
+    let _lost = connect_watched(&connect(leader), leader, "lost");
+
     leader.kill();
+    register(other, "pod", Value::Null, check("db1-proxy", "critical", "1s"));
+    let all_pass = || {
+        other.get("/v1/health/node/pod").as_array()?.iter().all(|it| it["Status"] == "passing").then_some(())
+    };
+    wait_for("the first decision of the new leader", all_pass, || other.log());
     // When this check without a proxy has failed, the new leader has also decided about the first one.
     register(other, "gone", json!({"Service": "late"}), check("late", "passing", "1s"));
     let has_failed = || (other.get("/v1/health/node/gone")[0]["Status"] == "critical").then_some(());
     wait_for("the check without a proxy to fail", has_failed, || other.log());
     assert_eq!(other.get("/v1/health/node/pod")[0]["Status"], "passing");
+    assert_eq!(
+        check_of(other, "lost")["Status"],
+        "passing",
+        "the proxies of the former leader get more time"
+    );
     drop(stream);
     other.wait_for_answers("db.service.consul.", RecordType::A, &[]);
     wait_for_servers(&mut servers, &[follower, other]);
@@ -485,4 +550,46 @@ fn proxy_uses_any_agent_and_its_check_follows_its_stream_under_a_new_leader() {
     other.kill();
     let parameters = client.call(BOOTSTRAP, &token, &bootstrap_of("pod", "db1-proxy"));
     assert_eq!(parameters.unwrap().text(2), "db", "a proxy can start without a leader");
+}
+
+#[test]
+fn proxies_leave_a_server_that_has_too_many_or_is_cut_off() {
+    let mut hosts = NAMES.map(Host::new);
+    let (join, empty) = (host::addresses(&hosts), Message::new());
+    hosts.iter_mut().for_each(|host| host.start(&join, &[ONE_OF_THREE, &["-grpc-port=8502"]].concat()));
+    let leader = host::leader(&hosts, &hosts[0]);
+    hosts.swap(0, leader);
+    let [leader, follower, other] = &mut hosts;
+    leader.wait_for_write("ready");
+    leader.run(&["operator", "autopilot", "set-config", "-cleanup-dead-servers=false"]);
+    let _lost = connect_watched(&connect(other), leader, "lost");
+
+    let (client, (ended, ends)) = (connect(follower), mpsc::channel());
+    let mut servers = client.open(SERVERS, ROOT, &empty);
+    wait_for_servers(&mut servers, &[leader, follower, other]);
+    let nodes = Vec::from_iter((0..17).map(|at| format!("pod{at}")));
+    nodes.iter().for_each(|node| register_watched(leader, node));
+    for node in &nodes {
+        let (mut stream, ended) = (client.open(ADS, ROOT, &clusters_of_proxy_on(node)), ended.clone());
+        thread::spawn(move || ended.send(stream.end()));
+    }
+    drop(ended);
+    let too_many = "ResourceExhausted: this server has more xDS streams than the others; please try another";
+    assert_eq!(ends.recv().unwrap(), too_many);
+
+    other.kill();
+    register_watched(leader, "gone");
+    let has_failed = || (check_of(leader, "gone")["Status"] == "critical").then_some(());
+    wait_for("the check without a proxy to fail", has_failed, || leader.log());
+    assert_eq!(check_of(leader, "lost")["Status"], "passing", "the proxies of a lost server get more time");
+
+    leader.kill();
+    let cut_off =
+        "ResourceExhausted: this server has no leader, but other servers may have one; please try another";
+    assert_eq!(servers.end(), cut_off);
+    assert_eq!(Vec::from_iter(ends), [cut_off; 16]);
+    let listed = client.call(SERVERS, ROOT, &empty).unwrap().all(1);
+    assert_eq!(listed.len(), 3, "a proxy can still start, and learns where it can move");
+    assert!(client.call(ADS, ROOT, &clusters_of_proxy_on("pod0")).is_ok());
+    assert_eq!(resolve(&client, ROOT, "proxy.service.consul").0, op::ResponseCode::NoError);
 }

@@ -184,6 +184,19 @@ impl Call {
             .expect("a message or a status in time")
     }
 
+    /// Skips all messages, and returns the status at the end.
+    pub fn end(&mut self) -> String {
+        let runtime = self.runtime.clone();
+        let end = async {
+            loop {
+                if let Err(status) = self.next_message().await {
+                    return status;
+                }
+            }
+        };
+        runtime.block_on(async { timeout(4 * DEADLINE, end).await }).expect("the end of a call in time")
+    }
+
     async fn next_message(&mut self) -> Result<Message, String> {
         let broken = |error: h2::Error| format!("broken: {error}");
         if let Some(head) = self.head.take() {

@@ -4,6 +4,9 @@
 //! critical ── a proxy has a stream ──> passing ── no stream for the timeout ──> critical
 //! ```
 //!
+//! A proxy needs a minute to notice that its server is silent. So the timeout is at least [`GRACE`] if the leader has lost
+//! the server of the last stream.
+//!
 //! The check of a node depends on all proxies on that node. The check of an instance depends on the instance itself if
 //! it is a proxy, and otherwise on its sidecars.
 
@@ -34,8 +37,25 @@ struct WatchedCheck {
     timeout: Duration,
     /// The ID and the name of its instance. `None` for a check of the node.
     instance: Option<[Instances; 2]>,
-    /// Since when no stream was seen. `None` if there is one, or if the check is critical.
-    missing_since: Option<Instant>,
+    /// `None` if there is a stream, or if the check is critical.
+    missing: Option<Missing>,
+}
+
+#[derive(Clone, Copy)]
+struct Missing {
+    /// Since when no stream was seen.
+    since: Instant,
+    /// Whether the last stream may have led to a server that the leader has lost.
+    has_grace: bool,
+}
+
+/// What the leader knows about the streams of a proxy. For a check with several proxies, the greatest value counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Presence {
+    Absent,
+    /// Its server has just stopped responding to the leader.
+    Lost,
+    Connected,
 }
 
 /// Selects instances on a node, by a lower-cased text.
@@ -44,6 +64,9 @@ enum Instances {
     WithId(Key),
     OfService(Key),
 }
+
+/// Time that the proxies of a server which the leader has lost get to connect to another one.
+const GRACE: Duration = Duration::from_secs(90);
 
 impl StreamChecks {
     pub fn is_empty(&self) -> bool {
@@ -71,7 +94,7 @@ impl StreamChecks {
         let Some(entry) = entry else { return };
         // A check that was deleted and created again has another index, and so gets a new timer.
         let timers: AHashMap<_, _> =
-            former.iter().map(|it| ((&it.check.id, it.check.created), it.missing_since)).collect();
+            former.iter().map(|it| ((&it.check.id, it.check.created), it.missing)).collect();
         let watch = |check: &Arc<Check>| {
             let timeout = check.stream_timeout()?;
             let instance = (!check.service_id.is_empty()).then(|| {
@@ -80,8 +103,8 @@ impl StreamChecks {
                     Instances::OfService(fold_key(&check.service_name)),
                 ]
             });
-            let missing_since = timers.get(&(&check.id, check.created)).copied().flatten();
-            Some(WatchedCheck { check: check.clone(), timeout, instance, missing_since })
+            let missing = timers.get(&(&check.id, check.created)).copied().flatten();
+            Some(WatchedCheck { check: check.clone(), timeout, instance, missing })
         };
         let checks: Vec<_> = entry.all_checks().filter_map(watch).collect();
         if !checks.is_empty() {
@@ -90,18 +113,23 @@ impl StreamChecks {
     }
 
     /// Returns the commands for the checks whose status must change. They are returned again until
-    /// [`StreamChecks::follow`] has seen the change. `has_stream` gets the digest of a proxy.
-    pub fn due(&mut self, has_stream: &dyn Fn(&Uuid) -> bool, now: Instant) -> Vec<Command> {
+    /// [`StreamChecks::follow`] has seen the change. `presence_of` gets the digest of a proxy.
+    pub fn due(&mut self, presence_of: &dyn Fn(&Uuid) -> Presence, now: Instant) -> Vec<Command> {
         let mut commands = Vec::new();
         for WatchedNode { checks, proxies } in self.0.values_mut() {
-            let connected = proxies.iter().filter(|(digest, _)| has_stream(digest));
-            let connected: AHashSet<&Instances> = connected.flat_map(|(_, instances)| instances).collect();
+            let mut found = AHashMap::<&Instances, Presence>::new();
+            for (digest, instances) in proxies.iter() {
+                let presence = presence_of(digest);
+                for selected in instances {
+                    found.entry(selected).and_modify(|it| *it = presence.max(*it)).or_insert(presence);
+                }
+            }
             for watched in checks {
-                let is_connected = match &watched.instance {
-                    Some(instance) => instance.iter().any(|it| connected.contains(it)),
-                    None => !connected.is_empty(),
+                let presence = match &watched.instance {
+                    Some(instance) => instance.iter().filter_map(|it| found.get(it)).max(),
+                    None => found.values().max(),
                 };
-                commands.extend(watched.observe(is_connected, now));
+                commands.extend(watched.observe(presence.copied().unwrap_or(Presence::Absent), now));
             }
         }
         commands
@@ -109,16 +137,19 @@ impl StreamChecks {
 }
 
 impl WatchedCheck {
-    fn observe(&mut self, is_connected: bool, now: Instant) -> Option<Command> {
+    fn observe(&mut self, presence: Presence, now: Instant) -> Option<Command> {
+        let is_connected = presence == Presence::Connected;
         if is_connected || self.check.status == Status::Critical {
-            self.missing_since = None;
+            self.missing = None;
             let passes_now = is_connected && self.check.status != Status::Passing;
             return passes_now
                 .then(|| self.set(Status::Passing, "The proxy has an xDS stream to a server".into()));
         }
-        let is_due = now - *self.missing_since.get_or_insert(now) >= self.timeout;
-        let output = || format!("The proxy has had no xDS stream to any server for {:?}", self.timeout);
-        is_due.then(|| self.set(Status::Critical, output()))
+        let Missing { since, has_grace } =
+            *self.missing.get_or_insert(Missing { since: now, has_grace: presence == Presence::Lost });
+        let timeout = if has_grace { self.timeout.max(GRACE) } else { self.timeout };
+        let output = || format!("The proxy has had no xDS stream to any server for {timeout:?}");
+        (now - since >= timeout).then(|| self.set(Status::Critical, output()))
     }
 
     /// Returns a command that has no effect if the check was changed or deleted in the meantime.
@@ -195,12 +226,20 @@ mod tests {
             self.register(None, vec![Check { node: "Pod".into(), ..check }]);
         }
 
-        /// Lets time pass, applies what is due with these streams, and returns the passing checks.
+        /// Lets time pass, applies what is due with these streams, and returns the passing checks. A proxy with `?`
+        /// after its ID has just lost its server.
         fn passing_after(&mut self, secs: u64, streams: &[&str]) -> String {
             self.now += Duration::from_secs(secs);
             self.checks.follow(&self.catalog, Some([RowKey::NodeChecks("pod".into())].into()));
-            let has_stream = |digest: &Uuid| streams.iter().any(|id| proxy_digest("pod", id) == *digest);
-            for command in self.checks.due(&has_stream, self.now) {
+            let presence_of = |digest: &Uuid| match streams
+                .iter()
+                .find(|id| proxy_digest("pod", id.trim_end_matches('?')) == *digest)
+            {
+                Some(id) if id.ends_with('?') => Presence::Lost,
+                Some(_) => Presence::Connected,
+                None => Presence::Absent,
+            };
+            for command in self.checks.due(&presence_of, self.now) {
                 self.catalog.apply(command).0.unwrap();
             }
             let checks =
@@ -235,7 +274,27 @@ mod tests {
         assert_eq!(scene.passing_after(1, &[]), "c-db1 c-web1", "a new registration restarts the time");
         assert_eq!(scene.passing_after(99, &["p1"]), "c-db1 c-p1 c-web1");
         assert_eq!(scene.passing_after(1, &["p1"]), "c-db1 c-p1 c-web1");
-        assert!(scene.checks.due(&|_| true, scene.now).is_empty(), "an unchanged status is not written");
+        assert!(
+            scene.checks.due(&|_| Presence::Connected, scene.now).is_empty(),
+            "an unchanged status is not written"
+        );
+    }
+
+    #[test]
+    fn proxies_of_a_lost_server_get_90_seconds_once() {
+        let mut scene = Scene::new();
+        for instance in ["", "web1", "db1"] {
+            scene.add(instance, "xds", Status::Passing, None);
+        }
+        assert_eq!(scene.passing_after(0, &["p1?"]), "c- c-db1 c-web1");
+        assert_eq!(scene.passing_after(30, &[]), "c- c-web1", "other proxies have their own timeout");
+        assert_eq!(scene.passing_after(59, &["p1?", "p2?"]), "c- c-web1");
+        assert_eq!(scene.passing_after(1, &[]), "", "a second loss adds no time");
+
+        for (secs, streams) in [(0, &["p1"][..]), (0, &["p1?"]), (60, &["p1"]), (0, &[]), (29, &[])] {
+            assert_eq!(scene.passing_after(secs, streams), "c- c-web1");
+        }
+        assert_eq!(scene.passing_after(1, &[]), "", "a proxy that has moved has the usual timeout again");
     }
 
     #[test]
@@ -253,7 +312,7 @@ mod tests {
         let mut scene = Scene::new();
         scene.add("", "xds", Status::Critical, None);
         scene.checks.follow(&scene.catalog, None);
-        let late = scene.checks.due(&|_| true, scene.now).remove(0);
+        let late = scene.checks.due(&|_| Presence::Connected, scene.now).remove(0);
         scene
             .catalog
             .apply(Command::Deregister { node: "pod".into(), target: Target::Check("c-".into()) })

@@ -4,10 +4,16 @@ use std::{collections::BTreeMap, time::Duration};
 
 use ahash::AHashSet;
 use futures_util::{FutureExt, future::join_all};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use uuid::Uuid;
 
-use super::{stream_checks::StreamChecks, term::Term};
+use super::{
+    stream_checks::{Presence, StreamChecks},
+    term::Term,
+};
 use crate::{clock::now, proxy_streams::ProxyStreams, server_member::server_members};
 use lictor_catalog::{Subscribe, Text, Topic, Watcher};
 use lictor_gossip::Members;
@@ -35,12 +41,15 @@ struct Reported {
 
 /// Pause between two rounds. It limits how often the servers are asked and the catalog is read.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for the streams of a server that has failed in gossip. It may still respond to the leader.
+const FAILED_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of commands that are written at the same time.
 const WRITES_MAX: usize = 256;
 
 impl StreamChecksTask {
     pub async fn run(self, raft: Raft, term: Term, members: watch::Receiver<Members>) {
         let (mut checks, mut reports, mut index) = (StreamChecks::default(), BTreeMap::new(), None);
+        let mut is_new_leader = true;
         let mut replaced = Watcher::new(&term, vec![Topic::Everything]);
         loop {
             // A restored snapshot may have the same indexes as the catalog before.
@@ -58,9 +67,19 @@ impl StreamChecksTask {
                 reports.clear();
                 changed.await;
             } else {
-                reports = self.collect(&members, reports).await;
-                let has_stream = |proxy: &Uuid| reports.values().any(|it| it.proxies.contains(proxy));
-                let due = checks.due(&has_stream, now());
+                let lost = self.collect(&raft, &members, &mut reports).await;
+                // A new leader does not know which proxies a silent server had.
+                let may_all_be_lost = is_new_leader && !lost.is_empty();
+                let presence_of = |proxy: &Uuid| {
+                    if reports.values().any(|it| it.proxies.contains(proxy)) {
+                        Presence::Connected
+                    } else if may_all_be_lost || lost.iter().any(|it| it.proxies.contains(proxy)) {
+                        Presence::Lost
+                    } else {
+                        Presence::Absent
+                    }
+                };
+                let due = checks.due(&presence_of, now());
                 for commands in due.chunks(WRITES_MAX) {
                     let results =
                         join_all(commands.iter().map(|command| term.propose(command.clone()))).await;
@@ -71,30 +90,49 @@ impl StreamChecksTask {
                     }
                 }
             }
+            is_new_leader = false;
             sleep(INTERVAL).await;
         }
     }
 
-    /// Returns the reports of the servers by node ID. A server that does not respond has no streams.
+    /// Updates the reports of the servers, by node ID. Removes and returns those of the servers that do not respond.
     async fn collect(
         &self,
+        raft: &Raft,
         members: &watch::Receiver<Members>,
-        mut former: BTreeMap<Uuid, Reported>,
-    ) -> BTreeMap<Uuid, Reported> {
-        let servers = server_members(&members.borrow(), &self.datacenter);
-        let others =
-            servers.into_iter().filter(|(id, server)| *id != self.node_id && server.status.is_present());
-        let addresses = others.map(|(id, server)| (id, Some(server.address))).chain([(self.node_id, None)]);
-        let requests = addresses.map(|(id, address)| {
-            let known = former.remove(&id).unwrap_or_default();
+        reports: &mut BTreeMap<Uuid, Reported>,
+    ) -> Vec<Reported> {
+        let mut servers = BTreeMap::from_iter(
+            raft.servers()
+                .into_iter()
+                .map(|server| (server.peer.node_id, (server.peer.address, FAILED_WAIT))),
+        );
+        let present = server_members(&members.borrow(), &self.datacenter);
+        let present = present.into_iter().filter(|(_, server)| server.status.is_present());
+        // A request has a time limit of its own.
+        servers.extend(present.map(|(id, server)| (id, (server.address, Duration::MAX))));
+        let requests = servers.into_iter().map(|(id, (address, wait))| {
+            let known = reports.remove(&id).unwrap_or_default();
             async move {
-                let StreamList { version, proxies } = match address {
-                    Some(address) => self.rpc.proxy_streams(address, known.version).await.ok()?,
-                    None => self.own.list(known.version),
+                let list = match id == self.node_id {
+                    true => Some(self.own.list(known.version)),
+                    false => {
+                        let response = timeout(wait, self.rpc.proxy_streams(address, known.version)).await;
+                        response.ok().and_then(Result::ok)
+                    }
                 };
-                Some((id, Reported { version, proxies: proxies.map_or(known.proxies, AHashSet::from_iter) }))
+                let Some(StreamList { version, proxies }) = list else { return Err(known) };
+                Ok((id, Reported { version, proxies: proxies.map_or(known.proxies, AHashSet::from_iter) }))
             }
         });
-        join_all(requests.collect::<Vec<_>>()).await.into_iter().flatten().collect()
+        let requests = Vec::from_iter(requests);
+        let mut lost = Vec::from_iter(std::mem::take(reports).into_values());
+        for result in join_all(requests).await {
+            match result {
+                Ok((id, reported)) => drop(reports.insert(id, reported)),
+                Err(former) => lost.push(former),
+            }
+        }
+        lost
     }
 }
