@@ -57,6 +57,11 @@ const RETRY: Backoff =
 const SERVER_WAIT: Duration = Duration::from_secs(10);
 /// Least time for which a new certificate is kept, even if a server rejects it. That server may lack a new root.
 const KEEP_MIN: Duration = Duration::from_secs(10);
+/// Pause before the wall clock is believed, if a new certificate already disagrees with it. A host with a wrong clock
+/// would request one certificate after the other.
+const WRONG_CLOCK_PAUSE: Duration = Duration::from_secs(5 * 60);
+/// Interval at which the wall clock is compared with the validity of the certificate.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the task that the settings of this agent need, if any.
 pub fn start(shared: &Shared, identity: &Arc<Identity>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
@@ -75,27 +80,38 @@ pub fn start(shared: &Shared, identity: &Arc<Identity>, tasks: &mut JoinSet<()>,
 impl Enrollment {
     /// Loads the stored certificate, and replaces it when it is due or a server rejects it.
     async fn run(self) {
-        let mut due = self.load().await.unwrap_or_default();
+        let mut current = self.load().await;
+        let mut kept = Duration::ZERO;
         loop {
-            if timeout(due, self.tls.rejected.notified()).await.is_ok() {
-                tracing::warn!(
-                    "auto_encrypt: a server rejects the certificate of this agent; requesting a new one"
-                );
+            if let Some((info, due)) = current {
+                let rejected = async {
+                    sleep(kept).await;
+                    self.tls.rejected.notified().await;
+                };
+                tokio::select! {
+                    () = sleep(due.max(kept)) => {}
+                    () = outdated_by_clock(&info) => {}
+                    () = rejected => tracing::warn!(
+                        "auto_encrypt: a server rejects the certificate of this agent; requesting a new one"
+                    ),
+                }
             }
             let info = self.replace().await;
             // The certificate is new, whatever the clock of this host says.
-            due = time_until_renewal(&info, info.not_before, fastrand::f64()).saturating_sub(KEEP_MIN);
-            sleep(KEEP_MIN).await;
+            let due = time_until_renewal(&info, info.not_before, fastrand::f64());
+            (current, kept) = (Some((info, due)), KEEP_MIN);
         }
     }
 
-    /// Uses the stored certificate if it was requested with the current settings. Returns the time until its renewal.
-    async fn load(&self) -> Option<Duration> {
+    /// Uses the stored certificate if it was requested with the current settings. Returns it with the time until its
+    /// renewal.
+    async fn load(&self) -> Option<(CertificateInfo, Duration)> {
         let file = self.file.clone()?;
         let stored = spawn_blocking(move || atomic_file::read(&file)).await.ok()?.ok()??;
         let own = Own::parse(str::from_utf8(&stored).ok()?.strip_prefix(&self.heading())?).ok()?;
         self.tls.change_automatic(|automatic| automatic.own = Some(own.key));
-        Some(time_until_renewal(&own.info, Utc::now().timestamp(), fastrand::f64()))
+        let due = time_until_renewal(&own.info, Utc::now().timestamp(), fastrand::f64());
+        Some((own.info, due))
     }
 
     /// Requests a certificate until a server signs one, and uses it from then on.
@@ -181,6 +197,20 @@ impl Own {
 fn time_until_renewal(info: &CertificateInfo, now_secs: i64, random: f64) -> Duration {
     let used_secs = (info.not_after - info.not_before) as f64 * (0.6 + 0.3 * random);
     Duration::try_from_secs_f64(used_secs.round() - (now_secs - info.not_before) as f64).unwrap_or_default()
+}
+
+/// Returns when the wall clock says that a certificate is not valid yet, or that its renewal is overdue.
+async fn outdated_by_clock(info: &CertificateInfo) {
+    let is_outdated = || {
+        let now_secs = Utc::now().timestamp();
+        now_secs < info.not_before || time_until_renewal(info, now_secs, 1.0).is_zero()
+    };
+    if is_outdated() {
+        sleep(WRONG_CLOCK_PAUSE).await;
+    }
+    while !is_outdated() {
+        sleep(CLOCK_INTERVAL).await;
+    }
 }
 
 fn agent_id(trust_domain: &str, datacenter: &str, node: &str) -> SpiffeId {

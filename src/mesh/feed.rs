@@ -5,7 +5,7 @@
 //!                      └─────────────┴──────────┴─> Ended: the token is rejected, or the first attempt fails
 //! ```
 
-use std::{mem::discriminant, sync::Arc, time::Duration};
+use std::{mem::discriminant, ops::Range, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -106,8 +106,8 @@ enum Contact {
 struct Renewal {
     /// Seconds since 1970 from which the leaf must be replaced.
     due_secs: i64,
-    /// Seconds since 1970 before which no attempt follows a failed one.
-    retry_secs: i64,
+    /// Earliest time of the attempt after a failed one.
+    retry_at: Option<Instant>,
     failures: u32,
     /// Why the last attempt has failed.
     error: Option<String>,
@@ -127,6 +127,18 @@ const FETCH_RETRY: Backoff =
 /// Pauses after failed attempts to renew a leaf.
 const SIGN_RETRY: Backoff =
     Backoff::doubling(Duration::from_secs(2), Duration::from_secs(40)).with_jitter(0.5, 1.5);
+/// Pauses after failed attempts to replace a leaf that is not valid.
+const URGENT_RETRY: Backoff =
+    Backoff::doubling(Duration::from_secs(1), Duration::from_secs(8)).with_jitter(0.75, 1.25);
+/// Pause after a new leaf that is valid, but due at once, because a clock is wrong.
+const DUE_PAUSE: Duration = Duration::from_secs(60);
+/// A leaf is replaced by one that is not valid yet at most this long before its end, in seconds. The clock of this host
+/// may be behind, so that the leaf ends earlier for other hosts.
+const EARLY_END_SECS_MAX: i64 = 60 * 60;
+/// Time before the end of a leaf at which it does not count as usable any more, in seconds.
+const END_MARGIN_SECS: i64 = 5 * 60;
+const WRONG_CLOCK: &str =
+    "new certificates are not valid by the clock of this host; correct this clock or that of the leader";
 /// Time over which renewals are spread after a change of the signing key.
 const ROTATION_SPREAD_SECS: f64 = 30.0;
 /// Pause after a change of endpoints, and after a response without a change. It limits the work of the servers.
@@ -141,6 +153,31 @@ pub(super) const FETCH_LIMIT: Duration = Duration::from_secs(10);
 const REFRESH_WAIT: Duration = Duration::from_secs(3);
 /// Time after the first use of a loaded feed in which clients wait for a server to check their token.
 const CHECK_WAIT: Duration = Duration::from_secs(1);
+
+impl Content {
+    /// Returns when peers accept a leaf, in seconds since 1970. That also depends on the root that has signed it.
+    fn validity(&self, leaf: &Leaf) -> Range<i64> {
+        let roots = self.value.roots().into_iter().flat_map(|roots| &roots.roots);
+        let signers = roots.filter(|root| *root.signing_key_id == *leaf.authority_key_id);
+        let root_start = signers.map(|root| root.not_before).min().unwrap_or(i64::MIN);
+        leaf.not_before_secs.max(root_start)..leaf.not_after_secs
+    }
+
+    fn has_valid_leaf(&self, unix_secs: i64) -> bool {
+        self.leaf.as_ref().is_some_and(|leaf| self.validity(leaf).contains(&unix_secs))
+    }
+
+    /// Returns whether the current leaf is of more use than a new one that is not valid now.
+    fn has_better_leaf(&self, new: &Leaf, unix_secs: i64) -> bool {
+        let Some(current) = &self.leaf else { return false };
+        let (current, new) = (self.validity(current), self.validity(new));
+        if new.end <= unix_secs {
+            return current.end >= new.end;
+        }
+        current.start <= new.start
+            && current.end > new.start.min(unix_secs + EARLY_END_SECS_MAX) + END_MARGIN_SECS
+    }
+}
 
 impl Feed {
     /// Creates a feed, with the content of its file if it has one.
@@ -200,9 +237,9 @@ impl Feed {
         if self.is_ended() {
             return Step::End;
         }
-        let until_renewal = match self.next_renewal() {
-            Some((secs, trust_domain)) if secs <= now.unix_secs => return Step::Sign(trust_domain.into()),
-            Some((secs, _)) => Duration::from_secs(secs.abs_diff(now.unix_secs)),
+        let until_renewal = match self.next_renewal(now) {
+            Some((Duration::ZERO, trust_domain)) => return Step::Sign(trust_domain.into()),
+            Some((wait, _)) => wait,
             None => Duration::MAX,
         };
         self.refreshes.finished = self.refreshes.started;
@@ -220,6 +257,11 @@ impl Feed {
     /// Records that a blocking query was given up after its limit. The next request shows whether a server responds.
     pub fn timed_out(&mut self) {
         self.known = None;
+    }
+
+    /// Records that the wall clock has jumped. A renewal that has failed may succeed now.
+    pub fn clock_stepped(&mut self) {
+        (self.renewal.retry_at, self.renewal.failures) = (None, 0);
     }
 
     /// Processes the result of [`Step::Fetch`] or [`Step::Follow`].
@@ -260,23 +302,30 @@ impl Feed {
     pub fn signed(&mut self, result: Result<Leaf, MeshError>, now: Now) {
         let is_complete = self.is_complete();
         let Some(content) = &mut self.content else { return };
-        match result {
+        let error = match result {
             Ok(leaf) => {
-                // With a wrong clock, each new leaf is due at once.
-                let (due_secs, retry_secs) = (leaf.renewal_secs(now.random), now.unix_secs + 60);
-                let retry_secs = if due_secs <= now.unix_secs { retry_secs } else { 0 };
-                self.renewal = Renewal { due_secs, retry_secs, ..Renewal::default() };
-                content.leaf = Some(Arc::new(leaf));
-                (self.index, self.changed_at) = (now.index, now.instant);
+                let is_valid = content.validity(&leaf).contains(&now.unix_secs);
+                if is_valid || !content.has_better_leaf(&leaf, now.unix_secs) {
+                    self.renewal.due_secs = leaf.renewal_secs(now.random);
+                    content.leaf = Some(Arc::new(leaf));
+                    (self.index, self.changed_at) = (now.index, now.instant);
+                }
+                if is_valid {
+                    let due_secs = self.renewal.due_secs;
+                    let retry_at = (due_secs <= now.unix_secs).then(|| now.instant + DUE_PAUSE);
+                    self.renewal = Renewal { due_secs, retry_at, ..Renewal::default() };
+                    return;
+                }
+                MeshError::Unavailable(WRONG_CLOCK.into())
             }
-            Err(reason @ (MeshError::Unavailable(_) | MeshError::RateLimited)) if is_complete => {
-                let pause = SIGN_RETRY.random_pause(self.renewal.failures, now.random);
-                self.renewal.retry_secs = now.unix_secs + pause.as_secs() as i64;
-                self.renewal.failures = self.renewal.failures.saturating_add(1);
-                self.renewal.error = Some(reason.to_string());
-            }
-            Err(error) => self.end(error),
-        }
+            Err(error @ (MeshError::Unavailable(_) | MeshError::RateLimited)) if is_complete => error,
+            Err(error) => return self.end(error),
+        };
+        let can_wait = error == MeshError::RateLimited || content.has_valid_leaf(now.unix_secs);
+        let backoff = if can_wait { SIGN_RETRY } else { URGENT_RETRY };
+        self.renewal.retry_at = Some(now.instant + backoff.random_pause(self.renewal.failures, now.random));
+        self.renewal.failures = self.renewal.failures.saturating_add(1);
+        self.renewal.error = Some(error.to_string());
     }
 
     /// Forgets the content. All requests that wait get this error.
@@ -313,11 +362,22 @@ impl Feed {
     /// Returns why the leaf is not replaced, although that is due.
     pub fn renewal_failure(&self, unix_secs: i64) -> Option<&str> {
         match &self.contact {
-            _ if self.kind != Kind::Leaf || self.renewal.due_secs > unix_secs => None,
+            _ if self.kind != Kind::Leaf || self.due_secs(unix_secs) > unix_secs => None,
             Contact::Lost { reason, .. } => Some(reason),
             Contact::Confirmed => self.renewal.error.as_deref(),
             Contact::Unchecked | Contact::Ended(_) => None,
         }
+    }
+
+    /// Returns the time until the leaf becomes valid, in seconds. `None` if it has begun, or if there is none.
+    pub fn leaf_starts_in_secs(&self, unix_secs: i64) -> Option<i64> {
+        let content = self.content.as_ref()?;
+        Some(content.validity(content.leaf.as_ref()?).start - unix_secs).filter(|secs| *secs > 0)
+    }
+
+    /// Returns the time from which the leaf must be replaced, in seconds since 1970.
+    pub fn due_secs(&self, unix_secs: i64) -> i64 {
+        self.leaf_starts_in_secs(unix_secs).map_or(self.renewal.due_secs, |_| unix_secs)
     }
 
     /// Returns what is stored. `None` if the feed has nothing to respond with.
@@ -348,11 +408,13 @@ impl Feed {
         self.content().is_some()
     }
 
-    /// Returns the time of the next attempt to get a leaf, and its trust domain. `None` while no server responds.
-    fn next_renewal(&self) -> Option<(i64, &str)> {
+    /// Returns the time until the next attempt to get a leaf, and its trust domain. `None` while no server responds.
+    fn next_renewal(&self, now: Now) -> Option<(Duration, &str)> {
         let is_wanted = self.kind == Kind::Leaf && matches!(self.contact, Contact::Confirmed);
         let roots = self.content.as_ref().filter(|_| is_wanted)?.value.roots()?;
-        Some((self.renewal.due_secs.max(self.renewal.retry_secs), &*roots.trust_domain))
+        let until_due = u64::try_from(self.due_secs(now.unix_secs) - now.unix_secs).unwrap_or(0);
+        let until_retry = self.renewal.retry_at.map(|at| at.saturating_duration_since(now.instant));
+        Some((Duration::from_secs(until_due).max(until_retry.unwrap_or_default()), &*roots.trust_domain))
     }
 
     /// Moves the renewal forward if another key signs leaves now. If a client waits for the current leaf, it is due at

@@ -1,9 +1,10 @@
 //! The tasks that keep the feeds current, and that remove unused ones.
 
-use std::{mem::take, sync::Arc, time::Duration};
+use std::{mem::take, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use tokio::{
+    sync::watch,
     task::JoinSet,
     time::{Instant, interval, sleep, timeout},
 };
@@ -12,6 +13,7 @@ use super::{
     Kind, Mesh, MeshError, Source, Subject, Update,
     feed::{FETCH_LIMIT, Feed, Now, Step},
     former::FormerData,
+    report::Refusal,
     table::{FeedKey, SharedFeed},
 };
 use lictor_catalog::Secret;
@@ -29,6 +31,8 @@ struct Follower {
     feed: SharedFeed,
     token: Secret,
     job: Job,
+    /// Reports each jump of the wall clock.
+    clock_steps: watch::Receiver<()>,
 }
 
 const FOLLOW: Work = Work {
@@ -39,6 +43,10 @@ const FOLLOW: Work = Work {
 
 /// Interval at which unused feeds are removed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// Interval at which the wall clock is compared with the monotonic one.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
+/// Least change of their difference that counts as a jump, in seconds.
+const CLOCK_STEP_SECS: u64 = 5;
 
 impl Mesh {
     /// Keeps the feeds current and saves them, until the agent stops.
@@ -50,13 +58,16 @@ impl Mesh {
 
     async fn run_followers(self: &Arc<Self>, source: Arc<dyn Source>) {
         let (mut tasks, mut cleanup) = (JoinSet::new(), interval(CLEANUP_INTERVAL));
+        let (steps, clock_steps) = watch::channel(());
+        let mut report_steps = pin!(self.report_clock_steps(steps));
         loop {
             tokio::select! {
+                () = &mut report_steps => {}
                 () = self.has_starts.notified() => {
                     for (key, feed, token) in take(&mut *lock(&self.starts)) {
-                        let (mesh, source) = (self.clone(), source.clone());
+                        let (mesh, source, clock_steps) = (self.clone(), source.clone(), clock_steps.clone());
                         let job = self.supervisor.job(&FOLLOW);
-                        tasks.spawn_boxed(Follower { mesh, source, key, feed, token, job }.run());
+                        tasks.spawn_boxed(Follower { mesh, source, key, feed, token, job, clock_steps }.run());
                     }
                 }
                 Some(ended) = tasks.join_next() => {
@@ -67,6 +78,21 @@ impl Mesh {
                     let unused = lock(&self.table).unused(Instant::now());
                     unused.into_iter().for_each(|key| self.remove_unused(key));
                 }
+            }
+        }
+    }
+
+    /// Reports jumps of the wall clock, because the timers of renewals do not notice them. It never returns.
+    async fn report_clock_steps(&self, steps: watch::Sender<()>) {
+        let start = Instant::now();
+        let offset_secs = || (self.settings.clock)().saturating_sub_unsigned(start.elapsed().as_secs());
+        let mut known_secs = offset_secs();
+        loop {
+            sleep(CLOCK_INTERVAL).await;
+            let current_secs = offset_secs();
+            if current_secs.abs_diff(known_secs) >= CLOCK_STEP_SECS {
+                known_secs = current_secs;
+                steps.send_replace(());
             }
         }
     }
@@ -82,8 +108,9 @@ impl Follower {
     async fn run(self) {
         let Follower { source, key: FeedKey { subject, .. }, token, .. } = &self;
         let too_late = || MeshError::Unavailable("no server has responded in time".into());
-        let mut changes = self.feed.subscribe();
         let mut former = FormerData::new(&self.mesh, &**source, subject, &self.feed);
+        let (mut changes, mut clock_steps) = (self.feed.subscribe(), self.clock_steps.clone());
+        clock_steps.mark_unchanged();
         loop {
             let interrupted = async { drop(changes.wait_for(Feed::is_interrupted).await) };
             match self.apply(Feed::next) {
@@ -101,6 +128,9 @@ impl Follower {
                         Ok(result) => self.fetched(former.protect(result).await),
                         Err(_) => self.apply(|feed, _| feed.timed_out()),
                     },
+                    Ok(()) = clock_steps.changed(), if subject.kind == Kind::Leaf => {
+                        self.apply(|feed, _| feed.clock_stepped());
+                    }
                     () = interrupted => {}
                 },
                 Step::Sign(trust_domain) => {
@@ -146,19 +176,36 @@ impl Follower {
         self.apply(|feed, now| feed.fetched(result, now));
     }
 
-    /// Remembers a leaf that is in use, but will not be renewed because its token is rejected now.
+    /// Remembers a leaf that will not be renewed, because its token is rejected now. It warns only once it is known
+    /// that the token is still used: schedulers delete the token of each proxy that they stop.
     fn record_refusal(&self, error: &MeshError) {
-        let (MeshError::Forbidden(_, reason), Kind::Leaf) = (error, self.key.subject.kind) else { return };
-        let Some(leaf) = self.feed.borrow().content().and_then(|content| content.leaf.clone()) else {
-            return;
-        };
-        let service = &self.key.subject.name;
-        tracing::warn!(
-            service = &**service,
-            reason,
-            "a certificate is not renewed, because its token is rejected"
-        );
-        lock(&self.mesh.refusals).add(service, leaf.not_after_secs, (self.mesh.settings.clock)());
+        let (MeshError::Forbidden(_, reason), Some(token)) = (error, self.key.token) else { return };
+        // The task has one receiver itself.
+        let (has_readers, unix_secs) = (self.feed.receiver_count() > 1, (self.mesh.settings.clock)());
+        let feed = self.feed.borrow();
+        let (end_secs, due_secs) =
+            (feed.content().map(|it| it.leaf.as_ref().map(|it| it.not_after_secs)), feed.due_secs(unix_secs));
+        drop(feed);
+        let mut refusals = lock(&self.mesh.refusals);
+        match end_secs {
+            Some(None) => return,
+            Some(Some(end_secs)) => {
+                let refusal = Refusal { token, end_secs, due_secs, is_used: false };
+                refusals.add(&self.key.subject.name, refusal, unix_secs);
+                if !has_readers {
+                    return;
+                }
+            }
+            // The feed is new, so a client has just sent this token.
+            None => {}
+        }
+        for service in refusals.mark_used(token) {
+            tracing::warn!(
+                service = &**service,
+                reason,
+                "a certificate is not renewed, because its token is rejected"
+            );
+        }
     }
 
     /// Passes an event to the feed, and carries out what follows for the table and the files.

@@ -1,6 +1,8 @@
 //! Reports leaves that cannot be renewed, for `lictor status` and the metrics.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, mem::replace};
+
+use uuid::Uuid;
 
 use super::{state::Mesh, subject::Kind, table::KIND_MAX};
 use lictor_catalog::Text;
@@ -12,14 +14,27 @@ use lictor_cluster::{
 use lictor_io::{mutex::lock, telemetry::Metric};
 use lictor_raft::rpc::Problem;
 
-/// The end of each service's last leaf whose token was rejected, in seconds since 1970.
+/// The last leaf of each service whose token was rejected.
 #[derive(Default)]
-pub(super) struct Refusals(BTreeMap<Text, i64>);
+pub(super) struct Refusals(BTreeMap<Text, Refusal>);
 
-/// A leaf that is not replaced in time.
+/// A leaf whose token was rejected. Its times are in seconds since 1970.
+pub(super) struct Refusal {
+    /// Digest of the token.
+    pub token: Uuid,
+    pub end_secs: i64,
+    /// Time at which the leaf would have been renewed. From then on, it is reported even if no client asks for it.
+    pub due_secs: i64,
+    /// Whether a client has used the token since it is rejected.
+    pub is_used: bool,
+}
+
+/// A leaf that is not replaced in time, or that is not valid yet.
 #[derive(Debug, PartialEq)]
 pub struct StuckLeaf {
     pub service: Text,
+    /// Time until the certificate becomes valid. `None` if it has begun.
+    pub starts_in_secs: Option<i64>,
     /// Time until the certificate expires. It is negative afterwards.
     pub left_secs: i64,
     pub reason: String,
@@ -30,31 +45,46 @@ const REPORT_SECS: i64 = 72 * 60 * 60;
 
 impl Refusals {
     /// Adds a leaf, unless there are as many as an agent keeps.
-    pub fn add(&mut self, service: &Text, not_after_secs: i64, unix_secs: i64) {
-        self.0.retain(|_, end_secs| *end_secs + REPORT_SECS > unix_secs);
+    pub fn add(&mut self, service: &Text, refusal: Refusal, unix_secs: i64) {
+        self.0.retain(|_, it| it.end_secs + REPORT_SECS > unix_secs);
         if self.0.len() < KIND_MAX {
-            self.0.insert(service.clone(), not_after_secs);
+            self.0.insert(service.clone(), refusal);
         }
+    }
+
+    /// Records that a client still uses a token. Returns the services for which this was not known.
+    pub fn mark_used(&mut self, token: Uuid) -> Vec<&Text> {
+        let of_token = self.0.iter_mut().filter(|(_, refusal)| refusal.token == token);
+        of_token.filter_map(|(service, it)| (!replace(&mut it.is_used, true)).then_some(service)).collect()
     }
 }
 
 impl StuckLeaf {
+    /// Returns whether peers still accept the certificate.
+    pub fn is_valid(&self) -> bool {
+        self.starts_in_secs.is_none() && self.left_secs > 0
+    }
+
     /// Returns the problem of the agent `node`. Its text names the service only with `may_name`.
     pub fn problem(&self, node: &Text, may_name: bool) -> Problem {
         let service = if may_name { format!("the service {:?}", self.service) } else { "a service".into() };
-        let end = match self.left_secs / 60 {
-            _ if self.left_secs <= 0 => "has expired".into(),
-            minutes @ ..120 => format!("expires in {minutes} min"),
-            minutes => format!("expires in {} h", minutes / 60),
+        let time = |secs: i64| match secs / 60 {
+            minutes @ ..120 => format!("{minutes} min"),
+            minutes => format!("{} h", minutes / 60),
         };
-        let text = format!("the certificate of {service} {end} and cannot be renewed: {}", self.reason);
+        let state = match self.starts_in_secs {
+            Some(secs) => format!("becomes valid only in {}", time(secs + 59)),
+            None if self.left_secs <= 0 => "has expired".into(),
+            None => format!("expires in {}", time(self.left_secs)),
+        };
+        let text = format!("the certificate of {service} {state} and cannot be renewed: {}", self.reason);
         Problem::new(NOT_RENEWED, node, text)
     }
 }
 
 impl Mesh {
-    /// Returns the leaves whose renewal is due and fails. It adds those of registered services whose token was rejected,
-    /// unless another token has got a leaf for them.
+    /// Returns the leaves that are not valid yet, and those whose renewal is due and fails. It adds those of registered
+    /// services whose token was rejected and is still needed, unless another token has got a leaf for them.
     pub fn stuck_leaves(&self, registrations: &Registrations) -> Vec<StuckLeaf> {
         let services = registrations.mesh_services();
         self.stuck_leaves_of(&|name| services.iter().any(|(service, _)| service.mesh_name() == Some(name)))
@@ -76,18 +106,20 @@ impl Mesh {
             let (feed, service) = (feed.borrow(), subject.name.clone());
             let Some(leaf) = feed.content().and_then(|content| content.leaf.as_ref()) else { continue };
             refusals.0.remove(&service);
-            if let Some(reason) = feed.renewal_failure(unix_secs) {
-                stuck.push(StuckLeaf {
-                    service,
-                    left_secs: leaf.not_after_secs - unix_secs,
-                    reason: reason.into(),
-                });
+            let starts_in_secs = feed.leaf_starts_in_secs(unix_secs);
+            let reason =
+                feed.renewal_failure(unix_secs).or(starts_in_secs.map(|_| "no new one was signed yet"));
+            if let Some(reason) = reason {
+                let left_secs = leaf.not_after_secs - unix_secs;
+                stuck.push(StuckLeaf { service, starts_in_secs, left_secs, reason: reason.into() });
             }
         }
-        refusals.0.retain(|service, end_secs| *end_secs + REPORT_SECS > unix_secs && is_registered(service));
-        stuck.extend(refusals.0.iter().map(|(service, end_secs)| StuckLeaf {
+        refusals.0.retain(|service, it| it.end_secs + REPORT_SECS > unix_secs && is_registered(service));
+        let needed = refusals.0.iter().filter(|(_, it)| it.is_used || it.due_secs <= unix_secs);
+        stuck.extend(needed.map(|(service, refusal)| StuckLeaf {
             service: service.clone(),
-            left_secs: end_secs - unix_secs,
+            starts_in_secs: None,
+            left_secs: refusal.end_secs - unix_secs,
             reason: "its token was deleted, has expired, or lacks the right service:write".into(),
         }));
         stuck.sort_by(|a, b| (a.left_secs, &a.service).cmp(&(b.left_secs, &b.service)));

@@ -1,6 +1,6 @@
 //! Tests of an agent's feeds, with paused time and simulated servers.
 
-use std::{os::unix::fs::PermissionsExt, path::Path, sync::Arc, time::Duration};
+use std::{cell::Cell, os::unix::fs::PermissionsExt, path::Path, sync::Arc, time::Duration};
 
 use tempfile::TempDir;
 use tokio::{
@@ -25,8 +25,15 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 thread_local!(static START: Instant = Instant::now());
 
-fn unix_secs() -> i64 {
+thread_local!(static AGENT_AHEAD_SECS: Cell<i64> = const { Cell::new(0) });
+
+fn right_secs() -> i64 {
     2_000_000_000 + START.with(|start| start.elapsed().as_secs() as i64)
+}
+
+/// Returns the time by the clock of the agent.
+fn unix_secs() -> i64 {
+    right_secs() + AGENT_AHEAD_SECS.get()
 }
 
 /// What the servers have.
@@ -36,6 +43,9 @@ struct World {
     refuses_signing: bool,
     allows: bool,
     signing_key: u8,
+    /// Error of the leader's clock.
+    ahead_secs: i64,
+    root_start_secs: i64,
     /// Port of the endpoint in this datacenter.
     port: u16,
     deleted_token: &'static str,
@@ -62,7 +72,11 @@ impl World {
         if subject.right().is_some() && ["unknown", self.deleted_token].contains(&&*token.0) {
             return Err(MeshError::Forbidden(lictor_raft::rpc::ErrorKind::Denied, "ACL not found".into()));
         }
-        let root = CaRoot { signing_key_id: self.signing_key.to_string().into(), ..CaRoot::default() };
+        let root = CaRoot {
+            signing_key_id: self.signing_key.to_string().into(),
+            not_before: self.root_start_secs,
+            ..CaRoot::default()
+        };
         let target = |datacenter: &str| ChainTarget {
             subject: Subject { datacenter: datacenter.into(), ..Subject::new(Kind::Endpoints, "db") },
             ..ChainTarget::default()
@@ -114,7 +128,8 @@ impl Source for Servers {
 
     fn sign(&self, _: &Subject, _: &Secret, _: Text) -> Pending<Result<Leaf, MeshError>> {
         self.requests.send_modify(|count| *count += 1);
-        let (world, now) = (self.world.borrow().clone(), unix_secs());
+        let world = self.world.borrow().clone();
+        let now = right_secs() + world.ahead_secs;
         let leaf = Leaf {
             serial: self.requests.borrow().to_string(),
             not_before_secs: now,
@@ -259,6 +274,99 @@ async fn leaf_that_cannot_be_renewed_is_reported_and_used_until_it_expires() {
         sleep(MINUTE + Duration::from_secs(1)).await;
         assert_eq!(agent.problems(), [""; 0]);
         assert!(agent.leaf(None).await.0.not_after_secs > unix_secs());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaf_that_is_not_valid_is_reported_and_replaced_soon_after_the_clocks_agree() {
+    const HOUR: i64 = 3600;
+    const DAYS: i64 = 100 * HOUR;
+    // How far the clocks of the agent and of the leader are ahead: at the first request, during the fault, and after it.
+    for (first, fault, repaired, state) in [
+        ((0, 3 * HOUR), (0, 3 * HOUR), (0, 0), "becomes valid only in 2 h"),
+        ((3 * HOUR, 3 * HOUR), (0, 3 * HOUR), (0, 0), "becomes valid only in 2 h"),
+        ((0, 0), (-HOUR, 0), (0, 0), "becomes valid only in 55 min"),
+        ((0, 0), (DAYS, 0), (DAYS, DAYS), "has expired"),
+    ] {
+        let servers = Servers::default();
+        let set = async |(agent, leader)| {
+            AGENT_AHEAD_SECS.set(agent);
+            servers.change(|world| world.ahead_secs = leader).await;
+        };
+        set(first).await;
+        let agent = servers.start_agent(None, None);
+        agent.leaf(None).await;
+        set(fault).await;
+        sleep(5 * MINUTE).await;
+        let problem = format!("{state} and cannot be renewed: new certificates are not valid by the clock");
+        assert!(agent.problems().concat().contains(&problem), "{fault:?}: {:?}", agent.problems());
+        set(repaired).await;
+        sleep(Duration::from_secs(11)).await;
+        assert_eq!(agent.problems(), [""; 0], "{fault:?}");
+        let leaf = agent.read(Kind::Leaf, "web", Wait::Cached).await.unwrap().leaf.unwrap();
+        assert!((leaf.not_before_secs..leaf.not_after_secs).contains(&unix_secs()), "{fault:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaf_is_replaced_at_once_after_all_clocks_jump() {
+    let servers = Servers::default();
+    let agent = servers.start_agent(None, None);
+    let (_, mut index) = agent.leaf(None).await;
+    for secs in [400_000, -400_000] {
+        sleep(MINUTE).await;
+        AGENT_AHEAD_SECS.set(secs);
+        servers.change(|world| world.ahead_secs = secs).await;
+        sleep(Duration::from_secs(3)).await;
+        let snapshot = agent.read(Kind::Leaf, "web", Wait::Cached).await.unwrap();
+        assert!(snapshot.index > index && snapshot.leaf.unwrap().not_before_secs <= unix_secs());
+        index = snapshot.index;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn valid_leaf_is_kept_while_the_clock_of_the_leader_is_wrong() {
+    for ahead_secs in [120, -2 * LIFE_SECS] {
+        let servers = Servers::default();
+        let agent = servers.start_agent(None, None);
+        let first = agent.leaf(None).await;
+        // The new key makes the leaf due.
+        servers.change(|world| (world.ahead_secs, world.signing_key) = (ahead_secs, 1)).await;
+        sleep(10 * MINUTE).await;
+        assert_eq!(agent.leaf(None).await, first);
+        assert!(agent.problems()[0].contains("cannot be renewed: new certificates are not valid"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaf_of_a_root_that_is_not_valid_yet_is_replaced_with_that_root() {
+    let servers = Servers::default();
+    servers.change(|world| world.root_start_secs = unix_secs() + 1800).await;
+    let agent = servers.start_agent(None, None);
+    agent.leaf(None).await;
+    sleep(MINUTE).await;
+    assert!(agent.problems()[0].contains("becomes valid only in 29 min"), "{:?}", agent.problems());
+    servers.change(|world| (world.root_start_secs, world.signing_key) = (0, 1)).await;
+    sleep(Duration::from_secs(11)).await;
+    assert_eq!(agent.problems(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_token_of_a_stopped_proxy_is_reported_only_if_it_is_used_or_its_leaf_is_due() {
+    for is_used in [true, false] {
+        let servers = Servers::default();
+        let agent = servers.start_agent(None, None);
+        agent.leaf(None).await;
+        assert_eq!(agent.allows("web").await, Ok(false));
+        servers.change(|world| world.deleted_token = "web").await;
+        assert_eq!(agent.allows("unknown").await, error("ACL not found"));
+        sleep(35 * MINUTE).await;
+        assert_eq!(agent.problems(), [""; 0]);
+        match is_used {
+            true => assert_eq!(agent.allows("web").await, error("ACL not found")),
+            false => sleep(20 * MINUTE).await,
+        }
+        assert!(agent.problems()[0].contains("cannot be renewed: its token was deleted"));
     }
 }
 

@@ -14,12 +14,14 @@ use hickory_proto::{op::ResponseCode, rr::RecordType};
 use serde_json::{Value, json};
 
 use crate::support::{
-    self, Agent, ExampleCluster, Folder, LICTOR, SetOnDrop, fresh_address,
+    self, Agent, ExampleCluster, LICTOR, SetOnDrop,
+    clock::Clock,
+    fresh_address,
     host::{
         Host, NAMES, ONE_OF_THREE, addresses, check_failover, create_datacenter, lead_where_requests_arrive,
         leader, three_servers, time_until, vote_after_one_second,
     },
-    released_program, run_cli, run_with_input, shifted_clock, try_ask, try_request, wait_for,
+    released_program, run_cli, run_with_input, try_ask, try_request, wait_for,
 };
 
 #[test]
@@ -351,26 +353,45 @@ fn check_rolling_restart(program: &Path) {
 }
 
 #[test]
-fn clock_of_the_leader_can_jump_by_an_hour() {
-    let folder = Folder::new();
+fn wrong_clock_of_the_leader_is_reported_and_has_no_lasting_effect() {
     let mut hosts = NAMES.map(Host::new);
-    for host in &mut hosts {
-        let Some(environment) = shifted_clock(folder.join(host.name)) else { return };
-        host.environment = environment;
-    }
+    let Some(clocks) = hosts.iter_mut().map(Clock::of).collect::<Option<Vec<_>>>() else { return };
     create_datacenter(&mut hosts);
     let leader = leader(&hosts, &hosts[0]);
     let term = || hosts[leader].get("/v1/agent/self")["Stats"]["raft"]["term"].clone();
     let before = term();
     let clock = |host: &Host| host.get("/v1/agent/host")["CollectionTime"].as_i64().unwrap() / 1_000_000_000;
     for (offset, seconds) in [("+1h", 3600), ("-1h", -3600)] {
-        fs::write(folder.join(hosts[leader].name), offset).unwrap();
+        clocks[leader].set_offset_secs(seconds);
         let difference = || clock(&hosts[leader]) - clock(&hosts[(leader + 1) % 3]);
         let has_jumped = || ((difference() - seconds).abs() < 100).then_some(());
         wait_for("another time on the leader", has_jumped, || difference().to_string());
         hosts.iter().for_each(|host| assert!(host.put(offset), "{}", host.log()));
     }
     assert_eq!(term(), before, "there was no election");
+
+    let follower = &hosts[(leader + 1) % 3];
+    let output = |words: &[&str]| run_cli(follower, words);
+    let wait_for_status = |code: i32, texts: &[&str]| {
+        let shows = |(output, _, found): &(String, String, i32)| {
+            *found == code && texts.iter().all(|text| output.contains(text))
+        };
+        let state = || format!("{:?}\n{}", output(&["status"]), follower.log());
+        wait_for(&format!("{texts:?}"), || Some(output(&["status"])).filter(shows), state);
+    };
+    clocks[leader].set_offset_secs(3 * 3600);
+    let leaf = || follower.get("/v1/agent/connect/ca/leaf/web")["SerialNumber"].clone();
+    let first = leaf();
+    wait_for_status(1, &["the clock of this server is 3 h ahead", r#"service "web" becomes valid only in"#]);
+    let problems = follower.get("/v1/operator/problems");
+    let of_clocks = problems.as_array().unwrap().iter().filter(|it| it["Kind"] == "clock_differs");
+    assert_eq!(Vec::from_iter(of_clocks.map(|it| &it["Node"])), [hosts[leader].name]);
+    let explained = follower.get("/v1/agent/explain?name=db&from=web").to_string();
+    let condition = r#""Status":"problem","Subject":"certificate""#;
+    assert!(explained.contains(condition) && explained.contains("becomes valid only in"), "{explained}");
+    clocks[leader].set_offset_secs(0);
+    wait_for_status(0, &[]);
+    assert_ne!(leaf(), first);
 }
 
 #[test]

@@ -81,24 +81,6 @@ fn existing(path: PathBuf, script: &str) -> Option<PathBuf> {
     path.exists().then_some(path)
 }
 
-/// Returns the environment with which the clock of a program is off by the time in a file, such as `+1h`. A change of
-/// the file applies at once. Calls [`skip`] if faketime is missing.
-pub fn shifted_clock(offset: PathBuf) -> Option<Vec<(&'static str, PathBuf)>> {
-    let folders = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
-    let mut libraries = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
-    let Some(library) = libraries.find(|library| library.exists()) else {
-        skip("faketime is not installed; see .ci/install");
-        return None;
-    };
-    std::fs::write(&offset, "+0").unwrap();
-    Some(vec![
-        ("LD_PRELOAD", library),
-        ("FAKETIME_TIMESTAMP_FILE", offset),
-        ("FAKETIME_NO_CACHE", "1".into()),
-        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
-    ])
-}
-
 /// Returns the program of the released commit, which `.ci/build-release` builds. Calls [`skip`] if it is missing.
 pub fn released_program() -> Option<PathBuf> {
     let path = env::var("LICTOR_PREVIOUS").unwrap_or("target/previous/lictor".into());

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
-use crate::support::{piped, require, run, security::ROOT, shifted_clock};
+use crate::support::{clock::Clock, piped, require, run, security::ROOT};
 
 const ACLS: &str = r#"enabled = true default_policy = "deny""#;
 
@@ -102,16 +102,14 @@ fn client_agent_gets_stores_and_replaces_its_certificate() {
 fn certificates_of_an_agent_and_its_services_are_renewed_by_their_age() {
     let certificates = Certificates::create(&["-server"]);
     let [mut server, mut client] = ["oak", "fir"].map(Host::unsecured);
-    let folder = Folder::new();
-    let offset = folder.join("offset");
-    let Some(environment) = shifted_clock(offset.clone()) else { return };
-    (server.environment, client.environment) = (environment.clone(), environment);
+    let Some(clock) = Clock::new() else { return };
+    (server.environment, client.environment) = (clock.environment(), clock.environment());
     let hcl = format!("{} auto_encrypt {{ allow_tls = true }}", certificates.hcl("dc1-server", VERIFY_ALL));
     server.start(&[], &["-server", "-bootstrap-expect=1", "-hcl", &hcl]);
     let hcl = format!("{} auto_encrypt {{ tls = true }}", certificates.hcl("", ""));
-    let boot = |client: &mut Host, time: &str| {
+    let boot = |client: &mut Host, hours: i64| {
         client.kill();
-        fs::write(&offset, time).unwrap();
+        clock.set_offset_secs(hours * 3600);
         client.start(&[server.address], &["-hcl", &hcl]);
         client.wait_for_log("agent running!");
         json_as_root(client, "GET", "/v1/catalog/datacenters", "");
@@ -121,7 +119,7 @@ fn certificates_of_an_agent_and_its_services_are_renewed_by_their_age() {
         json_as_root(client, "GET", "/v1/agent/connect/ca/leaf/web", "")["SerialNumber"].clone()
     };
     server.wait_for_log("agent running!");
-    boot(&mut client, "+0");
+    boot(&mut client, 0);
     client.wait_for_log("received a certificate");
     let first = (own(&client), leaf(&client));
     let is_stored = || {
@@ -131,12 +129,20 @@ fn certificates_of_an_agent_and_its_services_are_renewed_by_their_age() {
     wait_for("the stored leaf", is_stored, || client.log());
 
     // Certificates are valid for 72 h, and are due after 60 to 90 % of that.
-    boot(&mut client, "+42h");
+    boot(&mut client, 42);
     assert_eq!((own(&client), leaf(&client)), first);
-    boot(&mut client, "+66h");
+    boot(&mut client, 66);
     client.wait_for_log("received a certificate");
     assert_ne!(own(&client), first.0);
     wait_for("a new leaf", || (leaf(&client) != first.1).then_some(()), || client.log());
+
+    let second = own(&client);
+    clock.set_offset_secs(132 * 3600);
+    wait_for(
+        "a renewal after a jump of the clock",
+        || (own(&client) != second).then_some(()),
+        || client.log(),
+    );
 }
 
 #[test]

@@ -65,12 +65,12 @@ pub fn add_own_state(call: &Call, connection: &mut ExplainedConnection) {
     }
     for name in [&from, &to].into_iter().filter(|name| view.has(Resource::Service, name.as_str())) {
         let (status, text) = match (
-            stuck.iter().find(|leaf| *leaf.service == **name),
+            stuck.iter().filter(|leaf| *leaf.service == **name).min_by_key(|leaf| leaf.is_valid()),
             mesh.leaf_left_secs(name),
         ) {
             (Some(leaf), _) => {
                 let text = leaf.problem(&call.api.cluster.identity().node_name, true).text;
-                (if leaf.left_secs > 0 { Warning } else { Problem }, text)
+                (if leaf.is_valid() { Warning } else { Problem }, text)
             }
             (None, Some(secs @ 1..)) => (
                 OK,
@@ -107,7 +107,16 @@ impl Examination<'_> {
                     format!("the root certificate {} has expired", root.id),
                 );
             }
+            Some(root) if root.not_before > now_secs => {
+                let text = format!("the root certificate {} is not valid yet; check the clocks", root.id);
+                self.connection.add("authority", Problem, text);
+            }
             Some(_) => {}
+        }
+        if !server.clock_problems().is_empty() {
+            let text =
+                "the clocks of the servers differ, so new certificates may not be valid; see lictor status";
+            self.connection.add("authority", Warning, text.into());
         }
     }
 

@@ -27,6 +27,9 @@ pub(crate) struct Authority {
 const ROOTS_MAX: usize = 16;
 /// Maximum number of secondary datacenters. Further ones get no intermediate.
 const SECONDARIES_MAX: usize = 1024;
+/// A root that becomes valid within this number of seconds was created by a clock that was ahead, and is replaced. A
+/// later start rather means that the own clock was reset.
+const EARLY_ROOT_SECS_MAX: i64 = 365 * 24 * 60 * 60;
 
 impl Authority {
     /// Returns the stored authority, or an empty one for this datacenter.
@@ -118,7 +121,8 @@ impl Authority {
         );
     }
 
-    /// Does what is due in the primary datacenter: removes former roots, and replaces a root that is near its end.
+    /// Does what is due in the primary datacenter: removes former roots, and replaces a root that is near its end or
+    /// not valid yet.
     pub fn maintain(&mut self, now: i64) -> Result<(), String> {
         let trusted = self.state.retired.len();
         self.state.retired.retain(|_, until| *until > now);
@@ -129,8 +133,11 @@ impl Authority {
                 self.roots.roots.iter_mut().for_each(|root| root.intermediate_certs = None);
             }
         }
-        if self.state.settings.root_cert.is_empty() && self.is_root_near_end(now) {
-            self.rotate(self.state.is_own_key.then(|| self.state.key.0.clone()), true, now)?;
+        let starts_in_secs = self.roots.active().map_or(0, |root| root.not_before - now);
+        let is_early = (1..=EARLY_ROOT_SECS_MAX).contains(&starts_in_secs);
+        if self.state.settings.root_cert.is_empty() && (is_early || self.is_root_near_end(now)) {
+            // No peer would accept a bridge from a root that is not valid yet.
+            self.rotate(self.state.is_own_key.then(|| self.state.key.0.clone()), !is_early, now)?;
         }
         Ok(())
     }
@@ -199,6 +206,7 @@ impl Authority {
         root.id != self.roots.active_root_id
             || primary.trust_domain != self.roots.trust_domain
             || signer.key_kind != self.state.settings.key_kind
+            || signer.info.not_before > now
             || intermediate.leaf_secs != self.state.settings.leaf_secs()
             || (self.is_half_over(now) && signer.info.not_after < root.not_after)
     }

@@ -71,7 +71,7 @@ const VERSION_PAUSE: Backoff = Backoff::doubling(Duration::from_millis(20), Dura
 /// Pauses after errors.
 const RETRY: Backoff = Backoff::doubling(Duration::from_millis(250), Duration::from_secs(30));
 /// Interval at which the clock is read. Nothing is sent or written then, unless something is due.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time between two requests for the roots of the primary datacenter.
 const REQUEST_PAUSE: Duration = Duration::from_millis(100);
 /// How long a datacenter that joins a mesh waits for its intentions. It then reports an error, and tries again.

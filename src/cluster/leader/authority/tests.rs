@@ -246,6 +246,23 @@ fn own_root_is_used_and_its_key_is_needed_only_once() {
 }
 
 #[test]
+fn certificates_from_clocks_that_were_ahead_are_replaced() {
+    let (mut north, mut south) = (Datacenter::primary(), Datacenter::new("south"));
+    south.follow(&mut north, START + 6 * HOUR);
+    // At first only the intermediate is not valid yet, and then also the root.
+    for (now, roots) in [(START + 3 * HOUR, 1), (START - 3 * HOUR, 2)] {
+        assert!(verify_chain(&south.leaf(now), &north.trusted(), now).is_err());
+        north.maintain(now);
+        south.follow(&mut north, now);
+        assert_eq!(north.root_count(), roots);
+        verify_chain(&south.leaf(now), &north.trusted(), now).unwrap();
+        verify_chain(&north.leaf(now), &south.trusted(), now).unwrap();
+    }
+    north.maintain(HOUR);
+    assert_eq!(north.root_count(), 2, "a clock that was reset to 1970 replaces no root");
+}
+
+#[test]
 fn forced_rotation_has_no_bridge() {
     let mut north = Datacenter::primary();
     let (before, forced) =
