@@ -1,13 +1,13 @@
 //! Follows the servers that serve gRPC, and encodes their list once for all streams.
 
 use bytes::Bytes;
-use futures_util::future::OptionFuture;
 use prost::Message;
 use tokio::sync::watch;
 
 use super::messages::{Server, WatchServersResponse};
 use lictor_catalog::{Topic, fold_key};
 use lictor_cluster::{Cluster, GrpcEndpoint};
+use lictor_raft::Leadership;
 
 /// The encoded lists of servers. They are empty if there is no server.
 #[derive(Default, PartialEq)]
@@ -36,10 +36,20 @@ pub async fn follow(cluster: &Cluster, lists: &watch::Sender<ServerLists>) {
         }
         tokio::select! {
             Ok(()) = members.changed() => {}
-            Some(Ok(())) = OptionFuture::from(leadership.as_mut().map(watch::Receiver::changed)) => {}
+            () = leader_changed(leadership.as_mut()) => {}
             _ = changed => {}
         }
     }
+}
+
+/// Waits for a change of the leader. It never returns on a client agent, or after Raft has stopped.
+async fn leader_changed(leadership: Option<&mut watch::Receiver<Leadership>>) {
+    if let Some(leadership) = leadership
+        && leadership.changed().await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
 }
 
 fn message(servers: &[GrpcEndpoint], address: &dyn Fn(&GrpcEndpoint) -> String) -> Bytes {
