@@ -70,7 +70,7 @@ impl<'a> Fields<'a> {
 
     /// Returns a reader for an object in this one. Reports an error if the value is not an object.
     pub fn nested(&self, path: String, value: &'a Value) -> Option<Fields<'a>> {
-        let Kind::Object(members) = &value.kind else {
+        let Kind::Object(members) = &value.block().kind else {
             return self.diagnostics.wrong_type(&path, "map", value);
         };
         Some(Fields::new(members, path, value.location.clone(), self.diagnostics))
@@ -263,7 +263,7 @@ impl<'a> Fields<'a> {
         let path = self.path(key);
         let values = self.take_all(key);
         let (mut pairs, mut at) = (Vec::new(), AHashMap::new());
-        for value in &values {
+        for value in values.iter().flat_map(|value| value.blocks()) {
             let Kind::Object(members) = &value.kind else {
                 self.diagnostics.wrong_type::<()>(&path, "map", value);
                 continue;

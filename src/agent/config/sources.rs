@@ -51,7 +51,7 @@ pub fn read(flags: &Flags, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
     trees.push(scalars);
     for (at, fragment) in flags.fragments.iter().enumerate() {
         let file: Arc<str> = format!("flags-{at}.hcl").into();
-        trees.extend(into_members(hcl::parse_config(&file, fragment), diagnostics));
+        trees.extend(into_members(parse_hcl(&file, fragment, diagnostics), diagnostics));
     }
     trees
 }
@@ -177,9 +177,19 @@ fn read_file(path: &Path, format: Option<Format>, diagnostics: &Diagnostics) -> 
     }
     let parsed = match format.or(Format::from_path(path)) {
         Some(Format::Json) => json::parse(&file, &text),
-        _ => hcl::parse_config(&file, &text),
+        _ => parse_hcl(&file, &text, diagnostics),
     };
     into_members(parsed, diagnostics)
+}
+
+/// Parses HCL. A text that only earlier versions accept is read as they do, with a warning.
+fn parse_hcl(file: &Arc<str>, text: &str, diagnostics: &Diagnostics) -> Result<Value, Diagnostic> {
+    hcl::parse_config(file, text).or_else(|error| {
+        let Ok(former) = hcl::parse_former_config(file, text) else { return Err(error) };
+        let reading = "the file is read as by earlier versions, where an indented marker does not end a heredoc and /*/ is a whole comment";
+        diagnostics.warn(error.location, format!("{}; {reading}", error.text));
+        Ok(former)
+    })
 }
 
 /// Returns the members of the object that a file contains. Reports an error if it contains something else.

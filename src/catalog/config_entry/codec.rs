@@ -68,7 +68,8 @@ impl ConfigEntry {
     /// Each line of the text has the position of an error.
     pub fn parse_file(name: &str, text: &str) -> Result<Vec<ConfigEntry>, String> {
         let is_json = text.trim_start_matches('\u{feff}').trim_start().starts_with(['{', '[']);
-        let parsed = if is_json { json::parse(&name.into(), text) } else { hcl::parse(&name.into(), text) };
+        let parsed =
+            if is_json { json::parse(&name.into(), text) } else { hcl::parse_config(&name.into(), text) };
         let parsed = parsed.map_err(|error| error.to_string())?;
         let items = match &parsed.kind {
             Kind::List(items) if items.is_empty() => return Err(format!("{name}: the list has no entry")),

@@ -5,28 +5,42 @@
 
 use std::sync::Arc;
 
+use ahash::AHashMap;
+
 use super::{
     json,
     tree::{Cursor, DEPTH_MAX, Diagnostic, Kind, Member, Value},
 };
 
-/// Parses a file. If a key is repeated, all its values are returned. As in Consul, a text that begins with `{` is
+/// Parses access rules. If a key is repeated, all its values are returned. As in Consul, a text that begins with `{` is
 /// parsed as JSON.
+///
+/// Servers of all versions must agree on which rules are valid, so the former syntax decides that. The current one
+/// decides what they mean, if it can read them.
 ///
 /// # Errors
 /// Returns the first syntax error.
 pub fn parse(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
-    parse_with(file, text, false)
+    let former = parse_with(file, text, Syntax { has_placeholders: false, is_former: true })?;
+    if !["<<", "/*/", "\\"].iter().any(|part| text.contains(part)) {
+        return Ok(former);
+    }
+    Ok(parse_with(file, text, Syntax { has_placeholders: false, is_former: false }).unwrap_or(former))
 }
 
-/// Parses a configuration file. Unlike in access rules, `${…}` in a string may contain quotes, as in `"${X:-"a"}"`.
-/// Servers of all versions must agree on which access rules are valid, so their syntax cannot grow.
+/// Parses a configuration file or a config entry. Unlike in access rules, `${…}` in a string may contain quotes, as in
+/// `"${X:-"a"}"`.
 pub fn parse_config(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
-    parse_with(file, text, true)
+    parse_with(file, text, Syntax { has_placeholders: true, is_former: false })
 }
 
-fn parse_with(file: &Arc<str>, text: &str, has_placeholders: bool) -> Result<Value, Diagnostic> {
-    let mut reader = Reader { cursor: Cursor::new(file, text), has_placeholders };
+/// Parses a configuration file in the former syntax, so that an agent still starts with a file that only this accepts.
+pub fn parse_former_config(file: &Arc<str>, text: &str) -> Result<Value, Diagnostic> {
+    parse_with(file, text, Syntax { has_placeholders: true, is_former: true })
+}
+
+fn parse_with(file: &Arc<str>, text: &str, syntax: Syntax) -> Result<Value, Diagnostic> {
+    let mut reader = Reader { cursor: Cursor::new(file, text), syntax };
     if reader.cursor.rest().trim_start().starts_with('{') {
         return json::parse(file, text);
     }
@@ -37,8 +51,16 @@ fn parse_with(file: &Arc<str>, text: &str, has_placeholders: bool) -> Result<Val
 
 struct Reader<'a> {
     cursor: Cursor<'a>,
+    syntax: Syntax,
+}
+
+#[derive(Clone, Copy)]
+struct Syntax {
     /// Whether quotes in `${…}` belong to the string.
     has_placeholders: bool,
+    /// Whether the text is read as by earlier versions. There, an indented marker does not end `<<END`, `/*/` is a whole
+    /// comment, `\xc3` is a character, repeated lists are not joined, and `.5` and `[,1]` are errors.
+    is_former: bool,
 }
 
 /// Maximum length of a `${…}` with quotes. In a longer one, the first quote ends the string.
@@ -52,11 +74,12 @@ impl Reader<'_> {
         if depth > DEPTH_MAX {
             return Err(self.cursor.error(format!("nested deeper than {DEPTH_MAX} levels")));
         }
-        let mut members = Vec::new();
+        let (mut members, is_former) = (Vec::new(), self.syntax.is_former);
+        let complete = |members| if is_former { members } else { join_lists(members) };
         loop {
             self.skip_blank()?;
             match (self.cursor.peek(), end) {
-                (None, None) => return Ok(members),
+                (None, None) => return Ok(complete(members)),
                 (None, Some(end)) => {
                     return Err(self
                         .cursor
@@ -64,7 +87,7 @@ impl Reader<'_> {
                 }
                 (Some(letter), Some(end)) if letter == end => {
                     self.cursor.next();
-                    return Ok(members);
+                    return Ok(complete(members));
                 }
                 (Some(','), _) => drop(self.cursor.next()),
                 _ => members.extend(self.member(depth)?),
@@ -146,7 +169,7 @@ impl Reader<'_> {
                     self.cursor.next();
                     return Ok(Kind::List(values));
                 }
-                Some(',') if !values.is_empty() => drop(self.cursor.next()),
+                Some(',') if !values.is_empty() || !self.syntax.is_former => drop(self.cursor.next()),
                 None => {
                     return Err(self.cursor.error("expected ']' at the end of a list, found end of file"));
                 }
@@ -164,6 +187,7 @@ impl Reader<'_> {
         let kind = match word {
             "true" => Some(Kind::Bool(true)),
             "false" => Some(Kind::Bool(false)),
+            _ if word.starts_with('.') && !self.syntax.is_former => word.parse().ok().and_then(float),
             _ => number(word),
         };
         kind.ok_or_else(|| {
@@ -184,8 +208,11 @@ impl Reader<'_> {
         loop {
             match self.cursor.next() {
                 Some('"') => return Ok(text),
+                Some('\\') if !self.syntax.is_former && starts_byte(self.cursor.rest()) => {
+                    text += &self.bytes()?
+                }
                 Some('\\') => text.push(self.cursor.escape()?),
-                Some('$') if self.has_placeholders => {
+                Some('$') if self.syntax.has_placeholders => {
                     text.push('$');
                     let placeholder = quoting_placeholder(self.cursor.rest()).unwrap_or_default();
                     text.extend(placeholder.chars().filter_map(|_| self.cursor.next()));
@@ -201,10 +228,22 @@ impl Reader<'_> {
         }
     }
 
-    /// Parses a heredoc: the lines between `<<END` and a line with only `END`.
+    /// Reads consecutive escapes such as `\xc3\xa9`, after the first backslash. They are bytes of UTF-8 if that is valid,
+    /// and otherwise characters.
+    fn bytes(&mut self) -> Read<String> {
+        let mut characters = String::from(self.cursor.escape()?);
+        while self.cursor.rest().strip_prefix('\\').is_some_and(starts_byte) {
+            self.cursor.next();
+            characters.push(self.cursor.escape()?);
+        }
+        let bytes: Option<Vec<u8>> = characters.chars().map(|it| it.try_into().ok()).collect();
+        Ok(bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or(characters))
+    }
+
+    /// Parses a heredoc: the lines between `<<END` and a line with only `END`, which may be indented.
     ///
-    /// After `<<-END`, the last line may be indented. If all lines have at least its indentation, it is
-    /// removed from them.
+    /// As in Consul, that indentation is the end of the text. After `<<-END` it is not, and it is removed from the lines
+    /// if all have it.
     fn heredoc(&mut self) -> Read<String> {
         let start = self.cursor.location();
         let error = |text: &str| Diagnostic { location: start.clone(), text: text.into() };
@@ -221,7 +260,11 @@ impl Reader<'_> {
         let mut lines = Vec::new();
         let mut shared = loop {
             let line = self.cursor.take_while(|letter| letter != '\n');
-            let closing = if indented { line.trim() } else { line.trim_end() };
+            let closing = match (indented, self.syntax.is_former) {
+                (true, _) => line.trim(),
+                (false, true) => line.trim_end(),
+                (false, false) => line.trim_end().trim_start_matches([' ', '\t', '\r', '\x0b', '\x0c']),
+            };
             if closing == end {
                 break &line[..line.len() - line.trim_start().len()];
             }
@@ -230,6 +273,9 @@ impl Reader<'_> {
             }
             lines.push(line.strip_suffix('\r').unwrap_or(line));
         };
+        if !indented {
+            return Ok(lines.iter().flat_map(|line| [*line, "\n"]).chain([shared]).collect());
+        }
         if !lines.iter().all(|line| line.starts_with(shared)) {
             shared = "";
         }
@@ -245,10 +291,11 @@ impl Reader<'_> {
                 self.cursor.take_while(|letter| letter != '\n');
             } else if rest.starts_with("/*") {
                 let start = self.cursor.location();
-                let Some(length) = rest.find("*/") else {
+                let from = if self.syntax.is_former { 0 } else { 2 };
+                let Some(length) = rest[from..].find("*/") else {
                     return Err(Diagnostic { location: start, text: "the comment is not closed".into() });
                 };
-                for _ in rest[..length + 2].chars() {
+                for _ in rest[..from + length + 2].chars() {
                     self.cursor.next();
                 }
             } else {
@@ -273,6 +320,30 @@ fn quoting_placeholder(text: &str) -> Option<&str> {
         is_escaped = byte == b'\\' && !is_escaped;
     }
     None
+}
+
+/// Returns whether the text after a backslash is a hexadecimal or an octal escape.
+fn starts_byte(text: &str) -> bool {
+    text.starts_with(|first| matches!(first, 'x' | '0'..='7'))
+}
+
+/// Appends each list to the one before it, if the same key has several lists in a row.
+fn join_lists(members: Vec<Member>) -> Vec<Member> {
+    let (mut joined, mut lists) =
+        (Vec::<Member>::with_capacity(members.len()), AHashMap::<String, usize>::new());
+    for mut member in members {
+        let earlier = lists.get(&member.key).map(|at| &mut joined[*at].value.kind);
+        match (earlier, &mut member.value.kind) {
+            (Some(Kind::List(earlier)), Kind::List(items)) => {
+                earlier.append(items);
+                continue;
+            }
+            (_, Kind::List(_)) => lists.insert(member.key.clone(), joined.len()),
+            _ => lists.remove(&member.key),
+        };
+        joined.push(member);
+    }
+    joined
 }
 
 fn is_key(letter: char) -> bool {
@@ -307,5 +378,33 @@ fn number(word: &str) -> Option<Kind> {
     if let Ok(value) = word.parse::<i64>() {
         return Some(Kind::Int(value));
     }
-    word.parse::<f64>().ok().filter(|value| value.is_finite()).map(Kind::Float)
+    word.parse().ok().and_then(float)
+}
+
+fn float(value: f64) -> Option<Kind> {
+    value.is_finite().then_some(Kind::Float(value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(parse: fn(&Arc<str>, &str) -> Read<Value>, text: &str) -> Option<String> {
+        let Kind::Object(members) = parse(&Arc::default(), text).ok()?.kind else { return None };
+        Some(members.iter().map(|member| &*member.key).collect())
+    }
+
+    #[test]
+    fn access_rules_lose_no_key_and_stay_valid_or_invalid() {
+        for (text, of_rules, of_config) in [
+            ("a = <<E\n  E\nb = 1\nc = <<E\nE\n", Some("abc"), Some("abc")),
+            ("/*/ a = 1 /*/ b = 1", Some("b"), Some("b")),
+            ("a = <<E\n  E\nE\n", Some("a"), None),
+            ("a = <<E\n  E\n", None, Some("a")),
+            ("a = .5", None, Some("a")),
+        ] {
+            assert_eq!(keys(parse, text).as_deref(), of_rules, "{text}");
+            assert_eq!(keys(parse_config, text).as_deref(), of_config, "{text}");
+        }
+    }
 }

@@ -54,6 +54,21 @@ const ERROR_CHARS_MAX: usize = 80;
 pub const DEPTH_MAX: usize = 64;
 
 impl Value {
+    /// Returns the items of a list of objects, or else the value itself. Programs that convert HCL to JSON write all
+    /// blocks as such lists.
+    pub fn blocks(&self) -> &[Value] {
+        let is_object = |item: &Value| matches!(item.kind, Kind::Object(_));
+        match &self.kind {
+            Kind::List(items) if !items.is_empty() && items.iter().all(is_object) => items,
+            _ => std::slice::from_ref(self),
+        }
+    }
+
+    /// Returns the object in a list of one object, or else the value itself.
+    pub fn block(&self) -> &Value {
+        if let [only] = self.blocks() { only } else { self }
+    }
+
     pub fn type_name(&self) -> &'static str {
         match self.kind {
             Kind::Object(_) => "map",

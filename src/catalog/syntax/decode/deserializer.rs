@@ -169,7 +169,9 @@ impl<'a> Node<'a> {
     }
 
     fn convert(&self, value: &'a Value, wanted: Type) -> Result<Cow<'a, Kind>, Error> {
-        let (is_file, same) = (self.decoder.is_file(), Ok(Cow::Borrowed(&value.kind)));
+        let is_file = self.decoder.is_file();
+        let value = if is_file && matches!(wanted, Type::Map | Type::Struct) { value.block() } else { value };
+        let same = Ok(Cow::Borrowed(&value.kind));
         let converted = match (wanted, &value.kind) {
             (Type::Bool, Kind::Bool(_))
             | (Type::Int, Kind::Int(_))
@@ -290,7 +292,10 @@ impl<'a> Node<'a> {
 
     fn entries(&'a self) -> Result<Children<'a>, Error> {
         let maps = match self.is_repeatable() {
-            true => self.all().map(|(_, value)| self.convert(value, Type::Map)).collect::<Result<_, _>>()?,
+            true => {
+                let blocks = self.all().flat_map(|(_, value)| value.blocks());
+                blocks.map(|value| self.convert(value, Type::Map)).collect::<Result<_, _>>()?
+            }
             false => vec![self.expect(Type::Map)?],
         };
         Ok(maps
@@ -301,9 +306,15 @@ impl<'a> Node<'a> {
             .into())
     }
 
+    /// Returns the last value, which may have any type. For a field in a file, a list of one object is that object.
+    fn any(&self) -> &'a Kind {
+        let is_field = self.decoder.is_file() && matches!(self.step, Step::Field(_));
+        if is_field { &self.last.1.block().kind } else { &self.last.1.kind }
+    }
+
     /// Returns the members of an object whose values may have any type. In a file, each key gets all its values.
     fn any_entries(&'a self) -> Children<'a> {
-        let members = pairs(Cow::Borrowed(&self.last.1.kind));
+        let members = pairs(Cow::Borrowed(self.any()));
         if !self.decoder.is_file() {
             return members.map(|pair| self.child(Step::Entry, pair)).collect::<Vec<_>>().into();
         }
@@ -452,8 +463,10 @@ impl<'de> Deserializer<'de> for &Node<'_> {
     serde::forward_to_deserialize_any! { bytes byte_buf unit tuple tuple_struct identifier }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match &self.last.1.kind {
-            _ if matches!(self.step, Step::Entry) && !self.earlier.is_empty() => {
+        match self.any() {
+            Kind::Object(_) | Kind::List(_)
+                if matches!(self.step, Step::Entry) && !self.earlier.is_empty() =>
+            {
                 visitor.visit_seq(self.list(&mut self.all().map(|(_, value)| value)))
             }
             Kind::Object(_) => visitor.visit_map(self.any_entries()),

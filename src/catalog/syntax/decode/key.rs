@@ -49,7 +49,7 @@ impl Key {
     }
 }
 
-fn is_same(name: &str, key: &str, ignores_underscores: bool) -> bool {
+pub(super) fn is_same(name: &str, key: &str, ignores_underscores: bool) -> bool {
     fn letters(text: &str) -> impl Iterator<Item = u8> {
         text.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
     }

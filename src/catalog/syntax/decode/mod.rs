@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | Keys | `ServiceID`, and its aliases | `service_id` |
 //! | Repeated key | the last value counts | the same, but a block may occur only once |
+//! | List of one object for a block | an error | that object |
 //! | `null` in a list or map | the default value | an empty text or list; otherwise an error |
 //! | Fraction for an integer | an error | cut off |
 //! | `DurationText` | a text, or nanoseconds | a text |
@@ -90,8 +91,8 @@ pub enum Malformed {
 #[derive(Debug, Default, PartialEq)]
 pub struct Pairs<T>(pub Vec<(String, T)>);
 
-/// An object with any keys and values, such as settings for Envoy. It is `null` if its key is missing. In a file, the
-/// values of a repeated key become a list.
+/// An object with any keys and values, such as settings for Envoy. It is `null` if its key is missing. In a file,
+/// repeated blocks become a list.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "$Settings")]
 pub struct Settings(pub serde_json::Value);
@@ -117,6 +118,15 @@ impl Malformed {
             "json: cannot unmarshal number {number} into field {field} of type {type_name}"
         ))
     }
+}
+
+/// Returns the value of a key in [`Settings`] or in one of their blocks, or `null`. As in Consul, the case of keys is
+/// ignored. So are underscores, but the exact spelling comes first.
+pub fn setting<'a>(settings: &'a serde_json::Value, key: &str) -> &'a serde_json::Value {
+    let found = settings.get(0).unwrap_or(settings).as_object().and_then(|members| {
+        members.get(key).or_else(|| Some(members.iter().find(|(name, _)| key::is_same(key, name, true))?.1))
+    });
+    found.unwrap_or(&serde_json::Value::Null)
 }
 
 /// Decodes a JSON body. Text after the first value is ignored.

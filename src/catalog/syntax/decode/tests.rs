@@ -121,6 +121,17 @@ fn repeated_blocks_of_a_file_become_lists() {
 }
 
 #[test]
+fn block_of_a_file_may_be_a_list_of_one_object() {
+    let (Some(sample), errors) =
+        file(r#"config = [{ a = 1, a = 2 }], meta = [{ a = "1" }, { b = "2" }]"#, false)
+    else {
+        panic!("the file is rejected")
+    };
+    assert_eq!((sample.config.0, sample.meta.0.len(), errors), (json!({"a": 2}), 2, vec![]));
+    assert_eq!(file("config = [{}, {}]", false).1.len(), 1);
+}
+
+#[test]
 fn errors_of_a_file_have_positions_and_paths() {
     let (_, errors) = file("port = \"1\"\nroutes { acton = 1, local_port = 70000 }", false);
     let expected = [
