@@ -5,6 +5,7 @@ use std::{net::IpAddr, time::Duration};
 use super::{CheckSpec, Definition, Kind, ServiceDefinition, ServiceKeys};
 use lictor_catalog::{
     InvalidMesh, ProxySettings, Service, Status, check_mesh,
+    syntax::decode::setting,
     syntax::{DurationText, decode::Pairs},
 };
 
@@ -140,10 +141,13 @@ fn complete_proxy(proxy: &mut ProxySettings, service: &Service) {
 fn listener_address(sidecar: &Service) -> String {
     let proxy = sidecar.proxy.as_ref().and_then(|proxy| proxy.settings().ok()).unwrap_or_default();
     let is_specific = |text: &&str| text.parse().is_ok_and(|ip: IpAddr| !ip.is_unspecified());
-    let bound = proxy.config.0["bind_address"].as_str().filter(is_specific).unwrap_or_default();
+    let bound = setting(&proxy.config.0, "bind_address").as_str().filter(is_specific).unwrap_or_default();
     let hosts = [bound, &*sidecar.address, &*proxy.local_service_address];
     let host = hosts.into_iter().find(|host| !host.is_empty()).unwrap_or(LOOPBACK);
-    let port = proxy.config.0["bind_port"].as_u64().filter(|port| *port > 0).unwrap_or(sidecar.port.into());
+    let port = setting(&proxy.config.0, "bind_port")
+        .as_u64()
+        .filter(|port| *port > 0)
+        .unwrap_or(sidecar.port.into());
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 

@@ -151,6 +151,13 @@ impl ProxyDefaults {
         if let Some(key) = LISTENER_KEYS.iter().find(|key| config.get(key).is_some_and(|value| value != "")) {
             return Err(format!("Config.{key} is not supported: proxies would not enforce its filters"));
         }
+        // Servers of all versions must find the same protocol when they apply a write, so its key has one spelling.
+        if let Some(members) = config.as_object_mut().filter(|members| !members.contains_key("protocol")) {
+            let found =
+                members.iter().find(|(key, value)| key.eq_ignore_ascii_case("protocol") && value.is_string());
+            let protocol = found.map(|(key, _)| key.clone()).and_then(|key| members.remove(&key));
+            members.extend(protocol.map(|protocol| ("protocol".to_string(), protocol)));
+        }
         match config.get_mut("protocol") {
             Some(Value::String(protocol)) => {
                 *protocol = protocol.to_lowercase();

@@ -113,13 +113,14 @@ fn without(mut object: Value, is_unset: fn(&Value) -> bool) -> Value {
     object
 }
 
-/// Adds the keys of `defaults` that `config` lacks.
+/// Adds the keys of `defaults` that `config` has in no spelling.
 fn fill_config(Settings(config): &mut Settings, defaults: &Value) {
     let Some(defaults) = defaults.as_object().filter(|members| !members.is_empty()) else { return };
     let mut members = if let Value::Object(members) = config.take() { members } else { Map::new() };
-    for (key, value) in defaults {
-        members.entry(key).or_insert_with(|| value.clone());
-    }
+    let letters = |key: &str| key.replace('_', "").to_ascii_lowercase();
+    let own: ahash::AHashSet<String> = members.keys().map(|key| letters(key)).collect();
+    let missing = defaults.iter().filter(|(key, _)| !own.contains(&letters(key)));
+    members.extend(missing.map(|(key, value)| (key.clone(), value.clone())));
     *config = members.into();
 }
 

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::socket::Address;
-use lictor_catalog::{Proxy, ProxySettings};
+use lictor_catalog::{Proxy, ProxySettings, syntax::decode::setting};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
@@ -100,9 +100,8 @@ impl Settings {
             listeners.push(Listener::Outbound(Outbound {
                 is_query: upstream.destination_type == "prepared_query",
                 datacenter: upstream.datacenter,
-                connect_timeout: milliseconds(&config["connect_timeout_ms"]),
-                connections_max: limit(&config["limits"]["max_connections"])
-                    .min(limit(&config["limits"]["MaxConnections"])),
+                connect_timeout: milliseconds(setting(config, "connect_timeout_ms")),
+                connections_max: limit(setting(setting(config, "limits"), "max_connections")),
                 ..Outbound::new(&name, listen)
             }));
         }
@@ -133,8 +132,9 @@ impl Outbound {
 
 fn inbound(registered: &Registered, proxy: &ProxySettings) -> Inbound {
     let config = &proxy.config.0;
-    let port = number(&config["bind_port"]).and_then(|port| port.try_into().ok()).unwrap_or(registered.port);
-    let listen = match (config["bind_address"].as_str(), registered.address.parse::<IpAddr>()) {
+    let port =
+        number(setting(config, "bind_port")).and_then(|port| port.try_into().ok()).unwrap_or(registered.port);
+    let listen = match (setting(config, "bind_address").as_str(), registered.address.parse::<IpAddr>()) {
         _ if port == 0 => Address::Unix(registered.socket_path.clone().into(), None),
         (Some(host), _) => Address::Tcp(host.into(), port),
         (None, Ok(ip)) => Address::Advertised((ip, port).into()),
@@ -148,9 +148,10 @@ fn inbound(registered: &Registered, proxy: &ProxySettings) -> Inbound {
     Inbound {
         listen,
         service,
-        handshake_timeout: milliseconds(&config["handshake_timeout_ms"]).unwrap_or(HANDSHAKE_TIMEOUT),
-        connect_timeout: milliseconds(&config["local_connect_timeout_ms"]).unwrap_or(LOCAL_CONNECT_TIMEOUT),
-        connections_max: limit(&config["max_inbound_connections"]),
+        handshake_timeout: milliseconds(setting(config, "handshake_timeout_ms")).unwrap_or(HANDSHAKE_TIMEOUT),
+        connect_timeout: milliseconds(setting(config, "local_connect_timeout_ms"))
+            .unwrap_or(LOCAL_CONNECT_TIMEOUT),
+        connections_max: limit(setting(config, "max_inbound_connections")),
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use lictor_catalog::syntax::parse_duration;
+use lictor_catalog::syntax::{decode::setting, parse_duration};
 
 /// An object or a value in a `Config`. A value of the wrong type counts as missing.
 #[derive(Clone, Copy)]
@@ -19,16 +19,9 @@ pub(super) enum Protocol {
 }
 
 impl<'a> Config<'a> {
-    /// Returns the value of a key in snake case, which may also be written in Pascal case. HCL turns a block into a list
-    /// of one object.
+    /// Returns the value of a key, however it is spelled.
     pub fn get(self, key: &str) -> Config<'a> {
-        let letters = key.replace('_', "");
-        let members = self.0.get(0).unwrap_or(self.0).as_object();
-        let found = members.and_then(|members| {
-            let mut others = members.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&letters));
-            members.get(key).or_else(|| Some(others.next()?.1))
-        });
-        Config(found.unwrap_or(&Value::Null))
+        Config(setting(self.0, key))
     }
 
     pub fn is_set(self) -> bool {
@@ -59,7 +52,7 @@ impl<'a> Config<'a> {
         nanos.filter(|nanos| *nanos > 0).map(Duration::from_nanos)
     }
 
-    fn float(self) -> Option<f64> {
+    pub fn float(self) -> Option<f64> {
         self.0.as_f64().or_else(|| self.text().parse().ok()).filter(|number| *number >= 0.0)
     }
 }
