@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    GeneralSubtree, IsCa, Issuer, KeyIdMethod, KeyUsagePurpose, NameConstraints, PublicKeyData, SanType,
+    GeneralSubtree, IsCa, KeyIdMethod, KeyUsagePurpose, NameConstraints, PublicKeyData, SanType,
     SubjectPublicKeyInfo,
 };
 use rustls::{
@@ -18,7 +18,8 @@ use x509_parser::{
 };
 
 use super::{
-    key::{AuthorityKey, key_id, key_pem, new_key},
+    issuer::Issuer,
+    key::{AuthorityKey, key_id, key_pem, new_key, pem},
     x509::{CLOCK_DIFFERENCE_SECS, ia5, parse, random_serial},
 };
 use lictor_io::net::tls::provider;
@@ -51,7 +52,7 @@ pub struct Issued {
 /// A certificate authority that can sign certificates.
 pub struct Authority {
     certificate: CertificateDer<'static>,
-    issuer: Issuer<'static, AuthorityKey>,
+    issuer: Issuer,
 }
 
 const DAY_SECS: i64 = 24 * 60 * 60;
@@ -89,8 +90,8 @@ impl Authority {
         if !key.belongs_to(&parse(&certificate)?) {
             return Err("x509: provided PrivateKey doesn't match parent's PublicKey".into());
         }
-        let issuer = Issuer::from_ca_cert_der(&certificate, key);
-        Ok(Authority { issuer: issuer.map_err(|error| error.to_string())?, certificate })
+        let issuer = Issuer::new(&parse(&certificate)?, key);
+        Ok(Authority { issuer, certificate })
     }
 
     /// Creates a key and a certificate for it.
@@ -105,7 +106,7 @@ impl Authority {
             params.subject_alt_names.push(SanType::DnsName(ia5(name)?));
         }
         params.subject_alt_names.extend(request.addresses.into_iter().map(SanType::IpAddress));
-        Ok(Issued { certificate: self.sign(&params, &key, now)?, key: key_pem(&key)? })
+        Ok(Issued { certificate: self.sign(&params, &key, None, now)?, key: key_pem(&key)? })
     }
 
     /// Signs a copy of a certificate with the same key, names and extensions and a new lifetime. `None` keeps the
@@ -128,12 +129,6 @@ impl Authority {
         let days = days.unwrap_or_else(|| u32::try_from(lifetime / DAY_SECS).unwrap_or(0).max(1));
         let key = SubjectPublicKeyInfo::from_der(old.public_key().raw).map_err(|error| error.to_string())?;
         let mut params = params("", random_serial()?, &key, days, now)?;
-        params.distinguished_name = DistinguishedName::new();
-        for attribute in old.subject().iter_attributes() {
-            let oid: Vec<u64> = attribute.attr_type().iter().ok_or("the subject is invalid")?.collect();
-            let value = attribute.as_str().map_err(|error| format!("the subject is invalid: {error}"))?;
-            params.distinguished_name.push(DnType::from_oid(&oid), value);
-        }
         params.use_authority_key_identifier_extension = true;
         for extension in old.extensions() {
             if extension.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER {
@@ -144,7 +139,7 @@ impl Authority {
             copy.set_criticality(extension.critical);
             params.custom_extensions.push(copy);
         }
-        self.sign(&params, &key, now)
+        self.sign(&params, &key, Some(old.subject().as_raw()), now)
     }
 
     /// Signs a certificate, and checks that clients who trust this authority accept it. Returns it as PEM.
@@ -152,6 +147,7 @@ impl Authority {
         &self,
         params: &CertificateParams,
         key: &impl PublicKeyData,
+        subject: Option<&[u8]>,
         now: UnixTime,
     ) -> Result<String, String> {
         // The verifier does not check the dates of the authority.
@@ -159,9 +155,9 @@ impl Authority {
         if expiry.timestamp() < i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
             return Err(format!("the certificate authority expired on {expiry}"));
         }
-        let certificate = params.signed_by(key, &self.issuer).map_err(|error| error.to_string())?;
-        match self.verify(certificate.der(), now) {
-            Ok(()) => Ok(certificate.pem()),
+        let certificate = CertificateDer::from(self.issuer.sign(params, key, subject)?);
+        match self.verify(&certificate, now) {
+            Ok(()) => Ok(pem("CERTIFICATE", &certificate)),
             Err(Error::InvalidCertificate(
                 CertificateError::Expired
                 | CertificateError::ExpiredContext { .. }
@@ -170,7 +166,7 @@ impl Authority {
                 let text = "x509: certificate has expired or is not yet valid";
                 Err(format!("{text}: this is about the new certificate or that of its authority"))
             }
-            Err(error) => Err(match self.forbidden_name(certificate.der())? {
+            Err(error) => Err(match self.forbidden_name(&certificate)? {
                 Some(name) => format!(
                     "x509: a root or intermediate certificate is not authorized to sign for this name: DNS name {name:?} is not permitted by any constraint"
                 ),

@@ -5,6 +5,7 @@
 mod files;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod issuer;
 mod key;
 mod request;
 mod signer;

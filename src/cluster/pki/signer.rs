@@ -4,20 +4,18 @@
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyIdMethod, KeyUsagePurpose, PublicKeyData, SanType,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyIdMethod, KeyUsagePurpose, PublicKeyData, SanType,
 };
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, UnixTime, pem::PemObject},
     server::WebPkiClientVerifier,
 };
-use x509_parser::{
-    certificate::X509Certificate, der_parser::asn1_rs::Tag, extensions::ParsedExtension, prelude::ASN1Time,
-    public_key::PublicKey,
-};
+use x509_parser::{certificate::X509Certificate, prelude::ASN1Time, public_key::PublicKey};
 
 use super::{
+    issuer::Issuer,
     key::{AuthorityKey, key_id, pem},
     request::{IntermediateRequest, LeafRequest, alternative_names, create_request},
     spiffe::SpiffeId,
@@ -34,9 +32,7 @@ pub struct Signer {
     pub key_kind: KeyKind,
     /// Number of authorities that may follow this one in a chain. `None` if there is no limit.
     pub depth_max: Option<u32>,
-    subject: DistinguishedName,
-    key_id: Vec<u8>,
-    issuer: Issuer<'static, AuthorityKey>,
+    issuer: Issuer,
 }
 
 /// Returns whether a private key belongs to a certificate. Both are PEM.
@@ -58,22 +54,15 @@ impl Signer {
                 "the certificate is not that of an authority; expected CA:TRUE and keyCertSign".into()
             );
         }
-        let own_id = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
-            _ => None,
-        });
-        let (subject, key_id) = (subject(&parsed)?, own_id.unwrap_or_else(|| key_id(&key)));
-        let mut params = CertificateParams::default();
-        params.distinguished_name = subject.clone();
-        params.key_identifier_method = KeyIdMethod::PreSpecified(key_id.clone());
+        if parsed.subject().iter_attributes().next().is_none() {
+            return Err("the certificate has no subject; expected one or more attributes".into());
+        }
         Ok(Signer {
             certificate: pem("CERTIFICATE", &der),
             info: CertificateInfo::from_der(&der)?,
             key_kind: key_kind(&parsed)?,
             depth_max: parsed.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint),
-            subject,
-            key_id,
-            issuer: Issuer::new(params, key),
+            issuer: Issuer::new(&parsed, key),
         })
     }
 
@@ -89,7 +78,7 @@ impl Signer {
 
     /// Returns the identifier of the key, as the certificates that it signs have it.
     pub fn key_id(&self) -> String {
-        hex(&self.key_id)
+        hex(&self.issuer.key_id)
     }
 
     /// Signs the name and the key of a new root. With this bridge, peers that trust only this root accept the
@@ -101,9 +90,10 @@ impl Signer {
         now: i64,
         end: i64,
     ) -> Result<String, String> {
-        let mut params = authority_params(new.key_id.clone(), trust_domain, now, end)?;
-        params.distinguished_name = new.subject.clone();
-        self.sign(&params, new.issuer.key())
+        let mut params = authority_params(new.issuer.key_id.clone(), trust_domain, now, end)?;
+        // This name is replaced. Without one, rcgen would mark the alternative names as critical.
+        params.distinguished_name = new_subject("pri", trust_domain)?;
+        Ok(pem("CERTIFICATE", &self.issuer.sign(&params, &new.issuer.key, Some(&new.issuer.name))?))
     }
 
     /// Signs an authority that can sign only leaves. It ends no later than this certificate.
@@ -149,7 +139,7 @@ impl Signer {
     }
 
     fn sign(&self, params: &CertificateParams, key: &impl PublicKeyData) -> Result<String, String> {
-        Ok(params.signed_by(key, &self.issuer).map_err(|error| error.to_string())?.pem())
+        Ok(pem("CERTIFICATE", &self.issuer.sign(params, key, None)?))
     }
 
     /// Returns the end of a new certificate.
@@ -212,30 +202,6 @@ fn new_subject(role: &str, trust_domain: &str) -> Result<DistinguishedName, Stri
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, format!("{role}-{unique:08x}.consul.ca.{start}.consul"));
     Ok(name)
-}
-
-/// Copies the subject of a certificate. Peers compare it byte by byte, so each attribute keeps its encoding.
-fn subject(certificate: &X509Certificate) -> Result<DistinguishedName, String> {
-    let unsupported = || {
-        let (found, expected) = (certificate.subject().to_string(), "text attributes of different types");
-        format!("the subject {found:?} of the certificate is not supported; expected one or more {expected}")
-    };
-    let mut name = DistinguishedName::new();
-    for attribute in certificate.subject().iter_attributes() {
-        let oid: Vec<u64> = attribute.attr_type().iter().ok_or_else(unsupported)?.collect();
-        let text = attribute.as_str().map_err(|_| unsupported())?;
-        let value = match attribute.attr_value().tag() {
-            Tag::PrintableString => text.try_into().ok().map(DnValue::PrintableString),
-            Tag::Ia5String => text.try_into().ok().map(DnValue::Ia5String),
-            Tag::Utf8String => Some(DnValue::Utf8String(text.into())),
-            _ => None,
-        };
-        name.push(DnType::from_oid(&oid), value.ok_or_else(unsupported)?);
-    }
-    let count = name.iter().count();
-    let is_copy = count == certificate.subject().iter().count()
-        && count == certificate.subject().iter_attributes().count();
-    if count > 0 && is_copy { Ok(name) } else { Err(unsupported()) }
 }
 
 fn key_kind(certificate: &X509Certificate) -> Result<KeyKind, String> {
