@@ -90,14 +90,11 @@ impl LeafRequest {
                     "SPIFFE ID in CSR from a different trust domain: {trust_domain}, we are {own_trust_domain}"
                 ))
             }
-            SpiffeId::Service { name, .. } if name == "*" => {
-                Err("\"*\" is not the name of a service, because intentions use it for all services".into())
-            }
             SpiffeId::Service { .. } if !self.dns_names.is_empty() || !self.addresses.is_empty() => Err(
                 "the certificate of a service cannot have DNS names or IP addresses; expected only its URI"
                     .into(),
             ),
-            SpiffeId::Service { .. } => Ok(()),
+            SpiffeId::Service { name, .. } => SpiffeId::check_service_name(name),
             SpiffeId::Agent { trust_domain, .. } => {
                 *trust_domain = own_trust_domain.into();
                 self.dns_names.iter().try_for_each(|name| check_dns_name(name, own_trust_domain, domain))

@@ -19,6 +19,24 @@ struct Segment<'a>(&'a str);
 const URI_BYTES_MAX: usize = 2048;
 
 impl SpiffeId {
+    /// Checks that a service may get a certificate with this name.
+    ///
+    /// Envoy copies the URI into `x-forwarded-client-cert` without quotes, so `admin;x` would read as `admin` there.
+    /// Escaping is no remedy, because the proxies of older agents would not find the name in their denials.
+    pub fn check_service_name(name: &str) -> Result<(), String> {
+        if name == "*" {
+            return Err(
+                "\"*\" is not the name of a service, because intentions use it for all services".into()
+            );
+        }
+        if name.contains([';', ',', '=']) {
+            return Err(format!(
+                "the service {name:?} cannot have a certificate; expected a name without ; , and =, which separate the fields of x-forwarded-client-cert"
+            ));
+        }
+        Ok(())
+    }
+
     pub fn trust_domain(&self) -> &str {
         let (SpiffeId::Service { trust_domain, .. } | SpiffeId::Agent { trust_domain, .. }) = self;
         trust_domain

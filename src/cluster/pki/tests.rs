@@ -73,6 +73,9 @@ fn requests_with_other_names_than_one_own_identity_are_rejected() {
         (vec![uri("agent/client/dc/dc9/id/oak")], "SPIFFE ID in CSR from a different datacenter"),
         (vec![foreign], "SPIFFE ID in CSR from a different trust domain: 1.consul, we are 1111"),
         (vec![uri("ns/default/dc/north/svc/%2A")], "\"*\" is not the name of a service"),
+        (vec![uri("ns/default/dc/north/svc/admin;x")], "the service \"admin;x\" cannot have a certificate"),
+        (vec![uri("ns/default/dc/north/svc/admin%2Cx")], "the service \"admin,x\" cannot have a certificate"),
+        (vec![uri("ns/default/dc/north/svc/admin=x")], "the service \"admin=x\" cannot have a certificate"),
         (vec![uri("agent/server/dc/north")], "SPIFFE ID is not in the expected format"),
     ] {
         let found = admit(names).err().unwrap_or_default();
