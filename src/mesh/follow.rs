@@ -152,7 +152,7 @@ impl Follower {
             if update.is_missing {
                 let Subject { name, node, .. } = &self.key.subject;
                 return Err(MeshError::Missing(format!(
-                    "the catalog has no proxy {name:?} on the node {node:?}"
+                    "the catalog has no proxy {name:?} on the node {node:?}, or the token may not read it"
                 )));
             }
             let replaced =

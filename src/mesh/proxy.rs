@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::subject::Subject;
 use lictor_catalog::{
-    Authorization, Catalog, Instance, Service, Text, Topic, View,
+    Authorization, Catalog, Denied, Instance, Service, Text, Topic, View,
     acl::{Operation, Resource, Right},
     config_entry::{
         self, Chain, EntryBody, EntryKind, GLOBAL, IntentionList, ProxyDefaults, ServiceDefaults, WILDCARD,
@@ -42,7 +42,8 @@ pub enum Routes {
 }
 
 impl ProxyData {
-    /// Reads the data from the catalog of a server. `None` if the subject has a node without this proxy.
+    /// Reads the data from the catalog of a server. `None` if the subject has a node without this proxy, or if the token
+    /// may not know of the proxy.
     ///
     /// # Errors
     /// If the token may not act as the service of the proxy.
@@ -54,6 +55,15 @@ impl ProxyData {
         let catalog = view.unfiltered();
         let Some(service) = service_of(catalog, subject) else { return Ok(None) };
         if let Some(authorization) = view.authorization() {
+            let may =
+                |resource, operation, name: &str| authorization.may(&Right::new(resource, operation, name));
+            let may_know = subject.node.is_empty()
+                || may(Resource::Service, Operation::Write, service)
+                || may(Resource::Service, Operation::Read, service)
+                    && may(Resource::Node, Operation::Read, &subject.node);
+            if !may_know {
+                return Ok(None);
+            }
             require(authorization, &Right::new(Resource::Service, Operation::Write, &**service))?;
         }
         Ok(Some(ProxyData {
@@ -92,9 +102,18 @@ pub(super) fn scope_of(view: &View) -> Option<Uuid> {
 
 /// Fails if a token lacks a right.
 pub(super) fn require(authorization: &Authorization, right: &Right<'_>) -> Result<(), Failure> {
-    authorization.check(right).map_err(|denied| {
-        if authorization.is_unchecked() { Failure::unchecked_token() } else { denied.into() }
-    })
+    authorization.check(right).map_err(|denied| failure(authorization, denied))
+}
+
+/// Fails if a token can act as no service. The error is the same for all proxies, and for those that do not exist.
+pub(super) fn require_any_service(authorization: &Authorization) -> Result<(), Failure> {
+    authorization
+        .check_any(Resource::Service, Operation::Write)
+        .map_err(|denied| failure(authorization, denied))
+}
+
+fn failure(authorization: &Authorization, denied: Denied) -> Failure {
+    if authorization.is_unchecked() { Failure::unchecked_token() } else { denied.into() }
 }
 
 fn instance_of<'a>(catalog: &'a Catalog, subject: &Subject) -> Option<&'a Arc<Instance>> {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    proxy::{ProxyData, Routes, require, scope_of},
+    proxy::{ProxyData, Routes, require, require_any_service, scope_of},
     source::{Known, Origin, Update},
     subject::{Kind, Subject},
     table::short_digest,
@@ -111,6 +111,9 @@ fn check(rights: &Rights, subject: &Subject) -> Result<(), Failure> {
     }
     if subject.scope.is_some_and(|scope| scope != authorization.read_scope().services) {
         return Err(Failure::Forbidden("Permission denied: the rules of the token have changed".into()));
+    }
+    if subject.kind == Kind::Proxy {
+        require_any_service(authorization)?;
     }
     subject.right().map_or(Ok(()), |right| require(authorization, &right))
 }

@@ -101,10 +101,29 @@ async fn each_proxy_gets_only_what_its_token_may_read() {
     );
     register_pod(&server, "pod1", &["db", "mail"]);
     for (host, proxy) in [(&client, SIDECAR), (&server, "pod1/proxy")] {
-        for token in ["anonymous", &other.0] {
-            let (code, text) = end(open(host, proxy, token).await).await;
-            assert!(code == Code::PermissionDenied && text.contains("'service:write' on \"web\""), "{text}");
+        let (code, text) = end(open(host, proxy, &other.0).await).await;
+        assert!(code == Code::PermissionDenied && text.contains("'service:write' on \"web\""), "{text}");
+        // A caller without a token learns neither whether a proxy exists, nor its service.
+        for proxy in [proxy, "unknown", "web1", "pod1/unknown", "unknown/proxy"] {
+            let (code, text) = end(open(host, proxy, "anonymous").await).await;
+            assert!(
+                code == Code::PermissionDenied && text.contains("'service:write' on any service."),
+                "{text}"
+            );
         }
+    }
+    let rules = json!({"Name": "only-db", "Rules": r#"service "db" { policy = "write" }"#});
+    let blind =
+        create_token(&server, json!({"Policies": [{"ID": put(&server, "/v1/acl/policy", rules)["ID"]}]})).0;
+    for (token, status) in [("anonymous", 403), (&*blind, 200)] {
+        let read = |id| {
+            server.request_bytes(
+                "GET",
+                &format!("/v1/internal/mesh/proxy?proxy-node=pod1&name={id}&token={token}"),
+                b"",
+            )
+        };
+        assert_eq!(read("proxy"), (status, read("unknown").1));
     }
     for proxy in [SIDECAR, "unknown", "pod1/unknown"] {
         let refusal = end(open(&client, proxy, "00000000-1111-4000-8000-000000000000").await).await;

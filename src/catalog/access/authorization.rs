@@ -267,6 +267,17 @@ impl Authorization {
         }
     }
 
+    /// Checks a right to at least one object of a resource.
+    ///
+    /// # Errors
+    /// If the caller has the right to none. The error names no object.
+    pub fn check_any(&self, resource: Resource, operation: Operation) -> Result<(), Denied> {
+        match self.authorizer.may_any(resource, operation) {
+            true => Ok(()),
+            false => Err(self.denied(&format!("'{resource}:{}' on any {resource}", operation.as_str()))),
+        }
+    }
+
     /// Returns the first right in [`Need::any_of`] that the caller has.
     ///
     /// # Errors
@@ -311,7 +322,7 @@ impl Authorization {
         Authorization { is_filtered: Arc::default(), ..self.clone() }
     }
 
-    fn denied(&self, right: &Right<'_>) -> Denied {
+    fn denied(&self, right: &dyn std::fmt::Display) -> Denied {
         match self.is_anonymous() {
             true => Denied::Anonymous(right.to_string()),
             false => {

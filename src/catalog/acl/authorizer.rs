@@ -163,7 +163,12 @@ impl Authorizer {
 
     /// Returns whether the token may read any object of a resource.
     pub(crate) fn may_read_any(&self, resource: Resource) -> bool {
-        self.table(resource).decide_read_any(self.default_policy == DefaultPolicy::Allow).allowed
+        self.may_any(resource, Operation::Read)
+    }
+
+    /// Returns whether the token has a right to at least one object of a resource.
+    pub(crate) fn may_any(&self, resource: Resource, operation: Operation) -> bool {
+        self.table(resource).decide_any(operation, self.default_policy == DefaultPolicy::Allow).allowed
     }
 
     /// Returns the rules that decide which objects of a resource the token may read: names, and whether reading is
@@ -208,7 +213,7 @@ impl Table {
             (_, Operation::WritePrefix, prefix) => self.decide_write_prefix(prefix, default),
             // This name means the intentions of all services.
             (Resource::Intention, Operation::Write, b"*") => self.decide_write_prefix(b"", default),
-            (Resource::Intention, _, b"*") => self.decide_read_any(default),
+            (Resource::Intention, _, b"*") => self.decide_any(Operation::Read, default),
             (_, operation, name) => decision(self.find(name), operation, default),
         }
     }
@@ -245,10 +250,10 @@ impl Table {
     }
 
     /// Decides whether any name may be read.
-    fn decide_read_any(&self, default: bool) -> Decision<'_> {
+    fn decide_any(&self, operation: Operation, default: bool) -> Decision<'_> {
         let mut rules = self.names.iter().flat_map(|entry| entry.exact.iter().chain(&entry.prefix));
-        let readable = rules.find(|rule| permits(rule.level, Operation::Read));
-        decision(readable.or_else(|| self.prefix_rule(self.position(b"")?, b"")), Operation::Read, default)
+        let permitting = rules.find(|rule| permits(rule.level, operation));
+        decision(permitting.or_else(|| self.prefix_rule(self.position(b"")?, b"")), operation, default)
     }
 }
 

@@ -97,7 +97,7 @@ impl<'a> Gathering<'a> {
         let resolved = self.upstreams(&settings, data.scope);
         let (leaf, roots) = (leaf?.snapshot, roots?.snapshot);
         let unexpected = || Obstacle::Wait(MeshError::unexpected().to_string());
-        let log_warning = log.apply(&mut settings);
+        let log_warnings = log.apply(&mut settings);
         let built = resources(&Input {
             address: &registration.address,
             port: registration.port,
@@ -120,7 +120,7 @@ impl<'a> Gathering<'a> {
         };
         let mut resources: Vec<_> = built.resources.into_iter().map(wanted).collect();
         let (mut endpoints, mut warnings) = (AHashMap::<_, Vec<_>>::new(), built.warnings);
-        warnings.extend(log_warning);
+        warnings.extend(log_warnings);
         for (name, target) in built.targets {
             let reading = self.endpoints(&target, data.scope);
             resources.push(self.xds.endpoints(&name, &reading));
@@ -149,8 +149,13 @@ impl<'a> Gathering<'a> {
                 Subject { node: node.clone(), ..Subject::new(Kind::Proxy, id) }
             }
             None => {
-                // Also a stream that waits needs a valid token.
-                self.required(Subject::new(Kind::Scope, ""), "the rights of the token")?;
+                // Servers check the token as for any proxy, so that a refusal does not tell which proxies exist. No
+                // proxy has an empty ID.
+                let node = self.xds.cluster.identity().node_name.clone();
+                let missing = Subject { node, ..Subject::new(Kind::Proxy, "") };
+                if !matches!(self.get(missing.clone()).error, Some(MeshError::Missing(_))) {
+                    self.required(missing, "the rights of the token")?;
+                }
                 return Err(match local {
                     Some(service) if service.is_proxy() => Obstacle::Refuse(Status::unimplemented(format!(
                         "{id:?} has the kind {:?}; expected \"connect-proxy\", because gateways are not supported",
