@@ -78,6 +78,7 @@ pub use model::filter_fields::{CatalogService, HealthCheck, HealthService, NodeR
 pub use model::maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE, output_or_reason};
 pub use model::map::Map;
 pub use model::meta::{InvalidMeta, check_meta};
+pub use model::name::{check_visible, is_printable};
 pub use model::network::{Network, ParseNetworkError};
 pub use model::proxy::{InvalidMesh, Proxy, ProxySettings, Upstream as ProxyUpstream, check_mesh};
 pub use model::record::{Check, Health, Locality, Node, Service, ServiceAddress, Status, Weights};

@@ -25,6 +25,7 @@ mod mesh_secondary;
 mod mesh_state;
 mod metrics;
 mod monitor;
+mod names;
 mod near;
 mod problems;
 mod process;

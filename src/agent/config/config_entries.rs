@@ -30,7 +30,13 @@ pub fn take(trees: &mut [Vec<Member>], diagnostics: &Diagnostics) -> Option<Vec<
         });
         for item in items {
             match read_entry(item) {
-                Ok(entry) => drop(entries.insert((entry.kind(), fold(&entry.name).into_owned()), entry)),
+                Ok(entry) => {
+                    if let Err(error) = lictor_mesh::xds::check_entry(&entry) {
+                        let text = format!("{KEY}.bootstrap: {} {:?}: {error}", entry.kind(), entry.name);
+                        diagnostics.warn(item.location.clone(), text);
+                    }
+                    entries.insert((entry.kind(), fold(&entry.name).into_owned()), entry);
+                }
                 Err(errors) => faults.errors.borrow_mut().extend(errors),
             }
         }

@@ -121,7 +121,7 @@ impl HeaderChanges {
 }
 
 /// Returns whether a text is a token of RFC 9110 §5.6.2.
-fn is_header_name(name: &str) -> bool {
+pub fn is_header_name(name: &str) -> bool {
     !name.is_empty()
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
 }

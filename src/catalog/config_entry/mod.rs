@@ -36,7 +36,7 @@ pub use chain::{Chain, ChainOptions, Next, Resolution, Share, Target};
 pub use codec::to_json;
 pub use defaults::{MeshGateway, ProxyDefaults, ServiceDefaults};
 pub use dns_rules::{DnsRoute, DnsSplit, DnsTarget, describe};
-pub use fields::{HeaderChanges, Span};
+pub use fields::{HeaderChanges, Span, is_header_name};
 pub(crate) use intentions::ServiceIntentions;
 pub use intentions::{
     Action, HeaderCondition, Intention, IntentionList, IntentionSource, IntentionWrite, Permission,
@@ -256,7 +256,7 @@ impl ConfigEntry {
     }
 
     /// Returns the other services to which this entry sends traffic. A name may occur several times.
-    pub(crate) fn services(&self) -> Vec<&Text> {
+    pub fn services(&self) -> Vec<&Text> {
         let mut services = match &self.body {
             EntryBody::Resolver(resolver) => resolver.services(),
             EntryBody::Router(router) => router.services(),

@@ -7,6 +7,7 @@ pub(crate) mod locality;
 pub(crate) mod maintenance;
 pub(crate) mod map;
 pub(crate) mod meta;
+pub(crate) mod name;
 pub(crate) mod network;
 pub(crate) mod proxy;
 pub(crate) mod record;

@@ -20,6 +20,6 @@ mod status;
 mod stream;
 mod wire;
 
-pub use resources::unsupported;
+pub use resources::{check_entry, check_source, unsupported};
 pub use service::Xds;
 pub use status::{ProxyStatus, Selection, State};

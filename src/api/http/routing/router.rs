@@ -34,7 +34,7 @@ use crate::http::{
     settings::Settings,
     transport::{RequestBody, ResponseBody, request_body},
 };
-use lictor_catalog::{Caller, acl::DefaultPolicy};
+use lictor_catalog::{Caller, acl::DefaultPolicy, is_printable};
 use lictor_cluster::{Acls, Sender};
 use lictor_io::net::percent;
 use lictor_raft::rpc::{ErrorKind, HttpRequest};
@@ -305,13 +305,14 @@ fn route_of<B>(
         plain if !plain.contains('%') => Cow::Borrowed(plain),
         encoded => query::decode(encoded).ok_or_else(|| malformed("400 Bad Request"))?.into(),
     };
-    if !any_character && !path.bytes().all(|byte| byte.is_ascii_graphic()) && !path.chars().all(is_printable)
-    {
+    let (raw, is_deletion) = (request.uri().path(), || is_deletion(request.method(), &path));
+    let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic());
+    if !any_character && !is_plain && !path.chars().all(is_printable) && !is_deletion() {
         return Err(HttpError::bad("").into());
     }
-    let clean = clean(&path);
-    if clean != path {
-        return Err(redirect(request, &clean));
+    let cleaned = clean(&path);
+    if cleaned != path && !(is_deletion() && clean(raw) == raw) {
+        return Err(redirect(request, &cleaned));
     }
     let settings = api.settings.load();
     match find(&path) {
@@ -408,9 +409,12 @@ fn accepts_gzip(headers: &HeaderMap) -> bool {
     })
 }
 
-fn is_printable(c: char) -> bool {
-    let is_format = matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
-    c == ' ' || !(c.is_control() || c.is_whitespace() || is_format)
+/// Returns whether a request deletes a registration or a config entry by the name in its path. Whatever is stored must
+/// be removable, so that name may have any characters.
+fn is_deletion(method: &Method, path: &str) -> bool {
+    let routes = ["/v1/agent/service/deregister/", "/v1/agent/check/deregister/"];
+    routes.iter().any(|route| path.starts_with(route))
+        || method == Method::DELETE && path.starts_with("/v1/config/")
 }
 
 fn escape_html(text: &str) -> String {

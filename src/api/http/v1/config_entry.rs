@@ -152,7 +152,8 @@ fn take_delete_key(item: &mut Value) -> bool {
 }
 
 fn normalized(mut entry: ConfigEntry) -> Result<EntryChange, String> {
-    entry.normalize().map(|()| EntryChange::put(entry))
+    entry.normalize()?;
+    lictor_mesh::xds::check_entry(&entry).map(|()| EntryChange::put(entry))
 }
 
 /// Checks the right to write an entry. It comes before the validation, which compiles regular expressions.

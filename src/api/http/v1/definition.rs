@@ -41,6 +41,7 @@ pub fn service(body: Object, token: Secret) -> Result<ServiceDefinition, HttpErr
         keys.rest.rest.complete_sidecar(&mut keys.name, is_nested, &definition.service).map_err(invalid)?;
         definition.set_sidecar(build_service(keys, Secret::default())?).map_err(invalid)?;
     }
+    definition.with_sidecar().try_for_each(|it| it.service.check_names()).map_err(HttpError::bad)?;
     Ok(definition)
 }
 

@@ -14,6 +14,7 @@ use crate::http::{
 use lictor_catalog::{
     Command, Table, Text, View,
     acl::{Operation, Resource, Right},
+    check_visible,
     config_entry::{
         Action, EntryKind, Intention, IntentionList, IntentionSource, IntentionWrite, Permission,
         SourceChange, WILDCARD, check_intention_name, to_json,
@@ -21,7 +22,7 @@ use lictor_catalog::{
     syntax::decode::{Ignored, Object, Unsupported, keys},
 };
 use lictor_cluster::Repeat;
-use lictor_mesh::allows_by_default;
+use lictor_mesh::{allows_by_default, xds::check_source};
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
@@ -103,7 +104,13 @@ pub(super) fn decode_intention(
     let mut source = IntentionBody { source_name: source, ..body }.into_source()?;
     check_intention_name("Name", destination).map_err(HttpError::failed)?;
     source.normalize(destination).map_err(|error| HttpError::failed(format!("Sources[0].{error}")))?;
-    Ok(source)
+    check_new(source, destination)
+}
+
+/// Applies the rules that hold only for new intentions to a normalized source.
+fn check_new(source: IntentionSource, destination: &str) -> Result<IntentionSource, HttpError> {
+    check_visible("The name of the destination", destination).map_err(HttpError::failed)?;
+    check_source(&source).map(|()| source).map_err(HttpError::failed)
 }
 
 async fn check(call: Call) -> Outcome {
@@ -274,7 +281,7 @@ impl IntentionBody {
         let mut source =
             IntentionSource { legacy_id, legacy_create_time, legacy_update_time: now, ..self.into_source()? };
         source.normalize(&destination).map_err(HttpError::failed)?;
-        Ok(source)
+        check_new(source, &destination)
     }
 }
 

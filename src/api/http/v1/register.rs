@@ -178,6 +178,7 @@ fn validate_service((service, port): (Service, i64)) -> Result<Service, HttpErro
             "Must provide service name (Service.Service) when service ID is provided",
         ));
     }
+    service.check_names().map_err(HttpError::bad)?;
     if matches!(&*service.address, "0.0.0.0" | "::" | "[::]") {
         return Err(HttpError::failed("Invalid service address"));
     }

@@ -228,7 +228,11 @@ fn decode(body: OpBody, own: &Text) -> Result<Option<Op>, Malformed> {
         Some(Op::Node { verb: RowVerb::from(&*verb), node: node.into() })
     } else if let Some(body) = body.service {
         let ServiceOp { verb, node, service } = body.decode()?;
-        Some(Op::Service { verb: RowVerb::from(&*verb), node, service: service.build()?.into() })
+        let (verb, service) = (RowVerb::from(&*verb), service.build()?);
+        if matches!(verb, RowVerb::Set | RowVerb::Cas) {
+            service.check_names().map_err(Malformed::Other)?;
+        }
+        Some(Op::Service { verb, node, service: service.into() })
     } else if let Some(body) = body.check {
         let CheckOp { verb, check } = body.decode()?;
         Some(Op::Check { verb: RowVerb::from(&*verb), check: Box::new(check.into()) })
