@@ -15,12 +15,14 @@
 //! [`Backend`], and the one with the ID `greeter` speaks first. The directory `$PWD` has `ca.pem`, and the certificate
 //! `agent.pem` with `agent-key.pem` for `server.dc1.consul`.
 
-use std::{collections::BTreeMap, fs};
+mod denials;
+
+use std::{collections::BTreeMap, fs, net::UdpSocket};
 
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Backend, ENVOY, Envoy, Folder, LICTOR, envoy_program, piped, repository, require, run,
+    Agent, Backend, DEADLINE, ENVOY, Envoy, Folder, LICTOR, envoy_program, piped, repository, require, run,
     security::write_certificates, wait_for, xds::XdsClient,
 };
 
@@ -62,6 +64,83 @@ fn rejected_access_log_keeps_no_denial_back() {
         "$ warnings =>",
     ] {
         assert_eq!(case.step(line), Ok(()), "{line}");
+    }
+}
+
+#[test]
+fn envoy_sends_metrics_and_traces_and_works_without_settings_that_it_rejects() {
+    require!(ENVOY, "curl", "jq", "openssl");
+    let mut case = Case::start("");
+    let [statsd, dogstatsd] = [(); 2].map(|()| UdpSocket::bind((case.agent.address, 0)).unwrap());
+    let collector = Backend::start(case.agent.address, "collector");
+    let address =
+        json!({ "socket_address": { "address": collector.addr.ip(), "port_value": collector.addr.port() } });
+    let endpoints = json!({ "cluster_name": "zipkin", "endpoints": [{ "lb_endpoints": [{ "endpoint": { "address": address } }] }] });
+    let tracer = |cluster: &str| {
+        json!({ "name": "envoy.tracers.zipkin", "typedConfig": {
+            "@type": "type.googleapis.com/envoy.config.trace.v3.ZipkinConfig",
+            "collector_cluster": cluster, "collector_endpoint": "/spans", "collector_endpoint_version": "HTTP_JSON",
+        } })
+    };
+    let mut config = json!({
+        "Protocol": "http",
+        "envoy_statsd_url": format!("udp://{}", statsd.local_addr().unwrap()),
+        "envoy_dogstatsd_url": format!("udp://{}", dogstatsd.local_addr().unwrap()),
+        "envoy_stats_flush_interval": "500ms",
+        "envoy_extra_static_clusters_json": json!({ "name": "zipkin", "load_assignment": endpoints }).to_string(),
+    });
+    let mut steps = |key: &str, value: Value, lines: &[&str]| {
+        config[key] = json!(value.to_string());
+        case.agent.put_ok("/v1/config", &json!({ "Kind": "proxy-defaults", "Config": [config] }).to_string());
+        lines.iter().for_each(|line| assert_eq!(case.step(line), Ok(()), "{line}"));
+    };
+    let sampled = "SEEN=1 get $IP:9191 -H 'x-show: x-b3-sampled,x-b3-traceid'";
+    steps(
+        "envoy_tracing_json",
+        json!({ "http": tracer("zipkin") }),
+        &[
+            r#"service api {"Upstreams": [{"DestinationName": "api", "LocalBindPort": 9191}]}"#,
+            "envoy -sidecar-for api",
+            &format!("until {sampled} | cut -d ' ' -f 1-3 => 200 / 0"),
+            &format!(
+                "$ {sampled} -H 'x-b3-sampled: 1' -H 'x-b3-traceid: 00000000000000ab' -H 'x-b3-spanid: 00000000000000ab' => 200 / 1 00000000000000ab api"
+            ),
+        ],
+    );
+    let tags = json!([{ "tag": "team", "literal": { "value": "shop" } }]);
+    steps(
+        "envoy_listener_tracing_json",
+        json!({ "random_sampling": { "value": 100 }, "customTags": tags }),
+        &[
+            &format!("until {sampled} | cut -d ' ' -f 1-3 => 200 / 1"),
+            "until get $IP:9191 >/dev/null; curl -s $ADMIN/stats | grep -q 'cluster.zipkin.upstream_rq_total: [1-9]'",
+            "$ warnings =>",
+        ],
+    );
+    steps(
+        "envoy_listener_tracing_json",
+        json!({ "provider": tracer("unknown") }),
+        &[
+            "until warnings | grep -c 'tracing is left out' => 1",
+            "$ lictor intention create -deny api api",
+            "until get $IP:9191 => 403 RBAC: access denied",
+        ],
+    );
+    steps(
+        "envoy_extra_static_clusters_json",
+        json!({ "name": "zipkin", "hosts": [] }),
+        &["service db", "envoy -sidecar-for db", "$ as web https://$IP:21001 => 200"],
+    );
+    case.envoys[1].wait_for_log("Warning: Envoy starts without envoy_statsd_url, ");
+    for (socket, has_tags) in [(statsd, false), (dogstatsd, true)] {
+        socket.set_read_timeout(Some(DEADLINE)).unwrap();
+        let mut packet = [0; 2048];
+        let length = socket.recv(&mut packet).unwrap();
+        let line = String::from_utf8_lossy(&packet[..length]);
+        assert!(
+            line.starts_with("envoy.") && line.contains("consul.source.service:api") == has_tags,
+            "{line}"
+        );
     }
 }
 

@@ -10,6 +10,7 @@ use std::{
         atomic::{AtomicBool, AtomicU16, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use super::{DEADLINE, Process, cli, installed, request, try_request, wait_for};
@@ -97,6 +98,7 @@ impl Backend {
     ///
     /// The header `x-seen` has the target of the request, followed by the headers that its header `x-show` names. A path
     /// that ends with `/slow` gets no response. If it ends with `/flaky`, every second response has the status 503.
+    /// After its response to an upgrade, it returns each line until `bye`. It refuses the upgrade at `/plain`.
     pub fn start(address: Ipv4Addr, name: &str) -> Backend {
         let (name, fails) = (name.to_string(), AtomicBool::new(true));
         Backend::listen(address, Arc::new(move |stream: &TcpStream| respond(stream, &name, &fails)))
@@ -147,6 +149,17 @@ fn respond(mut stream: &TcpStream, name: &str, fails: &AtomicBool) -> io::Result
             .map(|(_, value)| value)
             .collect::<Vec<_>>()
     };
+    if !values("upgrade").is_empty() {
+        let accepted = "101 -\r\nconnection: upgrade\r\nupgrade: websocket";
+        let status = if target == "/plain" { "200 -\r\ncontent-length: 999" } else { accepted };
+        stream.write_all(format!("HTTP/1.1 {status}\r\n\r\n").as_bytes())?;
+        if target == "/plain" {
+            stream.set_read_timeout(Some(Duration::from_millis(300)))?;
+        }
+        return lines
+            .take_while(|line| line != "bye")
+            .try_for_each(|line| writeln!(stream, "{name}: {line}"));
+    }
     let shown = values("x-show").into_iter().flat_map(|names| names.split(',')).flat_map(values);
     let seen = [target].into_iter().chain(shown).collect::<Vec<_>>().join(" ");
     let status =

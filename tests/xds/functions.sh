@@ -43,6 +43,12 @@ greetings() {
     done
 }
 
+# Asks for a WebSocket at the port 9191, and sends a line at once. Prints the status and the echo: websocket PATH LINE
+websocket() {
+    printf 'GET %s HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: WebSocket\r\n\r\n%s\r\nbye\r\n' "$1" "$2" |
+        curl -s -m 30 "telnet://$IP:9191" | tr -d '\r' | sed -n -e 's/^HTTP[^ ]* \([0-9]*\).*/\1/p' -e '/^api: /p'
+}
+
 # Prints the name of a file with a certificate and its key. The argument is a service, or the alternative names of a
 # certificate that is signed with the exported root.
 leaf() {

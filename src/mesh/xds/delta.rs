@@ -206,17 +206,13 @@ impl Delta {
         entries.filter_map(rejection).collect()
     }
 
-    /// Returns Envoy's reason if it has rejected the current version of the public listener.
-    pub fn inbound_rejection(&self) -> Option<Text> {
-        let (_, entry) = self
-            .channel(Listener)
-            .entries
-            .iter()
-            .find(|(name, entry)| name.starts_with(INBOUND) && entry.wanted.is_some())?;
-        match &entry.held {
+    /// Returns Envoy's reasons for the listeners whose current versions it has rejected.
+    pub fn listener_rejections(&self) -> Vec<Text> {
+        let reason = |entry: &Entry| match &entry.held {
             Held::Rejected(version, reason) if entry.version() == Some(*version) => Some(reason.clone()),
             _ => None,
-        }
+        };
+        self.channel(Listener).entries.values().filter_map(reason).collect()
     }
 
     /// Returns the response for one type. `None` if nothing may be sent now.

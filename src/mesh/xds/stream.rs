@@ -143,8 +143,8 @@ impl Stream {
                 self.start(&request)?;
             }
             let rejection = lock(&self.state).delta.receive(request)?;
-            let inbound = rejection.as_ref().and_then(|_| lock(&self.state).delta.inbound_rejection());
-            if inbound.is_some_and(|reason| self.log.reject(reason)) {
+            let reasons = rejection.as_ref().map(|_| lock(&self.state).delta.listener_rejections());
+            if reasons.is_some_and(|reasons| self.log.reject(reasons)) {
                 self.configure()?;
             }
             if let Some((Rejection { kind, name, reason }, identity)) = rejection.zip(self.identity.as_ref())

@@ -12,6 +12,7 @@ use super::{
     grpc::{Address, Grpc, Tls},
     registration::Registered,
 };
+use lictor_catalog::syntax::decode::setting;
 use lictor_io::net::reachable_address;
 
 pub(super) struct Bootstrap<'a> {
@@ -25,17 +26,10 @@ pub(super) struct Bootstrap<'a> {
 const AGENT: &str = "local_agent";
 const ADMIN: &str = "self_admin";
 /// Keys of `Config` with which Consul changes this configuration in ways that lictor does not offer.
-const UNSUPPORTED_KEYS: [&str; 10] = [
+const UNSUPPORTED_KEYS: [&str; 3] = [
     "envoy_bootstrap_json_tpl",
-    "envoy_dogstatsd_url",
-    "envoy_extra_static_clusters_json",
     "envoy_extra_static_listeners_json",
-    "envoy_extra_stats_sinks_json",
-    "envoy_stats_config_json",
-    "envoy_stats_flush_interval",
-    "envoy_statsd_url",
     "envoy_telemetry_collector_bind_socket_dir",
-    "envoy_tracing_json",
 ];
 
 impl Bootstrap<'_> {
@@ -90,7 +84,7 @@ impl Bootstrap<'_> {
     }
 
     fn setting(&self, key: &str) -> &str {
-        self.proxy.settings.config.0[key].as_str().unwrap_or_default()
+        setting(&self.proxy.settings.config.0, key).as_str().unwrap_or_default()
     }
 
     fn agent_cluster(&self) -> Value {
@@ -158,7 +152,7 @@ impl Bootstrap<'_> {
             ("consul.upstream.service", listener(value, any)),
             ("consul.upstream.datacenter", listener(any, value)),
         ];
-        let own = self.proxy.settings.config.0["envoy_stats_tags"].as_array().into_iter().flatten();
+        let own = setting(&self.proxy.settings.config.0, "envoy_stats_tags").as_array().into_iter().flatten();
         let own = own.filter_map(Value::as_str).map(|tag| tag.split_once('=').unwrap_or((tag, "1")));
         let source = [
             ("local_cluster", service),
@@ -202,7 +196,7 @@ fn socket_address(host: &str, port: u16) -> Value {
     json!({ "socket_address": { "address": host, "port_value": port } })
 }
 
-fn ip_address(address: SocketAddr) -> Value {
+pub(super) fn ip_address(address: SocketAddr) -> Value {
     socket_address(&address.ip().to_string(), address.port())
 }
 

@@ -80,7 +80,7 @@ fn default_format() -> Value {
 }
 
 /// Encodes a `google.protobuf.Struct`.
-fn object(members: &Map<String, Value>) -> Vec<u8> {
+pub(super) fn object(members: &Map<String, Value>) -> Vec<u8> {
     members.iter().flat_map(|(key, member)| map_entry(STRUCT_FIELDS, key, &value(member))).collect()
 }
 

@@ -36,7 +36,7 @@ use super::{
     identities::Services,
     input::Input,
     intentions,
-    listeners::{Port, filter, http_filter, http_proxy, tcp_proxy},
+    listeners::{Port, filter, http_filter, http_proxy, mesh_requests, tcp_proxy},
     output::Output,
     proto::{Address, duration, flag, label},
     tls,
@@ -91,7 +91,7 @@ fn add_public_listener(input: &Input, output: &mut Output) -> Result<(), String>
         // The filter decides only when the client sends data. Until then, it would get what the service sends.
         intentions::allowed_services(input.intentions)
     } else {
-        filters.push(request_filter(input, output));
+        filters.push(request_filter(input, protocol, output));
         Services::Except(Vec::new())
     };
     let handshake_timeout = config.get("handshake_timeout_ms").milliseconds().filter(|time| !time.is_zero());
@@ -107,7 +107,7 @@ fn add_public_listener(input: &Input, output: &mut Output) -> Result<(), String>
 }
 
 /// Returns the filter that checks each request against the intentions.
-fn request_filter(input: &Input, output: &mut Output) -> Filter {
+fn request_filter(input: &Input, protocol: Protocol, output: &mut Output) -> Filter {
     let host = VirtualHost {
         name: format!("{PUBLIC}:{}", label(&input.proxy.destination_service_name)),
         routes: vec![local_route(input, PathSpecifier::Prefix("/".into()), LOCAL_APP.into())],
@@ -116,13 +116,12 @@ fn request_filter(input: &Input, output: &mut Output) -> Filter {
         ..VirtualHost::default()
     };
     let mut manager = HttpConnectionManager {
-        stat_prefix: PUBLIC.into(),
         http_filters: vec![http_filter(intentions::HTTP_FILTER, intentions::deny_requests())],
         // The intentions and the service see the same path (RFC 3986 §6). Repeated and escaped slashes are kept, because
         // some services need them. The conditions for paths deal with them.
         normalize_path: flag(true),
         path_with_escaped_slashes_action: PathWithEscapedSlashesAction::KeepUnchanged.into(),
-        ..HttpConnectionManager::default()
+        ..mesh_requests(input, PUBLIC.into(), protocol, output)
     };
     if !input.sanitizes_client_cert {
         // What the client has sent in this header is removed, because the service trusts it.

@@ -16,7 +16,8 @@ use envoy_types::{
             },
             extensions::filters::network::{
                 http_connection_manager::v3::{
-                    HttpConnectionManager, HttpFilter, Rds, http_connection_manager::RouteSpecifier,
+                    HttpConnectionManager, HttpFilter, Rds,
+                    http_connection_manager::{RouteSpecifier, UpgradeConfig},
                     http_filter,
                 },
                 tcp_proxy::v3::{TcpProxy, tcp_proxy::ClusterSpecifier},
@@ -30,10 +31,11 @@ use prost::Message;
 
 use super::{
     access_log,
-    config::Config,
+    config::{Config, Protocol},
     input::Input,
     output::{Output, Resource, ResourceType},
     proto::{Address, extension, flag, same_stream},
+    tracing,
 };
 
 /// Where a listener accepts connections.
@@ -85,6 +87,23 @@ pub(super) fn tcp_proxy(input: &Input, clusters: ClusterSpecifier, mut proxy: Tc
     proxy.cluster_specifier = Some(clusters);
     proxy.access_log.extend(access_log::of_traffic(input.proxy));
     filter("envoy.filters.network.tcp_proxy", pack_any(proxy))
+}
+
+/// Returns the start of the filter for requests between services.
+pub(super) fn mesh_requests(
+    input: &Input,
+    stat_prefix: String,
+    protocol: Protocol,
+    output: &mut Output,
+) -> HttpConnectionManager {
+    // Without filters of its own, an upgrade passes the same ones as other requests, including that for intentions.
+    let websocket = UpgradeConfig { upgrade_type: "websocket".into(), ..UpgradeConfig::default() };
+    HttpConnectionManager {
+        stat_prefix,
+        upgrade_configs: Vec::from_iter((protocol == Protocol::Http).then_some(websocket)),
+        tracing: tracing::settings(input.proxy, output),
+        ..HttpConnectionManager::default()
+    }
 }
 
 /// Completes the filter that reads requests, and adds its routes. They get the name of `host`.

@@ -2,12 +2,9 @@
 
 use envoy_types::pb::envoy::{
     config::{core::v3::TrafficDirection, listener::v3::FilterChain, route::v3::VirtualHost},
-    extensions::filters::network::{
-        http_connection_manager::v3::HttpConnectionManager,
-        tcp_proxy::v3::{
-            TcpProxy,
-            tcp_proxy::{ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight},
-        },
+    extensions::filters::network::tcp_proxy::v3::{
+        TcpProxy,
+        tcp_proxy::{ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight},
     },
     r#type::v3::{
         HashPolicy,
@@ -19,7 +16,7 @@ use super::{
     clusters::Clusters,
     config::{Config, Protocol},
     input::{Destination, Input},
-    listeners::{Port, http_proxy, tcp_proxy},
+    listeners::{Port, http_proxy, mesh_requests, tcp_proxy},
     output::Output,
     proto::{Address, count, label},
     routes,
@@ -61,7 +58,7 @@ fn try_add(
             let clusters = clusters(&chain.protocol);
             match clusters.protocol {
                 Protocol::Tcp => connections(&chain.next, &clusters, output),
-                _ => Traffic::Requests(routes::of_chain(chain, &clusters, output)),
+                protocol => Traffic::Requests(routes::of_chain(chain, &clusters, output), protocol),
             }
         }
         Destination::Query(result) => {
@@ -69,7 +66,7 @@ fn try_add(
             let cluster = clusters.add_query(name, result, output);
             match clusters.protocol {
                 Protocol::Tcp => Traffic::Connections(ClusterSpecifier::Cluster(cluster), false),
-                protocol => Traffic::Requests(routes::to_cluster(cluster, protocol)),
+                protocol => Traffic::Requests(routes::to_cluster(cluster, protocol), protocol),
             }
         }
     };
@@ -84,8 +81,8 @@ fn try_add(
             };
             tcp_proxy(input, clusters, proxy)
         }
-        Traffic::Requests(host) => {
-            let manager = HttpConnectionManager { stat_prefix, ..HttpConnectionManager::default() };
+        Traffic::Requests(host, protocol) => {
+            let manager = mesh_requests(input, stat_prefix, protocol, output);
             http_proxy(input, VirtualHost { name: id.clone(), ..host }, manager, output)
         }
     };
@@ -102,7 +99,7 @@ fn try_add(
 enum Traffic {
     /// The clusters, and whether the address of the client selects the endpoint.
     Connections(ClusterSpecifier, bool),
-    Requests(VirtualHost),
+    Requests(VirtualHost, Protocol),
 }
 
 /// Returns the name of an upstream in resources, such as `db` or `prepared_query:db?dc=dc2`.

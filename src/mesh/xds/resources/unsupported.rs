@@ -5,8 +5,7 @@ use lictor_catalog::ProxySettings;
 
 const PUBLIC_LISTENER_KEY: &str = "envoy_public_listener_json";
 /// Keys of `Config` with which Consul replaces or extends resources.
-const RESOURCE_KEYS: [&str; 4] =
-    ["envoy_local_cluster_json", "envoy_listener_tracing_json", "envoy_listener_json", "envoy_cluster_json"];
+const RESOURCE_KEYS: [&str; 3] = ["envoy_local_cluster_json", "envoy_listener_json", "envoy_cluster_json"];
 
 /// Returns a warning for each setting that has no effect, or that keeps the public listener closed.
 pub fn unsupported(proxy: &ProxySettings) -> Vec<String> {
