@@ -49,15 +49,16 @@ impl Generator {
     fn member(&mut self, key: &str, depth: usize) -> String {
         let key = if self.0.bool() { format!("\"{key}\"") } else { key.into() };
         let (kind, end) =
-            (self.0.usize(..if depth < 3 { 4 } else { 2 }), self.pick(&["\n", ",", " ", ",\n"]));
+            (self.0.usize(..if depth < 3 { 5 } else { 3 }), self.pick(&["\n", ",", " ", ",\n"]));
         let start = format!("{}{key}{}", self.pick(GAPS), self.pick(GAPS));
         let mut assign = |value: fn(&mut Self) -> String| {
             let count = self.0.usize(1..=2);
             (0..count).map(|_| format!("{start}={}{}{end}", self.pick(GAPS), value(self))).collect()
         };
         match kind {
-            0 => assign(Self::scalar),
+            0 => assign(Self::text),
             1 => assign(Self::list),
+            2 => format!("{start}={}{end}", self.scalar()),
             _ => {
                 let label = self.pick(&["", "=", " x ", " \"x y\" z "]);
                 format!(
@@ -74,10 +75,13 @@ impl Generator {
     }
 
     fn scalar(&mut self) -> String {
-        match self.0.usize(..3) {
-            0 => format!("\"{}\"", self.some(5, |it, _| it.pick(STRING_PARTS).into())),
-            1 => self.pick(LITERALS).into(),
-            _ => {
+        if self.0.usize(..3) == 0 { self.text() } else { self.pick(LITERALS).into() }
+    }
+
+    fn text(&mut self) -> String {
+        match self.0.bool() {
+            true => format!("\"{}\"", self.some(5, |it, _| it.pick(STRING_PARTS).into())),
+            false => {
                 // This version of Consul misses the marker of `<<-END` if it is not indented.
                 let (dash, indent) = (self.pick(&["", "-"]), self.pick(INDENTS));
                 let indent = if indent.is_empty() && !dash.is_empty() { " " } else { indent };
