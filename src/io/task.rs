@@ -4,7 +4,11 @@
 use std::any::Any;
 
 use futures_util::{FutureExt, future::BoxFuture};
-use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::Semaphore,
+    task::{AbortHandle, JoinError, JoinHandle, JoinSet, block_in_place},
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Starts a task on the runtime of the caller.
@@ -35,6 +39,33 @@ pub fn spawn_until(
     tasks.spawn_boxed(run(work.boxed(), stop.clone()));
 }
 
+/// Runs one kind of computation whose size a client chooses. Other tasks continue on another thread meanwhile.
+pub struct LongWork(Semaphore);
+
+/// Maximum number of long computations of one kind at the same time. Further ones wait in their order.
+const LONG_WORK_MAX: usize = 2;
+
+impl LongWork {
+    #[expect(clippy::new_without_default, reason = "each value is a static")]
+    pub const fn new() -> LongWork {
+        LongWork(Semaphore::const_new(LONG_WORK_MAX))
+    }
+
+    /// Runs `work` in the task of the caller, so it may borrow. Other futures of this task wait for it.
+    pub async fn run<T>(&self, work: impl FnOnce() -> T) -> T {
+        if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+            return work();
+        }
+        let _permit = self.0.acquire().await;
+        block_in_place(work)
+    }
+
+    /// Works like `run` if `is_long` is true. Otherwise it runs `work` at once, which costs no change of threads.
+    pub async fn run_if<T>(&self, is_long: bool, work: impl FnOnce() -> T) -> T {
+        if is_long { self.run(work).await } else { work() }
+    }
+}
+
 /// A group of tasks.
 pub trait SpawnBoxed<T> {
     type Handle;
@@ -62,6 +93,17 @@ impl<T: Send + 'static> SpawnBoxed<T> for &TaskTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_during_long_work() {
+        static WORK: LongWork = LongWork::new();
+        let wait_for_task = || {
+            let (done, is_done) = std::sync::mpsc::channel();
+            spawn(async move { done.send(()) });
+            is_done.recv_timeout(std::time::Duration::from_secs(60))
+        };
+        assert_eq!(spawn(WORK.run(wait_for_task)).await.unwrap(), Ok(()));
+    }
 
     #[tokio::test]
     async fn tasks_end_with_their_token_and_not_earlier() {
