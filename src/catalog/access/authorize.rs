@@ -29,6 +29,8 @@ pub struct Authorizers {
     policies: HashMap<Uuid, Weak<Policy>, ahash::RandomState>,
     /// Number of entries that were evicted.
     evictions: usize,
+    /// Number of entries at which those of deleted tokens are removed.
+    cleanup_at: usize,
 }
 
 /// Origin of some of a token's rules.
@@ -43,6 +45,8 @@ struct Compiled {
     authorizer: Arc<Authorizer>,
     /// Memory that only this entry needs, as a number of rules.
     size: usize,
+    /// One token with these rules. `None` for large policies alone, on which other entries build.
+    token: Option<Weak<Token>>,
 }
 
 /// Maximum size of all entries, as a number of rules. Beyond it, single entries are evicted.
@@ -57,7 +61,15 @@ const LARGE_POLICY_BYTES: usize = 1024;
 impl Authorizers {
     pub fn new(datacenter: Text, default_policy: DefaultPolicy) -> Authorizers {
         let (compiled, policies) = Default::default();
-        Authorizers { datacenter, default_policy, compiled, size: 0, policies, evictions: 0 }
+        Authorizers {
+            datacenter,
+            default_policy,
+            compiled,
+            size: 0,
+            policies,
+            evictions: 0,
+            cleanup_at: ENTRIES_MIN,
+        }
     }
 
     /// Returns the merged rules of a token, as they are in this catalog. They are compiled only after a change.
@@ -66,7 +78,23 @@ impl Authorizers {
     /// If this version cannot parse the rules of a policy. The token must then have no rights, because a rule that
     /// denies something could be missing.
     pub fn get(&mut self, catalog: &Catalog, token: &Arc<Token>) -> Result<Arc<Authorizer>, RulesError> {
-        self.compile(&self.sources(catalog, token))
+        let sources = self.sources(catalog, token);
+        if let Some(known) = self.compiled.get_mut(&sources) {
+            if known.is_unused() {
+                known.token = Some(Arc::downgrade(token));
+            }
+            return Ok(known.authorizer.clone());
+        }
+        if self.compiled.len() >= self.cleanup_at {
+            let unused = self.compiled.extract_if(|_, compiled| compiled.is_unused());
+            self.size -= unused.map(|(_, compiled)| compiled.size).sum::<usize>();
+            self.cleanup_at = ENTRIES_MIN.max(self.compiled.len() + self.compiled.len() / 2);
+        }
+        let authorizer = self.compile(&sources)?;
+        if let Some(new) = self.compiled.get_mut(&sources).filter(|_| !sources.iter().all(Source::is_large)) {
+            new.token = Some(Arc::downgrade(token));
+        }
+        Ok(authorizer)
     }
 
     /// Returns an equal policy that is in memory already, or else this one. If the policy has changed, the entries with
@@ -122,7 +150,8 @@ impl Authorizers {
             ([], all) | (all, []) => Authorizer::new(&parse(all)?, self.default_policy),
             (large, others) => self.compile(large)?.with(&parse(others)?),
         };
-        let compiled = Compiled { size: ENTRY_SIZE + authorizer.own_names(), authorizer: authorizer.into() };
+        let size = ENTRY_SIZE + authorizer.own_names();
+        let compiled = Compiled { size, authorizer: authorizer.into(), token: None };
         self.size += compiled.size;
         while self.size > SIZE_MAX && self.compiled.len() >= ENTRIES_MIN {
             self.evict();
@@ -137,6 +166,13 @@ impl Authorizers {
         self.evictions += 1;
         let sources = self.compiled.keys().nth(position).cloned();
         self.size -= sources.and_then(|sources| self.compiled.remove(&sources)).map_or(0, |gone| gone.size);
+    }
+}
+
+impl Compiled {
+    /// Returns whether the token was deleted or replaced, and no other one has used the entry since.
+    fn is_unused(&self) -> bool {
+        self.token.as_ref().is_some_and(|token| token.strong_count() == 0)
     }
 }
 
@@ -212,12 +248,14 @@ mod tests {
             );
         }
         assert_eq!((authorizers.compiled.len(), authorizers.size), (1, ENTRY_SIZE + 300));
+        let mut tokens = Vec::new();
         for number in 1..=1100 {
             let node = format!("n{number}");
             let token = authorizers.authorize_rows(&mut rows(&policy, number, Some(node.clone()))).unwrap();
             let may_write = |node: &str| token.may(&Right::new(Resource::Node, Operation::Write, node));
             assert!(token.may(&Right::new(Resource::Key, Operation::Read, "a7")));
             assert!(may_write(&node) && !may_write(&format!("n{}", number - 1)));
+            tokens.push(token);
         }
         assert_eq!(
             authorizers.size,
@@ -228,6 +266,24 @@ mod tests {
         let changed = authorizers.authorize_rows(&mut rows(&large_policy("b"), 1, None)).unwrap();
         assert!(!changed.may(&Right::new(Resource::Key, Operation::Read, "a7")));
         assert_eq!((authorizers.compiled.len(), authorizers.size), (1, ENTRY_SIZE + 300));
+    }
+
+    #[test]
+    fn rules_of_deleted_tokens_do_not_pile_up() {
+        let (mut authorizers, catalog) =
+            (Authorizers::new("dc1".into(), DefaultPolicy::Deny), Catalog::default());
+        let token = |number: usize| {
+            let nodes = vec![NodeIdentity { node: format!("n{number}").into(), datacenter: "dc1".into() }];
+            Arc::new(Token { links: Links { nodes, ..Links::default() }, ..Token::default() })
+        };
+        let lasting = token(0);
+        let first = authorizers.get(&catalog, &lasting).unwrap();
+        for number in 1..3 * ENTRIES_MIN {
+            authorizers.get(&catalog, &token(number)).unwrap();
+            assert!(authorizers.compiled.len() <= ENTRIES_MIN);
+        }
+        assert!(Arc::ptr_eq(&first, &authorizers.get(&catalog, &lasting).unwrap()));
+        assert_eq!(authorizers.size, authorizers.compiled.values().map(|it| it.size).sum::<usize>());
     }
 
     #[test]
