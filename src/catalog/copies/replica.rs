@@ -16,7 +16,7 @@ use super::rows::INDEX_MAX;
 use crate::{
     Access, AnyRecord, Catalog, Changes, Check, Command, Indexes, Key, Mismatch, Node, NodeEntry, Query,
     RELEASED_VERSION, RecordKey, Service, ServiceEntry, Status, Table, Target, Text, Topic,
-    command::write::Write, fold_key, table::replicated,
+    command::write::Write, fold_key, msgpack, table::replicated,
 };
 
 /// Identifies a row of a replica. Rows must be passed to [`Catalog::merge`] in the order of their keys.
@@ -89,12 +89,16 @@ pub struct Journal {
     start: u64,
     /// Changed rows in their order. Earlier entries of a row are removed later.
     rows: VecDeque<(u64, RowKey)>,
+    /// Size of the names in `rows`.
+    name_bytes: usize,
     /// Index of the last change of each row in `rows`.
     last: HashMap<RowKey, u64, ahash::RandomState>,
 }
 
 /// Number of different rows that a journal has at most by default.
 const JOURNAL_ROWS_MAX: usize = 65_536;
+/// Maximum average size of the names in a full journal. With longer names, it has fewer rows.
+const ROW_BYTES_MAX: usize = 512;
 
 impl Default for Journal {
     fn default() -> Self {
@@ -104,7 +108,7 @@ impl Default for Journal {
 
 impl Journal {
     pub fn new(rows_max: usize) -> Self {
-        Journal { rows_max, start: 0, rows: VecDeque::new(), last: HashMap::default() }
+        Journal { rows_max, start: 0, rows: VecDeque::new(), name_bytes: 0, last: HashMap::default() }
     }
 
     /// Removes all rows, because the catalog was replaced as a whole.
@@ -119,11 +123,13 @@ impl Journal {
         for row in &changes.rows {
             if self.last.insert(row.clone(), changes.index) != Some(changes.index) {
                 self.rows.push_back((changes.index, row.clone()));
+                self.name_bytes += row.name_bytes();
             }
         }
-        while self.last.len() > self.rows_max
+        while (self.last.len() > self.rows_max || self.name_bytes / ROW_BYTES_MAX > self.rows_max)
             && let Some((index, row)) = self.rows.pop_front()
         {
+            self.name_bytes -= row.name_bytes();
             if self.last.get(&row) == Some(&index) {
                 self.last.remove(&row);
                 self.start = index;
@@ -131,6 +137,7 @@ impl Journal {
         }
         if self.rows.len() > 2 * self.rows_max {
             self.rows.retain(|(index, row)| self.last.get(row) == Some(index));
+            self.name_bytes = self.rows.iter().map(|(_, row)| row.name_bytes()).sum();
         }
     }
 
@@ -147,6 +154,19 @@ impl Journal {
 }
 
 impl RowKey {
+    fn name_bytes(&self) -> usize {
+        match self {
+            RowKey::Node(name)
+            | RowKey::Service(name)
+            | RowKey::MeshService(name)
+            | RowKey::NodeChecks(name)
+            | RowKey::State(Status::Other(name)) => name.len(),
+            RowKey::Instance(node, id) => node.len() + id.len(),
+            RowKey::Record(key) => msgpack::bytes_of(key),
+            RowKey::Query(_) | RowKey::State(_) => 0,
+        }
+    }
+
     /// Whether a change of this row changes only indexes in a replica. DNS responses stay the same.
     pub fn is_only_index(&self) -> bool {
         match self {

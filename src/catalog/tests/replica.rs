@@ -159,6 +159,15 @@ fn journal_forgets_the_oldest_changes() {
     assert!(journal.since(70_001).unwrap().is_empty());
 }
 
+#[test]
+fn journal_has_fewer_rows_if_names_are_long() {
+    let mut journal = Journal::new(100);
+    for index in 1..=50 {
+        journal.add_rows(index, vec![RowKey::Service(format!("{index:05120}").into())]);
+    }
+    assert_eq!((journal.since(39), journal.since(40).map(|rows| rows.len())), (None, Some(10)));
+}
+
 /// Rows that do not fit are an error and not a panic.
 #[test]
 fn wrong_rows_are_rejected() {
