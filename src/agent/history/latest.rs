@@ -15,11 +15,15 @@ pub struct History(Arc<watch::Sender<Latest>>);
 #[derive(Default)]
 struct Latest {
     events: VecDeque<Arc<AgentEvent>>,
+    /// Size of the texts and names in `events`.
+    bytes: usize,
     /// Index of the latest event.
     index: u64,
 }
 
 const EVENTS_MAX: usize = 1000;
+/// Maximum size of the texts and names of all events. Beyond it, the oldest events are removed.
+const BYTES_MAX: usize = 4 << 20;
 
 impl History {
     /// Creates the list. Its first event says that this agent was started.
@@ -55,8 +59,12 @@ impl History {
 impl Latest {
     fn add(&mut self, event: AgentEvent, now: DateTime<Utc>) {
         self.index += 1;
-        if self.events.len() == EVENTS_MAX {
-            self.events.pop_front();
+        let bytes_of = |it: &AgentEvent| it.text.len() + it.service.len() + it.node.len() + it.instance.len();
+        self.bytes += bytes_of(&event);
+        while (self.events.len() == EVENTS_MAX || self.bytes > BYTES_MAX)
+            && let Some(oldest) = self.events.pop_front()
+        {
+            self.bytes -= bytes_of(&oldest);
         }
         let time = now.to_rfc3339_opts(SecondsFormat::Millis, true);
         self.events.push_back(Arc::new(AgentEvent { index: self.index, time, ..event }));
@@ -66,6 +74,13 @@ impl Latest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fewer_events_are_kept_if_they_are_long() {
+        let history = History::new();
+        history.add((0..9).map(|_| AgentEvent::new("instance", "a".repeat(BYTES_MAX / 4))));
+        assert_eq!(history.events().iter().map(|event| event.index).collect::<Vec<_>>(), [7, 8, 9, 10]);
+    }
 
     #[test]
     fn latest_events_are_numbered_and_kept() {
