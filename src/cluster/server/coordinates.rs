@@ -20,6 +20,10 @@ pub struct CoordinateUpdates {
 
 const BATCHES_MAX: usize = 5;
 const BATCH_MAX: usize = 128;
+/// Maximum number of named network segments in which a node has a coordinate. Those of further ones are dropped.
+const SEGMENTS_MAX: usize = 8;
+/// Maximum length of the names of a node and a segment together. A coordinate with longer ones is dropped.
+const NAMES_BYTES_MAX: usize = 4096;
 
 impl CoordinateUpdates {
     pub fn new(interval: Duration) -> CoordinateUpdates {
@@ -29,7 +33,11 @@ impl CoordinateUpdates {
     pub fn put(&self, coordinate: NodeCoordinate) {
         let key = (fold(&coordinate.node).into_owned(), coordinate.segment.clone());
         let mut latest = lock(&self.latest);
-        if latest.len() < BATCHES_MAX * BATCH_MAX || latest.contains_key(&key) {
+        let own = latest.range((key.0.clone(), Text::default())..).take_while(|(other, _)| other.0 == key.0);
+        let fits = latest.len() < BATCHES_MAX * BATCH_MAX
+            && key.0.len() + key.1.len() <= NAMES_BYTES_MAX
+            && (key.1.is_empty() || own.filter(|(other, _)| !other.1.is_empty()).count() < SEGMENTS_MAX);
+        if fits || latest.contains_key(&key) {
             latest.insert(key, coordinate);
         }
         self.updated.notify_one();
@@ -44,10 +52,19 @@ impl CoordinateUpdates {
     /// Takes the collected coordinates, without those that are already in the catalog.
     pub fn batches(&self, catalog: &Catalog) -> Vec<Vec<NodeCoordinate>> {
         let collected = take(&mut *lock(&self.latest));
-        let is_change = |((node, segment), update): &((String, Text), NodeCoordinate)| {
-            let mut known = catalog.coordinates_of(node);
-            let is_same = known.any(|one| one.segment == *segment && one.coordinate == update.coordinate);
-            catalog.node(node).is_some() && !is_same
+        // The node of the last new segment, and the number of its segments with that one.
+        let mut added = (String::new(), 0);
+        let is_change = |((node, segment), update): &((String, Text), NodeCoordinate)| match catalog
+            .coordinates_of(node)
+            .find(|one| one.segment == *segment)
+        {
+            Some(known) => known.coordinate != update.coordinate,
+            None if segment.is_empty() => catalog.node(node).is_some(),
+            None => {
+                let stored = || catalog.coordinates_of(node).filter(|one| !one.segment.is_empty()).count();
+                added = (node.clone(), 1 + if added.0 == *node { added.1 } else { stored() });
+                catalog.node(node).is_some() && added.1 <= SEGMENTS_MAX
+            }
         };
         let changed: Vec<NodeCoordinate> =
             collected.into_iter().filter(is_change).map(|(_, update)| update).collect();
@@ -63,6 +80,26 @@ mod tests {
     fn coordinate_of(node: &str, height: f64) -> NodeCoordinate {
         let coordinate = Coordinate { vec: [0.0; 8].into(), height, ..Coordinate::default() };
         NodeCoordinate { node: node.into(), segment: "".into(), coordinate }
+    }
+
+    #[test]
+    fn one_node_fills_neither_the_queue_nor_the_catalog_with_segments() {
+        let (mut catalog, updates) = (Catalog::default(), CoordinateUpdates::new(Duration::ZERO));
+        for name in ["ash", "elm"] {
+            let node = Node { name: name.into(), ..Node::default() };
+            catalog.apply(Command::Register(Box::new(Register { node, ..Register::default() }))).0.unwrap();
+        }
+        for (round, count) in [(1, 3), (2, 1000), (3, 1000)] {
+            let segments = (0..count).map(|at| format!("{round}-{at}").into());
+            segments.for_each(|segment| updates.put(NodeCoordinate { segment, ..coordinate_of("ash", 1.0) }));
+            ["ash", "elm"].into_iter().for_each(|node| updates.put(coordinate_of(node, round.into())));
+            for batch in updates.batches(&catalog) {
+                catalog.apply(Command::Coordinates(batch)).0.unwrap();
+            }
+        }
+        assert_eq!(catalog.coordinates_of("ash").count(), 1 + SEGMENTS_MAX);
+        let height = |node| catalog.coordinates_of(node).next().unwrap().coordinate.height;
+        assert_eq!([height("ash"), height("elm")], [3.0; 2]);
     }
 
     #[test]
