@@ -162,10 +162,12 @@ impl StateMachine {
     }
 
     fn is_large(&self, entries: &[Entry<Types>]) -> bool {
-        let ends_restore = |command: &Command| matches!(command, Command::Restore(Restore::End { .. }));
+        let may_take_long = |command: &Command| {
+            matches!(command, Command::Restore(Restore::End { .. })) || command.has_shared_cost()
+        };
         self.bytes_of(entries) >= LARGE_BYTES
             || entries.iter().any(|entry| match &entry.payload {
-                EntryPayload::Normal(commands) => commands.iter().any(ends_restore),
+                EntryPayload::Normal(commands) => commands.iter().any(may_take_long),
                 EntryPayload::Blank | EntryPayload::Membership(_) => false,
             })
     }

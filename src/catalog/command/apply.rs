@@ -290,6 +290,11 @@ impl Command {
         }
     }
 
+    /// Returns the command itself, or the one in [`Command::Permitted`].
+    pub fn without_rights(&self) -> &Command {
+        if let Command::Permitted { command, .. } = self { command } else { self }
+    }
+
     /// Returns whether the command writes tokens, policies or similar objects, or claims that its client has some
     /// rights. Only a server that has checked the rights of the client may propose it, so servers do not accept it from
     /// other agents.

@@ -4,10 +4,12 @@
 //! routes (optional) ─> splitter (optional) ─> resolution ─> target, then the targets of its failover
 //! ```
 //!
-//! Nested splitters become one, and redirects are replaced by their targets.
+//! Nested splitters become one, and redirects are replaced by their targets. Routes with the same destination share
+//! what follows them. Agents and Envoy receive a copy for each route, so the size of a chain counts these copies.
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ahash::AHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -22,6 +24,7 @@ use crate::{
     Catalog, HealthService, Key, Text, Topic,
     filter::{Filter, Invalid},
     fold_key,
+    msgpack::count_bytes,
 };
 
 /// The datacenter of a client, and the settings of its upstream. Empty values have no effect.
@@ -47,14 +50,17 @@ pub struct Chain {
     /// The services whose entries were read. Empty in a chain that a server has sent.
     #[serde(skip)]
     services: BTreeSet<Key>,
+    /// About the size of the encoded chain. 0 in a chain that a server has sent.
+    #[serde(skip)]
+    pub(super) bytes: usize,
 }
 
 /// The step that follows a route.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Next {
     /// The splitter of a service.
-    Split(Text, Vec<Share>),
-    Resolve(Box<Resolution>),
+    Split(Text, Arc<[Share]>),
+    Resolve(Arc<Resolution>),
 }
 
 /// One part of the traffic of a splitter.
@@ -121,6 +127,10 @@ pub enum ChainError {
     TooDeep(Text),
     #[error("discovery chain {0:?} has more than {STEPS_MAX} splits, redirects and targets")]
     TooLarge(Text),
+    #[error(
+        "discovery chain {0:?} has more than {1} bytes, because each route counts with the headers and targets that it leads to; use fewer or smaller ones"
+    )]
+    TooManyBytes(Text, usize),
 }
 
 const CONNECT_TIMEOUT: Span = Span(5_000_000_000);
@@ -128,6 +138,10 @@ const CONNECT_TIMEOUT: Span = Span(5_000_000_000);
 const DEPTH_MAX: usize = 16;
 /// Maximum number of times that a chain visits a service. It limits the work of each write.
 const STEPS_MAX: usize = 8192;
+/// Maximum size of a chain that is read. Only an earlier version can have stored a larger one, and reading it fails.
+pub(crate) const READ_BYTES_MAX: usize = 16 << 20;
+/// Size with which each visit of a service counts, so that redirects are not free.
+const STEP_BYTES: usize = 32;
 
 struct Compiler<'a> {
     catalog: &'a Catalog,
@@ -142,6 +156,11 @@ struct Compiler<'a> {
     is_customized: bool,
     services: BTreeSet<Key>,
     steps: usize,
+    bytes: usize,
+    /// `None` if only the targets are needed. Headers are then left out, because their size has no limit.
+    bytes_max: Option<usize>,
+    /// What follows each service and subset, with its steps and bytes.
+    compiled: AHashMap<(Text, Text), (Next, usize, usize)>,
 }
 
 impl Catalog {
@@ -149,8 +168,32 @@ impl Catalog {
     ///
     /// # Errors
     /// If entries contradict each other. Writes prevent that, so it needs a catalog that lacks some entries: a replica
-    /// with limited rights, or a datacenter that is still copying them.
+    /// with limited rights, or a datacenter that is still copying them. Also if the chain is too large.
     pub fn chain(&self, service: &str, options: &ChainOptions) -> Result<Chain, ChainError> {
+        self.chain_within(service, options, READ_BYTES_MAX)
+    }
+
+    /// Works like [`Catalog::chain`], but gives up as soon as the chain has more than `bytes_max`.
+    pub fn chain_within(
+        &self,
+        service: &str,
+        options: &ChainOptions,
+        bytes_max: usize,
+    ) -> Result<Chain, ChainError> {
+        self.compile_chain(service, options, Some(bytes_max))
+    }
+
+    /// Checks that the entries of a chain fit together, whatever its size is.
+    pub(super) fn check_chain(&self, service: &str, options: &ChainOptions) -> Result<(), ChainError> {
+        self.compile_chain(service, options, None).map(drop)
+    }
+
+    fn compile_chain(
+        &self,
+        service: &str,
+        options: &ChainOptions,
+        bytes_max: Option<usize>,
+    ) -> Result<Chain, ChainError> {
         let (service, own_protocol) = (Text::from(service), self.protocol(service));
         let protocol = if options.protocol.is_empty() { own_protocol } else { &options.protocol };
         let routes_requests = options.protocol.is_empty() || is_http(protocol);
@@ -173,6 +216,9 @@ impl Catalog {
             is_customized: protocol != own_protocol,
             services: BTreeSet::new(),
             steps: 0,
+            bytes: 0,
+            bytes_max,
+            compiled: AHashMap::new(),
         };
         compiler.visit(&service)?;
         let mut routes = Vec::new();
@@ -181,16 +227,17 @@ impl Catalog {
                 let destination = route.destination.as_ref();
                 let name = destination.map(|it| &it.service).filter(|name| !name.is_empty());
                 let subset = destination.map(|it| it.service_subset.clone()).unwrap_or_default();
-                let next = compiler.next(name.unwrap_or(&service), subset)?;
+                let next = compiler.shared_next(name.unwrap_or(&service), subset)?;
+                compiler.count(&route)?;
                 routes.push((route, next));
             }
         }
         let next = match routes.iter().find(|(route, _)| route.matches_all()) {
-            Some((_, next)) => next.clone(),
+            Some((_, next)) => compiler.count(next).map(|()| next.clone())?,
             None => compiler.next(&service, Text::default())?,
         };
-        let Compiler { is_customized, services, .. } = compiler;
-        Ok(Chain { service, protocol: protocol.into(), is_customized, routes, next, services })
+        let Compiler { is_customized, services, bytes, .. } = compiler;
+        Ok(Chain { service, protocol: protocol.into(), is_customized, routes, next, services, bytes })
     }
 
     /// Compiles the splitter and the resolvers for the DNS name of a service or of a subset. Routers do not apply. The
@@ -212,6 +259,9 @@ impl Catalog {
             is_customized: false,
             services: BTreeSet::new(),
             steps: 0,
+            bytes: 0,
+            bytes_max: None,
+            compiled: AHashMap::new(),
         };
         compiler.next(service, subset)
     }
@@ -312,12 +362,24 @@ impl Target {
 }
 
 impl<'a> Compiler<'a> {
+    fn spend(&mut self, steps: usize, bytes: usize) -> Result<(), ChainError> {
+        (self.steps, self.bytes) = (self.steps + steps, self.bytes + bytes);
+        match self.bytes_max {
+            _ if self.steps > STEPS_MAX => Err(ChainError::TooLarge(self.service.clone())),
+            Some(max) if self.bytes > max => Err(ChainError::TooManyBytes(self.service.clone(), max)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds the size of a part of the chain.
+    fn count(&mut self, part: &impl Serialize) -> Result<(), ChainError> {
+        let Some(bytes_max) = self.bytes_max else { return Ok(()) };
+        self.spend(0, count_bytes(part, bytes_max - self.bytes))
+    }
+
     /// Counts a step to a service, and checks its protocol. Behind a router, all protocols with requests may be mixed.
     fn visit(&mut self, service: &Text) -> Result<(), ChainError> {
-        self.steps += 1;
-        if self.steps > STEPS_MAX {
-            return Err(ChainError::TooLarge(self.service.clone()));
-        }
+        self.spend(1, STEP_BYTES)?;
         if !self.services.insert(fold_key(service)) || self.is_for_dns {
             return Ok(());
         }
@@ -337,13 +399,25 @@ impl<'a> Compiler<'a> {
         self.catalog.service_splitter(service).filter(|_| self.uses_splitters && subset.is_empty())
     }
 
+    /// Works like `next`, but compiles each destination once. Its steps count each time, as in earlier versions.
+    fn shared_next(&mut self, service: &Text, subset: Text) -> Result<Next, ChainError> {
+        let key = (service.clone(), subset.clone());
+        if let Some((next, steps, bytes)) = self.compiled.get(&key).cloned() {
+            return self.spend(steps, bytes).map(|()| next);
+        }
+        let (steps, bytes) = (self.steps, self.bytes);
+        let next = self.next(service, subset)?;
+        self.compiled.insert(key, (next.clone(), self.steps - steps, self.bytes - bytes));
+        Ok(next)
+    }
+
     fn next(&mut self, service: &Text, subset: Text) -> Result<Next, ChainError> {
         let Some(splitter) = self.splitter(service, &subset) else {
             return Ok(Next::Resolve(self.resolve(service, subset)?.into()));
         };
         let (mut shares, whole) = (Vec::new(), Split { weight: Weight::ALL, ..Split::default() });
         self.split(splitter, &whole, &mut vec![service.clone()], &mut shares)?;
-        Ok(Next::Split(service.clone(), shares))
+        Ok(Next::Split(service.clone(), shares.into()))
     }
 
     /// Adds the shares of the splitter of the last service in `path`. `outer` has the weight and the header changes of
@@ -363,11 +437,13 @@ impl<'a> Compiler<'a> {
         for split in &splitter.splits {
             let service = if split.service.is_empty() { &own } else { &split.service };
             let (weight, subset) = (split.weight.of(outer.weight), &split.service_subset);
+            let headers = |inner, outer| self.bytes_max.and_then(|_| combine(inner, outer));
             let definition = Split {
-                request_headers: combine(&split.request_headers, &outer.request_headers),
-                response_headers: combine(&split.response_headers, &outer.response_headers),
+                request_headers: headers(&split.request_headers, &outer.request_headers),
+                response_headers: headers(&split.response_headers, &outer.response_headers),
                 ..split.clone()
             };
+            self.count(&definition)?;
             let Some(inner) = self.splitter(service, subset).filter(|_| !service.eq_ignore_ascii_case(&own))
             else {
                 shares.push(Share { definition, weight, resolution: self.resolve(service, subset.clone())? });
@@ -399,12 +475,14 @@ impl<'a> Compiler<'a> {
                 failover.push(other);
             }
         }
+        let load_balancer = resolver.and_then(|resolver| resolver.load_balancer.clone());
+        self.count(&load_balancer)?;
         Ok(Resolution {
             target,
             failover,
             is_default: resolver.is_none_or(|resolver| *resolver == Resolver::default()),
             request_timeout: resolver.map(|resolver| resolver.request_timeout).unwrap_or_default(),
-            load_balancer: resolver.and_then(|resolver| resolver.load_balancer.clone()),
+            load_balancer,
         })
     }
 
@@ -455,6 +533,7 @@ impl<'a> Compiler<'a> {
             option if !option.is_empty() && option != self.protocol => option.into(),
             _ => self.catalog.protocol(&target.service).into(),
         };
+        self.count(&target)?;
         Ok(target)
     }
 

@@ -10,6 +10,7 @@
 
 mod chain;
 mod codec;
+mod cost;
 mod defaults;
 mod dns_rules;
 mod fields;
@@ -32,8 +33,10 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, RecordKey, Table, Text, Topic, check_meta, fold};
 use crate::acl::{Operation, Resource, Right};
 
-pub use chain::{Chain, ChainOptions, Next, Resolution, Share, Target};
+pub(crate) use chain::READ_BYTES_MAX;
+pub use chain::{Chain, ChainError, ChainOptions, Next, Resolution, Share, Target};
 pub use codec::to_json;
+pub use cost::{ChainBudget, EntryBudget, FREE_BYTES};
 pub use defaults::{MeshGateway, ProxyDefaults, ServiceDefaults};
 pub use dns_rules::{DnsRoute, DnsSplit, DnsTarget, describe};
 pub use fields::{HeaderChanges, Span, is_header_name};

@@ -1,5 +1,7 @@
 //! Tests of config entries that need the catalog itself. `tests/http/config_entries.txt` has the rules of each kind.
 
+mod cost;
+
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};

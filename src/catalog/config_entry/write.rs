@@ -97,8 +97,7 @@ impl Write<'_> {
         if !changes.iter().all(|change| change.is_condition_met(self.catalog)) {
             return Ok(Answer::NotDone);
         }
-        let mut result = self.catalog.clone();
-        Write::new(&mut result).store_changes(&changes);
+        let result = self.catalog.with_changes(&changes);
         let options = ChainOptions { datacenter, ..ChainOptions::default() };
         for service in result.affected_services(self.catalog, &changes) {
             result.check_service(&service, &options).map_err(Refusal::Record)?;
@@ -134,9 +133,20 @@ impl Write<'_> {
 }
 
 impl Catalog {
+    /// Returns a copy with these changes, which are not checked.
+    pub(super) fn with_changes(&self, changes: &[EntryChange]) -> Catalog {
+        let mut result = self.clone();
+        Write::new(&mut result).store_changes(changes);
+        result
+    }
+
+    pub(super) fn global_protocol(&self) -> Option<&str> {
+        self.proxy_defaults()?.protocol()
+    }
+
     /// Returns the services whose chains or intentions may have become invalid since the catalog `before`. Their number
     /// does not depend on unrelated entries.
-    fn affected_services(&self, before: &Catalog, changes: &[EntryChange]) -> BTreeSet<Key> {
+    pub(super) fn affected_services(&self, before: &Catalog, changes: &[EntryChange]) -> BTreeSet<Key> {
         let (mut affected, mut waiting) = (BTreeSet::new(), Vec::new());
         for change in changes {
             match change.kind {
@@ -151,8 +161,7 @@ impl Catalog {
         }
         let intentions = changes.iter().filter(|change| change.kind == EntryKind::Intentions);
         affected.extend(intentions.map(|change| fold_key(&change.name)));
-        let [protocol, former] = [self, before].map(|it| it.proxy_defaults().and_then(|it| it.protocol()));
-        if protocol != former {
+        if self.global_protocol() != before.global_protocol() {
             let kinds = [EntryKind::Intentions, EntryKind::Resolver, EntryKind::Router, EntryKind::Splitter];
             let entries = kinds.into_iter().flat_map(|kind| self.config_entries(kind));
             affected.extend(entries.map(|entry| fold_key(&entry.name)));
@@ -162,7 +171,7 @@ impl Catalog {
 
     /// Checks that a service has a chain, and the protocol that its intentions need.
     fn check_service(&self, service: &Key, options: &ChainOptions) -> Result<(), String> {
-        self.chain(service, options).map_err(|error| error.to_string())?;
+        self.check_chain(service, options).map_err(|error| error.to_string())?;
         let protocol = self.protocol(service);
         if !is_http(protocol)
             && self.service_intentions(service).is_some_and(ServiceIntentions::has_permissions)

@@ -184,6 +184,19 @@ impl Patterns {
     }
 }
 
+/// Returns the regular expressions of a filter without compiling them. An invalid filter has none.
+pub fn patterns(text: &str) -> Vec<String> {
+    let (mut trees, mut found) = (Vec::from_iter(parse::parse(text).ok()), Vec::new());
+    while let Some(tree) = trees.pop() {
+        match tree {
+            Tree::Any(inner) | Tree::All(inner) => trees.extend(inner),
+            Tree::Not(inner) => trees.push(*inner),
+            Tree::Match(it) => found.extend((it.operator == Operator::Matches).then_some(it.value)),
+        }
+    }
+    found
+}
+
 /// Compiles a regular expression from a client, with limits for its size and its cost.
 ///
 /// # Errors

@@ -56,17 +56,22 @@ const ALL_CHARACTERS: u64 = char::MAX as u64 + 1;
 
 impl Default for Budget {
     fn default() -> Self {
-        Budget { patterns: PATTERNS_MAX, steps: STEPS_MAX }
+        Budget::with_patterns(PATTERNS_MAX)
     }
 }
 
 impl Budget {
+    /// Returns a budget for another number of expressions.
+    pub(crate) fn with_patterns(patterns: usize) -> Budget {
+        Budget { patterns, steps: STEPS_MAX }
+    }
+
     /// Checks the syntax of an expression, and subtracts its cost. The time for this is proportional to its length.
     ///
     /// # Errors
     /// If the syntax is invalid or a limit is exceeded.
     pub fn spend(&mut self, pattern: &str) -> Result<(), PatternError> {
-        self.patterns = self.patterns.checked_sub(1).ok_or(PatternError::TooMany)?;
+        self.count_pattern()?;
         if pattern.len() > PATTERN_BYTES_MAX {
             return Err(PatternError::TooLong(pattern.len()));
         }
@@ -76,9 +81,24 @@ impl Budget {
         if groups > GROUPS_MAX {
             return Err(PatternError::TooManyGroups);
         }
+        self.spend_steps(steps)
+    }
+
+    pub(crate) fn count_pattern(&mut self) -> Result<(), PatternError> {
+        self.patterns = self.patterns.checked_sub(1).ok_or(PatternError::TooMany)?;
+        Ok(())
+    }
+
+    pub(crate) fn spend_steps(&mut self, steps: u64) -> Result<(), PatternError> {
         self.steps = self.steps.checked_sub(steps).ok_or(PatternError::TooCostly)?;
         Ok(())
     }
+}
+
+/// Returns the steps that an expression costs. They are 0 if a budget rejects it by itself, because it is never compiled.
+pub(crate) fn steps(pattern: &str) -> u64 {
+    let mut budget = Budget::default();
+    if pattern.is_empty() || budget.spend(pattern).is_err() { 0 } else { STEPS_MAX - budget.steps }
 }
 
 /// Returns Go's prefix and the reason why a regular expression is rejected.

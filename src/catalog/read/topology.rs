@@ -1,14 +1,14 @@
 //! Finds the services that connect to a service through the mesh, and those to which it connects. The result is
 //! limited to what the caller may read.
 
-use std::{collections::BTreeMap, rc::Rc, sync::Arc};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 use ahash::{AHashMap, AHashSet};
 
 use crate::{
     Access, HealthCounts, Instance, Key, Text, View,
     acl::Resource,
-    config_entry::{Chain, ChainOptions, Intention, Target, WILDCARD},
+    config_entry::{Chain, ChainBudget, ChainOptions, Intention, READ_BYTES_MAX, Target, WILDCARD},
     fold, fold_key,
 };
 
@@ -21,6 +21,8 @@ pub struct Topology<'a> {
     parsed: AHashMap<&'a str, Rc<[Neighbour]>>,
     /// Whether the traffic rules of a service in a datacenter lead to `service`.
     leads_here: AHashMap<(Text, Text), bool>,
+    /// Limits the size of all chains that are compiled, because proxies choose their number.
+    budget: RefCell<ChainBudget>,
 }
 
 /// A service at the other end of a connection.
@@ -54,7 +56,8 @@ impl<'a> Topology<'a> {
     /// `datacenter` is the one to which the catalog belongs.
     pub fn new(view: &'a View, datacenter: &'a Text, service: &str) -> Topology<'a> {
         let (parsed, leads_here) = (AHashMap::new(), AHashMap::new());
-        Topology { view, datacenter, service: service.into(), parsed, leads_here }
+        let budget = ChainBudget::new(READ_BYTES_MAX).into();
+        Topology { view, datacenter, service: service.into(), parsed, leads_here, budget }
     }
 
     /// Returns the services to which this one connects: first the configured ones, each part sorted by name.
@@ -155,10 +158,10 @@ impl<'a> Topology<'a> {
         leads_here
     }
 
-    /// Returns `None` if the config entries contradict each other.
+    /// Returns `None` if the config entries contradict each other, or if the chains so far are too large.
     fn chain(&self, service: &str, datacenter: &Text) -> Option<Chain> {
         let options = ChainOptions { datacenter: datacenter.clone(), ..ChainOptions::default() };
-        self.view.unfiltered().chain(service, &options).ok()
+        self.budget.borrow_mut().compile(self.view.unfiltered(), (service, &options), READ_BYTES_MAX).ok()
     }
 
     /// Returns the service `name` of an intention, unless it is the wildcard or the intention is hidden.

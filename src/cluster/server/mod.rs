@@ -92,6 +92,8 @@ pub struct Server {
     duties: Duties,
     /// Network coordinates of nodes that have not been written to the catalog yet.
     coordinates: CoordinateUpdates,
+    /// Held from the check of a write's cost until it is applied.
+    cost_check: Arc<tokio::sync::Mutex<()>>,
     snapshots: SnapshotTasks,
     bootstrap: BootstrapTask,
     /// The health of the servers, as the leader has last reported it to this follower.
@@ -159,6 +161,7 @@ impl Server {
             datacenters: datacenters.clone(),
             permitted: PermittedCatalogs::new(raft.clone(), feed.clone(), stop.clone()),
             coordinates: CoordinateUpdates::new(settings.coordinate_interval),
+            cost_check: Arc::default(),
             snapshots: SnapshotTasks::default(),
             bootstrap: BootstrapTask::new(setup, raft.clone()),
             reported_health: Mutex::default(),

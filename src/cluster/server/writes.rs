@@ -1,8 +1,9 @@
 //! Writes to the catalog on a server: those of this agent, of its clients, and of other agents.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
+use tokio::time::timeout;
 
 use super::Server;
 use crate::{
@@ -12,11 +13,16 @@ use crate::{
     write_error::WriteError,
 };
 use lictor_catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe};
+use lictor_io::task::{LongWork, spawn};
 use lictor_raft::{ProposeError, rpc::CallError};
 
 /// Maximum number of attempts to write a command. An attempt fails if another write changes the needed rights after
 /// their check.
 const CHECKS_MAX: usize = 16;
+/// Longest time that a write of config entries waits for earlier ones. After it, the write is rejected.
+const COST_CHECK_WAIT: Duration = Duration::from_secs(10);
+
+static COST_CHECKS: LongWork = LongWork::new();
 
 impl Server {
     /// Writes a command that another agent has sent, or one of this agent. The leader executes it. Without a token, no
@@ -103,12 +109,44 @@ impl Server {
     pub fn propose_as_leader(&self, command: Command) -> BoxFuture<'_, Result<Reply, WriteError>> {
         Box::pin(async move {
             let (summary, start) = (self.write_durations.of(&command), now());
-            let reply = self.raft.propose(command).await?;
+            let reply = match command.has_shared_cost() {
+                true => self.propose_in_turn(command).await?,
+                false => match self.check_cost(&command) {
+                    Ok(()) => self.raft.propose(command).await?,
+                    Err(refusal) => Err(refusal),
+                },
+            };
             if let Some(summary) = summary {
                 summary.record_time(start.elapsed());
             }
             Ok(reply)
         })
+    }
+
+    /// Checks the cost of a command, and writes it. Such commands take turns, because two cheap ones can be expensive
+    /// together. Other writes therefore wait for one of them at most.
+    async fn propose_in_turn(&self, command: Command) -> Result<Reply, ProposeError> {
+        let turn = timeout(COST_CHECK_WAIT, self.cost_check.clone().lock_owned()).await;
+        let turn = turn.map_err(|_| ProposeError::Overloaded)?;
+        if let Err(refusal) = COST_CHECKS.run(|| self.check_cost(&command)).await {
+            return Ok(Err(refusal));
+        }
+        // The task keeps the turn if the client goes away.
+        let raft = self.raft.clone();
+        let write = spawn(async move {
+            let _turn = turn;
+            raft.propose(command).await
+        });
+        write.await.unwrap_or(Err(ProposeError::Unknown))
+    }
+
+    fn check_cost(&self, command: &Command) -> Result<(), Refusal> {
+        match command.without_rights() {
+            Command::ConfigEntries(_) | Command::Intention(_) => {
+                self.raft.catalog().check_cost(command).map_err(Refusal::Record)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Writes network coordinates through the leader. If this fails, agents send their coordinates again.

@@ -12,12 +12,13 @@ use crate::http::{
 use lictor_catalog::{
     Answer, Command, View,
     acl::{Operation, Resource},
-    config_entry::{ConfigEntry, EntryChange, EntryKind, EntryWrite, KindError},
+    config_entry::{ConfigEntry, EntryBudget, EntryChange, EntryKind, EntryWrite, KindError},
     filter::Filter,
     fold,
     syntax::{Kind, Value, decode::parse_body},
 };
 use lictor_cluster::Repeat;
+use lictor_io::task::LongWork;
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
@@ -29,6 +30,8 @@ pub const ROUTES: &[Route] = &[
 
 /// Key with which an item of a list requests the deletion of its entry.
 const DELETE_KEY: &str = "Delete";
+
+static VALIDATIONS: LongWork = LongWork::new();
 
 async fn entry(call: Call) -> Outcome {
     let rest = call.rest.clone();
@@ -86,13 +89,19 @@ async fn write(call: Call) -> Outcome {
         call.check(Resource::Mesh, Operation::Write, "")?;
         return Err(HttpError::failed("Config entries are not supported by this agent"));
     }
+    let changes = VALIDATIONS.run(|| changes(&call)).await?;
+    propose(&call, changes).await.map(Reply::flag)
+}
+
+/// Decodes and validates the body of a write.
+fn changes(call: &Call) -> Result<Vec<EntryChange>, HttpError> {
+    let mut budget = EntryBudget::default();
     let undecodable = |text: String| HttpError::bad(format!("Request decoding failed: {text}"));
-    let (body, cas) = (parse_body(&call.body).map_err(|error| undecodable(error.to_string()))?, cas(&call)?);
+    let (body, cas) = (parse_body(&call.body).map_err(|error| undecodable(error.to_string()))?, cas(call)?);
     let Kind::List(items) = body.kind else {
         let entry = ConfigEntry::decode(&body).map_err(|error| undecodable(error.to_string()))?;
-        check_right(&call, entry.kind(), &entry.name)?;
-        let change = EntryChange { cas, ..normalized(entry).map_err(HttpError::failed)? };
-        return propose(&call, vec![change]).await.map(Reply::flag);
+        check_right(call, entry.kind(), &entry.name)?;
+        return Ok(vec![EntryChange { cas, ..normalized(entry, &mut budget).map_err(HttpError::failed)? }]);
     };
     if cas.is_some() {
         return Err(HttpError::bad("the parameter cas needs a single entry, but the body is a list"));
@@ -107,15 +116,15 @@ async fn write(call: Call) -> Outcome {
                 "item {at}: the list has the {kind} {name:?} more than once"
             )));
         }
-        check_right(&call, kind, &name)?;
+        check_right(call, kind, &name)?;
         let change = if is_deleted && !name.is_empty() {
             Ok(EntryChange::delete(kind, &name))
         } else {
-            normalized(entry)
+            normalized(entry, &mut budget)
         };
         changes.push(change.map_err(|error| HttpError::failed(format!("{kind} {name:?}: {error}")))?);
     }
-    propose(&call, changes).await.map(Reply::flag)
+    Ok(changes)
 }
 
 async fn delete(call: &Call, kind: &str, name: &str) -> Outcome {
@@ -151,7 +160,8 @@ fn take_delete_key(item: &mut Value) -> bool {
     flags.fold(false, |_, member| member.value.kind == Kind::Bool(true))
 }
 
-fn normalized(mut entry: ConfigEntry) -> Result<EntryChange, String> {
+fn normalized(mut entry: ConfigEntry, budget: &mut EntryBudget) -> Result<EntryChange, String> {
+    budget.spend(&entry)?;
     entry.normalize()?;
     lictor_mesh::xds::check_entry(&entry).map(|()| EntryChange::put(entry))
 }
