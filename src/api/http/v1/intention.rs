@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chrono::{SecondsFormat, Utc};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use uuid::Uuid;
 
 use crate::http::{
@@ -38,6 +38,8 @@ pub const ROUTES: &[Route] = &[
 
 /// Maximum number of names in a request for matching intentions. A request with more is rejected.
 const NAMES_MAX: usize = 256;
+/// Maximum size of the matching intentions of several names. Beyond it, the status is 413.
+const MATCHES_BYTES_MAX: usize = 16 << 20;
 
 keys! {
     struct IntentionBody {
@@ -174,9 +176,19 @@ async fn matching(call: Call) -> Outcome {
             true => view.unfiltered().intentions_from(name),
             false => view.unfiltered().intentions_to(name),
         };
-        let lists =
-            names.iter().map(|(text, name)| (*text, Some(find(name)).filter(|list| !list.is_empty())));
-        Reply::json(|json| json.raw(&to_json(&lists.collect::<BTreeMap<_, _>>())))
+        let (mut lists, mut bytes) = (Vec::new(), 0);
+        for (text, name) in &names {
+            let list = to_json(&Some(find(name)).filter(|list| !list.is_empty()));
+            bytes += list.len();
+            if bytes > MATCHES_BYTES_MAX && names.len() > 1 {
+                let text = format!(
+                    "the intentions of these names have more than {MATCHES_BYTES_MAX} bytes; ask for fewer names"
+                );
+                return HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text).into();
+            }
+            lists.push((text, list));
+        }
+        Reply::json(|json| json.object(|json| lists.iter().for_each(|(text, list)| json.key(text).raw(list))))
     };
     call.read_plain(Scope::config_entries(topics), respond).await
 }
