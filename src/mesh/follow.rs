@@ -14,7 +14,7 @@ use super::{
     feed::{FETCH_LIMIT, Feed, Now, Step},
     former::FormerData,
     report::Refusal,
-    table::{FeedKey, SharedFeed},
+    table::{FeedKey, REPLACEABLE_AFTER, SharedFeed, chain_bytes},
 };
 use lictor_catalog::Secret;
 use lictor_io::{
@@ -42,7 +42,7 @@ const FOLLOW: Work = Work {
 };
 
 /// Interval at which unused feeds are removed.
-const CLEANUP_INTERVAL: Duration = Duration::from_secs(60 * 60);
+const CLEANUP_INTERVAL: Duration = REPLACEABLE_AFTER;
 /// Interval at which the wall clock is compared with the monotonic one.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
 /// Least change of their difference that counts as a jump, in seconds.
@@ -75,8 +75,8 @@ impl Mesh {
                     assert!(!ended.is_err_and(|error| error.is_panic()), "the task of a feed has panicked");
                 }
                 _ = cleanup.tick() => {
-                    let unused = lock(&self.table).unused(Instant::now());
-                    unused.into_iter().for_each(|key| self.remove_unused(key));
+                    let unused = lock(&self.table).remove_unused(Instant::now());
+                    self.end_removed(unused);
                 }
             }
         }
@@ -97,10 +97,14 @@ impl Mesh {
         }
     }
 
-    fn remove_unused(&self, key: FeedKey) {
-        let Some(feed) = lock(&self.table).remove(&key) else { return };
-        feed.send_modify(|feed| feed.end(MeshError::Unavailable("the agent has removed unused data".into())));
-        self.save_later(key);
+    /// Ends the feeds that the table has removed.
+    fn end_removed(&self, removed: Vec<(FeedKey, SharedFeed)>) {
+        let error =
+            || MeshError::Unavailable("the agent has removed this data to make space for other data".into());
+        for (key, feed) in removed {
+            feed.send_modify(|feed| feed.end(error()));
+            self.save_later(key);
+        }
     }
 }
 
@@ -155,9 +159,11 @@ impl Follower {
                     "the catalog has no proxy {name:?} on the node {node:?}, or the token may not read it"
                 )));
             }
-            let replaced =
-                lock(&self.mesh.table).admit(&self.key, self.mesh.settings.kind_max, Instant::now())?;
-            replaced.into_iter().for_each(|key| self.mesh.remove_unused(key));
+            if let Some(bytes) = update.value.as_ref().map(chain_bytes) {
+                let kind_max = self.mesh.settings.kind_max;
+                let replaced = lock(&self.mesh.table).admit(&self.key, bytes, kind_max, Instant::now())?;
+                self.mesh.end_removed(replaced);
+            }
             update.value.iter_mut().for_each(|value| self.mesh.apply_default_policy(value));
             Ok(update)
         });

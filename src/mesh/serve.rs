@@ -16,13 +16,29 @@ use super::{
 use lictor_catalog::{
     Access, AclRow, Authorization, Catalog, HealthService, Table, Topic, View,
     acl::{DefaultPolicy, Resource},
-    config_entry::{Chain, ChainOptions, EntryKind, IntentionList, Resolution, Span, Target, WILDCARD},
-    filter::Filter,
+    config_entry::{
+        Chain, ChainError, ChainOptions, EntryKind, IntentionList, Resolution, Span, Target, WILDCARD,
+    },
+    filter::{self, Filter},
     fold_key, msgpack,
 };
 use lictor_cluster::{Cluster, Sender, auth::Rights, unix_nanos};
+use lictor_io::task::LongWork;
 use lictor_raft::rpc::Failure;
 
+/// What a request does after it has read the catalog.
+enum Step {
+    Respond(Update),
+    /// The value depends on other topics now.
+    SubscribeAgain,
+    Wait(Instant),
+}
+
+static CHAINS: LongWork = LongWork::new();
+static FILTERS: LongWork = LongWork::new();
+
+/// Size above which a chain is compiled as long work.
+const LARGE_CHAIN_BYTES: usize = 64 << 10;
 /// Shortest time between two checks of a token that only another datacenter has.
 const TOKEN_CHECK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -44,17 +60,21 @@ pub fn serve<'a>(
         rights.authorization.take_if(|_| subject.kind == Kind::Roots);
         rights.renew(cluster).await?;
         check(&rights, subject)?;
-        let filter = match &*subject.filter {
-            "" => Filter::everything(),
-            text => Filter::parse(text).map_err(|invalid| Failure::Other(invalid.to_string()))?,
+        let has_patterns = !subject.filter.is_empty() && !filter::patterns(&subject.filter).is_empty();
+        let parse = || match &*subject.filter {
+            "" => Ok(Filter::everything()),
+            text => Filter::parse(text).map_err(|invalid| Failure::Other(invalid.to_string())),
         };
+        let filter = FILTERS.run_if(has_patterns, parse).await?;
         let source = cluster.read_source();
         loop {
-            let topics_before = topics(cluster, &source.catalog(), subject, &rights);
+            let is_long = has_large_chain(cluster, &source.catalog(), subject);
+            let topics_before =
+                CHAINS.run_if(is_long, || topics(cluster, &source.catalog(), subject, &rights)).await;
             let subscription = source.subscribe(topics_before.clone());
             rights.renew(cluster).await?;
             check(&rights, subject)?;
-            let wake_at = {
+            let examine = || {
                 let view = View::new(source.catalog(), rights.authorization.clone());
                 let catalog = view.unfiltered();
                 // The agent must not return to older intentions. Only a restore lowers the index of the leader.
@@ -62,7 +82,7 @@ pub fn serve<'a>(
                     return Err(Failure::NoLeader);
                 }
                 let Some(value) = read(cluster, &view, subject, &filter)? else {
-                    return Ok(Update { is_missing: true, ..Update::default() });
+                    return Ok(Step::Respond(Update { is_missing: true, ..Update::default() }));
                 };
                 // A shared feed stays valid for the other tokens.
                 let own = rights.authorization.as_ref().filter(|_| subject.scope.is_none());
@@ -75,18 +95,21 @@ pub fn serve<'a>(
                     let token_expires_secs = expires_at.map(|nanos| (nanos / 1_000_000_000) as i64);
                     let value = is_changed.then_some(value);
                     let origin = Origin::of(catalog);
-                    return Ok(Update {
-                        known: current,
-                        value,
-                        token_expires_secs,
-                        is_missing: false,
-                        origin,
-                    });
+                    let update =
+                        Update { known: current, value, token_expires_secs, is_missing: false, origin };
+                    return Ok(Step::Respond(update));
                 }
                 if topics(cluster, catalog, subject, &rights) != topics_before {
-                    continue;
+                    return Ok(Step::SubscribeAgain);
                 }
-                next_token_check(cluster, catalog, &rights).map_or(deadline, |at| at.min(deadline))
+                Ok(Step::Wait(
+                    next_token_check(cluster, catalog, &rights).map_or(deadline, |at| at.min(deadline)),
+                ))
+            };
+            let wake_at = match CHAINS.run_if(is_long, examine).await? {
+                Step::Respond(update) => return Ok(update),
+                Step::SubscribeAgain => continue,
+                Step::Wait(until) => until,
             };
             tokio::select! {
                 _ = subscription => {}
@@ -165,15 +188,24 @@ fn read(
 }
 
 fn chain(cluster: &Cluster, catalog: &Catalog, subject: &Subject) -> Result<Chain, String> {
+    catalog.chain(&subject.name, &options(cluster, subject)).map_err(|error| error.to_string())
+}
+
+fn has_large_chain(cluster: &Cluster, catalog: &Catalog, subject: &Subject) -> bool {
+    let compile = || catalog.chain_within(&subject.name, &options(cluster, subject), LARGE_CHAIN_BYTES);
+    matches!(subject.kind, Kind::Chain | Kind::Routes)
+        && matches!(compile(), Err(ChainError::TooManyBytes(..)))
+}
+
+fn options(cluster: &Cluster, subject: &Subject) -> ChainOptions {
     let datacenter =
         if subject.datacenter.is_empty() { &cluster.identity().datacenter } else { &subject.datacenter };
-    let options = ChainOptions {
+    ChainOptions {
         datacenter: datacenter.clone(),
         protocol: subject.protocol.clone(),
         connect_timeout: Span(i64::from(subject.connect_timeout_ms) * 1_000_000),
         ..ChainOptions::default()
-    };
-    catalog.chain(&subject.name, &options).map_err(|error| error.to_string())
+    }
 }
 
 fn splits(chain: &Chain, trust_domain: &str) -> Arc<[ChainSplit]> {

@@ -230,7 +230,7 @@ impl Mesh {
         }
         let (key, now) = (self.key(subject, token), Instant::now());
         let new = || Feed::new(key.subject.kind, None, self.now());
-        let (shared, needs_task) = lock(&self.table).open(&key, now, new)?;
+        let (shared, needs_task) = lock(&self.table).open((&key, token), now, new)?;
         let (grace, mut refresh) = (key.token.and(self.settings.grace), 1);
         if needs_task {
             shared.send_modify(|feed| feed.start(now));

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     state::Settings,
-    table::{KIND_MAX, REPLACEABLE_AFTER, UNUSED_MAX},
+    table::{KIND_MAX, REPLACEABLE_AFTER, SERVER_KIND_MAX, UNUSED_MAX},
     value::{ChainSplit, ChainTarget},
     *,
 };
@@ -24,6 +24,7 @@ const LIFE_SECS: i64 = 3600;
 const MINUTE: Duration = Duration::from_secs(60);
 
 thread_local!(static START: Instant = Instant::now());
+thread_local!(static LARGE: Text = "a".repeat(16 << 20).into());
 
 thread_local!(static AGENT_AHEAD_SECS: Cell<i64> = const { Cell::new(0) });
 
@@ -83,6 +84,7 @@ impl World {
         };
         let value = match subject.kind {
             Kind::Intentions => Value::Intentions(IntentionList::new(self.allows, Vec::new()).into()),
+            Kind::Routes => Value::Routes(Routes::Invalid(LARGE.with(Text::clone))),
             Kind::Chain => Value::Chain(
                 [ChainSplit { weight: 100.0, targets: ["north", "south"].map(target).into() }].into(),
             ),
@@ -93,7 +95,8 @@ impl World {
                 CaRoots { trust_domain: "a.consul".into(), roots: vec![root], ..CaRoots::default() }.into(),
             ),
         };
-        let digest = ahash::RandomState::with_seeds(1, 2, 3, 4).hash_one(format!("{value:?}"));
+        let text = if subject.kind == Kind::Routes { String::new() } else { format!("{value:?}") };
+        let digest = ahash::RandomState::with_seeds(1, 2, 3, 4).hash_one(text);
         let token_expires_secs = self.token_expires_secs.filter(|_| subject.right().is_some());
         Ok(Update {
             known: Known { digest, index: 1 },
@@ -144,12 +147,16 @@ impl Source for Servers {
 
 impl Servers {
     fn start_agent(&self, folder: Option<&Path>, grace: Option<Duration>) -> Agent {
+        self.start_with_limit(folder, grace, KIND_MAX)
+    }
+
+    fn start_with_limit(&self, folder: Option<&Path>, grace: Option<Duration>, kind_max: usize) -> Agent {
         let settings = Settings {
             datacenter: "north".into(),
             has_acls: true,
             denies_by_default: false,
             grace,
-            kind_max: KIND_MAX,
+            kind_max,
             folder: folder.map(|folder| folder.join("mesh")),
             clock: unix_secs,
         };
@@ -167,6 +174,14 @@ impl Servers {
 impl Agent {
     async fn read(&self, kind: Kind, token: &str, wait: Wait) -> Result<Snapshot, MeshError> {
         self.mesh.read(Subject::new(kind, "web"), &Secret(token.into()), wait).await
+    }
+
+    /// Returns a reader of a feed that has a value.
+    async fn hold(&self, kind: Kind, name: usize, token: &str) -> Result<Reader, MeshError> {
+        let (subject, token) = (Subject::new(kind, &name.to_string()), Secret(token.into()));
+        let mut reader = self.mesh.reader(subject, &token, Wait::Cached)?;
+        reader.refreshed(&self.mesh.stop, None).await;
+        reader.read(unix_secs).map(|_| reader)
     }
 
     async fn allows(&self, token: &str) -> Result<bool, String> {
@@ -476,9 +491,7 @@ async fn number_of_feeds_is_limited_and_unused_ones_are_removed() {
     for token in 0..KIND_MAX {
         assert_eq!(agent.allows(&token.to_string()).await, Ok(false));
     }
-    assert!(agent.allows("web").await.unwrap_err().contains("which is the limit"));
     agent.leaf(None).await;
-    advance(REPLACEABLE_AFTER).await;
     assert_eq!((agent.allows("unknown").await, count()), (error("ACL not found"), KIND_MAX));
     assert_eq!((agent.allows("web").await, count()), (Ok(false), KIND_MAX));
     advance(UNUSED_MAX).await;
@@ -530,4 +543,83 @@ async fn endpoints_from_before_the_loss_of_data_stay_until_the_new_catalog_has_s
         let Value::Endpoints(endpoints) = value else { panic!("{value:?}") };
         assert_eq!(endpoints.iter().map(|it| it.port).collect::<Vec<_>>(), expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_that_reads_endless_names_replaces_its_own_feeds_also_after_a_restart() {
+    let (servers, folder) = (Servers::default(), TempDir::new().unwrap());
+    let agent = servers.start_with_limit(Some(folder.path()), None, 8);
+    agent.hold(Kind::Chain, 0, "web").await.unwrap();
+    for name in 0..20 {
+        agent.hold(Kind::Chain, name, "greedy").await.unwrap();
+    }
+    agent.stop().await;
+    assert_eq!(folder.path().join("mesh").read_dir().unwrap().count(), 8);
+    let agent = servers.start_with_limit(Some(folder.path()), None, 8);
+    agent.hold(Kind::Chain, 0, "new").await.unwrap();
+    servers.change(|world| world.is_down = true).await;
+    assert!(agent.hold(Kind::Chain, 0, "web").await.is_ok(), "the oldest feed is still stored");
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_that_uses_all_feeds_of_upstreams_must_share_them() {
+    let agent = Servers::default().start_with_limit(None, None, 8);
+    let hold_all = async |kind, token| {
+        let mut readers = Vec::new();
+        for name in 0..20 {
+            readers.extend(agent.hold(kind, name, token).await);
+        }
+        readers
+    };
+    let running = |readers: &[Reader]| readers.iter().filter(|reader| !reader.is_ended()).count();
+    for (kind, expected) in [(Kind::Endpoints, [4, 4]), (Kind::Intentions, [8, 0])] {
+        let first = hold_all(kind, "greedy").await;
+        assert_eq!(running(&first), 8);
+        let second = hold_all(kind, "web").await;
+        assert_eq!([running(&first), running(&second)], expected);
+        assert!(
+            agent.hold(kind, 99, "greedy").await.err().unwrap().to_string().contains("which is the limit")
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_cannot_take_all_requests_that_wait_for_a_server() {
+    let agent = Servers::default().start_agent(None, None);
+    let open = |name: usize| {
+        let subject =
+            Subject { datacenter: "south".into(), ..Subject::new(Kind::Endpoints, &name.to_string()) };
+        agent.mesh.reader(subject, &Secret("greedy".into()), Wait::Cached)
+    };
+    assert_eq!((0..3000).filter_map(|name| open(name).ok()).count(), 1024);
+    assert_eq!(agent.allows("web").await, Ok(false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_chains_of_one_token_are_limited() {
+    let (agent, mut readers) = (Servers::default().start_agent(None, None), Vec::new());
+    for name in 0..6 {
+        readers.extend(agent.hold(Kind::Routes, name, "greedy").await);
+    }
+    assert_eq!(readers.len(), 4);
+    assert!(agent.hold(Kind::Chain, 0, "greedy").await.is_ok(), "small chains are free");
+    assert!(agent.hold(Kind::Routes, 0, "web").await.is_ok());
+    readers.pop();
+    assert!(agent.hold(Kind::Routes, 9, "greedy").await.is_ok(), "an unused chain gives way");
+    assert_eq!(lock(&agent.mesh.table).followed(Kind::Routes).count(), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_keeps_no_more_unused_feeds_than_a_client_agent() {
+    let agent = Servers::default().start_with_limit(None, None, SERVER_KIND_MAX);
+    let used = agent.hold(Kind::Endpoints, 0, "web").await.unwrap();
+    for name in 1..KIND_MAX + 50 {
+        agent.hold(Kind::Endpoints, name, "web").await.unwrap();
+    }
+    advance(2 * REPLACEABLE_AFTER).await;
+    sleep(MINUTE).await;
+    assert_eq!(
+        (lock(&agent.mesh.table).followed(Kind::Endpoints).count(), used.is_ended()),
+        (KIND_MAX + 1, false)
+    );
 }

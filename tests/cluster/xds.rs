@@ -240,3 +240,65 @@ async fn proxies_keep_their_configuration_while_it_cannot_be_replaced() {
     let removed: Vec<_> = updates.iter().flat_map(|update| &update.removed).collect();
     assert_eq!(removed, ["disk:127.0.0.1:9193", "mail:127.0.0.1:9192"], "the stream has kept the rest");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn token_of_one_service_cannot_cause_unlimited_work() {
+    let [server, client] = start();
+    put(&server, "/v1/config", json!({"Kind": "proxy-defaults", "Config": {"protocol": "http"}}));
+    let (token, _) = create_token(&server, identity("db"));
+    let write =
+        |entry: Value| client.request("PUT", &format!("/v1/config?token={token}"), &entry.to_string());
+    let refusal = |entry: Value, text: &str| {
+        let (status, body) = write(entry);
+        assert!(status == 500 && body.contains(text), "{status} {body}");
+    };
+    let headers = Value::from_iter((0..60).map(|at| (format!("x-{at}"), "a".repeat(8000))));
+    let split = json!({"Weight": 100, "RequestHeaders": {"Set": headers}});
+    assert_eq!(write(json!({"Kind": "service-splitter", "Name": "db", "Splits": [split]})).0, 200);
+    let router = |routes| json!({"Kind": "service-router", "Name": "db", "Routes": vec![json!({}); routes]});
+    refusal(router(4000), r#"discovery chain "db" has more than 4194304 bytes"#);
+    let filter = json!({"Filter": r"Service.ID matches `(?i)[ -\x{10ffff}]a[ -\x{10ffff}]b`"});
+    let subsets = Value::from_iter((0..128).map(|at| (format!("v{at}"), filter.clone())));
+    refusal(
+        json!({"Kind": "service-resolver", "Name": "db", "Subsets": subsets}),
+        "too many large character classes",
+    );
+
+    // Each of these upstreams has a chain of 3.9 MB, so four of them fit.
+    assert_eq!(write(router(6)).0, 200);
+    let large = (1..=5)
+        .map(|at| json!({"DestinationName": "db", "Datacenter": format!("d{at}"), "LocalBindPort": at}));
+    let upstreams = Value::from_iter(large.chain([json!({"DestinationName": "mail", "LocalBindPort": 9})]));
+    let proxy = json!({"DestinationServiceName": "web", "Upstreams": upstreams});
+    let service = json!({"Kind": "connect-proxy", "Service": "web-proxy", "ID": "proxy", "Port": 21000, "Proxy": proxy});
+    put(&server, "/v1/catalog/register", json!({"Node": "pod1", "Address": "10.0.1.1", "Service": service}));
+    let mut pod = open(&server, "pod1/proxy", &create_token(&server, identity("web")).0).await;
+    pod.accept_until(|it| it.has("Listener", "mail:", "")).await.unwrap();
+    assert_eq!(["db?dc=d4:", "db?dc=d5:"].map(|name| pod.has("Listener", name, "")), [true, false]);
+    wait_for_status(&server, &[], &["the discovery chains of this proxy, or of all proxies with its token"]);
+
+    let sources = Value::from_iter((0..100).map(|at| json!({"Name": format!("s{at}"), "Action": "deny"})));
+    let meta = Value::from_iter((0..60).map(|at| (at.to_string(), "a".repeat(500))));
+    put(
+        &server,
+        "/v1/config",
+        json!({"Kind": "service-intentions", "Name": "*", "Sources": sources, "Meta": meta}),
+    );
+    let matching = |count| {
+        let names: String = (0..count).map(|at| format!("&name=n{at}")).collect();
+        server.request("GET", &format!("/v1/connect/intentions/match?by=destination{names}"), "").0
+    };
+    assert_eq!([matching(1), matching(256)], [200, 413]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn requests_are_not_read_before_the_token_is_accepted() {
+    let agent = Agent::start(&["-dev"]);
+    // These names would end the stream as soon as they are decoded.
+    let unknown = (0..50_000).map(|at| (("Cluster", at.to_string()), Default::default())).collect();
+    let client = XdsClient::connect((agent.address, 8502).into(), "late", "", unknown).await;
+    wait_for_status(&agent, &[], &[r#"this agent has no proxy with the ID "late""#]);
+    let proxy = json!({"Kind": "connect-proxy", "Name": "late", "Port": 1, "Proxy": {"DestinationServiceName": "web"}});
+    put(&agent, "/v1/agent/service/register", proxy);
+    assert_eq!(end(client).await.0, Code::ResourceExhausted);
+}

@@ -43,6 +43,8 @@ const STREAMS_MAX: u32 = 2048;
 /// Maximum number of DNS calls in progress. Further ones get the status UNAVAILABLE. The DNS server has lower limits for
 /// the queries that wait for recursors.
 const DNS_CALLS_MAX: ClientLimits = ClientLimits { all: 16_384, per_client: 768 };
+/// Maximum size of what a call has received and its handler has not read. The client waits before it sends more.
+const WINDOW_BYTES: u32 = 64 << 10;
 /// A silent client gets a ping after this time. Its connection is closed if it does not respond within the same time.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// How long calls may continue when the agent stops. Streams have no end, so this is shorter than for HTTP.
@@ -131,6 +133,7 @@ impl Connection {
         let (spawned, open, stop) = (tasks.clone(), requests.clone(), self.stop.clone());
         let mut http = http2::builder(move |task| spawned.spawn(task));
         http.max_concurrent_streams(STREAMS_MAX)
+            .initial_stream_window_size(WINDOW_BYTES)
             .max_header_list_size(u32::try_from(limits.header_bytes_max).unwrap_or(u32::MAX))
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_INTERVAL);

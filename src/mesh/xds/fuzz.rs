@@ -8,7 +8,7 @@ use prost::Message;
 use super::{
     delta::{Completeness, Config, Delta, Wanted},
     resources::{Resource, ResourceType},
-    wire::{Decoder, Encoded, ErrorDetail, Identity, Request},
+    wire::{Decoder, Encoded, ErrorDetail, Request},
 };
 
 /// Passes the input to a stream in small pieces. No request may cause more than one response of each type.
@@ -24,9 +24,12 @@ pub fn requests(input: &[u8]) -> bool {
     delta.configure(Config { resources, completeness: Completeness::Current });
     for piece in input.chunks(7) {
         decoder.push(piece);
-        while let Some(request) = decoder.next().transpose() {
+        if !is_accepted {
+            let Ok(identity) = decoder.identity() else { return false };
+            is_accepted = identity.is_some();
+        }
+        while is_accepted && let Some(request) = decoder.next().transpose() {
             let Ok(request) = request else { return false };
-            is_accepted |= Identity::decode(request.node.clone()).is_ok();
             if delta.receive(request).is_err() {
                 return false;
             }

@@ -18,7 +18,7 @@ use super::{
 use crate::{Kind, MeshError, ProxyData, QueryEndpoints, Routes, Subject, Value};
 use lictor_catalog::{
     ProxySettings, Service, Text,
-    config_entry::{Chain, Target},
+    config_entry::{Chain, ChainBudget, Target},
 };
 use lictor_raft::rpc::ErrorKind;
 
@@ -28,6 +28,10 @@ pub(super) struct Gathering<'a> {
     inputs: &'a mut Inputs,
     /// The proxy, once it is known that the token may act as it.
     pub proxy: Option<Authorized>,
+    /// What the chains of the upstreams may still cost.
+    pub budget: ChainBudget,
+    /// Whether the pass ends with [`Obstacle::TakesLong`] beyond the budget, instead of leaving out upstreams.
+    is_quick: bool,
     completeness: Completeness,
     /// Whether servers confirm all values that were read, except those of endpoints.
     is_confirmed: bool,
@@ -50,6 +54,8 @@ pub(super) enum Obstacle {
     Wait(String),
     /// The stream ends.
     Refuse(Status),
+    /// The pass must be repeated as long work.
+    TakesLong,
 }
 
 /// Where an upstream leads.
@@ -59,14 +65,19 @@ enum Resolved {
     LeftOut(String),
 }
 
+/// Maximum cost of the intentions and chains in a pass that is no long work.
+const QUICK_BYTES_MAX: usize = 64 << 10;
 const NO_RESPONSE: &str = "no server has responded yet";
 
 impl<'a> Gathering<'a> {
-    pub fn new(xds: &'a Xds, inputs: &'a mut Inputs) -> Gathering<'a> {
+    /// Starts a pass. Without a budget for chains, it is a quick one.
+    pub fn new(xds: &'a Xds, inputs: &'a mut Inputs, budget: Option<ChainBudget>) -> Gathering<'a> {
         Gathering {
             xds,
             inputs,
             proxy: None,
+            is_quick: budget.is_none(),
+            budget: budget.unwrap_or_else(|| ChainBudget::exact(QUICK_BYTES_MAX)),
             completeness: Completeness::Current,
             is_confirmed: true,
             are_queries_confirmed: true,
@@ -95,6 +106,10 @@ impl<'a> Gathering<'a> {
         let roots = self.required(Subject::default(), "the roots");
         let leaf = self.required(Subject::new(Kind::Leaf, &proxy.destination), "the certificate");
         let resolved = self.upstreams(&settings, data.scope);
+        if self.is_quick && (self.budget.is_exceeded() || !self.budget.spend(|max| data.intentions.cost(max)))
+        {
+            return Err(Obstacle::TakesLong);
+        }
         let (leaf, roots) = (leaf?.snapshot, roots?.snapshot);
         let unexpected = || Obstacle::Wait(MeshError::unexpected().to_string());
         let log_warnings = log.apply(&mut settings);
@@ -226,6 +241,11 @@ impl<'a> Gathering<'a> {
             }
             _ => return self.missing(&reading),
         };
+        if !self.budget.spend(|bytes_max| chain.cost(bytes_max)) {
+            let reason =
+                "the discovery chains of this proxy, or of all proxies with its token, are too large";
+            return self.gap(Completeness::Partial, reason.into());
+        }
         let steps = chain.routes.iter().map(|(_, next)| next).chain([&chain.next]);
         let mut missing = None;
         for target in steps.flat_map(|next| next.splits()).flat_map(|(_, resolution)| resolution.targets()) {

@@ -116,6 +116,8 @@ impl Reading {
         let is_own = self.subject.scope.is_none();
         self.snapshot
             .take_if(|_| is_own && matches!(error, MeshError::Forbidden(..) | MeshError::Missing(_)));
+        // No server sends changes of the value that stays.
+        self.snapshot.iter_mut().for_each(|snapshot| snapshot.age = snapshot.age.or(Some(Duration::ZERO)));
         let pause = RETRY.random_pause(self.failures, fastrand::f64());
         (self.error, self.failures) = (Some(error), self.failures.saturating_add(1));
         pause

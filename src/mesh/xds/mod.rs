@@ -8,6 +8,7 @@
 //! Client agents and servers run the same code. `stream` is the only loop, and `status` reports what it has reached.
 
 mod delta;
+mod effort;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod gather;

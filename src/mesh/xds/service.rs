@@ -4,7 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
 
-use super::{delta::Wanted, inputs::Reading, shared_endpoints::SharedEndpoints, status::Registry};
+use super::{
+    delta::Wanted, effort::TokenCosts, inputs::Reading, shared_endpoints::SharedEndpoints, status::Registry,
+};
 use crate::{Mesh, Value};
 use lictor_catalog::Text;
 use lictor_cluster::{Cluster, local::Registrations};
@@ -19,6 +21,7 @@ pub struct Xds {
     pub(super) registrations: Arc<Registrations>,
     pub(super) mesh: Arc<Mesh>,
     pub(super) registry: Mutex<Registry>,
+    pub(super) costs: Mutex<TokenCosts>,
     shared_endpoints: SharedEndpoints,
     /// Number of responses to all proxies.
     pub(super) responses: Counter,
@@ -35,8 +38,8 @@ impl Xds {
         mesh: Arc<Mesh>,
         stop: CancellationToken,
     ) -> Xds {
-        let (registry, shared_endpoints, responses, rejections) = Default::default();
-        Xds { cluster, registrations, mesh, registry, shared_endpoints, responses, rejections, stop }
+        let (registry, costs, shared_endpoints, responses, rejections) = Default::default();
+        Xds { cluster, registrations, mesh, registry, costs, shared_endpoints, responses, rejections, stop }
     }
 
     pub fn metrics(&self) -> [Metric; 4] {

@@ -14,23 +14,28 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture, stream::unfold};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::{HeaderMap, body::Frame};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Status, body::Body};
+use uuid::Uuid;
 
 use super::{
     delta::Rejection,
+    effort::Pace,
     gather::{Gathering, Obstacle},
     inputs::{Inputs, Reading},
     log_fallback::LogFallback,
     service::Xds,
     status::{Authorized, StreamState},
-    wire::{Decoder, Identity, Request, Response},
+    wire::{Decoder, Identity, Response},
 };
-use crate::Subject;
-use lictor_catalog::{Secret, Service, Text};
+use crate::{Kind, Subject, table::short_digest};
+use lictor_catalog::{Secret, Service, Text, config_entry::ChainBudget};
 use lictor_cluster::OpenStream;
-use lictor_io::mutex::lock;
+use lictor_io::{mutex::lock, task::LongWork};
 
 pub(super) struct Stream {
     xds: Arc<Xds>,
@@ -41,7 +46,14 @@ pub(super) struct Stream {
     decoder: Decoder,
     /// `None` before the first request.
     identity: Option<Identity>,
+    /// Whether the token has had the right to act as the proxy. Until then, requests are not decoded.
+    is_accepted: bool,
     inputs: Inputs,
+    pace: Pace,
+    /// `None` without access control.
+    token_digest: Option<Uuid>,
+    /// What the chains of the configuration count towards the budget of the token.
+    cost: usize,
     log: LogFallback,
     /// The names of the resources that each list of endpoints has. A change of such a list affects only them.
     endpoints: AHashMap<Arc<Subject>, Vec<Text>>,
@@ -58,6 +70,10 @@ pub(super) struct Stream {
 
 /// Time limit for the first request. After it, the stream ends.
 const FIRST_REQUEST_LIMIT: Duration = Duration::from_secs(30);
+/// Maximum size of the requests that are read before the token is accepted. The proxy then waits before it sends more.
+const UNCHECKED_BYTES_MAX: usize = 16 << 10;
+
+static LARGE_CONFIGURATIONS: LongWork = LongWork::new();
 
 impl Xds {
     /// Returns the body of the response to a call of `DeltaAggregatedResources`, with its trailers. It checks the token
@@ -91,6 +107,10 @@ impl Stream {
             requests,
             decoder: Decoder::default(),
             identity: None,
+            is_accepted: false,
+            pace: Pace::new(Instant::now()),
+            token_digest: xds.mesh.settings.has_acls.then(|| short_digest(token.0.as_bytes())),
+            cost: 0,
             inputs: Inputs::new(xds.mesh.clone(), token),
             log: LogFallback::default(),
             endpoints: AHashMap::new(),
@@ -106,12 +126,24 @@ impl Stream {
     /// Returns the next gRPC message, or the status with which the stream ends.
     pub async fn next(&mut self) -> Result<Bytes, Status> {
         let mut deadline = self.identity.is_none().then(|| Box::pin(sleep(FIRST_REQUEST_LIMIT)));
+        // The search for a response visits all resources, so it is skipped after a change that only waits for a pass.
+        let mut may_respond = true;
         loop {
-            if let Some(message) = lock(&self.state).delta.next().map(Response::encode) {
+            while self.pace.due_at().is_some_and(|at| at <= Instant::now()) {
+                self.configure().await?;
+                self.handle_requests()?;
+                may_respond = true;
+            }
+            if std::mem::replace(&mut may_respond, true)
+                && let Some(message) = lock(&self.state).delta.next().map(Response::encode)
+            {
                 self.xds.responses.add(1);
                 return Ok(message);
             }
             deadline.take_if(|_| self.identity.is_some());
+            let may_read = self.is_accepted
+                || self.identity.is_none()
+                || self.decoder.waiting_bytes() < UNCHECKED_BYTES_MAX;
             tokio::select! {
                 biased;
                 () = &mut self.stopped => return Err(Status::unavailable("the agent stops")),
@@ -119,13 +151,14 @@ impl Stream {
                 reason = or_never(self.presence.as_ref().map(OpenStream::must_move)) => {
                     return Err(Status::resource_exhausted(reason));
                 }
-                reading = self.inputs.changed() => self.apply_changes(reading)?,
+                reading = self.inputs.changed() => may_respond = self.apply_changes(reading),
                 _ = or_never(self.local_changes.as_mut().map(watch::Receiver::changed)) => {
                     if self.read_registration() {
-                        self.configure()?;
+                        self.pace.request_now(Instant::now());
                     }
                 }
-                frame = self.requests.frame() => self.receive(frame)?,
+                frame = self.requests.frame(), if may_read => self.receive(frame)?,
+                () = or_never(self.pace.due_at().map(|at| Box::pin(sleep_until(at)))) => {}
                 () = or_never(deadline.as_mut()) => {
                     return Err(Status::deadline_exceeded("the proxy has sent no xDS request"));
                 }
@@ -138,14 +171,23 @@ impl Stream {
             return Err(Status::ok(""));
         };
         self.decoder.push(&data);
-        while let Some(request) = self.decoder.next()? {
-            if self.identity.is_none() {
-                self.start(&request)?;
-            }
+        if self.identity.is_none()
+            && let Some(identity) = self.decoder.identity()?
+        {
+            self.start(identity);
+        }
+        self.handle_requests()
+    }
+
+    /// Handles the requests that have arrived, once the token is accepted.
+    fn handle_requests(&mut self) -> Result<(), Status> {
+        while self.is_accepted
+            && let Some(request) = self.decoder.next()?
+        {
             let rejection = lock(&self.state).delta.receive(request)?;
             let reasons = rejection.as_ref().map(|_| lock(&self.state).delta.listener_rejections());
             if reasons.is_some_and(|reasons| self.log.reject(reasons)) {
-                self.configure()?;
+                self.pace.request_now(Instant::now());
             }
             if let Some((Rejection { kind, name, reason }, identity)) = rejection.zip(self.identity.as_ref())
             {
@@ -157,9 +199,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Finds out from the first request which proxy this is.
-    fn start(&mut self, request: &Request) -> Result<(), Status> {
-        let identity = Identity::decode(request.node.clone())?;
+    /// Starts to follow the proxy that the first request names.
+    fn start(&mut self, identity: Identity) {
         if identity.node.is_empty()
             || identity.node.eq_ignore_ascii_case(&self.xds.cluster.identity().node_name)
         {
@@ -170,7 +211,7 @@ impl Stream {
         lock(&self.state).identity = identity.clone();
         self.identity = Some(identity);
         self.read_registration();
-        self.configure()
+        self.pace.request_now(Instant::now());
     }
 
     /// Reads the registration on this agent. Returns whether it has changed.
@@ -180,32 +221,51 @@ impl Stream {
         std::mem::replace(&mut self.local, local) != self.local
     }
 
-    /// Applies this change and those that have already followed it.
-    fn apply_changes(&mut self, first: Reading) -> Result<(), Status> {
-        let (mut next, mut is_outdated) = (Some(first), false);
+    /// Applies this change and those that have already followed it, or requests a pass for them. Returns whether a
+    /// resource was replaced.
+    fn apply_changes(&mut self, first: Reading) -> bool {
+        let (mut next, mut is_replaced) = (Some(first), false);
         while let Some(reading) = next {
             match self.endpoints.get(&reading.subject).filter(|_| reading.snapshot.is_some()) {
                 Some(names) => {
                     let mut state = lock(&self.state);
                     names.iter().for_each(|name| state.delta.replace(self.xds.endpoints(name, &reading)));
+                    is_replaced = true;
                 }
-                None => is_outdated = true,
+                None if matches!(reading.subject.kind, Kind::Roots | Kind::Leaf | Kind::Proxy) => {
+                    self.pace.request_now(Instant::now());
+                }
+                None => self.pace.request_after_pause(),
             }
-            next = is_outdated.then(|| self.inputs.changed().now_or_never()).flatten();
+            next = self.pace.due_at().and_then(|_| self.inputs.changed().now_or_never());
         }
-        if is_outdated { self.configure() } else { Ok(()) }
+        is_replaced
     }
 
-    /// Computes the whole configuration again.
-    fn configure(&mut self) -> Result<(), Status> {
-        let Some(identity) = &self.identity else { return Ok(()) };
-        let mut gathering = Gathering::new(&self.xds, &mut self.inputs);
-        let (result, proxy) = (gathering.run(identity, self.local.as_ref(), &mut self.log), gathering.proxy);
-        self.inputs.remove_unused();
+    /// Computes the whole configuration again. A large one is computed as long work.
+    async fn configure(&mut self) -> Result<(), Status> {
+        if !self.run_pass(false)? {
+            // Boxed, because few streams need it.
+            Box::pin(LARGE_CONFIGURATIONS.run(|| self.run_pass(true))).await?;
+        }
+        Ok(())
+    }
+
+    /// Computes the whole configuration. Returns `false` if that takes long, unless `may_take_long` is true.
+    fn run_pass(&mut self, may_take_long: bool) -> Result<bool, Status> {
+        let (Some(identity), start) = (&self.identity, Instant::now()) else { return Ok(true) };
+        let available = may_take_long.then(|| lock(&self.xds.costs).available(self.token_digest, self.cost));
+        let mut gathering = Gathering::new(&self.xds, &mut self.inputs, available.map(ChainBudget::new));
+        let result = gathering.run(identity, self.local.as_ref(), &mut self.log);
+        let (cost, proxy) = (available.map_or(0, |all| all - gathering.budget.left()), gathering.proxy);
         let mut state = lock(&self.state);
         match result {
+            Err(Obstacle::TakesLong) => return Ok(false),
             Ok(gathered) => {
                 state.delta.configure(gathered.config);
+                if cost != self.cost {
+                    lock(&self.xds.costs).set(self.token_digest, &mut self.cost, cost);
+                }
                 (self.endpoints, state.warnings, state.obstacle) =
                     (gathered.endpoints, gathered.warnings, None);
             }
@@ -219,6 +279,9 @@ impl Stream {
                 return Err(status);
             }
         }
+        self.inputs.remove_unused();
+        self.pace.record_pass(start, Instant::now());
+        self.is_accepted |= proxy.is_some();
         if state.proxy != proxy {
             let open = |Authorized { node, id, .. }: &Authorized| {
                 Some(self.xds.cluster.server()?.proxy_streams().open(node.as_ref()?, id))
@@ -227,13 +290,14 @@ impl Stream {
             drop(state);
             lock(&self.xds.registry).set_refusal(identity, None);
         }
-        Ok(())
+        Ok(true)
     }
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
         lock(&self.xds.registry).remove(self.key);
+        lock(&self.xds.costs).set(self.token_digest, &mut self.cost, 0);
     }
 }
 

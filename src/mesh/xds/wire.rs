@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use envoy_types::pb::{
     envoy::{
-        config::core::v3::{Node, node::UserAgentVersionType},
+        config::core::v3::BuildVersion,
         service::discovery::v3::{self as discovery, DeltaDiscoveryResponse},
     },
-    google::protobuf::{Any, value::Kind},
+    google::protobuf::{Any, Struct, value::Kind},
 };
 use prost::Message;
 use ring::digest::{SHA256, digest};
@@ -21,13 +21,11 @@ use lictor_catalog::Text;
 #[derive(Default)]
 pub(super) struct Decoder {
     buffer: BytesMut,
-    /// Whether the first request is decoded. Envoy repeats its node of 50 kB in all others, where it is dropped.
-    has_node: bool,
     /// Number of bytes of a dropped node that have not arrived yet.
     skipped_bytes: usize,
 }
 
-/// Envoy's `DeltaDiscoveryRequest`. The node stays encoded, because only that of the first request is needed.
+/// Envoy's `DeltaDiscoveryRequest`. The decoder drops a node at its start.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Request {
     #[prost(bytes = "bytes", tag = "1")]
@@ -46,6 +44,24 @@ pub(super) struct Request {
     pub nonce: String,
     #[prost(message, optional, tag = "7")]
     pub error: Option<ErrorDetail>,
+}
+
+/// The only field of a request that is decoded before the token is accepted.
+#[derive(Clone, PartialEq, Message)]
+struct Head {
+    #[prost(bytes = "bytes", tag = "1")]
+    node: Bytes,
+}
+
+/// The needed fields of Envoy's `Node`. Its decoded extensions would need up to 100 times their size.
+#[derive(Clone, PartialEq, Message)]
+struct Node {
+    #[prost(string, tag = "1")]
+    id: String,
+    #[prost(message, optional, tag = "3")]
+    metadata: Option<Struct>,
+    #[prost(message, optional, tag = "8")]
+    build: Option<BuildVersion>,
 }
 
 /// The reason why Envoy rejects a response.
@@ -93,21 +109,64 @@ const PREFIX_BYTES: usize = 5;
 const NODE_KEY: u8 = 0x0a;
 /// Maximum size of a request. A larger one ends the stream.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
+/// Maximum size of the node in the first request, which is read before the token is checked. A larger one ends the stream.
+const NODE_BYTES_MAX: usize = 256 << 10;
 /// Maximum length of the ID and the node of a proxy. A longer one ends the stream.
 const NAME_BYTES_MAX: usize = 256;
 /// The oldest version of Envoy that understands the resources.
 const OLDEST_ENVOY: (u32, u32) = (1, 23);
 
 impl Decoder {
-    /// Adds bytes of the body. Call [`Decoder::next`] until it returns `None` before the next ones.
+    /// Adds bytes of the body. The caller limits [`Decoder::waiting_bytes`].
     pub fn push(&mut self, bytes: &[u8]) {
         let skipped = self.skipped_bytes.min(bytes.len());
         self.skipped_bytes -= skipped;
         self.buffer.extend_from_slice(&bytes[skipped..]);
     }
 
+    /// Returns the number of bytes that are not decoded yet.
+    pub fn waiting_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
+    /// Returns the proxy in the first request, or `None` if its node is not complete yet. The rest of the request is not
+    /// needed for that, and [`Decoder::next`] returns it.
+    pub fn identity(&mut self) -> Result<Option<Identity>, Status> {
+        let Some(length) = self.length()? else { return Ok(None) };
+        let arrived = &self.buffer[PREFIX_BYTES..];
+        let Some(head) = arrived.get(..node_bytes(arrived, length).unwrap_or(length)) else {
+            let text = format!("the first xDS request has no complete node within {NODE_BYTES_MAX} bytes");
+            return if arrived.len() > NODE_BYTES_MAX {
+                Err(Status::resource_exhausted(text))
+            } else {
+                Ok(None)
+            };
+        };
+        let identity = Identity::decode(Head::decode(head).map_err(invalid_request)?.node)?;
+        self.drop_node(length);
+        // The copy frees the memory of the node.
+        self.buffer = BytesMut::from(&self.buffer[..]);
+        Ok(Some(identity))
+    }
+
     /// Returns the next request, or `None` if it is not complete yet.
     pub fn next(&mut self) -> Result<Option<Request>, Status> {
+        let Some(length) = self.length()? else { return Ok(None) };
+        let length = self.drop_node(length);
+        if self.buffer.len() < PREFIX_BYTES + length {
+            return Ok(None);
+        }
+        self.buffer.advance(PREFIX_BYTES);
+        let message = self.buffer.split_to(length).freeze();
+        if self.buffer.is_empty() {
+            // An idle stream keeps no buffer.
+            self.buffer = BytesMut::new();
+        }
+        Request::decode(message).map(Some).map_err(invalid_request)
+    }
+
+    /// Returns the length of the next message, or `None` if it has not arrived yet.
+    fn length(&self) -> Result<Option<usize>, Status> {
         let Some(&[is_compressed, a, b, c, d]) = self.buffer.first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         if is_compressed != 0 {
@@ -117,29 +176,15 @@ impl Decoder {
             let text = format!("an xDS request has {length} bytes; at most {REQUEST_BYTES_MAX} are allowed");
             return Err(Status::resource_exhausted(text));
         }
-        let length = if self.has_node { self.drop_node(length) } else { length };
-        if self.buffer.len() < PREFIX_BYTES + length {
-            return Ok(None);
-        }
-        self.has_node = true;
-        self.buffer.advance(PREFIX_BYTES);
-        let message = self.buffer.split_to(length).freeze();
-        if self.buffer.is_empty() {
-            // An idle stream keeps no buffer.
-            self.buffer = BytesMut::new();
-        }
-        let invalid = |error| Status::invalid_argument(format!("expected a DeltaDiscoveryRequest: {error}"));
-        Request::decode(message).map(Some).map_err(invalid)
+        Ok(Some(length))
     }
 
-    /// Removes the node from the start of the next message, which has this length. Returns its new length.
+    /// Removes the node from the start of the next message, which has this length. Returns its new length. Envoy repeats
+    /// its node of 50 kB in each request.
     fn drop_node(&mut self, length: usize) -> usize {
         let arrived = &self.buffer[PREFIX_BYTES..];
-        let Some((&NODE_KEY, mut rest)) = arrived.split_first() else { return length };
-        let Ok(node_bytes) = prost::decode_length_delimiter(&mut rest) else { return length };
-        let field_bytes = node_bytes.saturating_add(arrived.len() - rest.len());
-        let Some(left) = length.checked_sub(field_bytes) else { return length };
-        let dropped = field_bytes.min(arrived.len());
+        let Some(field_bytes) = node_bytes(arrived, length) else { return length };
+        let (left, dropped) = (length - field_bytes, field_bytes.min(arrived.len()));
         self.skipped_bytes = field_bytes - dropped;
         self.buffer.advance(dropped);
         let mut prefix = &mut self.buffer[..PREFIX_BYTES];
@@ -151,10 +196,10 @@ impl Decoder {
 
 impl Identity {
     /// Decodes the node in the first request of a stream.
-    pub fn decode(node: Bytes) -> Result<Identity, Status> {
+    fn decode(node: Bytes) -> Result<Identity, Status> {
         let invalid =
             |error| Status::invalid_argument(format!("the node of an xDS request is invalid: {error}"));
-        let Node { id, metadata, user_agent_version_type, .. } = Node::decode(node).map_err(invalid)?;
+        let Node { id, metadata, build } = Node::decode(node).map_err(invalid)?;
         let node = match metadata.and_then(|mut metadata| metadata.fields.remove("node_name")?.kind) {
             Some(Kind::StringValue(name)) => name,
             _ => String::new(),
@@ -170,9 +215,7 @@ impl Identity {
             }
         }
         let mut version = String::new();
-        if let Some(UserAgentVersionType::UserAgentBuildVersion(build)) = user_agent_version_type
-            && let Some(number) = build.version
-        {
+        if let Some(number) = build.and_then(|build| build.version) {
             version = format!("{}.{}.{}", number.major_number, number.minor_number, number.patch);
             if (number.major_number, number.minor_number) < OLDEST_ENVOY {
                 let (major, minor) = OLDEST_ENVOY;
@@ -224,9 +267,23 @@ impl Response {
     }
 }
 
+/// Returns the size of the field with the node, if a message of this length starts with it.
+fn node_bytes(arrived: &[u8], length: usize) -> Option<usize> {
+    let mut rest = arrived.strip_prefix(&[NODE_KEY])?;
+    let value_bytes = prost::decode_length_delimiter(&mut rest).ok()?;
+    Some(value_bytes.saturating_add(arrived.len() - rest.len())).filter(|bytes| *bytes <= length)
+}
+
+fn invalid_request(error: prost::DecodeError) -> Status {
+    Status::invalid_argument(format!("expected a DeltaDiscoveryRequest: {error}"))
+}
+
 #[cfg(test)]
 mod tests {
-    use envoy_types::pb::envoy::{config::core::v3::BuildVersion, r#type::v3::SemanticVersion};
+    use envoy_types::pb::envoy::{
+        config::core::v3::{Node, node::UserAgentVersionType},
+        r#type::v3::SemanticVersion,
+    };
 
     use super::*;
 
@@ -246,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_node_is_kept_however_the_body_is_split() {
+    fn nodes_are_dropped_however_the_body_is_split() {
         let request = |node: usize, nonce: &str| Request {
             node: vec![NODE_KEY; node].into(),
             nonce: nonce.into(),
@@ -264,12 +321,37 @@ mod tests {
                 decoder.push(piece);
                 found.extend(std::iter::from_fn(|| decoder.next().unwrap()));
             }
-            assert_eq!(
-                found,
-                [request(200, "1"), request(0, "2"), request(0, ""), request(0, "4")],
-                "{size}"
-            );
+            assert_eq!(found, [request(0, "1"), request(0, "2"), request(0, ""), request(0, "4")], "{size}");
         }
+    }
+
+    #[test]
+    fn proxy_is_known_after_a_limited_part_of_the_first_request() {
+        // Returns the ID or the error, and the number of pieces of 16 KiB that were needed.
+        let start = |node_bytes: usize, is_node_first: bool, rest_bytes: usize| {
+            let node = Node { id: "web".into(), cluster: "a".repeat(node_bytes), ..Node::default() };
+            let node = Request { node: node.encode_to_vec().into(), ..Request::default() }.encode_to_vec();
+            let rest = Request { nonce: "a".repeat(rest_bytes), ..Request::default() }.encode_to_vec();
+            let message = if is_node_first { [node, rest] } else { [rest, node] }.concat();
+            let body = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+            let (mut decoder, mut pieces) = (Decoder::default(), body.chunks(16 << 10).zip(1..));
+            let (found, count) = pieces
+                .find_map(|(piece, count)| {
+                    decoder.push(piece);
+                    Some((decoder.identity().transpose()?, count))
+                })
+                .unwrap();
+            if found.is_ok() {
+                assert!(decoder.buffer.capacity() <= 16 << 10);
+                pieces.for_each(|(piece, _)| decoder.push(piece));
+                assert_eq!(decoder.next().unwrap().unwrap().nonce.len(), rest_bytes);
+            }
+            (found.map(|identity| identity.id.to_string()).map_err(|status| status.code()), count)
+        };
+        assert_eq!(start(50_000, true, 1 << 20), (Ok("web".into()), 4));
+        assert_eq!(start(100, false, 100), (Ok("web".into()), 1));
+        assert_eq!(start(1 << 20, true, 0), (Err(tonic::Code::ResourceExhausted), 17));
+        assert_eq!(start(100, false, 1 << 20), (Err(tonic::Code::ResourceExhausted), 17));
     }
 
     #[test]
