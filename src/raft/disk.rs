@@ -10,7 +10,8 @@
 //!
 //! If the last transaction in either file is damaged, it looks like one that was never completed. To detect this,
 //! each transaction has a number, and the number of the last synced one is also in the file `log.note`. A
-//! log that is older than this number is rejected.
+//! log that is older than this number is rejected. So is a database that was not closed in order, if both other files are
+//! missing.
 
 mod writer;
 
@@ -34,7 +35,9 @@ use redb::{Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMeta
 use tokio::sync::{oneshot, watch};
 use uuid::Uuid;
 
-use self::writer::{COMMITTED, Callback, ID, LOG, META, NUMBER, PURGED, SALT, SyncedMarker, VOTE, Writer};
+use self::writer::{
+    COMMITTED, CONTINUED, Callback, ID, LOG, META, NUMBER, PURGED, SALT, SyncedMarker, VOTE, Writer,
+};
 pub use self::writer::{Job, Shared, Work};
 #[cfg(test)]
 use super::sim_disk;
@@ -116,11 +119,23 @@ impl Disk {
             .set_check_integrity_on_open(true)
             .create_with_backend(backend);
         let database = Arc::new(database.map_err(|error| redb_error(&path, error))?);
+        let wal_path = path.with_extension("wal");
+        let has_wal = wal_backend.len().map_err(|error| DiskError::Io(wal_path.clone(), error))? > 0;
+        let was_continued = prepare(&database, has_wal).map_err(|error| redb_error(&path, error))?;
         let (mut state, mut number, salt) = read_state(&database, &path)?;
         let (marker, synced_number) = SyncedMarker::open(folder)?;
-        let wal_path = path.with_extension("wal");
+        if was_continued && !has_wal && synced_number == 0 {
+            let fault = "its server was not stopped in order, so its last writes are in log.wal, which is missing or empty";
+            return Err(DiskError::Damaged(Damage { path, fault: fault.into() }));
+        }
         let (wal, ahead) = Wal::open(Box::new(wal_backend), &wal_path, salt, &mut number, synced_number)?;
         state.add(&ahead).map_err(|fault| DiskError::Damaged(Damage { path: wal_path, fault }))?;
+        if !has_wal && wal.is_usable() {
+            // The database must not refer to a file that a power failure can remove.
+            let synced = File::open(folder).and_then(|folder| folder.sync_all());
+            synced.map_err(|error| DiskError::Io(folder.into(), error))?;
+            prepare(&database, true).map_err(|error| redb_error(&path, error))?;
+        }
         let ahead = Arc::new(Mutex::new(ahead));
         let (jobs, jobs_receiver) = sync_channel(JOBS_MAX);
         let (shared, syncs) = (Shared::new(state.last), Arc::default());
@@ -304,24 +319,36 @@ fn read(
     Ok(rows.into_iter().collect())
 }
 
+/// Creates what the database lacks. With `has_wal`, marks it as continued in the write-ahead file. Returns whether it had
+/// this mark before.
+fn prepare(database: &Database, has_wal: bool) -> Result<bool, redb::Error> {
+    let write = database.begin_write()?;
+    let was_continued = {
+        let (log, mut meta) = (write.open_table(LOG)?, write.open_table(META)?);
+        let is_new = log.is_empty()? && meta.is_empty()?;
+        if meta.get(ID)?.is_none() {
+            let id = if is_new { peer::random_id() } else { peer::FIRST_ID };
+            meta.insert(ID, id.to_le_bytes().as_slice())?;
+        }
+        if meta.get(SALT)?.is_none() {
+            meta.insert(SALT, &Uuid::new_v4().as_bytes()[8..])?;
+        }
+        let number = meta.get(NUMBER)?.map_or(vec![0; 8], |number| number.value().to_vec());
+        let was_continued = meta.get(CONTINUED)?.is_some_and(|mark| mark.value() == number);
+        if has_wal {
+            meta.insert(CONTINUED, number.as_slice())?;
+        }
+        was_continued
+    };
+    write.commit()?;
+    Ok(was_continued)
+}
+
 /// Reads the whole file and verifies each entry. Also returns the number of the last transaction, and the salt of the
 /// write-ahead file.
 fn read_state(database: &Database, path: &Path) -> Result<(StoredState, u64, u64), DiskError> {
     let damaged = |fault: String| DiskError::Damaged(Damage { path: path.into(), fault });
     let tables = || -> Result<_, redb::Error> {
-        let write = database.begin_write()?;
-        {
-            let (log, mut meta) = (write.open_table(LOG)?, write.open_table(META)?);
-            let is_new = log.is_empty()? && meta.is_empty()?;
-            if meta.get(ID)?.is_none() {
-                let id = if is_new { peer::random_id() } else { peer::FIRST_ID };
-                meta.insert(ID, id.to_le_bytes().as_slice())?;
-            }
-            if meta.get(SALT)?.is_none() {
-                meta.insert(SALT, &Uuid::new_v4().as_bytes()[8..])?;
-            }
-        }
-        write.commit()?;
         let read = database.begin_read()?;
         Ok((read.open_table(LOG)?, read.open_table(META)?))
     };

@@ -115,9 +115,9 @@ impl Wal {
         Ok(true)
     }
 
-    /// Returns whether the database has all transactions.
-    pub(super) fn is_empty(&self) -> bool {
-        self.end == 0
+    /// Returns whether the file has space for transactions. It has none if the disk was full at the start.
+    pub(super) fn is_usable(&self) -> bool {
+        self.capacity > 0
     }
 
     /// Uses the file again from its start, because the database now has all transactions.

@@ -90,6 +90,9 @@ pub(super) const COMMITTED: &str = "committed";
 pub(super) const PURGED: &str = "purged";
 /// Key under which the number of the last transaction is stored.
 pub(super) const NUMBER: &str = "number";
+/// Key that says that the write-ahead file may have later transactions. An orderly stop removes it. Its value is a copy of
+/// [`NUMBER`], so that it has no effect after a version that does not know it has written a transaction.
+pub(super) const CONTINUED: &str = "continued";
 
 impl Writer {
     /// Writes jobs until all senders are dropped or a write fails.
@@ -104,15 +107,13 @@ impl Writer {
             }
         }
         // Versions without a write-ahead file can open the log after this.
-        if (!self.wal.is_empty() || lock(&self.shared.committed).is_some())
-            && let Err(error) = self.write(&[], false)
-        {
+        if let Err(error) = self.write(&[], false) {
             tracing::warn!(%error, "could not complete log.redb; no write is lost, because the next start reads log.wal");
         }
     }
 
     /// Writes all jobs in one transaction and syncs it. Then writes the number of the transaction to the file
-    /// `log.note`.
+    /// `log.note`. `may_use_wal` is false for the last transaction before a stop.
     fn write(&mut self, jobs: &[Job], may_use_wal: bool) -> Result<(), String> {
         let (number, committed) = (self.number + 1, self.shared.take_committed().map(Bytes::from));
         #[expect(clippy::disallowed_methods, reason = "the duration is only a metric")]
@@ -120,7 +121,8 @@ impl Writer {
         let is_ahead = may_use_wal
             && self.write_ahead(jobs, committed.clone(), number).map_err(|error| error.to_string())?;
         if !is_ahead {
-            self.commit(jobs, committed, number).map_err(|error| error.to_string())?;
+            let is_continued = may_use_wal && self.wal.is_usable();
+            self.commit(jobs, committed, number, is_continued).map_err(|error| error.to_string())?;
             *lock(&self.ahead) = Update::default();
             self.wal.restart();
         }
@@ -162,7 +164,13 @@ impl Writer {
     }
 
     /// Writes and syncs one transaction in the database. It includes all that only the write-ahead file has.
-    fn commit(&self, jobs: &[Job], committed: Option<Bytes>, number: u64) -> Result<(), redb::Error> {
+    fn commit(
+        &self,
+        jobs: &[Job],
+        committed: Option<Bytes>,
+        number: u64,
+        is_continued: bool,
+    ) -> Result<(), redb::Error> {
         let ahead = lock(&self.ahead).clone();
         let mut write = self.database.begin_write()?;
         write.set_durability(Durability::Immediate)?;
@@ -194,6 +202,11 @@ impl Writer {
                 meta.insert(COMMITTED, &*bytes)?;
             }
             meta.insert(NUMBER, number.to_le_bytes().as_slice())?;
+            if is_continued {
+                meta.insert(CONTINUED, number.to_le_bytes().as_slice())?;
+            } else {
+                meta.remove(CONTINUED)?;
+            }
         }
         write.commit()?;
         Ok(())

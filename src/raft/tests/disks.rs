@@ -405,7 +405,7 @@ async fn database_is_complete_after_an_orderly_stop() {
     let raft = lead(settings(folder.path())).await;
     raft.propose(register_with_check("ash", 80)).await.unwrap().unwrap();
     raft.stop().await;
-    fs::remove_file(folder.path().join("log.wal")).unwrap();
+    ["log.wal", "log.note"].iter().for_each(|name| fs::remove_file(folder.path().join(name)).unwrap());
     let raft = lead(settings(folder.path())).await;
     assert!(raft.catalog().node("ash").is_some());
     raft.stop().await;

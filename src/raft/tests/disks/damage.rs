@@ -60,6 +60,30 @@ async fn each_damaged_record_of_the_write_ahead_file_is_detected() {
     raft.stop().await;
 }
 
+/// The copies are those of a running server, in its first run and after a restart.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn database_without_the_other_files_is_rejected_after_a_crash() {
+    let folder = TempDir::new().unwrap();
+    for node in ["ash", "birch"] {
+        let (raft, copy) = (lead(settings(folder.path())).await, TempDir::new().unwrap());
+        raft.propose(register_with_check(node, 80)).await.unwrap().unwrap();
+        fs::copy(folder.path().join("log.redb"), copy.path().join("log.redb")).unwrap();
+        let wal = fs::read(folder.path().join("log.wal")).unwrap();
+        raft.stop().await;
+        for attempt in 0..2 {
+            let text = open(settings(copy.path())).await.err().expect("confirmed writes are missing");
+            assert!(
+                text.contains("log.redb is damaged: its server was not stopped in order"),
+                "{attempt}: {text}"
+            );
+        }
+        fs::write(copy.path().join("log.wal"), wal).unwrap();
+        let raft = lead(settings(copy.path())).await;
+        assert!(raft.catalog().node(node).is_some());
+        raft.stop().await;
+    }
+}
+
 /// If the last transaction is lost, both files look complete. The transaction number in
 /// `log.note` detects the loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
