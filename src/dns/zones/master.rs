@@ -12,6 +12,8 @@ use crate::protocol::message::kind;
 
 /// Maximum number of records in a zone, including those of included files.
 pub const RECORDS_MAX: usize = 500_000;
+/// Maximum size of the records of a zone, with each name complete. It limits what a long `$ORIGIN` adds to short lines.
+const RECORD_BYTES_MAX: usize = 128 << 20;
 /// Maximum depth of nested `$INCLUDE` entries.
 const DEPTH_MAX: usize = 8;
 /// Maximum number of `$INCLUDE` entries that are followed for a zone.
@@ -82,6 +84,7 @@ pub fn parse(file: Arc<str>, text: &[u8], origin: Option<Vec<u8>>, open: Open) -
         last_secs: None,
         includes: 0,
         generated_bytes: 0,
+        record_bytes: 0,
         is_over_limit: false,
         read: Records { file: file.clone(), ..Records::default() },
     };
@@ -132,6 +135,8 @@ struct Parser<'a> {
     includes: usize,
     /// Size of the text that `$GENERATE` has produced so far.
     generated_bytes: u64,
+    /// Size of the owners and data of all records so far.
+    record_bytes: usize,
     /// Whether the zone is too large, so that the rest is not read.
     is_over_limit: bool,
     read: Records,
@@ -232,7 +237,15 @@ impl Parser<'_> {
         if self.generated_bytes > BYTES_MAX {
             return self.over_limit(at, format!("$GENERATE produces more than {BYTES_MAX} bytes in a zone"));
         }
-        for counter in range.values() {
+        let bytes_before = self.record_bytes;
+        for (done, counter) in range.values().enumerate() {
+            if done == 1 {
+                // The other records have about the size of the first.
+                self.check_record_bytes(
+                    (self.record_bytes - bytes_before).saturating_mul(range.count() - 1),
+                    at,
+                )?;
+            }
             let name = Token { raw: &owners.text(counter), quoted: false, at: owner.at };
             let name = text::name(&name, self.origin.as_deref())?;
             let text = datas.text(counter);
@@ -242,6 +255,17 @@ impl Parser<'_> {
             self.add_record(name, &Head { data: &words, ..head }, (file.clone(), at), end)?;
         }
         Ok(())
+    }
+
+    /// Returns an error if the records so far and further ones with this size exceed the limit.
+    fn check_record_bytes(&mut self, further_bytes: usize, at: Position) -> Result<(), SyntaxError> {
+        if self.record_bytes.saturating_add(further_bytes) <= RECORD_BYTES_MAX {
+            return Ok(());
+        }
+        self.over_limit(
+            at,
+            format!("the names and data of the records have more than {RECORD_BYTES_MAX} bytes in a zone"),
+        )
     }
 
     fn over_limit(&mut self, at: Position, text: String) -> Result<(), SyntaxError> {
@@ -309,6 +333,8 @@ impl Parser<'_> {
         if self.read.records.len() == RECORDS_MAX {
             return self.over_limit(location.1, format!("more than {RECORDS_MAX} records in a zone"));
         }
+        self.record_bytes += owner.len() + data.wire.len();
+        self.check_record_bytes(0, location.1)?;
         self.read.records.push(Record { owner, kind, ttl_secs, data, location: self.read.locations.len() });
         self.read.locations.push(location);
         Ok(())

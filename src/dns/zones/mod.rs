@@ -4,6 +4,7 @@
 //! file ─lex─> tokens ─master, rdata─> records ─zone─> Zone ─answer─> response
 //! ```
 
+mod ancestors;
 mod answer;
 mod builtin;
 mod display;

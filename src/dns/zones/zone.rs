@@ -1,9 +1,14 @@
 //! A zone in memory. Its rules (RFC 1034 §4.2, RFC 2181 §10) are checked when it is built, so that a `Zone`
 //! is always valid.
 
+use std::cell::LazyCell;
+
 use ahash::{AHashMap, AHashSet};
 
-use super::rdata::{self, Rdata};
+use super::{
+    ancestors::Ancestors,
+    rdata::{self, Rdata},
+};
 use crate::{
     protocol::{NAME_BYTES_MAX, message::kind},
     respond::Name,
@@ -21,21 +26,26 @@ pub struct Zone {
     pub records: usize,
     pub serial: u32,
     labels: usize,
-    /// All names of the zone. Keys are the labels to the left of the zone's name, in wire form and lower
+    /// The names of the zone that have records. Keys are the labels to the left of the zone's name, in wire form and lower
     /// case.
     nodes: AHashMap<Box<[u8]>, Node>,
+    ancestors: Ancestors,
     /// SOA record of negative responses (RFC 2308 §3).
     pub negative: RecordSet,
 }
 
 /// Records of a name. A name without records exists because there are names below it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Node {
     pub sets: Vec<RecordSet>,
     /// The name is in a delegated zone or below a DNAME. Its records are used only as addresses of name
     /// servers.
     pub hidden: bool,
+    /// Location of the first record.
+    location: usize,
 }
+
+static WITHOUT_RECORDS: Node = Node { sets: Vec::new(), hidden: false, location: 0 };
 
 /// Records with the same name and type.
 #[derive(Clone, Debug)]
@@ -102,9 +112,7 @@ impl Zone {
         let serial = soa_number(&soa.data, 0);
         let negative_secs = soa.ttl_secs.min(soa_number(&soa.data, 4));
         let mut count = 0;
-        let (mut nodes, mut locations) = (AHashMap::<Box<[u8]>, Node>::new(), AHashMap::new());
-        let mut seen = AHashSet::new();
-        nodes.insert([].into(), Node::default());
+        let (mut nodes, mut seen) = (AHashMap::<Box<[u8]>, Node>::new(), AHashSet::new());
         for record in records {
             let Some(key) = key_in(&record.owner, &name) else {
                 let (owner, zone) = (display_name(&record.owner), display_name(&name));
@@ -120,21 +128,22 @@ impl Zone {
                     continue;
                 }
                 count += 1;
-                locations.entry(key.clone()).or_insert(record.location);
-                nodes.entry(key).or_default().add(record.kind, record.ttl_secs, data);
+                let new = || Node { sets: Vec::with_capacity(1), hidden: false, location: record.location };
+                nodes.entry(key).or_insert_with(new).add(record.kind, record.ttl_secs, data);
             }
         }
+        drop(seen);
         let mut zone = Zone {
             labels: labels(&name).count(),
             records: count,
             serial,
             negative: RecordSet { kind: kind::SOA, ttl_secs: negative_secs, data: vec![] },
+            ancestors: Ancestors::new(nodes.keys().map(|key| &**key)),
             nodes,
             name: name.into(),
         };
-        zone.add_parents();
         zone.hide_names_below_cuts();
-        let location_of = |key: &[u8]| locations.get(key).copied().unwrap_or(soa_location);
+        let location_of = |key: &[u8]| zone.nodes.get(key).map_or(soa_location, |node| node.location);
         zone.check(
             |key, text| errors.push((location_of(key), text)),
             |key, text| warnings.push((location_of(key), text)),
@@ -156,10 +165,12 @@ impl Zone {
     /// Searches a name that is in this zone (RFC 1034 §4.3.2, RFC 4592 §3.3.1, RFC 6672 §3.2).
     pub fn find(&self, name: &Name, qtype: u16) -> Found<'_> {
         let depth = self.depth_of(name);
-        let mut above = None;
+        let (mut above, shared_bytes) =
+            (None, LazyCell::new(|| self.ancestors.shared_bytes(name.between(0, depth))));
         for label in (0..=depth).rev() {
             let key = name.between(label, depth);
-            let Some(node) = self.nodes.get(key) else {
+            let empty = || (key.len() <= *shared_bytes).then_some(&WITHOUT_RECORDS);
+            let Some(node) = self.nodes.get(key).or_else(empty) else {
                 return above.map_or(Found::NoSuchName, |encloser| self.wildcard(encloser));
             };
             if label < depth
@@ -197,33 +208,25 @@ impl Zone {
         let mut key = [0; NAME_BYTES_MAX + 2];
         key[..2].copy_from_slice(b"\x01*");
         key[2..2 + encloser.len()].copy_from_slice(encloser);
-        self.nodes.get(&key[..2 + encloser.len()]).map_or(Found::NoSuchName, Found::Name)
-    }
-
-    /// Adds the names that exist only because there are names below them.
-    fn add_parents(&mut self) {
-        let mut missing: Vec<Box<[u8]>> = Vec::new();
-        for key in self.nodes.keys() {
-            let above = parents(key).map(|at| &key[at..]);
-            missing.extend(above.take_while(|key| !self.nodes.contains_key(*key)).map(Box::from));
-        }
-        for key in missing {
-            self.nodes.entry(key).or_default();
-        }
+        let key = &key[..2 + encloser.len()];
+        let empty = || (key.len() <= self.ancestors.shared_bytes(key)).then_some(&WITHOUT_RECORDS);
+        self.nodes.get(key).or_else(empty).map_or(Found::NoSuchName, Found::Name)
     }
 
     fn hide_names_below_cuts(&mut self) {
-        let hidden: Vec<Box<[u8]>> = self.nodes.keys().filter(|key| self.is_hidden(key)).cloned().collect();
-        for key in hidden {
-            if let Some(node) = self.nodes.get_mut(&key) {
-                node.hidden = true;
-            }
+        let owners = |kind| -> AHashSet<Box<[u8]>> {
+            self.nodes
+                .iter()
+                .filter(|(_, node)| node.set(kind).is_some())
+                .map(|(key, _)| key.clone())
+                .collect()
+        };
+        let (mut cuts, dnames) = (owners(kind::NS), owners(DNAME));
+        cuts.remove(&[][..]);
+        for (key, node) in &mut self.nodes {
+            let hides = |parent: &[u8]| cuts.contains(parent) || dnames.contains(parent);
+            node.hidden = cuts.contains(key) || parents(key).any(|at| hides(&key[at..]));
         }
-    }
-
-    fn is_hidden(&self, key: &[u8]) -> bool {
-        let is_cut = |at: usize| at < key.len() && self.set(&key[at..], kind::NS).is_some();
-        is_cut(0) || parents(key).any(|at| is_cut(at) || self.set(&key[at..], DNAME).is_some())
     }
 
     fn set(&self, key: &[u8], kind: u16) -> Option<&RecordSet> {
@@ -244,8 +247,7 @@ impl Zone {
                 let type_name = rdata::type_name(other.kind);
                 error(key, format!("{} has a CNAME and {type_name}; expected the CNAME alone", owner()));
             }
-            let below_dname = parents(key).any(|at| self.set(&key[at..], DNAME).is_some());
-            if below_dname && !node.sets.is_empty() {
+            if node.hidden && parents(key).any(|at| self.set(&key[at..], DNAME).is_some()) {
                 warn(key, format!("{} is below a DNAME, which hides its records", owner()));
             }
         }
