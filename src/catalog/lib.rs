@@ -413,9 +413,10 @@ impl Catalog {
             "each node name with dots must be in `dotted_node_names`"
         );
         let (mut instances, mut residents, mut mesh_instances) = (0, 0, 0);
-        let mut is_indexed = |entry: Option<AddressEntry>| {
-            residents += usize::from(entry.is_some());
-            entry.is_none_or(|own| self.residents.get_prev(&own).is_some_and(|found| found.is_same(&own)))
+        let mut is_indexed = |entries: index::address_index::AddressEntries| {
+            let mut entries = entries.iter().flatten();
+            residents += entries.clone().count();
+            entries.all(|own| self.residents.get_prev(own).is_some_and(|found| found.is_same(own)))
         };
         for node_entry in self.nodes() {
             let name = &node_entry.node.name;

@@ -7,8 +7,11 @@ use std::sync::Arc;
 
 use crate::{
     Access, Catalog, Changes, Check, Instance, Key, Mismatch, Node, NodeEntry, RowKey, Service, ServiceEntry,
-    Table, Text, Topic, copies::replica::differ_in_replicas, fold, fold_key,
-    index::address_index::AddressEntry, model::intern::alike,
+    Table, Text, Topic,
+    copies::replica::differ_in_replicas,
+    fold, fold_key,
+    index::address_index::{AddressEntries, AddressEntry},
+    model::intern::alike,
 };
 
 pub(crate) struct Write<'a> {
@@ -70,7 +73,10 @@ impl<'a> Write<'a> {
         self.catalog.words.node(&mut node, &similar);
         self.update_node_id(key, former.as_ref().and_then(|former| former.id), node.id);
         let node = Arc::new(node);
-        self.update_address(former.as_ref().and_then(AddressEntry::node), AddressEntry::node(&node));
+        self.update_address(
+            former.as_ref().map(AddressEntry::node).unwrap_or_default(),
+            AddressEntry::node(&node),
+        );
         match self.catalog.nodes.get_mut(key) {
             Some(node_entry) => Arc::make_mut(node_entry).node = node,
             None => self.insert_node(key, node),
@@ -198,7 +204,7 @@ impl<'a> Write<'a> {
         }
         self.remove_coordinates(node);
         self.update_node_id(node, node_entry.node.id, None);
-        self.update_address(AddressEntry::node(&node_entry.node), None);
+        self.update_address(AddressEntry::node(&node_entry.node), AddressEntries::default());
         self.catalog.nodes.remove(node);
         self.catalog.remove_node_name(node);
         self.catalog.node_gone = self.index;
@@ -220,7 +226,7 @@ impl<'a> Write<'a> {
         }
         self.remove_instance(&instance);
         self.catalog.failing.replace_checks(&instance.checks, &[]);
-        self.update_address(AddressEntry::service(&instance), None);
+        self.update_address(AddressEntry::service(&instance), AddressEntries::default());
         self.update_mesh_services(Some(&instance), None);
         let entry = self.node_entry(node);
         entry.instances.remove(&*id);
@@ -282,7 +288,7 @@ impl<'a> Write<'a> {
         };
         if !former.as_ref().is_some_and(is_former) {
             self.catalog.http = Arc::default();
-            let former = former.and_then(|former| AddressEntry::service(&former));
+            let former = former.map(|former| AddressEntry::service(&former)).unwrap_or_default();
             self.update_address(former, AddressEntry::service(&instance));
         }
         if !self.catalog.services.contains_key(key) {
@@ -382,11 +388,11 @@ impl<'a> Write<'a> {
     }
 
     /// Updates the address index after a node or service was added, changed or removed.
-    fn update_address(&mut self, former: Option<AddressEntry>, current: Option<AddressEntry>) {
-        if let Some(former) = former.filter(|former| Some(former) != current.as_ref()) {
-            self.catalog.residents.remove(&former);
+    fn update_address(&mut self, former: AddressEntries, current: AddressEntries) {
+        for former in former.iter().filter(|former| !current.contains(former)).flatten() {
+            self.catalog.residents.remove(former);
         }
-        if let Some(current) = current {
+        for current in current.into_iter().flatten() {
             self.catalog.residents.insert(current);
         }
     }

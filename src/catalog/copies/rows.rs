@@ -393,7 +393,7 @@ impl Building {
         if let Some(id) = home.node.id {
             self.catalog.ids.insert(id, key.clone());
         }
-        self.catalog.residents.extend(AddressEntry::node(&home.node));
+        self.catalog.residents.extend(AddressEntry::node(&home.node).into_iter().flatten());
         self.catalog.add_node_name(key.clone());
         self.catalog.nodes.insert(key, Arc::new(home));
         Ok(())
@@ -414,7 +414,7 @@ impl Building {
             if home.instances.get_max().is_some_and(|(last, _)| *last >= key) {
                 return Err(Mismatch::Order(home.node.name.clone()));
             }
-            self.catalog.residents.extend(AddressEntry::service(&instance));
+            self.catalog.residents.extend(AddressEntry::service(&instance).into_iter().flatten());
             home.instances.insert(key, instance);
         }
         Ok(())

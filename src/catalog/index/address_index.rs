@@ -1,9 +1,10 @@
 //! Index of nodes and services by IP address, for reverse lookups.
 //!
-//! A service is listed only if its address differs from its node's. Addresses are compared as numbers, so the
-//! spelling does not matter. Host names are not indexed.
+//! It has the main addresses, and those with the tags `lan_ipv4` and `lan_ipv6`. A service is listed only if its address
+//! differs from its node's. Addresses are compared as numbers, so the spelling does not matter. Host names are not indexed.
 
 use std::{
+    array,
     cmp::Ordering,
     net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::Arc,
@@ -15,24 +16,32 @@ use crate::{
     model::record::{Node, Service},
 };
 
-/// A node or a service at an IP address. Entries are sorted by address. At one address, nodes come before
-/// services; both are then sorted by lower-cased node name and service ID.
+/// A node or a service at an IP address. Entries are sorted by address. At one address, main addresses come before
+/// tagged ones, and nodes before services; both are then sorted by lower-cased node name and service ID.
 #[derive(Clone)]
 pub struct AddressEntry {
     /// An IPv4 address is stored as an IPv4-mapped IPv6 address.
     address: Ipv6Addr,
+    is_tagged: bool,
     /// The node, and the service if the entry is for a service. `None` in the lower bound of a range: it
     /// sorts before all entries with that address.
     owner: Option<(Arc<Node>, Option<Arc<Service>>)>,
 }
+
+/// The entries of one node or service: for its main address, and for each of [`TAGS`].
+pub type AddressEntries = [Option<AddressEntry>; 3];
+
+/// Tags of the addresses to which the name of a node or service resolves in its own datacenter.
+const TAGS: [&str; 2] = ["lan_ipv4", "lan_ipv6"];
 
 impl Catalog {
     /// Returns the nodes and services whose address is between `low` and `high`, both included, sorted by
     /// address.
     pub fn residents(&self, low: IpAddr, high: IpAddr) -> impl Iterator<Item = (&Node, Option<&Service>)> {
         let high = to_ipv6(high);
-        let range = self.residents.range(AddressEntry { address: to_ipv6(low), owner: None }..);
-        range
+        let start = AddressEntry { address: to_ipv6(low), is_tagged: false, owner: None };
+        self.residents
+            .range(start..)
             .take_while(move |entry| entry.address <= high)
             .filter_map(|entry| entry.owner.as_ref())
             .map(|(node, service)| (&**node, service.as_deref()))
@@ -40,19 +49,34 @@ impl Catalog {
 }
 
 impl AddressEntry {
-    pub(crate) fn node(node: &Arc<Node>) -> Option<Self> {
-        Some(AddressEntry { address: parse(&node.address)?, owner: Some((node.clone(), None)) })
+    pub(crate) fn node(node: &Arc<Node>) -> AddressEntries {
+        AddressEntry::all(texts_of(node), &[], node, None)
     }
 
-    /// Returns the entry of a service. Returns `None` if the service has its node's address, because the
-    /// entry of the node covers it.
-    pub(crate) fn service(instance: &Instance) -> Option<Self> {
+    /// Returns the entries of a service, without those that the entries of its node cover.
+    pub(crate) fn service(instance: &Instance) -> AddressEntries {
         let Instance { node, service, .. } = instance;
-        if service.address == node.address {
-            return None;
-        }
-        let address = parse(&service.address).filter(|own| parse(&node.address) != Some(*own))?;
-        Some(AddressEntry { address, owner: Some((node.clone(), Some(service.clone()))) })
+        let tagged = |tag| service.tagged_addresses.as_ref().and_then(|all| all.get(tag));
+        let [v4, v6] = TAGS.map(|tag| tagged(tag).map_or("", |tagged| &*tagged.address));
+        AddressEntry::all([&service.address, v4, v6], &[&node.address], node, Some(service))
+    }
+
+    /// Returns one entry for each different IP address in `texts` that is not in `covered`.
+    fn all(
+        texts: [&str; 3],
+        covered: &[&str],
+        node: &Arc<Node>,
+        service: Option<&Arc<Service>>,
+    ) -> AddressEntries {
+        array::from_fn(|at| {
+            let mut earlier = texts[..at].iter().chain(covered);
+            // Most addresses are empty or copies, and need not be parsed.
+            if texts[at].is_empty() || earlier.clone().any(|text| *text == texts[at]) {
+                return None;
+            }
+            let address = parse(texts[at]).filter(|own| earlier.all(|text| parse(text) != Some(*own)))?;
+            Some(AddressEntry { address, is_tagged: at > 0, owner: Some((node.clone(), service.cloned())) })
+        })
     }
 
     /// Returns whether both entries have the same address and point to the same records in memory.
@@ -71,12 +95,14 @@ impl Ord for AddressEntry {
             (Some(a), Some(b)) => fold_cmp(&a.id, &b.id),
             _ => Ordering::Equal,
         };
-        self.address.cmp(&other.address).then_with(|| match (&self.owner, &other.owner) {
-            (Some((node, service)), Some((other_node, other_service))) => (service.is_some())
-                .cmp(&other_service.is_some())
-                .then_with(|| fold_cmp(&node.name, &other_node.name))
-                .then_with(|| by_service(service, other_service)),
-            (owner, other_owner) => owner.is_some().cmp(&other_owner.is_some()),
+        (self.address, self.is_tagged).cmp(&(other.address, other.is_tagged)).then_with(|| {
+            match (&self.owner, &other.owner) {
+                (Some((node, service)), Some((other_node, other_service))) => (service.is_some())
+                    .cmp(&other_service.is_some())
+                    .then_with(|| fold_cmp(&node.name, &other_node.name))
+                    .then_with(|| by_service(service, other_service)),
+                (owner, other_owner) => owner.is_some().cmp(&other_owner.is_some()),
+            }
         })
     }
 }
@@ -104,6 +130,12 @@ pub fn registered_ip(text: &str) -> Option<IpAddr> {
         _ => text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text),
     };
     bare.parse().ok().or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip()))
+}
+
+/// Returns the main address of a node and its tagged ones, as they were registered.
+fn texts_of(node: &Node) -> [&str; 3] {
+    let tagged = |tag| node.tagged_addresses.as_ref().and_then(|all| all.get(tag)).map_or("", |text| &**text);
+    [&node.address, tagged(TAGS[0]), tagged(TAGS[1])]
 }
 
 fn parse(text: &str) -> Option<Ipv6Addr> {

@@ -506,6 +506,8 @@ impl Record {
         let found = address::of_instance(instance, &[], addresses);
         let target = match address::srv_target(instance, &[], addresses)? {
             SrvTarget::Node => None,
+            // The instance has an SRV record for each family.
+            SrvTarget::Address(_) if found.v4.is_some() && found.v6.is_some() => return None,
             SrvTarget::Address(ip) => Some(ip),
             SrvTarget::Host(_) => return None,
         };

@@ -137,6 +137,20 @@ pub fn srv_target(instance: &Instance, query_name: &[u8], kind: AddressKind) -> 
     }
 }
 
+/// Returns the target of a second SRV record, if `first` is the name of one address and the instance also has an address
+/// of the other family.
+pub fn second_target(
+    instance: &Instance,
+    first: &SrvTarget,
+    query_name: &[u8],
+    kind: AddressKind,
+) -> Option<SrvTarget> {
+    let SrvTarget::Address(first) = first else { return None };
+    let found = of_instance(instance, query_name, kind);
+    let other = if first.is_ipv4() { found.v6.map(IpAddr::V6) } else { found.v4.map(IpAddr::V4) };
+    other.map(SrvTarget::Address)
+}
+
 /// Returns whether the name of a node can be the target of an SRV record. Resolvers reject names with other characters,
 /// such as spaces.
 pub fn is_host_name(name: &str) -> bool {

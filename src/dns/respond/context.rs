@@ -197,9 +197,12 @@ impl AnswerContext<'_> {
                 target => target,
             };
             let Some(target) = target else { continue };
-            let node = (target == SrvTarget::Node).then_some(&*instance.node.name);
-            if seen.insert((node, target.clone(), address::port(&instance.service, self.addresses))) {
-                items.extend(self.srv(instance, target, ttl_secs));
+            let second = address::second_target(instance, &target, self.query_labels(), self.addresses);
+            for target in [target].into_iter().chain(second) {
+                let node = (target == SrvTarget::Node).then_some(&*instance.node.name);
+                if seen.insert((node, target.clone(), address::port(&instance.service, self.addresses))) {
+                    items.extend(self.srv(instance, target, ttl_secs));
+                }
             }
         }
         let mut answer = self.records_or_no_data(items);

@@ -26,8 +26,9 @@ use lictor_catalog::{
     ZoneVersion, fold,
 };
 
-/// Version of the rules in this file. Servers with different rules must not serve the same serial.
-pub const FORMAT: u32 = 1;
+/// Version of the rules in this file. A mark states the version by which all servers build its records. Version 1 has
+/// only one SRV record for an instance with addresses of both families.
+pub const FORMAT: u32 = 2;
 /// Maximum length of a name as text, without the final dot. Longer names are left out.
 const NAME_CHARS_MAX: usize = 253;
 /// Maximum size of the SRV or TXT records of one name, because a set must fit into one response. Further records are
@@ -69,7 +70,8 @@ pub struct ServiceSource {
 struct Endpoint<'a> {
     instance: &'a Instance,
     found: Addresses,
-    target: Option<SrvTarget>,
+    /// The targets of its SRV records.
+    targets: [Option<SrvTarget>; 2],
 }
 
 impl Settings {
@@ -282,17 +284,18 @@ impl Layout {
             // An instance whose address is this name has the addresses of its node.
             let is_loop = endpoint.found.host.as_ref().is_some_and(|host| host.eq_ignore_ascii_case(&wire));
             let on_node = is_loop.then(|| Endpoint::new(endpoint.instance, &wire));
-            let Endpoint { instance, found, target } = on_node.as_ref().unwrap_or(endpoint);
+            let Endpoint { instance, found, targets: own } = on_node.as_ref().unwrap_or(endpoint);
             for ip in ips(found).filter(|_| has_addresses) {
                 let set = &mut families[usize::from(ip.is_ipv6())];
                 if set.len() < records_max {
                     set.insert(ip);
                 }
             }
-            if targets.len() < records_max
-                && bytes < SET_BYTES_MAX
-                && let Some(target) = target.clone().and_then(|it| self.target(it, &instance.node, used))
-            {
+            for target in own.iter().flatten().take(if self.settings.format == 1 { 1 } else { 2 }) {
+                if targets.len() >= records_max || bytes >= SET_BYTES_MAX {
+                    break;
+                }
+                let Some(target) = self.target(target.clone(), &instance.node, used) else { continue };
                 let size = RECORD_BYTES + target.len();
                 targets.entry((target, instance.service.port)).or_insert_with(|| {
                     bytes += size;
@@ -342,9 +345,9 @@ impl Part {
 
 impl<'a> Endpoint<'a> {
     fn new(instance: &'a Instance, owner: &[u8]) -> Endpoint<'a> {
-        let (found, target) =
-            (address::of_instance(instance, owner, Lan), address::srv_target(instance, owner, Lan));
-        Endpoint { instance, found, target }
+        let first = address::srv_target(instance, owner, Lan);
+        let second = first.as_ref().and_then(|first| address::second_target(instance, first, owner, Lan));
+        Endpoint { instance, found: address::of_instance(instance, owner, Lan), targets: [first, second] }
     }
 }
 

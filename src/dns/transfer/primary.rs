@@ -66,7 +66,7 @@ impl Primary {
 
     /// Returns the last version, if this server has it and can compute its content.
     pub(super) fn version(catalog: &Catalog) -> Option<&Arc<ZoneVersion>> {
-        catalog.zone_version().filter(|version| version.settings.format == FORMAT)
+        catalog.zone_version().filter(|version| (1..=FORMAT).contains(&version.settings.format))
     }
 
     /// Returns the content of a version in one of its domains. This may take long.

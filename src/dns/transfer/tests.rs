@@ -25,7 +25,8 @@ use super::{
 };
 use crate::respond::{Client, Transport};
 use lictor_catalog::{
-    Authorization, Check, Command, KvVerb, KvWrite, Node, ReadRules, Register, Service, Status, Target,
+    Authorization, Check, Command, KvVerb, KvWrite, Node, ReadRules, Register, Service, ServiceAddress,
+    Status, Target, ZoneSettings, ZoneWrite,
     config_entry::{ConfigEntry, EntryChange, EntryWrite},
 };
 
@@ -108,6 +109,33 @@ fn line(record: &Record) -> String {
 
 fn lines(text: &str) -> BTreeSet<String> {
     text.lines().map(|line| line.trim().to_string()).collect()
+}
+
+/// A leader of an earlier version marks the format 1.
+#[test]
+fn instance_with_both_families_has_the_srv_records_of_the_marked_format() {
+    let mut server = TestServer::of_datacenter();
+    let node = Node { name: "ash".into(), address: "10.1.0.1".into(), ..Node::default() };
+    let tagged = [("lan_ipv6", ServiceAddress { address: "fd00::1".into(), port: 0 })];
+    let tagged_addresses = Some(tagged.into_iter().collect());
+    let service = Some(Service { name: "web".into(), tagged_addresses, ..Service::default() });
+    server
+        .catalog
+        .apply(Command::Register(Register { node, service, ..Register::default() }.into()))
+        .0
+        .unwrap();
+    for (format, count) in [(1, 1), (2, 2)] {
+        let settings = Arc::new(ZoneSettings { format, ..server.settings.for_zone(None).unwrap() });
+        server.catalog.apply(Command::Zone(ZoneWrite::Mark { unix_secs: NOW_SECS, settings })).0.unwrap();
+        server.primary.catalog.store(Some(Arc::new(server.catalog.clone())));
+        let zone = server.zone();
+        let with = |text: &str| zone.iter().filter(|line| line.contains(text)).count();
+        assert_eq!(
+            [with("web.service.dc1.consul. 0 SRV"), with(".addr.dc1.consul. 0 A")],
+            [count; 2],
+            "{zone:?}"
+        );
+    }
 }
 
 #[test]
