@@ -29,14 +29,25 @@ pub use ranking::Origin;
 pub use request::{Kind, Outcome, Request, Wanted};
 pub use sampling::sort_key;
 pub use subsets::{Selected, Selection};
-use table::{ChunkData, ServiceData};
+use table::{ChunkData, ServiceData, Table};
 pub use writer::{Writer, draw};
 
+use crate::respond::{AddressKind, name::labels_of};
 use lictor_catalog::{FailedHosts, ServiceEntry};
 
 /// Returns the copy of a service in which the instances on failed hosts are critical.
 pub fn mark_failed(service: &ServiceEntry, hosts: &FailedHosts) -> Marked {
     Marked::load(&ServiceData::of(service).marked, service, hosts)
+}
+
+/// Returns whether names may exist below that of a tag, which is in lower case. They do if a longer tag ends with it, or if
+/// its labels are tags of an instance that is not critical.
+pub fn has_names_below(service: &ServiceEntry, tag: &str) -> bool {
+    service.chunks().iter().any(|chunk| {
+        let table = Table::for_chunk(chunk, AddressKind::Lan);
+        let tagged = table.tagged(chunk, labels_of(tag), false);
+        table.is_parent_of_tag(chunk, tag) || tagged.is_some_and(|tagged| tagged.healthy.count() > 0)
+    })
 }
 
 /// Returns the copy of a service that has only some of its instances.

@@ -307,6 +307,22 @@ impl Responder {
         self.answer_from_catalog(view, None, &catalog_query, &lookup, &mut limits, out)
     }
 
+    /// Writes NXDOMAIN for a name in the catalog's zones, whatever the catalog contains.
+    pub(crate) fn put_no_such_name(
+        &self,
+        view: &View,
+        query: &Query,
+        name: &Name,
+        limits: &ResponseLimits,
+        out: &mut Vec<u8>,
+    ) {
+        let catalog = view.catalog.unwrap_or(&EMPTY_CATALOG);
+        let answer =
+            &plain_context(view, (catalog, false), &self.zones, (query, name), limits).no_such_name();
+        let zone_at = QUESTION_AT + name.offset(self.zones.split(name).unwrap_or(0));
+        ResponseWriter { query, settings: view.settings, limits, zone_at, answer }.write(out);
+    }
+
     /// Answers a query from the catalog of `view`: that of this agent, or of the datacenter `other`.
     pub(crate) fn answer_from_catalog(
         &mut self,

@@ -3,10 +3,11 @@
 use std::mem;
 
 use super::{
-    CatalogZones, Client, DatacenterLabels, DatacenterPosition, Lookup, Name, Responder, ResponseLimits,
-    Transport, View, WaitsFor, context::NONE_HEALTHY, request::STALE_NXDOMAIN,
+    CatalogZones, Client, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart, Responder,
+    ResponseLimits, Transport, View, WaitsFor, context::NONE_HEALTHY, request::STALE_NXDOMAIN,
 };
 use crate::{
+    fast,
     protocol::{
         Answer, Data, Item, Owner, QUESTION_AT, Query, Rcode, Record, ResponseWriter,
         message::{class, kind},
@@ -57,6 +58,9 @@ impl Responder {
         if depth == 0 && query.qtype == kind::DNSKEY {
             self.query_kind = QueryKind::Zone;
             put_keys(out, keys, query, settings, limits);
+        } else if has_do && has_asterisk(name) {
+            self.query_kind = QueryKind::Other;
+            self.put_no_such_name(view, query, name, limits, out);
         } else if let Some(waits_for) = self.answer_with_draw(view, client, query, draw, reserved_bytes, out)
         {
             return Some(waits_for);
@@ -71,7 +75,7 @@ impl Responder {
         let is_choice = records > 0 && matches!(query.qtype, kind::A | kind::AAAA | kind::SRV | kind::ANY);
         let is_repeated = is_choice && draw.is_some_and(|draw| draw.is_repeated);
         let rotation = if is_repeated { self.random.usize(..records) } else { 0 };
-        let is_parent = is_parent(&self.zones, view.catalog, true, name, out);
+        let is_parent = is_parent((settings, &self.zones), view.catalog, true, name, out);
         let request = sign::Request {
             keys,
             settings,
@@ -145,28 +149,44 @@ pub fn signed_depth(
     (is_valid && (depth > 0 || !limits.is_for_parent(query))).then_some(depth)
 }
 
-/// Returns whether a response is NXDOMAIN although names below its name may exist: those of subsets, and of prepared
-/// queries with dots. `catalog` is `None` if the agent has none. Unless `has_all_queries` is set, it may lack prepared
-/// queries.
+/// Returns whether a response is NXDOMAIN although names below its name may exist: those of subsets, of tags, and of
+/// prepared queries with dots. `catalog` is `None` if the agent has none. Unless `has_all_queries` is set, it may lack
+/// prepared queries.
 pub fn is_parent(
-    zones: &CatalogZones,
+    (settings, zones): (&Settings, &CatalogZones),
     catalog: Option<&Catalog>,
     has_all_queries: bool,
     name: &Name,
     response: &[u8],
 ) -> bool {
     let is_nxdomain = response.get(3).is_some_and(|flags| flags & 0xf == Rcode::NxDomain as u8);
-    let Some(depth) = zones.split(name).filter(|_| is_nxdomain) else { return false };
+    let Some(depth) = zones.split(name).filter(|_| is_nxdomain && !has_asterisk(name)) else { return false };
     let has_rules = |catalog: &Catalog, lookup: &Lookup| {
         matches!(lookup, Lookup::Service { tag: None, .. })
             && Rules::find(catalog, (zones.own.name(), false), (name, depth), lookup).is_some()
     };
     // A server adds the first error for each name with traffic rules. In a stale response, the second one replaces it.
     let may_be_service = || has_extended_error(response, &[NONE_HEALTHY, STALE_NXDOMAIN]);
+    let has_tag =
+        |lookup: &Lookup| matches!(lookup, Lookup::Service { tag: Some(tag), .. } if !tag.underscored);
+    let text = |part: &NamePart| {
+        let mut text = String::new();
+        name.write_text(part, &mut text);
+        text
+    };
     match (zones.own.parse(name, depth), catalog) {
+        (Lookup::Service { service, .. }, _) if service.is_protocol(name) => true,
+        // Longer tags may exist in catalogs that this agent cannot search.
+        (lookup, _)
+            if has_tag(&lookup) && !(settings.failover.is_empty() && settings.fallback.is_empty()) =>
+        {
+            true
+        }
+        (Lookup::Service { service, tag: Some(tag) }, Some(catalog)) if !tag.underscored => {
+            catalog.service(&text(&service)).is_some_and(|entry| fast::has_names_below(entry, &text(&tag)))
+        }
         (Lookup::Query(part), Some(catalog)) if has_all_queries => {
-            let mut text = String::new();
-            name.write_text(&part, &mut text);
+            let text = text(&part);
             let is_below = |other: &str| fold(other).strip_suffix(&*text).is_some_and(|it| it.ends_with('.'));
             let mut queries = catalog.queries().enumerate();
             queries.any(|(at, query)| at == QUERIES_MAX || query.is_template() || is_below(&query.name))
@@ -176,12 +196,20 @@ pub fn is_parent(
         (Lookup::Unknown, _) if depth > 2 && name.label(depth - 2) == b"query" => true,
         // All datacenters have the same config entries, so this catalog also has the rules of the others.
         (Lookup::Unknown, Some(catalog)) => DatacenterPosition::find(name, depth).is_some_and(|position| {
-            let labels = || DatacenterLabels::new(&String::from_utf8_lossy(name.label(position.label)));
-            (position.is_certain || may_be_service()) && has_rules(catalog, &labels().parse(name, depth))
+            let labels = DatacenterLabels::new(&String::from_utf8_lossy(name.label(position.label)));
+            let lookup = labels.parse(name, depth);
+            (position.is_certain || may_be_service()) && has_rules(catalog, &lookup)
+                || has_tag(&lookup) && may_be_service()
         }),
         (lookup, Some(catalog)) => has_rules(catalog, &lookup),
         (_, None) => may_be_service(),
     }
+}
+
+/// Returns whether a name has the label `*`. Such a name must not exist in a signed zone, because validators would take its
+/// signature for that of a wildcard, which is valid for all missing names beside it (RFC 4035 §5.3.4).
+fn has_asterisk(name: &Name) -> bool {
+    (0..name.count()).any(|at| name.label(at) == b"*")
 }
 
 /// Writes the response with the DNSKEY records. It does not depend on the catalog.

@@ -51,7 +51,7 @@ impl SigningQueue {
         // With access control, a replica lacks the prepared queries that its token may not read.
         let has_all_queries = published.rights == Rights::Unlimited;
         let catalog = published.catalog.load_full();
-        let is_parent = is_parent(&zones, catalog.as_deref(), has_all_queries, name, response);
+        let is_parent = is_parent((settings, &zones), catalog.as_deref(), has_all_queries, name, response);
         drop(catalog);
         let request = |has_waited| {
             let (apex, now) = (name.from(depth), sign::now());

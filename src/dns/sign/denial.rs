@@ -21,7 +21,7 @@ const NXNAME: u16 = 128;
 impl Nsec {
     /// Returns the records that cover a missing name and the wildcard beside it. `None` if the name has no close
     /// neighbours that could not be the name of a service or node.
-    pub fn around(name: &[u8]) -> Option<[Nsec; 2]> {
+    pub fn around(name: &[u8]) -> Option<Vec<Nsec>> {
         let (label, parent) = split(name);
         let is_plain = label.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
         let (last, start) = label.split_last()?;
@@ -29,7 +29,11 @@ impl Nsec {
             let next = with_label(&[start, &[last, 0]].concat(), parent);
             Nsec::new(with_label(&[start, &[last - 1, 255]].concat(), parent), next, [])
         };
-        (is_plain && has_space(name)).then(|| [cover(start, *last), cover(&[], b'*')])
+        match label {
+            _ if !has_space(name) => None,
+            b"*" => Some(vec![cover(&[], b'*')]),
+            _ => is_plain.then(|| vec![cover(start, *last), cover(&[], b'*')]),
+        }
     }
 
     /// Returns the record of a missing name in the compact form.

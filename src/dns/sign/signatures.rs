@@ -19,7 +19,11 @@ use super::{
     budget::Budget,
     keys::{ALGORITHM, ZoneKeys},
 };
-use crate::{protocol::wire, respond::Name, stats::Stopwatch};
+use crate::{
+    protocol::{message::kind, wire},
+    respond::Name,
+    stats::Stopwatch,
+};
 
 /// The current time.
 #[derive(Clone, Copy)]
@@ -141,6 +145,10 @@ impl Signatures {
 /// Returns the data of a new RRSIG record (RFC 4034 §3.1.8.1).
 fn sign(signing: &Signing, set: &RecordSet, mut records: Vec<Vec<u8>>) -> Option<Vec<u8>> {
     let is_wildcard = set.owner.starts_with(b"\x01*");
+    // The zone has no wildcards. Only the denial of a name with the maximum length needs such an owner.
+    if is_wildcard && set.kind != kind::NSEC {
+        return None;
+    }
     let input = SigInput {
         type_covered: set.kind.into(),
         algorithm: ALGORITHM,

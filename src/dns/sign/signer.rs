@@ -241,7 +241,9 @@ impl Writer<'_> {
         let Request { query, name, apex, .. } = *self.request;
         let name = name.from(0);
         let is_missing = is_missing && name != apex && !self.request.is_parent;
-        let around = if is_missing && !self.accepts_compact() { Nsec::around(name) } else { None };
+        // In the compact form, the record of `*` would be that of a wildcard.
+        let is_compact = self.accepts_compact() && !name.starts_with(b"\x01*");
+        let around = if is_missing && !is_compact { Nsec::around(name) } else { None };
         let is_nxdomain = around.is_some() || is_missing && self.accepts_compact();
         if !is_nxdomain {
             self.out[3] &= 0xf0;
@@ -265,7 +267,7 @@ impl Writer<'_> {
             self.put_signature_of_one(&nsec.owner, kind::NSEC, ttl_secs, &nsec.data)?;
             return Ok([1 + u16::from(is_queried), 0, 0]);
         }
-        let nsecs = around.map_or_else(|| vec![own()], Vec::from);
+        let nsecs = around.unwrap_or_else(|| vec![own()]);
         // An older server or the fallback may have used the name of another zone as the owner.
         let soa = soa.map(|data| (apex, kind::SOA, data));
         let mut count = 0;

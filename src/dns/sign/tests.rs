@@ -21,7 +21,7 @@ use crate::{
     protocol::{Opt, Parsed, Rcode, message::kind, wire},
     respond::{CatalogZones, Name, ResponseLimits, context::NONE_HEALTHY, request, signed::is_parent},
 };
-use lictor_catalog::{Catalog, Command, EntryWrite, Node, Register, Service};
+use lictor_catalog::{Catalog, Check, Command, EntryWrite, Node, Register, Service, Status};
 
 const DO: u8 = 0x80;
 const CO: u8 = 0x40;
@@ -53,6 +53,16 @@ impl Agent {
         let node = Node { name: node.into(), address: address.into(), meta, ..Node::default() };
         let service = Service { id: service.into(), name: service.into(), port: 80, ..Service::default() };
         let register = Register { node, service: Some(service), ..Register::default() };
+        self.catalog.apply(Command::Register(Box::new(register))).0.unwrap();
+    }
+
+    /// Registers another instance of `web`.
+    fn register_tags(&mut self, tags: &[&str], status: Status) {
+        let node = Node { name: tags.concat().into(), address: "10.1.0.9".into(), ..Node::default() };
+        let tags = tags.iter().map(|tag| (*tag).into()).collect();
+        let service = Some(Service { id: "web".into(), name: "web".into(), tags, ..Service::default() });
+        let checks = vec![Check { id: "up".into(), service_id: "web".into(), status, ..Check::default() }];
+        let register = Register { node, service, checks, ..Register::default() };
         self.catalog.apply(Command::Register(Box::new(register))).0.unwrap();
     }
 
@@ -222,7 +232,6 @@ fn missing_names_and_types_are_denied() {
     for (label, flags, code) in [
         ("nope", DO | CO, ResponseCode::NXDomain),
         ("web\0", DO, ResponseCode::NoError),
-        ("*", DO, ResponseCode::NoError),
         (&*long, DO, ResponseCode::NoError),
     ] {
         let response = agent.ask(&format!("{label}.service.consul"), kind::A, flags);
@@ -259,7 +268,8 @@ fn service_with_traffic_rules_is_not_denied_because_its_subsets_may_exist() {
         ("db.query.consul", true),
     ] {
         let bytes = [&wire::name_of(text).unwrap()[..], &[0]].concat();
-        let found = is_parent(&zones, Some(&agent.catalog), false, &Name::new(&bytes), &nxdomain);
+        let found =
+            is_parent((&agent.settings, &zones), Some(&agent.catalog), false, &Name::new(&bytes), &nxdomain);
         assert_eq!(found, expected, "{text}");
     }
 
@@ -279,11 +289,65 @@ fn service_with_traffic_rules_is_not_denied_because_its_subsets_may_exist() {
     only_text[3] = 3;
     for (text, catalog) in [("web.south.consul", Some(&agent.catalog)), ("web.service.consul", None)] {
         let bytes = [&wire::name_of(text).unwrap()[..], &[0]].concat();
-        assert!(is_parent(&zones, catalog, false, &Name::new(&bytes), &of_server), "{text}");
-        assert!(is_parent(&zones, catalog, false, &Name::new(&bytes), &stale), "{text}");
-        assert!(!is_parent(&zones, catalog, false, &Name::new(&bytes), &nxdomain), "{text}");
-        assert!(!is_parent(&zones, catalog, false, &Name::new(&bytes), &only_text), "{text}");
+        assert!(
+            is_parent((&agent.settings, &zones), catalog, false, &Name::new(&bytes), &of_server),
+            "{text}"
+        );
+        assert!(is_parent((&agent.settings, &zones), catalog, false, &Name::new(&bytes), &stale), "{text}");
+        assert!(
+            !is_parent((&agent.settings, &zones), catalog, false, &Name::new(&bytes), &nxdomain),
+            "{text}"
+        );
+        assert!(
+            !is_parent((&agent.settings, &zones), catalog, false, &Name::new(&bytes), &only_text),
+            "{text}"
+        );
     }
+}
+
+#[test]
+fn tag_without_healthy_instances_is_not_denied_if_names_below_it_exist() {
+    let mut agent = Agent::new(0);
+    agent.register_tags(&["sick", "v1.2", "dead"], Status::Critical);
+    agent.register_tags(&["x.sick", "v1", "2", "y"], Status::Passing);
+    for responder in [Responder::new(1), Responder::without_tables(1)] {
+        agent.responder = responder;
+        for (tag, code, answers) in [
+            ("x.sick", ResponseCode::NoError, 2),
+            ("sick", ResponseCode::NoError, 0),
+            ("y.v1.2", ResponseCode::NoError, 2),
+            ("v1.2", ResponseCode::NoError, 0),
+            ("dead", ResponseCode::NXDomain, 0),
+            ("dead.sick", ResponseCode::NXDomain, 0),
+            ("other", ResponseCode::NXDomain, 0),
+        ] {
+            let response = agent.ask(&format!("{tag}.web.service.consul"), kind::A, DO);
+            assert_eq!((response.metadata.response_code, response.answers.len()), (code, answers), "{tag}");
+        }
+    }
+
+    // The tags of another datacenter cannot be searched.
+    let unhealthy = agent.unsigned(&UDP, &query("dead.web.service.consul", kind::A, DO));
+    let name = [&wire::name_of("sick.web.service.south.consul").unwrap()[..], &[0]].concat();
+    let zones = CatalogZones::new(&agent.settings);
+    assert!(is_parent((&agent.settings, &zones), Some(&agent.catalog), true, &Name::new(&name), &unhealthy));
+}
+
+#[test]
+fn asterisk_is_never_signed_as_a_wildcard() {
+    let mut agent = Agent::new(0);
+    agent.register_tags(&["*", "x"], Status::Passing);
+    agent.register("*", "*", "10.1.0.8");
+    for name in ["*.web.service", "*.service", "*.node", "*.missing.service", "*.query"] {
+        for flags in [DO, DO | CO] {
+            let response = agent.ask(&format!("{name}.consul"), kind::A, flags);
+            assert_eq!(response.metadata.response_code, ResponseCode::NXDomain, "{name}");
+            assert_eq!(denials(&response), [(b")\xff".to_vec(), b"*\0".to_vec(), vec![46, 47])], "{name}");
+        }
+    }
+    assert!(agent.ask("x.*.web.service.consul", kind::A, DO).answers.is_empty());
+    let without_do = agent.respond(&UDP, &query("*.web.service.consul", kind::A, 0));
+    assert_eq!(Message::from_vec(&without_do).unwrap().answers.len(), 1);
 }
 
 #[test]
