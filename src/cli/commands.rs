@@ -6,7 +6,7 @@ use super::{
     acl::{self, login},
     agent, catalog,
     client::{WithAgent, WithServers},
-    config_entry, connect, dns,
+    config_entry, connect, dns, dns_flush,
     dns_key::DnsKey,
     event, events, explain,
     failure::Outcome,
@@ -42,7 +42,7 @@ pub enum Command {
     /// Manages the service mesh
     #[command(subcommand)]
     Connect(connect::Connect),
-    /// Configures the DNS resolver of this host, and creates keys for DNSSEC
+    /// Configures the DNS resolver of this host, flushes an agent's cache, and creates keys for DNSSEC
     #[command(subcommand)]
     Dns(Dns),
     /// Sends a custom event to all agents or to some of them
@@ -145,6 +145,9 @@ pub enum Catalog {
 
 #[derive(Subcommand)]
 pub enum Dns {
+    /// Removes responses of recursors from the cache of an agent
+    #[command(after_help = "Example: lictor dns flush www.example.com")]
+    Flush(Box<WithAgent<dns_flush::Flush>>),
     /// Makes the DNS resolver of this host forward queries for the consul domain to lictor; only prints the changes
     /// without -apply or -undo
     #[command(after_help = "Example: lictor dns install -apply")]
@@ -290,6 +293,7 @@ impl Command {
             Command::Completions(arguments) => help::completions(arguments, command_line()),
             Command::Config(command) => command.run(),
             Command::Connect(command) => command.run(),
+            Command::Dns(Dns::Flush(command)) => command.run(dns_flush::flush),
             Command::Dns(Dns::Install(command)) => command.run(dns::install),
             Command::Dns(Dns::Key(command)) => command.run(),
             Command::Event(command) => command.run(event::event),

@@ -13,6 +13,7 @@ mod commands;
 mod config_entry;
 mod connect;
 mod dns;
+mod dns_flush;
 mod dns_key;
 mod event;
 mod events;

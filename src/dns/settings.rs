@@ -232,9 +232,19 @@ pub struct Recursion {
     pub in_flight_max: ClientLimits,
 }
 
-/// Domains and their recursors. The domains are in wire form without the root, in lower case, and sorted.
+/// Domains and their recursors.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct DomainRecursors(Arc<Vec<(Vec<u8>, Vec<Recursor>)>>);
+#[serde(transparent)]
+pub struct DomainRecursors {
+    /// The domains are in wire form without the root, in lower case, and sorted.
+    domains: Arc<Vec<(Vec<u8>, Vec<Recursor>)>>,
+    /// See [`Recursion::negative_ttl_secs_max`]. A new field of [`Recursion`] would break struct literals of that type.
+    #[serde(skip)]
+    negative_ttl_secs_max: Option<u32>,
+}
+
+/// Default of [`Recursion::negative_ttl_secs_max`] (RFC 2308 §5).
+const NEGATIVE_TTL_SECS_MAX: u32 = 10_800;
 
 /// Address and protocol of a recursor.
 ///
@@ -344,6 +354,21 @@ impl Recursion {
         }
     }
 
+    /// Returns the maximum time for which a negative response of any recursor is cached.
+    pub fn negative_ttl_secs_max(&self) -> u32 {
+        self.forward.negative_ttl_secs_max.unwrap_or(NEGATIVE_TTL_SECS_MAX)
+    }
+
+    pub fn set_negative_ttl_max(&mut self, ttl: Duration) {
+        let secs = u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX);
+        self.forward.negative_ttl_secs_max = Some(secs).filter(|secs| *secs != NEGATIVE_TTL_SECS_MAX);
+    }
+
+    /// Replaces the domains that have their own recursors, and keeps all other settings.
+    pub fn set_forward(&mut self, forward: DomainRecursors) {
+        self.forward.domains = forward.domains;
+    }
+
     /// Returns the maximum time for a query, however many recursors are tried.
     pub fn total_timeout(&self) -> Duration {
         self.timeout * 5 / 2
@@ -357,11 +382,11 @@ impl DomainRecursors {
             |(name, recursors): (&str, _)| Some((name_of(&name.to_ascii_lowercase())?, recursors));
         let mut domains: Vec<_> = domains.into_iter().filter_map(in_wire_form).collect();
         domains.sort_by(|one, other| one.0.cmp(&other.0));
-        DomainRecursors(Arc::new(domains))
+        DomainRecursors { domains: Arc::new(domains), negative_ttl_secs_max: None }
     }
 
     fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.domains.is_empty()
     }
 
     /// Returns the longest domain that contains a name in wire form, and its recursors.
@@ -372,8 +397,8 @@ impl DomainRecursors {
         let name = name.strip_suffix(&[0])?.to_ascii_lowercase();
         let mut rest = &name[..];
         loop {
-            if let Ok(at) = self.0.binary_search_by(|(domain, _)| domain[..].cmp(rest)) {
-                return Some((&self.0[at].0, &self.0[at].1));
+            if let Ok(at) = self.domains.binary_search_by(|(domain, _)| domain[..].cmp(rest)) {
+                return Some((&self.domains[at].0, &self.domains[at].1));
             }
             rest = rest.get(1 + usize::from(*rest.first()?)..)?;
         }
@@ -381,14 +406,15 @@ impl DomainRecursors {
 
     /// Returns the recursors of all domains.
     pub(crate) fn recursors(&self) -> impl Iterator<Item = &Recursor> {
-        self.0.iter().flat_map(|(_, recursors)| recursors)
+        self.domains.iter().flat_map(|(_, recursors)| recursors)
     }
 }
 
 /// Clones are compared by their address, because this is done for each query.
 impl PartialEq for DomainRecursors {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+        (Arc::ptr_eq(&self.domains, &other.domains) || self.domains == other.domains)
+            && self.negative_ttl_secs_max == other.negative_ttl_secs_max
     }
 }
 
@@ -403,7 +429,9 @@ impl fmt::Debug for DomainRecursors {
             }
             text
         };
-        f.debug_map().entries(self.0.iter().map(|(name, recursors)| (text(name), recursors))).finish()
+        let domains = self.domains.iter().map(|(name, recursors)| (text(name), recursors));
+        let limit = self.negative_ttl_secs_max.map(|secs| ("negative_ttl_secs_max", secs));
+        f.debug_map().entries(domains).entries(limit).finish()
     }
 }
 

@@ -116,7 +116,7 @@ async fn all_cases_get_the_expected_responses() {
             let forward = start(&case.forward).await;
             let domains = case.forward.iter().zip(&forward);
             let domains = domains.map(|((domain, _), server)| (&**domain, vec![server.addr.into()]));
-            case.settings.recursion.forward = lictor::dns::DomainRecursors::new(domains);
+            case.settings.recursion.set_forward(lictor::dns::DomainRecursors::new(domains));
             let case = case;
             servers.copied.store(Some(Arc::new(copy_of(&case.catalog))));
             for (question, lines) in &case.queries {
@@ -427,6 +427,7 @@ impl Case {
             "node_ttl" => settings.node_ttl = secs(value),
             "min_ttl" => settings.soa.min_ttl_secs = Some(value.parse().unwrap()),
             "recursor_timeout" => settings.recursion.timeout = secs(value),
+            "recursion_negative_ttl_max" => settings.recursion.set_negative_ttl_max(secs(value)),
             "recursor_strategy" => {
                 settings.recursion.strategy =
                     if value == "random" { Strategy::Random } else { Strategy::Sequential };

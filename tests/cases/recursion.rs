@@ -525,6 +525,33 @@ fn agent_uses_the_configured_recursors() {
     }
 }
 
+#[test]
+fn cached_nxdomain_ends_with_a_flush_or_a_lower_limit() {
+    const MISSING: [&str; 2] = ["nxdomain", "authority com. 9000 SOA ns.com. mail.com. 9000"];
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let one = runtime.block_on(Upstream::start(Script::of(&MISSING)));
+    let agent = support::Agent::start_with(&["-dev", &format!("-recursor={}", one.addr)], &[("z.hcl", "")]);
+    let is_found = |name| !agent.answers(name, RecordType::A).is_empty();
+    let names = ["example.com.", "www.example.com.", "other.com."];
+    assert_eq!(names.map(is_found), [false; 3]);
+    one.set_script(Script::of(&["fill 1"]));
+    assert_eq!(names.map(is_found), [false; 3]);
+    let flush = |name: &[&str]| support::run_cli(&agent, &[&["dns", "flush"], name].concat());
+    assert_eq!(flush(&["Example.com"]).0, "Removed 2 cached responses\n");
+    assert_eq!(names.map(is_found), [true, true, false]);
+    let (_, error, code) = flush(&["*.com"]);
+    assert!(code == 1 && error.contains("expected a DNS name"), "{error}");
+    assert_eq!(flush(&[]).0, "Removed 3 cached responses\n");
+
+    one.set_script(Script::of(&MISSING));
+    assert!(!is_found("other.com."));
+    fs::write(agent.folder.join("z.hcl"), "lictor { dns { recursion_negative_ttl_max = \"0s\" } }").unwrap();
+    assert_eq!(support::run_cli(&agent, &["reload"]).2, 0);
+    assert!(!is_found("other.com."));
+    one.set_script(Script::of(&["fill 1"]));
+    assert!(is_found("other.com."));
+}
+
 /// Deferred queries are stored, so their size is limited.
 #[tokio::test]
 async fn oversized_queries_are_not_forwarded() {

@@ -67,7 +67,14 @@ const NOT_SENT: [(&str, &[&str]); 6] = [
     ("they are faults", &["/v1/snapshot", "/v1/agent/maintenance", "/v1/agent/leave"]),
     (
         "they manage agents and store nothing in the catalog",
-        &["/v1/agent/token", "/v1/agent/reload", "/v1/agent/join", "/v1/operator/keyring", "/v1/internal"],
+        &[
+            "/v1/agent/token",
+            "/v1/agent/reload",
+            "/v1/agent/dns",
+            "/v1/agent/join",
+            "/v1/operator/keyring",
+            "/v1/internal",
+        ],
     ),
     (
         "the datacenter must recover without an operator",

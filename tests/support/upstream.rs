@@ -198,6 +198,7 @@ fn record(words: &[String]) -> Record {
         ("A", [ip]) => RData::A(rdata::A(ip.parse().unwrap())),
         ("AAAA", [ip]) => RData::AAAA(rdata::AAAA(ip.parse().unwrap())),
         ("CNAME", [target]) => RData::CNAME(rdata::CNAME(name(target))),
+        ("NS", [target]) => RData::NS(rdata::NS(name(target))),
         ("PTR", [target]) => RData::PTR(rdata::PTR(name(target))),
         ("MX", [preference, host]) => RData::MX(rdata::MX::new(preference.parse().unwrap(), name(host))),
         ("TXT", [text]) => RData::TXT(rdata::TXT::try_new([text.as_bytes()].into_iter()).unwrap()),

@@ -509,6 +509,9 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
         }
         let cache_bytes = block.bytes("recursion_cache_bytes").and_then(|bytes| usize::try_from(bytes).ok());
         dns.recursion.cache_bytes_max = cache_bytes.unwrap_or(dns.recursion.cache_bytes_max);
+        if let Some(ttl) = block.duration("recursion_negative_ttl_max") {
+            dns.recursion.set_negative_ttl_max(ttl);
+        }
         for (key, setting) in [
             ("recursions_max", &mut dns.recursion.in_flight_max.all),
             ("recursions_per_client_max", &mut dns.recursion.in_flight_max.per_client),

@@ -105,6 +105,18 @@ impl Cache {
         stale.unwrap_or(LookupResult::Failed(failure))
     }
 
+    /// Removes the entries for a name in wire form and for the names below it. Returns their number.
+    pub fn flush(&mut self, name: &[u8]) -> usize {
+        let (name, mut count) = (name.to_ascii_lowercase(), 0);
+        for generation in [&mut self.young, &mut self.old] {
+            for (key, entry) in generation.entries.extract_if(|key, _| is_within(key, &name)) {
+                generation.bytes -= entry.bytes(&key);
+                count += 1;
+            }
+        }
+        count
+    }
+
     fn bytes(&self) -> usize {
         self.young.bytes + self.old.bytes
     }
@@ -170,6 +182,17 @@ impl Entry {
         let held = Duration::from_secs(response.ttl_secs.into());
         (now < *since + held + STALE_MAX).then(|| LookupResult::Response(response.clone(), Age::Stale))
     }
+}
+
+/// Returns whether the name at the start of a key is `domain` or below it. Both are in wire form and lower case.
+fn is_within(mut key: &[u8], domain: &[u8]) -> bool {
+    while !key.starts_with(domain) {
+        match key.split_first() {
+            Some((length @ 1.., rest)) => key = rest.get(usize::from(*length)..).unwrap_or_default(),
+            _ => return false,
+        }
+    }
+    true
 }
 
 fn secs(since: Instant, now: Instant) -> u32 {
@@ -272,6 +295,17 @@ mod tests {
         assert!(cache.bytes() > BYTES_MAX / 4);
         let entries = cache.young.entries.iter().chain(&cache.old.entries);
         assert_eq!(cache.bytes(), entries.map(|(key, entry)| entry.bytes(key)).sum::<usize>());
+    }
+
+    #[test]
+    fn flush_removes_a_name_and_the_names_below_it() {
+        let (mut cache, start) = (Cache::default(), start());
+        let keys = [&b"\x01a\0"[..], b"\x01b\x01a\0", b"\x03b\x01a\0", b"\x01a\x01b\0"]
+            .map(|name| Key::from([name, &[0, 1, 0, 1, 0]].concat()));
+        keys.iter().for_each(|key| cache.put(key.clone(), response(10), start, BYTES_MAX));
+        assert_eq!(cache.flush(b"\x01A\0"), 2);
+        assert_eq!(keys.each_ref().map(|key| cache.get(key, start).is_some()), [false, false, true, true]);
+        assert_eq!((cache.flush(&[0]), cache.bytes()), (2, 0));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Encodes queries for recursors, and parses their responses (RFC 1035 §4, RFC 2308, RFC 6891).
 //!
-//! A response is stored as received, except for its OPT record, which concerns only one connection. Only the
+//! A response is stored without its OPT record, which concerns only one connection. Only the
 //! TTLs are parsed, and the records that this agent needs itself.
 
 use super::{
@@ -35,14 +35,12 @@ pub enum ParsedResponse {
     Truncated,
     /// The recursor does not understand the query. It may understand it without an OPT record.
     NotUnderstood,
-    /// The recursor refused the query, or its response is malformed.
+    /// The recursor refused the query or referred to other servers, or its response is malformed.
     Unusable(Option<ReportedError>),
 }
 
 /// Maximum size of UDP responses that we request. It avoids fragments in nearly all networks.
 const UDP_BYTES: u16 = 1232;
-/// Maximum time for which negative responses are cached (RFC 2308 §5).
-const NEGATIVE_TTL_SECS_MAX: u32 = 10_800;
 /// Numbers of our own EDNS options, from the range for local use (RFC 6891 §9).
 const MARKER_OPTION: u16 = 65_001;
 const FALLBACK_OPTION: u16 = 65_002;
@@ -151,7 +149,8 @@ impl Question {
         if header[2] & TC != 0 {
             return ParsedResponse::Truncated;
         }
-        self.read_message(packet).map_or_else(refusal, ParsedResponse::Usable)
+        let response = self.read_message(packet).filter(|response| !response.is_referral());
+        response.map_or_else(refusal, ParsedResponse::Usable)
     }
 
     /// Returns the time for which a complete response to this question may be cached. 0 if it must not be cached.
@@ -206,7 +205,8 @@ impl Question {
         // that would change if only the OPT record were removed.
         let mut bytes: Box<[u8]> = packet[..opt.unwrap_or(end)].into();
         wire::put_count(&mut bytes, 3, additional_count);
-        Some(Response::new(bytes, additional_at, lifetime.secs(is_name_error), error))
+        let is_negative = is_name_error || !lifetime.is_answered;
+        Some(Response::new(bytes, additional_at, lifetime.secs(is_name_error), is_negative, error))
     }
 }
 
@@ -226,7 +226,7 @@ impl Lifetime {
         if section == 1 && record.kind == kind::SOA {
             let minimum =
                 packet[record.data.clone()].last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
-            self.negative = Some(minimum.min(NEGATIVE_TTL_SECS_MAX));
+            self.negative = Some(minimum);
         }
     }
 

@@ -8,10 +8,11 @@ pub use super::response::Age;
 use super::{
     aliases::{self, Aliases},
     codec::{ParsedResponse, Question},
+    foreign,
 };
 use crate::{
     Client, Settings, Transport,
-    protocol::{Data, NAME_BYTES_MAX, Owner, Parsed, wire},
+    protocol::{Data, NAME_BYTES_MAX, Owner, Parsed, message::kind, raw_record::records, wire},
     respond::ResponseLimits,
 };
 
@@ -54,6 +55,9 @@ pub fn forward(packet: &[u8], random: &mut Rng) -> Option<(Vec<u8>, Vec<u8>, Age
     let aliases = only_aliases.and_then(|response| Aliases::new(&response, age, &query, &limits));
     if let Some(joined) = aliases.and_then(|aliases| aliases.join(&out, random.bool())) {
         assert!(joined.len() <= limits.bytes_max && joined[..2] == out[..2], "{joined:02x?}");
+    }
+    if let Some(rest) = foreign::remove(message, &asked, &|_| true) {
+        assert!(records(rest.message()).iter().all(|(section, _, it)| *section < 2 || it.kind != kind::A));
     }
     assert!(out.starts_with(&packet_sent[..2]) && out[2] & 0x80 != 0, "not a reply");
     Some((packet_sent, out, age))

@@ -1,7 +1,7 @@
 //! Resolves names outside the agent's zones with the configured recursors, and caches their responses.
 //!
 //! ```text
-//! query ─> cache ─> in-flight query, shared by equal queries ─> hedging ─> transport ─> codec ─> aliases ─> cache
+//! query ─> cache ─> in-flight query, shared by equal queries ─> hedging ─> transport ─> codec ─> aliases, foreign ─> cache
 //!                                                                  └─> health
 //! ```
 //!
@@ -15,6 +15,7 @@ mod codec;
 mod connections;
 mod encrypted;
 mod extended_error;
+mod foreign;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod health;
@@ -133,6 +134,11 @@ impl Recursors {
         self.shared.cached(&mut self.shared.state_for(settings), &question.key(), question, settings)
     }
 
+    /// Removes the cached results for a name in wire form and for the names below it. Returns their number.
+    pub fn flush(&self, name: &[u8]) -> usize {
+        lock(&self.shared.state).cache.flush(name)
+    }
+
     /// Returns the result of a query. Equal queries at the same time are sent once.
     pub async fn ask(&self, question: Question, settings: &Recursion) -> LookupResult {
         let key = question.key();
@@ -214,8 +220,10 @@ impl Shared {
             let hedged = HedgedQuery::new(plan.order, settings.timeout / HEDGE_PART, now());
             let query = shared.run_query(hedged, &question, &settings);
             let Some(outcome) = shared.stop.run_until_cancelled(query).await else { return };
-            let outcome =
-                outcome.map(|response| shared.without_foreign_records(response, &question, &settings));
+            let outcome = outcome.and_then(|response| {
+                let response = shared.without_foreign_records(response, &question, &settings);
+                response.ok_or(Failure::Refused(None))
+            });
             let result = shared.finish_query(key, outcome, &settings);
             sender.send_replace(Some(result));
         };
@@ -223,13 +231,14 @@ impl Shared {
         receiver
     }
 
-    /// Cuts a response at a CNAME whose target is in a zone of this agent, or has other recursors.
+    /// Cuts a response at a CNAME whose target is in a zone of this agent, or has other recursors. Removes all
+    /// other records of such names. Returns `None` if that is not possible.
     fn without_foreign_records(
         &self,
         response: Response,
         question: &Question,
         settings: &Recursion,
-    ) -> Response {
+    ) -> Option<Response> {
         let is_elsewhere = |target: &[u8], is_open: bool| {
             // The servers of a domain may resolve outside names differently on purpose. So `recursors` are asked only
             // if these servers have not followed the CNAME.
@@ -238,7 +247,8 @@ impl Shared {
             (self.is_own)(target, question.qtype)
                 || !recursors.is_empty() && recursors != settings.recursors_for(&question.name)
         };
-        aliases::cut(&response, question, &is_elsewhere).unwrap_or(response)
+        aliases::cut(&response, question, &is_elsewhere)
+            .or_else(|| foreign::remove(response, question, &|owner| is_elsewhere(owner, false)))
     }
 
     /// Queries recursors until one of them has a usable response, all have failed, or the time is up.
@@ -348,7 +358,8 @@ impl Shared {
             state.in_flight.remove(&key);
         }
         match outcome {
-            Ok(response) => {
+            Ok(mut response) => {
+                response.limit_negative_ttl(settings.negative_ttl_secs_max());
                 let response = Arc::new(response);
                 if is_current {
                     state.cache.put(key, response.clone(), now(), bytes_max);

@@ -24,6 +24,8 @@ pub struct Response {
     additional_at: usize,
     /// Time for which all records are valid. 0 if the response must not be cached.
     pub ttl_secs: u32,
+    /// Whether the response lacks records of the queried type.
+    is_negative: bool,
     error: Option<ReportedError>,
     address_sets: Box<[AddressSet]>,
     /// Name in wire form to which the CNAMEs lead, if its records were removed.
@@ -49,15 +51,40 @@ pub enum Age {
     Stale,
 }
 
-/// Maximum time for which responses are cached (RFC 8767 §4).
+/// Maximum time for which responses are cached (RFC 8767 §4). Clients get this TTL instead of a longer one.
 pub const TTL_SECS_MAX: u32 = 86_400;
 /// TTL of records in stale responses (RFC 8767 §4).
 const STALE_TTL_SECS: u32 = 30;
 pub const STALE: Ede = Ede { code: 3, text: "expired response, because no recursor responds" };
 
 impl Response {
-    pub fn new(bytes: Box<[u8]>, additional_at: usize, ttl_secs: u32, error: Option<ReportedError>) -> Self {
-        Response { address_sets: address_sets(&bytes), bytes, additional_at, ttl_secs, error, target: None }
+    pub fn new(
+        mut bytes: Box<[u8]>,
+        additional_at: usize,
+        ttl_secs: u32,
+        is_negative: bool,
+        error: Option<ReportedError>,
+    ) -> Self {
+        limit_ttls(&mut bytes, 0, TTL_SECS_MAX);
+        let address_sets = address_sets(&bytes);
+        Response { bytes, additional_at, ttl_secs, is_negative, error, address_sets, target: None }
+    }
+
+    /// Limits the time for which this agent and its clients cache a negative response. Clients take that time from the
+    /// authority section (RFC 2308 §5).
+    pub fn limit_negative_ttl(&mut self, secs_max: u32) {
+        if self.is_negative && self.target.is_none() {
+            self.ttl_secs = self.ttl_secs.min(secs_max);
+            limit_ttls(&mut self.bytes, 1, secs_max);
+        }
+    }
+
+    /// Returns whether the response only names other servers to ask, which stub resolvers take for NODATA (RFC 2308 §2.2).
+    pub fn is_referral(&self) -> bool {
+        let has_authority =
+            |kind| records(&self.bytes).iter().any(|(section, _, it)| (*section, it.kind) == (1, kind));
+        let has_result = self.bytes[2] & AA != 0 || self.is_name_error() || self.bytes[6..8] != [0, 0];
+        !has_result && has_authority(kind::NS) && !has_authority(kind::SOA)
     }
 
     /// Marks the response as one that has only the CNAMEs which lead to `target`. It is valid as long as they are.
@@ -208,6 +235,14 @@ impl Response {
 /// §5.8).
 fn recursor_flags(flags: u8, wants_ad: bool) -> u8 {
     flags & (RA | 0xf | if wants_ad { AD } else { 0 })
+}
+
+/// Lowers the TTLs in a section and in the later ones. The answer section is 0.
+fn limit_ttls(message: &mut [u8], first_section: usize, secs_max: u32) {
+    for (.., record) in records(message).into_iter().filter(|(section, ..)| *section >= first_section) {
+        let ttl_secs = record.ttl_secs(message).min(secs_max);
+        message[record.ttl_at..record.ttl_at + 4].copy_from_slice(&ttl_secs.to_be_bytes());
+    }
 }
 
 /// Removes all records of a message except the first answers that fit.

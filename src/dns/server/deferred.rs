@@ -118,6 +118,11 @@ impl DeferredQueries {
         self.shared.forwarding
     }
 
+    /// Removes the cached responses of recursors for a name in wire form and for the names below it. Returns their number.
+    pub(super) fn flush(&self, name: &[u8]) -> usize {
+        self.shared.recursors.flush(name)
+    }
+
     /// Completes a query. If the response is cached, or too many queries are waiting, it is written to `out`.
     /// Otherwise `out` stays empty, and `send` is called with the response later. It is not called if the
     /// agent stops before.

@@ -122,6 +122,11 @@ impl HttpsQueries {
         (counters.history(wall_clock()), reader)
     }
 
+    /// Removes the cached responses of recursors for a name in wire form and for the names below it. Returns their number.
+    pub fn flush(&self, name: &[u8]) -> usize {
+        self.deferred_queries.flush(name)
+    }
+
     /// Returns what a server needs to explain a response of this agent for a service.
     pub fn viewpoint(&self, service: &str) -> Viewpoint {
         Viewpoint::new(&self.published.settings.load(), service)

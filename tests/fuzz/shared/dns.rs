@@ -197,14 +197,10 @@ fn assert_same_record(original: &rr::Record, forwarded: &rr::Record, age: Age) {
     assert_eq!(original.name.to_lowercase(), forwarded.name.to_lowercase());
     assert_eq!(original.dns_class, forwarded.dns_class);
     assert_eq!(original.data.to_string().to_lowercase(), forwarded.data.to_string().to_lowercase());
+    let ttl_secs = if original.ttl > i32::MAX as u32 { 0 } else { original.ttl.min(86_400) };
     match age {
-        Age::New => assert_eq!(original.ttl, forwarded.ttl),
-        Age::Secs(secs) => {
-            assert_eq!(
-                forwarded.ttl,
-                if original.ttl > i32::MAX as u32 { 0 } else { original.ttl.saturating_sub(secs) }
-            )
-        }
+        Age::New => assert_eq!(forwarded.ttl, ttl_secs),
+        Age::Secs(secs) => assert_eq!(forwarded.ttl, ttl_secs.saturating_sub(secs)),
         Age::Stale => assert_eq!(forwarded.ttl, 30),
     }
 }

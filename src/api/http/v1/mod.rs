@@ -16,6 +16,7 @@ mod coordinate;
 pub mod dataplane;
 mod definition;
 mod discovery_chain;
+mod dns_flush;
 mod dns_history;
 mod event;
 mod explain;
@@ -56,6 +57,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent_health::ROUTES,
     agent_overview::ROUTES,
     connect_status::AGENT_ROUTES,
+    dns_flush::ROUTES,
     dns_history::ROUTES,
     event::LIST_ROUTES,
     member::ROUTES,
