@@ -9,9 +9,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-use super::join_command;
+use super::{join_command, join_provider::Provider};
 use lictor_gossip::{JoinOutcome, Pool, Status};
 use lictor_io::{backoff::Backoff, net};
 
@@ -27,12 +28,13 @@ pub struct JoinAddress {
 enum Source {
     Host(String, Option<u16>),
     Command(String),
+    Provider(Provider),
 }
 
 /// Error returned when a text is not a valid address of a member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseJoinAddressError {
-    #[error("cloud auto-join (provider=…) is not supported")]
+    #[error("cloud auto-join (provider=…) is not supported here, only in retry_join")]
     Provider,
     #[error("address templates are not supported here")]
     Template,
@@ -124,6 +126,10 @@ impl JoinAddress {
         }
     }
 
+    pub(crate) fn of_provider(provider: Provider) -> JoinAddress {
+        JoinAddress { text: provider.to_string(), source: Source::Provider(provider) }
+    }
+
     /// Returns the current socket addresses. Host names are resolved, and commands run.
     ///
     /// # Errors
@@ -133,8 +139,12 @@ impl JoinAddress {
             Source::Host(host, port) => lookup(host, port.unwrap_or(default_port)).await?,
             Source::Command(line) => {
                 let program = line.split_whitespace().find(|word| !word.contains('=')).unwrap_or_default();
-                let found = addresses_of_command(line, default_port).await;
+                let found = addresses_of_command(join_command::of_line(line), default_port).await;
                 found.map_err(|error| format!("the command {program} of exec= {error}"))?
+            }
+            Source::Provider(provider) => {
+                let found = addresses_of_command(join_command::of_provider(provider), default_port).await;
+                found.map_err(|error| format!("the command {} of {provider} {error}", provider.words[0]))?
             }
         };
         found.truncate(ADDRESSES_MAX);
@@ -154,12 +164,12 @@ async fn lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
 }
 
 /// Returns the addresses that a command prints. Other words are skipped, such as `None` for a host without an address.
-async fn addresses_of_command(line: &str, default_port: u16) -> Result<Vec<SocketAddr>, String> {
-    let output = join_command::run(line).await?;
+async fn addresses_of_command(command: Command, default_port: u16) -> Result<Vec<SocketAddr>, String> {
+    let output = join_command::run(command).await?;
     let words = output.split(|letter: char| letter.is_whitespace() || letter == ',');
     let lookups = words.filter_map(|word| match word.parse::<JoinAddress>().ok()?.source {
         Source::Host(host, port) => Some(async move { lookup(&host, port.unwrap_or(default_port)).await }),
-        Source::Command(_) => None,
+        Source::Command(_) | Source::Provider(_) => None,
     });
     let lookups: Vec<_> = lookups.take(ADDRESSES_MAX).collect();
     let found: Vec<SocketAddr> = join_all(lookups).await.into_iter().flatten().flatten().collect();

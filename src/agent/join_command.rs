@@ -1,4 +1,4 @@
-//! Runs the command of `retry_join = ["exec=COMMAND"]`, which prints the addresses of other agents.
+//! Runs the command of `exec=COMMAND` or `provider=NAME` in `retry_join`, which prints the addresses of other agents.
 
 use std::{process::Stdio, time::Duration};
 
@@ -12,6 +12,7 @@ use tokio::{
     time::timeout,
 };
 
+use super::join_provider::Provider;
 use lictor_io::net;
 
 /// Time after which the command is killed with its child processes.
@@ -33,8 +34,7 @@ impl Drop for Group {
 }
 
 /// Returns the standard output of a command. Errors do not contain its arguments, because they may be secret.
-pub(super) async fn run(line: &str) -> Result<String, String> {
-    let mut command = command(line);
+pub(super) async fn run(mut command: Command) -> Result<String, String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     let mut child = command.spawn().map_err(|error| format!("cannot be started: {}", net::reason(&error)))?;
     let mut group = Group(child.id().and_then(|id| id.try_into().ok()).map(Pid::from_raw));
@@ -58,7 +58,7 @@ pub(super) async fn run(line: &str) -> Result<String, String> {
 }
 
 /// Uses a shell only if the line needs one, because container images may lack it.
-fn command(line: &str) -> Command {
+pub(super) fn of_line(line: &str) -> Command {
     let mut words: Vec<&str> = line.split_whitespace().collect();
     let is_plain = |letter: char| letter.is_alphanumeric() || " /._-:,=@%+".contains(letter);
     if !line.chars().all(is_plain) || words.first().is_none_or(|program| program.contains('=')) {
@@ -66,6 +66,13 @@ fn command(line: &str) -> Command {
     }
     let mut command = Command::new(words[0]);
     command.args(&words[1..]);
+    command
+}
+
+pub(super) fn of_provider(provider: &Provider) -> Command {
+    let mut command = Command::new(&provider.words[0]);
+    command.args(&provider.words[1..]);
+    command.envs(provider.environment.iter().map(|(name, value)| (name, &*value.0)));
     command
 }
 

@@ -19,6 +19,7 @@ mod http_api;
 mod interfaces;
 mod join;
 mod join_command;
+mod join_provider;
 mod keyring;
 mod members;
 mod membership;

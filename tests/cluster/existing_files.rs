@@ -127,3 +127,42 @@ fn oversized_configuration_is_refused_before_it_is_parsed() {
     ["a.json", "b.json", "c.json", "d.json", "e.json"].into_iter().for_each(|name| create(name, 16 << 20));
     assert!(validate().contains("have 83886080 bytes; expected at most 64 MiB"), "{}", validate());
 }
+
+/// The programs are scripts that save their arguments. `PATH` has nothing else, so no real one can run.
+#[test]
+fn providers_run_the_programs_of_their_clouds_without_a_shell() {
+    use std::{fs, os::unix::fs::PermissionsExt};
+    let (first, programs) = (Agent::start(&["-dev"]), Folder::new());
+    for name in ["aws", "gcloud", "kubectl"] {
+        let save = r#"printf '%s|' "$@" "$AWS_SECRET_ACCESS_KEY" > "$0.arguments""#;
+        programs.write(name, &format!("#!/bin/sh\n{save}\necho {}\n", first.address));
+        fs::set_permissions(programs.join(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let entries = [
+        r#"provider=aws tag_key=role tag_value="$(exit 1); a" secret_access_key=hidden"#,
+        "provider=azure tag_name=role tag_value=a",
+        "provider=gce tag_value=a",
+        "provider=k8s label_selector=app=a",
+    ];
+    programs.write("az", "#!/bin/sh\necho 'not logged in' >&2; exit 1");
+    fs::set_permissions(programs.join("az"), fs::Permissions::from_mode(0o755)).unwrap();
+    let start = |entries: &[&str]| {
+        let (mut command, config) = (piped(LICTOR), json!({ "retry_join": entries }).to_string());
+        command.env("PATH", programs.join("")).env_remove("AWS_SECRET_ACCESS_KEY");
+        let data = format!("-data-dir={}", programs.join(&format!("data-{}", entries.len())).display());
+        Agent::launch(command, fresh_address(), &["-node=test-2", &data], &[("a.json", &config)]).running()
+    };
+    start(&entries[1..2]).wait_for_log("the command az of provider=azure failed with exit status: 1");
+    let second = start(&entries);
+    second.wait_for_log("Join cluster completed");
+    for (name, expected) in [
+        ("aws", "|Name=tag:role,Values=$(exit 1); a|"),
+        ("aws", "|text|hidden|"),
+        ("gcloud", "|--filter=tags.items=a|"),
+        ("kubectl", "|--selector|app=a|"),
+    ] {
+        let arguments = fs::read_to_string(programs.join(&format!("{name}.arguments"))).unwrap();
+        assert!(arguments.contains(expected), "{arguments}");
+    }
+    assert!(!format!("{}{}", second.log(), second.get("/v1/agent/self")).contains("hidden"));
+}

@@ -13,7 +13,9 @@ use lictor_catalog::{
     ProxySettings, Secret, Service, check_mesh,
     syntax::{Kind, Member, SourceLocation},
 };
-use lictor_check::{CheckKeys, CheckSpec, Definition, Invalid, ServiceDefinition, ServiceKeys, ServiceSpec};
+use lictor_check::{
+    CheckKeys, CheckSpec, Definition, Invalid, Kind as CheckKind, ServiceDefinition, ServiceKeys, ServiceSpec,
+};
 use lictor_cluster::local::SIDECAR_PORTS;
 
 /// The valid definitions of all files. If an ID is repeated, its last definition counts.
@@ -25,6 +27,8 @@ pub struct Definitions {
     /// IDs of all services in lower case. Invalid services are included, so that checks that refer to them
     /// cause no further errors.
     service_ids: AHashSet<String>,
+    /// Position of the last valid service with each ID in lower case. Sidecars have that of their service.
+    service_locations: AHashMap<String, SourceLocation>,
 }
 
 /// Top-level keys that contain services and checks.
@@ -63,6 +67,7 @@ impl Definitions {
             }
         }
         keep_last(&mut definitions.services, |(service, _)| &service.service.id);
+        definitions.warn_about_checks(diagnostics);
         keep_last(&mut definitions.checks, |(check, _)| &check.id);
         definitions
     }
@@ -97,10 +102,38 @@ impl Definitions {
             _ => None,
         });
         self.service_ids.extend(id);
+        let (diagnostics, location) = (fields.diagnostics, fields.location.clone());
         let service = read_service(fields, None);
         let sidecar = service.as_ref().and_then(|(service, _)| service.sidecar.as_deref());
         self.service_ids.extend(sidecar.map(|sidecar| sidecar.service.id.to_lowercase()));
+        for ServiceDefinition { service, .. } in service.iter().map(|(service, _)| service).chain(sidecar) {
+            if let Some(earlier) = self.service_locations.insert(service.id.to_lowercase(), location.clone())
+            {
+                diagnostics.warn(location.clone(), repeated_id("service", &service.id, &earlier));
+                break;
+            }
+        }
         self.services.extend(service);
+    }
+
+    /// Warns about checks that have the ID of another one, or that can never pass.
+    fn warn_about_checks(&self, diagnostics: &Diagnostics) {
+        let of_services = self.services.iter().flat_map(|(service, locations)| {
+            let of_sidecar = service.sidecar.iter().flat_map(|sidecar| &sidecar.checks);
+            service.checks.iter().chain(of_sidecar).zip(locations)
+        });
+        let mut seen = AHashMap::new();
+        for (check, location) in
+            of_services.chain(self.checks.iter().map(|(check, location)| (check, location)))
+        {
+            if let Some(earlier) = seen.insert(check.id.to_lowercase(), location) {
+                diagnostics.warn(location.clone(), repeated_id("check", &check.id, earlier));
+            }
+            if let Some(fault) = target_fault(&check.kind) {
+                diagnostics
+                    .warn(location.clone(), format!("the check {:?} can never pass: {fault}", check.id));
+            }
+        }
     }
 }
 
@@ -123,6 +156,29 @@ fn both<'a>(fields: &mut Fields<'a>, plural: &str, singular: &str) -> Vec<Fields
     let mut blocks = fields.blocks(plural);
     blocks.append(&mut fields.blocks(singular));
     blocks
+}
+
+fn repeated_id(kind: &str, id: &str, earlier: &SourceLocation) -> String {
+    let SourceLocation { file, line, column } = earlier;
+    format!(
+        "the {kind} at {file}:{line}:{column} also has the ID {id:?}, so only one of them is registered; give each its own id"
+    )
+}
+
+/// Returns what is wrong with the URL or address of a check. It is not quoted, because it may contain a password.
+fn target_fault(kind: &CheckKind) -> Option<&'static str> {
+    match kind {
+        CheckKind::Http { url, .. } => {
+            let scheme = url.trim_start().split_once(':').map(|(scheme, _)| scheme.to_ascii_lowercase());
+            let is_valid = matches!(scheme.as_deref(), Some("http" | "https"));
+            (!is_valid).then_some("expected a URL that begins with http:// or https://")
+        }
+        CheckKind::Tcp { address, .. } | CheckKind::Udp { address } => {
+            let is_valid = address.contains(':') && !address.contains("://");
+            (!is_valid).then_some("expected an address of the form HOST:PORT")
+        }
+        _ => None,
+    }
 }
 
 /// Removes all definitions whose ID is repeated later. The case of IDs is ignored.

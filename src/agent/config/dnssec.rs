@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use super::{file_text, reader::Fields};
 use lictor_dns::{KeyError, PrivateKey, PublicKey, ZoneKeys};
-use lictor_io::plain_text::display_io_error;
+use lictor_io::plain_text::{display_io_error, normalize};
 
 /// Maximum number of further keys. With more, the DNSKEY records would not fit into a UDP response.
 const PUBLISHED_MAX: usize = 8;
@@ -49,7 +49,7 @@ pub fn load(top: &mut Fields) -> Option<Arc<ZoneKeys>> {
 pub fn read_key<K>(file: &str, parse: fn(&[u8]) -> Result<K, KeyError>) -> Result<K, String> {
     let problem = match file_text::read(Path::new(file)) {
         // A file that is too large is not a key.
-        Ok(bytes) => match parse(&bytes.unwrap_or_default()) {
+        Ok(bytes) => match parse(&normalize(bytes.unwrap_or_default())) {
             Ok(key) => return Ok(key),
             Err(error) => error.to_string(),
         },

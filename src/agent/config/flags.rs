@@ -89,7 +89,7 @@ const CLUSTER: &[KeyFlag] = &[
     ("server", Bool, "server", "run as a server"),
     ("bootstrap", Bool, "bootstrap", "start a new datacenter if the data directory has none"),
     ("bootstrap-expect", Int, "bootstrap_expect", "number of servers that create a new datacenter together"),
-    ("retry-join", List, "retry_join", "address of an agent to join, or exec=COMMAND; repeatable"),
+    ("retry-join", List, "retry_join", "address of an agent to join, provider=… or exec=COMMAND; repeatable"),
     ("join", List, "start_join", "old name of -retry-join"),
     ("retry-interval", Text, "retry_interval", "time between two attempts to join, such as 30s"),
     ("retry-max", Int, "retry_max", "retries to join before the agent stops; 0 means no limit"),

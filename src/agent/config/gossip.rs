@@ -6,7 +6,7 @@ use super::{
     addresses,
     reader::{DEFAULT_APPLIES, Fields},
 };
-use crate::{JoinAddress, ParseJoinAddressError, PoolSettings};
+use crate::{JoinAddress, ParseJoinAddressError, PoolSettings, join_provider::Provider};
 use lictor_catalog::syntax::Kind;
 use lictor_gossip::Timing;
 
@@ -17,7 +17,7 @@ const DEV_SUSPICION_MULT: u32 = 3;
 /// End of a warning about settings with which a server cannot take part in the pool of all datacenters.
 pub const WAN_IS_OFF: &str = "the gossip between datacenters is disabled";
 const EXPECTED: &str = "expected an IP address or a host name, with or without a port";
-const PROVIDER_ADVICE: &str = "use \"exec=COMMAND\" with a command that prints the addresses, see \"Join in a cloud\" in docs/members.md";
+const PROVIDER_ADVICE: &str = "see \"Join in a cloud\" in docs/members.md";
 
 /// The keys of a gossip pool.
 struct Keys {
@@ -151,17 +151,27 @@ fn read_join_addresses(top: &mut Fields, keys: &Keys) -> Vec<JoinAddress> {
     let mut join_addresses = Vec::new();
     for key in [retry_join, start_join] {
         for (at, (text, location)) in top.located_texts(key).unwrap_or_default().into_iter().enumerate() {
-            let report = |error: ParseJoinAddressError| {
-                let text = match error {
-                    // The text may contain the keys of a cloud account.
-                    ParseJoinAddressError::Provider => format!("{error}; {PROVIDER_ADVICE}"),
-                    _ => format!("found {text:?}: {error}; {EXPECTED}"),
-                };
-                top.diagnostics.error(location, format!("{key}[{at}]: {text}"));
-            };
-            // Generated files have empty entries.
-            if !text.trim().is_empty() {
-                join_addresses.extend(JoinAddress::parse_configured(text.trim()).map_err(report));
+            let place = format!("{key}[{at}]");
+            let report = |text: String| top.diagnostics.error(location.clone(), format!("{place}: {text}"));
+            match JoinAddress::parse_configured(text.trim()) {
+                Ok(address) => join_addresses.push(address),
+                // Generated files have empty entries.
+                Err(_) if text.trim().is_empty() => {}
+                // Messages do not quote this text, because it may contain the keys of a cloud account.
+                Err(ParseJoinAddressError::Provider) => match Provider::parse(&text) {
+                    Ok(provider) => {
+                        if !provider.ignored.is_empty() {
+                            let (keys, program) = (provider.ignored.join(", "), &provider.words[0]);
+                            let text = format!(
+                                "{place}: {provider} ignores {keys}, because {program} uses its own login; {PROVIDER_ADVICE}"
+                            );
+                            top.diagnostics.warn(location.clone(), text);
+                        }
+                        join_addresses.push(JoinAddress::of_provider(provider));
+                    }
+                    Err(error) => report(format!("{error}; {PROVIDER_ADVICE}")),
+                },
+                Err(error) => report(format!("found {text:?}: {error}; {EXPECTED}")),
             }
         }
     }

@@ -76,10 +76,15 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
     if is_valid {
         complete(&mut config, &merged, flags, &diagnostics);
     }
-    let Diagnostics { errors, unsupported_security, warnings, ignored_keys: ignored, .. } = diagnostics;
+    let Diagnostics { errors, unsupported_security, warnings, misnamed_files, ignored_keys: ignored, .. } =
+        diagnostics;
     let errors =
         [errors, unsupported_security, per_source.errors].into_iter().flat_map(|errors| errors.into_inner());
-    ConfigErrors::check(errors.collect())?;
+    let mut errors: Vec<Diagnostic> = errors.collect();
+    if !errors.is_empty() {
+        errors.extend(misnamed_files.into_inner());
+    }
+    ConfigErrors::check(errors)?;
     let mut warnings = warnings.into_inner();
     warnings.sort();
     warnings.dedup();
@@ -188,7 +193,8 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     config.agent.reloadable.dns.recursion.recursors =
         recursors::resolve("recursors", recursors::read(&mut top), &listeners, diagnostics);
     let dns = &mut config.agent.reloadable.dns;
-    dns.recursion.forward = super::forward::resolve(forward, &dns.domains(), &listeners, diagnostics);
+    let forward = super::forward::resolve(forward, &dns.domains(), &listeners, diagnostics);
+    dns.recursion.set_forward(forward);
     recursors::check_fallback(&fallback, &listeners, diagnostics);
     if config.advertise.is_unspecified() && !flags.validate {
         let (bind, tagged) = (config.advertise, &config.agent.tagged_addresses);

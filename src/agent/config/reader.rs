@@ -21,6 +21,8 @@ pub struct Diagnostics {
     /// later source may override them.
     pub unsupported_security: RefCell<Vec<Diagnostic>>,
     pub warnings: RefCell<Vec<Diagnostic>>,
+    /// Skipped files such as `WEB.HCL`. They are shown together with errors, which they may have caused.
+    pub misnamed_files: RefCell<Vec<Diagnostic>>,
     /// Keys given with `-ignore-security-key`. They cause a warning instead of an error if they are not supported.
     pub ignored_security: Vec<String>,
     /// Paths of the security settings that were ignored because of this flag.

@@ -1,7 +1,7 @@
 //! Reads the addresses of recursors. Each string may contain several IP addresses or host names, with or
 //! without a port, and URLs such as `tls://192.0.2.1#dns.example`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use rustls::pki_types::ServerName;
 
@@ -21,6 +21,8 @@ pub struct ConfiguredRecursor {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Host {
     Addr(SocketAddr),
+    /// An IPv6 address with the name or number of an interface, as in `[fe80::53%eth0]:53`.
+    Scoped(SocketAddrV6, String),
     /// A host name and a port. It is resolved only if the rest of the configuration is valid.
     Name(String, u16),
 }
@@ -114,6 +116,18 @@ pub fn resolve(
     for ConfiguredRecursor { location, host, protocol } in recursors {
         let addrs = match &host {
             Host::Addr(addr) => vec![*addr],
+            Host::Scoped(addr, interface) => {
+                let index = interface.parse().or_else(|_| nix::net::if_::if_nametoindex(interface.as_str()));
+                // The interface may be one that is added later, such as that of a VPN.
+                let Ok(index) = index else {
+                    let text = format!(
+                        "{path}: this host has no interface {interface:?}; the recursor {addr} is left out until a reload finds it"
+                    );
+                    diagnostics.warn(location.clone(), text);
+                    continue;
+                };
+                vec![SocketAddrV6::new(*addr.ip(), addr.port(), 0, index).into()]
+            }
             Host::Name(name, port) => match net::lookup_blocking(name, *port) {
                 Ok(addrs) => addrs,
                 Err(error) => {
@@ -153,6 +167,7 @@ fn parse(word: &str) -> Result<(Host, RecursorProtocol), String> {
     let (host_name, port) = match &host {
         Host::Name(name, port) => (name.clone(), *port),
         Host::Addr(addr) => (addr.ip().to_string(), addr.port()),
+        Host::Scoped(addr, _) => (addr.ip().to_string(), addr.port()),
     };
     let name = ServerName::try_from(name.map_or(host_name, String::from)).map_err(|_| invalid())?;
     let protocol = match (default_port, path) {
@@ -175,6 +190,9 @@ fn parse_host(word: &str, default_port: u16) -> Result<Host, String> {
     if word.starts_with("unix:") {
         return Err(format!("Unix sockets are not supported; found {word:?}"));
     }
+    if word.contains('%') {
+        return parse_scoped(word, default_port).ok_or_else(|| format!("found {word:?}"));
+    }
     let bare = word.strip_prefix('[').and_then(|word| word.strip_suffix(']')).unwrap_or(word);
     let addr = match (word.parse::<SocketAddr>(), bare.parse::<IpAddr>()) {
         (Ok(addr), _) => addr,
@@ -185,6 +203,19 @@ fn parse_host(word: &str, default_port: u16) -> Result<Host, String> {
         return Err(format!("{word:?} is not the address of a server"));
     }
     Ok(Host::Addr(addr))
+}
+
+/// Parses `fe80::53%eth0`, which may be in brackets and then have a port (RFC 4007 §11).
+fn parse_scoped(word: &str, default_port: u16) -> Option<Host> {
+    let (address, port) = match word.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        Some((address, "")) => (address, default_port),
+        Some((address, port)) => (address, port.strip_prefix(':')?.parse().ok()?),
+        None => (word, default_port),
+    };
+    let (ip, interface) = address.split_once('%')?;
+    let ip: Ipv6Addr = ip.parse().ok()?;
+    let is_valid = !ip.is_unspecified() && port > 0 && !interface.is_empty() && !interface.contains(':');
+    is_valid.then(|| Host::Scoped(SocketAddrV6::new(ip, port, 0, 0), interface.into()))
 }
 
 fn parse_name(word: &str, default_port: u16) -> Result<Host, String> {

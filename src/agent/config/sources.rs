@@ -138,6 +138,11 @@ fn files(path: &Path, format: Option<Format>, diagnostics: &Diagnostics) -> Vec<
     for file in skipped {
         let must = "extension must be .hcl or .json, or config format must be set";
         diagnostics.warn(SourceLocation::default(), format!("skipping file {}, {must}", file.display()));
+        if known(Path::new(&file.as_os_str().to_ascii_lowercase())) {
+            let location = SourceLocation { file: file.display().to_string().into(), line: 0, column: 0 };
+            let text = "the file was skipped; expected the extension .hcl or .json in lower case".into();
+            diagnostics.misnamed_files.borrow_mut().push(Diagnostic { location, text });
+        }
     }
     read
 }

@@ -8,7 +8,7 @@ use std::{
 
 use super::{addresses, file_text, reader::Fields};
 use lictor_dns::{Settings, TransferSettings, TsigKey};
-use lictor_io::plain_text::display_io_error;
+use lictor_io::plain_text::{display_io_error, normalize};
 
 /// Default of `records_max`. BIND rejects a zone with a larger set.
 const RECORDS_MAX: u32 = 100;
@@ -92,5 +92,25 @@ fn read(block: &mut Fields) -> (Option<String>, TransferSettings) {
 fn read_keys(path: &Path) -> Result<Vec<TsigKey>, String> {
     let bytes = file_text::read(path).map_err(|error| display_io_error(&error))?;
     let bytes = bytes.ok_or("the file is too large; expected the output of `tsig-keygen NAME`")?;
-    TsigKey::parse_file(&String::from_utf8_lossy(&bytes))
+    TsigKey::parse_file(&String::from_utf8_lossy(&normalize(bytes)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_file_may_be_in_utf16_or_have_a_byte_order_mark() {
+        let text = "key xfr {\r\n algorithm hmac-sha256;\r\n secret \"MDEyMzQ1Njc4OWFiY2RlZg==\";\r\n};\r\n";
+        let (file, marked) = (tempfile::NamedTempFile::new().unwrap(), format!("\u{feff}{text}"));
+        for bytes in [
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            marked.clone().into_bytes(),
+            [&b"# M\xfcller\n"[..], text.as_bytes()].concat(),
+        ] {
+            std::fs::write(file.path(), bytes).unwrap();
+            assert_eq!(read_keys(file.path()), Ok(TsigKey::parse_file(text).unwrap()));
+        }
+    }
 }
