@@ -139,7 +139,7 @@ fn providers_run_the_programs_of_their_clouds_without_a_shell() {
         fs::set_permissions(programs.join(name), fs::Permissions::from_mode(0o755)).unwrap();
     }
     let entries = [
-        r#"provider=aws tag_key=role tag_value="$(exit 1); a" secret_access_key=hidden"#,
+        r#"provider=aws tag_key=role tag_value="$(exit 1); a" secret_access_key=s3cr3t"#,
         "provider=azure tag_name=role tag_value=a",
         "provider=gce tag_value=a",
         "provider=k8s label_selector=app=a",
@@ -157,12 +157,12 @@ fn providers_run_the_programs_of_their_clouds_without_a_shell() {
     second.wait_for_log("Join cluster completed");
     for (name, expected) in [
         ("aws", "|Name=tag:role,Values=$(exit 1); a|"),
-        ("aws", "|text|hidden|"),
+        ("aws", "|text|s3cr3t|"),
         ("gcloud", "|--filter=tags.items=a|"),
         ("kubectl", "|--selector|app=a|"),
     ] {
         let arguments = fs::read_to_string(programs.join(&format!("{name}.arguments"))).unwrap();
         assert!(arguments.contains(expected), "{arguments}");
     }
-    assert!(!format!("{}{}", second.log(), second.get("/v1/agent/self")).contains("hidden"));
+    assert!(!format!("{}{}", second.log(), second.get("/v1/agent/self")).contains("s3cr3t"));
 }
