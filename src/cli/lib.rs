@@ -96,10 +96,17 @@ fn run(arguments: &[String]) -> Outcome {
         return run_command(&command_line, selected, names, rest);
     }
     let usage = help::group_help(selected);
-    if rest.iter().any(|word| is_help(word)) {
-        return print(usage);
-    }
-    let text = usage + &unknown_command(&command_line, selected, rest.first());
+    let text = match rest {
+        [help, topic @ ..] if help == "help" && !topic.is_empty() => {
+            let topic = topic.iter().take_while(|word| !word.starts_with('-')).cloned();
+            return run(&names.iter().cloned().chain(topic).chain(["-help".into()]).collect::<Vec<_>>());
+        }
+        [word, ..] if !word.starts_with('-') && word != "help" => {
+            unknown_command(&command_line, selected, word)
+        }
+        _ if rest.iter().any(|word| is_help(word)) => return print(usage),
+        _ => usage,
+    };
     Err(Failure { code: if depth == 0 { 127 } else { 1 }, ..Failure::new(text) })
 }
 
@@ -131,16 +138,17 @@ fn is_help(word: &str) -> bool {
 }
 
 /// Names the unknown command and the one that was probably meant: the most similar one of this group, or else the only
-/// one elsewhere with this name. The text is printed after the usage, where it is visible.
-fn unknown_command(root: &clap::Command, group: &clap::Command, word: Option<&String>) -> String {
-    let Some(word) = word.filter(|word| !word.starts_with('-') && *word != "help") else {
-        return String::new();
-    };
+/// one elsewhere with this name. Without one, it says which commands there are.
+fn unknown_command(root: &clap::Command, group: &clap::Command, word: &str) -> String {
     let siblings = group.get_subcommands().map(clap::Command::get_name);
     let full = |name: &str| format!("{} {name}", help::full_name(group)).trim().to_string();
     let similar = nearest(word, siblings).map(full).or_else(|| only_command_named(word, root, group));
-    let hint = similar.map_or(String::new(), |name| format!("; did you mean `lictor {name}`?"));
-    format!("\n\nUnknown command {:?}{hint}", full(word))
+    let unknown = format!("Unknown command {:?}", full(word));
+    match similar {
+        Some(name) => format!("{unknown}; did you mean `lictor {name}`?"),
+        None if std::ptr::eq(root, group) => format!("{unknown}; `lictor -help` lists all commands"),
+        None => format!("{}\n\n{unknown}", help::group_help(group)),
+    }
 }
 
 /// Returns the command or group with this name at the top level or anywhere below `group`, if there is exactly one.
@@ -177,7 +185,7 @@ mod tests {
             ("snapshot", "get", None),
         ] {
             let selected = root.find_subcommand(group).unwrap_or(&root);
-            let text = unknown_command(&root, selected, Some(&word.to_string()));
+            let text = unknown_command(&root, selected, word);
             let found = text.split_once("did you mean `lictor ").map(|(_, name)| name.trim_end_matches("`?"));
             assert_eq!(found, expected, "{group} {word}");
         }
@@ -205,8 +213,8 @@ mod tests {
     }
 
     #[test]
-    fn flags_must_come_before_the_arguments() {
-        let flags = parse("-all --tag a -tag=b,c -n 3 -wait=1m -meta a=b=c a -all").unwrap();
+    fn flags_follow_the_rules_of_go() {
+        let flags = parse("-all --tag a -tag=b,c -n 3 -wait=1m -meta a=b=c a -- -all").unwrap();
         assert!(flags.all);
         assert_eq!(flags.tag, ["a", "b,c"]);
         assert_eq!((flags.n, flags.wait), (Some(3), Some(Duration::from_secs(60))));
@@ -214,6 +222,62 @@ mod tests {
         assert_eq!(flags.words, ["a", "-all"]);
         assert!(!parse("-all=false -- -all").unwrap().all);
         assert!(!parse("-all -all=false").unwrap().all && parse("-n=1 -n 2").unwrap().n == Some(2));
+    }
+
+    /// Returns the flags and arguments that a command line sets, or its error.
+    fn meaning(root: &clap::Command, line: &str) -> String {
+        let words: Vec<String> = line.split(' ').map(String::from).collect();
+        let (mut selected, mut depth) = (root, 0);
+        while let Some(next) = selected.find_subcommand(&words[depth]) {
+            (selected, depth) = (next, depth + 1);
+        }
+        let matches = match config::parse(root.clone(), &words[..depth], &words[depth..]) {
+            Ok(matches) => matches,
+            Err(error) => return error.to_string(),
+        };
+        let own = words[..depth].iter().fold(&matches, |group, name| group.subcommand_matches(name).unwrap());
+        let ids = selected.get_arguments().map(|argument| argument.get_id().as_str());
+        let given = ids.filter(|id| own.value_source(id) == Some(clap::parser::ValueSource::CommandLine));
+        let values = |id| own.get_raw(id).unwrap().map(|value| value.to_str().unwrap()).collect::<Vec<_>>();
+        given.map(|id| format!("{id}={}", values(id).join(","))).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn flags_may_follow_the_arguments_unless_they_could_be_values() {
+        let root = command_line();
+        for (line, expected) in [
+            ("join 10.0.0.1 -wan", "wan=true addresses=10.0.0.1"),
+            ("join a -token t b", "addresses=a,b token=t"),
+            ("join a -- -wan", "addresses=a,-wan"),
+            ("kv put k -5", "key=k value=-5"),
+            ("kv put k -Xmx=1g -flags 3", "flags=3 key=k value=-Xmx=1g"),
+            ("kv put k --", "key=k value=--"),
+            ("kv put k -", "key=k value=-"),
+            ("kv put -- k -cas", "key=k value=-cas"),
+            ("kv put k -- -h", "key=k value=-h"),
+            ("kv put k -token=secret", "invalid value \"-token\" for VALUE: it is also a flag; put"),
+            ("acl set-agent-token recovery -x1 -token=t", "kind=recovery secret=-x1 token=t"),
+            ("lock jobs -n 2 ls -n 3 -h", "limit=2 prefix=jobs program=ls,-n,3,-h"),
+            ("watch -type=nodes ls -type -- -h", "kind=nodes program=ls,-type,--,-h"),
+            ("connect envoy -- -l debug", "envoy_options=-l,debug"),
+        ] {
+            let found = meaning(&root, line);
+            assert!(
+                found == expected || expected.contains(';') && found.starts_with(expected),
+                "{line}: {found}"
+            );
+        }
+    }
+
+    #[test]
+    fn every_command_refuses_an_unknown_flag_after_its_arguments() {
+        let root = command_line();
+        for command in help::all_commands(&root).into_iter().filter(|command| !command.has_subcommands()) {
+            let name = help::full_name(command);
+            let found = meaning(&root, &format!("{name} a b -zork"));
+            let is_refused = found == "flag provided but not defined: -zork";
+            assert_eq!(is_refused, !["lock", "watch"].contains(&&*name), "{name}: {found}");
+        }
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Parses command lines with clap by the rules of Go's `flag` package, which Consul uses.
 //!
 //! Flags start with one or two dashes. Their value follows after `=` or as the next argument. Boolean flags
-//! need no value. The first argument that is not a flag ends the flags.
+//! need no value. Unlike in Go, flags may also follow the arguments. `--` and the name of a program to run end them.
 
-use std::{any::TypeId, error::Error, num::ParseIntError};
+use std::{any::TypeId, error::Error, num::ParseIntError, slice};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ContextKind};
 
@@ -65,61 +65,82 @@ pub fn parse(
 /// Translates arguments to clap's syntax: flags become `--name` or `--name=value`, and `--` separates them from
 /// the other arguments.
 fn to_clap(command: &Command, arguments: &[String]) -> Result<Vec<String>, FlagError> {
-    let (mut words, mut rest) = (Vec::new(), arguments);
-    while let [argument, after @ ..] = rest {
-        let name = argument.strip_prefix("--").or(argument.strip_prefix('-')).filter(|name| !name.is_empty());
-        let Some(name) = name else { break };
-        rest = after;
+    let (mut flags, mut others, mut rest) = (Vec::new(), Vec::new(), arguments.iter());
+    while let Some(word) = rest.next() {
+        let place = positional_at(command, others.len());
+        // Such an argument, like the value of a key, may be any text.
+        let free_text = place.filter(|place| place.is_allow_hyphen_values_set());
+        if word == "--" && (free_text.is_none() || rest.len() > 0) {
+            break;
+        }
+        let name = word.strip_prefix("--").or(word.strip_prefix('-')).filter(|name| !name.is_empty());
+        let Some(name) = name else {
+            others.push(word.clone());
+            if place.is_some_and(Arg::is_trailing_var_arg_set) {
+                break;
+            }
+            continue;
+        };
         let (name, value) = name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value)));
         let has_name =
             |flag: &&Arg| flag.get_long_and_visible_aliases().is_some_and(|all| all.contains(&name));
-        let flag = command.get_arguments().find(has_name).ok_or_else(|| match name {
-            "h" | "help" => FlagError::Help,
-            _ => FlagError::Unknown(name.into()),
-        })?;
-        let value = match (value, is_switch(flag)) {
-            (Some(value), true) => parse_bool(name, value)?.to_string(),
-            (None, true) => "true".into(),
-            (Some(value), false) => value.into(),
-            (None, false) => {
-                let (value, after) = rest.split_first().ok_or_else(|| FlagError::NoValue(name.into()))?;
-                rest = after;
-                value.clone()
+        match (command.get_arguments().find(has_name), free_text) {
+            (Some(flag), None) => add_flag(&mut flags, flag, (name, value), &mut rest)?,
+            (Some(_), Some(place)) => {
+                let fault =
+                    "it is also a flag; put a flag before the arguments, or -- before such a value".into();
+                let argument = place.get_id().as_str().to_uppercase();
+                return Err(FlagError::Value { argument, value: format!("-{name}"), fault });
             }
-        };
-        let word = format!("--{name}");
-        if !matches!(flag.get_action(), ArgAction::SetTrue) {
-            words.push(format!("{word}={value}"));
-        } else if value == "true" {
-            words.push(word);
-        } else {
-            words.retain(|earlier| *earlier != word);
+            (None, _) if matches!(name, "h" | "help") => return Err(FlagError::Help),
+            (None, Some(_)) => others.push(word.clone()),
+            (None, None) => return Err(FlagError::Unknown(name.into())),
         }
     }
-    let rest = rest.strip_prefix(&["--".to_string()]).unwrap_or(rest);
-    check_rest(command, rest)?;
-    words.push("--".into());
-    words.extend_from_slice(rest);
-    Ok(words)
+    others.extend(rest.cloned());
+    let most = command.get_positionals().map(values_max).fold(0, usize::saturating_add);
+    if others.len() > most {
+        let expected = if most < 2 { most.to_string() } else { format!("{} or {most}", most - 1) };
+        return Err(FlagError::TooMany { expected, found: others.len(), hint: "" });
+    }
+    Ok([flags, vec!["--".into()], others].concat())
 }
 
-/// Checks the arguments after the flags. A request for help may follow there too, unless they are a program
-/// with its own flags.
-fn check_rest(command: &Command, rest: &[String]) -> Result<(), FlagError> {
-    let runs_program = command.get_positionals().any(Arg::is_trailing_var_arg_set);
-    if !runs_program && rest.iter().any(|word| matches!(word.as_str(), "-h" | "-help" | "--help")) {
-        return Err(FlagError::Help);
+/// Adds a flag in clap's syntax. If it needs a value and has none after `=`, it takes the next word of `rest`.
+fn add_flag(
+    flags: &mut Vec<String>,
+    flag: &Arg,
+    (name, value): (&str, Option<&str>),
+    rest: &mut slice::Iter<String>,
+) -> Result<(), FlagError> {
+    let value = match (value, is_switch(flag)) {
+        (Some(value), true) => parse_bool(name, value)?.to_string(),
+        (None, true) => "true".into(),
+        (Some(value), false) => value.into(),
+        (None, false) => rest.next().ok_or_else(|| FlagError::NoValue(name.into()))?.clone(),
+    };
+    let word = format!("--{name}");
+    if !matches!(flag.get_action(), ArgAction::SetTrue) {
+        flags.push(format!("{word}={value}"));
+    } else if value == "true" {
+        flags.push(word);
+    } else {
+        flags.retain(|earlier| *earlier != word);
     }
-    let counts =
-        command.get_positionals().map(|argument| argument.get_num_args().map_or(1, |n| n.max_values()));
-    let most = counts.fold(0, usize::saturating_add);
-    if rest.len() <= most {
-        return Ok(());
-    }
-    let has_flag = rest.iter().skip(1).any(|word| word.starts_with('-') && word != "-");
-    let hint = if has_flag { "; flags must come before the arguments" } else { "" };
-    let expected = if most < 2 { most.to_string() } else { format!("{} or {most}", most - 1) };
-    Err(FlagError::TooMany { expected, found: rest.len(), hint })
+    Ok(())
+}
+
+/// Returns the declaration of the argument that follows `count` others. `None` if the command takes no further one.
+fn positional_at(command: &Command, count: usize) -> Option<&Arg> {
+    let mut end = 0_usize;
+    command.get_positionals().find(|argument| {
+        end = end.saturating_add(values_max(argument));
+        count < end
+    })
+}
+
+fn values_max(argument: &Arg) -> usize {
+    argument.get_num_args().map_or(1, |range| range.max_values())
 }
 
 /// Returns whether a flag is boolean, so that no value has to follow.

@@ -12,20 +12,27 @@ use crate::{
 
 #[derive(Args)]
 pub struct SetAgentToken {
-    /// what the agent uses the token for (default, dns, agent, recovery, replication or
-    /// config_file_service_registration), and the secret of the token, or - for standard input
-    #[arg(value_name = "TYPE TOKEN")]
-    words: Vec<String>,
+    /// what the agent uses the token for: default, dns, agent, recovery, replication or
+    /// config_file_service_registration
+    #[arg(value_name = "TYPE")]
+    kind: Option<String>,
+    /// the secret of the token, or - for standard input
+    #[arg(value_name = "TOKEN", allow_hyphen_values = true)]
+    secret: Option<String>,
+    #[arg(hide = true)]
+    extra: Vec<String>,
 }
 
-pub async fn set_agent_token(client: Client, SetAgentToken { words }: SetAgentToken) -> Outcome {
-    let (kind, secret) = match &words[..] {
-        [] => return Err(Failure::new("Error! Missing TYPE and TOKEN arguments")),
-        [_] => return Err(Failure::new("Error! Missing TOKEN argument")),
-        [kind, secret] => (kind.as_str(), secret),
-        more => {
-            let text = format!("Error! Too many arguments: expected 2 got {}", more.len());
-            return Err(Failure::new(text));
+pub async fn set_agent_token(
+    client: Client,
+    SetAgentToken { kind, secret, extra }: SetAgentToken,
+) -> Outcome {
+    let (kind, secret) = match (kind.as_deref(), &secret, extra.len()) {
+        (None, ..) => return Err(Failure::new("Error! Missing TYPE and TOKEN arguments")),
+        (_, None, _) => return Err(Failure::new("Error! Missing TOKEN argument")),
+        (Some(kind), Some(secret), 0) => (kind, secret),
+        (.., more) => {
+            return Err(Failure::new(format!("Error! Too many arguments: expected 2 got {}", more + 2)));
         }
     };
     let name = match kind {

@@ -64,6 +64,7 @@ pub struct Put {
     /// name of the key
     key: Option<String>,
     /// the value, @FILE for the content of a file, or - for standard input
+    #[arg(allow_hyphen_values = true)]
     value: Option<String>,
 }
 
