@@ -152,7 +152,7 @@ impl Server {
     /// Returns the first error. No socket stays bound then.
     pub fn with_tls(mut self, addrs: &[SocketAddr], tls: Arc<Tls>) -> Result<Server, BindError> {
         for &addr in addrs {
-            let bound = net::bind(addr, listen::only_v6(&addr, addrs));
+            let bound = net::bind_for_clients(addr, listen::only_v6(&addr, addrs));
             let bound = bound.and_then(|socket| Ok((socket.local_addr()?, socket)));
             let (own, socket) =
                 bound.map_err(|source| BindError { protocol: "TCP", addr, source, advice: TLS_ADVICE })?;
@@ -282,7 +282,7 @@ impl Server {
         let bind_error = |protocol, addr, source| BindError { protocol, addr, source, advice: PLAIN_ADVICE };
         let tcp = match inherited.take_tcp(requested) {
             Some(listener) => Ok(listener),
-            None => net::bind(requested, only_v6).map(Socket::from),
+            None => net::bind_for_clients(requested, only_v6).map(Socket::from),
         };
         let tcp = tcp.map_err(|error| bind_error("TCP", requested, error))?;
         let addr = tcp.local_addr().map_err(|error| bind_error("TCP", requested, error))?;
@@ -352,7 +352,7 @@ fn bind_udp(addr: SocketAddr, only_v6: bool, shared: bool, batch: bool) -> io::R
     if addr.ip().is_unspecified() {
         udp::request_local_addresses(&socket, addr)?;
     }
-    socket.bind(&addr.into())?;
+    net::bind_even_if_absent(&socket, addr)?;
     Ok(socket)
 }
 

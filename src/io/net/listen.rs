@@ -31,13 +31,51 @@ const ERROR_PAUSE: Duration = Duration::from_millis(20);
 /// # Errors
 /// Fails if the address is in use or not available on this host.
 pub fn bind(address: SocketAddr, only_v6: bool) -> io::Result<std::net::TcpListener> {
+    listen(address, only_v6, |socket| socket.bind(&address.into()))
+}
+
+/// Like [`bind`], for a listener that serves clients. If this host does not have the address yet, it logs a warning, and
+/// the listener works as soon as an interface gets the address.
+pub fn bind_for_clients(address: SocketAddr, only_v6: bool) -> io::Result<std::net::TcpListener> {
+    listen(address, only_v6, |socket| {
+        if !bind_even_if_absent(socket, address)? {
+            let ip = address.ip();
+            tracing::warn!(
+                "No interface of this machine has the address {ip}; the listener on {address} works as soon as one has it"
+            );
+        }
+        Ok(())
+    })
+}
+
+/// Binds a socket, on Linux also to an address that no interface has yet. Returns whether one has it.
+///
+/// # Errors
+/// Fails if the address is in use.
+pub fn bind_even_if_absent(socket: &Socket, address: SocketAddr) -> io::Result<bool> {
+    match socket.bind(&address.into()) {
+        #[cfg(target_os = "linux")]
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            // This option applies to both address families.
+            socket.set_freebind_v4(true).map_err(|_| error)?;
+            socket.bind(&address.into()).map(|()| false)
+        }
+        bound => bound.map(|()| true),
+    }
+}
+
+fn listen(
+    address: SocketAddr,
+    only_v6: bool,
+    bind: impl FnOnce(&Socket) -> io::Result<()>,
+) -> io::Result<std::net::TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     if address.is_ipv6() {
         socket.set_only_v6(only_v6)?;
     }
     socket.set_reuse_address(true)?; // otherwise old connections would block the port for a minute after a restart
     socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
+    bind(&socket)?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
 }

@@ -196,6 +196,15 @@ fn parse_server(text: &str) -> Option<SocketAddr> {
     Some(SocketAddrV6::new(address.parse().ok()?, DNS_PORT, 0, interface).into())
 }
 
+/// Returns all DNS servers in the text of `/etc/resolv.conf`, also those beyond the number that programs use.
+pub fn name_servers(text: &str) -> Vec<SocketAddr> {
+    let server = |line: &str| {
+        let mut words = line.split(['#', ';']).next()?.split_whitespace();
+        if words.next()? == "nameserver" { parse_server(words.next()?) } else { None }
+    };
+    text.lines().filter_map(server).collect()
+}
+
 impl Environment {
     fn current() -> Environment {
         Environment {
@@ -210,7 +219,7 @@ impl Resolver {
     /// Parses the text of `/etc/resolv.conf`, as resolv.conf(5) describes it. Unknown lines and options are ignored.
     fn parse(text: &str, environment: &Environment) -> Resolver {
         let mut resolver = Resolver {
-            servers: Vec::new(),
+            servers: name_servers(text),
             search: Vec::new(),
             dots_min: 1,
             wait: Duration::from_secs(5),
@@ -225,7 +234,6 @@ impl Resolver {
         for line in text.lines() {
             let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace().peekable();
             match words.next() {
-                Some("nameserver") => resolver.servers.extend(words.next().and_then(parse_server)),
                 Some("search" | "domain") if words.peek().is_some() => search = words.collect(),
                 Some("options") => words.for_each(|option| resolver.set(option)),
                 _ => {}

@@ -22,10 +22,10 @@ use tokio::{
 };
 
 pub use client_limit::{ClientLimiter, ClientLimits, LimitReached, Permit};
-pub use listen::{Accept, bind, serve};
+pub use listen::{Accept, bind, bind_even_if_absent, bind_for_clients, serve};
 #[cfg(any(test, feature = "fuzz"))]
 pub use lookup::fuzz;
-pub use lookup::{connect_to_host, lookup, lookup_blocking};
+pub use lookup::{connect_to_host, lookup, lookup_blocking, name_servers};
 
 /// A connection of any kind. Protocols are compiled for each type of stream, so they should get only this one.
 pub type AnyStream = Box<dyn ReadWrite>;

@@ -210,7 +210,7 @@ pub fn bind_all(
         let has_address = |socket: &std::net::TcpListener| socket.local_addr().is_ok_and(|own| own == *addr);
         let ready = match inherited.iter().position(has_address) {
             Some(at) => Ok(inherited.swap_remove(at)),
-            None => net::bind(*addr, only_v6),
+            None => net::bind_for_clients(*addr, only_v6),
         };
         let bound = ready.and_then(|listener| Ok((listener.local_addr()?, listener)));
         bound.map_err(|source| BindError { protocol, addr: *addr, source })
