@@ -15,6 +15,10 @@ use crate::{
 };
 use lictor_io::{mutex::lock, net, task::SpawnBoxed};
 
+/// The likely reasons why a member closes a stream. It sends no reason, because it cannot authenticate the request.
+const NO_KEY: &str = "the member probably requires gossip encryption, and this agent sends without a key; set `encrypt` to the key of the datacenter (the log of the member has the exact reason)";
+const OTHER_KEY: &str = "the member probably has another gossip encryption key, or none; compare `encrypt` and `lictor keyring -list` (the log of the member has the exact reason)";
+
 impl Driver {
     pub(super) fn send(&mut self, to: SocketAddr, plain: &[u8]) {
         self.packet.clear();
@@ -39,7 +43,7 @@ impl Driver {
         self.shared.traffic.streams_out.add(1);
         let (seal, traffic, chunks) =
             (Arc::clone(&self.seal), Arc::clone(&self.shared.traffic), Arc::clone(&self.reply_chunks));
-        let local = self.sockets.local;
+        let (local, encrypts) = (self.sockets.local, lock(&self.seal).encrypts());
         self.tasks.spawn_boxed(async move {
             let exchange = async {
                 let tcp = net::connect(local.ip(), to).await?;
@@ -56,6 +60,10 @@ impl Driver {
                 }
                 Ok(Err(StreamError::Rejected(error))) => {
                     (Err(RequestError::Failed(StreamError::Rejected(error).to_string())), Some(error))
+                }
+                Ok(Err(error @ StreamError::Closed)) => {
+                    let cause = if encrypts { OTHER_KEY } else { NO_KEY };
+                    (Err(RequestError::Failed(format!("{error}: {cause}"))), None)
                 }
                 Ok(Err(error)) => (Err(RequestError::Failed(error.to_string())), None),
             };

@@ -179,7 +179,8 @@ impl Seal {
         Ok(plain)
     }
 
-    fn encrypts(&self) -> bool {
+    /// Returns whether the messages of this member are encrypted.
+    pub fn encrypts(&self) -> bool {
         self.verify_outgoing && !self.keys.is_empty()
     }
 
