@@ -48,6 +48,8 @@ type Lookup = watch::Receiver<Option<Result<RemoteToken, LookupError>>>;
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 /// Time limit if the former rights of the token can be used instead.
 const SHORT_TIME_LIMIT: Duration = Duration::from_secs(1);
+/// Time limit for each server that is asked without a certificate.
+const SERVER_TIME_LIMIT: Duration = Duration::from_secs(2);
 
 impl RemoteTokens {
     pub fn new(settings: Settings) -> RemoteTokens {
@@ -119,7 +121,10 @@ impl RemoteTokens {
 
     async fn send(&self, request: TokenRequest) -> Result<TokenResponse, CallError> {
         let Some((datacenters, name)) = &self.settings.primary else {
-            return self.settings.rpc.token(&request, TIME_LIMIT).await;
+            return match self.send_without_certificate(&request).await {
+                Some(response) => Ok(response),
+                None => self.settings.rpc.token(&request, TIME_LIMIT).await,
+            };
         };
         let primary = datacenters.get(name).map_err(|_| CallError::NoServers)?;
         let attempt = |rpc: rpc::Client| -> Pending<_> {
@@ -127,5 +132,19 @@ impl RemoteTokens {
             Box::pin(async move { rpc.token(&request, TIME_LIMIT).await })
         };
         primary.read(attempt).await
+    }
+
+    /// Asks the servers while `auto_encrypt` gets no certificate. Otherwise no operator could set the token that it lacks.
+    async fn send_without_certificate(&self, request: &TokenRequest) -> Option<TokenResponse> {
+        let (client, mut tried) = (&self.settings.rpc, Vec::new());
+        client.connector().tls.as_ref()?.enrollment_problem()?;
+        while let Some(server) = client.server_except(&tried) {
+            let response = rpc::request_rights(request, client.connector(), server);
+            if let Ok(Ok(response)) = timeout(SERVER_TIME_LIMIT, response).await {
+                return Some(response);
+            }
+            tried.push(server);
+        }
+        None
     }
 }

@@ -1,8 +1,10 @@
 //! Connections over which a client agent requests its certificate (`auto_encrypt`). They use TLS without a client
-//! certificate, so they also work if the agent has none, or one that the servers no longer accept.
+//! certificate, so they also work if the agent has none, or one that the servers no longer accept. Such an agent
+//! also asks over them for the rights of a token, so that an operator can give it the token for its certificate.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -13,7 +15,7 @@ use tokio::{
 use super::{
     connect::{Connector, Stream},
     frame::{self, Frame, Opening},
-    message::{Handler, SignRequest, SignResponse},
+    message::{Handler, SignRequest, SignResponse, TokenRequest, TokenResponse},
 };
 use lictor_catalog::{Secret, msgpack};
 
@@ -32,6 +34,17 @@ pub struct EnrollRequest {
     pub token: Secret,
 }
 
+/// The request of a connection. An [`EnrollRequest`] has the same encoding. Released servers ignore `rights`, and
+/// reject the empty signing request.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Request {
+    csr: String,
+    token: Secret,
+    /// Asks for the rights of a token instead of a certificate.
+    rights: Option<TokenRequest>,
+}
+
 impl EnrollRequest {
     /// Sends the request to a server. Returns the certificate and its intermediates as PEM. The caller sets the time
     /// limit.
@@ -41,22 +54,37 @@ impl EnrollRequest {
         server: SocketAddr,
     ) -> BoxFuture<'a, Result<String, String>> {
         Box::pin(async move {
-            let request = msgpack::encode(self)?;
-            let mut stream =
-                connector.connect_anonymously(server).await.map_err(|error| error.to_string())?;
-            let exchange = async {
-                stream.write_all(&OPENING).await?;
-                frame::write(&mut stream, frame::REQUEST, request.into()).await?;
-                frame::read(&mut stream).await
-            };
-            match exchange.await {
-                Ok(Some(Frame { kind, content })) if kind <= frame::FORBIDDEN && !content.is_empty() => {
-                    let text = String::from_utf8_lossy(&content).into_owned();
-                    if kind == frame::RESPONSE { Ok(text) } else { Err(text) }
-                }
-                _ => Err(format!("the server {server} did not respond; it may have an older version")),
-            }
+            let chain = exchange(msgpack::encode(self)?, connector, server).await?;
+            Ok(String::from_utf8_lossy(&chain).into_owned())
         })
+    }
+}
+
+/// Requests the rights of a token from a server, without a certificate. The caller sets the time limit.
+pub fn request_rights<'a>(
+    request: &'a TokenRequest,
+    connector: &'a Connector,
+    server: SocketAddr,
+) -> BoxFuture<'a, Result<TokenResponse, String>> {
+    Box::pin(async move {
+        let request = msgpack::encode(&Request { rights: Some(request.clone()), ..Request::default() })?;
+        msgpack::decode(&exchange(request, connector, server).await?).map_err(|error| error.to_string())
+    })
+}
+
+async fn exchange(request: Vec<u8>, connector: &Connector, server: SocketAddr) -> Result<Bytes, String> {
+    let mut stream = connector.connect_anonymously(server).await.map_err(|error| error.to_string())?;
+    let exchange = async {
+        stream.write_all(&OPENING).await?;
+        frame::write(&mut stream, frame::REQUEST, request.into()).await?;
+        frame::read(&mut stream).await
+    };
+    match exchange.await {
+        Ok(Some(Frame { kind: frame::RESPONSE, content })) if !content.is_empty() => Ok(content),
+        Ok(Some(Frame { kind, content })) if kind <= frame::FORBIDDEN && !content.is_empty() => {
+            Err(String::from_utf8_lossy(&content).into_owned())
+        }
+        _ => Err(format!("the server {server} did not respond; it may have an older version")),
     }
 }
 
@@ -68,12 +96,30 @@ pub async fn serve(mut stream: Stream, handler: Arc<dyn Handler>, deadline: Inst
     timeout_at(deadline, frame::read_opening(&mut stream, OPENING)).await??;
     let request = timeout_at(deadline, frame::read(&mut (&mut stream).take(REQUEST_BYTES_MAX))).await??;
     let Some(request) = request else { return Ok(()) };
-    let EnrollRequest { csr, token } = msgpack::decode(&request.content).map_err(io::Error::other)?;
-    let request = SignRequest { request: csr, token, only_agent: true, ..SignRequest::default() };
-    let (kind, text) = match handler.sign(request).await {
-        Ok(SignResponse { signed: Some(signed) }) => (frame::RESPONSE, signed.chain),
-        Ok(_) => (frame::ERROR, "Rate limit reached, try again later".into()),
-        Err(failure) => (frame::ERROR, failure.to_string()),
+    let Request { csr, token, rights } = msgpack::decode(&request.content).map_err(io::Error::other)?;
+    let response = match rights {
+        Some(request) => describe_token(handler, request).await,
+        None => {
+            sign(handler, SignRequest { request: csr, token, only_agent: true, ..SignRequest::default() })
+                .await
+        }
     };
-    frame::write(&mut stream, kind, text.into()).await
+    match response {
+        Ok(content) => frame::write(&mut stream, frame::RESPONSE, content.into()).await,
+        Err(text) => frame::write(&mut stream, frame::ERROR, text.into()).await,
+    }
+}
+
+async fn sign(handler: Arc<dyn Handler>, request: SignRequest) -> Result<Vec<u8>, String> {
+    let SignResponse { signed } = handler.sign(request).await.map_err(|failure| failure.to_string())?;
+    Ok(signed.ok_or("Rate limit reached, try again later")?.chain.into())
+}
+
+/// Describes a token to the owner of its secret. The sender is not known, so the anonymous token is not described.
+async fn describe_token(handler: Arc<dyn Handler>, request: TokenRequest) -> Result<Vec<u8>, String> {
+    if matches!(&*request.secret.0, "" | "anonymous") {
+        return Err("the rights of the anonymous token need a certificate".into());
+    }
+    let response = handler.token(TokenRequest { forwarded: false, ..request }).await;
+    msgpack::encode(&response.map_err(|failure| failure.to_string())?)
 }

@@ -48,7 +48,7 @@ pub use call_error::CallError;
 pub use codec::Encoded;
 pub use connect::Connector;
 pub use counters::Counters;
-pub use enrollment::EnrollRequest;
+pub use enrollment::{EnrollRequest, request_rights};
 pub use error_kind::ErrorKind;
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};

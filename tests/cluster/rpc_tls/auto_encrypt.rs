@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
-use crate::support::{clock::Clock, piped, require, run, security::ROOT};
+use crate::support::{clock::Clock, piped, require, run, run_cli, security::ROOT};
 
 const ACLS: &str = r#"enabled = true default_policy = "deny""#;
 
@@ -96,6 +96,29 @@ fn client_agent_gets_stores_and_replaces_its_certificate() {
     json_as_root(host.agent.as_ref().unwrap(), "GET", "/v1/catalog/datacenters", "");
     let second = https_certificate(&host);
     assert!(second != first && certificate::describe_pem(second.as_bytes()).contains(&uri), "{second}");
+}
+
+#[test]
+fn operator_gives_an_agent_without_a_certificate_its_first_token() {
+    let certificates = Certificates::create(&["-server"]);
+    let server = start_server(&format!(
+        r#"{} acl {{ {ACLS} tokens {{ initial_management = "{ROOT}" }} }} auto_encrypt {{ allow_tls = true }}"#,
+        certificates.hcl("dc1-server", VERIFY_ALL)
+    ));
+    let weak = json_as_root(&server, "PUT", "/v1/acl/token", "{}");
+    let hcl = format!("{} acl {{ {ACLS} }} auto_encrypt {{ tls = true }}", certificates.hcl("", ""));
+    for (name, words) in [("elm", &["acl", "set-agent-token", "agent", ROOT][..]), ("fir", &["reload"])] {
+        let client = start_client(&server, name, &hcl);
+        client.wait_for_log("lacks permission 'node:write'");
+        client.folder.write("token.hcl", &format!(r#"acl {{ tokens {{ agent = "{ROOT}" }} }}"#));
+        let with = |token: &str| run_cli(&client, &[words, &[&format!("-token={token}")]].concat());
+        for token in ["", "unknown", weak["SecretID"].as_str().unwrap()] {
+            assert!(with(token).1.contains("403"), "{token}: {:?}", with(token));
+        }
+        assert!(!client.log().contains("received a certificate"), "{}", client.log());
+        wait_for(name, || (with(ROOT).2 == 0).then_some(()), || format!("{:?}", with(ROOT)));
+        client.wait_for_log("received a certificate");
+    }
 }
 
 #[test]
