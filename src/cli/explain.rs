@@ -8,7 +8,8 @@ use super::{
     output::{OutputFormat, print, print_json, table},
 };
 use lictor_dns::{
-    Condition, ConditionStatus, ExplainedConnection, ExplainedInstance, Explanation, ResponseRecord,
+    Condition, ConditionStatus, ExplainedConnection, ExplainedInstance, ExplainedQuery, Explanation,
+    ResponseRecord,
 };
 
 #[derive(Args)]
@@ -18,9 +19,9 @@ pub struct Explain {
     /// also explain whether this service can connect through the mesh to a name such as db.connect.consul
     #[arg(long, value_name = "SERVICE")]
     from: Option<String>,
-    /// queried name, such as web.service.consul; the name of a service is enough
+    /// queried name, such as web.service.consul; the name of a service, a URL or an IP address is enough
     name: Option<String>,
-    /// record type, such as SRV (default: A)
+    /// record type, such as SRV (default: A, and PTR for an address)
     #[arg(value_name = "TYPE")]
     record_type: Option<String>,
 }
@@ -29,7 +30,8 @@ pub struct Explain {
 /// with it. With `-from`, code 1 means that the connection fails, and code 2 that this is not known.
 pub async fn explain(client: Client, Explain { output, from, name, record_type }: Explain) -> Outcome {
     let name = name.ok_or_else(|| Failure::usage("A name is required, such as web.service.consul"))?;
-    let request = Request::get("/v1/agent/explain").with("name", name);
+    // A URL may contain a password.
+    let request = Request::get("/v1/agent/explain").with("name", ExplainedQuery::host_in(&name));
     let request = request.with("type", record_type.unwrap_or_else(|| "A".into()));
     let request = request.with_any("from", from.as_ref());
     let response = client.ok(request).await.context("Error explaining the name").map_err(Failure::unknown)?;

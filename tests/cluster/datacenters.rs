@@ -60,6 +60,18 @@ fn later_queries_cause_no_requests_to_the_other_datacenter() {
 }
 
 #[test]
+fn explanation_names_the_datacenter_that_has_a_missing_service() {
+    let [north, south, client] = two_datacenters();
+    north.put_ok("/v1/agent/service/register", r#"{"Name": "db"}"#);
+    for (agent, name) in [(&south, "db"), (&client, "db.service.south.consul")] {
+        let explain = || run_cli(agent, &["explain", name]).0;
+        let note = "Note: the datacenter north has this service, as db.service.north.consul.";
+        wait_for(note, || explain().contains(note).then_some(()), explain);
+    }
+    assert!(!run_cli(&south, &["explain", "mail"]).0.contains("Note: the datacenter north has"));
+}
+
+#[test]
 fn names_of_a_datacenter_are_answered_while_it_is_down() {
     let [mut north, mut south, client] = two_datacenters();
     for agent in [&north, &client] {

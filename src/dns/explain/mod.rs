@@ -86,6 +86,9 @@ pub fn explain(
         None if explanation.is_of_catalog => {
             explanation.meaning = "a name in another datacenter".into();
         }
+        None if query.qtype == kind::PTR && explanation.name.to_ascii_lowercase().ends_with(".arpa.") => {
+            explanation.meaning = "the names of an IP address".into();
+        }
         None => {
             explanation.meaning = "a name outside the domain of the catalog".into();
             if !explanation.response.is_successful() {

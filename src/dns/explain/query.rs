@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use hickory_proto::rr::Name;
+
 use crate::{
     protocol::{
         HEADER_BYTES, Opt, RD, Rcode,
@@ -24,6 +26,22 @@ pub struct ExplainedQuery {
 const UDP_BYTES: u16 = 1232;
 
 impl ExplainedQuery {
+    /// Returns the host in a URL or in `HOST:PORT`. Any other text is returned as it is.
+    pub fn host_in(text: &str) -> &str {
+        let of_url = text.split_once("://").and_then(|(_, rest)| rest.split(['/', '?', '#']).next());
+        let authority = of_url.and_then(|authority| authority.rsplit('@').next()).unwrap_or(text);
+        if let Some((address, _)) = authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            return address;
+        }
+        let has_port = |(_, port): &(&str, &str)| port.parse::<u16>().is_ok();
+        authority.split_once(':').filter(has_port).map_or(authority, |(host, _)| host)
+    }
+
+    /// Returns the name with the PTR records of an address.
+    pub fn reverse_name(address: IpAddr) -> String {
+        Name::from(address.to_canonical()).to_ascii()
+    }
+
     /// # Errors
     /// If the name or the type is invalid.
     pub fn new(name: &str, record_type: &str, client: IpAddr) -> Result<ExplainedQuery, String> {
@@ -64,5 +82,27 @@ impl ExplainedQuery {
         wire::put_count(&mut packet, 3, 1);
         let client = Client { transport: Transport::Udp, ip: client.to_canonical() };
         ExplainedQuery { packet, client, response: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_is_found_in_urls_and_before_ports() {
+        for (text, host) in [
+            ("web.service.consul", "web.service.consul"),
+            ("web:8080", "web"),
+            ("https://web.service.consul/a:1?b=@c", "web.service.consul"),
+            ("postgres://user:p%40ss@db.service.consul:5432/shop", "db.service.consul"),
+            ("http://[fd00::1]:80/", "fd00::1"),
+            ("fd00::1", "fd00::1"),
+            ("::1", "::1"),
+            ("10.0.0.1:80", "10.0.0.1"),
+            ("0/25.2.0.192.in-addr.arpa", "0/25.2.0.192.in-addr.arpa"),
+        ] {
+            assert_eq!(ExplainedQuery::host_in(text), host, "{text}");
+        }
     }
 }

@@ -12,7 +12,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 
-use super::explain_connection;
+use super::{explain_connection, explain_elsewhere};
 use crate::http::{
     request::Call,
     response::{Body, HttpError, Outcome, Reply},
@@ -57,6 +57,7 @@ async fn explain(call: Call) -> Outcome {
     if explanation.is_of_catalog {
         let server = ask_server(&call, &explanation).await;
         is_permitted |= matches!(server, Some(Ok(_)));
+        let has_server = !matches!(server, Some(Err(_)));
         add_notes(&call, &mut explanation);
         add_problems(&call, &mut explanation);
         match server {
@@ -77,6 +78,9 @@ async fn explain(call: Call) -> Outcome {
                 let note = || format!("failed to get the output of the checks from a server: {error}");
                 explanation.notes.extend(lacks_output.then(note));
             }
+        }
+        if has_server && from.is_none() && call.query.get("response").is_none() {
+            explain_elsewhere::add_notes(&call, &about.dns_domain, &mut explanation).await;
         }
     }
     if let Some(from) = from.filter(|_| !explanation.service.is_empty()) {
@@ -106,10 +110,15 @@ fn read_query(call: &Call, domain: &str) -> Result<(ExplainedQuery, Option<Strin
         return Ok((query.ok_or_else(|| HttpError::bad(invalid))?, None));
     }
     let missing = || HttpError::bad("the parameter name is missing; expected one such as web.service.consul");
-    let name = call.query.get("name").ok_or_else(missing)?;
+    let name = ExplainedQuery::host_in(call.query.get("name").ok_or_else(missing)?);
+    let record_type = call.query.get("type").unwrap_or("A");
+    if let Ok(address) = name.parse() {
+        let record_type = if record_type.eq_ignore_ascii_case("A") { "PTR" } else { record_type };
+        let query = ExplainedQuery::new(&ExplainedQuery::reverse_name(address), record_type, client);
+        return Ok((query.map_err(HttpError::bad)?, None));
+    }
     let kind = if call.query.get("from").is_some() { "connect" } else { "service" };
     let completed = (!name.contains('.')).then(|| format!("{name}.{kind}.{}", domain.trim_end_matches('.')));
-    let record_type = call.query.get("type").unwrap_or("A");
     let query = ExplainedQuery::new(completed.as_deref().unwrap_or(name), record_type, client);
     Ok((query.map_err(HttpError::bad)?, completed))
 }

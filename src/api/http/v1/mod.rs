@@ -21,6 +21,7 @@ mod dns_history;
 mod event;
 mod explain;
 mod explain_connection;
+mod explain_elsewhere;
 mod export;
 mod failover;
 #[cfg(any(test, feature = "fuzz"))]
