@@ -14,6 +14,7 @@ use crate::http::{
     response::Outcome,
     routing::{AnsweredBy, FILTERED, Requirement::Objects, Route},
 };
+use lictor_catalog::{Access, fold};
 use lictor_cluster::own_request::OwnRequest;
 use lictor_mesh::xds::{ProxyStatus, Selection};
 use lictor_raft::rpc;
@@ -42,6 +43,7 @@ async fn proxies(call: Call) -> Outcome {
     } else if servers.is_empty() {
         errors.push("no server is alive, so proxies without an agent are not listed".into());
     }
+    add_misspelled_upstreams(&call, &mut proxies);
     let results = join_all(servers.iter().map(|server| timeout(SERVER_LIMIT, ask(&call, server)))).await;
     for (server, result) in servers.iter().zip(results) {
         match result.unwrap_or_else(|_| Err("it has not responded in time".into())) {
@@ -64,8 +66,37 @@ async fn proxies(call: Call) -> Outcome {
 async fn of_catalog(call: Call) -> Outcome {
     call.require_mesh()?;
     let mut proxies = call.api.xds.statuses(&call.current_catalog()?, Selection::OfCatalog);
+    add_misspelled_upstreams(&call, &mut proxies);
     ProxyStatus::merge(&mut proxies);
     json(&proxies)
+}
+
+/// Names the upstreams that differ from a service only in letter case. They get its endpoints, but reject its certificate.
+fn add_misspelled_upstreams(call: &Call, proxies: &mut [ProxyStatus]) {
+    let (view, own) = (call.catalog(), call.api.cluster.identity());
+    for ProxyStatus { id, node, details, .. } in proxies.iter_mut().filter(|proxy| !proxy.service.is_empty())
+    {
+        let local = call.api.registrations.service(id).filter(|_| *node == own.node_name);
+        let of_catalog = || Some(view.unfiltered().node(&fold(node))?.instance(&fold(id))?.service.clone());
+        let settings = local.or_else(of_catalog).and_then(|service| service.proxy.as_ref()?.settings().ok());
+        for upstream in settings.iter().flat_map(|settings| &settings.upstreams) {
+            let is_here = upstream.datacenter.is_empty() || upstream.datacenter == *own.datacenter;
+            if !is_here || upstream.destination_type == "prepared_query" {
+                continue;
+            }
+            let (name, key) = (&upstream.destination_name, fold(&upstream.destination_name));
+            let in_mesh = view.instances(Access::Mesh, &key).filter_map(|it| it.service.mesh_name());
+            let mut spellings =
+                in_mesh.chain(view.instances(Access::Direct, &key).map(|it| &it.service.name));
+            if let Some(service) = spellings.next().filter(|first| ***first != **name)
+                && spellings.all(|other| **other != **name)
+            {
+                details.push(format!(
+                    "the upstream {name:?} differs from the service {service:?} only in letter case; write {service:?}, because certificates must have the exact name"
+                ));
+            }
+        }
+    }
 }
 
 /// Returns the list of another server, as the caller may read it, and whether that leaves out a proxy.
