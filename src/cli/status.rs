@@ -51,6 +51,14 @@ struct Check {
     service_id: String,
 }
 
+/// The numbers of servers while the datacenter cannot be created.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Bootstrap {
+    expected: usize,
+    found: usize,
+}
+
 /// The servers of the datacenter, as the agent sees them.
 struct Servers {
     /// Sorted by name.
@@ -80,8 +88,15 @@ const UNKNOWN: u8 = 2;
 pub async fn status(client: Client, output: OutputFormat) -> Outcome {
     // A client agent answers from its replica if no server responds.
     let request = Request::get("/v1/catalog/overview").with("stale", "").with("limit", LINES_MAX.to_string());
-    let (overview, servers, problems) =
-        tokio::join!(client.read::<Value>(request), servers(&client), problems::read(&client));
+    let all =
+        async { Ok(tokio::join!(client.read::<Value>(request), servers(&client), problems::read(&client))) };
+    // Without a datacenter, those requests wait for a leader, or are refused because there are no tokens yet.
+    let has_datacenter = async { missing_servers(&client).await.map_or(Ok(()), Err) };
+    let ((overview, servers, problems), ()) = match tokio::try_join!(all, has_datacenter) {
+        Ok(results) => results,
+        Err(text) if output.is_json() => return Err(Failure::new(text)),
+        Err(text) => return print(text).and(Err(Failure::silent(FAILING))),
+    };
     if overview.is_err() && !output.is_json() && problems.iter().any(Problem::is_fault) {
         // The problems of the agent may be the reason.
         print(describe_problems(&problems))?;
@@ -106,6 +121,16 @@ pub async fn status(client: Client, output: OutputFormat) -> Outcome {
         return Err(Failure::silent(FAILING));
     }
     if problems.iter().any(Problem::is_unknown) { Err(Failure::silent(UNKNOWN)) } else { Ok(()) }
+}
+
+/// Describes the servers that are missing to create the datacenter. `None` if none are.
+async fn missing_servers(client: &Client) -> Option<String> {
+    let request = Request::get("/v1/status/bootstrap").deadline(LEADER_TIMEOUT);
+    let Bootstrap { expected, found } = client.read::<Option<Bootstrap>>(request).await.ok()??;
+    Some(format!(
+        "Servers  {found} of {expected} alive, NO LEADER: bootstrap_expect = {expected} waits for {} more; start them, and connect them with retry_join or `lictor join`",
+        expected.saturating_sub(found)
+    ))
 }
 
 async fn servers(client: &Client) -> Result<Servers, Failure> {
@@ -140,9 +165,14 @@ fn describe(overview: &Overview, servers: &Servers, problems: &[Problem]) -> Str
     let names: Vec<&str> = failed.iter().map(|server| &*server.name).collect();
     let failed = if names.is_empty() { String::new() } else { format!("; FAILED: {}", names.join(", ")) };
     let healthy = |failing: usize, total: usize| format!("{} of {total} healthy", total - failing);
+    let count = match (servers.all.len(), servers.leader.is_empty()) {
+        (0, true) => "none is known to this agent, or visible to this token (see retry_join)".into(),
+        (0, false) => "none is visible to this token".into(),
+        (all, _) => format!("{} of {all} alive", alive.len()),
+    };
     let mut sections = vec![table(&[
         format!("Datacenter\t{datacenter}"),
-        format!("Servers\t{} of {} alive, {leader}{failed}", alive.len(), servers.all.len()),
+        format!("Servers\t{count}, {leader}{failed}"),
         format!("Nodes\t{}", healthy(nodes.failing, nodes.total)),
         format!("Services\t{}", healthy(services.failing, services.total)),
     ])];
@@ -196,6 +226,19 @@ impl Check {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn servers_are_not_counted_if_none_is_known() {
+        let none = json!({"Total": 0, "Failing": 0, "Items": []});
+        let overview = json!({"Datacenter": "dc1", "Services": none, "Nodes": none, "Checks": none});
+        let overview = serde_json::from_value(overview).unwrap();
+        for (leader, expected) in
+            [("", "none is known to this agent"), ("a", "none is visible to this token, leader a")]
+        {
+            let text = describe(&overview, &Servers { all: vec![], leader: leader.into() }, &[]);
+            assert!(text.contains(&format!("Servers     {expected}")), "{text}");
+        }
+    }
 
     #[test]
     fn missing_leader_and_left_out_lines_are_visible() {

@@ -286,6 +286,14 @@ impl Bootstrap {
         Ok([*first_id].into_iter().chain(followers).collect())
     }
 
+    /// Returns the numbers of expected and of living servers, if too few are present and none of them has data.
+    pub fn missing_servers(&self) -> Option<(usize, usize)> {
+        let expected = self.servers.get(&self.node_id)?.bootstrap_expect;
+        let found = self.servers.values().filter(|server| server.status == Status::Alive).count();
+        (found < expected && self.answers.values().all(|answer| !answer.has_data))
+            .then_some((expected, found))
+    }
+
     /// Returns once a minute why there is no datacenter.
     fn notice(&mut self, now: Instant) -> Option<Action> {
         if now < self.next_notice || self.state == State::Created {

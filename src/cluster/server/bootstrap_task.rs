@@ -121,6 +121,11 @@ impl BootstrapTask {
         FollowResponse { accepted, raft_id: self.raft.id() }
     }
 
+    /// See [`Bootstrap::missing_servers`].
+    pub fn missing_servers(&self) -> Option<(usize, usize)> {
+        if self.raft.has_data() { None } else { lock(&self.bootstrap).missing_servers() }
+    }
+
     /// Whether this server has data, or is creating a datacenter and will have some soon.
     pub fn has_data(&self) -> bool {
         self.raft.has_data() || lock(&self.bootstrap).is_creating()

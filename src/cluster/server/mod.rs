@@ -235,6 +235,11 @@ impl Server {
         self.bootstrap.is_joining.send_replace(is_joining);
     }
 
+    /// Returns the numbers of expected and of living servers, while too few are present to create the datacenter.
+    pub fn missing_servers(&self) -> Option<(usize, usize)> {
+        self.bootstrap.missing_servers()
+    }
+
     /// Answers a server that wants to create a datacenter with this one.
     pub fn follow(&self, request: &rpc::FollowRequest) -> rpc::FollowResponse {
         self.bootstrap.follow(request)

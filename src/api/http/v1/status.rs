@@ -1,4 +1,4 @@
-//! `/v1/status`: the leader and the voters of Raft.
+//! `/v1/status`: the leader and the voters of Raft, and the servers that are missing for a new datacenter.
 
 use crate::http::{
     request::Call,
@@ -13,6 +13,9 @@ pub const ROUTES: &[Route] = &[
     Route::get("/v1/status/peers", Nothing, |call| Box::pin(peers(call)))
         .rejects(Enterprise::None)
         .answered_by(AnsweredBy::EachServer),
+    Route::get("/v1/status/bootstrap", Nothing, |call| Box::pin(bootstrap(call)))
+        .rejects(Enterprise::None)
+        .answered_by(AnsweredBy::EachServer),
 ];
 
 async fn leader(call: Call) -> Outcome {
@@ -25,4 +28,17 @@ async fn peers(call: Call) -> Outcome {
     call.consistency()?;
     let peers = call.api.cluster.raft().map(|raft| raft.peers()).unwrap_or_default();
     Ok(Reply::json(|json| json.list(|json| peers.iter().for_each(|peer| json.text(&peer.to_string())))))
+}
+
+/// Needs no right, because no token exists before the datacenter does.
+async fn bootstrap(call: Call) -> Outcome {
+    call.consistency()?;
+    let missing = call.api.cluster.server().and_then(|server| server.missing_servers());
+    Ok(Reply::json(|json| match missing {
+        None => json.null(),
+        Some((expected, found)) => json.object(|json| {
+            json.key("Expected").number(expected as u64);
+            json.key("Found").number(found as u64);
+        }),
+    }))
 }
