@@ -37,8 +37,13 @@ impl Agent for Shared {
         Box::pin(async move {
             Shared::reload(self).await?;
             self.registrations.wait_for_sync().await;
+            self.registrations.repeat_refused().await;
             Ok(())
         })
+    }
+
+    fn reload_warnings(&self) -> Vec<String> {
+        self.reload_warnings.get().map(|warnings| warnings.borrow().clone()).unwrap_or_default()
     }
 
     fn join(&self, address: String, wan: bool) -> Pending<'_, Result<(), String>> {

@@ -1,7 +1,11 @@
 //! Reads the addresses and networks of this host's interfaces. Hosts in these networks may use DNS recursion. The
 //! interfaces can change while the agent runs.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
@@ -9,7 +13,7 @@ use nix::{ifaddrs::InterfaceAddress, sys::socket::SockaddrStorage};
 use tokio::time;
 
 use lictor_catalog::Network;
-use lictor_dns::{Settings, is_private};
+use lictor_dns::{Settings, covers, is_private};
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -31,6 +35,15 @@ pub fn network_of(interface: &InterfaceAddress) -> Option<IpNet> {
 fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
     let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
     v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
+}
+
+/// Returns whether a query to `addr` would arrive at this listener of the agent.
+pub fn is_this_agent(listener: &SocketAddr, addr: &SocketAddr) -> bool {
+    let is_local = |ip: IpAddr| {
+        let mut interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+        ip.is_loopback() || interfaces.any(|interface| interface.address.and_then(ip_of) == Some(ip))
+    };
+    listener == addr || covers(listener, addr) && is_local(addr.ip())
 }
 
 /// Returns a public address at which a listener can be reached. `bind` is its configured address.

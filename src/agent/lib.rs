@@ -25,6 +25,7 @@ mod members;
 mod membership;
 mod metrics;
 pub mod port_conflict;
+pub mod resolv_conf;
 mod rpc_handler;
 mod settings;
 mod shared;
@@ -34,12 +35,18 @@ mod transfers;
 mod wan;
 mod zones;
 
-use std::{mem::take, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    mem::take,
+    net::SocketAddr,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
 use chrono::Utc;
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     task::{JoinHandle, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
@@ -153,7 +160,7 @@ impl Agent {
         registrations.set_locality(&reloadable.dns.locality);
         let mesh = Arc::new(Mesh::open(&cluster, state_dir, stop.clone()));
         let shared = Arc::new(Shared {
-            settings: LiveSettings::new(&reloadable),
+            settings: LiveSettings::new(&reloadable, &addresses.dns),
             addresses,
             xds: Arc::new(Xds::new(cluster.clone(), registrations.clone(), mesh.clone(), stop.clone())),
             mesh,
@@ -166,6 +173,7 @@ impl Agent {
             leave_requested: CancellationToken::new(),
             data_dir: state_dir.map(Into::into),
             read_config,
+            reload_warnings: OnceLock::new(),
         });
         let mut tasks = JoinSet::new();
         if let (Some(datacenters), Some(_)) = (shared.cluster.datacenters(), &shared.wan) {
@@ -194,6 +202,11 @@ impl Agent {
     /// Returns all errors, one per line.
     pub async fn reload(&self) -> Result<(), String> {
         self.shared.reload().await
+    }
+
+    /// Sets where the warnings of the last reload are found, so that the client that has requested it can show them.
+    pub fn set_reload_warnings(&self, warnings: watch::Receiver<Vec<String>>) {
+        self.shared.reload_warnings.get_or_init(|| warnings);
     }
 
     /// Returns a token that is cancelled when a client asks over HTTP that this agent leaves.
@@ -371,7 +384,7 @@ impl Shared {
         spawn_until(tasks, stop, problems::report(self.cluster.clone(), of_mesh));
     }
 
-    /// Starts the tasks that keep the zone files, the certificates and the networks of this host current.
+    /// Starts the tasks that keep the zone files, the certificates, the networks and the recursors of this host current.
     fn watch_host(
         &self,
         identity: &Arc<Identity>,
@@ -385,6 +398,7 @@ impl Shared {
         spawn_until(tasks, stop, certificates::watch(self.tls.clone(), server_tls, supervisor.clone()));
         auto_encrypt::start(self, identity, tasks, stop);
         spawn_until(tasks, stop, interfaces::watch(dns.clone()));
+        spawn_until(tasks, stop, self.settings.host_recursors.clone().watch());
     }
 
     /// Starts the tasks that end each interval of the metrics and send it to statsd servers.

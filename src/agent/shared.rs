@@ -3,16 +3,18 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use arc_swap::ArcSwap;
 use chrono::{DateTime, Utc};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     interfaces,
     membership::Membership,
+    resolv_conf::HostRecursors,
     settings::{ReadConfig, Reloadable},
     wan::Wan,
     zones::Zones,
@@ -46,6 +48,8 @@ pub struct Shared {
     /// `None` if the agent stores nothing.
     pub data_dir: Option<PathBuf>,
     pub read_config: ReadConfig,
+    /// The warnings of the last call of `read_config`.
+    pub reload_warnings: OnceLock<watch::Receiver<Vec<String>>>,
 }
 
 /// Published metrics, and the counters of modules that run as tasks.
@@ -64,6 +68,7 @@ pub struct Metrics {
 /// Settings of the listeners. A reload replaces them while the listeners run.
 pub struct LiveSettings {
     pub dns: Arc<ArcSwap<dns::Settings>>,
+    pub host_recursors: Arc<HostRecursors>,
     pub zones: Arc<Zones>,
     pub http: Arc<ArcSwap<http::Settings>>,
     pub rpc_limits: Arc<ArcSwap<rpc::Limits>>,
@@ -82,9 +87,11 @@ pub struct Addresses {
 }
 
 impl LiveSettings {
-    pub fn new(reloadable: &Reloadable) -> LiveSettings {
+    pub fn new(reloadable: &Reloadable, dns_addrs: &[SocketAddr]) -> LiveSettings {
+        let dns = Arc::new(ArcSwap::from_pointee(with_interfaces(reloadable.dns.clone())));
         let settings = LiveSettings {
-            dns: Arc::new(ArcSwap::from_pointee(with_interfaces(reloadable.dns.clone()))),
+            host_recursors: Arc::new(HostRecursors::new(dns_addrs.to_vec(), dns.clone())),
+            dns,
             zones: Arc::default(),
             http: Arc::new(ArcSwap::from_pointee(reloadable.http.clone())),
             rpc_limits: Arc::new(ArcSwap::from_pointee(reloadable.rpc_limits.clone())),
@@ -94,7 +101,7 @@ impl LiveSettings {
     }
 
     pub async fn replace(&self, dns: dns::Settings, http: http::Settings, rpc_limits: rpc::Limits) {
-        self.dns.store(Arc::new(with_interfaces(dns)));
+        self.host_recursors.publish(with_interfaces(dns));
         self.http.store(Arc::new(http));
         self.rpc_limits.store(Arc::new(rpc_limits));
         self.zones.read_in_background(self.dns.clone()).await;
@@ -126,12 +133,16 @@ impl Shared {
         let tls = tls::Settings { auto_encrypt: self.tls.current().settings().auto_encrypt.clone(), ..tls };
         let tls =
             Loaded::load(&tls).map_err(|error| format!("Failed reloading tls configuration: {error}"))?;
-        let reloaded = self.registrations.reload(services, checks, local, &node_meta).await;
-        reloaded.map_err(|error| error.to_string())?;
+        // The tokens come first, because new registrations are written at once.
+        let former_tokens = self.cluster.tokens().subscribe().borrow().clone();
+        self.cluster.tokens().configure(tokens).await;
+        if let Err(error) = self.registrations.reload(services, checks, local, &node_meta).await {
+            self.cluster.tokens().configure(former_tokens).await;
+            return Err(error.to_string());
+        }
         apply_process_settings()?;
         self.registrations.set_locality(&dns.locality);
         self.tls.replace(tls);
-        self.cluster.tokens().configure(tokens).await;
         self.settings.replace(dns, http, rpc_limits).await;
         self.metrics.telemetry.set_filter(telemetry.filter);
         tracing::info!("configuration reloaded");

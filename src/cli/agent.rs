@@ -23,7 +23,7 @@ use super::{
     watches::Watches,
 };
 use lictor_agent::{
-    Activation, Agent, Configured, DataDir, Reloadable, Resources,
+    Activation, Agent, Configured, DataDir, Reloadable, Resources, Settings,
     config::{Config, Flags, Watch, file_states, load},
 };
 use lictor_api::http::PAGE_PATH;
@@ -32,7 +32,7 @@ use lictor_io::{
     file_watch::{FileStates, FileWatch},
     net::{
         reachable_address,
-        tls::{Loaded, Tls},
+        tls::{self, ConnectionSettings, Loaded, Tls},
     },
     task::spawn_blocking,
     telemetry::Monitor,
@@ -88,7 +88,7 @@ async fn run_agent(
     let node_id = node_id(config.data_dir.as_deref(), config.node_id).map_err(Failure::new)?;
     let identity = config.identity(node_id);
     if !config.log.json {
-        banner(&config, &identity);
+        banner(&config, &identity, &activation);
     }
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     activation.unused.iter().for_each(|unused| tracing::warn!("{unused}"));
@@ -97,7 +97,8 @@ async fn run_agent(
     let mut config_files = config.auto_reload.then(|| ConfigFiles::new(flags.clone(), config.files.clone()));
     let mut watches = Watches::new(&config);
     let (new_watches, mut reloaded_watches) = watch::channel(config.watches.clone());
-    let config_reader = config_reader(flags, config.clone(), level, new_watches);
+    let (new_warnings, warnings) = watch::channel(Vec::new());
+    let config_reader = config_reader(flags, config.clone(), level, new_watches, new_warnings);
     let resources = Resources { data_dir, activation, tls, monitor };
     let mut agent = match Agent::start(identity.into(), config.agent.clone(), resources, config_reader).await
     {
@@ -107,6 +108,7 @@ async fn run_agent(
             return end(1);
         }
     };
+    agent.set_reload_warnings(warnings);
     let mut watchdog = notify::watchdog_interval().map(tokio::time::interval);
     let leaving = agent.leave_requested();
     let (mut ready, mut is_ready) = (pin!(agent.ready()), false);
@@ -193,12 +195,13 @@ fn end(code: u8) -> Outcome {
 }
 
 /// Returns the function that reloads the configuration from its sources. It warns about changed keys that
-/// need a restart, and keeps their old values.
+/// need a restart, and keeps their old values. `warnings` receives all warnings of a reload.
 fn config_reader(
     flags: Flags,
     started: Config,
     level: log::LevelHandle,
     watches: watch::Sender<Vec<Watch>>,
+    warnings: watch::Sender<Vec<String>>,
 ) -> lictor_agent::ReadConfig {
     Box::new(move || {
         let config = load(&flags).map_err(|errors| errors.to_string())?;
@@ -211,9 +214,12 @@ fn config_reader(
             ));
         }
         config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let mut all = config.warnings.clone();
         for key in started.keys_changed_until_restart(&config) {
             tracing::warn!(key, "this key has changed, and takes effect at the next start only");
+            all.push(format!("this change needs a restart of the agent: {key}"));
         }
+        warnings.send_replace(all);
         let (fixed, reloadable) = (&started.agent.reloadable.dns, config.agent.reloadable);
         let dns = lictor_dns::Settings {
             domain: fixed.domain.clone(),
@@ -237,7 +243,7 @@ fn config_reader(
     })
 }
 
-fn banner(config: &Config, identity: &Identity) {
+fn banner(config: &Config, identity: &Identity, activation: &Activation) {
     let addresses = |port: Option<u16>| port.map_or(-1, i32::from);
     let first_port = |addrs: &[SocketAddr]| addresses(addrs.first().map(|addr| addr.port()));
     let mut clients: Vec<String> = Vec::new();
@@ -248,7 +254,11 @@ fn banner(config: &Config, identity: &Identity) {
         }
     }
     let (http, dns) = (first_port(http_addrs), first_port(dns_addrs));
-    let https = first_port(&config.agent.https_addrs);
+    let (https_addrs, tls) =
+        (activation.https_addrs(&config.agent.https_addrs), &config.agent.reloadable.tls);
+    let https = first_port(&https_addrs);
+    let acls = config.agent.acls.as_ref();
+    let acls = acls.map(|acls| format!("enabled (Default Policy: {})", acls.default_policy.as_str()));
     let encryption = &config.agent.encryption;
     let keyring = encryption.keyring.as_ref();
     let encrypted = encryption.key.is_some() || keyring.is_some_and(|file| file.exists());
@@ -262,13 +272,51 @@ fn banner(config: &Config, identity: &Identity) {
         ("Server", format!("{} (Bootstrap: {})", config.server, config.may_bootstrap)),
         ("Client Addr", format!("[{}] (HTTP: {http}, HTTPS: {https}, DNS: {dns})", clients.join(" "))),
         ("Cluster Addr", format!("{} (LAN: {}{wan})", identity.advertise, identity.serf_lan_port)),
+        ("DNS Listeners", dns_listeners(&config.agent, activation)),
+        ("Access Control", acls.unwrap_or_else(|| "disabled".into())),
         ("Gossip Encryption", encrypted.to_string()),
+        ("Internal RPC TLS", rpc_tls(&config.agent.reloadable.tls)),
+        ("HTTPS", tls_listener(!https_addrs.is_empty(), &tls.https)),
+        ("gRPC TLS", tls_listener(!config.agent.grpc_tls_addrs.is_empty(), &tls.grpc)),
     ];
     report("==> Starting Consul agent...");
     for (label, value) in rows {
         report(format!("{label:>22}: {value}"));
     }
     report("\n==> Log data will now stream in as it occurs:\n");
+}
+
+/// Lists all addresses at which the agent answers DNS queries.
+fn dns_listeners(settings: &Settings, activation: &Activation) -> String {
+    let plain = activation.dns_addrs(&settings.dns_addrs).into_iter().map(|addr| addr.to_string());
+    let tls = settings.dns_tls_addrs.iter().map(|addr| format!("tls://{addr}"));
+    let https = activation.https_addrs(&settings.https_addrs).into_iter();
+    let all: Vec<String> =
+        plain.chain(tls).chain(https.map(|addr| format!("https://{addr}/dns-query"))).collect();
+    if all.is_empty() { "none".into() } else { all.join(" ") }
+}
+
+/// Describes how the requests between agents are secured.
+fn rpc_tls(settings: &tls::Settings) -> String {
+    let ConnectionSettings { verify_incoming, verify_outgoing, verify_server_hostname, identity, .. } =
+        &settings.internal_rpc;
+    let certificate = match identity {
+        _ if settings.auto_encrypt.requests => "auto_encrypt".into(),
+        Some(files) => files.certificate.display().to_string(),
+        None if *verify_outgoing => "none".into(),
+        None => return "disabled".into(),
+    };
+    format!(
+        "Verify Incoming: {verify_incoming}, Verify Outgoing: {verify_outgoing}, Verify Server Hostname: {verify_server_hostname}, Certificate: {certificate}"
+    )
+}
+
+fn tls_listener(is_open: bool, settings: &ConnectionSettings) -> String {
+    if is_open {
+        format!("enabled (Verify Incoming: {})", settings.verify_incoming)
+    } else {
+        "disabled".into()
+    }
 }
 
 /// Returns the first commands to try with an agent in dev mode, and the URL of its page.

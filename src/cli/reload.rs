@@ -9,7 +9,12 @@ use super::{
 };
 
 pub async fn reload(client: Client, (): ()) -> Outcome {
-    client.ok(Request::put("/v1/agent/reload")).await.context("Error reloading")?;
+    let request = Request::put("/v1/agent/reload").with("warnings", "");
+    let response = client.ok(request).await.context("Error reloading")?;
+    // Released agents and Consul send no body.
+    for warning in response.read::<Vec<String>>().unwrap_or_default() {
+        print_error(format_args!("Warning: {warning}"));
+    }
     // A token with the right to reload an agent may lack the right to read it.
     let agent = client.agent_info().await.unwrap_or_default();
     blocked_registrations(&agent).iter().for_each(print_error);

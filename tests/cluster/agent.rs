@@ -68,8 +68,7 @@ fn error_for_an_unavailable_address_explains_the_reason() {
     if cfg!(target_os = "linux") {
         agent.wait_for_log(&format!("(pid {}, user ", std::process::id()));
     }
-    let listen = "lictor { dns { listen = [\"192.0.2.1:53\"] } }";
-    let mut agent = Agent::spawn(&["-dev", "-hcl", listen], &[]);
+    let mut agent = Agent::spawn(&["-dev", "-bind=192.0.2.1"], &[]);
     assert_eq!(agent.exit_code(), Some(1));
     agent.wait_for_log("No interface of this machine has the address 192.0.2.1");
 }
@@ -311,6 +310,15 @@ fn reload_command_reports_success_or_the_error() {
         (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
     };
     assert_eq!(reload(), (Some(0), "Configuration reload triggered\n".into()));
+    agent.folder.write("a.hcl", "domain = \"lan\"");
+    agent.folder.write("web.hcl.new", "");
+    let (code, text) = reload();
+    assert!(
+        code == Some(0) && text.contains("Warning: this change needs a restart of the agent: domain\n"),
+        "{text}"
+    );
+    assert!(text.contains("Warning: skipping file ") && text.contains("web.hcl.new"), "{text}");
+    assert_eq!(agent.put_ok("/v1/agent/reload", ""), "", "the response is Consul's without the parameter");
     agent.folder.write("a.hcl", "nonsense = 1");
     let (code, text) = reload();
     assert_eq!(code, Some(1));

@@ -23,6 +23,7 @@ mod members;
 mod mesh_proxy;
 mod mesh_secondary;
 mod mesh_state;
+mod messages;
 mod metrics;
 mod monitor;
 mod names;

@@ -6,8 +6,9 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use rustls::pki_types::ServerName;
 
 use super::reader::{Diagnostics, Fields, LocatedText};
+use crate::interfaces::is_this_agent;
 use lictor_catalog::syntax::{Kind, SourceLocation};
-use lictor_dns::{self as dns, Recursor, RecursorProtocol};
+use lictor_dns::{Recursor, RecursorProtocol};
 use lictor_io::net;
 
 /// A recursor whose host name was not resolved yet.
@@ -228,20 +229,4 @@ fn parse_name(word: &str, default_port: u16) -> Result<Host, String> {
         Some(port) if !name.is_empty() && name.bytes().all(is_name) => Ok(Host::Name(name.into(), port)),
         _ => Err(format!("found {word:?}")),
     }
-}
-
-/// Returns whether a query to `addr` would arrive at this listener of the agent.
-fn is_this_agent(listener: &SocketAddr, addr: &SocketAddr) -> bool {
-    listener == addr || dns::covers(listener, addr) && is_local(addr.ip())
-}
-
-fn is_local(ip: IpAddr) -> bool {
-    if ip.is_loopback() {
-        return true;
-    }
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    interfaces.filter_map(|interface| interface.address).any(|address| {
-        let v4 = address.as_sockaddr_in().map(|addr| IpAddr::V4(addr.ip()));
-        v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into())) == Some(ip)
-    })
 }

@@ -63,12 +63,16 @@ async fn wait_until_complete(raft: &Raft) {
     }
 }
 
-/// Reports on a server that there is no leader. Each new leader announces itself to all agents.
+/// Logs each change of the leader on a server, and reports that there is none. Each new leader announces itself to all agents.
 async fn watch_leader(history: &History, cluster: &Cluster) {
-    let Some(mut leadership) = cluster.raft().map(|raft| raft.leadership()) else { return };
-    let (mut had_leader, mut is_loss_reported) = (false, false);
+    let Some(raft) = cluster.raft() else { return };
+    let (mut leadership, mut former, mut is_loss_reported) = (raft.leadership(), Leadership::None, false);
     loop {
-        let has_leader = *leadership.borrow_and_update() != Leadership::None;
+        let current = *leadership.borrow_and_update();
+        if current != former {
+            log_leader(raft, current, &cluster.identity().node_name);
+        }
+        let (had_leader, has_leader) = (former != Leadership::None, current != Leadership::None);
         if had_leader && !has_leader {
             let text = "there is no leader: the catalog cannot be changed until the servers elect one";
             history.add([AgentEvent { status: "critical", ..AgentEvent::new("leader", text) }]);
@@ -78,12 +82,24 @@ async fn watch_leader(history: &History, cluster: &Cluster) {
             let text = "there is a leader again";
             history.add([AgentEvent { status: "passing", ..AgentEvent::new("leader", text) }]);
         }
-        had_leader = has_leader;
+        former = current;
         if leadership.changed().await.is_err() {
             // Raft has stopped.
             return;
         }
     }
+}
+
+fn log_leader(raft: &Raft, leadership: Leadership, own_name: &str) {
+    let (term, leader) = match leadership {
+        Leadership::None => return tracing::info!("this server has lost its leader, or leads no longer"),
+        Leadership::Leads { term } => (term, own_name.to_string()),
+        Leadership::Follows { term, node_id, address } => {
+            let server = raft.servers().into_iter().find(|server| server.peer.node_id == node_id);
+            (term, server.map_or_else(|| address.to_string(), |server| server.peer.name.to_string()))
+        }
+    };
+    tracing::info!(leader, term, "New leader elected");
 }
 
 /// Reports on a client agent that no server responds, and that one responds again.

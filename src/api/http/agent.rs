@@ -24,6 +24,11 @@ pub trait Agent: Send + Sync + 'static {
     /// Reloads the configuration. If it has an error, nothing changes.
     fn reload(&self) -> Pending<'_, Result<(), String>>;
 
+    /// Returns what the last reload has not applied, such as keys that need a restart and skipped files.
+    fn reload_warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Joins the gossip pool of the agent at `address`: the WAN pool if `wan` is set, otherwise the LAN pool.
     fn join(&self, address: String, wan: bool) -> Pending<'_, Result<(), String>>;
 

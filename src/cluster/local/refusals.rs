@@ -111,6 +111,11 @@ impl Refusals {
         taken.collect()
     }
 
+    /// Returns the number of writes that are due at this time.
+    pub fn count_due(&self, time: Instant) -> usize {
+        self.pending.values().filter(|pending| pending.due <= time).count()
+    }
+
     pub fn next_due(&self) -> Option<Instant> {
         self.pending.values().map(|pending| pending.due).min()
     }

@@ -295,6 +295,21 @@ impl Registrations {
         }
     }
 
+    /// Repeats all refused writes with the current tokens, and waits for their results. It ends early if no server
+    /// responds.
+    pub async fn repeat_refused(&self) {
+        let start = now();
+        self.state.lock().local.refusals.repeat_all(start);
+        let count_due = || self.state.lock().local.refusals.count_due(start);
+        let (mut due, mut former) = (count_due(), usize::MAX);
+        // Each comparison repeats only some of them.
+        while 0 < due && due < former {
+            self.state.changes.send_modify(|count| *count += 1);
+            self.wait_for_sync().await;
+            (due, former) = (count_due(), due);
+        }
+    }
+
     /// Returns the writes to the catalog that the servers refuse, because their tokens lack rights: what is written,
     /// and the token with the error.
     pub fn refusals(&self) -> Vec<(Text, Text)> {

@@ -47,8 +47,13 @@ pub const ROUTES: &[Route] = &[
 ];
 
 async fn reload(call: Call) -> Outcome {
+    let has_body = call.query.has("warnings");
     call.api.agent.reload().await.map_err(HttpError::failed)?;
-    Ok(Reply::empty())
+    if !has_body {
+        return Ok(Reply::empty());
+    }
+    let warnings = call.api.agent.reload_warnings();
+    Ok(Reply::json(|json| json.list(|json| warnings.iter().for_each(|warning| json.text(warning)))))
 }
 
 async fn services(call: Call) -> Outcome {
