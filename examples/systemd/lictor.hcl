@@ -8,6 +8,8 @@ data_dir = "/var/lib/lictor"
 # Address at which other agents reach this one. Change it before you add client agents.
 bind_addr = "127.0.0.1"
 
+# `lictor dns install -apply` points /etc/resolv.conf at this listener. Without `recursors`, the agent then forwards
+# other names to the former name servers.
 lictor {
   dns {
     listen = ["127.0.0.1:53"]

@@ -21,6 +21,7 @@ mod install;
 mod monitoring;
 mod page;
 mod page_changes;
+mod resolv_conf;
 mod resolvers;
 mod systemd;
 mod tls;

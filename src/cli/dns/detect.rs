@@ -62,6 +62,9 @@ fn choose(evidence: &Evidence) -> Result<Found, String> {
         };
         return found(resolver, format!("{process} listens on port 53"));
     }
+    if evidence.on_port_53.iter().any(|process| process == "lictor") {
+        return found(Resolver::ResolvConf, "lictor itself listens on port 53".into());
+    }
     match evidence.configured.as_slice() {
         [] => found(
             Resolver::ResolvConf,
@@ -97,7 +100,7 @@ mod tests {
             ("nameserver 127.0.0.53", vec!["unbound"], vec![unbound], Some(Resolver::SystemdResolved)),
             ("nameserver 127.0.0.1", vec!["lictor", "named"], vec![unbound, bind], Some(Resolver::Bind)),
             ("nameserver 10.0.0.1", vec![], vec![unbound], Some(Resolver::Unbound)),
-            ("nameserver 10.0.0.1", vec!["lictor"], vec![], Some(Resolver::ResolvConf)),
+            ("nameserver 10.0.0.1", vec!["lictor"], vec![unbound], Some(Resolver::ResolvConf)),
             ("#nameserver 127.0.0.53", vec![], vec![], Some(Resolver::ResolvConf)),
             ("nameserver 10.0.0.1", vec![], vec![unbound, bind], None),
         ] {

@@ -7,6 +7,8 @@
 use std::path::PathBuf;
 
 use super::render::{Forwarding, Location, RESOLVERS, Resolver, Snippet, render};
+use lictor_agent::resolv_conf::MARKER;
+use lictor_io::net::name_servers;
 
 /// What is at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,14 +63,13 @@ pub trait Files {
     fn list(&self, folder: &str) -> Result<Vec<String>, String>;
 }
 
-const MARKER: &str = "Written by `lictor dns install`";
 const FOLDER_MARKER: &str = "Written by `lictor dns install`, with its folder";
 const UNDO: &str = "remove it with `lictor dns install -undo`.";
 const BLOCK: &str = "lictor dns install";
 /// Suffix of the backup of a replaced file.
 const BACKUP_SUFFIX: &str = ".before-lictor";
-/// Maximum number of name servers that the C library uses.
-const NAME_SERVERS_MAX: usize = 3;
+/// The file in which systemd-resolved lists the servers to which it forwards.
+const RESOLVED_SERVERS: &str = "/run/systemd/resolve/resolv.conf";
 const MODE: u32 = 0o644;
 
 /// Returns the changes that make a resolver forward queries to lictor. There are none if it already does.
@@ -287,7 +288,8 @@ impl Plan<'_> {
             State::File(file) if file.text.contains(MARKER) => file,
             _ => File::from_bytes(Vec::new(), MODE, None),
         };
-        file.text = format!("# {MARKER}; {UNDO}\n{text}{}", remaining_lines(&original, text));
+        let rest = remaining_lines(&original, text, self.files.read(RESOLVED_SERVERS)?.as_deref());
+        file.text = format!("# {MARKER}; {UNDO}\n{text}{rest}");
         self.set(path, State::File(file))
     }
 
@@ -351,17 +353,33 @@ fn is_comment(line: &str) -> bool {
     line.starts_with("//") || line.starts_with('#')
 }
 
-/// Returns the lines of the old `resolv.conf` that stay after our name server. Further name servers than the
-/// C library uses are dropped.
-fn remaining_lines(original: &str, ours: &str) -> String {
-    let is_server = |line: &str| line.split_whitespace().next() == Some("nameserver");
-    let mut servers = 1;
-    let remains = |line: &&str| {
-        let is_server = is_server(line) && line.trim() != ours.trim();
-        servers += usize::from(is_server);
-        line.trim() != ours.trim() && (!is_server || servers <= NAME_SERVERS_MAX)
+/// Returns the lines of the old `resolv.conf` that stay after our name server.
+///
+/// The option `rotate` is removed, because the other servers do not know the names of the catalog. systemd-resolved is
+/// replaced by its servers, which are in `of_resolved`, because it would read the new file and send queries back.
+fn remaining_lines(original: &str, ours: &str, of_resolved: Option<&str>) -> String {
+    let mut servers = name_servers(ours);
+    let is_stub = |line: &str| {
+        name_servers(line).iter().any(|it| matches!(&*it.ip().to_string(), "127.0.0.53" | "127.0.0.54"))
     };
-    original.lines().filter(remains).map(|line| format!("{line}\n")).collect()
+    let lines = original.lines().flat_map(|line| match of_resolved.filter(|_| is_stub(line)) {
+        Some(text) => text.lines().filter(|line| !name_servers(line).is_empty()).collect(),
+        None => vec![line],
+    });
+    let remaining = lines.filter_map(|line| {
+        if let Some(server) = name_servers(line).pop() {
+            let is_new = !servers.contains(&server);
+            servers.push(server);
+            return is_new.then(|| format!("{line}\n"));
+        }
+        let words: Vec<&str> = line.split_whitespace().collect();
+        if words.first() != Some(&"options") || !words.contains(&"rotate") {
+            return Some(format!("{line}\n"));
+        }
+        let words: Vec<&str> = words.into_iter().filter(|word| *word != "rotate").collect();
+        (words.len() > 1).then(|| words.join(" ") + "\n")
+    });
+    remaining.collect()
 }
 
 #[cfg(test)]
@@ -470,7 +488,10 @@ mod tests {
         host.change(&install(Resolver::ResolvConf, &forwarding(), &host).unwrap());
         let text = host.read("/etc/resolv.conf").unwrap().unwrap();
         let (_, text) = text.split_once('\n').unwrap();
-        assert_eq!(text, "nameserver 127.0.0.1\nnameserver 127.0.0.53\nsearch lan\nnameserver 10.0.0.1\n");
+        assert_eq!(
+            text,
+            "nameserver 127.0.0.1\nnameserver 127.0.0.53\nsearch lan\nnameserver 10.0.0.1\nnameserver 10.0.0.2\n"
+        );
         let mut rewritten = Host(host.0.clone());
         rewritten.change(&[Change {
             path: "/etc/resolv.conf".into(),
@@ -478,6 +499,21 @@ mod tests {
             after: State::File(File::from_bytes("nameserver 9.9.9.9\n".into(), 0o644, None)),
         }]);
         assert_eq!(undo(&rewritten), Ok((vec![], vec![])), "not ours any more");
+    }
+
+    #[test]
+    fn lines_that_would_bypass_lictor_or_cause_a_loop_are_removed() {
+        let of_resolved = Some("# servers\nnameserver 10.0.0.9\nnameserver 127.0.0.1\nsearch x\n");
+        for (original, expected) in [
+            (
+                "options rotate\noptions\ttimeout:1 rotate ndots:2\n# rotate",
+                "options timeout:1 ndots:2\n# rotate\n",
+            ),
+            ("nameserver\t127.0.0.1 # own\r\nnameserver 10.0.0.1\r\n", "nameserver 10.0.0.1\n"),
+            ("nameserver 127.0.0.53\nsearch lan\n", "nameserver 10.0.0.9\nsearch lan\n"),
+        ] {
+            assert_eq!(remaining_lines(original, "nameserver 127.0.0.1\n", of_resolved), expected);
+        }
     }
 
     #[test]

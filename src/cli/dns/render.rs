@@ -38,7 +38,7 @@ pub enum Location {
     End(&'static [&'static str]),
     /// The `options { … }` block in an existing file.
     Options(&'static [&'static str]),
-    /// Before the name servers in this file. Those beyond the number that the system uses are removed.
+    /// Before the name servers in this file.
     NameServers(&'static str),
 }
 
@@ -181,22 +181,31 @@ fn bind(forwarding: &Forwarding) -> Vec<Snippet> {
     ]
 }
 
-/// Makes lictor the first name server. It refuses queries for other names, and the C library then uses the
-/// next name server.
+/// Makes lictor the first name server. The agent then uses the other ones as its recursors.
 fn resolv_conf(forwarding: &Forwarding) -> Result<Vec<Snippet>, String> {
-    if forwarding.server.port() != 53 {
+    let server = forwarding.server;
+    if server.port() != 53 {
+        let steps = steps_for_port_53(server.ip());
         return Err(format!(
-            "/etc/resolv.conf names servers without a port: found {}, expected port 53 (lictor {{ dns {{ listen = [\"{}:53\"] }} }}, then -server={1}:53)",
-            forwarding.server,
-            bracketed(forwarding.server.ip())
+            "/etc/resolv.conf names servers without a port: found {server}, expected port 53. {steps}"
         ));
     }
-    let text = format!("nameserver {}\n", forwarding.server.ip());
+    let text = format!("nameserver {}\n", server.ip());
     Ok(vec![Snippet { location: Location::NameServers("/etc/resolv.conf"), text }])
 }
 
-fn bracketed(ip: IpAddr) -> String {
-    if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }
+/// Says how to make the agent listen on port 53 of an address.
+pub fn steps_for_port_53(ip: IpAddr) -> String {
+    let address = SocketAddr::from((ip, 53));
+    format!(
+        "To open this port:
+1. Add this line to the configuration of the agent, such as /etc/lictor.d/lictor.hcl:
+    lictor {{ dns {{ listen = [\"{address}\"] }} }}
+2. Unless the agent runs as root or with the unit lictor.service, let it use the port:
+    setcap cap_net_bind_service=+ep \"$(command -v lictor)\"
+3. Restart the agent, for example with `systemctl restart lictor`.
+4. Run this command again, with -server={address}."
+    )
 }
 
 #[cfg(test)]
@@ -208,9 +217,7 @@ mod tests {
         let server = "127.0.9.1:8600".parse().unwrap();
         let forwarding = Forwarding { domain: "consul".into(), server, reverse: vec![] };
         let error = resolv_conf(&forwarding).map(drop).unwrap_err();
-        assert!(
-            error.ends_with("(lictor { dns { listen = [\"127.0.9.1:53\"] } }, then -server=127.0.9.1:53)"),
-            "{error}"
-        );
+        assert!(error.contains("\n    lictor { dns { listen = [\"127.0.9.1:53\"] } }\n"), "{error}");
+        assert!(error.ends_with("with -server=127.0.9.1:53."), "{error}");
     }
 }
