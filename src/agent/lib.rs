@@ -398,7 +398,7 @@ impl Shared {
         spawn_until(tasks, stop, certificates::watch(self.tls.clone(), server_tls, supervisor.clone()));
         auto_encrypt::start(self, identity, tasks, stop);
         spawn_until(tasks, stop, interfaces::watch(dns.clone()));
-        spawn_until(tasks, stop, self.settings.host_recursors.clone().watch());
+        spawn_until(tasks, stop, self.settings.host_recursors.clone().watch(supervisor.clone()));
     }
 
     /// Starts the tasks that end each interval of the metrics and send it to statsd servers.

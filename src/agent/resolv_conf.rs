@@ -13,7 +13,13 @@ use arc_swap::ArcSwap;
 
 use super::interfaces::is_this_agent;
 use lictor_dns::{Recursor, RecursorProtocol, Settings};
-use lictor_io::{mutex::lock, net::name_servers, plain_text, task::spawn_blocking};
+use lictor_io::{
+    mutex::lock,
+    net::name_servers,
+    plain_text,
+    supervisor::{Kind, Supervisor, Work},
+    task::spawn_blocking,
+};
 
 /// Publishes the DNS settings, with the recursors of the file if they have none.
 pub(crate) struct HostRecursors {
@@ -35,6 +41,11 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of name servers of `/etc/resolv.conf` that become recursors. Further ones are ignored.
 const RECURSORS_MAX: usize = 8;
 const READ_INTERVAL: Duration = Duration::from_secs(1);
+const READ: Work = Work {
+    kind: Kind::Other,
+    failure: "/etc/resolv.conf cannot be read, so the recursors of this agent may be outdated",
+    advice: "let the agent read that file, or set `recursors`",
+};
 
 impl HostRecursors {
     /// Reads the file, and adds its recursors to the published settings.
@@ -43,7 +54,7 @@ impl HostRecursors {
         let state = Mutex::new(State { has_configured, of_file: Vec::new() });
         let recursors = HostRecursors { listeners, settings, state };
         if recursors.has_port_53() {
-            recursors.read();
+            let _reported_by_watch = recursors.read();
         }
         recursors
     }
@@ -59,11 +70,13 @@ impl HostRecursors {
     }
 
     /// Follows the changes of the file, and never returns.
-    pub async fn watch(self: Arc<Self>) {
+    pub async fn watch(self: Arc<Self>, supervisor: Supervisor) {
+        let job = supervisor.job(&READ);
         while self.has_port_53() {
             tokio::time::sleep(READ_INTERVAL).await;
             let recursors = self.clone();
-            let _is_stopping = spawn_blocking(move || recursors.read()).await;
+            // The task fails only if the agent stops.
+            job.report(&spawn_blocking(move || recursors.read()).await.unwrap_or(Ok(())));
         }
         std::future::pending().await
     }
@@ -73,12 +86,13 @@ impl HostRecursors {
         self.listeners.iter().any(|listener| listener.port() == 53)
     }
 
-    fn read(&self) {
+    fn read(&self) -> io::Result<()> {
         let found = match plain_text::read(Path::new(PATH), FILE_BYTES_MAX) {
             Ok(bytes) => recursors(&String::from_utf8_lossy(&bytes), &self.listeners),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(_) if lock(&self.state).has_configured => return Ok(()),
             // The recursors stay, for example while this process has too many open files.
-            Err(_) => return,
+            Err(error) => return Err(error),
         };
         let mut state = lock(&self.state);
         if state.of_file != found && !state.has_configured {
@@ -90,6 +104,7 @@ impl HostRecursors {
             });
         }
         state.of_file = found;
+        Ok(())
     }
 }
 
