@@ -55,6 +55,8 @@ pub struct Client<'a> {
     pub api: Api,
     /// All agents of the datacenter.
     pub others: Vec<Api>,
+    /// Whether the agent's token for DNS loses its rights in this round.
+    pub loses_rights: bool,
     pub random: Rng,
 }
 
@@ -127,6 +129,7 @@ impl Client<'_> {
                 5 => self.lock(),
                 6 => self.keep(),
                 7 => self.change_instance(),
+                _ if self.loses_rights => {}
                 _ => self.query(),
             }
             thread::park_timeout(PAUSE);

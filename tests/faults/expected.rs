@@ -71,10 +71,29 @@ pub fn can_write(world: &World, at: usize, datacenter: &str) -> bool {
     has_majority && reach_of(world, at, datacenter) == Reach::Full
 }
 
+/// Returns the addresses of the hosts of a datacenter that reach its servers.
+fn living(world: &World, datacenter: &str) -> BTreeSet<Ipv4Addr> {
+    let living = world.agents(datacenter).into_iter().filter(|host| reach(world, *host) != Reach::None);
+    living.map(|host| world.hosts[host].address).collect()
+}
+
+/// Returns whether an answer for the service `web` lacks a living host or has a dead one, even if it is marked as stale.
+/// Hosts that run, but do not reach their servers, may be in it or not.
+pub fn is_wrong(world: &World, datacenter: &str, answer: &Answer) -> bool {
+    let running = world.agents(datacenter).into_iter().map(|at| &world.hosts[at]).filter(|it| it.responds());
+    let running: BTreeSet<Ipv4Addr> = running.map(|host| host.address).collect();
+    let found = &answer.addresses;
+    answer.code == ResponseCode::ServFail
+        || !found.is_subset(&running)
+        || !found.is_superset(&living(world, datacenter))
+}
+
 /// Checks the answer of an agent for the service `web` of a datacenter.
 pub fn check_answer(world: &World, at: usize, datacenter: &str, answer: &Answer) -> Result<(), String> {
-    let living = world.agents(datacenter).into_iter().filter(|host| reach(world, *host) != Reach::None);
-    let living: BTreeSet<Ipv4Addr> = living.map(|host| world.hosts[host].address).collect();
+    if world.hosts[at].lacks_rights {
+        return Ok(());
+    }
+    let living = living(world, datacenter);
     let is_true = answer.addresses == living && !answer.is_stale;
     let is_marked = answer.is_stale || answer.code == ResponseCode::ServFail;
     // Without any disk space, servers cannot store that a host has died.

@@ -3,7 +3,8 @@
 use fastrand::Rng;
 
 use crate::{
-    support::{LICTOR, released_program, security::ROOT},
+    support::{LICTOR, clock::Clock, released_program, security::ROOT},
+    tokens::{TokenFault, User},
     world::{NAME_SUFFIXES, World},
 };
 
@@ -37,6 +38,15 @@ pub enum Fault {
     /// A client agent is installed again with the released program. It is upgraded when the fault ends. A released server
     /// could not join, because it cannot read the tables of the service mesh.
     Released(usize),
+    Token(TokenFault),
+    /// Wall clocks are wrong by this time: that of the leader in the datacenter of this host, or all in it.
+    StepClock {
+        of: usize,
+        is_everywhere: bool,
+        hours: i64,
+    },
+    /// A server loses its data, creates another datacenter with the same name, and an operator joins it.
+    Foreign(usize),
 }
 
 /// The hosts from which a fault is selected.
@@ -96,6 +106,24 @@ const CHANGES: [Kind; 11] = [
     |choice| Fault::ChangeAddress(choice.group()),
 ];
 
+/// Faults of tokens, clocks and identities. No other fault accompanies them.
+const MISTAKES: [Kind; 8] = [
+    |choice| Fault::Token(TokenFault { user: User::Service(choice.host()), is_deleted: true }),
+    |choice| Fault::Foreign(choice.servers[choice.random.usize(..choice.servers.len())]),
+    |choice| Fault::Token(TokenFault { user: User::Agent(choice.host()), is_deleted: true }),
+    |choice| {
+        let hours = if choice.random.bool() { 3 } else { -3 };
+        Fault::StepClock { of: choice.servers[0], is_everywhere: false, hours }
+    },
+    |choice| Fault::Token(TokenFault { user: User::Service(choice.host()), is_deleted: false }),
+    |choice| Fault::Token(TokenFault { user: User::Replication, is_deleted: choice.random.bool() }),
+    |choice| Fault::Token(TokenFault { user: User::Agent(choice.host()), is_deleted: false }),
+    |choice| Fault::StepClock { of: choice.servers[0], is_everywhere: true, hours: 96 },
+];
+
+/// Number of kinds of faults.
+pub const KINDS: usize = OUTAGES.len() + CHANGES.len() + MISTAKES.len();
+
 /// Selects the faults that happen together in a round. Consecutive values of `round` go through all kinds of faults.
 /// `leaders` has the leader of each of the two datacenters.
 pub fn select(random: &mut Rng, round: usize, world: &World, leaders: [usize; 2]) -> Vec<Fault> {
@@ -108,8 +136,13 @@ pub fn select(random: &mut Rng, round: usize, world: &World, leaders: [usize; 2]
         servers.sort_by_key(|at| *at != leader);
         kind(&mut Choice { random, world, servers, clients: world.clients(name) })
     };
-    let is_outage = round.is_multiple_of(2);
-    let mut faults = vec![pick(first, if is_outage { OUTAGES } else { CHANGES }[round / 2 % OUTAGES.len()])];
+    // The groups take turns.
+    let groups: [&[Kind]; 3] = [&OUTAGES, &CHANGES, &MISTAKES];
+    let turns = (0..KINDS).flat_map(|at| (0..groups.len()).map(move |group| (group, at)));
+    let mut kinds = turns.filter_map(|(group, at)| Some((group, *groups[group].get(at)?)));
+    let (group, main) = kinds.nth(round % KINDS).unwrap();
+    let (is_outage, has_second) = (group == 0, has_second && group < 2);
+    let mut faults = vec![pick(first, main)];
     faults.extend(has_second.then(|| match faults[0] {
         _ if is_outage => pick(second, kind),
         Fault::Restart(_) => pick(first, |choice| choice.cut_between_datacenters()),
@@ -161,6 +194,20 @@ impl Fault {
             }
             Fault::Wipe(hosts) if hosts.len() > 1 => hosts[0],
             Fault::Restore(at) => *at,
+            Fault::Token(fault) => {
+                fault.prepare(world);
+                return None;
+            }
+            Fault::StepClock { of, is_everywhere, .. } => {
+                let datacenter = world.hosts[*of].datacenter.clone();
+                for at in if *is_everywhere { world.agents(&datacenter) } else { world.servers(&datacenter) }
+                {
+                    world.hosts[at].clock = Clock::new();
+                    world.start(at);
+                }
+                world.wait_for_web(&world.all(), &datacenter, &world.agents(&datacenter));
+                return None;
+            }
             _ => return None,
         };
         Some(world.wait("a snapshot", |world| world.api(saved_at).send_as(ROOT, "GET", "/v1/snapshot", b"")))
@@ -196,6 +243,28 @@ impl Fault {
                 *program = released_program().unwrap_or(program.clone());
                 restart(world, &[*at], World::wipe);
             }
+            Fault::Token(fault) => fault.begin(world),
+            Fault::StepClock { of, is_everywhere, hours } => {
+                let datacenter = world.hosts[*of].datacenter.clone();
+                let hosts =
+                    if *is_everywhere { world.agents(&datacenter) } else { vec![world.leader(&datacenter)] };
+                let clocks = hosts.iter().filter_map(|at| world.hosts[*at].clock.as_ref());
+                clocks.for_each(|clock| clock.set_offset_secs(hours * 3600));
+            }
+            Fault::Foreign(at) => {
+                // A server that has met the others would wait for their data.
+                world.cut_off(&[*at]);
+                world.hosts[*at].is_foreign = true;
+                restart(world, &[*at], World::wipe);
+                let file = world.hosts[*at].data().join("datacenter.json");
+                world.wait("another datacenter", |_| std::fs::metadata(&file).map_err(|it| it.to_string()));
+                world.network.heal();
+                // The join is refused if the failure of the former server is known already.
+                let (host, path) =
+                    (&world.hosts[*at], format!("/v1/agent/join/{}", world.hosts[*at].address));
+                let outcome = world.api(world.clients(&host.datacenter)[0]).put(&path, "");
+                world.say(&format!("a join of the foreign server: {outcome:?}"));
+            }
         }
         let at = match self {
             Fault::Restore(at) => *at,
@@ -223,8 +292,22 @@ impl Fault {
                 world.hosts[*at].program = LICTOR.into();
                 world.start(*at);
             }
+            Fault::Token(fault) => fault.end(world),
+            Fault::StepClock { .. } => {
+                world.hosts.iter().filter_map(|host| host.clock.as_ref()).for_each(|it| it.set_offset_secs(0))
+            }
+            Fault::Foreign(at) => {
+                world.wipe(*at);
+                world.hosts[*at].is_foreign = false;
+                world.start(*at);
+            }
             _ => {}
         }
+    }
+
+    /// Returns the token fault, if this is one.
+    pub fn of_token(&self) -> Option<&TokenFault> {
+        if let Fault::Token(fault) = self { Some(fault) } else { None }
     }
 }
 

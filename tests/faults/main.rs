@@ -10,6 +10,8 @@ mod expected;
 mod fault;
 mod history;
 mod network;
+mod tokens;
+mod verdict;
 mod world;
 mod writes;
 

@@ -1,13 +1,14 @@
 //! Two secured datacenters go through faults that a seed selects, while clients use all agents.
 //!
-//! `LICTOR_FAULT_SEEDS` is a seed or a range such as `100..140`. Each seed has its own datacenters and three rounds.
-//! `LICTOR_FAULT_JOBS` is the number of seeds that run at the same time (default: 2).
+//! `LICTOR_FAULT_SEEDS` is a seed or a range such as `100..140`; by default, the commit selects two. Each seed has its own
+//! datacenters and three rounds. `LICTOR_FAULT_JOBS` is the number of seeds that run at the same time (default: 2).
 
 use std::{
     collections::BTreeSet,
-    env,
+    env, fs,
     net::Ipv4Addr,
     ops::Range,
+    process::Command,
     sync::{Mutex, atomic::Ordering},
     thread,
 };
@@ -18,13 +19,14 @@ use serde_json::Value;
 use crate::support::{LICTOR, released_program};
 use crate::{
     clients::{Client, FIXED, Kept, Round},
-    expected::{can_write, check_answer},
+    expected::{can_write, check_answer, is_wrong},
     fault::{self, Fault},
+    tokens::User,
+    verdict::{Observer, check_green},
     world::{PRIMARY, World},
     writes,
 };
 
-const SEEDS: Range<u64> = 0..2;
 const ROUNDS: usize = 3;
 const DATACENTERS: [&str; 2] = [PRIMARY, "dc2"];
 /// With the default intervals, gossip between datacenters would need a minute for each fault.
@@ -35,10 +37,14 @@ fn answers_stay_right_while_things_fail() {
     // Without the released program, the current one takes its place, and the test reports that.
     released_program();
     let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("{text:?} is no number"));
-    let seeds = env::var("LICTOR_FAULT_SEEDS").map_or(SEEDS, |text| match text.split_once("..") {
-        Some((start, end)) => number(start)..number(end),
-        None => number(&text)..number(&text) + 1,
-    });
+    let seeds = env::var("LICTOR_FAULT_SEEDS").map_or_else(
+        |_| seeds_of_commit(),
+        |text| match text.split_once("..") {
+            Some((start, end)) => number(start)..number(end),
+            None => number(&text)..number(&text) + 1,
+        },
+    );
+    println!("the seeds are {seeds:?}");
     let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     let job = || {
         while let Some(seed) = { seeds.lock().unwrap().next() } {
@@ -50,7 +56,21 @@ fn answers_stay_right_while_things_fail() {
     };
     let jobs = env::var("LICTOR_FAULT_JOBS").map_or(2, |text| number(&text));
     thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(job))));
-    assert_eq!(*failed.lock().unwrap(), [0; 0], "these seeds failed; repeat one with LICTOR_FAULT_SEEDS");
+    let command =
+        |seed: &u64| format!("\nLICTOR_FAULT_SEEDS={seed} cargo test --test faults random:: -- --nocapture");
+    let commands: String = failed.lock().unwrap().iter().map(command).collect();
+    assert!(commands.is_empty(), "seeds have failed; repeat them with:{commands}");
+}
+
+/// Returns two of the first seeds, which together have each kind of fault once. Without Git, the size of the program
+/// takes the place of the commit.
+fn seeds_of_commit() -> Range<u64> {
+    let git = Command::new("git").args(["rev-parse", "HEAD"]).output().ok();
+    let commit =
+        git.and_then(|git| u64::from_str_radix(str::from_utf8(git.stdout.get(..15)?).ok()?, 16).ok());
+    let number = commit.unwrap_or_else(|| fs::metadata(LICTOR).unwrap().len());
+    let first = number % fault::KINDS.div_ceil(2 * ROUNDS) as u64 * 2;
+    first..first + 2
 }
 
 fn run(seed: u64) {
@@ -85,12 +105,20 @@ fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut rand
     let round = Round::new();
     let losing: Vec<String> = faults.iter().filter_map(|fault| fault.loses_writes(world)).collect();
     let snapshots: Vec<_> = faults.iter().map(|fault| fault.prepare(world)).collect();
+    let uses_token = |user: User| faults.iter().filter_map(Fault::of_token).any(|fault| fault.user == user);
     thread::scope(|scope| {
         let _end = End(&round);
-        for host in &world.hosts {
+        for (at, host) in world.hosts.iter().enumerate() {
             let others = world.agents(&host.datacenter).into_iter().map(|at| world.api(at)).collect();
             let (datacenter, random) = (host.datacenter.clone(), random.fork());
-            let client = Client { round: &round, datacenter, api: host.api, others, random };
+            let client = Client {
+                round: &round,
+                datacenter,
+                api: host.api,
+                others,
+                loses_rights: uses_token(User::Agent(at)),
+                random,
+            };
             scope.spawn(|| client.work());
         }
         world.wait("first writes", |_| {
@@ -101,13 +129,17 @@ fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut rand
             fault.begin(world, snapshot.as_deref());
         }
         check_writes(world, false);
-        check_answers(world);
-        check_writes(world, true);
+        check_answers(world, faults);
+        // These writes wait for their copies in the secondary datacenter.
+        if !uses_token(User::Replication) {
+            check_writes(world, true);
+        }
         world.say("the faults end");
         faults.iter().for_each(|fault| fault.end(world));
         world.network.heal();
+        check_green(world);
         check_members(world);
-        check_answers(world);
+        check_answers(world, &[]);
         check_writes(world, false);
     });
     check_replicas(world);
@@ -129,7 +161,7 @@ fn check_writes(world: &mut World, is_thorough: bool) {
     let has_older_version = !world.hosts.iter().all(is_current);
     let scopes = |at: usize| {
         let (host, mut scopes) = (&world.hosts[at], vec!["datacenter"]);
-        scopes.extend((is_thorough && !host.is_disk_exhausted).then_some("agent"));
+        scopes.extend((is_thorough && !host.is_disk_exhausted && !host.lacks_rights).then_some("agent"));
         scopes.extend((is_thorough && can_write(world, at, PRIMARY)).then_some("primary"));
         scopes.extend((is_thorough && is_current(host) && can_write(world, at, PRIMARY)).then_some("mesh"));
         can_write(world, at, &host.datacenter).then_some((at, scopes))
@@ -155,19 +187,29 @@ fn check_writes(world: &mut World, is_thorough: bool) {
     }
 }
 
-/// Checks that each agent knows which hosts live, or marks its responses as stale if it cannot know.
-fn check_answers(world: &mut World) {
+/// Checks that each agent knows which hosts live, or marks its responses as stale if it cannot know. If an answer is
+/// wrong, the status must say so.
+fn check_answers(world: &mut World, faults: &[Fault]) {
+    let mut observers: Vec<Observer> = world.hosts.iter().map(|_| Observer::default()).collect();
     world.wait("right answers", |world| {
-        let check = |at: usize| {
-            DATACENTERS.into_iter().try_for_each(|datacenter| {
-                let answer = world.api(at).resolve(&format!("web.service.{datacenter}.consul"));
-                let answer = answer.map_err(|error| format!("{}: {error}", world.hosts[at].name))?;
-                check_answer(world, at, datacenter, &answer)
-            })
+        let web = |at: usize, datacenter: &str| {
+            let answer = world.api(at).resolve(&format!("web.service.{datacenter}.consul"));
+            answer.map_err(|error| format!("{}: {error}", world.hosts[at].name))
+        };
+        let wrong_answer = |at: usize| {
+            let of_web = DATACENTERS.into_iter().find_map(|datacenter| {
+                let answer = web(at, datacenter).ok().filter(|it| is_wrong(world, datacenter, it))?;
+                Some(format!("it returns {answer:?} for {datacenter}"))
+            });
+            of_web.or_else(|| faults.iter().find_map(|fault| fault.of_token()?.wrong_answer(world, at)))
+        };
+        let check = |at: usize, observer: &mut Observer| {
+            observer.check(world, at, || wrong_answer(at))?;
+            DATACENTERS.into_iter().try_for_each(|it| check_answer(world, at, it, &web(at, it)?))
         };
         thread::scope(|scope| {
-            let running = world.all().into_iter().filter(|at| world.hosts[*at].responds());
-            let threads: Vec<_> = running.map(|at| scope.spawn(move || check(at))).collect();
+            let running = observers.iter_mut().enumerate().filter(|(at, _)| world.hosts[*at].responds());
+            let threads: Vec<_> = running.map(|(at, it)| scope.spawn(move || check(at, it))).collect();
             threads.into_iter().try_for_each(|thread| thread.join().unwrap())
         })
     });

@@ -14,15 +14,17 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     api::Api,
     network::{Network, shell},
     support::{
         Folder, LICTOR,
+        clock::Clock,
         security::{self, ROOT},
     },
+    tokens::token,
 };
 
 pub struct World {
@@ -48,6 +50,12 @@ pub struct Host {
     pub api: Api,
     /// Secret of the agent's token.
     pub token: String,
+    /// Whether this token is deleted, or has no rights.
+    pub lacks_rights: bool,
+    /// The wall clock of the agent, if it can be stepped.
+    pub clock: Option<Clock>,
+    /// Whether this server creates a datacenter of its own. Clients cannot reach it then.
+    pub is_foreign: bool,
     pub is_frozen: bool,
     /// Whether less than `free_bytes_min` is free.
     pub is_disk_full: bool,
@@ -63,6 +71,11 @@ pub type Size = (usize, usize);
 pub const PRIMARY: &str = "dc1";
 /// Names that a host may have after its first one. Its token has the rights for them.
 pub const NAME_SUFFIXES: [&str; 4] = ["", "-b", "-c", "-d"];
+/// Names and rules of the policies that the tokens of agents have in turn.
+const POLICIES: [(&str, &str); 2] = [
+    ("nodes", r#"node_prefix "" { policy = "read" }"#),
+    ("no-secret", r#"node_prefix "" { policy = "read" } service "secret" { policy = "deny" }"#),
+];
 const PAUSE: Duration = Duration::from_millis(100);
 const DISK_KIB: u64 = 512 << 10;
 
@@ -103,6 +116,9 @@ impl World {
             address: Ipv4Addr::UNSPECIFIED,
             api: Api(self.network.add(at)),
             token: format!("00000000-0000-4000-8000-1000000{at:05}"),
+            lacks_rights: false,
+            clock: None,
+            is_foreign: false,
             is_frozen: false,
             is_disk_full: false,
             is_disk_exhausted: false,
@@ -114,32 +130,32 @@ impl World {
 
     /// Creates the tokens of all agents. They may read all nodes and services, but every second one not `secret`.
     pub fn create_tokens(&mut self) {
-        let policies = [
-            ("nodes", r#"node_prefix "" { policy = "read" }"#),
-            ("no-secret", r#"node_prefix "" { policy = "read" } service "secret" { policy = "deny" }"#),
-        ];
         let api = self.hosts[0].api;
         let create = |world: &mut World, path: &str, body: String, existing: String| {
             world.wait(path, |_| api.get(&existing).or_else(|_| api.put(path, &body)));
         };
-        for (name, rules) in policies {
+        for (name, rules) in POLICIES {
             let policy = json!({"Name": name, "Rules": rules}).to_string();
             create(self, "/v1/acl/policy", policy, format!("/v1/acl/policy/name/{name}"));
         }
         for at in self.all() {
-            let Host { datacenter, token, folder, .. } = &self.hosts[at];
-            let name = folder.file_name().unwrap().display();
-            let identity = |suffix| json!({"NodeName": format!("{name}{suffix}"), "Datacenter": datacenter});
-            let accessor = token.replace("-1000", "-2000");
-            let token = json!({
-                "AccessorID": accessor,
-                "SecretID": token,
-                "NodeIdentities": NAME_SUFFIXES.map(identity),
-                "ServiceIdentities": [{"ServiceName": "web"}],
-                "Policies": [{"Name": policies[at % 2].0}],
-            });
-            create(self, "/v1/acl/token", token.to_string(), format!("/v1/acl/token/{accessor}"));
+            let token = self.token_of(at);
+            let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap());
+            create(self, "/v1/acl/token", token.to_string(), path);
         }
+    }
+
+    /// Returns the definition of an agent's token.
+    pub fn token_of(&self, at: usize) -> Value {
+        let Host { datacenter, token: secret, folder, .. } = &self.hosts[at];
+        let name = folder.file_name().unwrap().display();
+        let identity = |suffix| json!({"NodeName": format!("{name}{suffix}"), "Datacenter": datacenter});
+        let rights = json!({
+            "NodeIdentities": NAME_SUFFIXES.map(identity),
+            "ServiceIdentities": [{"ServiceName": "web"}],
+            "Policies": [{"Name": POLICIES[at % 2].0}],
+        });
+        token(secret, rights)
     }
 
     pub fn all(&self) -> Vec<usize> {
@@ -204,6 +220,10 @@ impl World {
             own["retry_join_wan"] = servers(false).into();
             own["retry_interval_wan"] = "1s".into();
         }
+        if host.is_foreign {
+            (own["bootstrap_expect"], own["retry_join"]) = (1.into(), json!([]));
+            own["ports"] = json!({"http": 18500, "dns": 18600});
+        }
         let tokens = format!("agent = {token:?}\ndns = {token:?}");
         let secured = security::configure(folder, datacenter, *is_server, PRIMARY, &tokens);
         for (file, text) in [("a.json", &own.to_string()), ("b.hcl", &secured), ("c.hcl", &host.config)] {
@@ -211,6 +231,13 @@ impl World {
         }
         let log = fs::File::options().create(true).append(true).open(folder.join("log")).unwrap();
         let mut command = self.network.command(at);
+        if let Some(clock) = &host.clock {
+            // Reading the offset at each call would slow the agent down.
+            command
+                .envs(clock.environment())
+                .env_remove("FAKETIME_NO_CACHE")
+                .env("FAKETIME_CACHE_DURATION", "1");
+        }
         command.arg(&host.program).args(["agent", "-config-dir"]).arg(folder);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.hosts[at].process = Some(command.spawn().unwrap());
@@ -366,9 +393,9 @@ impl World {
 }
 
 impl Host {
-    /// Whether its agent runs and is not frozen.
+    /// Whether its agent runs in its datacenter and is not frozen.
     pub fn responds(&self) -> bool {
-        self.process.is_some() && !self.is_frozen
+        self.process.is_some() && !self.is_frozen && !self.is_foreign
     }
 
     pub fn data(&self) -> PathBuf {

@@ -1,0 +1,97 @@
+//! The rule for `lictor status`: it is not green at an agent whose answer has been wrong for 30 s, and it is green again
+//! a minute after the faults have ended.
+
+#![expect(clippy::disallowed_methods, reason = "the rule limits real durations")]
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::Value;
+
+use crate::world::World;
+
+const WRONG_MAX: Duration = Duration::from_secs(30);
+const HEALING_MAX: Duration = Duration::from_secs(60);
+/// Shortest time between two runs of the command at one agent, because each starts a process.
+const STATUS_PAUSE: Duration = Duration::from_secs(2);
+/// Kinds of problems that are notes.
+const NOTES: [&str; 2] = ["security_ignored", "unsupported"];
+
+/// Follows the answers of one agent.
+#[derive(Default)]
+pub struct Observer {
+    wrong_since: Option<Instant>,
+    /// When the status was last read, and whether it was green.
+    status: Option<(Instant, bool)>,
+}
+
+impl Observer {
+    /// Checks the status of an agent. `wrong_answer` asks the agent, and describes its answer if that is wrong.
+    ///
+    /// # Errors
+    /// If the answer is wrong and the status is green, but the time for that is not over.
+    pub fn check(
+        &mut self,
+        world: &World,
+        at: usize,
+        wrong_answer: impl Fn() -> Option<String>,
+    ) -> Result<(), String> {
+        let Some(wrong) = wrong_answer() else {
+            *self = Observer::default();
+            return Ok(());
+        };
+        let (since, now) = (*self.wrong_since.get_or_insert_with(Instant::now), Instant::now());
+        let text = format!("the status of {} is green, but {wrong}", world.hosts[at].name);
+        if self.status.is_none_or(|(read_at, _)| read_at + STATUS_PAUSE < now) {
+            let is_green = complaints(world, at).is_empty();
+            assert!(!is_green || now - since < WRONG_MAX || wrong_answer().is_none(), "for 30 s, {text}");
+            self.status = Some((Instant::now(), is_green));
+        }
+        if self.status.is_some_and(|(_, is_green)| is_green) { Err(text) } else { Ok(()) }
+    }
+}
+
+/// Waits until the status of each agent is green. The minute begins with this call.
+pub fn check_green(world: &mut World) {
+    let (healed_at, mut pending) = (Instant::now(), BTreeSet::from_iter(world.all()));
+    world.wait("a green status", |world| {
+        let is_late = healed_at.elapsed() > HEALING_MAX;
+        let mut found: BTreeMap<usize, Vec<String>> = thread::scope(|scope| {
+            let read = |at: usize| scope.spawn(move || (at, complaints(world, at)));
+            let threads: Vec<_> = pending.iter().copied().map(read).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        });
+        found.retain(|_, complaints| !complaints.is_empty());
+        pending.retain(|at| found.contains_key(at));
+        if found.is_empty() {
+            return Ok(());
+        }
+        assert!(!is_late, "a minute after the faults, the status of these hosts is not green: {found:#?}");
+        thread::park_timeout(STATUS_PAUSE);
+        Err(format!("{found:?}"))
+    });
+}
+
+/// Returns why the status of an agent is not green. It leaves out the checks that the clients of the test let fail, and
+/// hosts that were lost or renamed, because only an operator can know that they will not return.
+fn complaints(world: &World, at: usize) -> Vec<String> {
+    let output = world.cli(at, &["status", "-format=json"]).output().unwrap();
+    let Ok(status) = serde_json::from_slice::<Value>(&output.stdout) else {
+        assert!(!output.status.success(), "{output:?}");
+        return vec![String::from_utf8_lossy(&output.stderr).into()];
+    };
+    if output.status.success() {
+        return Vec::new();
+    }
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default().into_iter();
+    let is_host = |it: &Value| world.hosts.iter().any(|host| it["Node"] == *host.name);
+    let is_real = |check: &Value| check["CheckID"] == "serfHealth" || check["ServiceID"] == "job";
+    let checks = list(&status["Checks"]["Items"]).filter(|it| is_host(it) && is_real(it));
+    let servers = list(&status["Servers"]).filter(|it| is_host(it) && it["Alive"] == false);
+    let problems = list(&status["Problems"]).filter(|it| !NOTES.iter().any(|note| it["Kind"] == *note));
+    let no_leader = (status["Leader"] == "").then(|| "no leader".into());
+    problems.chain(servers).chain(checks).map(|it| it.to_string()).chain(no_leader).collect()
+}
