@@ -18,7 +18,7 @@ const HEALING_MAX: Duration = Duration::from_secs(60);
 /// Shortest time between two runs of the command at one agent, because each starts a process.
 const STATUS_PAUSE: Duration = Duration::from_secs(2);
 /// Kinds of problems that are notes.
-const NOTES: [&str; 2] = ["security_ignored", "unsupported"];
+const NOTES: &[&str] = &["replica_near_limit", "security_ignored", "unsupported"];
 
 /// Follows the answers of one agent.
 #[derive(Default)]

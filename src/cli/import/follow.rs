@@ -349,7 +349,14 @@ mod tests {
     }
 
     fn response(index: u64, is_filtered: bool, body: &Value) -> Response {
-        Response { code: 200, index, is_filtered, error_kind: None, body: body.to_string().into() }
+        Response {
+            code: 200,
+            index,
+            is_filtered,
+            error_kind: None,
+            warning: None,
+            body: body.to_string().into(),
+        }
     }
 
     #[test]
