@@ -15,6 +15,9 @@ const ELM_ID: &str = "00000000-0000-0000-0000-0000000000e1";
 const QUICK: &str =
     r#"-hcl=gossip_lan { probe_interval = "100ms" probe_timeout = "50ms" gossip_interval = "50ms" }"#;
 
+/// A server that runs alone has a catalog of its own, so it cannot join.
+const CLIENT: [&str; 2] = ["-server=false", "-bootstrap=false"];
+
 /// Starts an agent in dev mode, whose short intervals make the tests fast.
 fn start(name: &str, arguments: &[&str]) -> Agent {
     start_at(fresh_address(), name, arguments)
@@ -223,8 +226,8 @@ fn failed_join_reports_the_reason() {
     let (status, text) = join(&south, &oak);
     let refused = "part of wrong datacenter";
     assert!(status == 500 && text.contains("Failed to join ") && text.contains(refused), "{status} {text}");
-    let twin = start("ash", &[&format!("-node-id={ELM_ID}")]);
-    let elm = start("elm", &[&format!("-node-id={ELM_ID}")]);
+    let twin = start("ash", &[&format!("-node-id={ELM_ID}"), CLIENT[0], CLIENT[1]]);
+    let elm = start("elm", &[&format!("-node-id={ELM_ID}"), CLIENT[0], CLIENT[1]]);
     assert_eq!(join(&elm, &oak).0, 200);
     wait_for_members(&oak, "elm alive, oak alive");
     let (status, text) = join(&twin, &oak);
@@ -240,7 +243,7 @@ fn failed_join_reports_the_reason() {
 fn name_of_a_live_member_cannot_be_used() {
     let (oak, elm) = pair();
     wait_for_health(&oak, "elm", &alive_health());
-    let other = start("elm", &[]);
+    let other = start("elm", &CLIENT);
     let (status, text) = join(&other, &oak);
     assert!(status == 500 && text.contains("elm"), "{status} {text}");
     assert_eq!(members(&other), "elm alive", "the agent is not in the pool");
@@ -408,7 +411,7 @@ fn members_can_use_ipv6() {
 #[test]
 fn agents_outside_the_allowed_networks_cannot_join() {
     let oak = start("oak", &["-serf-lan-allowed-cidrs=10.0.0.0/8"]);
-    let elm = start("elm", &[]);
+    let elm = start("elm", &CLIENT);
     let (status, text) = join(&elm, &oak);
     assert_eq!(status, 500, "{text}");
     assert_eq!(members(&oak), "oak alive");

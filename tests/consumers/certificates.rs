@@ -47,13 +47,9 @@ fn openssl_accepts_each_chain_during_a_rotation_to_its_own_root() {
         let body = json!({"Provider": "consul", "Config": {"RootCert": root, "PrivateKey": key}});
         north.request("PUT", "/v1/connect/ca/configuration", &body.to_string())
     };
-    for (subject, more, error) in
-        [("/CN=a", ",pathlen:0", "pathlen:0"), ("/DC=a/DC=b", "", "is not supported")]
-    {
-        let (status, text) = create(subject, more);
-        assert!(status == 500 && text.contains(error), "{text}");
-    }
-    assert_eq!(create("/C=DE/O=Example/CN=Mesh", ""), (200, String::new()));
+    let (status, text) = create("/CN=a", ",pathlen:0");
+    assert!(status == 500 && text.contains("pathlen:0"), "{text}");
+    assert_eq!(create("/DC=com/DC=example/OU=a/OU=b/CN=Corp-CA", ""), (200, String::new()));
     peers.extend([leaf_and_roots(&north, &north), leaf_and_roots(&south, &north)]);
 
     let lengths: Vec<usize> =
