@@ -44,6 +44,7 @@ use super::sim_disk;
 use super::{
     Types,
     damage::{Damage, DiskError},
+    disk_space::{FreeSpace, Space},
     format,
     peer::{self, ServerId},
     wal::{Update, Wal},
@@ -121,7 +122,10 @@ impl Disk {
         let database = Arc::new(database.map_err(|error| redb_error(&path, error))?);
         let wal_path = path.with_extension("wal");
         let has_wal = wal_backend.len().map_err(|error| DiskError::Io(wal_path.clone(), error))? > 0;
-        let was_continued = prepare(&database, has_wal).map_err(|error| redb_error(&path, error))?;
+        // A server must start on a full disk. The next transaction in the database then sets the mark.
+        let has_space = FreeSpace::new(folder.into(), MARK_BYTES_MIN).level() == Space::Enough;
+        let was_continued =
+            prepare(&database, has_wal && has_space).map_err(|error| redb_error(&path, error))?;
         let (mut state, mut number, salt) = read_state(&database, &path)?;
         let (marker, synced_number) = SyncedMarker::open(folder)?;
         if was_continued && !has_wal && synced_number == 0 {
@@ -130,7 +134,7 @@ impl Disk {
         }
         let (wal, ahead) = Wal::open(Box::new(wal_backend), &wal_path, salt, &mut number, synced_number)?;
         state.add(&ahead).map_err(|fault| DiskError::Damaged(Damage { path: wal_path, fault }))?;
-        if !has_wal && wal.is_usable() {
+        if !has_wal && has_space && wal.is_usable() {
             // The database must not refer to a file that a power failure can remove.
             let synced = File::open(folder).and_then(|folder| folder.sync_all());
             synced.map_err(|error| DiskError::Io(folder.into(), error))?;
@@ -319,6 +323,9 @@ fn read(
     Ok(rows.into_iter().collect())
 }
 
+/// Free space that is needed to mark the database at the start.
+const MARK_BYTES_MIN: u64 = 1 << 20;
+
 /// Creates what the database lacks. With `has_wal`, marks it as continued in the write-ahead file. Returns whether it had
 /// this mark before.
 fn prepare(database: &Database, has_wal: bool) -> Result<bool, redb::Error> {
@@ -335,7 +342,7 @@ fn prepare(database: &Database, has_wal: bool) -> Result<bool, redb::Error> {
         }
         let number = meta.get(NUMBER)?.map_or(vec![0; 8], |number| number.value().to_vec());
         let was_continued = meta.get(CONTINUED)?.is_some_and(|mark| mark.value() == number);
-        if has_wal {
+        if has_wal && !was_continued {
             meta.insert(CONTINUED, number.as_slice())?;
         }
         was_continued
