@@ -340,6 +340,7 @@ impl Repeat {
         match (self, error) {
             // The server has responded, so another one would respond with the same.
             (_, error) if error.is_refusal() => false,
+            (_, CallError::Forbidden(_)) => false,
             (Repeat::Never, _) => false,
             (Repeat::Always, _) => true,
             (Repeat::IfNotExecuted, error) => !error.may_be_executed(),

@@ -317,7 +317,16 @@ fn secondary_datacenter() {
 fn voters() {
     let (oak, certificates) = (server("oak", &[]), Folder::new());
     vote_after_one_second(&oak);
-    let _ash = joined("ash", &oak, &["-server"]);
+    let ash = joined("ash", &oak, &["-server"]);
+    // A follower passes on that the leader refuses a token.
+    let token = Token::new(&oak, r#"service "web" { policy = "write" }"#);
+    wait_for("the token", || token.is_known(&ash).then_some(()), || ash.log());
+    register(&ash, "web", &token);
+    wait_for_instances(&oak, "web", 1);
+    token.delete(&oak);
+    ash.put_ok("/v1/agent/check/fail/service:web", "");
+    wait_for_instances(&oak, "web", 0);
+    ash.put_ok("/v1/agent/service/deregister/web", "");
     let [_, certificate, key] = write_certificates(&certificates, "client.dc1.consul");
     let tls = format!("-hcl=tls {{ internal_rpc {{ cert_file = {certificate:?}, key_file = {key:?} }} }}");
     let mut elm = Host::new("elm");
