@@ -31,7 +31,9 @@ fn lines(table: &'static str) -> impl Iterator<Item = &'static str> {
 pub fn send_all(api: Api, scope: &str) -> Result<(), String> {
     let issuer = Issuer::new();
     let key = issuer.public_key_pem().replace('\n', "\\n");
-    let mut values = vec![("$n", unique("every")), ("$key", key), ("$jwt", issuer.sign(&json!({})))];
+    // The clocks of the servers may be wrong by days.
+    let jwt = issuer.sign(&json!({"iat": 1, "exp": u32::MAX}));
+    let mut values = vec![("$n", unique("every")), ("$key", key), ("$jwt", jwt)];
     for line in lines(include_str!("writes.txt")).filter_map(|line| line.strip_prefix(scope)) {
         let (request, condition) = line.trim().split_once(" => ").unwrap_or((line.trim(), ""));
         let fill = |text: &str| {
