@@ -149,7 +149,7 @@ fn providers_run_the_programs_of_their_clouds_without_a_shell() {
     let start = |entries: &[&str]| {
         let (mut command, config) = (piped(LICTOR), json!({ "retry_join": entries }).to_string());
         command.env("PATH", programs.join("")).env_remove("AWS_SECRET_ACCESS_KEY");
-        let data = format!("-data-dir={}", programs.join(&format!("data-{}", entries.len())).display());
+        let data = format!("-data-dir={}", programs.join(format!("data-{}", entries.len())).display());
         Agent::launch(command, fresh_address(), &["-node=test-2", &data], &[("a.json", &config)]).running()
     };
     start(&entries[1..2]).wait_for_log("the command az of provider=azure failed with exit status: 1");
@@ -161,7 +161,7 @@ fn providers_run_the_programs_of_their_clouds_without_a_shell() {
         ("gcloud", "|--filter=tags.items=a|"),
         ("kubectl", "|--selector|app=a|"),
     ] {
-        let arguments = fs::read_to_string(programs.join(&format!("{name}.arguments"))).unwrap();
+        let arguments = fs::read_to_string(programs.join(format!("{name}.arguments"))).unwrap();
         assert!(arguments.contains(expected), "{arguments}");
     }
     assert!(!format!("{}{}", second.log(), second.get("/v1/agent/self")).contains("s3cr3t"));
