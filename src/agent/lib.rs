@@ -376,7 +376,7 @@ impl Shared {
         spawn_until(tasks, stop, record);
     }
 
-    /// Starts the task that tells the servers about the problems of this agent.
+    /// Starts the task that reports the problems of this agent to the servers.
     fn report_problems(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         self.cluster.supervisor().include(self.membership.pool.supervisor());
         let own = self.clone();

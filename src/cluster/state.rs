@@ -89,7 +89,7 @@ impl Cluster {
         &self.resolver
     }
 
-    /// Returns what knows the work of this agent that keeps failing.
+    /// Returns the supervisor, which lists the work of this agent that keeps failing.
     pub fn supervisor(&self) -> &Supervisor {
         &self.supervisor
     }

@@ -103,7 +103,7 @@ impl Pool {
         &self.shared.counters
     }
 
-    /// Returns what knows whether the members can be saved.
+    /// Returns the supervisor that reports failures to save the members.
     pub fn supervisor(&self) -> &Supervisor {
         &self.shared.supervisor
     }

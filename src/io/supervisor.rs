@@ -1,5 +1,5 @@
 //! Knows which work of an agent keeps failing. A loop that keeps something current needs a [`Job`], which only the
-//! [`Supervisor`] hands out, and tells it the result of each attempt. What has failed for [`GRACE`] is a problem of the
+//! [`Supervisor`] creates, and reports the result of each attempt. What has failed for [`GRACE`] is a problem of the
 //! agent, without any further code.
 
 use std::{

@@ -483,7 +483,7 @@ impl Raft {
         &self.published
     }
 
-    /// Returns what knows whether snapshots can be written.
+    /// Returns the supervisor that reports failed writes of snapshots.
     pub fn supervisor(&self) -> &Supervisor {
         &self.supervisor
     }

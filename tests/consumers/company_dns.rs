@@ -297,7 +297,7 @@ fn secondaries_follow_a_server_that_has_lost_their_serial() {
             rises(&host);
             continue;
         };
-        // Each of the programs tells the server that it has the zone.
+        // Each of the programs reports to the server that it has the zone.
         start(&mut host, &listeners[at..=at]);
         host.wait_for_log("so the secondaries keep their zone");
     }

@@ -180,7 +180,7 @@ impl Printer {
         if self.size > SIZE_MAX { Err("is too large for Envoy") } else { Ok(()) }
     }
 
-    /// Prints a sequence for all spellings of a path. An escape in it, such as `%3A`, stands for its byte.
+    /// Prints a sequence for all spellings of a path. An escape in it, such as `%3A`, means the byte that it encodes.
     fn spelled(&mut self, parts: &[Hir], repeats: u32) -> Result<(), &'static str> {
         let atoms: Vec<Atom> = parts.iter().flat_map(atoms).collect();
         let mut rest = &atoms[..];
