@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use chrono::Utc;
 use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
@@ -28,6 +27,7 @@ use lictor_cluster::{
 use lictor_io::{
     atomic_file,
     backoff::Backoff,
+    clock,
     net::tls::{MeshAgents, Tls, provider},
     task::{spawn_blocking, spawn_until},
 };
@@ -110,7 +110,7 @@ impl Enrollment {
         let stored = spawn_blocking(move || atomic_file::read(&file)).await.ok()?.ok()??;
         let own = Own::parse(str::from_utf8(&stored).ok()?.strip_prefix(&self.heading())?).ok()?;
         self.tls.change_automatic(|automatic| automatic.own = Some(own.key));
-        let due = time_until_renewal(&own.info, Utc::now().timestamp(), fastrand::f64());
+        let due = time_until_renewal(&own.info, clock::utc().timestamp(), fastrand::f64());
         Some((own.info, due))
     }
 
@@ -202,7 +202,7 @@ fn time_until_renewal(info: &CertificateInfo, now_secs: i64, random: f64) -> Dur
 /// Returns when the wall clock says that a certificate is not valid yet, or that its renewal is overdue.
 async fn outdated_by_clock(info: &CertificateInfo) {
     let is_outdated = || {
-        let now_secs = Utc::now().timestamp();
+        let now_secs = clock::utc().timestamp();
         now_secs < info.not_before || time_until_renewal(info, now_secs, 1.0).is_zero()
     };
     if is_outdated() {

@@ -2,10 +2,10 @@
 
 use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 
-use rustls::pki_types::UnixTime;
 use tokio::time::sleep;
 
 use lictor_io::{
+    clock,
     file_watch::FileWatch,
     net::tls::{Certificate, Tls},
     supervisor::{Kind, Supervisor, Work},
@@ -91,7 +91,7 @@ pub fn metrics(tls: &Tls) -> Option<Metric> {
 }
 
 fn now_secs() -> i64 {
-    i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX)
+    i64::try_from(clock::since_1970().as_secs()).unwrap_or(i64::MAX)
 }
 
 /// Remembers which warnings were logged.

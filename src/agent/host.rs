@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, fs};
 
+use lictor_io::clock;
 use nix::sys::statvfs::statvfs;
 use serde_json::{Map, Value, json};
 
@@ -22,7 +23,7 @@ pub fn describe() -> Vec<u8> {
         Value::Null
     });
     let errors = if unread.is_empty() { Value::Null } else { json!(unread) };
-    let at = chrono::Utc::now().timestamp_nanos_opt();
+    let at = clock::utc().timestamp_nanos_opt();
     let all = json!({
         "Memory": memory, "CPU": cpus, "Host": host, "Disk": disk, "CollectionTime": at, "Errors": errors
     });

@@ -14,12 +14,13 @@ use tokio::time;
 
 use lictor_catalog::Network;
 use lictor_dns::{Settings, covers, is_private};
+use lictor_io::host;
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the networks of all interfaces. If they cannot be read, there are none.
 pub fn networks() -> Vec<Network> {
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let interfaces = host::interfaces().into_iter();
     let networks = interfaces.filter_map(|interface| {
         let network = network_of(&interface)?;
         Network::try_from((network.network(), network.prefix_len())).ok()
@@ -40,7 +41,7 @@ fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
 /// Returns whether a query to `addr` would arrive at this listener of the agent.
 pub fn is_this_agent(listener: &SocketAddr, addr: &SocketAddr) -> bool {
     let is_local = |ip: IpAddr| {
-        let mut interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+        let mut interfaces = host::interfaces().into_iter();
         ip.is_loopback() || interfaces.any(|interface| interface.address.and_then(ip_of) == Some(ip))
     };
     listener == addr || covers(listener, addr) && is_local(addr.ip())
@@ -51,7 +52,7 @@ pub fn public_address(bind: IpAddr) -> Option<IpAddr> {
     if !bind.is_unspecified() {
         return Some(bind).filter(|ip| is_public(*ip));
     }
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let interfaces = host::interfaces().into_iter();
     let mut addresses = interfaces.filter_map(|interface| ip_of(interface.address?));
     addresses.find(|ip| is_public(*ip))
 }

@@ -1,6 +1,8 @@
 //! Starts, connects, reloads and stops the parts of an agent: the servers for DNS, HTTP and RPC, the connection to the
 //! datacenter ([`lictor_cluster`]), the registrations ([`lictor_cluster::local`]), and the membership in the gossip pool.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 mod auto_encrypt;
 mod certificates;
 pub mod config;
@@ -44,7 +46,6 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use chrono::Utc;
 use tokio::{
     sync::{mpsc, watch},
     task::{JoinHandle, JoinSet},
@@ -62,6 +63,7 @@ use lictor_cluster::{
 use lictor_dns as dns;
 use lictor_gossip::EndReason;
 use lictor_io::{
+    clock,
     net::tls::Tls,
     task::{SpawnBoxed, spawn_until},
     telemetry::{self, Telemetry, send_statsd},
@@ -149,7 +151,7 @@ impl Agent {
             checks: runner.counters().clone(),
             http: listeners.http.counters().clone(),
             rpc_server: listeners.rpc.as_ref().map(|server| server.counters().clone()),
-            start: Utc::now(),
+            start: clock::utc(),
         };
         let mut local = Local::default();
         local.set_sidecar_ports(settings.sidecar_ports.clone());

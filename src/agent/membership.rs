@@ -362,9 +362,7 @@ impl Membership {
             let coordinate = self.pool.coordinate();
             let is_due = match &sent {
                 None => coordinate != Coordinate::origin(),
-                Some((before, at)) => {
-                    has_moved(before, &coordinate) || at.elapsed() > COORDINATE_RESEND_AFTER
-                }
+                Some((before, at)) => has_moved(before, &coordinate) || now() - *at > COORDINATE_RESEND_AFTER,
             };
             if is_due && coordinate.is_valid() && http_settings.load().coordinates {
                 sent = Some((coordinate.clone(), now()));

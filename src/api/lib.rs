@@ -1,4 +1,6 @@
 //! The two interfaces that an agent has for programs, apart from DNS: [`http`] with the web page, and [`grpc`].
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 pub mod grpc;
 pub mod http;

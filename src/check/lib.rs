@@ -1,5 +1,7 @@
 //! Health checks: their definitions, when they run, how results become a status, and the probes.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 mod alias;
 mod counters;
 mod definition;

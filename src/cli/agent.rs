@@ -11,7 +11,6 @@ use std::{
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
     sync::watch,
     time::{Interval, MissedTickBehavior, interval},
 };
@@ -30,6 +29,7 @@ use lictor_api::http::PAGE_PATH;
 use lictor_cluster::{COMPATIBLE_VERSION, Identity, local::node_id};
 use lictor_io::{
     file_watch::{FileStates, FileWatch},
+    host::{Signal, Signals},
     net::{
         reachable_address,
         tls::{self, ConnectionSettings, Loaded, Tls},
@@ -39,10 +39,7 @@ use lictor_io::{
 };
 
 pub fn run(flags: Flags) -> Outcome {
-    let config = load(&flags).map_err(|errors| Failure::new(format!("==> {errors}")))?;
-    let tls =
-        Loaded::load(&config.agent.reloadable.tls).map_err(|error| Failure::new(format!("==> {error}")))?;
-    let tls = Arc::new(Tls::from(tls));
+    let (config, tls) = load_files(&flags)?;
     let (level, monitor) = log::start(&config.log).map_err(Failure::new)?;
     raise_open_files_limit();
     // This changes environment variables, which is safe only before the runtime starts its threads.
@@ -59,6 +56,20 @@ pub fn run(flags: Flags) -> Outcome {
     // I/O.
     runtime.shutdown_background();
     outcome
+}
+
+/// Runs an agent on the runtime of the caller, who also sets up the log.
+#[cfg(feature = "sim")]
+pub async fn simulate(flags: Flags) -> Outcome {
+    let ((config, tls), level) = (load_files(&flags)?, log::LevelHandle::without_log());
+    run_agent(flags, config, (Activation::default(), tls), level, Monitor::default()).await
+}
+
+fn load_files(flags: &Flags) -> Result<(Config, Arc<Tls>), Failure> {
+    let config = load(flags).map_err(|errors| Failure::new(format!("==> {errors}")))?;
+    let tls =
+        Loaded::load(&config.agent.reloadable.tls).map_err(|error| Failure::new(format!("==> {error}")))?;
+    Ok((config, Arc::new(Tls::from(tls))))
 }
 
 /// Raises the soft limit of open files, because each client connection and each query to a recursor needs
@@ -128,7 +139,7 @@ async fn run_agent(
             () = watches.run(), if is_ready => {}
             Ok(()) = reloaded_watches.changed() => watches.replace(reloaded_watches.borrow_and_update().clone()),
             () = next_change(&mut config_files) => reload(&agent, is_ready).await,
-            event = signals.next() => match event {
+            signal = signals.next() => match signal.into() {
                 LifecycleEvent::Reload => reload(&agent, is_ready).await,
                 event => break Some(event),
             }
@@ -391,26 +402,12 @@ impl LifecycleEvent {
     }
 }
 
-struct Signals {
-    hangup: Signal,
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Signals {
-    fn listen() -> std::io::Result<Self> {
-        Ok(Signals {
-            hangup: signal(SignalKind::hangup())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
-    }
-
-    async fn next(&mut self) -> LifecycleEvent {
-        tokio::select! {
-            _ = self.hangup.recv() => LifecycleEvent::Reload,
-            _ = self.interrupt.recv() => LifecycleEvent::Interrupt,
-            _ = self.terminate.recv() => LifecycleEvent::Terminate,
+impl From<Signal> for LifecycleEvent {
+    fn from(signal: Signal) -> LifecycleEvent {
+        match signal {
+            Signal::Hangup => LifecycleEvent::Reload,
+            Signal::Interrupt => LifecycleEvent::Interrupt,
+            Signal::Terminate => LifecycleEvent::Terminate,
         }
     }
 }

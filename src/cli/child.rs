@@ -142,7 +142,7 @@ impl Interrupt {
     pub fn listen() -> Interrupt {
         let listen =
             || Ok::<_, io::Error>([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?]);
-        Interrupt(listen().ok())
+        Interrupt(if lictor_io::is_simulated() { None } else { listen().ok() })
     }
 
     /// Waits for a signal. If signals could not be registered, this never returns, and the signals end the

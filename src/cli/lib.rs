@@ -1,6 +1,7 @@
 //! The command line, with one file per command. Commands other than `agent`, `validate` and `dns` use an agent only
 //! through its HTTP API. Exit codes and the texts that scripts parse are the same as Consul's.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 // These macros panic if the output is closed. The functions of `output` do not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
@@ -62,15 +63,28 @@ use lictor_catalog::suggest::nearest;
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match run(&arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(Failure { code, text, .. }) => {
-            if !text.is_empty() {
-                print_error(text);
-            }
-            ExitCode::from(code)
-        }
+    ExitCode::from(run_with(&arguments))
+}
+
+/// Runs a command, and returns its exit code.
+pub fn run_with(arguments: &[String]) -> u8 {
+    exit_code(run(arguments))
+}
+
+/// Runs `lictor agent` with these flags in a simulated world, and returns its exit code.
+#[cfg(feature = "sim")]
+pub fn simulate_agent(flags: Vec<String>) -> futures_util::future::LocalBoxFuture<'static, u8> {
+    let run = async move { agent::simulate(config::parse_flags(&flags).context("Invalid flags")?).await };
+    Box::pin(async { exit_code(run.await) })
+}
+
+/// Prints the error of a command that has failed.
+fn exit_code(outcome: Outcome) -> u8 {
+    let Err(Failure { code, text, .. }) = outcome else { return 0 };
+    if !text.is_empty() {
+        print_error(text);
     }
+    code
 }
 
 fn run(arguments: &[String]) -> Outcome {

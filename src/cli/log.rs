@@ -20,7 +20,7 @@ use lictor_io::{
 
 /// Changes the level of a running log.
 #[derive(Clone)]
-pub struct LevelHandle(reload::Handle<Targets, Registry>);
+pub struct LevelHandle(Option<reload::Handle<Targets, Registry>>);
 
 /// Starts the log of this process. [`log_filter`] describes the form of the level.
 pub fn start(settings: &config::Log) -> Result<(LevelHandle, Monitor), String> {
@@ -42,13 +42,18 @@ pub fn start(settings: &config::Log) -> Result<(LevelHandle, Monitor), String> {
     let followers = monitor.clone().with_filter(monitor.clone());
     let started = tracing_subscriber::registry().with(output).with(followers).try_init();
     started.map_err(|error| failed(&error))?;
-    Ok((LevelHandle(handle), monitor))
+    Ok((LevelHandle(Some(handle)), monitor))
 }
 
 impl LevelHandle {
     pub fn set(&self, level: &str) -> Result<(), String> {
         let filter = log_filter(level)?;
-        self.0.reload(filter).map_err(|error| error.to_string())
+        self.0.as_ref().map_or(Ok(()), |handle| handle.reload(filter).map_err(|error| error.to_string()))
+    }
+
+    #[cfg(feature = "sim")]
+    pub(crate) fn without_log() -> LevelHandle {
+        LevelHandle(None)
     }
 }
 

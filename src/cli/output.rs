@@ -12,7 +12,10 @@ use clap::Args;
 use serde_json::Value;
 
 use super::failure::{Failure, Outcome};
-use lictor_io::telemetry::escape_controls;
+use lictor_io::{
+    host::{self, Output},
+    telemetry::escape_controls,
+};
 
 /// The flag of commands that can print JSON.
 #[derive(Args)]
@@ -45,8 +48,7 @@ pub fn print_exact(text: impl Display) -> Outcome {
 
 /// Writes bytes to standard output. If it is closed, the command ends with code 1 and without a message.
 pub fn print_bytes(bytes: &[u8]) -> Outcome {
-    let mut out = io::stdout().lock();
-    out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| match error.kind() {
+    host::write(Output::Standard, bytes).map_err(|error| match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::silent(1),
         _ => Failure::new(format!("Error writing to standard output: {error}")),
     })
@@ -54,12 +56,12 @@ pub fn print_bytes(bytes: &[u8]) -> Outcome {
 
 /// Prints a line about the progress of a command, which continues even if standard output is closed.
 pub fn report(text: impl Display) {
-    let _ignored = writeln!(io::stdout(), "{}", printable(&text.to_string()));
+    let _ignored = host::write(Output::Standard, (printable(&text.to_string()) + "\n").as_bytes());
 }
 
 /// Prints a line on standard error. If that is closed, the line is lost.
 pub fn print_error(text: impl Display) {
-    let _ignored = writeln!(io::stderr(), "{}", printable(&text.to_string()));
+    let _ignored = host::write(Output::Error, (printable(&text.to_string()) + "\n").as_bytes());
 }
 
 /// Escapes control characters, except tabs and the ends of lines.

@@ -19,7 +19,7 @@ use super::{
     output::{OutputFormat, Progress, print, print_json, wide_table},
 };
 use lictor_cluster::COMPATIBLE_VERSION;
-use lictor_io::{atomic_file::create_private, net::reason, plain_text::read_data_file};
+use lictor_io::{atomic_file::create_private, disk, net::reason, plain_text::read_data_file};
 use lictor_raft::{ArchiveHead, ArchiveSummary, inspect_archive};
 
 #[derive(Args)]
@@ -116,7 +116,7 @@ async fn download(client: &Client, file: &Path) -> Outcome {
         out.write_all(&piece).map_err(failed).context("Error writing snapshot file")?;
         progress.add(piece.len() as u64);
     }
-    out.sync_all().map_err(failed).context("Error writing snapshot file")
+    disk::sync_all(&out).map_err(failed).context("Error writing snapshot file")
 }
 
 fn verify(file: &Path) -> Result<ArchiveSummary, String> {

@@ -10,6 +10,8 @@
 //!
 //! The operations that work on both kinds of agent are in `any_agent`, and `open` connects the parts.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 mod admission;
 mod any_agent;
 pub mod auth;

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::departures::Departures;
 use lictor_catalog::fold;
-use lictor_io::mutex::lock;
+use lictor_io::{mutex::lock, random};
 use lictor_raft::rpc::StreamList;
 
 /// The open streams of a server. Clones share them.
@@ -54,7 +54,7 @@ impl ProxyStreams {
     /// Adds a stream of the proxy with this service ID. Its token must have the right to act as this proxy.
     pub fn open(&self, node: &str, proxy_id: &str) -> OpenStream {
         let (proxy, mut open) = (proxy_digest(node, proxy_id), lock(&self.open));
-        open.version = Uuid::new_v4();
+        open.version = random::id();
         let streams = open.proxies.entry(proxy).or_default();
         streams.count += 1;
         OpenStream { open: self.open.clone(), proxy, must_move: streams.must_move.clone() }
@@ -102,7 +102,7 @@ impl Drop for OpenStream {
         if let Some(Streams { count: count @ 2.., must_move }) = open.proxies.remove(&self.proxy) {
             open.proxies.insert(self.proxy, Streams { count: count - 1, must_move });
         }
-        open.version = Uuid::new_v4();
+        open.version = random::id();
     }
 }
 

@@ -14,6 +14,8 @@
 //! | `explain`, `stats` | how a response was built; counters, and the queries of the last hour |
 //! | `protocol` | parsing and encoding of messages |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 mod authority;
 mod explain;
 mod fast;

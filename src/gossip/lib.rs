@@ -22,6 +22,8 @@
 //! causes false failures, and a refuted suspicion still removes its target. Code here that seems to repeat
 //! foca's work solves one of these problems.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 mod broadcast_queue;
 mod coordinates;
 mod counters;

@@ -3,10 +3,12 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io::{self, Read, Write},
+    io::{self, Read},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
+
+use crate::disk;
 
 /// Maximum size of a file in bytes; larger ones are not read.
 const BYTES_MAX: u64 = 64 << 20;
@@ -39,9 +41,9 @@ pub fn prepare(path: &Path, bytes: &[u8]) -> Result<(), String> {
     let temporary = with_suffix(path, "tmp");
     let written = || {
         let mut options = OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()
+        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+        disk::append(&file, bytes)?;
+        disk::sync_all(&file)
     };
     written().map_err(with_path(&temporary)).inspect_err(|_| discard(path))
 }
@@ -85,7 +87,7 @@ pub fn create_directory(path: &Path) -> Result<(), String> {
 
 /// Syncs which files a directory contains.
 pub fn sync_directory(path: &Path) -> Result<(), String> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(with_path(path))
+    File::open(path).and_then(|directory| disk::sync_all(&directory)).map_err(with_path(path))
 }
 
 /// Renames an unreadable file so that operators can examine it, and returns its new path. A file that was

@@ -5,14 +5,13 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io::Write,
     path::PathBuf,
 };
 
 use ring::digest::{SHA256, digest};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::atomic_file;
+use crate::{atomic_file, disk};
 
 /// A journal that is opened for appending.
 pub struct Journal {
@@ -41,7 +40,7 @@ impl Journal {
     /// If the file cannot be written. The next call then replaces it.
     pub fn append(&mut self, lines: &str, current: impl FnOnce() -> String) -> Result<(), String> {
         self.length += lines.len();
-        let Some(mut file) = self.file.take().filter(|_| self.length <= self.length_max) else {
+        let Some(file) = self.file.take().filter(|_| self.length <= self.length_max) else {
             let bytes = format!("{}\n{}", self.first_line, current());
             atomic_file::write(&self.path, bytes.as_bytes())?;
             let file = OpenOptions::new().append(true).open(&self.path);
@@ -49,7 +48,7 @@ impl Journal {
             (self.length, self.length_max) = (bytes.len(), LENGTH_MAX.max(4 * bytes.len()));
             return Ok(());
         };
-        file.write_all(lines.as_bytes()).map_err(atomic_file::with_path(&self.path))?;
+        disk::append(&file, lines.as_bytes()).map_err(atomic_file::with_path(&self.path))?;
         self.file = Some(file);
         Ok(())
     }
@@ -60,7 +59,7 @@ impl Journal {
     /// If the file cannot be synced. The next [`Journal::append`] then replaces it.
     pub fn sync(&mut self) -> Result<(), String> {
         let Some(file) = self.file.take() else { return Ok(()) };
-        file.sync_data().map_err(atomic_file::with_path(&self.path))?;
+        disk::sync_data(&file).map_err(atomic_file::with_path(&self.path))?;
         self.file = Some(file);
         Ok(())
     }

@@ -12,7 +12,7 @@ use std::{
 use chrono::{DateTime, Utc};
 use tokio::time::Instant;
 
-use crate::mutex::lock;
+use crate::{clock, mutex::lock};
 
 /// The jobs of one agent. Clones share them.
 #[derive(Clone, Default)]
@@ -163,7 +163,7 @@ impl Job {
         attempted: Option<Instant>,
     ) {
         let former = all.get(&part).map(|former| (former.failure.since, former.due));
-        let (since, due) = former.unwrap_or_else(|| (Utc::now(), Instant::now() + GRACE));
+        let (since, due) = former.unwrap_or_else(|| (clock::utc(), Instant::now() + GRACE));
         all.insert(part, Failing { failure: Failure { work: self.0.work, since, cause }, due, attempted });
     }
 }

@@ -7,6 +7,8 @@
 //! | `gossip` | one pool; a server with two pools has two such threads |
 //! | workers | everything whose size a client chooses: requests, large log entries, snapshots, changes of the catalog |
 
+#![expect(clippy::disallowed_methods, reason = "only this crate starts threads")]
+
 use std::{io, panic::resume_unwind, thread};
 
 use futures_util::FutureExt;
@@ -17,7 +19,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::task::spawn;
+use crate::task::{boxed, spawn};
 
 /// A thread with an async runtime of its own: its sockets and timers do not depend on any other thread. Dropping it
 /// cancels its tasks.
@@ -115,7 +117,7 @@ impl Executor {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> AbortOnDropHandle<T> {
-        AbortOnDropHandle::new(self.0.spawn(task.boxed()))
+        AbortOnDropHandle::new(self.0.spawn(boxed(task)))
     }
 
     /// Runs a future on this executor, and returns its result. The work is cancelled if the caller stops waiting. A
@@ -141,6 +143,42 @@ impl Executor {
             })
         }
     }
+}
+
+/// Runs long blocking work in a thread with this name and a low priority, and blocks until it is done. The priority of a
+/// thread cannot be raised again, so the calling one keeps its own.
+///
+/// # Errors
+/// If the thread cannot be started, or panics.
+pub fn run_with_low_priority<T: Send + 'static>(
+    name: &str,
+    work: Box<dyn FnOnce() -> T + Send>,
+) -> io::Result<T> {
+    /// Increases the nice value of the thread. Linux has one for each thread.
+    const NICE: i32 = 15;
+    if_simulated!(|_world| Ok(work()));
+    let work = move || {
+        if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE) {
+            tracing::debug!(%error, "cannot lower the priority of a thread");
+        }
+        work()
+    };
+    let thread = thread::Builder::new().name(name.into()).spawn(work)?;
+    thread.join().map_err(|_| io::Error::other("the thread has panicked"))
+}
+
+/// Does blocking work for all parts at the same time, and returns the first error. The calling thread takes the first part.
+pub fn try_in_parallel<T: Send, E: Send>(
+    mut parts: impl Iterator<Item = T>,
+    work: impl Fn(T) -> Result<(), E> + Sync,
+) -> Result<(), E> {
+    if_simulated!(|_world| parts.try_for_each(work));
+    let (first, work) = (parts.next(), &work);
+    thread::scope(|scope| {
+        let others: Vec<_> = parts.map(|part| scope.spawn(move || work(part))).collect();
+        first.map_or(Ok(()), work)?;
+        others.into_iter().try_for_each(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
+    })
 }
 
 #[cfg(test)]

@@ -15,6 +15,8 @@
 //!
 //! Feeds are stored with a digest of their token. After a restart, the first request with this token starts the task.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 mod error;
 mod feed;
 mod follow;

@@ -13,6 +13,7 @@
 //! log that is older than this number is rejected. So is a database that was not closed in order, if both other files are
 //! missing.
 
+mod file;
 mod writer;
 
 use std::{
@@ -22,18 +23,12 @@ use std::{
     ops::RangeInclusive,
     os::unix::fs::{MetadataExt, fchown},
     path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex,
-        atomic::Ordering,
-        mpsc::{SyncSender, sync_channel},
-    },
-    thread,
+    sync::{Arc, Mutex, atomic::Ordering},
 };
 
 use openraft::{Entry, LogId, Vote, storage::LogFlushed};
 use redb::{Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend};
 use tokio::sync::{oneshot, watch};
-use uuid::Uuid;
 
 use self::writer::{
     COMMITTED, CONTINUED, Callback, ID, LOG, META, NUMBER, PURGED, SALT, SyncedMarker, VOTE, Writer,
@@ -49,7 +44,14 @@ use super::{
     peer::{self, ServerId},
     wal::{Update, Wal},
 };
-use lictor_io::{mutex::lock, task::spawn_blocking, telemetry::Summary};
+use lictor_io::{
+    disk::sync_all,
+    mutex::lock,
+    random,
+    task::spawn_blocking,
+    telemetry::Summary,
+    worker::{self, Worker},
+};
 
 /// The log file and its writer thread.
 pub struct Disk {
@@ -70,8 +72,8 @@ struct OpenFile {
     database: Arc<Database>,
     /// The changes that only the write-ahead file has.
     ahead: Arc<Mutex<Update>>,
-    jobs: SyncSender<Job>,
-    thread: thread::JoinHandle<()>,
+    jobs: worker::Sender<Job>,
+    thread: Worker,
 }
 
 /// What the log file contained when it was opened.
@@ -99,7 +101,7 @@ impl Disk {
     pub fn open(folder: &Path) -> Result<(Disk, StoredState), DiskError> {
         let open = |path: &Path| {
             let file = open_or_create(path, folder).map_err(|error| DiskError::Io(path.into(), error))?;
-            redb::backends::FileBackend::new(file).map_err(|error| redb_error(path, error))
+            file::LogFile::new(file).map_err(|error| redb_error(path, error))
         };
         let path = folder.join("log.redb");
         Self::open_with([open(&path)?, open(&path.with_extension("wal"))?], path, folder)
@@ -136,12 +138,12 @@ impl Disk {
         state.add(&ahead).map_err(|fault| DiskError::Damaged(Damage { path: wal_path, fault }))?;
         if !has_wal && has_space && wal.is_usable() {
             // The database must not refer to a file that a power failure can remove.
-            let synced = File::open(folder).and_then(|folder| folder.sync_all());
+            let synced = File::open(folder).and_then(|folder| sync_all(&folder));
             synced.map_err(|error| DiskError::Io(folder.into(), error))?;
             prepare(&database, true).map_err(|error| redb_error(&path, error))?;
         }
         let ahead = Arc::new(Mutex::new(ahead));
-        let (jobs, jobs_receiver) = sync_channel(JOBS_MAX);
+        let (jobs, jobs_receiver) = worker::queue(JOBS_MAX);
         let (shared, syncs) = (Shared::new(state.last), Arc::default());
         let writer = Writer {
             database: database.clone(),
@@ -154,7 +156,7 @@ impl Disk {
             marker,
             syncs: Arc::clone(&syncs),
         };
-        let thread = thread::Builder::new().name("raft-log".into()).spawn(move || writer.run());
+        let thread = Worker::start("raft-log", Box::pin(writer.run()));
         let thread = thread.map_err(|error| DiskError::Io(path.clone(), error))?;
         let open = Mutex::new(Some(Open::File(OpenFile { database, ahead, jobs, thread })));
         Ok((Disk { path, open, shared, syncs }, state))
@@ -235,8 +237,8 @@ impl Disk {
         match open {
             None => {}
             Some(Open::File(file)) => {
-                if let Err(error) = spawn_blocking(|| file.close()).await {
-                    tracing::error!(%error, "could not close the Raft log");
+                if let Ok(thread) = spawn_blocking(|| file.close()).await {
+                    thread.ended().await;
                 }
             }
             #[cfg(test)]
@@ -271,23 +273,21 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         if let Some(Open::File(file)) = lock(&self.open).take() {
-            file.close();
+            file.close().join();
         }
     }
 }
 
 impl OpenFile {
-    /// Waits until all jobs are written, and closes the file. This blocks.
-    fn close(self) {
-        drop((self.jobs, self.database));
-        // If the thread panicked, this has been reported as a failure.
-        let _ended = self.thread.join();
+    /// Returns the writer, which ends when all jobs are written. If it panics, that is reported as a failure. This may block.
+    fn close(self) -> Worker {
+        drop((self.database, self.jobs));
+        self.thread
     }
 }
 
 const CLOSED: &str = "the Raft log is closed";
 
-/// Decodes entries, given with their index.
 /// Opens a file for reading and writing. If root creates it, it gets the owner of its folder, who runs the server.
 fn open_or_create(path: &Path, folder: &Path) -> io::Result<File> {
     let is_new = !path.exists();
@@ -300,6 +300,7 @@ fn open_or_create(path: &Path, folder: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+/// Decodes entries, given with their index.
 fn decode(rows: Vec<(u64, Vec<u8>)>) -> Result<Vec<Entry<Types>>, String> {
     let decode = |(index, bytes): (u64, Vec<u8>)| {
         format::entry(index, &bytes).map_err(|fault| format!("entry {index}: {fault}"))
@@ -338,7 +339,7 @@ fn prepare(database: &Database, has_wal: bool) -> Result<bool, redb::Error> {
             meta.insert(ID, id.to_le_bytes().as_slice())?;
         }
         if meta.get(SALT)?.is_none() {
-            meta.insert(SALT, &Uuid::new_v4().as_bytes()[8..])?;
+            meta.insert(SALT, &random::id().as_bytes()[8..])?;
         }
         let number = meta.get(NUMBER)?.map_or(vec![0; 8], |number| number.value().to_vec());
         let was_continued = meta.get(CONTINUED)?.is_some_and(|mark| mark.value() == number);

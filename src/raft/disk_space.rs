@@ -3,7 +3,7 @@
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
-use nix::sys::statvfs::statvfs;
+use lictor_io::disk::free_bytes;
 
 /// What a disk has space for, from the least to the most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +30,7 @@ impl FreeSpace {
     pub fn new(folder: PathBuf, free_bytes_min: u64) -> Self {
         let path = folder.clone();
         // If the free space is unknown, it counts as sufficient.
-        let free = move || statvfs(&path).ok().map(|disk| disk.blocks_available() * disk.fragment_size());
+        let free = move || free_bytes(&path);
         FreeSpace { folder, free_bytes_min, free: Arc::new(free) }
     }
 

@@ -13,6 +13,8 @@
 //! openraft and `election_task` have a thread of their own. They pass all work that grows with the size of commands to
 //! other threads, so that it cannot delay a heartbeat. `entry_cost` has the limits.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 mod answer;
 mod archive;
 mod archive_tar;

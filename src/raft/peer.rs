@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use lictor_catalog::Text;
+use lictor_io::random;
 
 /// Identifies a server in Raft. It is chosen at random when the log is created, and stored in the log. So a server that
 /// lost its log returns with another ID, because it no longer knows what it has confirmed.
@@ -44,7 +45,7 @@ impl From<Peer> for VersionedPeer {
 
 /// Returns 64 random bits as the ID of a server with a new log.
 pub fn random_id() -> ServerId {
-    let (high, low) = Uuid::new_v4().as_u64_pair();
+    let (high, low) = random::id().as_u64_pair();
     // Each half contains a few constant bits, but at different positions.
     high ^ low
 }

@@ -7,11 +7,11 @@ use openraft::{
     CommittedLeaderId, Entry, EntryPayload, LogId, Membership, RaftLogReader, Vote,
     storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
 };
-use uuid::Uuid;
 
 use super::{Peer, ServerId, peer::VersionedPeer, storage::Storage};
 use crate::publish::Published;
 use lictor_catalog::{Catalog, Command, Indexes, Restore, Row, msgpack::bytes_of};
+use lictor_io::{clock, random};
 
 /// The data of a stopped server.
 pub struct Recovery {
@@ -69,7 +69,7 @@ impl Recovery {
             log.save_vote(&Vote::new(term, id)).await.map_err(|error| error.to_string())?;
             let peers = BTreeMap::from([(id, VersionedPeer::from(own))]);
             let voters = Membership::new(vec![[id].into()], peers);
-            let zone = self.catalog.zone_restart(chrono::Utc::now().timestamp().unsigned_abs());
+            let zone = self.catalog.zone_restart(clock::utc().timestamp().unsigned_abs());
             let commands = raised_index(&self.catalog).chain(zone.into_iter().map(Command::Zone));
             let commands = commands.map(|command| EntryPayload::Normal(vec![command]));
             let leader = CommittedLeaderId::new(term, id);
@@ -93,7 +93,7 @@ const ENTRY_BYTES: usize = 1 << 20;
 
 /// Returns commands that replace the catalog by itself, with a higher index.
 fn raised_index(catalog: &Catalog) -> impl Iterator<Item = Command> {
-    let id = Uuid::new_v4();
+    let id = random::id();
     let mut rows = catalog
         .without_restore()
         .rows()

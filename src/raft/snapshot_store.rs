@@ -10,7 +10,6 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
-    thread,
 };
 
 use openraft::Snapshot;
@@ -24,7 +23,7 @@ use super::{
     types::{SnapshotData, Types},
 };
 use lictor_catalog::Catalog;
-use lictor_io::{mutex::lock, task::spawn_blocking};
+use lictor_io::{disk, mutex::lock, task::spawn_blocking, threads::run_with_low_priority};
 
 /// The snapshots of this server. There is one, or two for a short time. Clones share the same state.
 #[derive(Clone)]
@@ -268,9 +267,9 @@ impl Folder {
     /// Syncs a complete snapshot, gives it its final name, and deletes older ones.
     fn add(&self, name: &str, temporary: &Path, file: &File) -> Result<(), SnapshotError> {
         let add = || {
-            file.sync_all()?;
+            disk::sync_all(file)?;
             fs::rename(temporary, self.path.join(format!("{name}.{EXTENSION}")))?;
-            File::open(&self.path)?.sync_all()
+            disk::sync_all(&File::open(&self.path)?)
         };
         add().map_err(|error| SnapshotError::Io(temporary.into(), error))?;
         if let Err(error) = self.remove_old() {
@@ -314,13 +313,13 @@ struct PeriodicSyncFile {
 
 impl io::Write for PeriodicSyncFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
-        self.unsynced += written;
+        disk::append(&self.file, bytes)?;
+        self.unsynced += bytes.len();
         if self.unsynced >= SYNCED_BYTES {
-            self.file.sync_data()?;
+            disk::sync_data(&self.file)?;
             self.unsynced = 0;
         }
-        Ok(written)
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -366,22 +365,8 @@ fn remove(path: PathBuf) -> Result<(), SnapshotError> {
 pub async fn run_in_background<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
 ) -> Result<T, SnapshotError> {
-    /// Increases the nice value of the thread. Linux has one for each thread.
-    const NICE: i32 = 15;
-    let work = move || {
-        let lowered = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
-        if let Err(error) = lowered {
-            tracing::debug!(%error, "cannot lower the priority of the snapshot thread");
-        }
-        work()
-    };
-    run_blocking(move || {
-        let failed = |error| SnapshotError::Io(PathBuf::from("snapshot"), error);
-        // The priority of a thread can't be raised again, so the threads of the runtime keep theirs.
-        let thread = thread::Builder::new().name("snapshot".into()).spawn(work).map_err(failed)?;
-        thread.join().unwrap_or_else(|_| Err(failed(io::Error::other("the thread has panicked"))))
-    })
-    .await
+    let failed = |error| Err(SnapshotError::Io(PathBuf::from("snapshot"), error));
+    run_blocking(move || run_with_low_priority("snapshot", Box::new(work)).unwrap_or_else(failed)).await
 }
 
 /// Runs work that accesses the disk outside the async worker threads.

@@ -11,7 +11,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, BufReader, Read, Seek, Write},
+    io::{self, BufReader, Read, Seek},
     os::unix::fs::FileExt,
     path::PathBuf,
     sync::Arc,
@@ -26,6 +26,7 @@ use super::{
     types::SnapshotData,
 };
 use lictor_catalog::Catalog;
+use lictor_io::disk;
 
 /// Receives a snapshot from another server. If it is dropped before the end, the received part is deleted.
 pub struct Receiver {
@@ -131,8 +132,8 @@ impl PartialFile {
 
     fn write(&self, bytes: &[u8]) -> Result<(), SnapshotError> {
         let write = || {
-            (&self.file).write_all(bytes)?;
-            self.file.sync_data()
+            disk::append(&self.file, bytes)?;
+            disk::sync_data(&self.file)
         };
         write().map_err(|error| self.io_error(error))
     }

@@ -12,6 +12,7 @@ use super::{
     state_machine::StateMachine,
 };
 use crate::publish::{Published, Waiters};
+use lictor_io::{clock, disk::sync_all};
 
 /// The log and the snapshots of this server.
 pub struct Storage {
@@ -50,7 +51,7 @@ impl Storage {
         let snapshots = snapshots.map_err(|error| error.to_string())?;
         // Sync the parent folders too, because otherwise new files may disappear in a power failure.
         for parent in [Some(&*folder), folder.parent()].into_iter().flatten() {
-            let synced = fs::File::open(parent).and_then(|folder| folder.sync_all());
+            let synced = fs::File::open(parent).and_then(|folder| sync_all(&folder));
             synced.map_err(|error| format!("{}: {error}", parent.display()))?;
         }
         Ok(Storage { log: Log::on_disk(disk, found), snapshots, space, folder })
@@ -59,7 +60,7 @@ impl Storage {
     /// Moves the folder aside, because its log lacks entries that this server has confirmed. The next start creates a
     /// new log with another Raft ID.
     pub fn move_aside(folder: &Path) {
-        let time = chrono::Utc::now().format("%Y%m%d-%H%M%S");
+        let time = clock::utc().format("%Y%m%d-%H%M%S");
         let aside = folder.with_extension(format!("incomplete-{time}"));
         match fs::rename(folder, &aside) {
             Ok(()) => tracing::warn!(

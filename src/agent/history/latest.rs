@@ -6,6 +6,7 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use tokio::sync::watch;
 
 use lictor_api::http::AgentEvent;
+use lictor_io::clock;
 
 /// A list of the latest events. Clones share it.
 #[derive(Clone)]
@@ -35,7 +36,7 @@ impl History {
     }
 
     pub fn add(&self, events: impl IntoIterator<Item = AgentEvent>) {
-        let (now, mut events) = (Utc::now(), events.into_iter().peekable());
+        let (now, mut events) = (clock::utc(), events.into_iter().peekable());
         if events.peek().is_some() {
             self.0.send_modify(|latest| events.for_each(|event| latest.add(event, now)));
         }

@@ -8,7 +8,7 @@ use std::{
 
 use nix::net::if_::if_nametoindex;
 use rustls::{AlertDescription, Error, InvalidMessage, pki_types::ServerName};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 
@@ -20,7 +20,7 @@ use crate::Tls;
 use lictor_io::net::{self, tls::explain_unsupported};
 
 /// A plain or TLS connection.
-pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub type Stream = Either<net::Stream, Box<TlsStream<net::Stream>>>;
 
 /// Returns the addresses of a host. `::` means this host with either version of IP, and a link-local address may
 /// contain its interface, as in `fe80::1%eth0`.
@@ -41,17 +41,13 @@ pub async fn lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
 
 /// Tries all addresses of the host in turn. Each gets an equal part of the time limit, so that one without a
 /// response does not use it up. The error is that of the first address, because this host may have no route to the others.
-async fn tcp(host: &str, port: u16, limit: Duration) -> Result<TcpStream, String> {
+async fn tcp(host: &str, port: u16, limit: Duration) -> Result<net::Stream, String> {
     let addresses = lookup(host, port).await.map_err(|error| format!("dial tcp: {error}"))?;
     let share = limit / u32::try_from(addresses.len()).unwrap_or(u32::MAX);
     let mut first_error = None;
     for address in addresses {
-        let cause = match timeout(share, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => {
-                // Several small writes follow. If the option cannot be set, they are only slower.
-                let _ignored = stream.set_nodelay(true);
-                return Ok(stream);
-            }
+        let cause = match timeout(share, net::Stream::connect(address)).await {
+            Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => error_cause(&error),
             Err(_) => "i/o timeout".into(),
         };

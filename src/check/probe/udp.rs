@@ -4,10 +4,10 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
-use socket2::{Domain, Socket, Type};
-use tokio::{net::UdpSocket, time::timeout};
+use tokio::time::timeout;
 
 use super::{ProbeResult, connect, error_cause, target};
+use lictor_io::net::{Datagram, unspecified_address};
 
 pub async fn run_probe(address: &str, limit: Duration) -> ProbeResult {
     let found = match target::split(address, "udp") {
@@ -38,11 +38,7 @@ async fn exchange(to: SocketAddr) -> Result<(), String> {
             _ => format!("{operation} udp {to}: {}", error_cause(&error)),
         }
     };
-    // The buffer of a new socket is empty, so sending does not block.
-    let socket =
-        Socket::new(Domain::for_address(to), Type::DGRAM.nonblocking(), None).map_err(failed("dial"))?;
-    socket.connect(&to.into()).map_err(failed("dial"))?;
-    socket.send(&[]).map_err(failed("write"))?;
-    let socket = UdpSocket::from_std(socket.into()).map_err(failed("dial"))?;
+    let socket = Datagram::connect(unspecified_address(to), to).await.map_err(failed("dial"))?;
+    socket.send(&[]).await.map_err(failed("write"))?;
     socket.recv(&mut [0; 1]).await.map_err(failed("read")).map(drop)
 }

@@ -7,7 +7,7 @@ mod tls;
 
 use std::{
     cell::{Cell, RefCell},
-    env, io,
+    io,
     str::FromStr,
     time::Duration,
 };
@@ -26,10 +26,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::{
-    net::{TcpStream, UnixStream},
-    time::timeout,
-};
+use tokio::{net::UnixStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use self::{
@@ -43,13 +40,14 @@ use super::{
     output::{OutputFormat, print_error, print_json},
 };
 use lictor_io::{
+    host,
     net::{
-        AnyStream, connect_to_host,
+        self, AnyStream,
         percent::encode_path,
         reason,
         tls::{IdentityFiles, explain},
     },
-    task::spawn,
+    task::{self, spawn},
 };
 use lictor_raft::rpc::ErrorKind;
 
@@ -183,13 +181,8 @@ impl<T: Args> WithServers<T> {
 }
 
 /// Runs a command on this thread. The command is boxed, so that the runtime is compiled only once.
-fn block_on(command: LocalBoxFuture<'_, Outcome>) -> Outcome {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(error.to_string()))?;
-    let outcome = runtime.block_on(command);
-    // Do not wait for a thread that still reads from standard input.
-    runtime.shutdown_background();
-    outcome
+pub fn block_on(command: LocalBoxFuture<'_, Outcome>) -> Outcome {
+    task::block_on(command).map_err(|error| Failure::new(error.to_string()))?
 }
 
 impl Response {
@@ -239,7 +232,7 @@ pub fn next_index(before: u64, new_index: u64) -> u64 {
 
 /// Returns the value of an environment variable that is not empty.
 pub fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(is_set)
+    host::variable(name).filter(is_set)
 }
 
 impl Client {
@@ -466,9 +459,8 @@ impl Client {
         let connect = async {
             let stream: AnyStream = match &self.endpoint {
                 Endpoint::Tcp(host, port) | Endpoint::Tls(host, port) => {
-                    let connected = connect_to_host(without_brackets(host), *port).await;
+                    let connected = net::Stream::connect_to_host(without_brackets(host), *port).await;
                     let stream = connected.map_err(failed)?;
-                    let _ignored = stream.set_nodelay(true);
                     match &self.tls {
                         Some(tls) => Box::new(self.start_tls(tls, stream).await?),
                         None => Box::new(stream),
@@ -484,8 +476,8 @@ impl Client {
     async fn start_tls(
         &self,
         tls: &TlsClient,
-        stream: TcpStream,
-    ) -> Result<TlsStream<TcpStream>, ClientError> {
+        stream: net::Stream,
+    ) -> Result<TlsStream<net::Stream>, ClientError> {
         let connected = TlsConnector::from(tls.config.clone()).connect(tls.server_name.clone(), stream).await;
         connected.map_err(|error| {
             ClientError::Failed(format!("cannot connect to {}: tls: {}", self.base, explain(&error)))

@@ -1,6 +1,8 @@
 //! `lictor dns install`: makes the resolver of this host forward the domain of the catalog to lictor, and tests it with
 //! a query. `plan` decides which files to change, and this file carries the plan out.
 
+#![expect(clippy::disallowed_methods, reason = "these commands change the real host, and are not simulated")]
+
 mod detect;
 mod plan;
 mod render;

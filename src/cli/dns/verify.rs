@@ -79,7 +79,6 @@ fn repeat(tries: usize, attempt: impl Fn() -> Result<(), String>) -> Result<(), 
         if failed == tries || timeouts == TIMEOUTS_MAX {
             return Err(problem);
         }
-        #[expect(clippy::disallowed_methods, reason = "a command waits for a daemon, a few times")]
         std::thread::sleep(BETWEEN_TRIES);
     }
     Ok(())

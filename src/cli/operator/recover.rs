@@ -1,19 +1,18 @@
 //! `lictor operator raft recover`: makes a stopped server the only voter, after most servers were lost.
 
-use std::{
-    io::{BufRead, stdin},
-    path::PathBuf,
-};
+use std::path::PathBuf;
 
 use clap::Args;
 
 use crate::{
+    client::block_on,
     failure::{Failure, Outcome},
     output::print,
 };
 use lictor_agent::DataDir;
 use lictor_catalog::{Catalog, Table};
 use lictor_cluster::local::node_id;
+use lictor_io::host;
 use lictor_raft::{Peer, Recovery};
 
 #[derive(Args)]
@@ -24,8 +23,7 @@ pub struct Recover {
 }
 
 pub fn recover(Recover { data_dir }: Recover) -> Outcome {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    runtime.map_err(|error| Failure::new(error.to_string()))?.block_on(recover_in(data_dir))
+    block_on(Box::pin(recover_in(data_dir)))
 }
 
 async fn recover_in(data_dir: PathBuf) -> Outcome {
@@ -51,8 +49,7 @@ async fn recover_in(data_dir: PathBuf) -> Outcome {
          Type the name of the datacenter to continue:",
         if others.is_empty() { "none".into() } else { others.join(", ") }
     ))?;
-    let mut typed = String::new();
-    stdin().lock().read_line(&mut typed).map_err(|error| Failure::new(error.to_string()))?;
+    let typed = host::read_line().map_err(|error| Failure::new(error.to_string()))?;
     if typed.trim() != datacenter {
         let text = format!("found {:?}, expected {datacenter:?}: nothing was changed", typed.trim());
         return Err(Failure::new(text));

@@ -18,7 +18,7 @@ use super::{
     output::print,
 };
 use lictor_cluster::pki::{Authority, AuthorityRequest, CertificateRequest, Issued, create_authority};
-use lictor_io::net::reason;
+use lictor_io::{clock, net::reason};
 
 #[derive(Args)]
 pub struct CreateAuthority {
@@ -275,5 +275,5 @@ fn replace(file: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 fn now() -> UnixTime {
-    UnixTime::now()
+    UnixTime::since_unix_epoch(clock::since_1970())
 }

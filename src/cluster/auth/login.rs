@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use uuid::Uuid;
 
 use super::{
     bind_name::fill_bind_name,
@@ -15,6 +14,7 @@ use lictor_catalog::{
     AclRefusal, AclWrite, AuthMethod, Catalog, Command, Link, NodeIdentity, Refusal, Secret, ServiceIdentity,
     Text, Token, TokenWrite, acl::is_identity_name, filter::Filter, fold,
 };
+use lictor_io::random;
 
 /// The request of a client for a token.
 pub struct Login {
@@ -78,10 +78,10 @@ impl Login {
             if bound.roles.is_empty() && bound.services.is_empty() && bound.nodes.is_empty() {
                 return Err(LoginError::NoRights);
             }
-            let accessor = Uuid::new_v4();
+            let accessor = random::id();
             let token = TokenWrite {
                 accessor,
-                secret: Secret(Uuid::new_v4().to_string().into()),
+                secret: Secret(random::id().to_string().into()),
                 description: self.description(),
                 is_local: *method.token_locality != *"global"
                     || cluster.token_resolver().primary_datacenter() != datacenter,

@@ -6,6 +6,7 @@ use uuid::Uuid;
 use super::term::Term;
 use crate::clock::unix_nanos;
 use lictor_catalog::{Catalog, Command, Restore, Row, Subscribe, is_newer_serial};
+use lictor_io::random;
 use lictor_raft::encoded::row_bytes;
 
 /// Size in bytes of encoded rows at which a command is complete.
@@ -18,7 +19,7 @@ const ROWS_BYTES_MAX: usize = 256 << 10;
 /// Returns the reason why it failed. The previous catalog stays then. Only if the last response was lost, the
 /// new one may be in use.
 pub async fn restore(term: &Term, catalog: &Catalog) -> Result<(), String> {
-    let id = Uuid::new_v4();
+    let id = random::id();
     let restored = send(term, id, catalog).await;
     // If another restore has started in the meantime, it continues.
     if restored.is_err() && term.catalog().restoring() == Some(id) {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use uuid::Uuid;
 
 use super::term::Term;
 use crate::clock::unix_nanos;
 use lictor_catalog::{
     AclRefusal, AclWrite, Bootstrap, Command, Refusal, Reply, Secret, Subscribe, Table, Topic, Watcher,
 };
+use lictor_io::random;
 use lictor_raft::ProposeError;
 
 /// Minimum time between two commands, so that tokens that expire at about the same time are deleted together.
@@ -32,8 +32,7 @@ pub async fn prepare_acls(term: Term, initial_management: Secret) {
 
 async fn create_initial_token(term: &Term, secret: Secret) {
     let description = "Initial Management Token".into();
-    let bootstrap =
-        Bootstrap { accessor: Uuid::new_v4(), secret, description, now: now(), reset_index: None };
+    let bootstrap = Bootstrap { accessor: random::id(), secret, description, now: now(), reset_index: None };
     match propose(term, Command::Acl(AclWrite::Bootstrap(Box::new(bootstrap)))).await {
         // The token may exist already, because the result of an earlier attempt is not known.
         Ok(_) | Err(Refusal::Acl(AclRefusal::AlreadyBootstrapped(_))) => {}

@@ -24,6 +24,7 @@ use lictor_catalog::{Autopilot, Command, SetAutopilot, Subscribe, Text, fold_key
 use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{
     mutex::lock,
+    random,
     supervisor::{Cause, Kind, Work},
     task::SpawnBoxed,
 };
@@ -234,7 +235,7 @@ impl VotersTask {
             if let Some(id) = term.catalog().datacenter_id() {
                 return id;
             }
-            if let Err(error) = term.propose(Command::SetDatacenterId(Uuid::new_v4())).await {
+            if let Err(error) = term.propose(Command::SetDatacenterId(random::id())).await {
                 tracing::warn!(%error, "failed to store an ID for the datacenter, will retry");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }

@@ -59,7 +59,7 @@ const DAY_SECS: i64 = 24 * 60 * 60;
 
 /// Creates an authority that signs its own certificate.
 pub fn create_authority(request: AuthorityRequest, now: UnixTime) -> Result<Issued, String> {
-    let serial = random_serial()?;
+    let serial = random_serial();
     let name = request.common_name.unwrap_or_else(|| format!("Consul Agent CA {serial}"));
     let key = new_key()?;
     let mut params = params(&name, serial, &key, request.days, now)?;
@@ -97,7 +97,7 @@ impl Authority {
     /// Creates a key and a certificate for it.
     pub fn issue(&self, request: CertificateRequest, now: UnixTime) -> Result<Issued, String> {
         let key = new_key()?;
-        let mut params = params(&request.common_name, random_serial()?, &key, request.days, now)?;
+        let mut params = params(&request.common_name, random_serial(), &key, request.days, now)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
@@ -128,7 +128,7 @@ impl Authority {
         let lifetime = old.validity().not_after.timestamp() - old.validity().not_before.timestamp();
         let days = days.unwrap_or_else(|| u32::try_from(lifetime / DAY_SECS).unwrap_or(0).max(1));
         let key = SubjectPublicKeyInfo::from_der(old.public_key().raw).map_err(|error| error.to_string())?;
-        let mut params = params("", random_serial()?, &key, days, now)?;
+        let mut params = params("", random_serial(), &key, days, now)?;
         params.use_authority_key_identifier_extension = true;
         for extension in old.extensions() {
             if extension.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER {

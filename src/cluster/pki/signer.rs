@@ -72,7 +72,7 @@ impl Signer {
         let mut params = authority_params(key_id(&own), trust_domain, now, end)?;
         params.distinguished_name = new_subject("pri", trust_domain)?;
         // A JSON number with more than 53 bits loses digits in many clients.
-        params.serial_number = Some(((random_serial()? >> 76) as u64 + 1).into());
+        params.serial_number = Some(((random_serial() >> 76) as u64 + 1).into());
         Signer::parse(&params.self_signed(&own).map_err(|error| error.to_string())?.pem(), key)
     }
 
@@ -171,7 +171,7 @@ fn params(key_id: Vec<u8>, now: i64, end: i64) -> Result<CertificateParams, Stri
     let mut params = CertificateParams::default();
     params.not_before = time(now - CLOCK_DIFFERENCE_SECS)?.to_datetime();
     params.not_after = time(end)?.to_datetime();
-    params.serial_number = Some(random_serial()?.to_be_bytes().to_vec().into());
+    params.serial_number = Some(random_serial().to_be_bytes().to_vec().into());
     params.distinguished_name = DistinguishedName::new();
     params.key_identifier_method = KeyIdMethod::PreSpecified(key_id);
     params.use_authority_key_identifier_extension = true;
@@ -198,7 +198,7 @@ fn time(secs: i64) -> Result<ASN1Time, String> {
 
 /// Returns a unique name in Consul's form. `role` says whether the datacenter is the primary or a secondary one.
 fn new_subject(role: &str, trust_domain: &str) -> Result<DistinguishedName, String> {
-    let (unique, start) = (random_serial()? as u32, trust_domain.get(..8).unwrap_or(trust_domain));
+    let (unique, start) = (random_serial() as u32, trust_domain.get(..8).unwrap_or(trust_domain));
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, format!("{role}-{unique:08x}.consul.ca.{start}.consul"));
     Ok(name)

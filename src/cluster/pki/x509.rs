@@ -1,9 +1,6 @@
 //! Reads certificates, and has the parts that all new certificates need.
 
-use ring::{
-    digest,
-    rand::{SecureRandom, SystemRandom},
-};
+use ring::digest;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::{
     certificate::X509Certificate,
@@ -12,6 +9,7 @@ use x509_parser::{
 };
 
 use super::spiffe::SpiffeId;
+use lictor_io::random;
 
 /// The properties of a certificate. Its signature has not been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,10 +78,8 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")
 }
 
-pub(super) fn random_serial() -> Result<u128, String> {
-    let mut bytes = [0; 16];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| "the system returned no random numbers")?;
-    Ok(u128::from_be_bytes(bytes))
+pub(super) fn random_serial() -> u128 {
+    random::id().as_u128()
 }
 
 pub(super) fn ia5(text: String) -> Result<rcgen::string::Ia5String, String> {

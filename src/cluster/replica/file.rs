@@ -2,11 +2,9 @@
 
 use std::{path::Path, time::Duration};
 
-use uuid::Uuid;
-
 use crate::tokens::dns::DnsToken;
 use lictor_catalog::{Catalog, ReadScope, Secret};
-use lictor_io::atomic_file;
+use lictor_io::{atomic_file, clock, random};
 use lictor_raft::{ArchiveHead, read_archive, write_archive};
 
 /// A replica that was read from a file.
@@ -47,7 +45,8 @@ const BYTES_MAX: u64 = 4 << 30;
 pub fn load(path: &Path) -> Option<Stored> {
     let written = std::fs::metadata(path).and_then(|file| file.modified());
     // The clock may have been set back since.
-    let age = written.map_or(Duration::ZERO, |written| written.elapsed().unwrap_or_default());
+    let age =
+        written.map_or(Duration::ZERO, |written| clock::wall().duration_since(written).unwrap_or_default());
     let loaded = atomic_file::read(path).and_then(|bytes| match bytes {
         None => Ok(None),
         Some(bytes) => {
@@ -76,7 +75,7 @@ pub fn save(
     token: &DnsToken,
     secret: &Secret,
 ) -> Result<(), String> {
-    let salt = Uuid::new_v4().to_string();
+    let salt = random::id().to_string();
     let id = match token.fingerprint(secret, &salt) {
         Some(fingerprint) => format!("{salt} {fingerprint} {services} {queries}"),
         None => salt,
@@ -89,6 +88,8 @@ pub fn save(
 
 #[cfg(test)]
 mod tests {
+    use uuid::Uuid;
+
     use super::*;
     use crate::tokens::agent::AgentTokens;
 

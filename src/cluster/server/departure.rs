@@ -39,7 +39,7 @@ impl Server {
             let is_peer = || raft.servers().iter().any(|server| server.id == raft.id());
             // The leader sends nothing to a removed server, not even the entry that removes it.
             let mut had_leader = now();
-            while !raft.is_leader() && is_peer() && had_leader.elapsed() < SILENCE_AFTER_REMOVAL {
+            while !raft.is_leader() && is_peer() && now() - had_leader < SILENCE_AFTER_REMOVAL {
                 if raft.leader().is_some() {
                     had_leader = now();
                 }

@@ -9,18 +9,18 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
-use tokio::{
-    runtime::Handle,
-    sync::{
-        OwnedSemaphorePermit, Semaphore,
-        mpsc::{self, error::SendTimeoutError},
-    },
+use tokio::sync::{
+    OwnedSemaphorePermit, Semaphore,
+    mpsc::{self, error::SendTimeoutError},
 };
 use tokio_util::task::TaskTracker;
 
 use crate::leader::{Term, restore};
 use lictor_catalog::Subscribe;
-use lictor_io::task::SpawnBoxed;
+use lictor_io::{
+    clock,
+    task::{SpawnBoxed, channel_from_blocking, channel_to_blocking, spawn_blocking, wait},
+};
 use lictor_raft::{ArchiveForm, ArchiveHead, Raft, read_archive, rpc::Failure, write_archive_as};
 
 /// An archive that is being sent.
@@ -75,11 +75,11 @@ impl SnapshotTasks {
         let status = raft.status();
         let catalog = raft.catalog();
         let (term, index) = (status.last_term, status.applied_index);
-        let id = format!("{term}-{index}-{}", chrono::Utc::now().timestamp_millis());
+        let id = format!("{term}-{index}-{}", clock::utc().timestamp_millis());
         let head = ArchiveHead { id, term, index };
-        let (pieces, received) = mpsc::channel(PIECES_MAX);
+        let (pieces, received) = channel_from_blocking(PIECES_MAX);
         let catalog_index = catalog.index();
-        self.tasks.spawn_blocking(move || {
+        self.tasks.spawn_boxed(spawn_blocking(move || {
             let _turn = permit;
             // Reserves capacity for an error, so that a client never takes an incomplete snapshot for a
             // complete one.
@@ -88,7 +88,7 @@ impl SnapshotTasks {
             if let (Err(error), Ok(last)) = (write_archive_as(form, &mut { out }, &head, &catalog), last) {
                 let _gone = last.send(Err(error));
             }
-        });
+        }));
         Ok(Archive { index: catalog_index, pieces: received })
     }
 
@@ -103,10 +103,10 @@ impl SnapshotTasks {
         Box::pin(async move {
             let permit = self.try_acquire()?;
             let broken = |error: tokio::task::JoinError| Failure::Other(error.to_string());
-            let received = PieceReader { pieces, piece: Bytes::new() };
-            let read = self.tasks.spawn_blocking(move || read_archive(received, bytes_max));
+            let received = PieceReader { pieces: channel_to_blocking(pieces).await, piece: Bytes::new() };
+            let read = self.tasks.spawn_boxed(spawn_blocking(move || read_archive(received, bytes_max)));
             let (head, catalog) =
-                read.await.map_err(broken)?.map_err(|error| Failure::Other(error.to_string()))?;
+                read.await.flatten().map_err(broken)?.map_err(|error| Failure::Other(error.to_string()))?;
             let term = Term::current(raft).ok_or(Failure::NoLeader)?;
             let restored = self.tasks.spawn_boxed(async move {
                 let _turn = permit;
@@ -132,7 +132,7 @@ struct PieceWriter {
 impl Write for PieceWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.pieces.send_timeout(Ok(Bytes::copy_from_slice(bytes)), self.wait);
-        match Handle::current().block_on(sent) {
+        match wait(sent) {
             Ok(()) => Ok(bytes.len()),
             Err(SendTimeoutError::Timeout(_)) => Err(io::ErrorKind::TimedOut.into()),
             Err(SendTimeoutError::Closed(_)) => Err(io::ErrorKind::BrokenPipe.into()),
@@ -153,7 +153,7 @@ struct PieceReader {
 impl Read for PieceReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.piece.is_empty() {
-            match self.pieces.blocking_recv() {
+            match wait(self.pieces.recv()) {
                 Some(piece) => self.piece = piece,
                 None => return Ok(0),
             }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{clock::now, identity::COMPATIBLE_VERSION, leader::Health, server_member::server_members};
 use lictor_catalog::{COMMAND_VERSION, fold_key};
-use lictor_io::mutex::lock;
+use lictor_io::{clock, mutex::lock};
 use lictor_raft::{self as raft, Leadership, ServerId, rpc};
 
 /// Interval at which a follower asks the leader for the summary, and the age at which it does not count any more.
@@ -81,7 +81,7 @@ impl Server {
             Leadership::Leads { .. } => Some(self.identity.node_id),
         };
         let health = self.health();
-        let (wall_clock, now) = (chrono::Utc::now(), now());
+        let (wall_clock, now) = (clock::utc(), now());
         let members = server_members(&self.members.borrow(), &self.identity.datacenter);
         let status = |raft::Server { id, peer, votes }: raft::Server| {
             let health = health.get(&id);

@@ -117,7 +117,7 @@ impl Server {
                 },
             };
             if let Some(summary) = summary {
-                summary.record_time(start.elapsed());
+                summary.record_time(now() - start);
             }
             Ok(reply)
         })

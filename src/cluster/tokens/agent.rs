@@ -6,7 +6,7 @@ use tokio::sync::{Mutex, watch};
 
 use super::{purpose::TokenPurpose, saved::SavedTokens};
 use lictor_catalog::Secret;
-use lictor_io::task::spawn_blocking;
+use lictor_io::task::{spawn_blocking, wait};
 
 /// A secret for each [`TokenPurpose`], in the order of [`TokenPurpose::ALL`]. An empty secret means that there is none.
 pub type AgentSecrets = [Secret; TokenPurpose::ALL.len()];
@@ -89,7 +89,7 @@ impl AgentTokens {
     pub async fn save(&self, purpose: TokenPurpose, secret: Secret) -> Result<(), String> {
         let tokens = self.clone();
         let saving = spawn_blocking(move || {
-            let mut saved = tokens.saved.blocking_lock();
+            let mut saved = wait(tokens.saved.lock());
             saved.set(purpose, &secret)?;
             tokens.set(purpose, secret);
             Ok(())

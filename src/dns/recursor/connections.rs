@@ -5,7 +5,6 @@
 use std::{
     collections::HashMap,
     io,
-    net::Ipv4Addr,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -117,8 +116,8 @@ impl Connections {
 
     async fn connect(&self, recursor: &Recursor) -> io::Result<Connection> {
         let clients = self.tls.as_ref().map_or_else(Arc::default, |tls| tls.current().recursors.clone());
-        let stream = net::connect(Ipv4Addr::UNSPECIFIED.into(), recursor.addr).await?;
-        net::close_if_peer_dies(&stream)?;
+        let stream = net::Stream::connect(recursor.addr).await?;
+        stream.close_if_peer_dies()?;
         let connected = match &recursor.protocol {
             Protocol::Plain => Connection::tls(stream, clients.for_tls(), recursor.addr.ip().into()).await,
             Protocol::Tls(name) => Connection::tls(stream, clients.for_tls(), name.clone()).await,

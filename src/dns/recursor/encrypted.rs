@@ -27,6 +27,7 @@ use super::{
     https,
     opaque::{OpaqueResponses, unwrap_response},
 };
+use lictor_io::net;
 
 /// An open connection to a recursor.
 pub enum Connection {
@@ -35,7 +36,7 @@ pub enum Connection {
 }
 
 type Multiplexer =
-    DnsMultiplexer<OpaqueResponses<TcpClientStream<AsyncIoTokioAsStd<TlsStream<tokio::net::TcpStream>>>>>;
+    DnsMultiplexer<OpaqueResponses<TcpClientStream<AsyncIoTokioAsStd<TlsStream<net::Stream>>>>>;
 
 /// A query for a recursor. If its connection ends before the response, `response` is dropped.
 pub struct Exchange {
@@ -65,7 +66,7 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(86_400);
 impl Connection {
     /// Performs the handshake for DNS over TLS.
     pub async fn tls(
-        stream: tokio::net::TcpStream,
+        stream: net::Stream,
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
     ) -> Result<Connection, NetError> {
@@ -81,7 +82,7 @@ impl Connection {
 
     /// Performs the handshakes for DNS over HTTPS.
     pub async fn https(
-        stream: tokio::net::TcpStream,
+        stream: net::Stream,
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
         uri: &Uri,
@@ -206,7 +207,7 @@ mod tests {
         let config = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let config = config.unwrap().with_no_client_auth().with_single_cert(vec![issued.cert.into()], key);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let stream = net::Stream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (queue, exchanges) = mpsc::channel(8);
         tokio::spawn(async move {
             let config = client_config(TrustedServers::All, None, provider(), DEFAULT_VERSIONS).unwrap();

@@ -11,7 +11,7 @@ use hyper::{
     Request, Uri,
     header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE},
 };
-use tokio::net::TcpStream;
+use lictor_io::{net::Stream, task::spawn};
 use tokio_rustls::client::TlsStream;
 
 /// Handle of a connection. The connection ends when the last handle is dropped.
@@ -30,12 +30,12 @@ pub const WAITING_MAX: usize = 100;
 const WINDOW_BYTES: u32 = WAITING_MAX as u32 * u16::MAX as u32;
 
 impl Sender {
-    pub async fn new(stream: TlsStream<TcpStream>, uri: Uri) -> Result<Sender, NetError> {
+    pub async fn new(stream: TlsStream<Stream>, uri: Uri) -> Result<Sender, NetError> {
         let mut builder = Builder::new();
         builder.enable_push(false).max_header_list_size(HEADER_BYTES_MAX);
         let (requests, connection) =
             builder.initial_connection_window_size(WINDOW_BYTES).handshake(stream).await?;
-        tokio::spawn(connection.map(drop).boxed());
+        spawn(connection.map(drop));
         Ok(Sender { requests, uri })
     }
 

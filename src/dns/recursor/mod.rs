@@ -28,7 +28,7 @@ mod transport;
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures_util::FutureExt;
@@ -50,7 +50,7 @@ use transport::QueryError;
 
 use super::settings::{DomainRecursors, Recursion, Recursor};
 use crate::stats::Counters;
-use lictor_io::{mutex::lock, net::tls::Tls, task::SpawnBoxed};
+use lictor_io::{clock::now, mutex::lock, net::tls::Tls, random, task::SpawnBoxed};
 
 pub use aliases::{Aliases, encode_query};
 pub use cache::{Failure, LookupResult};
@@ -108,7 +108,7 @@ impl Recursors {
         marker: fn(u64) -> LoopMarker,
         is_own: OwnNames,
     ) -> Self {
-        let marker = marker(uuid::Uuid::new_v4().as_u64_pair().1);
+        let marker = marker(random::id().as_u64_pair().1);
         let state = State {
             recursors: Vec::new(),
             forward: DomainRecursors::default(),
@@ -376,9 +376,4 @@ impl State {
     fn is_for(&self, settings: &Recursion) -> bool {
         self.recursors == settings.recursors && self.forward == settings.forward
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "the other files of this module get the time as an argument")]
-fn now() -> Instant {
-    Instant::now()
 }

@@ -5,10 +5,8 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpStream, UdpSocket},
     time::{self, error::Elapsed},
 };
-use uuid::Uuid;
 
 use super::{
     codec::{LoopMarker, ParsedResponse, Question, UDP_READ_BYTES},
@@ -20,7 +18,10 @@ use crate::{
     protocol::padding::{self, QUERY_BLOCK_BYTES},
     settings::{Protocol, Recursor},
 };
-use lictor_io::net::unspecified_address;
+use lictor_io::{
+    net::{Datagram, Stream, unspecified_address},
+    random,
+};
 
 /// Reason why a recursor has no usable response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,8 +79,7 @@ async fn ask_udp(
     question: &Question,
     marker: Option<&LoopMarker>,
 ) -> io::Result<ParsedResponse> {
-    let socket = UdpSocket::bind(unspecified_address(to)).await?;
-    socket.connect(to).await?;
+    let socket = Datagram::connect(unspecified_address(to), to).await?;
     let id = random_id();
     socket.send(&question.packet(id, marker)).await?;
     let mut packet = vec![0; UDP_READ_BYTES];
@@ -97,8 +97,7 @@ async fn ask_tcp(
     question: &Question,
     marker: Option<&LoopMarker>,
 ) -> io::Result<ParsedResponse> {
-    let mut stream = TcpStream::connect(to).await?;
-    stream.set_nodelay(true)?;
+    let mut stream = Stream::connect(to).await?;
     let id = random_id();
     let packet = question.packet(id, marker);
     let length = u16::try_from(packet.len()).map_err(io::Error::other)?;
@@ -124,6 +123,6 @@ async fn ask_encrypted(
 
 /// Returns a random number that attackers cannot predict.
 fn random_id() -> u16 {
-    let [first, second, ..] = Uuid::new_v4().into_bytes();
+    let [first, second, ..] = random::id().into_bytes();
     u16::from_be_bytes([first, second])
 }

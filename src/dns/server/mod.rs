@@ -32,7 +32,7 @@ use crate::{
     },
 };
 use lictor_io::{
-    net::{self, tls::Tls},
+    net::{self, BoundDatagram, BoundListener, tls::Tls},
     task::SpawnBoxed,
 };
 
@@ -45,17 +45,17 @@ pub use tcp::Limits as TcpLimits;
 /// TLS.
 pub struct Server {
     addrs: Vec<SocketAddr>,
-    tcp: Vec<Socket>,
+    tcp: Vec<BoundListener>,
     tcp_limits: tcp::Limits,
     tls_limits: tcp::Limits,
     /// UDP sockets that are served packet by packet, each by one task.
-    udp_plain: Vec<Socket>,
+    udp_plain: Vec<BoundDatagram>,
     /// UDP sockets that are served in batches, each by one thread.
     udp_batch: Vec<Socket>,
     /// Inherited UDP sockets that are served in batches. Several threads share each of them.
     udp_shared: Vec<Socket>,
     /// Sockets for DNS over TLS.
-    tls_sockets: Vec<TcpListener>,
+    tls_sockets: Vec<BoundListener>,
     tls_addrs: Vec<SocketAddr>,
     /// Certificates of the listeners for DNS over TLS.
     tls: Option<Arc<Tls>>,
@@ -152,7 +152,7 @@ impl Server {
     /// Returns the first error. No socket stays bound then.
     pub fn with_tls(mut self, addrs: &[SocketAddr], tls: Arc<Tls>) -> Result<Server, BindError> {
         for &addr in addrs {
-            let bound = net::bind_for_clients(addr, listen::only_v6(&addr, addrs));
+            let bound = BoundListener::for_clients(addr, listen::only_v6(&addr, addrs));
             let bound = bound.and_then(|socket| Ok((socket.local_addr()?, socket)));
             let (own, socket) =
                 bound.map_err(|source| BindError { protocol: "TCP", addr, source, advice: TLS_ADVICE })?;
@@ -231,8 +231,7 @@ impl Server {
             handshake_log: Arc::default(),
         };
         for socket in self.tcp {
-            let listener = tokio::net::TcpListener::from_std(socket.into())?;
-            tasks.spawn_boxed(tcp.clone().serve(listener, shutdown.clone()));
+            tasks.spawn_boxed(tcp.clone().serve(socket.start()?, shutdown.clone()));
         }
         let tls = tcp::ListenerTask {
             limits: self.tls_limits,
@@ -243,13 +242,11 @@ impl Server {
             ..tcp
         };
         for socket in self.tls_sockets {
-            let listener = tokio::net::TcpListener::from_std(socket)?;
-            tasks.spawn_boxed(tls.clone().serve(listener, shutdown.clone()));
+            tasks.spawn_boxed(tls.clone().serve(socket.start()?, shutdown.clone()));
         }
         for socket in self.udp_plain {
-            let socket = tokio::net::UdpSocket::from_std(socket.into())?;
             tasks.spawn_boxed(udp::serve(
-                socket,
+                socket.start()?,
                 published.clone(),
                 deferred_queries.clone(),
                 shutdown.clone(),
@@ -282,28 +279,14 @@ impl Server {
         let bind_error = |protocol, addr, source| BindError { protocol, addr, source, advice: PLAIN_ADVICE };
         let tcp = match inherited.take_tcp(requested) {
             Some(listener) => Ok(listener),
-            None => net::bind_for_clients(requested, only_v6).map(Socket::from),
+            None => BoundListener::for_clients(requested, only_v6),
         };
         let tcp = tcp.map_err(|error| bind_error("TCP", requested, error))?;
         let addr = tcp.local_addr().map_err(|error| bind_error("TCP", requested, error))?;
-        let addr = addr.as_socket().unwrap_or(requested);
-        let threads = if transports.udp_batch { transports.udp_threads.get() } else { 1 };
-        let batch = cfg!(target_os = "linux") && transports.udp_batch && !addr.ip().is_unspecified();
-        let shared = inherited.take_udp(addr);
-        let sockets = match &shared {
-            Some(socket) => share(socket, addr, threads),
-            None => (0..threads).map(|_| bind_udp(addr, only_v6, threads > 1, batch)).collect(),
-        };
-        match sockets {
-            Ok(sockets) => {
+        match self.add_udp(addr, inherited.take_udp(addr), transports, only_v6) {
+            Ok(()) => {
                 self.addrs.push(addr);
                 self.tcp.push(tcp);
-                let group = match (batch, shared) {
-                    (true, Some(_)) => &mut self.udp_shared,
-                    (true, None) => &mut self.udp_batch,
-                    (false, _) => &mut self.udp_plain,
-                };
-                group.extend(sockets);
                 Ok(())
             }
             // The port is free for TCP but not for UDP. It stays bound during the next attempt, so that
@@ -312,14 +295,41 @@ impl Server {
             Err(error) => Err(bind_error("UDP", addr, error)),
         }
     }
+
+    /// Adds a UDP socket for each thread that serves an address, or none.
+    fn add_udp(
+        &mut self,
+        addr: SocketAddr,
+        inherited: Option<Socket>,
+        transports: &TransportSettings,
+        only_v6: bool,
+    ) -> io::Result<()> {
+        let has_threads = transports.udp_batch && !lictor_io::is_simulated();
+        let threads = if has_threads { transports.udp_threads.get() } else { 1 };
+        let batch = cfg!(target_os = "linux") && has_threads && !addr.ip().is_unspecified();
+        let bind = || bind_udp(addr, only_v6, threads > 1, batch);
+        match (inherited, batch) {
+            (Some(socket), true) => self.udp_shared.extend(share(&socket, addr, threads)?),
+            (Some(socket), false) => {
+                self.udp_plain.extend(share(&socket, addr, threads)?.into_iter().map(Into::into))
+            }
+            (None, true) => {
+                self.udp_batch.extend((0..threads).map(|_| bind()).collect::<io::Result<Vec<_>>>()?)
+            }
+            (None, false) => {
+                let sockets = (0..threads).map(|_| BoundDatagram::new(addr, bind));
+                self.udp_plain.extend(sockets.collect::<io::Result<Vec<_>>>()?);
+            }
+        }
+        Ok(())
+    }
 }
 
 impl InheritedSockets {
-    fn take_tcp(&mut self, addr: SocketAddr) -> Option<Socket> {
+    fn take_tcp(&mut self, addr: SocketAddr) -> Option<BoundListener> {
         let has_addr = |socket: &TcpListener| socket.local_addr().is_ok_and(|own| own == addr);
         let at = self.tcp.iter().position(has_addr)?;
-        let socket = Socket::from(self.tcp.swap_remove(at));
-        socket.set_nonblocking(true).ok().map(|()| socket)
+        Some(self.tcp.swap_remove(at).into())
     }
 
     fn take_udp(&mut self, addr: SocketAddr) -> Option<Socket> {
@@ -341,6 +351,10 @@ async fn advance_history(counters: Arc<Counters>, shutdown: CancellationToken) {
 /// Number of attempts to find a port that is free for both TCP and UDP.
 const PORT_ATTEMPTS: u32 = 16;
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a simulation has no batches, and `BoundDatagram` does not call this"
+)]
 fn bind_udp(addr: SocketAddr, only_v6: bool, shared: bool, batch: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, None)?;
     if addr.is_ipv6() {

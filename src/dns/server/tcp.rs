@@ -13,7 +13,6 @@ use bytes::BytesMut;
 use rustls::ServerConfig;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
     sync::mpsc,
     task::yield_now,
     time::{self, Instant},
@@ -92,12 +91,12 @@ pub struct ListenerTask {
 
 impl ListenerTask {
     /// Accepts connections and answers their queries until `shutdown` is cancelled.
-    pub async fn serve(self, listener: TcpListener, shutdown: CancellationToken) {
+    pub async fn serve(self, listener: net::Listener, shutdown: CancellationToken) {
         let client_limits = ClientLimits {
             all: self.limits.connections_max,
             per_client: self.limits.connections_per_client_max,
         };
-        let handle = |(stream, from): (TcpStream, SocketAddr)| {
+        let handle = |(stream, from): (net::Stream, SocketAddr)| {
             // The timeouts close idle connections, and one client cannot use all permits.
             let Ok(permit) = self.limiter.acquire(Some(from.ip()), client_limits) else {
                 self.published.counters.turned_away.add(1);
@@ -113,8 +112,8 @@ impl ListenerTask {
         net::serve(listener, &shutdown, handle).await;
     }
 
-    async fn serve_connection(self, stream: TcpStream, from: IpAddr) -> io::Result<()> {
-        stream.set_nodelay(true)?;
+    async fn serve_connection(self, stream: net::Stream, from: IpAddr) -> io::Result<()> {
+        stream.set_nodelay()?;
         let deadline = Instant::now() + self.limits.first_query_timeout;
         match self.tls.clone() {
             None => self.connection(stream, from).run(deadline).await,
@@ -125,7 +124,7 @@ impl ListenerTask {
 
     async fn serve_tls(
         self,
-        stream: TcpStream,
+        stream: net::Stream,
         from: IpAddr,
         tls: Arc<Tls>,
         deadline: Instant,
@@ -177,10 +176,10 @@ const NO_CERTIFICATE: &str =
 /// # Errors
 /// Returns why it failed, and what to check.
 async fn accept_tls(
-    stream: TcpStream,
+    stream: net::Stream,
     config: Arc<ServerConfig>,
     deadline: Instant,
-) -> Result<TlsStream<TcpStream>, String> {
+) -> Result<TlsStream<net::Stream>, String> {
     match time::timeout_at(deadline, TlsAcceptor::from(config).accept(stream)).await {
         Ok(accepted) => accepted.map_err(|error| tls::explain(&error)),
         Err(_) => Err("the client did not complete the handshake in time".into()),

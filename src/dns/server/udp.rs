@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{net::UdpSocket, time};
+use tokio::time;
 use tokio_util::sync::CancellationToken;
 
 use super::deferred::DeferredQueries;
@@ -17,6 +17,7 @@ use crate::{
     stats::{QueryTransport, Stopwatch},
 };
 
+use lictor_io::net::Datagram;
 #[cfg(target_os = "linux")]
 use with_local_address as packets;
 #[cfg(not(target_os = "linux"))]
@@ -32,7 +33,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(1);
 
 /// Answers queries until `shutdown` is cancelled.
 pub async fn serve(
-    socket: UdpSocket,
+    socket: Datagram,
     published: Published,
     deferred_queries: DeferredQueries,
     shutdown: CancellationToken,
@@ -94,7 +95,7 @@ mod with_local_address {
         },
     };
     use socket2::Socket;
-    use tokio::io::Interest;
+    use tokio::{io::Interest, net::UdpSocket};
 
     use super::*;
 
@@ -108,7 +109,10 @@ mod with_local_address {
         Ok(asked?)
     }
 
-    pub async fn receive(socket: &UdpSocket, packet: &mut [u8]) -> io::Result<(usize, Route)> {
+    pub async fn receive(socket: &Datagram, packet: &mut [u8]) -> io::Result<(usize, Route)> {
+        let Some(socket) = socket.system() else {
+            return without_local_address::receive(socket, packet).await;
+        };
         socket.async_io(Interest::READABLE, || receive_now(socket, packet)).await
     }
 
@@ -133,13 +137,19 @@ mod with_local_address {
         Ok((received.bytes, Route { from, local_ip }))
     }
 
-    pub async fn send(socket: &UdpSocket, response: &[u8], route: Route) -> io::Result<usize> {
+    pub async fn send(socket: &Datagram, response: &[u8], route: Route) -> io::Result<usize> {
+        let Some(socket) = socket.system() else {
+            return without_local_address::send(socket, response, route).await;
+        };
         socket.async_io(Interest::WRITABLE, || send_message(socket, response, route)).await
     }
 
     /// Sends a response without waiting. If the send buffer is full, the response is lost, and the client
     /// repeats its query.
-    pub fn send_now(socket: &UdpSocket, response: &[u8], route: Route) -> io::Result<usize> {
+    pub fn send_now(socket: &Datagram, response: &[u8], route: Route) -> io::Result<usize> {
+        let Some(socket) = socket.system() else {
+            return without_local_address::send_now(socket, response, route);
+        };
         socket.try_io(Interest::WRITABLE, || send_message(socket, response, route))
     }
 
@@ -169,30 +179,28 @@ mod with_local_address {
     }
 }
 
-/// On systems other than Linux, the kernel chooses the address from which a response of a wildcard socket is
-/// sent.
-#[cfg(not(target_os = "linux"))]
+/// On systems other than Linux and in a simulation, the system chooses the address from which a response of a wildcard
+/// socket is sent.
 mod without_local_address {
-    use socket2::Socket;
-
     use super::*;
 
-    pub fn request_local_addresses(_: &Socket, _: SocketAddr) -> io::Result<()> {
+    #[cfg(not(target_os = "linux"))]
+    pub fn request_local_addresses(_: &socket2::Socket, _: SocketAddr) -> io::Result<()> {
         Ok(())
     }
 
-    pub async fn receive(socket: &UdpSocket, packet: &mut [u8]) -> io::Result<(usize, Route)> {
+    pub async fn receive(socket: &Datagram, packet: &mut [u8]) -> io::Result<(usize, Route)> {
         let (length, from) = socket.recv_from(packet).await?;
         Ok((length, Route { from, local_ip: None }))
     }
 
-    pub async fn send(socket: &UdpSocket, response: &[u8], route: Route) -> io::Result<usize> {
+    pub async fn send(socket: &Datagram, response: &[u8], route: Route) -> io::Result<usize> {
         socket.send_to(response, route.from).await
     }
 
     /// Sends a response without waiting. If the send buffer is full, the response is lost, and the client
     /// repeats its query.
-    pub fn send_now(socket: &UdpSocket, response: &[u8], route: Route) -> io::Result<usize> {
+    pub fn send_now(socket: &Datagram, response: &[u8], route: Route) -> io::Result<usize> {
         socket.try_send_to(response, route.from)
     }
 }

@@ -84,6 +84,7 @@ impl Threads {
             (published.clone(), deferred_queries.clone(), self.stopping.clone());
         let cancel_guard = shutdown.clone().drop_guard();
         let thread = thread::Builder::new().name(format!("dns-{}", self.handles.len()));
+        #[expect(clippy::disallowed_methods, reason = "a simulation has no batches")]
         self.handles.push(thread.spawn(move || {
             let _guard = cancel_guard;
             serve(&socket, waiter.as_ref(), &stopping, &published, &deferred_queries);

@@ -26,11 +26,9 @@ mod signer;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    cell::RefCell,
-    time::{Instant, SystemTime, UNIX_EPOCH},
-};
+use std::cell::RefCell;
 
+use lictor_io::clock;
 pub use reuse::Draw;
 use signatures::Time;
 pub use signer::{Outcome, Request, Signer, rrsig_bytes};
@@ -45,8 +43,7 @@ pub fn with_signer<T>(work: impl FnOnce(&mut Signer) -> T) -> T {
 }
 
 /// Reads the clocks.
-#[expect(clippy::disallowed_methods, reason = "validators compare signatures with the wall clock")]
 pub fn now() -> Time {
-    let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Time { unix_secs: unix_time.as_secs() as u32, instant: Instant::now() }
+    let unix_time = clock::since_1970();
+    Time { unix_secs: unix_time.as_secs() as u32, instant: clock::now() }
 }

@@ -13,6 +13,7 @@ use std::{
 use super::history::{History, Report};
 use crate::protocol::{Rcode, message::kind};
 use lictor_io::{
+    clock,
     mutex::lock,
     telemetry::{Counter, Histogram, HistogramValue, Metric, ReadSummary, Summary, SummaryValue, nanos},
 };
@@ -258,13 +259,12 @@ impl QueryStats {
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
-    #[expect(clippy::disallowed_methods, reason = "only the loops that receive queries measure time")]
     pub fn start() -> Self {
-        Stopwatch(Instant::now())
+        Stopwatch(clock::now())
     }
 
     pub fn nanos(&self) -> u64 {
-        nanos(self.0.elapsed())
+        nanos(clock::now().saturating_duration_since(self.0))
     }
 }
 

@@ -14,11 +14,11 @@ use hickory_proto::{
     rr::RecordType,
     serialize::binary::BinDecodable,
 };
-use tokio::{net::UdpSocket, task::JoinSet, time::timeout};
+use tokio::{task::JoinSet, time::timeout};
 
 use super::{key::TsigKey, layout::soa, record::ZoneRecord, settings::TransferSettings, tsig::unix_secs};
 use lictor_catalog::ZoneVersion;
-use lictor_io::{mutex::lock, task::SpawnBoxed};
+use lictor_io::{mutex::lock, net::Datagram, task::SpawnBoxed};
 
 /// Sends the NOTIFY messages of the leader. Dropping it ends all repetitions.
 pub struct Notifier {
@@ -77,8 +77,7 @@ pub(super) fn source_for(listeners: &[IpAddr], secondary: IpAddr) -> IpAddr {
 async fn notify(source: IpAddr, secondary: SocketAddr, soa: &ZoneRecord, key: &TsigKey) -> io::Result<()> {
     let id = fastrand::u16(..);
     let message = message(id, soa, key).map_err(io::Error::other)?;
-    let socket = UdpSocket::bind((source, 0)).await?;
-    socket.connect(secondary).await?;
+    let socket = Datagram::connect((source, 0).into(), secondary).await?;
     for secs in WAITS_SECS {
         // An error, such as a closed port, counts as a lost message.
         let _maybe_lost = socket.send(&message).await;
@@ -100,7 +99,7 @@ fn message(id: u16, soa: &ZoneRecord, key: &TsigKey) -> Result<Vec<u8>, ProtoErr
 }
 
 /// Waits for the response to the message with this ID.
-async fn response_code(socket: &UdpSocket, id: u16) -> ResponseCode {
+async fn response_code(socket: &Datagram, id: u16) -> ResponseCode {
     let mut buffer = [0; 512];
     loop {
         let Ok(length) = socket.recv(&mut buffer).await else { return std::future::pending().await };

@@ -11,11 +11,12 @@ use hickory_proto::{
     op::{Message, MessageType, OpCode, Query},
     rr::{Name, RData, RecordType},
 };
-use tokio::{net::UdpSocket, time::timeout};
+use tokio::time::timeout;
 
 use super::{key::TsigKey, notify::source_for, tsig::unix_secs};
 use crate::settings::Settings;
 use lictor_catalog::is_newer_serial;
+use lictor_io::net::Datagram;
 
 /// Number of queries to a secondary DNS server that does not respond.
 const ATTEMPTS: usize = 2;
@@ -45,8 +46,7 @@ async fn ask(source: IpAddr, secondary: SocketAddr, zone: Name, key: &TsigKey) -
         return Ok(None);
     };
     let (query, mut buffer) = (query.to_vec().map_err(io::Error::other)?, [0; 1232]);
-    let socket = UdpSocket::bind((source, 0)).await?;
-    socket.connect(secondary).await?;
+    let socket = Datagram::connect((source, 0).into(), secondary).await?;
     for _ in 0..ATTEMPTS {
         socket.send(&query).await?;
         let Ok(length) = timeout(RESPONSE_WAIT, socket.recv(&mut buffer)).await else { continue };

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::protocol::{Ede, Opt, Rcode, wire};
 use lictor_catalog::{Text, ZoneVersion};
-use lictor_io::task::spawn_blocking;
+use lictor_io::task::{channel_from_blocking, spawn_blocking, wait};
 
 /// A permitted transfer that has not begun.
 pub struct Transfer {
@@ -49,7 +49,7 @@ impl Transfer {
 
     /// Waits until the transfer may run, and returns its messages. Dropping them ends it.
     pub async fn start(self, primary: Arc<Primary>) -> mpsc::Receiver<Vec<u8>> {
-        let (sender, receiver) = mpsc::channel(WAITING_MESSAGES_MAX);
+        let (sender, receiver) = channel_from_blocking(WAITING_MESSAGES_MAX);
         let Ok(Ok(permit)) = timeout(PERMIT_TIMEOUT, primary.permits.clone().acquire_owned()).await else {
             let (mut messages, now_secs) = (self.messages, unix_secs());
             primary.log_refusal(self.client, BUSY.text, now_secs);
@@ -60,7 +60,7 @@ impl Transfer {
         drop(spawn_blocking(move || {
             let _permit = permit;
             let (secondary, serial, is_whole) = (self.client, self.version.serial, self.old.is_none());
-            match self.write(&primary, &unix_secs, &mut |message| sender.blocking_send(message).is_ok()) {
+            match self.write(&primary, &unix_secs, &mut |message| wait(sender.send(message)).is_ok()) {
                 Ok(records) if is_whole => {
                     tracing::info!(%secondary, serial, records, "sent the whole DNS zone")
                 }

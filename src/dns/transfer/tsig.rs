@@ -14,6 +14,7 @@ use hickory_proto::{
 
 use super::key::{FUDGE_SECS, TsigKey};
 use crate::protocol::{HEADER_BYTES, Query, wire};
+use lictor_io::clock;
 
 /// Type of the record that has the signature.
 pub const TYPE: u16 = 250;
@@ -121,5 +122,5 @@ impl Signer {
 
 /// Returns the time in seconds since 1970.
 pub fn unix_secs() -> u64 {
-    chrono::Utc::now().timestamp().try_into().unwrap_or(0)
+    clock::utc().timestamp().try_into().unwrap_or(0)
 }

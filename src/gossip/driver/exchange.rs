@@ -2,7 +2,7 @@
 
 use std::{collections::hash_map::Entry, io, net::SocketAddr, sync::Arc, time::Duration};
 
-use tokio::{net::TcpStream, sync::oneshot, time::timeout};
+use tokio::{sync::oneshot, time::timeout};
 
 use super::{
     ACCEPT_RETRY_DELAY, Driver, Incoming, PACKET_BYTES_MAX, REQUESTS_MAX, SERVED_STREAMS_PER_HOST_MAX,
@@ -46,7 +46,7 @@ impl Driver {
         let (local, encrypts) = (self.sockets.local, lock(&self.seal).encrypts());
         self.tasks.spawn_boxed(async move {
             let exchange = async {
-                let tcp = net::connect(local.ip(), to).await?;
+                let tcp = net::Stream::connect_from(local.ip(), to).await?;
                 let mut stream = Stream { tcp, seal, traffic, chunks };
                 let mut request = Direction::request();
                 stream.write(&mut request, &plain).await?;
@@ -71,7 +71,7 @@ impl Driver {
         });
     }
 
-    pub(super) fn accept(&mut self, accepted: io::Result<(TcpStream, SocketAddr)>) {
+    pub(super) fn accept(&mut self, accepted: io::Result<(net::Stream, SocketAddr)>) {
         let (tcp, from) = match accepted {
             Ok((tcp, from)) => (tcp, socket::canonical(from)),
             Err(_) => {
@@ -96,7 +96,7 @@ impl Driver {
         self.tasks.spawn_boxed(async move {
             let _permit = permit;
             let exchange = async {
-                tcp.set_nodelay(true)?;
+                tcp.set_nodelay()?;
                 let mut stream = Stream { tcp, seal, traffic, chunks };
                 let mut request = Direction::request();
                 let plain = stream.read(&mut request, REQUEST_BYTES_MAX).await?;

@@ -1,10 +1,9 @@
 //! Finds out whether this host is overloaded. Late timers do not show that, because the system prefers threads that
 //! mostly sleep, such as that of gossip, to those of a starting agent or a busy server.
 
-use std::{
-    fs,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
+
+use lictor_io::host::system_file;
 
 /// Reads the load of the host from time to time.
 #[derive(Default)]
@@ -24,8 +23,8 @@ impl HostLoad {
             return false;
         }
         self.read_at = Some(now);
-        let read = |path| fs::read_to_string(path).unwrap_or_default();
-        is_overloaded(&read("/proc/loadavg"), &read("/sys/devices/system/cpu/online")).unwrap_or(false)
+        is_overloaded(&system_file("/proc/loadavg"), &system_file("/sys/devices/system/cpu/online"))
+            .unwrap_or(false)
     }
 }
 

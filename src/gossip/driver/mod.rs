@@ -49,7 +49,12 @@ use super::{
     member_journal::MemberJournal, seal,
 };
 use lictor_catalog::{Network, Text};
-use lictor_io::{mutex::lock, supervisor::Job};
+use lictor_io::{
+    clock::{self, now},
+    mutex::lock,
+    net::{self, Accept},
+    supervisor::Job,
+};
 
 /// Maximum size of a packet including encryption. It is small enough to avoid IP fragmentation.
 const PACKET_BYTES_MAX: usize = 1400;
@@ -142,7 +147,7 @@ enum Wakeup {
     TaskResult(TaskResult),
     Request(Request),
     Incoming(Incoming),
-    Stream(io::Result<(tokio::net::TcpStream, SocketAddr)>),
+    Stream(io::Result<(net::Stream, SocketAddr)>),
     Time,
 }
 
@@ -457,20 +462,7 @@ impl Driver {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the driver reads the clock and passes the time to all other code"
-)]
-fn now() -> Instant {
-    Instant::now()
-}
-
 /// Used only for generations, which must increase from one start to the next.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "generations need the Unix time, so that they increase from one start to the next"
-)]
 fn unix_millis() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    u64::try_from(clock::since_1970().as_millis()).unwrap_or(u64::MAX)
 }

@@ -2,17 +2,19 @@
 //! packets.
 
 use std::{
+    future::pending,
     mem::take,
+    panic::resume_unwind,
     time::{Duration, Instant},
 };
 
-use tokio::time::timeout_at;
+use tokio::{task::JoinError, time::timeout_at};
 
 use super::{Driver, TaskResult, now};
 use crate::{driver::interface::EndReason, member_journal::MemberJournal, settings::JournalEntry};
 use lictor_io::{
     supervisor::{Kind, Work},
-    task::spawn_blocking,
+    task::{SpawnBoxed, spawn_blocking},
 };
 
 /// Interval at which changes are saved.
@@ -30,6 +32,19 @@ pub(super) const SAVE: Work = Work {
 };
 
 impl Driver {
+    /// Starts work that accesses the disk. The driver receives its result or its panic.
+    pub(super) fn start_blocking(&mut self, work: impl FnOnce() -> TaskResult + Send + 'static) {
+        let done = spawn_blocking(work);
+        self.tasks.spawn_boxed(async {
+            match done.await.map_err(JoinError::try_into_panic) {
+                Ok(result) => result,
+                Err(Ok(panic)) => resume_unwind(panic),
+                // The runtime shuts down, and cancels this task too.
+                Err(Err(_)) => pending().await,
+            }
+        });
+    }
+
     pub(super) fn add_unsaved(&mut self, entry: JournalEntry) {
         if self.has_journal && self.unsaved.len() < UNSAVED_MAX {
             self.unsaved.push(entry);
@@ -45,7 +60,7 @@ impl Driver {
         {
             let entries = take(&mut self.unsaved);
             self.save_at = None;
-            self.tasks.spawn_blocking(move || {
+            self.start_blocking(move || {
                 let outcome = journal.append(&entries);
                 TaskResult::JournalSaved(journal, outcome)
             });

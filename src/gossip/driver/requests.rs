@@ -72,7 +72,7 @@ impl Driver {
         for step in steps {
             match step {
                 Step::Write(path, json) => {
-                    self.tasks.spawn_blocking(move || {
+                    self.start_blocking(move || {
                         TaskResult::KeyringWritten(atomic_file::write(&path, json.as_bytes()))
                     });
                 }

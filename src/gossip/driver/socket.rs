@@ -5,15 +5,13 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use lictor_io::net::{BoundDatagram, BoundListener, Datagram, Listener};
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::{TcpListener, UdpSocket};
-
-use lictor_io::net;
 
 pub struct Sockets {
-    pub udp: UdpSocket,
-    pub tcp: TcpListener,
+    pub udp: Datagram,
+    pub tcp: Listener,
     pub local: SocketAddr,
 }
 
@@ -48,19 +46,23 @@ impl Sockets {
     }
 
     fn try_bind(address: SocketAddr) -> io::Result<Sockets> {
-        let domain = Domain::for_address(address);
-        let tcp = TcpListener::from_std(net::bind(address, false)?)?;
+        let tcp = BoundListener::bind(address, false)?;
         let local = tcp.local_addr()?;
-        let udp = Socket::new(domain, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
-        udp.bind(&local.into())?;
-        // Only privileged processes may exceed the system's limit. Others get the largest buffer that it
-        // allows.
-        if setsockopt(&udp, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
-            udp.set_recv_buffer_size(RECEIVE_BUFFER)?;
-        }
-        let udp = UdpSocket::from_std(udp.into())?;
-        Ok(Sockets { udp, tcp, local })
+        let udp = BoundDatagram::new(local, || bind_udp(local))?.start()?;
+        Ok(Sockets { udp, tcp: tcp.start()?, local })
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "`BoundDatagram` calls this only outside of a simulation")]
+fn bind_udp(local: SocketAddr) -> io::Result<Socket> {
+    let udp =
+        Socket::new(Domain::for_address(local), Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
+    udp.bind(&local.into())?;
+    // Only privileged processes may exceed the system's limit. Others get the largest buffer that it allows.
+    if setsockopt(&udp, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
+        udp.set_recv_buffer_size(RECEIVE_BUFFER)?;
+    }
+    Ok(udp)
 }
 
 /// Converts an address for a socket that is bound to `local`: an IPv6 socket needs IPv4-mapped addresses.

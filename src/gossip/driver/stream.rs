@@ -12,7 +12,6 @@ use std::{
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore},
 };
 
@@ -20,7 +19,7 @@ use crate::{
     seal::{CHUNK_BYTES, CHUNK_SEALED_BYTES_MAX, Direction, OpenError, Seal},
     traffic::Traffic,
 };
-use lictor_io::mutex::lock;
+use lictor_io::{mutex::lock, net};
 
 /// Maximum size of a decrypted request.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -29,7 +28,7 @@ pub const REPLY_BYTES_MAX: usize = 20 << 20;
 
 /// A stream, opened by either side.
 pub struct Stream {
-    pub tcp: TcpStream,
+    pub tcp: net::Stream,
     pub seal: Arc<Mutex<Seal>>,
     pub traffic: Arc<Traffic>,
     /// Limits the chunks in memory. Each chunk holds a permit until the stream ends.

@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
@@ -10,6 +10,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use super::stream::Stream;
 use crate::task::SpawnBoxed;
 
 /// A listener of [`serve`].
@@ -18,6 +19,18 @@ pub trait Accept: Send + Sync {
     type Connection: Send;
 
     fn accept(&self) -> impl Future<Output = io::Result<Self::Connection>> + Send;
+}
+
+/// A TCP listener, of the system or of a simulation.
+pub struct Listener(Kind<TcpListener>);
+
+/// A TCP listener that belongs to no async runtime yet.
+pub struct BoundListener(Kind<std::net::TcpListener>);
+
+enum Kind<T> {
+    System(T),
+    #[cfg(feature = "sim")]
+    Simulated(Box<dyn crate::sim::Listener>),
 }
 
 /// Maximum number of connections that wait to be accepted.
@@ -34,18 +47,75 @@ pub fn bind(address: SocketAddr, only_v6: bool) -> io::Result<std::net::TcpListe
     listen(address, only_v6, |socket| socket.bind(&address.into()))
 }
 
-/// Like [`bind`], for a listener that serves clients. If this host does not have the address yet, it logs a warning, and
-/// the listener works as soon as an interface gets the address.
-pub fn bind_for_clients(address: SocketAddr, only_v6: bool) -> io::Result<std::net::TcpListener> {
-    listen(address, only_v6, |socket| {
-        if !bind_even_if_absent(socket, address)? {
-            let ip = address.ip();
-            tracing::warn!(
-                "No interface of this machine has the address {ip}; the listener on {address} works as soon as one has it"
-            );
+impl BoundListener {
+    /// Works like [`bind`].
+    pub fn bind(address: SocketAddr, only_v6: bool) -> io::Result<BoundListener> {
+        if_simulated!(|world| Ok(BoundListener(Kind::Simulated(world.listen(address)?))));
+        bind(address, only_v6).map(BoundListener::from)
+    }
+
+    /// Binds a listener that serves clients. If this host does not have the address yet, it logs a warning, and the
+    /// listener works as soon as an interface gets the address.
+    pub fn for_clients(address: SocketAddr, only_v6: bool) -> io::Result<BoundListener> {
+        if_simulated!(|_world| BoundListener::bind(address, only_v6));
+        let bind = |socket: &Socket| {
+            if !bind_even_if_absent(socket, address)? {
+                let ip = address.ip();
+                tracing::warn!(
+                    "No interface of this machine has the address {ip}; the listener on {address} works as soon as one has it"
+                );
+            }
+            Ok(())
+        };
+        listen(address, only_v6, bind).map(BoundListener::from)
+    }
+
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        of_either!(&self.0, listener => listener.local_addr())
+    }
+
+    /// Makes accepted connections check at this interval whether an idle client is alive.
+    pub fn set_keepalive(&self, interval: Duration) -> io::Result<()> {
+        let keepalive = TcpKeepalive::new().with_time(interval).with_interval(interval);
+        match &self.0 {
+            Kind::System(listener) => SockRef::from(listener).set_tcp_keepalive(&keepalive),
+            #[cfg(feature = "sim")]
+            Kind::Simulated(_) => Ok(()),
         }
-        Ok(())
-    })
+    }
+
+    /// Registers the socket with the runtime of the caller.
+    pub fn start(self) -> io::Result<Listener> {
+        Ok(Listener(match self.0 {
+            Kind::System(listener) => {
+                listener.set_nonblocking(true)?; // inherited sockets may be blocking
+                Kind::System(TcpListener::from_std(listener)?)
+            }
+            #[cfg(feature = "sim")]
+            Kind::Simulated(listener) => Kind::Simulated(listener),
+        }))
+    }
+}
+
+impl From<std::net::TcpListener> for BoundListener {
+    fn from(listener: std::net::TcpListener) -> BoundListener {
+        BoundListener(Kind::System(listener))
+    }
+}
+
+impl Accept for Listener {
+    type Connection = (Stream, SocketAddr);
+
+    async fn accept(&self) -> io::Result<Self::Connection> {
+        match &self.0 {
+            Kind::System(listener) => listener.accept().await.map(|(stream, from)| (stream.into(), from)),
+            #[cfg(feature = "sim")]
+            Kind::Simulated(listener) => {
+                let (stream, from) = std::future::poll_fn(|cx| listener.poll_accept(cx)).await;
+                Ok((Stream(super::stream::Kind::Simulated(stream)), from))
+            }
+        }
+    }
 }
 
 /// Binds a socket, on Linux also to an address that no interface has yet. Returns whether one has it.

@@ -26,11 +26,11 @@ use hickory_proto::{
 use nix::net::if_::if_nametoindex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpStream, UdpSocket},
+    net::TcpStream,
     time::timeout,
 };
 
-use super::unspecified_address;
+use super::{datagram::Datagram, stream::Stream, unspecified_address};
 use crate::plain_text;
 
 /// Timeout for one name, with all its search domains and DNS servers.
@@ -134,6 +134,13 @@ pub async fn connect_to_host(host: &str, port: u16) -> io::Result<TcpStream> {
     connect_to_any(&lookup(host, port).await?, TcpStream::connect).await
 }
 
+impl Stream {
+    /// Works like [`connect_to_host`].
+    pub async fn connect_to_host(host: &str, port: u16) -> io::Result<Stream> {
+        connect_to_any(&lookup(host, port).await?, Stream::connect).await
+    }
+}
+
 /// Tries the addresses in their order. Only the last one may use up the time of the caller.
 async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
     addresses: &[SocketAddr],
@@ -150,6 +157,7 @@ async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
 
 /// Returns whether the system has a route to an address. This sends no packet.
 fn has_route(to: SocketAddr) -> bool {
+    if_simulated!(|_world| true);
     std::net::UdpSocket::bind(unspecified_address(to)).and_then(|socket| socket.connect(to)).is_ok()
 }
 
@@ -342,8 +350,7 @@ async fn join_addresses(
 
 /// Sends a query over UDP, and over TCP if the response does not fit.
 async fn exchange(server: SocketAddr, query: &Message) -> io::Result<Response> {
-    let socket = UdpSocket::bind(unspecified_address(server)).await?;
-    socket.connect(server).await?;
+    let socket = Datagram::connect(unspecified_address(server), server).await?;
     socket.send(&query.to_vec().map_err(io::Error::other)?).await?;
     let mut packet = [0; 4096];
     loop {
@@ -358,7 +365,7 @@ async fn exchange(server: SocketAddr, query: &Message) -> io::Result<Response> {
 }
 
 async fn exchange_over_tcp(server: SocketAddr, query: &Message) -> io::Result<Response> {
-    let mut stream = TcpStream::connect(server).await?;
+    let mut stream = Stream::connect(server).await?;
     let encoded = query.to_vec().map_err(io::Error::other)?;
     let length = u16::try_from(encoded.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), &encoded[..]].concat()).await?;

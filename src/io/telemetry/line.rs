@@ -11,6 +11,7 @@ use tracing::{
 
 use super::escape::{escape_controls, is_control};
 use super::level::part_of;
+use crate::clock;
 
 /// One line of the log. Control characters in its texts are escaped in each format.
 pub struct Line {
@@ -39,7 +40,7 @@ impl Line {
         let mut content = Content::default();
         event.record(&mut content);
         let (level, module) = (*event.metadata().level(), module(event.metadata().target()));
-        Line { now: chrono::Utc::now(), level, module, content }
+        Line { now: clock::utc(), level, module, content }
     }
 
     #[cfg(test)]
@@ -50,7 +51,7 @@ impl Line {
     /// Creates a warning of the agent itself.
     pub fn warning(message: String) -> Self {
         let content = Content { message, ..Content::default() };
-        Line { now: chrono::Utc::now(), level: Level::WARN, module: "agent".into(), content }
+        Line { now: clock::utc(), level: Level::WARN, module: "agent".into(), content }
     }
 
     pub fn time(&self) -> chrono::DateTime<chrono::Utc> {

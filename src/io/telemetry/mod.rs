@@ -46,7 +46,7 @@ pub use process::process_metrics;
 pub use statsd::{Dogstatsd, send as send_statsd};
 pub use syslog::{Facility, SYSLOG_SOCKET, Syslog};
 
-use crate::mutex::lock;
+use crate::{clock, mutex::lock};
 use interval::Totals;
 use metric::Names;
 
@@ -109,7 +109,7 @@ impl Telemetry {
             names: names(settings.with_node),
             prometheus_names: settings.prometheus.then(|| names(settings.prometheus_with_node)),
             filter: ArcSwap::from_pointee(settings.filter.clone()),
-            current: Mutex::new(CurrentInterval { at: Utc::now(), totals: Totals::default() }),
+            current: Mutex::new(CurrentInterval { at: clock::utc(), totals: Totals::default() }),
             newest: watch::channel(None).0,
         }
     }
@@ -120,7 +120,7 @@ impl Telemetry {
 
     /// Returns the time until the current interval ends. Intervals end at the same time on all agents.
     pub fn time_until_end(&self) -> Duration {
-        time_until_end_at(Utc::now().timestamp_millis())
+        time_until_end_at(clock::utc().timestamp_millis())
     }
 
     /// Ends the current interval with these metrics and publishes it.
@@ -128,7 +128,7 @@ impl Telemetry {
         let interval = {
             let mut current = lock(&self.current);
             let (interval, totals) = self.metrics_since(&current, metrics);
-            *current = CurrentInterval { at: Utc::now(), totals };
+            *current = CurrentInterval { at: clock::utc(), totals };
             interval
         };
         self.newest.send_replace(Some(Arc::new(interval)));

@@ -12,6 +12,7 @@ use chrono::{DateTime, Utc};
 use tokio::runtime::Handle;
 
 use super::metric::{Metric, Value};
+use crate::clock;
 
 /// Returns memory, CPU time, threads, open files and the start time. Values that the system does not provide are left
 /// out.
@@ -24,7 +25,7 @@ pub fn process_metrics(start: DateTime<Utc>) -> Vec<Metric> {
     let mut gauge = |name, help, value: Option<f64>| {
         metrics.extend(value.map(|value| Metric::gauge(name, help, value)));
     };
-    let uptime = (Utc::now() - start).as_seconds_f64().max(0.0);
+    let uptime = (clock::utc() - start).as_seconds_f64().max(0.0);
     gauge("process.uptime_seconds", "Time since the agent started, in seconds.", Some(uptime));
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bytes = |name| field(&status, name).map(|kilobytes| kilobytes * 1024.0);
@@ -69,7 +70,7 @@ mod tests {
     #[tokio::test]
     async fn process_metrics_are_not_zero() {
         let _task = tokio::spawn(std::future::pending::<()>());
-        let metrics = process_metrics(Utc::now());
+        let metrics = process_metrics(clock::utc());
         for name in [
             "process.start_time_seconds",
             "process.resident_memory_bytes",

@@ -2,11 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{
-    net::{UdpSocket, UnixDatagram},
-    sync::watch,
-    time::timeout,
-};
+use tokio::{net::UnixDatagram, sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -93,7 +89,7 @@ async fn send_one(address: &str, packets: Vec<String>) -> Result<(), String> {
     let found = timeout(TIMEOUT, net::lookup(host.trim_matches(['[', ']']), port)).await;
     let found = found.map_err(|_| "resolving the address timed out")?.map_err(|error| error.to_string())?;
     let addr = *found.first().ok_or("the name has no address")?;
-    let socket = UdpSocket::bind(net::unspecified_address(addr)).await.map_err(|error| error.to_string())?;
+    let socket = net::Datagram::bind(net::unspecified_address(addr)).map_err(|error| error.to_string())?;
     for packet in packets {
         let sent = timeout(TIMEOUT, socket.send_to(packet.as_bytes(), addr)).await;
         sent.map_err(|_| "sending timed out")?.map_err(|error| error.to_string())?;

@@ -8,10 +8,9 @@ use std::{
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
-        mpsc::Receiver,
     },
     thread,
-    time::Instant,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -25,7 +24,7 @@ use crate::{
     format,
     wal::{self, Update, Wal},
 };
-use lictor_io::{mutex::lock, telemetry::Summary};
+use lictor_io::{clock, disk, mutex::lock, telemetry::Summary, worker::Receiver};
 
 /// State of the writer thread.
 pub(super) struct Writer {
@@ -96,8 +95,8 @@ pub(super) const CONTINUED: &str = "continued";
 
 impl Writer {
     /// Writes jobs until all senders are dropped or a write fails.
-    pub fn run(mut self) {
-        while let Ok(first) = self.jobs.recv() {
+    pub async fn run(mut self) {
+        while let Ok(first) = self.jobs.recv(Duration::MAX).await {
             let jobs: Vec<Job> = [first].into_iter().chain(self.jobs.try_iter()).collect();
             let written = self.write(&jobs, true);
             let has_failed = written.is_err();
@@ -116,8 +115,7 @@ impl Writer {
     /// `log.note`. `may_use_wal` is false for the last transaction before a stop.
     fn write(&mut self, jobs: &[Job], may_use_wal: bool) -> Result<(), String> {
         let (number, committed) = (self.number + 1, self.shared.take_committed().map(Bytes::from));
-        #[expect(clippy::disallowed_methods, reason = "the duration is only a metric")]
-        let start = Instant::now();
+        let start = clock::now();
         let is_ahead = may_use_wal
             && self.write_ahead(jobs, committed.clone(), number).map_err(|error| error.to_string())?;
         if !is_ahead {
@@ -126,12 +124,12 @@ impl Writer {
             *lock(&self.ahead) = Update::default();
             self.wal.restart();
         }
-        self.syncs.record_time(start.elapsed());
+        self.syncs.record_time(clock::now() - start);
         self.number = number;
         self.marker.write(number).map_err(|error| error.to_string())?;
         if is_ahead && !self.is_marker_ahead {
             // A version that ignores the write-ahead file must reject the database, also after a power failure.
-            self.marker.0.sync_data().map_err(|error| error.to_string())?;
+            disk::sync_data(&self.marker.0).map_err(|error| error.to_string())?;
         }
         self.is_marker_ahead = is_ahead;
         Ok(())
@@ -247,6 +245,7 @@ impl SyncedMarker {
         let mut bytes = [0; 12];
         bytes[..8].copy_from_slice(&number);
         bytes[8..].copy_from_slice(&crc32fast::hash(&number).to_le_bytes());
+        disk::before_write(&self.0, 0..bytes.len() as u64)?;
         self.0.write_all_at(&bytes, 0)
     }
 }

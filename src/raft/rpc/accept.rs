@@ -5,7 +5,6 @@ use std::{io, net::IpAddr, sync::Arc};
 use rustls::{AlertDescription, Error};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink},
-    net::TcpStream,
     time::{Instant, timeout_at},
 };
 use tokio_rustls::TlsAcceptor;
@@ -16,7 +15,10 @@ use super::{
     connect::{ACCEPTED, Stream},
     frame,
 };
-use lictor_io::net::tls::{HandshakeLog, explain};
+use lictor_io::net::{
+    self,
+    tls::{HandshakeLog, explain},
+};
 
 /// Accepts connections according to the current TLS settings.
 #[derive(Default)]
@@ -74,7 +76,7 @@ impl Permission {
 impl Acceptor {
     /// Waits for the first byte of a client, and performs the TLS handshake if the client wants one. Returns `None` if
     /// the client does not complete this until `deadline`, or is rejected.
-    pub async fn accept(&self, stream: TcpStream, from: IpAddr, deadline: Instant) -> Option<Accepted> {
+    pub async fn accept(&self, stream: net::Stream, from: IpAddr, deadline: Instant) -> Option<Accepted> {
         let mut first = [0];
         if !matches!(timeout_at(deadline, stream.peek(&mut first)).await, Ok(Ok(1..))) {
             return None;
@@ -94,7 +96,7 @@ impl Acceptor {
         Some(Accepted { stream: Either::Left(stream), first_byte: first[0], permission })
     }
 
-    async fn accept_tls(&self, stream: TcpStream, from: IpAddr, deadline: Instant) -> Option<Accepted> {
+    async fn accept_tls(&self, stream: net::Stream, from: IpAddr, deadline: Instant) -> Option<Accepted> {
         let Some((tls, config)) = self.tls.as_ref().and_then(|tls| Some((tls, tls.incoming()?))) else {
             let advice = "set ca_file, cert_file and key_file in tls.internal_rpc";
             self.log.add("RPC", Some(from), &format!("this server has no certificate; {advice}"));
@@ -154,7 +156,7 @@ impl Acceptor {
 }
 
 /// Rejects a TLS connection, because this server has no certificate.
-async fn send_alert(mut stream: TcpStream) -> io::Result<()> {
+async fn send_alert(mut stream: net::Stream) -> io::Result<()> {
     stream.write_all(&NO_CERTIFICATE).await?;
     wait_for_close(stream).await
 }

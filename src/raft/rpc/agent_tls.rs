@@ -6,7 +6,10 @@ use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
 use tokio::time::timeout;
 
 use lictor_catalog::Text;
-use lictor_io::net::tls::{Tls, check_name, mesh_identity};
+use lictor_io::{
+    clock,
+    net::tls::{Tls, check_name, mesh_identity},
+};
 
 /// TLS settings of the connections to the servers of one datacenter.
 #[derive(Clone)]
@@ -40,7 +43,7 @@ impl AgentTls {
 
     /// Returns whether a certificate of this agent has expired, also one for HTTPS or gRPC.
     pub fn has_expired_certificate(&self) -> bool {
-        let (current, now_secs) = (self.certificates.current(), chrono::Utc::now().timestamp());
+        let (current, now_secs) = (self.certificates.current(), clock::utc().timestamp());
         current.certificates().iter().any(|certificate| certificate.expires_secs <= now_secs)
     }
 

@@ -3,12 +3,11 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    os::fd::AsFd,
     sync::Arc,
 };
 
 use rustls::{AlertDescription, ClientConfig, Error, InvalidMessage, pki_types::ServerName};
-use tokio::{io::AsyncReadExt, net::TcpStream};
+use tokio::io::AsyncReadExt;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
@@ -22,7 +21,7 @@ use lictor_io::{
 };
 
 /// A connection between two agents: `Left` without TLS, `Right` with TLS.
-pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub type Stream = Either<net::Stream, Box<TlsStream<net::Stream>>>;
 
 /// How this agent connects to the servers of a datacenter.
 #[derive(Clone, Debug)]
@@ -72,9 +71,9 @@ impl Connector {
         config: Option<Arc<ClientConfig>>,
         is_anonymous: bool,
     ) -> Result<Stream, ConnectError> {
-        let stream = net::connect(self.local_address, server).await?;
+        let stream = net::Stream::connect_from(self.local_address, server).await?;
         // Otherwise requests could wait for up to a minute if the server disappears without closing the connection.
-        net::close_if_peer_dies(&stream)?;
+        stream.close_if_peer_dies()?;
         let Some((tls, config)) = self.tls.as_ref().zip(config) else {
             return Ok(Either::Left(stream));
         };
@@ -99,10 +98,10 @@ impl Connector {
 
 /// Performs the handshake, and waits until the server has accepted the certificate of this agent.
 async fn start_tls(
-    stream: TcpStream,
+    stream: net::Stream,
     config: Arc<ClientConfig>,
     server_name: String,
-) -> io::Result<TlsStream<TcpStream>> {
+) -> io::Result<TlsStream<net::Stream>> {
     let name = ServerName::try_from(server_name).map_err(io::Error::other)?;
     let mut stream = TlsConnector::from(config).connect(name, stream).await?;
     if let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() {
@@ -124,7 +123,7 @@ fn is_rejection(error: &io::Error) -> bool {
 }
 
 /// Returns the TCP socket of a connection.
-pub fn socket(stream: &Stream) -> &TcpStream {
+pub fn socket(stream: &Stream) -> &net::Stream {
     match stream {
         Either::Left(socket) => socket,
         Either::Right(tls) => tls.get_ref().0,
@@ -141,14 +140,9 @@ pub async fn serve_on<F: Future<Output = io::Result<()>> + Send + 'static>(
     mut stream: Stream,
     serve: impl FnOnce(Stream) -> F,
 ) -> io::Result<()> {
-    if !executor.is_current() {
-        let socket = match &mut stream {
-            Either::Left(socket) => socket,
-            Either::Right(tls) => tls.get_mut().0,
-        };
-        // TLS does not give up its socket, so it gets a duplicate.
-        let duplicate = socket.as_fd().try_clone_to_owned()?;
-        *socket = executor.enter(|| TcpStream::from_std(duplicate.into()))?;
+    match &mut stream {
+        Either::Left(socket) => socket.move_to(executor)?,
+        Either::Right(tls) => tls.get_mut().0.move_to(executor)?,
     }
     executor.run(serve(stream)).await.map_err(io::Error::other)?
 }

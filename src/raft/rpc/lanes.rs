@@ -194,5 +194,5 @@ async fn exchange(
 /// Returns whether a connection without a request is still open. A server that stopped has closed it.
 fn is_idle(stream: &Stream) -> bool {
     // The server sends nothing on an idle connection, except that TLS announces its end.
-    matches!(socket(stream).try_read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
+    socket(stream).is_silent()
 }

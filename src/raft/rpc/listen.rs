@@ -18,10 +18,7 @@ use std::{
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use hyper::{body::Body as _, rt::Executor as _};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    time::{Instant, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
@@ -41,7 +38,7 @@ use lictor_io::{
 
 /// A bound socket for RPCs. [`Server::run`] starts to accept connections.
 pub struct Server {
-    listener: std::net::TcpListener,
+    listener: net::BoundListener,
     address: SocketAddr,
     acceptor: Acceptor,
     counters: Arc<Counters>,
@@ -89,7 +86,8 @@ impl Server {
     /// # Errors
     /// Fails if the address is in use or not available on this host.
     pub fn bind(address: SocketAddr) -> Result<Server, BindError> {
-        let bound = net::bind(address, false).and_then(|listener| Ok((listener.local_addr()?, listener)));
+        let bound = net::BoundListener::bind(address, false)
+            .and_then(|listener| Ok((listener.local_addr()?, listener)));
         let (own, listener) = bound.map_err(|source| BindError { address, source })?;
         Ok(Server { listener, address: own, acceptor: Acceptor::default(), counters: Arc::default() })
     }
@@ -133,11 +131,11 @@ impl Server {
         shutdown: CancellationToken,
         workers: Executor,
     ) -> io::Result<()> {
-        let listener = TcpListener::from_std(self.listener)?;
+        let listener = self.listener.start()?;
         let tasks = Tasks { tracker: TaskTracker::new(), stop: CancellationToken::new() };
         let acceptor = Arc::new(self.acceptor);
         let (limiter, server_limiter) = (Arc::<ClientLimiter>::default(), Arc::<ClientLimiter>::default());
-        let handle = |(stream, from): (TcpStream, SocketAddr)| {
+        let handle = |(mut stream, from): (net::Stream, SocketAddr)| {
             let limits = limits.load();
             // As in Consul, 0 means no limit.
             let per_client = Some(limits.connections_per_address_max).filter(|max| *max > 0);
@@ -164,7 +162,7 @@ impl Server {
                 _permit: permit,
             };
             let executor = if is_server { connection.reserved.clone() } else { workers.clone() };
-            let stream = stream.into_std().ok()?;
+            stream.move_to(&executor).ok()?;
             Some(async move {
                 let _has_stopped = executor.run(connection.serve(stream, from.ip())).await;
             })
@@ -206,10 +204,10 @@ struct Connection {
 
 impl Connection {
     /// Serves the connection until the client closes it, this server stops, or no request arrives in `handshake_wait`.
-    async fn serve(mut self, stream: std::net::TcpStream, from: IpAddr) {
-        let Ok(stream) = stream.set_nodelay(true).and_then(|()| TcpStream::from_std(stream)) else {
+    async fn serve(mut self, stream: net::Stream, from: IpAddr) {
+        if stream.set_nodelay().is_err() {
             return; // the client has closed the connection
-        };
+        }
         let (deadline, shutdown) = (Instant::now() + self.handshake_wait, self.shutdown.clone());
         let accepted = shutdown.run_until_cancelled(self.acceptor.accept(stream, from, deadline)).await;
         let Some(Some(accepted)) = accepted else { return };
@@ -253,11 +251,11 @@ impl Connection {
                 return Ok(());
             }
             if is_raft {
-                net::close_if_peer_dies(socket(&stream))?;
+                socket(&stream).close_if_peer_dies()?;
                 let Connection { handler, reserved, workers, .. } = &self;
                 return raft_connection::serve(stream, handler.clone(), deadline, reserved, workers).await;
             }
-            net::close_if_peer_stalls(socket(&stream), REPLICA_STALL_MAX)?;
+            socket(&stream).close_if_peer_stalls(REPLICA_STALL_MAX)?;
             let handler = self.handler.clone();
             let serve = |stream| async move {
                 replica_connection::serve(stream, handler, &permission, deadline).await

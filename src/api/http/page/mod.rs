@@ -1,6 +1,6 @@
 //! The web page `/ui/`, which shows the catalog and what DNS answers. It uses only the public HTTP API.
 
-use std::{borrow::Cow, path::PathBuf};
+use std::{borrow::Cow, fs, path::PathBuf};
 
 use hyper::{Method, Request, StatusCode, header::IF_NONE_MATCH};
 
@@ -8,6 +8,7 @@ use super::{
     agent::Pending,
     response::{Body, HttpError, Outcome, Reply},
 };
+use lictor_io::task::spawn_blocking;
 
 /// The path of the page. Its files are below it.
 pub const PATH: &str = "/ui/";
@@ -116,7 +117,8 @@ impl PageFiles {
                 EMBEDDED.iter().find(|(other, _)| *other == name).map(|(_, content)| Cow::Borrowed(*content))
             }
             PageFiles::Directory(directory) if is_below(name) => {
-                tokio::fs::read(directory.join(name)).await.ok().map(Cow::Owned)
+                let path = directory.join(name);
+                spawn_blocking(|| fs::read(path)).await.ok()?.ok().map(Cow::Owned)
             }
             PageFiles::Directory(_) => None,
         }

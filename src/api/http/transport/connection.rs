@@ -39,6 +39,7 @@ use lictor_dns::HttpsQueries;
 use lictor_io::{
     mutex::lock,
     net::{AnyStream, ClientLimiter, ClientLimits, LimitReached, http2},
+    task::SpawnBoxed,
 };
 
 /// What a connection needs to serve its requests.
@@ -218,7 +219,7 @@ impl Tasks {
     pub fn spawn(&self, task: BoxFuture<'static, ()>) {
         let mut tasks = lock(&self.0);
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
+        tasks.spawn_boxed(task);
     }
 
     /// Ends all tasks.

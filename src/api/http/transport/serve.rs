@@ -203,14 +203,14 @@ pub fn bind_all(
     addrs: &[SocketAddr],
     mut inherited: Vec<std::net::TcpListener>,
     protocol: &'static str,
-) -> Result<Vec<(SocketAddr, std::net::TcpListener)>, BindError> {
+) -> Result<Vec<(SocketAddr, net::BoundListener)>, BindError> {
     // `::` alone also accepts IPv4, as in Consul. Together with 0.0.0.0 it must not.
     let only_v6 = addrs.iter().any(|addr| addr.ip() == Ipv4Addr::UNSPECIFIED);
     let bind = |addr: &SocketAddr| {
         let has_address = |socket: &std::net::TcpListener| socket.local_addr().is_ok_and(|own| own == *addr);
         let ready = match inherited.iter().position(has_address) {
-            Some(at) => Ok(inherited.swap_remove(at)),
-            None => net::bind_for_clients(*addr, only_v6),
+            Some(at) => Ok(inherited.swap_remove(at).into()),
+            None => net::BoundListener::for_clients(*addr, only_v6),
         };
         let bound = ready.and_then(|listener| Ok((listener.local_addr()?, listener)));
         bound.map_err(|source| BindError { protocol, addr: *addr, source })

@@ -11,15 +11,15 @@ use std::{
     time::Duration,
 };
 
-use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpListener, TcpStream, UnixListener, UnixStream},
+    net::{UnixListener, UnixStream},
     time::{self, Instant, Sleep},
 };
 
 use crate::http::settings::UnixSocket;
-use lictor_io::net::{Accept, ReadWrite};
+use lictor_io::net::{self, Accept, ReadWrite};
 
 const BACKLOG: i32 = 1024;
 /// TCP keep-alive interval. It detects clients that lost their network, which would otherwise hold a connection
@@ -31,7 +31,7 @@ const JOINED_BYTES_MAX: usize = 4096;
 
 /// A bound socket that does not accept connections yet.
 pub enum Bound {
-    Tcp(std::net::TcpListener),
+    Tcp(net::BoundListener),
     Unix(std::os::unix::net::UnixListener, SocketFile),
 }
 
@@ -40,6 +40,7 @@ pub struct SocketFile(PathBuf);
 
 impl Bound {
     /// Binds a Unix socket and replaces a stale one. Clients can connect only after owner and mode are set.
+    #[expect(clippy::disallowed_methods, reason = "Unix sockets are not simulated")]
     pub fn unix(wanted: &UnixSocket) -> io::Result<Bound> {
         remove_stale_socket(&wanted.path)?;
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
@@ -78,7 +79,7 @@ impl Drop for SocketFile {
 
 /// A socket that accepts connections.
 pub enum Listener {
-    Tcp(TcpListener),
+    Tcp(net::Listener),
     Unix(UnixListener, #[expect(dead_code, reason = "removes the file when dropped")] SocketFile),
 }
 
@@ -86,11 +87,8 @@ impl Listener {
     pub fn new(bound: Bound) -> io::Result<Listener> {
         Ok(match bound {
             Bound::Tcp(listener) => {
-                listener.set_nonblocking(true)?; // inherited sockets may be blocking
-                // Accepted connections inherit this option.
-                let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
-                SockRef::from(&listener).set_tcp_keepalive(&keepalive)?;
-                Listener::Tcp(TcpListener::from_std(listener)?)
+                listener.set_keepalive(KEEPALIVE)?;
+                Listener::Tcp(listener.start()?)
             }
             Bound::Unix(listener, file) => {
                 listener.set_nonblocking(true)?;
@@ -109,7 +107,7 @@ impl Accept for Listener {
             Listener::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
                 // Responses are written as a whole, so collecting small packets would only delay them.
-                let _ = stream.set_nodelay(true);
+                let _ = stream.set_nodelay();
                 Ok((Stream::Tcp(stream), Some(from.ip().to_canonical())))
             }
             Listener::Unix(listener, _) => Ok((Stream::Unix(listener.accept().await?.0), None)),
@@ -118,7 +116,7 @@ impl Accept for Listener {
 }
 
 pub enum Stream {
-    Tcp(TcpStream),
+    Tcp(net::Stream),
     Unix(UnixStream),
 }
 
@@ -209,18 +207,16 @@ fn join<'a>(slices: &[io::IoSlice<'_>], buffer: &'a mut [u8]) -> Option<&'a [u8]
 
 #[cfg(test)]
 mod tests {
+    use socket2::SockRef;
+
     use super::*;
-    use lictor_io::net;
 
     #[tokio::test]
     async fn accepted_connections_use_keepalive() {
         let bound = net::bind(([127, 0, 0, 1], 0).into(), false).unwrap();
-        let addr = bound.local_addr().unwrap();
-        let listener = Listener::new(Bound::Tcp(bound)).unwrap();
-        let _client = TcpStream::connect(addr).await.unwrap();
-        let (Stream::Tcp(stream), _) = listener.accept().await.unwrap() else {
-            panic!("this is a TCP connection")
-        };
-        assert!(SockRef::from(&stream).keepalive().unwrap());
+        let same = tokio::net::TcpListener::from_std(bound.try_clone().unwrap()).unwrap();
+        let _listener = Listener::new(Bound::Tcp(bound.into())).unwrap();
+        let _client = net::Stream::connect(same.local_addr().unwrap()).await.unwrap();
+        assert!(SockRef::from(&same.accept().await.unwrap().0).keepalive().unwrap());
     }
 }

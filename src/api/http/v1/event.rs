@@ -17,6 +17,7 @@ use crate::http::{
 };
 use lictor_catalog::acl::Resource;
 use lictor_cluster::Repeat;
+use lictor_io::random;
 
 pub const FIRE_ROUTES: &[Route] =
     &[Route::put("/v1/event/fire/", WriteNamed(Resource::Event), Repeat::IfNotExecuted, |call| {
@@ -34,7 +35,7 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 async fn fire(call: Call) -> Outcome {
     let parameter = |name: &str| call.query.get(name).unwrap_or_default().to_string();
     let event = Event {
-        id: Uuid::new_v4(),
+        id: random::id(),
         name: call.name("Missing name")?.into(),
         payload: call.body.clone(),
         node_filter: parameter("node"),

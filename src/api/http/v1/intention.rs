@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chrono::{SecondsFormat, Utc};
+use chrono::SecondsFormat;
 use hyper::{Method, StatusCode};
 use uuid::Uuid;
 
@@ -22,6 +22,7 @@ use lictor_catalog::{
     syntax::decode::{Ignored, Object, Unsupported, keys},
 };
 use lictor_cluster::Repeat;
+use lictor_io::{clock, random};
 use lictor_mesh::{allows_by_default, xds::check_source};
 
 #[rustfmt::skip]
@@ -208,7 +209,7 @@ async fn create(call: &Call) -> Outcome {
     if !body.id.is_empty() {
         return Err(HttpError::failed("ID must be empty when creating a new intention"));
     }
-    let (id, destination) = (Uuid::new_v4(), body.destination_name.clone());
+    let (id, destination) = (random::id(), body.destination_name.clone());
     call.check(Resource::Intention, Operation::Write, &*destination)?;
     propose(call, destination, SourceChange::CreateWithId(body.into_source_with_id(id)?.into())).await?;
     Ok(Reply::json(|json| json.object(|json| json.key("ID").text(&id.to_string()))))
@@ -288,7 +289,7 @@ impl IntentionBody {
         if !self.permissions.is_empty() {
             return Err(HttpError::failed("Permissions must not be set when using the legacy APIs"));
         }
-        let now = Text::from(Utc::now().to_rfc3339_opts(SecondsFormat::Millis, true));
+        let now = Text::from(clock::utc().to_rfc3339_opts(SecondsFormat::Millis, true));
         let (legacy_id, legacy_create_time) = (id.to_string().into(), now.clone());
         let mut source =
             IntentionSource { legacy_id, legacy_create_time, legacy_update_time: now, ..self.into_source()? };

@@ -21,6 +21,7 @@ use lictor_catalog::{
     },
 };
 use lictor_cluster::Repeat;
+use lictor_io::random;
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
@@ -114,7 +115,7 @@ async fn create(call: Call) -> Outcome {
     if !decoded.id.is_empty() {
         return Err(HttpError::failed("ID must be empty when creating a new prepared query"));
     }
-    let id = Uuid::new_v4();
+    let id = random::id();
     let query = validate(decoded, id)?;
     store(&call, query, QueryWrite::Create).await?;
     Ok(Reply::json(|json| json.object(|json| json.key("ID").text(&id.to_string()))))

@@ -20,6 +20,7 @@ use lictor_catalog::{
     },
 };
 use lictor_cluster::Repeat;
+use lictor_io::random;
 
 pub const ROUTES: &[Route] = &[
     Route::put("/v1/session/create", Objects, Repeat::IfNotExecuted, |call| Box::pin(create(call)))
@@ -60,7 +61,7 @@ async fn create(call: Call) -> Outcome {
         return Err(HttpError::failed("Must provide Node"));
     }
     session.ttl_nanos = ttl_nanos(&session.ttl, call.api.settings.load().session_ttl_min)?;
-    session.id = Uuid::new_v4();
+    session.id = random::id();
     let id = session.id;
     let command = Command::Session(SessionWrite::Create(Box::new(session)));
     let refused = |refusal| HttpError::failed(format!("apply failed: {refusal}"));

@@ -7,6 +7,11 @@
 //! The thread of the command follows the agent with blocking queries, and accepts connections. Worker threads perform
 //! the handshakes and copy the data. While the agent does not respond, the proxy uses what it received last.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the proxy has threads and sockets of its own, and is not simulated"
+)]
+
 mod balance;
 mod credentials;
 mod flags;

@@ -25,7 +25,7 @@ use super::{
     keys::{self, Key},
 };
 use lictor_io::net::{
-    connect_to_host,
+    Stream,
     http1::{RequestError, send_request},
     tls::{TrustedServers, client_config, explain, provider},
 };
@@ -107,7 +107,7 @@ pub(super) fn redirect_target(from: &Url, location: &str) -> Result<Url, String>
 async fn exchange(url: &Url, authorities: &str) -> Result<Fetched, String> {
     let host = url.host_str().ok_or("the URL has no host")?.trim_matches(['[', ']']);
     let port = url.port_or_known_default().ok_or("the URL has no port")?;
-    let stream = connect_to_host(host, port).await.map_err(|error| error.to_string())?;
+    let stream = Stream::connect_to_host(host, port).await.map_err(|error| error.to_string())?;
     let stream = match url.scheme() {
         "http" => Either::Left(stream),
         "https" => {

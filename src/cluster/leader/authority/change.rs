@@ -13,6 +13,7 @@ use crate::pki::{CertificateInfo, IntermediateRequest, Signer, create_key, is_ke
 use lictor_catalog::{
     CaRoot, CaRoots, CaSettings, CaState, Catalog, Command, Intermediate, Secret, SetCa, Text,
 };
+use lictor_io::random;
 
 /// One version of the authority. Its methods change a copy, which [`Authority::command`] then writes.
 #[derive(Clone, Debug, PartialEq)]
@@ -254,7 +255,7 @@ impl Authority {
     /// Sets the trust domain of a new authority. Fails if an existing one has another ID.
     fn choose_trust_domain(&mut self, id: Option<Uuid>) -> Result<(), String> {
         let (wanted, current) =
-            (format!("{}.consul", id.unwrap_or_else(Uuid::new_v4)), &self.roots.trust_domain);
+            (format!("{}.consul", id.unwrap_or_else(random::id)), &self.roots.trust_domain);
         if current.is_empty() {
             self.roots.trust_domain = wanted.into();
         } else if id.is_some() && **current != wanted {

@@ -23,6 +23,7 @@ use crate::{
 use lictor_catalog::{Answer, CaRoots, CaSettings, KeyKind, Secret, Subscribe, Table, Text, Topic, Watcher};
 use lictor_io::{
     backoff::Backoff,
+    clock,
     mutex::lock,
     supervisor::{Kind, Work},
     task::spawn_blocking,
@@ -79,7 +80,7 @@ const COPY_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns the current time in seconds since 1970.
 pub(crate) fn unix_secs() -> i64 {
-    chrono::Utc::now().timestamp()
+    clock::utc().timestamp()
 }
 
 impl AuthorityTask {

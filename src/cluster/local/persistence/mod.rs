@@ -25,9 +25,9 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel},
+        mpsc::{RecvTimeoutError, TrySendError},
     },
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use tokio::{sync::oneshot, task::JoinHandle};
@@ -40,9 +40,11 @@ use crate::now;
 use lictor_catalog::Key;
 use lictor_check::Kind;
 use lictor_io::{
+    clock,
     mutex::lock,
     supervisor::{self, Supervisor, Work},
     task::spawn_blocking,
+    worker::{self, Receiver},
 };
 use registrations::{Files, RegistrationFiles};
 use ttl_journal::{TtlJournal, TtlState};
@@ -63,7 +65,7 @@ pub struct Store {
 
 /// Sends jobs to the thread that owns the files.
 pub struct StoreHandle {
-    jobs: SyncSender<Job>,
+    jobs: Arc<worker::Sender<Job>>,
 }
 
 enum Job {
@@ -158,8 +160,8 @@ impl StoreHandle {
 pub struct Queue(Receiver<Job>);
 
 pub fn queue() -> (StoreHandle, Queue) {
-    let (jobs, queue) = sync_channel(JOBS_MAX);
-    (StoreHandle { jobs }, Queue(queue))
+    let (jobs, queue) = worker::queue(JOBS_MAX);
+    (StoreHandle { jobs: jobs.into() }, Queue(queue))
 }
 
 impl Store {
@@ -188,24 +190,29 @@ impl Store {
     }
 
     /// Starts the thread that owns the files. TTL checks continue with their saved status.
-    pub fn start(mut self, queue: Queue, state: Arc<LocalState>, supervisor: &Supervisor) -> JoinHandle<()> {
+    pub fn start(
+        mut self,
+        mut queue: Queue,
+        state: Arc<LocalState>,
+        supervisor: &Supervisor,
+    ) -> JoinHandle<()> {
         let mut locked = state.lock();
         self.journal.states().iter().for_each(|(id, saved)| locked.runner.record_report(id, &saved.output));
         drop(locked);
         let job = supervisor.job(&WORK);
-        tokio::task::spawn_blocking(move || {
-            while self.next(&queue.0, &state) {
+        worker::spawn(Box::pin(async move {
+            while self.next(&mut queue.0, &state).await {
                 job.report(
                     &lock(&state.unsaved).as_ref().or(self.journal_error.as_ref()).map_or(Ok(()), Err),
                 );
             }
-        })
+        }))
     }
 
     /// Waits for jobs and does them. Returns `false` if the thread must end.
-    fn next(&mut self, queue: &Receiver<Job>, state: &LocalState) -> bool {
+    async fn next(&mut self, queue: &mut Receiver<Job>, state: &LocalState) -> bool {
         let timeout = self.sync_due.map_or(Duration::MAX, |due| due.saturating_duration_since(now()));
-        let first = queue.recv_timeout(timeout);
+        let first = queue.recv(timeout).await;
         let mut continues = !matches!(first, Err(RecvTimeoutError::Disconnected));
         let (mut changes, mut ttl_updates) = (Vec::new(), Vec::new());
         for job in first.into_iter().chain(queue.try_iter()).take(BATCH_MAX) {
@@ -367,10 +374,6 @@ fn ttl_state(local: &Local, id: Key, unix_secs: u64) -> Option<TtlState> {
     Some(TtlState { check: id, expires: unix_secs.saturating_add(ttl), output, status })
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the expiry time is read by another process, perhaps after a reboot, so it needs the system clock"
-)]
 fn unix_time_secs() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    clock::since_1970().as_secs()
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use lictor_io::atomic_file;
+use lictor_io::{atomic_file, random};
 
 /// Returns the ID from the configuration, else the saved one, else a new one, which is saved if there is a
 /// data directory.
@@ -13,14 +13,14 @@ use lictor_io::atomic_file;
 /// Returns an error if the saved ID is invalid, or the file cannot be read or written.
 pub fn node_id(data_dir: Option<&Path>, given: Option<Uuid>) -> Result<Uuid, String> {
     let (None, Some(data_dir)) = (given, data_dir) else {
-        return Ok(given.unwrap_or_else(Uuid::new_v4));
+        return Ok(given.unwrap_or_else(random::id));
     };
     let path = data_dir.join("node-id");
     let read_or_create = || match atomic_file::read(&path)? {
         Some(bytes) => parse(&String::from_utf8_lossy(&bytes))
             .map_err(|reason| format!("NodeID in {} is invalid: {reason}", path.display())),
         None => {
-            let id = Uuid::new_v4();
+            let id = random::id();
             atomic_file::write(&path, id.to_string().as_bytes()).map(|()| id)
         }
     };

@@ -4,12 +4,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
-    thread,
 };
 
 use super::file_format;
 use crate::local::registry::persisted::PersistedEntry;
-use lictor_io::atomic_file;
+use lictor_io::{atomic_file, threads::try_in_parallel};
 
 pub struct RegistrationFiles {
     data_dir: PathBuf,
@@ -102,15 +101,7 @@ impl RegistrationFiles {
             some.iter().try_for_each(|(path, bytes)| atomic_file::prepare(path, bytes))
         };
         let share = contents.len().div_ceil(WRITERS_MAX);
-        let (first, others) = contents.split_at(share);
-        thread::scope(|scope| {
-            let others: Vec<_> =
-                others.chunks(share.max(1)).map(|some| scope.spawn(move || write(some))).collect();
-            let written = std::iter::once(write(first));
-            written
-                .chain(others.into_iter().map(|other| other.join().expect("writing does not panic")))
-                .collect()
-        })
+        try_in_parallel(contents.chunks(share.max(1)), write)
     }
 
     /// Replaces files before it removes others. If a check moves to another file and the process dies in

@@ -3,12 +3,7 @@
 mod disclosure;
 mod names;
 
-use std::{
-    array,
-    collections::VecDeque,
-    sync::Mutex,
-    time::{Duration, SystemTime},
-};
+use std::{array, collections::VecDeque, sync::Mutex, time::Duration};
 
 pub use disclosure::Disclosure;
 pub(crate) use disclosure::NameReader;
@@ -16,7 +11,7 @@ pub use names::NameCount;
 use names::{INTERVALS, NameCounter};
 
 use crate::protocol::Rcode;
-use lictor_io::mutex::lock;
+use lictor_io::{clock, mutex::lock};
 
 /// Length of an interval. Intervals start at multiples of it on the wall clock.
 pub const INTERVAL_SECS: u64 = 60;
@@ -115,9 +110,8 @@ pub fn until_next_interval(now: Duration) -> Duration {
 }
 
 /// Returns the time since 1970.
-#[expect(clippy::disallowed_methods, reason = "the intervals are shown with their time of day")]
 pub fn wall_clock() -> Duration {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+    clock::since_1970()
 }
 
 #[cfg(test)]

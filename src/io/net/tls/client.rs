@@ -78,7 +78,8 @@ pub fn client_config(
     };
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Arc::new(ServerVerifier { authorities, verifies_name, algorithms });
-    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
+    let builder = ClientConfig::builder_with_details(provider, crate::clock::for_tls())
+        .with_protocol_versions(versions)?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     Ok(match key {
         Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),

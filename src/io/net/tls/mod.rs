@@ -299,8 +299,8 @@ fn server_config(
     callers: Callers,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
     let provider = Arc::new(allowed_suites(settings));
-    let builder =
-        ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions(settings))?;
+    let builder = ServerConfig::builder_with_details(provider.clone(), crate::clock::for_tls())
+        .with_protocol_versions(versions(settings))?;
     let is_for_agents = matches!(callers, Callers::Agents(_));
     let builder = match authorities.filter(|_| settings.verify_incoming || is_for_agents) {
         Some(authorities) => {

@@ -17,6 +17,7 @@ use lictor_catalog::{
     syntax::decode::{Ignored, Malformed, keys},
 };
 use lictor_cluster::auth::{JwtConfig, LoginClaims, fill_bind_name};
+use lictor_io::random;
 
 pub async fn list(call: Call) -> Outcome {
     check_logins(&call)?;
@@ -86,7 +87,7 @@ fn decode(call: &Call, existing: Option<Uuid>) -> Result<BindingRule, HttpError>
     let id = match existing {
         Some(id) if given.is_empty() || given.parse() == Ok(id) => id,
         Some(_) => return Err(HttpError::bad("BindingRule ID in URL and payload do not match")),
-        None if given.is_empty() => Uuid::new_v4(),
+        None if given.is_empty() => random::id(),
         None => return Err(HttpError::bad("Cannot specify the ID when creating a new binding rule")),
     };
     let RuleBody { description, auth_method, selector, bind_type, bind_name, .. } =

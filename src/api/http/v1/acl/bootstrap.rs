@@ -1,10 +1,13 @@
 //! `/v1/acl/bootstrap`: creates the first token with all rights, or another one if the operator proves access to the
 //! leader with a file.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use tokio::time::timeout;
-use uuid::Uuid;
 
 use super::{
     encode::{self, Secrets},
@@ -21,6 +24,7 @@ use lictor_catalog::{
     syntax::decode::{Malformed, keys},
     wait_until,
 };
+use lictor_io::{random, task::spawn_blocking};
 
 /// File in the data directory of the leader. It contains the reset index.
 const RESET_FILE: &str = "acl-bootstrap-reset";
@@ -44,7 +48,7 @@ pub async fn bootstrap(call: Call) -> Outcome {
     let malformed = |error: Malformed| HttpError::bad(format!("Request decoding failed: {error}"));
     let body: BootstrapBody = call.optional_body().and_then(|body| body.decode()).map_err(malformed)?;
     let secret = match &*body.bootstrap_secret {
-        "" => Uuid::new_v4(),
+        "" => random::id(),
         text if text.len() != uuid::fmt::Hyphenated::LENGTH => {
             return Err(HttpError::failed("uuid string is wrong length"));
         }
@@ -55,7 +59,7 @@ pub async fn bootstrap(call: Call) -> Outcome {
         Some(path) => read_reset_index(path).await?,
         None => None,
     };
-    let accessor = Uuid::new_v4();
+    let accessor = random::id();
     let bootstrap = Bootstrap {
         accessor,
         secret: Secret(secret.to_string().into()),
@@ -77,7 +81,7 @@ pub async fn bootstrap(call: Call) -> Outcome {
         error
     })?;
     if let (Some(path), Some(_)) = (&reset_file, reset_index)
-        && let Err(error) = tokio::fs::remove_file(path).await
+        && let Err(error) = on_file(path, fs::remove_file).await
     {
         tracing::warn!(path = %path.display(), %error, "cannot remove the file that permitted the ACL bootstrap");
     }
@@ -98,10 +102,16 @@ async fn has_builtins(call: &Call) {
     wait_until(call.api.cluster.read_source(), vec![Topic::Acl(Table::AclPolicies)], exists).await;
 }
 
+/// Accesses a file outside of the async threads.
+async fn on_file<T: Send + 'static>(path: &Path, access: fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
+    let path = path.to_owned();
+    spawn_blocking(move || access(path)).await?
+}
+
 /// Returns the number in the reset file. `None` if there is no such file.
-async fn read_reset_index(path: &PathBuf) -> Result<Option<u64>, HttpError> {
+async fn read_reset_index(path: &Path) -> Result<Option<u64>, HttpError> {
     let failed = |fault: String| HttpError::failed(format!("cannot read {}: {fault}", path.display()));
-    match tokio::fs::read_to_string(path).await {
+    match on_file(path, fs::read_to_string).await {
         Ok(text) => {
             let index = text.trim().parse();
             index.map(Some).map_err(|_| failed(format!("found {:?}, expected the reset index", text.trim())))

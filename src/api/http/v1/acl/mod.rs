@@ -17,8 +17,6 @@ mod replication;
 mod request;
 mod shared;
 
-use uuid::Uuid;
-
 use self::{
     encode::Secrets,
     request::{Chosen, Kind, Request, Target, refused},
@@ -39,6 +37,7 @@ use lictor_catalog::{
     acl::{Operation, Resource, Right},
 };
 use lictor_cluster::Repeat;
+use lictor_io::random;
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &of_acls([
@@ -128,7 +127,7 @@ async fn handle(call: Call, target: Target) -> Outcome {
         });
         return read(&call, scope, |catalog, authorization| request(authorization).read(catalog)).await;
     }
-    let chosen = Chosen { id: Uuid::new_v4(), secret: Uuid::new_v4(), now: now() };
+    let chosen = Chosen { id: random::id(), secret: random::id(), now: now() };
     let change = request(authorization(&call)?).change(call.catalog().unfiltered(), &chosen)?;
     // Writes of policies and roles are forwarded to the primary datacenter before this function is called. One arrives
     // here only if its sender has marked it as already forwarded.

@@ -2,6 +2,7 @@
 
 use hyper::Method;
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 use super::*;
 use crate::http::{request::Query, response::Body};

@@ -1,0 +1,94 @@
+//! What a process gets from its host besides sockets and disks: signals, standard streams, the environment, and facts
+//! about the system.
+
+use std::{
+    env, fs,
+    io::{self, Write},
+};
+
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use tokio::signal::unix::{self, SignalKind, signal};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    Hangup,
+    Interrupt,
+    Terminate,
+}
+
+/// Receives the signals of this process.
+pub struct Signals(Source);
+
+enum Source {
+    System([unix::Signal; 3]),
+    #[cfg(feature = "sim")]
+    Simulated(tokio::sync::mpsc::Receiver<Signal>),
+}
+
+/// A standard stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Output {
+    Standard,
+    Error,
+}
+
+impl Signals {
+    /// From now on, these signals do not end the process.
+    pub fn listen() -> io::Result<Signals> {
+        if_simulated!(|world| Ok(Signals(Source::Simulated(world.signals()))));
+        let (hangup, interrupt) = (signal(SignalKind::hangup())?, signal(SignalKind::interrupt())?);
+        Ok(Signals(Source::System([hangup, interrupt, signal(SignalKind::terminate())?])))
+    }
+
+    pub async fn next(&mut self) -> Signal {
+        match &mut self.0 {
+            Source::System([hangup, interrupt, terminate]) => tokio::select! {
+                _ = hangup.recv() => Signal::Hangup,
+                _ = interrupt.recv() => Signal::Interrupt,
+                _ = terminate.recv() => Signal::Terminate,
+            },
+            #[cfg(feature = "sim")]
+            Source::Simulated(signals) => signals.recv().await.unwrap_or(Signal::Terminate),
+        }
+    }
+}
+
+/// Writes bytes to a standard stream, and flushes it.
+pub fn write(to: Output, bytes: &[u8]) -> io::Result<()> {
+    if_simulated!(|world| {
+        world.write(to, bytes);
+        Ok(())
+    });
+    match to {
+        Output::Standard => {
+            let mut out = io::stdout().lock();
+            out.write_all(bytes).and_then(|()| out.flush())
+        }
+        Output::Error => io::stderr().write_all(bytes),
+    }
+}
+
+/// Reads a line from standard input.
+pub fn read_line() -> io::Result<String> {
+    if_simulated!(|world| Ok(world.read_line()));
+    let mut line = String::new();
+    io::stdin().read_line(&mut line).map(|_| line)
+}
+
+/// Returns an environment variable.
+pub fn variable(name: &str) -> Option<String> {
+    if_simulated!(|world| world.variable(name));
+    env::var(name).ok()
+}
+
+/// Returns a file in which the kernel describes the system, such as `/proc/loadavg`. It is empty if it cannot be read.
+pub fn system_file(path: &str) -> String {
+    if_simulated!(|_world| String::new());
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+/// Returns the addresses of all network interfaces. If they cannot be read, there are none.
+pub fn interfaces() -> Vec<InterfaceAddress> {
+    if_simulated!(|_world| Vec::new());
+    getifaddrs().into_iter().flatten().collect()
+}

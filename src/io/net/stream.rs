@@ -1,0 +1,192 @@
+//! TCP connections, of the system or of a simulation.
+
+use std::{
+    future::poll_fn,
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    os::fd::AsFd,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::{TcpSocket, TcpStream},
+};
+
+use crate::threads::Executor;
+
+/// A TCP connection.
+pub struct Stream(pub(super) Kind);
+
+pub(super) enum Kind {
+    System(TcpStream),
+    #[cfg(feature = "sim")]
+    Simulated(Box<dyn crate::sim::Stream>),
+}
+
+/// A connection is closed if sent data is not acknowledged in this time.
+const ACKNOWLEDGE_WAIT: Duration = Duration::from_secs(2);
+/// Time without data after which a probe checks whether the other host is alive.
+const PROBE_AFTER: Duration = Duration::from_secs(10);
+
+impl Stream {
+    /// Connects from an address that the system chooses. Small writes are sent at once.
+    pub async fn connect(to: SocketAddr) -> io::Result<Stream> {
+        Stream::connect_from(Ipv4Addr::UNSPECIFIED.into(), to).await
+    }
+
+    /// Works like [`connect`].
+    pub async fn connect_from(from: IpAddr, to: SocketAddr) -> io::Result<Stream> {
+        if_simulated!(|world| Ok(Stream(Kind::Simulated(world.connect(from, to).await?))));
+        connect(from, to).await.map(Stream::from)
+    }
+
+    pub fn peer_addr(&self) -> io::Result<SocketAddr> {
+        of_either!(&self.0, stream => stream.peer_addr())
+    }
+
+    /// Waits for data, and copies it without removing it.
+    pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut buffer = ReadBuf::new(buffer);
+        poll_fn(|cx| of_either!(&self.0, stream => stream.poll_peek(cx, &mut buffer))).await
+    }
+
+    /// Returns whether the connection is open and has nothing to read. Otherwise it may have consumed a byte.
+    pub fn is_silent(&self) -> bool {
+        match &self.0 {
+            Kind::System(stream) => {
+                stream.try_read(&mut [0]).is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock)
+            }
+            #[cfg(feature = "sim")]
+            Kind::Simulated(_) => futures_util::FutureExt::now_or_never(self.peek(&mut [0])).is_none(),
+        }
+    }
+
+    /// Sends small writes at once.
+    pub fn set_nodelay(&self) -> io::Result<()> {
+        match &self.0 {
+            Kind::System(stream) => stream.set_nodelay(true),
+            #[cfg(feature = "sim")]
+            Kind::Simulated(_) => Ok(()),
+        }
+    }
+
+    /// Works like [`close_if_peer_stalls`].
+    pub fn close_if_peer_stalls(&self, wait: Duration) -> io::Result<()> {
+        match &self.0 {
+            Kind::System(stream) => close_if_peer_stalls(stream, wait),
+            #[cfg(feature = "sim")]
+            Kind::Simulated(stream) => {
+                stream.set_stall_limit(wait);
+                Ok(())
+            }
+        }
+    }
+
+    /// Works like [`close_if_peer_dies`].
+    pub fn close_if_peer_dies(&self) -> io::Result<()> {
+        match &self.0 {
+            Kind::System(stream) => close_if_peer_dies(stream),
+            #[cfg(feature = "sim")]
+            Kind::Simulated(stream) => {
+                stream.set_probe_time(PROBE_AFTER);
+                self.close_if_peer_stalls(ACKNOWLEDGE_WAIT)
+            }
+        }
+    }
+
+    /// Lets the threads of an executor wait for this connection, instead of the calling one.
+    ///
+    /// # Errors
+    /// If the process has too many open files, or the executor has stopped.
+    pub fn move_to(&mut self, executor: &Executor) -> io::Result<()> {
+        match &mut self.0 {
+            Kind::System(stream) if !executor.is_current() => {
+                // TLS does not give up its socket, so it gets a duplicate.
+                let duplicate = stream.as_fd().try_clone_to_owned()?;
+                *stream = executor.enter(|| TcpStream::from_std(duplicate.into()))?;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl From<TcpStream> for Stream {
+    fn from(stream: TcpStream) -> Stream {
+        Stream(Kind::System(stream))
+    }
+}
+
+impl AsyncRead for Stream {
+    #[inline]
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context, buffer: &mut ReadBuf) -> Poll<io::Result<()>> {
+        of_either!(&mut self.0, stream => Pin::new(stream).poll_read(cx, buffer))
+    }
+}
+
+impl AsyncWrite for Stream {
+    #[inline]
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        of_either!(&mut self.0, stream => Pin::new(stream).poll_write(cx, bytes))
+    }
+
+    #[inline]
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context,
+        slices: &[io::IoSlice],
+    ) -> Poll<io::Result<usize>> {
+        of_either!(&mut self.0, stream => Pin::new(stream).poll_write_vectored(cx, slices))
+    }
+
+    #[inline]
+    fn is_write_vectored(&self) -> bool {
+        of_either!(&self.0, stream => stream.is_write_vectored())
+    }
+
+    #[inline]
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context) -> Poll<io::Result<()>> {
+        of_either!(&mut self.0, stream => Pin::new(stream).poll_flush(cx))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context) -> Poll<io::Result<()>> {
+        of_either!(&mut self.0, stream => Pin::new(stream).poll_shutdown(cx))
+    }
+}
+
+/// Connects to another agent from the local address `from`, because other agents may filter by it. If `from` is
+/// unspecified or of the other address family, the system chooses an address.
+pub async fn connect(from: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if !from.is_unspecified() && from.is_ipv4() == to.is_ipv4() {
+        socket.bind((from, 0).into())?;
+    }
+    let stream = socket.connect(to).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Makes the system close a connection if sent data is not acknowledged for this time. This also happens if the other
+/// program reads nothing.
+pub fn close_if_peer_stalls(stream: &TcpStream, wait: Duration) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        SockRef::from(stream).set_tcp_user_timeout(Some(wait))
+    }
+    #[cfg(not(target_os = "linux"))]
+    {
+        SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(wait))
+    }
+}
+
+/// Makes the system close a connection soon after the other host has died or become unreachable: after two seconds if
+/// data is being sent, otherwise after about twelve.
+pub fn close_if_peer_dies(stream: &TcpStream) -> io::Result<()> {
+    close_if_peer_stalls(stream, ACKNOWLEDGE_WAIT)?;
+    let keepalive = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(ACKNOWLEDGE_WAIT);
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+}

@@ -1,0 +1,73 @@
+//! A file of the Raft log. It works like the file backend of redb, but writes and syncs through [`lictor_io::disk`].
+
+use std::{fs::File, io, ops::Bound};
+
+use redb::{BackendError, DatabaseError, StorageBackend, backends::FileBackend};
+
+use lictor_io::disk;
+
+#[derive(Debug)]
+pub(super) struct LogFile {
+    backend: FileBackend,
+    /// The same file, because the backend does not share its own.
+    file: File,
+}
+
+impl LogFile {
+    pub(super) fn new(file: File) -> Result<LogFile, DatabaseError> {
+        Ok(LogFile { backend: FileBackend::new(file.try_clone()?)?, file })
+    }
+}
+
+impl StorageBackend for LogFile {
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        let before = self.len()?;
+        disk::before_write(&self.file, before.min(length)..before.max(length))?;
+        self.backend.set_len(length)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        disk::before_write(&self.file, offset..offset + bytes.len() as u64)?;
+        self.backend.write(offset, bytes)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        disk::sync_data(&self.file)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.backend.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.backend.read(offset, out)
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.backend.close()
+    }
+
+    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.backend.try_lock_range(start, end)
+    }
+
+    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.backend.try_lock_shared_range(start, end)
+    }
+
+    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.backend.lock_range(start, end)
+    }
+
+    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.backend.lock_shared_range(start, end)
+    }
+
+    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.backend.unlock_range(start, end)
+    }
+
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.backend.query_lock_range(start, end)
+    }
+}
