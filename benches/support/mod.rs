@@ -4,10 +4,14 @@
 
 #[path = "../../tests/support/dns.rs"]
 mod dns;
+#[path = "../../tests/support/finished.rs"]
+mod finished;
 #[path = "../../tests/support/folder.rs"]
 mod folder;
 #[path = "../../tests/support/process.rs"]
 mod process;
+#[path = "../../tests/support/system.rs"]
+mod system;
 #[path = "../../tests/support/wait.rs"]
 mod wait;
 #[path = "../../tests/support/xds.rs"]
@@ -22,7 +26,7 @@ use std::{
     thread,
 };
 
-pub use self::{dns::*, folder::*, process::*, wait::*};
+pub use self::{dns::*, finished::*, folder::*, process::*, wait::*};
 
 pub type Outcome<T> = Result<T, Box<dyn Error>>;
 

@@ -4,28 +4,21 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+#[allow(dead_code, reason = "the simulator uses other parts")]
 mod api;
-mod clients;
-mod expected;
-mod fault;
 mod history;
 mod network;
-mod tokens;
-mod verdict;
+#[allow(dead_code, reason = "the simulator uses other parts")]
 mod world;
 mod writes;
 
 mod crash_recovery;
-mod failover;
 mod full_disk;
 mod linearizable;
 mod lock;
-mod membership;
 mod netns;
 mod outages;
 mod overload;
 mod patroni;
-mod random;
-mod replicas;
+mod released;
 mod shared_reads;
-mod status;

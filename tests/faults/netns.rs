@@ -3,6 +3,7 @@
 
 use std::{
     net::Ipv4Addr,
+    path::Path,
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
@@ -78,7 +79,7 @@ impl Hosts {
     }
 
     fn nft(&self, at: usize, command: &str) -> String {
-        run(self.0.command(at).args(["nft", command])).success()
+        run(self.0.command(at, Path::new("nft")).arg(command)).success()
     }
 
     /// Drops the incoming packets of a host that match this rule.
@@ -112,8 +113,8 @@ impl Hosts {
     }
 
     fn start(&self, at: usize) -> Agent {
-        let mut command = self.0.command(at);
-        command.arg(LICTOR).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut command = self.0.command(at, Path::new(LICTOR));
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
         // Dev mode, with longer gossip timeouts, so that a busy machine causes no failures.
         let times = r#"-hcl=gossip_lan { probe_interval = "1s", probe_timeout = "500ms", gossip_interval = "200ms", suspicion_mult = 4 }"#;
         let (name, seed) = (format!("-node=host-{at}"), format!("-retry-join={}", address(1)));
@@ -133,7 +134,7 @@ impl Hosts {
     fn members(&self, at: usize) -> String {
         let asked = format!("-http-addr={}:8500", address(at));
         let words = ["members", &asked, "-format=json"];
-        let output = run(self.0.command(at).arg(LICTOR).args(words));
+        let output = run(self.0.command(at, Path::new(LICTOR)).args(words));
         let Ok(Value::Array(members)) = serde_json::from_str(&output.stdout) else { return output.text() };
         let mut words: Vec<String> = members.iter().map(word).collect();
         words.sort();

@@ -5,6 +5,7 @@ use std::{
     collections::BTreeSet,
     net::Ipv4Addr,
     panic,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     thread,
 };
@@ -18,8 +19,10 @@ use crate::support::skip;
 pub struct Network {
     /// Packets from the first host to the second one are dropped.
     cuts: BTreeSet<(usize, usize)>,
+    disks: Vec<PathBuf>,
 }
 
+const DISK_KIB: u64 = 512 << 10;
 const SETUP: &str = "
     mount --make-rprivate /
     mkdir -p /run/netns
@@ -60,6 +63,13 @@ impl Network {
         own
     }
 
+    /// Gives the newest host a disk at `folder/disk`.
+    pub fn add_disk(&mut self, folder: &Path) {
+        let disk = folder.join("disk");
+        shell(&format!("mkdir -p {disk:?}; mount -t tmpfs -o size={DISK_KIB}k none {disk:?}"));
+        self.disks.push(disk);
+    }
+
     /// Sets the address at which other hosts reach a host. It must be in 10.99.0.0/16.
     pub fn set_address(&self, host: usize, address: Ipv4Addr) {
         shell(&format!(
@@ -67,11 +77,31 @@ impl Network {
         ));
     }
 
-    /// Returns a command that runs its arguments on a host. The program is killed when the calling thread ends.
-    pub fn command(&self, host: usize) -> Command {
+    /// Returns a command that runs a program on a host. The program is killed when the calling thread ends.
+    pub fn command(&self, host: usize, program: &Path) -> Command {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/host{host}")).args(["setpriv", "--pdeathsig", "KILL"]);
         command
+            .arg(format!("--net=/run/netns/host{host}"))
+            .args(["setpriv", "--pdeathsig", "KILL"])
+            .arg(program);
+        command
+    }
+
+    /// Leaves only this much space on the disk of a host. `None` frees it.
+    pub fn limit_disk(&self, host: usize, free_kib: Option<u64>) {
+        let disk = &self.disks[host];
+        shell(&format!("mount -o remount,size={DISK_KIB}k {disk:?}; rm -f {disk:?}/filler"));
+        let Some(free_kib) = free_kib else { return };
+        shell(&format!(
+            "mount -o remount,size=$(($(df -k --output=used {disk:?} | tail -1) + 4096 + {free_kib}))k {disk:?}
+             head -c {} /dev/zero >{disk:?}/filler || true",
+            if free_kib == 0 { "1G" } else { "4M" }
+        ));
+    }
+
+    /// Unmounts the disks, so that their folders can be deleted.
+    pub fn remove_disks(&mut self) {
+        self.disks.drain(..).for_each(|disk| drop(shell(&format!("umount -l {disk:?}"))));
     }
 
     /// Drops all packets from each host in `from` to each host in `to`.

@@ -1,4 +1,5 @@
-//! Secured datacenters of real agents, and the things that can happen to their hosts.
+//! Secured datacenters, and the things that can happen to their hosts. Their agents are processes in network namespaces,
+//! or run in the simulator.
 //!
 //! The datacenters are called `dc1`, `dc2` and so on, and `dc1` is the primary one. Their hosts are called `dc1-s1`,
 //! `dc1-s2`, `dc1-c1` and so on, and are numbered from 0 in this order. Each agent has its own token with a node
@@ -8,23 +9,21 @@ use std::{
     collections::BTreeSet,
     fs,
     net::Ipv4Addr,
-    path::PathBuf,
-    process::{Child, Command, Stdio},
-    thread,
-    time::{Duration, Instant, SystemTime},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Duration,
 };
 
 use serde_json::{Value, json};
 
 use crate::{
     api::Api,
-    network::{Network, shell},
+    network::Network,
     support::{
-        Folder, LICTOR,
-        clock::Clock,
+        Folder, LICTOR, Process, copy_folder,
         security::{self, ROOT},
+        system::{Instant, say, thread},
     },
-    tokens::token,
 };
 
 pub struct World {
@@ -52,8 +51,8 @@ pub struct Host {
     pub token: String,
     /// Whether this token is deleted, or has no rights.
     pub lacks_rights: bool,
-    /// The wall clock of the agent, if it can be stepped.
-    pub clock: Option<Clock>,
+    /// Whether client agents get their certificates from the servers.
+    pub has_automatic_certificates: bool,
     /// Whether this server creates a datacenter of its own. Clients cannot reach it then.
     pub is_foreign: bool,
     pub is_frozen: bool,
@@ -61,8 +60,10 @@ pub struct Host {
     pub is_disk_full: bool,
     /// Whether no byte is free.
     pub is_disk_exhausted: bool,
-    folder: PathBuf,
-    process: Option<Child>,
+    pub folder: PathBuf,
+    pub process: Option<Process>,
+    /// The log of the agents that have ended.
+    earlier_log: String,
 }
 
 /// Number of servers and of client agents in a datacenter.
@@ -77,20 +78,29 @@ const POLICIES: [(&str, &str); 2] = [
     ("no-secret", r#"node_prefix "" { policy = "read" } service "secret" { policy = "deny" }"#),
 ];
 const PAUSE: Duration = Duration::from_millis(100);
-const DISK_KIB: u64 = 512 << 10;
 
 impl World {
     /// Starts datacenters of these sizes, waits until all agents answer queries for `web` in all of them, and runs a
     /// test. `config` is added to the configuration of each agent.
     pub fn run(sizes: &[Size], config: &str, test: impl FnOnce(&mut World) + Send) {
+        World::run_with(sizes, |host| host.config = config.into(), test);
+    }
+
+    /// Like [`World::run`], with a function that changes each host before its first start.
+    pub fn run_with(
+        sizes: &[Size],
+        prepare: impl Fn(&mut Host) + Sync,
+        test: impl FnOnce(&mut World) + Send,
+    ) {
         Network::isolate(|network| {
             let (hosts, folder, deadline) = (Vec::new(), Folder::new(), Duration::from_secs(120));
             let mut world = World { network, hosts, deadline, folder, addresses_used: 0 };
             for (number, (servers, clients)) in (1..).zip(sizes) {
                 let datacenter = format!("dc{number}");
-                (1..=*servers).for_each(|at| world.add(&datacenter, &format!("s{at}"), true, config));
-                (1..=*clients).for_each(|at| world.add(&datacenter, &format!("c{at}"), false, config));
+                (1..=*servers).for_each(|at| world.add(&datacenter, &format!("s{at}"), true));
+                (1..=*clients).for_each(|at| world.add(&datacenter, &format!("c{at}"), false));
             }
+            world.hosts.iter_mut().for_each(&prepare);
             let first = world.servers(PRIMARY);
             first.iter().for_each(|at| world.start(*at));
             world.create_tokens();
@@ -103,27 +113,28 @@ impl World {
         });
     }
 
-    fn add(&mut self, datacenter: &str, name: &str, is_server: bool, config: &str) {
+    fn add(&mut self, datacenter: &str, name: &str, is_server: bool) {
         let (at, name) = (self.hosts.len(), format!("{datacenter}-{name}"));
         let folder = self.folder.join(&name);
-        shell(&format!("mkdir -p {folder:?}/disk; mount -t tmpfs -o size={DISK_KIB}k none {folder:?}/disk"));
+        self.network.add_disk(&folder);
         self.hosts.push(Host {
             name,
             datacenter: datacenter.into(),
             is_server,
             program: LICTOR.into(),
-            config: config.into(),
+            config: String::new(),
             address: Ipv4Addr::UNSPECIFIED,
             api: Api(self.network.add(at)),
             token: format!("00000000-0000-4000-8000-1000000{at:05}"),
             lacks_rights: false,
-            clock: None,
+            has_automatic_certificates: false,
             is_foreign: false,
             is_frozen: false,
             is_disk_full: false,
             is_disk_exhausted: false,
             folder,
             process: None,
+            earlier_log: String::new(),
         });
         self.change_address(at);
     }
@@ -225,31 +236,46 @@ impl World {
             own["ports"] = json!({"http": 18500, "dns": 18600});
         }
         let tokens = format!("agent = {token:?}\ndns = {token:?}");
-        let secured = security::configure(folder, datacenter, *is_server, PRIMARY, &tokens);
+        let mut secured = security::configure(folder, datacenter, *is_server, PRIMARY, &tokens);
+        if host.has_automatic_certificates {
+            own["auto_encrypt"] = json!({if *is_server { "allow_tls" } else { "tls" }: true});
+            let is_own_certificate = |line: &str| {
+                ["cert_file", "key_file", "verify_incoming"].iter().any(|key| line.contains(key))
+            };
+            secured = secured
+                .split_inclusive('\n')
+                .filter(|line| *is_server || !is_own_certificate(line))
+                .collect();
+        }
         for (file, text) in [("a.json", &own.to_string()), ("b.hcl", &secured), ("c.hcl", &host.config)] {
             fs::write(folder.join(file), text).unwrap();
         }
-        let log = fs::File::options().create(true).append(true).open(folder.join("log")).unwrap();
-        let mut command = self.network.command(at);
-        if let Some(clock) = &host.clock {
-            // Reading the offset at each call would slow the agent down.
-            command
-                .envs(clock.environment())
-                .env_remove("FAKETIME_NO_CACHE")
-                .env("FAKETIME_CACHE_DURATION", "1");
-        }
-        command.arg(&host.program).args(["agent", "-config-dir"]).arg(folder);
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.hosts[at].process = Some(command.spawn().unwrap());
+        let mut command = self.network.command(at, &host.program);
+        command
+            .args(["agent", "-config-dir"])
+            .arg(folder)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        self.hosts[at].process = Some(Process::start(&mut command));
     }
 
     /// Kills the agent of a host. The host then refuses connections.
     pub fn kill(&mut self, at: usize) {
-        self.hosts[at].is_frozen = false;
-        if let Some(mut process) = self.hosts[at].process.take() {
-            let _already_gone = process.kill();
-            let _reaped = process.wait();
+        let host = &mut self.hosts[at];
+        host.is_frozen = false;
+        if let Some(mut process) = host.process.take() {
+            process.kill();
+            host.earlier_log += &process.log();
         }
+    }
+
+    /// Stops an agent with a signal, and starts it again when it has ended.
+    pub fn restart_in_order(&mut self, at: usize) {
+        let process = self.hosts[at].process.as_mut().expect("the agent runs");
+        process.signal("TERM");
+        process.exit_code();
+        self.start(at);
     }
 
     /// Kills the agents of these hosts, and drops all packets from and to them until [`Network::heal`].
@@ -267,8 +293,11 @@ impl World {
 
     /// Stops the process of an agent, or lets it continue.
     pub fn set_frozen(&mut self, at: usize, is_frozen: bool) {
-        let id = self.hosts[at].process.as_ref().expect("the agent runs").id();
-        shell(&format!("kill -{} {id}", if is_frozen { "STOP" } else { "CONT" }));
+        self.hosts[at].process.as_ref().expect("the agent runs").signal(if is_frozen {
+            "STOP"
+        } else {
+            "CONT"
+        });
         self.hosts[at].is_frozen = is_frozen;
     }
 
@@ -283,26 +312,19 @@ impl World {
 
     /// Fills the disk of a host until only `free_kib` are free, which must be less than `free_bytes_min`.
     pub fn fill_disk(&mut self, at: usize, free_kib: u64) {
-        self.free_disk(at);
-        let disk = self.hosts[at].folder.join("disk");
-        shell(&format!(
-            "mount -o remount,size=$(($(df -k --output=used {disk:?} | tail -1) + 4096 + {free_kib}))k {disk:?}
-             head -c {} /dev/zero >{disk:?}/filler || true",
-            if free_kib == 0 { "1G" } else { "4M" }
-        ));
+        self.network.limit_disk(at, Some(free_kib));
         (self.hosts[at].is_disk_full, self.hosts[at].is_disk_exhausted) = (true, free_kib == 0);
     }
 
     pub fn free_disk(&mut self, at: usize) {
-        let disk = self.hosts[at].folder.join("disk");
-        shell(&format!("mount -o remount,size={DISK_KIB}k {disk:?}; rm -f {disk:?}/filler"));
+        self.network.limit_disk(at, None);
         (self.hosts[at].is_disk_full, self.hosts[at].is_disk_exhausted) = (false, false);
     }
 
     /// Kills an agent and deletes its data directory.
     pub fn wipe(&mut self, at: usize) {
         self.kill(at);
-        shell(&format!("rm -rf {:?}", self.hosts[at].data()));
+        let _is_gone = fs::remove_dir_all(self.hosts[at].data());
     }
 
     /// Copies the data directory of an agent at one instant, like a snapshot of the file system.
@@ -310,14 +332,15 @@ impl World {
         let is_running = self.hosts[at].responds();
         is_running.then(|| self.set_frozen(at, true));
         let (data, copy) = (self.hosts[at].data(), self.hosts[at].folder.join("copy"));
-        shell(&format!("rm -rf {copy:?}; cp -a {data:?} {copy:?}"));
+        let _is_gone = fs::remove_dir_all(&copy);
+        copy_folder(&data, &copy);
         is_running.then(|| self.set_frozen(at, false));
     }
 
     /// Kills an agent and replaces its data directory by the last copy.
     pub fn roll_back(&mut self, at: usize) {
         self.wipe(at);
-        shell(&format!("cp -a {:?} {:?}", self.hosts[at].folder.join("copy"), self.hosts[at].data()));
+        copy_folder(&self.hosts[at].folder.join("copy"), &self.hosts[at].data());
     }
 
     /// Restores a snapshot through an agent.
@@ -327,15 +350,15 @@ impl World {
 
     /// Returns a `lictor` command that runs on a host and uses its agent with all rights.
     pub fn cli(&self, at: usize, words: &[&str]) -> Command {
-        let mut command = self.network.command(at);
-        command.arg(LICTOR).args(words).env("CONSUL_HTTP_TOKEN", ROOT);
+        let mut command = self.network.command(at, Path::new(LICTOR));
+        command.args(words).env("CONSUL_HTTP_TOKEN", ROOT);
         command.env("CONSUL_HTTP_ADDR", self.api(at).http().to_string()).stdin(Stdio::null());
         command
     }
 
     /// Repeats `attempt` until it succeeds, and prints how long that took. Meanwhile, agents that have ended by
     /// themselves are started again, as systemd would. After the deadline, the test fails with the last error.
-    #[expect(clippy::disallowed_methods, reason = "attempts may take long, so that they cannot be counted")]
+    #[allow(clippy::disallowed_methods, reason = "attempts may take long, so that they cannot be counted")]
     pub fn wait<T>(&mut self, what: &str, mut attempt: impl FnMut(&World) -> Result<T, String>) -> T {
         let start = Instant::now();
         loop {
@@ -343,7 +366,7 @@ impl World {
             match attempt(self) {
                 Ok(value) => {
                     if start.elapsed() > 5 * PAUSE {
-                        self.say(&format!("waited {:.1?} for {what}", start.elapsed()));
+                        say(&format!("waited {:.1?} for {what}", start.elapsed()));
                     }
                     return value;
                 }
@@ -351,7 +374,7 @@ impl World {
                     assert!(start.elapsed() < self.deadline, "timeout while waiting for {what}: {error}")
                 }
             }
-            thread::park_timeout(PAUSE);
+            thread::park_timeout((start.elapsed() / 4).clamp(PAUSE, 10 * PAUSE));
         }
     }
 
@@ -368,28 +391,35 @@ impl World {
         });
     }
 
-    /// Prints a line with the name of the test and the time, in the form of the agents' logs.
-    #[expect(clippy::disallowed_methods, reason = "the time is only shown")]
-    pub fn say(&self, text: &str) {
-        let time = chrono::DateTime::<chrono::Utc>::from(SystemTime::now()).format("%T%.3f");
-        println!("{time} {}: {text}", thread::current().name().unwrap_or_default());
-    }
-
     /// Starts agents again that have ended by themselves. Fails if one of them has panicked.
     fn supervise(&mut self) {
         for at in self.all() {
             let host = &mut self.hosts[at];
-            if let Some(status) = host.process.as_mut().and_then(|process| process.try_wait().unwrap()) {
+            if host.process.as_mut().is_some_and(Process::has_ended) {
                 let log = host.log();
                 assert!(!log.contains("panicked at"), "{} has panicked", host.name);
-                let text =
-                    format!("{} ended with {status}: {}", host.name, log.lines().last().unwrap_or_default());
-                self.say(&text);
+                let text = format!(
+                    "{} has ended: {}",
+                    host.name,
+                    log.lines().rfind(|it| it.contains("[ERROR]")).unwrap_or_default()
+                );
+                say(&text);
                 thread::park_timeout(5 * PAUSE);
                 self.start(at);
             }
         }
     }
+}
+
+/// Returns the accessor of the token with this secret.
+pub fn accessor(secret: &str) -> String {
+    secret.replace("-1000", "-2000")
+}
+
+/// Returns the definition of a token.
+pub fn token(secret: &str, mut rights: Value) -> Value {
+    (rights["AccessorID"], rights["SecretID"]) = (accessor(secret).into(), secret.into());
+    rights
 }
 
 impl Host {
@@ -404,19 +434,17 @@ impl Host {
 
     /// Returns the log of all starts of its agent.
     pub fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(self.folder.join("log")).unwrap_or_default()).into_owned()
+        self.earlier_log.clone() + &self.process.as_ref().map(Process::log).unwrap_or_default()
     }
 }
 
 impl Drop for World {
     fn drop(&mut self) {
         self.all().into_iter().for_each(|at| self.kill(at));
-        if !thread::panicking() {
-            shell(&format!("umount -l {:?}/*/disk", &*self.folder));
-            return;
-        }
-        for host in &self.hosts {
+        self.network.remove_disks();
+        for host in self.hosts.iter().filter(|_| std::thread::panicking()) {
             let log = host.log();
+            fs::write(host.folder.join("log"), &log).unwrap();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(12)..].join("\n");
             println!("--- {} at {}, {}/log\n{last}", host.name, host.address, host.folder.display());

@@ -2,7 +2,6 @@
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
-    thread,
     time::Duration,
 };
 
@@ -10,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     api::Api,
-    support::{jwt::Issuer, security::ROOT},
+    support::{jwt::Issuer, security::ROOT, system::thread},
 };
 
 /// How often a GET request is repeated, and the pause in between.

@@ -29,7 +29,7 @@ impl Authority {
     pub fn new() -> Authority {
         // Certificates name their authority, so two authorities need different names.
         let name = format!("Test authority {}", fastrand::u64(..));
-        let (mut params, key) = (params(&name, &[]), KeyPair::generate().unwrap());
+        let (mut params, key) = (params(&name, &[]), new_key());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let pem = params.self_signed(&key).unwrap().pem();
         Authority { issuer: Issuer::new(params, key), pem }
@@ -51,7 +51,7 @@ impl Authority {
     }
 
     fn sign(&self, params: CertificateParams) -> Issued {
-        let key = KeyPair::generate().unwrap();
+        let key = new_key();
         let certificate = params.signed_by(&key, &self.issuer).unwrap().pem();
         Issued { certificate, key: key.serialize_pem() }
     }
@@ -89,4 +89,9 @@ fn params(subject: &str, names: &[&str]) -> CertificateParams {
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, subject);
     params
+}
+
+/// Returns a key on the curve that `lictor tls` uses. The default of rcgen is much slower.
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
 }

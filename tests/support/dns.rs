@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket},
+    net::{Ipv4Addr, SocketAddr},
     time::Duration,
 };
 
@@ -11,7 +11,10 @@ use hickory_proto::{
     rr::{Name, RecordType},
 };
 
-use super::wait::DEADLINE;
+use super::{
+    system::{TcpStream, UdpSocket},
+    wait::DEADLINE,
+};
 
 pub fn query(name: &str, kind: RecordType) -> Message {
     let mut query = Message::new(fastrand::u16(..), MessageType::Query, OpCode::Query);

@@ -38,6 +38,20 @@ impl Folder {
     }
 }
 
+/// Copies the content of a directory into another one, which is created if it is missing. Files keep their times.
+pub fn copy_folder(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (metadata, copy) = (entry.metadata().unwrap(), to.join(entry.file_name()));
+        if metadata.is_dir() {
+            copy_folder(&entry.path(), &copy);
+        } else {
+            fs::copy(entry.path(), &copy).unwrap();
+            fs::File::open(copy).and_then(|file| file.set_modified(metadata.modified()?)).unwrap();
+        }
+    }
+}
+
 impl Deref for Folder {
     type Target = Path;
 

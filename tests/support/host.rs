@@ -4,15 +4,16 @@ use std::{
     net::Ipv4Addr,
     ops::Deref,
     path::{Path, PathBuf},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use hickory_proto::rr::RecordType;
 use serde_json::Value;
 
 use super::{
-    Agent, Folder, LICTOR, exchange, fresh_address, piped, run_cli, security, try_ask, try_request, wait_for,
+    Agent, Folder, LICTOR, exchange, fresh_address, piped, run_cli, security,
+    system::{Instant, thread},
+    try_ask, try_request, wait_for,
 };
 
 /// A host with an address and a data directory, which stay when its agent is killed.
@@ -258,7 +259,7 @@ pub fn lead_where_requests_arrive(client: &Host, hosts: &[Host]) {
 }
 
 /// Repeats `attempt` until it succeeds. Returns how long this took.
-#[expect(clippy::disallowed_methods, reason = "tests print durations")]
+#[allow(clippy::disallowed_methods, reason = "tests print durations")]
 pub fn time_until(what: &str, mut attempt: impl FnMut() -> bool) -> Duration {
     let start = Instant::now();
     wait_for(what, || attempt().then_some(()), String::new);

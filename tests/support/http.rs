@@ -2,11 +2,11 @@
 
 use std::{
     io::{self, Read, Write},
-    net::{SocketAddr, TcpStream},
+    net::SocketAddr,
     time::Duration,
 };
 
-use super::wait::DEADLINE;
+use super::{system::TcpStream, wait::DEADLINE};
 
 /// Sends a request and returns the status and body of the response.
 pub fn request(server: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String) {

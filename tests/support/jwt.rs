@@ -45,7 +45,6 @@ fn encode(bytes: &[u8]) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-#[expect(clippy::disallowed_methods, reason = "the agent compares the times in a JWT with its clock")]
 fn now_secs() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs()
+    super::system::wall_clock().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs()
 }

@@ -1,5 +1,6 @@
 //! The harness of all test programs: it starts agents and other programs, sends requests, and waits for conditions. The
-//! benches use `dns`, `folder`, `process`, `wait` and `xds`, which depend only on each other.
+//! benches use `dns`, `finished`, `folder`, `process`, `system`, `wait` and `xds`, which depend only on each other. The
+//! simulator replaces `process` and `system`.
 
 #![allow(dead_code, unused_imports, unused_macros, reason = "each program uses its own part")]
 
@@ -12,20 +13,25 @@ pub mod clock;
 mod dns;
 mod envoy;
 mod example;
+mod finished;
 mod folder;
 pub mod grpc;
 pub mod host;
 mod http;
 pub mod jwt;
+pub mod load;
 mod process;
 mod require;
 pub mod resolved;
 pub mod security;
+mod skipped;
+pub mod system;
 pub mod unbound;
 pub mod upstream;
 mod wait;
 pub mod xds;
 
 pub use self::{
-    address::*, agent::*, dns::*, envoy::*, example::*, folder::*, http::*, process::*, require::*, wait::*,
+    address::*, agent::*, dns::*, envoy::*, example::*, finished::*, folder::*, http::*, process::*,
+    require::*, wait::*,
 };

@@ -16,7 +16,10 @@ use nix::{
     unistd::Pid,
 };
 
-use super::wait::{DEADLINE, poll, wait_for};
+use super::{
+    finished::Finished,
+    wait::{DEADLINE, poll, wait_for},
+};
 
 /// Path of the program under test.
 pub const LICTOR: &str = env!("CARGO_BIN_EXE_lictor");
@@ -50,15 +53,6 @@ pub struct Process {
     readers: Vec<JoinHandle<()>>,
     /// File with the log, if the log is not read from a pipe.
     pub log_file: Option<PathBuf>,
-}
-
-/// The result of a program that has ended.
-#[derive(Debug)]
-pub struct Finished {
-    /// The exit code, or `None` if a signal has ended the program.
-    pub code: Option<i32>,
-    pub stdout: String,
-    pub stderr: String,
 }
 
 impl Process {
@@ -142,24 +136,6 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
-    }
-}
-
-impl Finished {
-    pub fn is_success(&self) -> bool {
-        self.code == Some(0)
-    }
-
-    /// Returns standard output, followed by standard error.
-    pub fn text(&self) -> String {
-        format!("{}{}", self.stdout, self.stderr)
-    }
-
-    /// Returns the output of both streams. The test fails unless the program has succeeded.
-    #[track_caller]
-    pub fn success(&self) -> String {
-        assert!(self.is_success(), "the program ended with {:?}: {}", self.code, self.text());
-        self.text()
     }
 }
 

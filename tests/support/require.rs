@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     env,
+    fs::File,
     io::{self, Write},
     net::UdpSocket,
     path::{Path, PathBuf},
@@ -10,7 +11,7 @@ use std::{
     thread,
 };
 
-use super::{piped, run};
+use super::{piped, run, skipped};
 
 /// The requirement of a test that mounts file systems in a namespace of its own.
 pub const MOUNTS: &str = "unshare --mount true";
@@ -57,10 +58,13 @@ pub fn skip(why: &str) {
         !env::var("CI").is_ok_and(|value| value == "true"),
         "with CI=true, no test is skipped, but {why}"
     );
-    let line = format!("SKIPPED {}: {why}\n", thread::current().name().unwrap_or("a test"));
+    let name = thread::current().name().unwrap_or("a test").to_string();
+    let line = format!("SKIPPED {name}: {why}\n");
     if REPORTED.lock().unwrap().insert(line.clone()) {
         // The output of `eprintln!` would be shown only if the test failed.
         let _closed = io::stderr().write_all(line.as_bytes());
+        let mut list = File::options().create(true).append(true).open(skipped::file()).unwrap();
+        list.write_all(format!("{} {name}\n", env!("CARGO_CRATE_NAME")).as_bytes()).unwrap();
     }
 }
 

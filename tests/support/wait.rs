@@ -1,9 +1,9 @@
 //! Waits for conditions, with a deadline.
 
+use super::system::{Instant, thread};
 use std::{
     sync::atomic::{AtomicBool, Ordering},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// Longest time that a test waits for a response.

@@ -1,4 +1,4 @@
-//! Clients that use one agent without a pause while faults begin and end, and record what was confirmed to them.
+//! Clients that use one agent while faults begin and end, and record what was confirmed to them.
 
 use std::{
     collections::HashSet,
@@ -7,7 +7,6 @@ use std::{
         Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    thread,
     time::Duration,
 };
 
@@ -19,7 +18,7 @@ use serde_json::{Value, json};
 use crate::{
     api::Api,
     history::{Event, Operation, is_linearizable},
-    support::security::ROOT,
+    support::{security::ROOT, system::thread},
     world::PRIMARY,
     writes::unique,
 };
@@ -57,6 +56,8 @@ pub struct Client<'a> {
     pub others: Vec<Api>,
     /// Whether the agent's token for DNS loses its rights in this round.
     pub loses_rights: bool,
+    /// Time between its operations.
+    pub pause: Duration,
     pub random: Rng,
 }
 
@@ -132,7 +133,7 @@ impl Client<'_> {
                 _ if self.loses_rights => {}
                 _ => self.query(),
             }
-            thread::park_timeout(PAUSE);
+            thread::park_timeout(self.pause);
         }
     }
 

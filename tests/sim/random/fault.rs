@@ -1,10 +1,20 @@
 //! The faults of the random test: how a seed selects them, and how they begin and end.
 
+use std::{fs, time::Duration};
+
 use fastrand::Rng;
 
-use crate::{
-    support::{LICTOR, clock::Clock, released_program, security::ROOT},
+use super::{
+    storm::{self, lose_power},
     tokens::{TokenFault, User},
+};
+use crate::{
+    simulator::links::Quality,
+    support::{
+        run_with_input,
+        security::ROOT,
+        system::{say, thread},
+    },
     world::{NAME_SUFFIXES, World},
 };
 
@@ -35,9 +45,16 @@ pub enum Fault {
     RollBack(Vec<usize>),
     /// An operator restores a snapshot of the datacenter of this host from before the fault.
     Restore(usize),
-    /// A client agent is installed again with the released program. It is upgraded when the fault ends. A released server
-    /// could not join, because it cannot read the tables of the service mesh.
-    Released(usize),
+    /// The hosts lose power, and with it what they have not synced.
+    LosePower(Vec<usize>),
+    /// The packets from and to the hosts are lost, delayed and reordered, but not so much that the hosts may fail.
+    Degrade(Vec<usize>, Quality),
+    /// Blocking work of the hosts takes up to this many milliseconds.
+    SlowDisk(Vec<usize>, u64),
+    /// This many short faults happen in all datacenters, and overlap.
+    Storm(usize),
+    /// The other servers are lost while this one lags behind them, and an operator runs `lictor operator raft recover`.
+    Recover(usize),
     Token(TokenFault),
     /// Wall clocks are wrong by this time: that of the leader in the datacenter of this host, or all in it.
     StepClock {
@@ -61,7 +78,7 @@ struct Choice<'a> {
 type Kind = fn(&mut Choice) -> Fault;
 
 /// Faults that keep data, names and addresses. One of them may accompany any other fault.
-const OUTAGES: [Kind; 11] = [
+const OUTAGES: [Kind; 16] = [
     |choice| Fault::Kill(vec![choice.servers[0]]),
     |choice| Fault::Freeze(choice.host()),
     |choice| {
@@ -89,6 +106,21 @@ const OUTAGES: [Kind; 11] = [
     },
     |choice| Fault::FillDisk { hosts: choice.servers.clone(), free_kib: 8 << 10 },
     |choice| Fault::Kill(choice.servers.clone()),
+    |choice| Fault::LosePower(choice.servers.clone()),
+    |choice| Fault::LosePower(choice.group()),
+    |choice| {
+        Fault::Degrade(
+            choice.world.all(),
+            Quality { loss_percent: choice.random.u8(1..=3), delay_millis_max: 0 },
+        )
+    },
+    |choice| {
+        Fault::Degrade(
+            choice.group(),
+            Quality { loss_percent: 0, delay_millis_max: choice.random.u64(20..=60) },
+        )
+    },
+    |choice| Fault::SlowDisk(choice.group(), choice.random.u64(20..=100)),
 ];
 
 /// Faults that change hosts or data. No other fault affects the same datacenter at the same time.
@@ -97,7 +129,7 @@ const CHANGES: [Kind; 11] = [
     |choice| Fault::RollBack(vec![choice.host()]),
     |choice| Fault::Rename(choice.host()),
     |choice| Fault::Restore(choice.host()),
-    |choice| Fault::Released(choice.clients[choice.random.usize(..choice.clients.len())]),
+    |choice| Fault::Recover(choice.servers[choice.random.usize(..choice.servers.len())]),
     |choice| Fault::Wipe(vec![choice.host()]),
     |choice| Fault::Lose(choice.host()),
     |choice| Fault::RollBack(choice.servers.clone()),
@@ -106,8 +138,9 @@ const CHANGES: [Kind; 11] = [
     |choice| Fault::ChangeAddress(choice.group()),
 ];
 
-/// Faults of tokens, clocks and identities. No other fault accompanies them.
-const MISTAKES: [Kind; 8] = [
+/// Faults of tokens, clocks and identities, and storms. No other fault accompanies them.
+const MISTAKES: [Kind; 9] = [
+    |choice| Fault::Storm(choice.random.usize(5..25)),
     |choice| Fault::Token(TokenFault { user: User::Service(choice.host()), is_deleted: true }),
     |choice| Fault::Foreign(choice.servers[choice.random.usize(..choice.servers.len())]),
     |choice| Fault::Token(TokenFault { user: User::Agent(choice.host()), is_deleted: true }),
@@ -177,7 +210,7 @@ impl Fault {
     /// Returns the datacenter that may lose the writes after [`Fault::prepare`].
     pub fn loses_writes(&self, world: &World) -> Option<String> {
         match self {
-            Fault::Restore(at) => Some(world.hosts[*at].datacenter.clone()),
+            Fault::Restore(at) | Fault::Recover(at) => Some(world.hosts[*at].datacenter.clone()),
             Fault::Wipe(hosts) | Fault::RollBack(hosts) if hosts.len() > 1 => {
                 Some(world.hosts[hosts[0]].datacenter.clone())
             }
@@ -196,16 +229,6 @@ impl Fault {
             Fault::Restore(at) => *at,
             Fault::Token(fault) => {
                 fault.prepare(world);
-                return None;
-            }
-            Fault::StepClock { of, is_everywhere, .. } => {
-                let datacenter = world.hosts[*of].datacenter.clone();
-                for at in if *is_everywhere { world.agents(&datacenter) } else { world.servers(&datacenter) }
-                {
-                    world.hosts[at].clock = Clock::new();
-                    world.start(at);
-                }
-                world.wait_for_web(&world.all(), &datacenter, &world.agents(&datacenter));
                 return None;
             }
             _ => return None,
@@ -237,19 +260,35 @@ impl Fault {
             Fault::ChangeAddress(hosts) => restart(world, hosts, World::change_address),
             Fault::Rename(at) => restart(world, &[*at], rename),
             Fault::Wipe(hosts) => restart(world, hosts, World::wipe),
-            Fault::RollBack(hosts) => restart(world, hosts, World::roll_back),
-            Fault::Released(at) => {
-                let program = &mut world.hosts[*at].program;
-                *program = released_program().unwrap_or(program.clone());
-                restart(world, &[*at], World::wipe);
+            Fault::RollBack(hosts) if hosts.len() == 1 => restart(world, hosts, World::roll_back),
+            Fault::RollBack(servers) => {
+                // A client agent returns only when the new history is longer than the one that it knows.
+                let absent = world.clients(&world.hosts[servers[0]].datacenter)[0];
+                world.set_frozen(absent, true);
+                restart(world, servers, World::roll_back);
+                for number in 0..60 {
+                    world.wait("a write", |world| {
+                        world.api(servers[0]).put(&format!("/v1/kv/new/{number}"), "")
+                    });
+                }
+                world.set_frozen(absent, false);
             }
+            Fault::LosePower(hosts) => {
+                lose_power(world, hosts);
+                world.switch_off(hosts);
+            }
+            Fault::Degrade(hosts, quality) => world.network.degrade(hosts, *quality),
+            Fault::SlowDisk(hosts, millis) => {
+                hosts.iter().for_each(|at| world.network.machine(*at).disk.set_slowness(*millis))
+            }
+            Fault::Storm(faults) => storm::blow(world, &mut Rng::new(), *faults),
+            Fault::Recover(at) => recover(world, *at),
             Fault::Token(fault) => fault.begin(world),
             Fault::StepClock { of, is_everywhere, hours } => {
                 let datacenter = world.hosts[*of].datacenter.clone();
                 let hosts =
                     if *is_everywhere { world.agents(&datacenter) } else { vec![world.leader(&datacenter)] };
-                let clocks = hosts.iter().filter_map(|at| world.hosts[*at].clock.as_ref());
-                clocks.for_each(|clock| clock.set_offset_secs(hours * 3600));
+                hosts.iter().for_each(|at| world.network.set_clock(*at, hours * 3600));
             }
             Fault::Foreign(at) => {
                 // A server that has met the others would wait for their data.
@@ -257,13 +296,13 @@ impl Fault {
                 world.hosts[*at].is_foreign = true;
                 restart(world, &[*at], World::wipe);
                 let file = world.hosts[*at].data().join("datacenter.json");
-                world.wait("another datacenter", |_| std::fs::metadata(&file).map_err(|it| it.to_string()));
+                world.wait("another datacenter", |_| fs::metadata(&file).map_err(|it| it.to_string()));
                 world.network.heal();
                 // The join is refused if the failure of the former server is known already.
                 let (host, path) =
                     (&world.hosts[*at], format!("/v1/agent/join/{}", world.hosts[*at].address));
                 let outcome = world.api(world.clients(&host.datacenter)[0]).put(&path, "");
-                world.say(&format!("a join of the foreign server: {outcome:?}"));
+                say(&format!("a join of the foreign server: {outcome:?}"));
             }
         }
         let at = match self {
@@ -279,7 +318,9 @@ impl Fault {
     /// Ends the fault, apart from cuts of the network.
     pub fn end(&self, world: &mut World) {
         match self {
-            Fault::Kill(hosts) | Fault::SwitchOff(hosts) => hosts.iter().for_each(|at| world.start(*at)),
+            Fault::Kill(hosts) | Fault::SwitchOff(hosts) | Fault::LosePower(hosts) => {
+                hosts.iter().for_each(|at| world.start(*at))
+            }
             Fault::Lose(at) => {
                 world.wipe(*at);
                 world.change_address(*at);
@@ -288,13 +329,10 @@ impl Fault {
             }
             Fault::Freeze(at) if world.hosts[*at].is_frozen => world.set_frozen(*at, false),
             Fault::FillDisk { hosts, .. } => hosts.iter().for_each(|at| world.free_disk(*at)),
-            Fault::Released(at) => {
-                world.hosts[*at].program = LICTOR.into();
-                world.start(*at);
-            }
             Fault::Token(fault) => fault.end(world),
-            Fault::StepClock { .. } => {
-                world.hosts.iter().filter_map(|host| host.clock.as_ref()).for_each(|it| it.set_offset_secs(0))
+            Fault::StepClock { .. } | Fault::Storm(_) => storm::calm(world),
+            Fault::SlowDisk(hosts, _) => {
+                hosts.iter().for_each(|at| world.network.machine(*at).disk.set_slowness(0))
             }
             Fault::Foreign(at) => {
                 world.wipe(*at);
@@ -309,6 +347,23 @@ impl Fault {
     pub fn of_token(&self) -> Option<&TokenFault> {
         if let Fault::Token(fault) = self { Some(fault) } else { None }
     }
+}
+
+/// Follows "Most servers are lost" in `docs/backup.md`, with a server that lacks the last writes.
+fn recover(world: &mut World, at: usize) {
+    let (datacenter, data) =
+        (world.hosts[at].datacenter.clone(), format!("-data-dir={}", world.hosts[at].data().display()));
+    let servers = world.servers(&datacenter);
+    world.kill(at);
+    thread::park_timeout(Duration::from_secs(4));
+    servers.iter().for_each(|at| world.kill(*at));
+    run_with_input(&mut world.cli(at, &["operator", "raft", "recover", &data]), &datacenter).success();
+    for other in servers.iter().filter(|other| **other != at) {
+        fs::remove_dir_all(world.hosts[*other].data().join("raft")).unwrap();
+    }
+    world.start(at);
+    world.leader(&datacenter);
+    servers.iter().filter(|other| **other != at).for_each(|other| world.start(*other));
 }
 
 /// Gives a host the next of its names.

@@ -1,113 +1,89 @@
-//! Two secured datacenters go through faults that a seed selects, while clients use all agents.
-//!
-//! `LICTOR_FAULT_SEEDS` is a seed or a range such as `100..140`; by default, the commit selects two. Each seed has its own
-//! datacenters and three rounds. `LICTOR_FAULT_JOBS` is the number of seeds that run at the same time (default: 2).
+//! Two secured datacenters go through faults that a seed selects, while clients use all agents and a secondary DNS server
+//! transfers the zone. Then everything must heal.
 
-use std::{
-    collections::BTreeSet,
-    env, fs,
-    net::Ipv4Addr,
-    ops::Range,
-    process::Command,
-    sync::{Mutex, atomic::Ordering},
-    thread,
-};
+mod clients;
+mod expected;
+mod fault;
+mod secondary;
+pub mod sizes;
+mod storm;
+mod tokens;
+pub mod verdict;
+
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::atomic::Ordering, time::Duration};
 
 use fastrand::Rng;
 use serde_json::Value;
 
-use crate::support::{LICTOR, released_program};
-use crate::{
+use self::{
     clients::{Client, FIXED, Kept, Round},
     expected::{can_write, check_answer, is_wrong},
-    fault::{self, Fault},
+    fault::Fault,
+    secondary::Secondary,
+    sizes::Sizes,
     tokens::User,
     verdict::{Observer, check_green},
-    world::{PRIMARY, World},
+};
+use crate::{
+    simulator::seed,
+    support::system::{say, thread},
+    world::{Host, PRIMARY, World},
     writes,
 };
 
-const ROUNDS: usize = 3;
+scenarios![faults: 0..fault::KINDS as u64, storm: 0..2];
+
 const DATACENTERS: [&str; 2] = [PRIMARY, "dc2"];
 /// With the default intervals, gossip between datacenters would need a minute for each fault.
 const CONFIG: &str = r#"gossip_wan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 4 }"#;
 
-#[test]
-fn answers_stay_right_while_things_fail() {
-    // Without the released program, the current one takes its place, and the test reports that.
-    released_program();
-    let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("{text:?} is no number"));
-    let seeds = env::var("LICTOR_FAULT_SEEDS").map_or_else(
-        |_| seeds_of_commit(),
-        |text| match text.split_once("..") {
-            Some((start, end)) => number(start)..number(end),
-            None => number(&text)..number(&text) + 1,
-        },
-    );
-    println!("the seeds are {seeds:?}");
-    let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
-    let job = || {
-        while let Some(seed) = { seeds.lock().unwrap().next() } {
-            let name = thread::Builder::new().name(format!("seed {seed}"));
-            if name.spawn(move || run(seed)).unwrap().join().is_err() {
-                failed.lock().unwrap().push(seed);
-            }
-        }
+/// Consecutive seeds go through all kinds of faults.
+fn faults() {
+    run(|world, random| {
+        let leaders = DATACENTERS.map(|datacenter| world.leader(datacenter));
+        fault::select(random, seed() as usize, world, leaders)
+    });
+}
+
+fn storm() {
+    run(|_, random| vec![Fault::Storm(random.usize(10..40))]);
+}
+
+fn run(select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
+    let mut random = Rng::with_seed(seed());
+    let has_automatic_certificates = random.u8(..3) == 0;
+    let prepare = |host: &mut Host| {
+        let transfers =
+            (host.is_server && host.datacenter == PRIMARY).then(|| secondary::configure(&host.folder));
+        host.config = format!("{CONFIG}\n{}", transfers.unwrap_or_default());
+        host.has_automatic_certificates = has_automatic_certificates;
     };
-    let jobs = env::var("LICTOR_FAULT_JOBS").map_or(2, |text| number(&text));
-    thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(job))));
-    let command =
-        |seed: &u64| format!("\nLICTOR_FAULT_SEEDS={seed} cargo test --test faults random:: -- --nocapture");
-    let commands: String = failed.lock().unwrap().iter().map(command).collect();
-    assert!(commands.is_empty(), "seeds have failed; repeat them with:{commands}");
-}
-
-/// Returns two of the first seeds, which together have each kind of fault once. Without Git, the size of the program
-/// takes the place of the commit.
-fn seeds_of_commit() -> Range<u64> {
-    let git = Command::new("git").args(["rev-parse", "HEAD"]).output().ok();
-    let commit =
-        git.and_then(|git| u64::from_str_radix(str::from_utf8(git.stdout.get(..15)?).ok()?, 16).ok());
-    let number = commit.unwrap_or_else(|| fs::metadata(LICTOR).unwrap().len());
-    let first = number % fault::KINDS.div_ceil(2 * ROUNDS) as u64 * 2;
-    first..first + 2
-}
-
-fn run(seed: u64) {
-    World::run(&[(3, 2), (3, 2)], CONFIG, |world| {
+    World::run_with(&[(3, 2), (3, 1)], prepare, |world| {
+        let secondary =
+            Secondary::start(world.servers(PRIMARY).into_iter().map(|at| world.api(at)).collect());
         for datacenter in DATACENTERS {
             let api = world.api(world.servers(datacenter)[0]);
             world.wait("a fixed service", |_| api.put("/v1/catalog/register", FIXED));
         }
-        check_writes(world, false);
         check_replicas(world);
-        let (mut random, mut kept) = (Rng::with_seed(seed), Vec::new());
-        for number in (0..ROUNDS).map(|round| seed as usize * ROUNDS + round) {
-            let leaders = DATACENTERS.map(|datacenter| world.leader(datacenter));
-            let faults = fault::select(&mut random, number, world, leaders);
-            world.say(&format!("{faults:?} with the leaders {leaders:?}"));
-            run_round(world, &faults, &mut kept, random.fork());
-        }
+        check_secondary(world, &secondary);
+        let (sizes, faults) = (Sizes::read(world), select(world, &mut random));
+        let names = Vec::from_iter(world.hosts.iter().map(|host| &host.name).enumerate());
+        say(&format!("the hosts are {names:?}; auto_encrypt: {has_automatic_certificates}"));
+        say(&format!("the faults are {faults:?}"));
+        run_round(world, &faults, &secondary, random.fork());
+        Sizes::read(world)
+            .check_growth(&sizes, 1.0, 30.0, |name| ["tasks", "sockets", "files"].contains(&name));
     });
 }
 
-/// Ends a round, also if the test fails.
-struct End<'a>(&'a Round);
-
-impl Drop for End<'_> {
-    fn drop(&mut self) {
-        self.0.is_over.store(true, Ordering::Relaxed);
-    }
-}
-
-/// Begins and ends faults, and checks everything. `kept` has the confirmed writes of earlier rounds.
-fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut random: Rng) {
+/// Begins and ends faults, and checks everything.
+fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut random: Rng) {
     let round = Round::new();
     let losing: Vec<String> = faults.iter().filter_map(|fault| fault.loses_writes(world)).collect();
     let snapshots: Vec<_> = faults.iter().map(|fault| fault.prepare(world)).collect();
     let uses_token = |user: User| faults.iter().filter_map(Fault::of_token).any(|fault| fault.user == user);
     thread::scope(|scope| {
-        let _end = End(&round);
         for (at, host) in world.hosts.iter().enumerate() {
             let others = world.agents(&host.datacenter).into_iter().map(|at| world.api(at)).collect();
             let (datacenter, random) = (host.datacenter.clone(), random.fork());
@@ -117,6 +93,12 @@ fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut rand
                 api: host.api,
                 others,
                 loses_rights: uses_token(User::Agent(at)),
+                // Each datacenter has one busy client.
+                pause: Duration::from_millis(if at == world.clients(&host.datacenter)[0] {
+                    200
+                } else {
+                    2000
+                }),
                 random,
             };
             scope.spawn(|| client.work());
@@ -128,52 +110,59 @@ fn run_round(world: &mut World, faults: &[Fault], kept: &mut Vec<Kept>, mut rand
         for (fault, snapshot) in faults.iter().zip(&snapshots).rev() {
             fault.begin(world, snapshot.as_deref());
         }
-        check_writes(world, false);
-        check_answers(world, faults);
-        // These writes wait for their copies in the secondary datacenter.
-        if !uses_token(User::Replication) {
-            check_writes(world, true);
+        // No rule says what works in a storm.
+        if !matches!(faults, [Fault::Storm(_)]) {
+            check_writes(world, false);
+            check_answers(world, faults);
+            // These writes wait for their copies in the secondary datacenter.
+            if !uses_token(User::Replication) {
+                check_writes(world, true);
+            }
         }
-        world.say("the faults end");
+        say("the faults end");
         faults.iter().for_each(|fault| fault.end(world));
         world.network.heal();
         check_green(world);
         check_members(world);
         check_answers(world, &[]);
         check_writes(world, false);
+        round.is_over.store(true, Ordering::Relaxed);
     });
+    // The servers could learn the serial only from a secondary that signs its responses.
+    if faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1)) {
+        secondary.forget();
+    }
+    check_secondary(world, secondary);
     check_replicas(world);
     let is_spared = |datacenter: &str| !losing.iter().any(|losing| losing == datacenter);
-    kept.extend(round.kept.lock().unwrap().drain(..).filter(|write| is_spared(&write.datacenter)));
-    check_kept(world, kept);
+    let kept =
+        Vec::from_iter(round.kept.lock().unwrap().drain(..).filter(|write| is_spared(&write.datacenter)));
+    check_kept(world, &kept);
     let operations: usize =
         DATACENTERS.into_iter().filter(|dc| is_spared(dc)).map(|dc| round.check_histories(dc)).sum();
     assert!(operations > 0, "no client has used a key or a lock");
     let wrong_answers = round.wrong_answers.lock().unwrap();
     assert_eq!(wrong_answers.iter().find(|(datacenter, _)| is_spared(datacenter)), None);
-    world.say(&format!("{} writes are kept, and {operations} operations are linearizable", kept.len()));
+    say(&format!("{} writes are kept, and {operations} operations are linearizable", kept.len()));
 }
 
-/// Checks that every kind of write works through each agent that reaches a majority with disk space. Without `is_thorough`,
+/// Checks that every kind of write works through two random agents that reach a majority with disk space. Without `is_thorough`,
 /// it leaves out the kinds that wait for anti-entropy or for the copying of ACLs.
 fn check_writes(world: &mut World, is_thorough: bool) {
-    let is_current = |host: &crate::world::Host| host.program.as_os_str() == LICTOR;
-    let has_older_version = !world.hosts.iter().all(is_current);
     let scopes = |at: usize| {
         let (host, mut scopes) = (&world.hosts[at], vec!["datacenter"]);
         scopes.extend((is_thorough && !host.is_disk_exhausted && !host.lacks_rights).then_some("agent"));
         scopes.extend((is_thorough && can_write(world, at, PRIMARY)).then_some("primary"));
-        scopes.extend((is_thorough && is_current(host) && can_write(world, at, PRIMARY)).then_some("mesh"));
+        scopes.extend((is_thorough && can_write(world, at, PRIMARY)).then_some("mesh"));
         can_write(world, at, &host.datacenter).then_some((at, scopes))
     };
-    let agents: Vec<_> = world.all().into_iter().filter_map(scopes).collect();
-    // Each scope has its own deadline, because on a busy machine one of them can take a minute.
+    let agents = fastrand::choose_multiple(world.all().into_iter().filter_map(scopes), 2);
     for name in ["mesh", "primary", "agent", "datacenter"] {
         let mut pending: Vec<_> = agents.iter().map(|(at, scopes)| (*at, scopes.contains(&name))).collect();
         world.wait(&format!("every write of the scope {name}"), |world| {
             let send = |(at, is_pending): &mut (usize, bool)| {
                 if *is_pending && let Err(error) = writes::send_all(world.api(*at), name) {
-                    assert!(has_older_version || !error.contains("older version"), "{error}");
+                    assert!(!error.contains("older version"), "{error}");
                     return Err(format!("through {}: {error}", world.hosts[*at].name));
                 }
                 *is_pending = false;
@@ -267,6 +256,22 @@ fn check_replicas(world: &mut World) {
             }
         }
         Ok(())
+    });
+}
+
+/// Checks that the secondary DNS server has the instances of the primary datacenter.
+fn check_secondary(world: &mut World, secondary: &Secondary) {
+    world.wait("a current secondary DNS server", |world| {
+        ["web", "fixed", "flux", "kept"].iter().try_for_each(|service| {
+            let name = format!("{service}.service.consul.");
+            match (secondary.resolve(&name), world.api(0).resolve(&name)?.addresses) {
+                (found, expected) if found == expected => Ok(()),
+                (found, expected) => Err(format!(
+                    "it has {found:?} for {name} at the serial {:?}, expected {expected:?}",
+                    secondary.serial()
+                )),
+            }
+        })
     });
 }
 

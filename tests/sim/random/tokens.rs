@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     support::security::ROOT,
-    world::{PRIMARY, World},
+    world::{PRIMARY, World, accessor, token},
 };
 
 #[derive(Clone, Debug)]
@@ -141,15 +141,6 @@ impl TokenFault {
             User::Replication => token(SECRET, json!({"Policies": [{"Name": "global-management"}]})),
         }
     }
-}
-
-fn accessor(secret: &str) -> String {
-    secret.replace("-1000", "-2000")
-}
-
-pub fn token(secret: &str, mut rights: Value) -> Value {
-    (rights["AccessorID"], rights["SecretID"]) = (accessor(secret).into(), secret.into());
-    rights
 }
 
 /// Creates or changes a token.

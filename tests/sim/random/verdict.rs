@@ -1,21 +1,24 @@
 //! The rule for `lictor status`: it is not green at an agent whose answer has been wrong for 30 s, and it is green again
 //! a minute after the faults have ended.
 
-#![expect(clippy::disallowed_methods, reason = "the rule limits real durations")]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde_json::Value;
 
-use crate::world::World;
+use crate::{
+    support::{
+        run,
+        system::{Instant, thread},
+    },
+    world::World,
+};
 
 const WRONG_MAX: Duration = Duration::from_secs(30);
 const HEALING_MAX: Duration = Duration::from_secs(60);
-/// Shortest time between two runs of the command at one agent, because each starts a process.
+/// Shortest time between two runs of the command at one agent.
 const STATUS_PAUSE: Duration = Duration::from_secs(2);
 /// Kinds of problems that are notes.
 const NOTES: &[&str] = &["replica_near_limit", "security_ignored", "unsupported"];
@@ -78,12 +81,12 @@ pub fn check_green(world: &mut World) {
 /// Returns why the status of an agent is not green. It leaves out the checks that the clients of the test let fail, and
 /// hosts that were lost or renamed, because only an operator can know that they will not return.
 fn complaints(world: &World, at: usize) -> Vec<String> {
-    let output = world.cli(at, &["status", "-format=json"]).output().unwrap();
-    let Ok(status) = serde_json::from_slice::<Value>(&output.stdout) else {
-        assert!(!output.status.success(), "{output:?}");
-        return vec![String::from_utf8_lossy(&output.stderr).into()];
+    let output = run(&mut world.cli(at, &["status", "-format=json"]));
+    let Ok(status) = serde_json::from_str::<Value>(&output.stdout) else {
+        assert!(!output.is_success(), "{output:?}");
+        return vec![output.stderr];
     };
-    if output.status.success() {
+    if output.is_success() {
         return Vec::new();
     }
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default().into_iter();

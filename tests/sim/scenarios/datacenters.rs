@@ -9,6 +9,17 @@ use hickory_proto::{
 
 use crate::support::{Agent, ask_with_edns, host::Host, run_cli, wait_for};
 
+scenarios![
+    later_queries_cause_no_requests_to_the_other_datacenter,
+    explanation_names_the_datacenter_that_has_a_missing_service,
+    names_of_a_datacenter_are_answered_while_it_is_down,
+    service_without_instances_here_is_answered_from_another_datacenter,
+    client_agent_with_many_queries_answers_them_while_no_server_runs,
+    names_of_unknown_datacenters_fail_until_the_first_one_is_reached,
+    datacenter_that_was_known_before_a_restart_is_not_reported_as_missing,
+    datacenters_share_tokens,
+];
+
 const METRICS: &str = r#"-hcl=telemetry { prometheus_retention_time = "60s" disable_hostname = true }"#;
 const FAILOVER: &str = r#"-hcl=lictor { dns { failover = ["south"] } }"#;
 const NORTH: &[&str] = &["-server", "-bootstrap-expect=1", "-datacenter=north", METRICS, FAILOVER];
@@ -42,7 +53,6 @@ fn requests(server: &Agent) -> f64 {
     server.metric("consul_rpc_request")
 }
 
-#[test]
 fn later_queries_cause_no_requests_to_the_other_datacenter() {
     let [north, south, client] = two_datacenters();
     let replica = || {
@@ -59,7 +69,6 @@ fn later_queries_cause_no_requests_to_the_other_datacenter() {
     assert!(requests(&south) - before < 5.0);
 }
 
-#[test]
 fn explanation_names_the_datacenter_that_has_a_missing_service() {
     let [north, south, client] = two_datacenters();
     north.put_ok("/v1/agent/service/register", r#"{"Name": "db"}"#);
@@ -71,7 +80,6 @@ fn explanation_names_the_datacenter_that_has_a_missing_service() {
     assert!(!run_cli(&south, &["explain", "mail"]).0.contains("Note: the datacenter north has"));
 }
 
-#[test]
 fn names_of_a_datacenter_are_answered_while_it_is_down() {
     let [mut north, mut south, client] = two_datacenters();
     for agent in [&north, &client] {
@@ -102,7 +110,6 @@ fn names_of_a_datacenter_are_answered_while_it_is_down() {
     client.wait_for_addresses("web.service.south.consul", 2, false);
 }
 
-#[test]
 fn service_without_instances_here_is_answered_from_another_datacenter() {
     let [north, south, client] = two_datacenters();
     let best = r#"{"Name": "best", "Service": {"Service": "web", "Failover": {"NearestN": 1}}}"#;
@@ -134,7 +141,6 @@ fn has_replica(agent: &Agent) -> bool {
     metrics.contains(r#"lictor_replica_age{datacenter="south"}"#)
 }
 
-#[test]
 fn client_agent_with_many_queries_answers_them_while_no_server_runs() {
     let [mut north, mut south, client] = two_datacenters();
     let replica = || {
@@ -155,7 +161,6 @@ fn client_agent_with_many_queries_answers_them_while_no_server_runs() {
 }
 
 /// A resolver would cache an NXDOMAIN response.
-#[test]
 fn names_of_unknown_datacenters_fail_until_the_first_one_is_reached() {
     let [mut north, mut south] = ["oak", "elm"].map(Host::new);
     let join = format!("-retry-join-wan={}", south.address);
@@ -169,7 +174,6 @@ fn names_of_unknown_datacenters_fail_until_the_first_one_is_reached() {
     assert_eq!(rcode("web.service.east.consul"), ResponseCode::NXDomain);
 }
 
-#[test]
 fn datacenter_that_was_known_before_a_restart_is_not_reported_as_missing() {
     let [mut north, mut south] = ["oak", "elm"].map(Host::new);
     north.start(&[], NORTH);
@@ -189,7 +193,6 @@ fn datacenter_that_was_known_before_a_restart_is_not_reported_as_missing() {
 }
 
 /// The datacenter `north` owns the tokens. They work in `south`, also while `north` is down, and DNS keeps answering.
-#[test]
 fn datacenters_share_tokens() {
     let [mut north, south, client] = two_datacenters();
     let put = |agent: &Agent, path: &str, body: &str| {

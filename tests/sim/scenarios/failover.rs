@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use crate::{support::security::ROOT, world::World};
 
+scenarios![lost_registrations_return_without_waiting_for_anti_entropy,];
+
 /// Shorter than the interval of anti-entropy, so that only an agent that notices the loss of its services is in time.
 const BEFORE_ANTI_ENTROPY: Duration = Duration::from_secs(40);
 
-#[test]
 fn lost_registrations_return_without_waiting_for_anti_entropy() {
     World::run(&[(3, 1)], "", |world| {
         let (leader, client) = (world.leader("dc1"), world.api(3));

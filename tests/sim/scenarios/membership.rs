@@ -1,12 +1,24 @@
 //! Agents that return with other addresses, names or data, and hosts that do not return.
 
-use crate::{support::security::ROOT, world::World};
+use crate::{
+    support::{self, security::ROOT},
+    world::World,
+};
+
+scenarios![
+    servers_with_new_addresses_find_their_client_agent_and_the_other_datacenter,
+    client_agent_without_a_server_runs_retry_join_again,
+    agents_return_with_another_name_or_node_id_and_leave_dns_when_they_die,
+    refused_agent_registers_nothing,
+    host_that_stays_off_after_a_restart_of_all_leaves_dns,
+    datacenter_whose_servers_lost_their_data_is_restored_and_joins_again,
+];
 
 /// Runs a command on a host until it succeeds.
 fn run(world: &mut World, at: usize, words: &[&str]) {
     world.wait(&words.join(" "), |world| {
-        let output = world.cli(at, words).output().unwrap();
-        output.status.success().then_some(()).ok_or(String::from_utf8_lossy(&output.stderr).into_owned())
+        let output = support::run(&mut world.cli(at, words));
+        output.is_success().then_some(()).ok_or(output.stderr)
     });
 }
 
@@ -28,7 +40,6 @@ fn wait_for_node(world: &mut World, at: usize) {
 }
 
 /// The running client agent has only the old addresses in `retry_join`.
-#[test]
 fn servers_with_new_addresses_find_their_client_agent_and_the_other_datacenter() {
     World::run(&[(3, 1), (1, 0)], "", |world| {
         let servers = world.servers("dc1");
@@ -39,7 +50,6 @@ fn servers_with_new_addresses_find_their_client_agent_and_the_other_datacenter()
 }
 
 /// The server has lost its list of members, and its new address was in `retry_join` from the start.
-#[test]
 fn client_agent_without_a_server_runs_retry_join_again() {
     World::run(&[(1, 1)], "", |world| {
         world.hosts[1].config = r#"retry_join = ["10.99.0.1", "10.99.0.3"]"#.into();
@@ -56,7 +66,6 @@ fn client_agent_without_a_server_runs_retry_join_again() {
     });
 }
 
-#[test]
 fn agents_return_with_another_name_or_node_id_and_leave_dns_when_they_die() {
     World::run(&[(3, 2)], "", |world| {
         let (server, renamed, wiped) = (world.leader("dc1"), 3, 4);
@@ -77,7 +86,6 @@ fn agents_return_with_another_name_or_node_id_and_leave_dns_when_they_die() {
 }
 
 /// The agent knows the servers from its last run, but now has the node ID of a living member.
-#[test]
 fn refused_agent_registers_nothing() {
     World::run(&[(1, 2)], "", |world| {
         let (owner, refused) = (1, 2);
@@ -99,7 +107,6 @@ fn refused_agent_registers_nothing() {
     });
 }
 
-#[test]
 fn host_that_stays_off_after_a_restart_of_all_leaves_dns() {
     World::run(&[(3, 2)], "", |world| {
         world.all().iter().for_each(|at| world.kill(*at));
@@ -111,7 +118,6 @@ fn host_that_stays_off_after_a_restart_of_all_leaves_dns() {
 }
 
 /// Follows "Replace all servers of a datacenter" in `docs/backup.md`, for the secondary and the primary datacenter.
-#[test]
 fn datacenter_whose_servers_lost_their_data_is_restored_and_joins_again() {
     World::run(&[(2, 0), (2, 1)], "", |world| {
         for (datacenter, other) in [("dc2", "dc1"), ("dc1", "dc2")] {

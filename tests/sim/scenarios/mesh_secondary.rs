@@ -4,6 +4,12 @@ use serde_json::{Value, json};
 
 use crate::support::{Agent, host::Host, run_cli, security::ROOT, wait_for};
 
+scenarios![
+    new_datacenter_joins_the_mesh_only_with_all_intentions,
+    datacenter_with_a_mesh_of_its_own_joins_only_with_all_intentions,
+    datacenter_without_the_primary_one_reports_it_and_signs_for_no_unknown_token,
+];
+
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
 /// With this, two separate meshes have the same trust domain.
 const CLUSTER_ID: &str =
@@ -57,12 +63,10 @@ fn wait_for_status(agent: &Agent, text: &str, is_shown: bool) {
     wait_for("the status", is_expected, || status() + &agent.log());
 }
 
-#[test]
 fn new_datacenter_joins_the_mesh_only_with_all_intentions() {
     check_joining(false);
 }
 
-#[test]
 fn datacenter_with_a_mesh_of_its_own_joins_only_with_all_intentions() {
     check_joining(true);
 }
@@ -103,7 +107,6 @@ fn check_joining(has_own_mesh: bool) {
     wait_for_status(&south, "rejects acl.tokens.replication", true);
 }
 
-#[test]
 fn datacenter_without_the_primary_one_reports_it_and_signs_for_no_unknown_token() {
     const PROBLEM: &str = "cannot copy from the primary datacenter";
     let (mut north, mut south) = (start_north(), Host::new("elm"));

@@ -1,6 +1,6 @@
 //! Tests of what agents know about the service mesh: with tokens and TLS, after faults, and in several datacenters.
 
-use std::{fs, os::unix::fs::PermissionsExt, thread};
+use std::{fs, os::unix::fs::PermissionsExt};
 
 use chrono::DateTime;
 use serde_json::{Value, json};
@@ -8,8 +8,17 @@ use serde_json::{Value, json};
 use crate::support::{
     Agent, Folder, exchange,
     host::{Host, ONE_OF_THREE, addresses, leader, three_servers},
-    index_in, run_cli, wait_for,
+    index_in, run_cli,
+    system::thread,
+    wait_for,
 };
+
+scenarios![
+    leaves_follow_the_authority_and_the_rights_of_their_token,
+    agents_keep_their_state_through_a_leader_crash_and_a_restart_without_servers,
+    secondary_datacenter_has_the_intentions_and_reaches_the_primary_one,
+    leaves_and_intentions_outlast_new_servers_until_the_restore,
+];
 
 const ALONE: &[&str] = &["-server", "-bootstrap-expect=1", METRICS];
 const METRICS: &str = r#"-hcl=telemetry { prometheus_retention_time = "60s" disable_hostname = true }"#;
@@ -89,7 +98,6 @@ fn life_hours(leaf: &Value) -> i64 {
     (time("ValidBefore") - time("ValidAfter")).num_hours()
 }
 
-#[test]
 fn leaves_follow_the_authority_and_the_rights_of_their_token() {
     let [mut server, mut client] = ["oak", "fir"].map(Host::new);
     server.start(&[], ALONE);
@@ -164,7 +172,6 @@ fn leaves_follow_the_authority_and_the_rights_of_their_token() {
     assert_eq!(client.metric(r#"lictor_problems{kind="certificate_not_renewed"}"#), 0.0);
 }
 
-#[test]
 fn agents_keep_their_state_through_a_leader_crash_and_a_restart_without_servers() {
     let mut servers = three_servers();
     let (join, mut client) = (addresses(&servers), Host::new("fir"));
@@ -243,7 +250,6 @@ fn agents_keep_their_state_through_a_leader_crash_and_a_restart_without_servers(
     );
 }
 
-#[test]
 fn secondary_datacenter_has_the_intentions_and_reaches_the_primary_one() {
     let [mut north, mut south, mut client] = ["oak", "elm", "fir"].map(Host::new);
     north.start(&[], &[ALONE, &["-datacenter=north"]].concat());
@@ -292,7 +298,6 @@ fn secondary_datacenter_has_the_intentions_and_reaches_the_primary_one() {
     wait_for_endpoints(json!([["10.0.0.2"], ["192.0.2.1"]]));
 }
 
-#[test]
 fn leaves_and_intentions_outlast_new_servers_until_the_restore() {
     let [mut server, mut client] = ["oak", "fir"].map(Host::new);
     server.start(&[], ALONE);

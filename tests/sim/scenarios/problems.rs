@@ -1,7 +1,7 @@
 //! Tests that work which keeps failing appears in `lictor status`, that agents heal what they can, and that the problem
 //! ends with its cause.
 
-use std::{fs, thread};
+use std::fs;
 
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
@@ -15,25 +15,16 @@ use crate::support::{
     wait_for,
 };
 
+scenarios![
+    services_with_deleted_or_narrowed_tokens_are_reported_and_heal,
+    deleted_token_for_dns_is_reported,
+    unusable_files_and_replica_are_reported,
+    secondary_datacenter_reports_what_it_cannot_copy,
+    server_that_cannot_vote_is_reported,
+];
+
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
 const SHORT_CACHE: &str = r#"-hcl=acl { token_ttl = "1s" }"#;
-
-/// Each problem needs 20 s to appear, so the scenarios wait together.
-#[test]
-fn work_that_keeps_failing_is_a_problem_until_it_works_again() {
-    let scenarios: [(&str, fn()); 5] = [
-        ("tokens of services", tokens_of_services),
-        ("token for DNS", token_for_dns),
-        ("files and replica", files_and_replica),
-        ("secondary datacenter", secondary_datacenter),
-        ("voters", voters),
-    ];
-    thread::scope(|scope| {
-        for (name, scenario) in scenarios {
-            thread::Builder::new().name(name.into()).spawn_scoped(scope, scenario).unwrap();
-        }
-    });
-}
 
 fn server(name: &'static str, arguments: &[&str]) -> Host {
     let mut host = Host::new(name);
@@ -123,7 +114,7 @@ fn wait_for_instances(agent: &Agent, service: &str, count: usize) {
     wait_for(&what, || (found().len() == count).then_some(()), || format!("{:?}\n{}", found(), agent.log()));
 }
 
-fn tokens_of_services() {
+fn services_with_deleted_or_narrowed_tokens_are_reported_and_heal() {
     const WRITE: &str = r#"service_prefix "" { policy = "write" }"#;
     let oak = server("oak", &[]);
     let [ash, elm] = ["ash", "elm"].map(|name| joined(name, &oak, &[SHORT_CACHE]));
@@ -179,7 +170,7 @@ fn tokens_of_services() {
     wait_for_green(&elm);
 }
 
-fn token_for_dns() {
+fn deleted_token_for_dns_is_reported() {
     let oak = server("oak", &[]);
     let ash = joined("ash", &oak, &[]);
     let elm = joined("elm", &oak, &[SHORT_CACHE, "-hcl=lictor { replica { bytes_max = 0 } }"]);
@@ -199,7 +190,7 @@ fn token_for_dns() {
     ash.wait_for_web();
 }
 
-fn files_and_replica() {
+fn unusable_files_and_replica_are_reported() {
     let (mut oak, zones) = (server("oak", &[]), Folder::new());
     let zone = zones.join("corp.example.zone");
     let valid = "$ORIGIN corp.example.\n@ 60 SOA ns admin 1 60 60 60 60\n@ 60 NS ns\nns 60 A 10.0.0.1\n";
@@ -266,7 +257,7 @@ fn files_and_replica() {
     wait_for_green(&ash);
 }
 
-fn secondary_datacenter() {
+fn secondary_datacenter_reports_what_it_cannot_copy() {
     const REST: &str = r#"operator = "write" service_prefix "" { policy = "read" intentions = "read" }"#;
     let north = server("oak", &["-datacenter=north"]);
     let replication = Token::new(&north, &format!("acl = \"write\" {REST}"));
@@ -314,7 +305,7 @@ fn secondary_datacenter() {
     wait_for_green(&south);
 }
 
-fn voters() {
+fn server_that_cannot_vote_is_reported() {
     let (oak, certificates) = (server("oak", &[]), Folder::new());
     vote_after_one_second(&oak);
     let ash = joined("ash", &oak, &["-server"]);

@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 
 use crate::support::{Agent, host::Host, run_cli, wait_for};
 
+scenarios![requests_reach_the_other_datacenter_through_any_agent,];
+
 struct Datacenters {
     oak: Host,
     /// The client agent.
@@ -42,7 +44,6 @@ fn listed(agent: &Agent) -> Value {
     serde_json::from_str(&text).unwrap_or_else(|_| text.into())
 }
 
-#[test]
 fn requests_reach_the_other_datacenter_through_any_agent() {
     let Datacenters { oak, elm, yew } = Datacenters::start();
     for (agent, key) in [(&oak, "from-oak"), (&elm, "from-elm")] {

@@ -7,6 +7,14 @@ use serde_json::json;
 
 use crate::{support::security::ROOT, world::World};
 
+scenarios![
+    client_agent_leaves_a_server_that_is_cut_off_or_frozen,
+    leader_answers_for_a_server_with_a_full_disk,
+    replicas_are_replaced_after_a_copy_of_the_data_directory_was_restored,
+    host_that_dies_without_a_leader_is_left_out_unless_no_instance_remains,
+    former_replica_answers_until_a_restore_after_the_servers_have_lost_their_data,
+];
+
 const DB: &str = "db.service.dc1.consul";
 
 /// Registers instances of the service `db` on nodes without an agent.
@@ -50,7 +58,6 @@ fn explanation(world: &World, at: usize, name: &str) -> String {
     world.api(at).get(&format!("/v1/agent/explain?name={name}")).unwrap().to_string()
 }
 
-#[test]
 fn client_agent_leaves_a_server_that_is_cut_off_or_frozen() {
     World::run(&[(3, 1)], "", |world| {
         let client = world.clients("dc1")[0];
@@ -70,7 +77,6 @@ fn client_agent_leaves_a_server_that_is_cut_off_or_frozen() {
     });
 }
 
-#[test]
 fn leader_answers_for_a_server_with_a_full_disk() {
     World::run(&[(3, 1)], "", |world| {
         let (client, leader) = (world.clients("dc1")[0], world.leader("dc1"));
@@ -87,7 +93,6 @@ fn leader_answers_for_a_server_with_a_full_disk() {
 }
 
 /// The server has written more after the copy was restored than before, so its index is higher than the replicas'.
-#[test]
 fn replicas_are_replaced_after_a_copy_of_the_data_directory_was_restored() {
     World::run(&[(1, 1), (1, 0)], "", |world| {
         let (server, followers) = (0, [1, 2]);
@@ -113,7 +118,6 @@ fn replicas_are_replaced_after_a_copy_of_the_data_directory_was_restored() {
     });
 }
 
-#[test]
 fn host_that_dies_without_a_leader_is_left_out_unless_no_instance_remains() {
     World::run(&[(3, 2)], "", |world| {
         let (server, client, dying) = (0, 3, 4);
@@ -137,7 +141,6 @@ fn host_that_dies_without_a_leader_is_left_out_unless_no_instance_remains() {
     });
 }
 
-#[test]
 fn former_replica_answers_until_a_restore_after_the_servers_have_lost_their_data() {
     World::run(&[(1, 2)], "", |world| {
         let (server, client, dying) = (0, 1, 2);

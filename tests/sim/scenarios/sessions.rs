@@ -4,6 +4,12 @@ use serde_json::Value;
 
 use crate::support::{Agent, Folder, wait_for};
 
+scenarios![
+    session_that_is_not_renewed_releases_its_lock,
+    locks_survive_a_restart,
+    session_ends_when_its_node_is_deregistered,
+];
+
 const SHORT: &[(&str, &str)] = &[("session.hcl", "session_ttl_min = \"10ms\"")];
 
 fn create(agent: &Agent, body: &str) -> String {
@@ -24,7 +30,6 @@ fn wait_until(what: &str, agent: &Agent, holds: impl Fn() -> bool) {
     wait_for(what, || holds().then_some(()), || agent.log());
 }
 
-#[test]
 fn session_that_is_not_renewed_releases_its_lock() {
     let agent = Agent::start_with(&["-dev"], SHORT);
     let long = create(&agent, r#"{"TTL":"1h"}"#);
@@ -46,7 +51,6 @@ fn session_that_is_not_renewed_releases_its_lock() {
     assert_eq!(holder(&agent), Some(long));
 }
 
-#[test]
 fn locks_survive_a_restart() {
     let data = Folder::new();
     let flag = data.data_flag();
@@ -73,7 +77,6 @@ fn locks_survive_a_restart() {
     drop(agent);
 }
 
-#[test]
 fn session_ends_when_its_node_is_deregistered() {
     let agent = Agent::start(&["-dev"]);
     let register = r#"{"Node":"oak","Address":"10.0.0.1"}"#;

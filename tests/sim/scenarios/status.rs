@@ -5,21 +5,27 @@ use std::fs;
 use serde_json::{Value, json};
 
 use crate::{
-    support::{authority::Authority, security::ROOT},
+    support::{authority::Authority, run, security::ROOT},
     world::World,
 };
+
+scenarios![
+    faults_of_a_follower_are_shown_at_a_client_agent,
+    killed_leader_is_removed_while_the_others_stay_healthy_and_write,
+    servers_show_a_mass_failure_and_client_agents_their_lagging_replica,
+];
 
 /// Waits until `lictor status` on a host has this exit code and exactly these problems, such as `disk_full dc1-s1`. It
 /// uses the token of the agent.
 fn wait_for_status(world: &mut World, at: usize, code: i32, expected: &[String]) {
     world.wait(&format!("the problems {expected:?}"), |world| {
         let mut command = world.cli(at, &["status", "-format=json"]);
-        let output = command.env("CONSUL_HTTP_TOKEN", &world.hosts[at].token).output().unwrap();
-        let status: Value = serde_json::from_slice(&output.stdout).map_err(|_| format!("{output:?}"))?;
+        let output = run(command.env("CONSUL_HTTP_TOKEN", &world.hosts[at].token));
+        let status: Value = serde_json::from_str(&output.stdout).map_err(|_| format!("{output:?}"))?;
         let name = |problem: &Value| format!("{} {}", problem["Kind"], problem["Node"]).replace('"', "");
         let found: Vec<String> = status["Problems"].as_array().unwrap().iter().map(name).collect();
-        let is_expected = found == expected && output.status.code() == Some(code);
-        is_expected.then_some(()).ok_or(format!("{}: {}", output.status, status["Problems"]))
+        let is_expected = found == expected && output.code == Some(code);
+        is_expected.then_some(()).ok_or(format!("{:?}: {}", output.code, status["Problems"]))
     });
 }
 
@@ -64,7 +70,6 @@ fn health(world: &World) -> Result<Value, String> {
 /// The threshold is long, so that a busy machine makes no server unhealthy.
 const AUTOPILOT: &str = r#"autopilot { min_quorum = 3, last_contact_threshold = "5s" }"#;
 
-#[test]
 fn faults_of_a_follower_are_shown_at_a_client_agent() {
     World::run(&[(3, 1)], AUTOPILOT, |world| {
         let (client, leader) = (3, world.leader("dc1"));
@@ -108,7 +113,6 @@ fn faults_of_a_follower_are_shown_at_a_client_agent() {
     });
 }
 
-#[test]
 fn killed_leader_is_removed_while_the_others_stay_healthy_and_write() {
     World::run(
         &[(3, 1)],
@@ -128,7 +132,6 @@ fn killed_leader_is_removed_while_the_others_stay_healthy_and_write() {
     );
 }
 
-#[test]
 fn servers_show_a_mass_failure_and_client_agents_their_lagging_replica() {
     World::run(&[(1, 3)], "lictor { mass_failure_guard { members_min = 2 } }", |world| {
         wait_for_status(world, 1, 0, &[]);
@@ -136,10 +139,9 @@ fn servers_show_a_mass_failure_and_client_agents_their_lagging_replica() {
         wait_for_status(world, 0, 1, &["mass_failure ".into()]);
         wait_for_metric(world, 0, r#"lictor_problems{kind="mass_failure"} 1"#);
         world.wait("a replica that lags", |world| {
-            let output =
-                world.cli(1, &["status"]).env("CONSUL_HTTP_TOKEN", &world.hosts[1].token).output().unwrap();
-            let is_shown = String::from_utf8_lossy(&output.stdout).contains("replica_lags");
-            (is_shown && !output.status.success()).then_some(()).ok_or(format!("{output:?}"))
+            let output = run(world.cli(1, &["status"]).env("CONSUL_HTTP_TOKEN", &world.hosts[1].token));
+            let is_shown = output.stdout.contains("replica_lags");
+            (is_shown && !output.is_success()).then_some(()).ok_or(format!("{output:?}"))
         });
     });
 }

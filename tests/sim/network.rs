@@ -1,0 +1,101 @@
+//! The hosts of a [`World`](crate::world::World) in the simulator: their links, disks and clocks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+    process::Command,
+    sync::atomic::Ordering::Relaxed,
+};
+
+use crate::{
+    simulator::links::{Quality, links},
+    support::{MACHINE, Machine, machine},
+};
+
+#[derive(Default)]
+pub struct Network {
+    /// Packets from the first host to the second one are dropped.
+    cuts: BTreeSet<(usize, usize)>,
+    poor: BTreeMap<usize, Quality>,
+    addresses: BTreeMap<usize, IpAddr>,
+    names: Vec<String>,
+}
+
+impl Network {
+    pub fn isolate(test: impl FnOnce(Network)) {
+        test(Network::default());
+    }
+
+    /// Returns the address at which the scenario reaches a new host.
+    pub fn add(&self, host: usize) -> Ipv4Addr {
+        Ipv4Addr::new(10, 98, 0, host as u8 + 1)
+    }
+
+    /// Gives the newest host a disk at `folder/disk`.
+    pub fn add_disk(&mut self, folder: &Path) {
+        std::fs::create_dir_all(folder.join("disk")).unwrap();
+        self.names.push(folder.file_name().unwrap().display().to_string());
+    }
+
+    /// Sets the address at which other hosts reach a host.
+    pub fn set_address(&mut self, host: usize, address: Ipv4Addr) {
+        let former = self.addresses.insert(host, address.into());
+        links().absent.extend(former);
+        self.apply();
+    }
+
+    /// Returns a command that runs a program on a host.
+    pub fn command(&self, host: usize, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.env(MACHINE, &self.names[host]);
+        command
+    }
+
+    pub fn machine(&self, host: usize) -> Machine {
+        machine(&self.names[host])
+    }
+
+    /// Leaves only this much space on the disk of a host. `None` frees it.
+    pub fn limit_disk(&self, host: usize, free_kib: Option<u64>) {
+        self.machine(host).disk.set_free_bytes(free_kib.map(|kib| kib << 10));
+    }
+
+    /// The disks are only folders.
+    pub fn remove_disks(&mut self) {}
+
+    /// Sets the wall clock of a host ahead of the right time, or behind it if `secs` is negative.
+    pub fn set_clock(&self, host: usize, secs: i64) {
+        self.machine(host).clock.store(secs, Relaxed);
+    }
+
+    /// Drops all packets from each host in `from` to each host in `to`.
+    pub fn cut(&mut self, from: &[usize], to: &[usize]) {
+        let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
+        self.cuts.extend(pairs.filter(|(from, to)| from != to));
+        self.apply();
+    }
+
+    /// Loses and delays the packets from and to these hosts.
+    pub fn degrade(&mut self, hosts: &[usize], quality: Quality) {
+        self.poor.extend(hosts.iter().map(|host| (*host, quality)));
+        self.apply();
+    }
+
+    /// Ends all cuts, losses and delays.
+    pub fn heal(&mut self) {
+        (self.cuts, self.poor) = Default::default();
+        self.apply();
+    }
+
+    /// Whether packets pass in both directions.
+    pub fn is_linked(&self, a: usize, b: usize) -> bool {
+        !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a))
+    }
+
+    fn apply(&self) {
+        let mut links = links();
+        links.cuts = self.cuts.iter().map(|(from, to)| (self.addresses[from], self.addresses[to])).collect();
+        links.poor = self.poor.iter().map(|(host, quality)| (self.addresses[host], *quality)).collect();
+    }
+}

@@ -1,0 +1,37 @@
+//! Scenarios with a fixed course. Their seed decides only the order of events that happen at about the same time.
+
+mod client;
+mod datacenters;
+mod failover;
+mod full_disk;
+mod long_runs;
+mod members;
+mod membership;
+mod mesh_secondary;
+mod mesh_state;
+mod problems;
+mod remote_requests;
+mod replicas;
+mod servers;
+mod sessions;
+mod simulator;
+mod status;
+
+pub const ALL: &[&[crate::runner::Scenario]] = &[
+    client::SCENARIOS,
+    datacenters::SCENARIOS,
+    failover::SCENARIOS,
+    full_disk::SCENARIOS,
+    long_runs::SCENARIOS,
+    members::SCENARIOS,
+    membership::SCENARIOS,
+    mesh_secondary::SCENARIOS,
+    mesh_state::SCENARIOS,
+    problems::SCENARIOS,
+    remote_requests::SCENARIOS,
+    replicas::SCENARIOS,
+    servers::SCENARIOS,
+    sessions::SCENARIOS,
+    simulator::SCENARIOS,
+    status::SCENARIOS,
+];

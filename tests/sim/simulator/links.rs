@@ -1,0 +1,57 @@
+//! The links between addresses: which are cut, and how many packets the others lose and delay.
+
+use std::{
+    collections::BTreeSet,
+    net::IpAddr,
+    sync::{
+        Mutex, MutexGuard,
+        atomic::{AtomicU16, Ordering::Relaxed},
+    },
+};
+
+use super::program::OPERATOR;
+
+pub struct Links {
+    /// Packets from the first address to the second one are dropped.
+    pub cuts: BTreeSet<(IpAddr, IpAddr)>,
+    /// Addresses that no host has any more.
+    pub absent: BTreeSet<IpAddr>,
+    /// The addresses whose packets have this quality. Other links are perfect.
+    pub poor: Vec<(IpAddr, Quality)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Quality {
+    pub loss_percent: u8,
+    /// Each packet takes a random time up to this, so UDP packets change their order.
+    pub delay_millis_max: u64,
+}
+
+pub fn links() -> MutexGuard<'static, Links> {
+    static LINKS: Mutex<Links> =
+        Mutex::new(Links { cuts: BTreeSet::new(), absent: BTreeSet::new(), poor: Vec::new() });
+    LINKS.lock().unwrap()
+}
+
+/// Returns a port for a socket that asks for none.
+pub(super) fn free_port() -> u16 {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    32_768 + NEXT.fetch_add(1, Relaxed) % 32_768
+}
+
+impl Links {
+    pub(super) fn is_cut(&self, from: IpAddr, to: IpAddr) -> bool {
+        self.cuts.contains(&(from, to)) || self.absent.contains(&from) || self.absent.contains(&to)
+    }
+
+    /// Returns the milliseconds that the next packet takes, or `None` if it is lost.
+    pub(super) fn send(&self, from: IpAddr, to: IpAddr) -> Option<u64> {
+        let is_local = from == to || from == OPERATOR || to == OPERATOR;
+        match self.poor.iter().find(|(address, _)| !is_local && [from, to].contains(address)) {
+            _ if self.is_cut(from, to) => None,
+            Some((_, quality)) if fastrand::u8(..100) < quality.loss_percent => None,
+            Some((_, quality)) => Some(fastrand::u64(..=quality.delay_millis_max)),
+            None => Some(0),
+        }
+    }
+}
