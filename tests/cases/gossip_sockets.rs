@@ -318,57 +318,6 @@ async fn keys_can_be_replaced_in_a_running_pool() {
     }
 }
 
-/// Members are restarted one after the other with new settings. At each step, all members stay connected.
-#[tokio::test]
-async fn encryption_can_be_turned_on_without_an_outage() {
-    let steps = [(true, false, false), (true, false, true), (true, true, true)];
-    let addresses: Vec<IpAddr> = (0..4).map(|_| address()).collect();
-    let start = |at: usize, port: u16, (keyed, incoming, outgoing): (bool, bool, bool)| {
-        let bind = SocketAddr::new(addresses[at], port);
-        let encryption = Encryption {
-            key: keyed.then(|| key(1)),
-            keyring: None,
-            verify_incoming: incoming,
-            verify_outgoing: outgoing,
-        };
-        let mut settings = settings(&format!("member-{at}"), bind.ip());
-        settings.node.advertise = bind;
-        Member::start(PoolSettings { bind, encryption, ..settings })
-    };
-    let mut members: Vec<Member> = (0..4).map(|at| start(at, 0, (false, true, true))).collect();
-    for member in &members[1..] {
-        member.join(members[0].address()).await.unwrap();
-    }
-    for step in steps {
-        for at in 0..4 {
-            let port = members[at].address().port();
-            let before = members.remove(at);
-            before.pool.leave().await;
-            assert_eq!(ended(before.task).await, EndReason::Left);
-            members.insert(at, start(at, port, step));
-            let seed = members[(at + 1) % 4].address();
-            members[at].join(seed).await.unwrap();
-            for member in &members {
-                member.sees(4, Status::Alive).await;
-            }
-        }
-    }
-    for member in &members {
-        assert!(member.pool.is_encrypted());
-        assert_eq!(
-            (member.count(Status::Failed), member.pool.traffic().refused()),
-            (0, 0),
-            "{}",
-            member.name
-        );
-    }
-    let late = Member::start(settings("late", address()));
-    assert!(late.join(members[0].address()).await.is_err(), "an agent without encryption cannot join");
-    for member in members.into_iter().chain([late]) {
-        member.stop().await;
-    }
-}
-
 /// Invalid packets and streams are counted, and change nothing.
 #[tokio::test]
 async fn invalid_messages_change_nothing() {

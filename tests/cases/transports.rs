@@ -389,6 +389,10 @@ async fn error_for_a_used_port_names_the_settings() {
 /// Afterwards, a socket without SO_REUSEPORT can be bound. This shows that all threads have closed their sockets.
 #[tokio::test]
 async fn stopped_server_closes_all_sockets_and_connections() {
+    // A program that another test starts has copies of all sockets for a moment.
+    if !crate::support::is_own_process(&[]) {
+        return;
+    }
     let running = Running::start(SEPARATE, transports());
     let addr = running.addr;
     let mut idle = TcpStream::connect(addr).await.unwrap();

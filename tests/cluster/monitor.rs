@@ -204,17 +204,3 @@ fn followers_are_limited_and_end_with_the_agent() {
     metrics.0.read_to_string(&mut rest).unwrap();
     assert_eq!(agent.exit_code(), Some(1));
 }
-
-#[test]
-fn metrics_are_streamed_after_each_interval() {
-    let agent = start();
-    let mut metrics = Follower::start(&agent, "/v1/agent/metrics/stream");
-    let mut stamps = Vec::new();
-    for _ in 0..2 {
-        let line = metrics.read_until("Timestamp");
-        let interval: serde_json::Value = serde_json::from_str(&line).unwrap();
-        assert!(interval["Gauges"].as_array().is_some_and(|gauges| !gauges.is_empty()), "{line}");
-        stamps.push(interval["Timestamp"].as_str().unwrap().to_string());
-    }
-    assert!(stamps[0] < stamps[1], "{stamps:?}");
-}

@@ -8,21 +8,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::Value;
-
 use crate::network::Network;
 use crate::support::{
-    Agent, LICTOR,
+    LICTOR,
     host::{
         Host, NAMES, addresses, check_failover, create_datacenter, lead_where_requests_arrive, leader,
         time_until,
     },
-    require, run,
-    security::GOSSIP_KEY,
-    wait_for,
+    require, run, wait_for,
 };
 
-const HOSTS: usize = 5;
+const HOSTS: usize = 4;
 
 /// Clients in a small network of the host may use recursion. Nothing answers as the recursor, so that their queries are
 /// SERVFAIL and not REFUSED. One of the addresses is added while the agent runs.
@@ -111,117 +107,37 @@ impl Hosts {
         let counts = table.split("counter packets ").skip(1);
         counts.map(|rest| rest.split(' ').next().unwrap().parse::<u64>().unwrap()).sum()
     }
-
-    fn start(&self, at: usize) -> Agent {
-        let mut command = self.0.command(at, Path::new(LICTOR));
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        // Dev mode, with longer gossip timeouts, so that a busy machine causes no failures.
-        let times = r#"-hcl=gossip_lan { probe_interval = "1s", probe_timeout = "500ms", gossip_interval = "200ms", suspicion_mult = 4 }"#;
-        let (name, seed) = (format!("-node=host-{at}"), format!("-retry-join={}", address(1)));
-        let id = format!("-node-id=00000000-0000-0000-0000-00000000000{at}");
-        let mut words = vec!["-dev", times, &name, &id, "-hcl=retry_interval = \"1s\""];
-        // Autopilot would turn a failed server into one that has left. The WAN pool would keep its short timeouts.
-        words.extend(["-hcl=autopilot { cleanup_dead_servers = false }", "-serf-wan-port=-1"]);
-        if at != 1 {
-            words.push(&seed);
-        }
-        let key = format!("-encrypt={GOSSIP_KEY}");
-        words.push(&key);
-        Agent::launch(command, address(at), &words, &[]).running()
-    }
-
-    /// Returns the members that an agent lists, by host number: `1 alive, 2 failed`.
-    fn members(&self, at: usize) -> String {
-        let asked = format!("-http-addr={}:8500", address(at));
-        let words = ["members", &asked, "-format=json"];
-        let output = run(self.0.command(at, Path::new(LICTOR)).args(words));
-        let Ok(Value::Array(members)) = serde_json::from_str(&output.stdout) else { return output.text() };
-        let mut words: Vec<String> = members.iter().map(word).collect();
-        words.sort();
-        words.join(", ")
-    }
-
-    fn wait_for_members(&self, at: usize, expected: &str, agents: &[Agent]) {
-        let state = || {
-            let logs: Vec<String> = agents.iter().map(|agent| agent.log()).collect();
-            format!("{}\n{}", self.members(at), logs.join("\n"))
-        };
-        let met = || (self.members(at) == expected).then_some(());
-        wait_for(&format!("host {at} to list {expected}"), met, state);
-    }
-}
-
-fn word(member: &Value) -> String {
-    let status = match member["Status"].as_u64() {
-        Some(1) => "alive",
-        Some(2) => "leaving",
-        Some(3) => "left",
-        _ => "failed",
-    };
-    format!("{} {status}", member["Name"].as_str().unwrap_or("?").trim_start_matches("host-"))
 }
 
 fn address(at: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 98, 0, at as u8 + 1)
 }
 
-const ALL: &str = "1 alive, 2 alive, 3 alive, 4 alive, 5 alive";
-
 #[test]
-fn only_disconnected_hosts_fail_and_not_those_with_packet_loss() {
-    Hosts::run(check_packet_loss);
+fn datacenter_works_although_packets_are_lost() {
+    Hosts::run(|network| {
+        (1..=HOSTS).for_each(|at| network.lose(at, "ip saddr != 10.98.0.254 numgen random mod 100 < 5"));
+        let (hosts, fir) = start_datacenter();
+        let has_lost_many = || {
+            hosts[0].wait_for_write("a");
+            (1..=HOSTS).all(|at| network.lost(at) >= 5).then_some(())
+        };
+        wait_for("lost packets at all hosts", has_lost_many, || hosts[0].log());
+        fir.wait_for_write("b");
+        hosts.iter().for_each(|host| host.wait_for_keys(&["a".into(), "b".into()]));
+    });
 }
 
-fn check_packet_loss(network: &Hosts) {
-    let mut agents: Vec<Agent> = (1..=HOSTS).map(|at| network.start(at)).collect();
-    for at in 1..=HOSTS {
-        network.wait_for_members(at, ALL, &agents);
-    }
-
-    // Host 3 receives nothing from host 2. The other hosts confirm that both are alive.
-    network.lose_from(3, 2);
-    let wait_for_loss = |at: usize, count: u64| {
-        let met = || (network.lost(at) >= count).then_some(());
-        wait_for(&format!("host {at} to lose {count} packets"), met, || network.lost(at).to_string());
-    };
-    wait_for_loss(3, 10);
-    for at in 1..=HOSTS {
-        assert_eq!(network.members(at), ALL, "host {at}, while host 3 receives nothing from host 2");
-    }
-    network.heal();
-
-    // All hosts lose a fifth of their packets.
-    for at in 1..=HOSTS {
-        network.lose(at, "meta l4proto udp numgen random mod 100 < 20");
-    }
-    (1..=HOSTS).for_each(|at| wait_for_loss(at, 15));
-    for at in 1..=HOSTS {
-        assert_eq!(network.members(at), ALL, "host {at}, with 20 % packet loss");
-    }
-    network.heal();
-    for agent in &agents {
-        assert!(!agent.log().contains("member failed"), "{}", agent.log());
-    }
-
-    // The last host is disconnected from all others, and then connected again.
-    network.disconnect(HOSTS);
-    for at in 1..HOSTS {
-        network.wait_for_members(at, "1 alive, 2 alive, 3 alive, 4 alive, 5 failed", &agents);
-    }
-    network.heal();
-    for at in 1..=HOSTS {
-        network.wait_for_members(at, ALL, &agents);
-    }
-
-    // An agent is killed and started again.
-    agents.pop().unwrap().signal("KILL");
-    for at in 1..HOSTS {
-        network.wait_for_members(at, "1 alive, 2 alive, 3 alive, 4 alive, 5 failed", &agents);
-    }
-    agents.push(network.start(HOSTS));
-    for at in 1..=HOSTS {
-        network.wait_for_members(at, ALL, &agents);
-    }
+/// Starts three servers, and a client agent with the service `web`.
+fn start_datacenter() -> ([Host; 3], Host) {
+    let host = |name, at| Host::in_namespace(name, address(at), format!("host{at}"));
+    let mut hosts = [host(NAMES[0], 1), host(NAMES[1], 2), host(NAMES[2], 3)];
+    create_datacenter(&mut hosts);
+    let mut fir = host("fir", 4);
+    fir.start(&addresses(&hosts), &[]);
+    fir.register_web();
+    fir.wait_for_web();
+    (hosts, fir)
 }
 
 #[test]
@@ -231,13 +147,7 @@ fn disconnected_leader_is_replaced_and_reports_the_age_of_its_catalog() {
 
 #[expect(clippy::disallowed_methods, reason = "the age of the catalog is compared with the times of writes")]
 fn check_disconnected_leader(network: &Hosts) {
-    let host = |name, at| Host::in_namespace(name, address(at), format!("host{at}"));
-    let mut hosts = [host(NAMES[0], 1), host(NAMES[1], 2), host(NAMES[2], 3)];
-    create_datacenter(&mut hosts);
-    let mut fir = host("fir", 4);
-    fir.start(&addresses(&hosts), &[]);
-    fir.register_web();
-    fir.wait_for_web();
+    let (hosts, fir) = start_datacenter();
     lead_where_requests_arrive(&fir, &hosts);
     let lost = leader(&hosts, &hosts[0]);
     let (at, lost, other) = (lost + 1, &hosts[lost], &hosts[(lost + 1) % 3]);

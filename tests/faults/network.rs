@@ -111,17 +111,6 @@ impl Network {
         self.apply();
     }
 
-    /// Ends all cuts.
-    pub fn heal(&mut self) {
-        self.cuts.clear();
-        self.apply();
-    }
-
-    /// Whether packets pass in both directions.
-    pub fn is_linked(&self, a: usize, b: usize) -> bool {
-        !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a))
-    }
-
     fn apply(&self) {
         let rule = |(from, to): &(usize, usize)| {
             format!("add rule bridge faults forward iifname port{from} oifname port{to} ether type ip drop\n")

@@ -278,14 +278,14 @@ impl World {
         self.start(at);
     }
 
-    /// Kills the agents of these hosts, and drops all packets from and to them until [`Network::heal`].
+    /// Kills the agents of these hosts, and drops all packets from and to them until the network heals.
     pub fn switch_off(&mut self, hosts: &[usize]) {
         self.network.cut(hosts, &self.all());
         self.network.cut(&self.all(), hosts);
         hosts.iter().for_each(|at| self.kill(*at));
     }
 
-    /// Drops all packets between these hosts and the others until [`Network::heal`].
+    /// Drops all packets between these hosts and the others until the network heals.
     pub fn cut_off(&mut self, hosts: &[usize]) {
         self.network.cut(hosts, &self.others(hosts));
         self.network.cut(&self.others(hosts), hosts);

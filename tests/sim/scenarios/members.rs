@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
-use crate::support::{self, Agent, Folder, fresh_address, run_cli, spawn, wait_for};
+use crate::support::{Agent, Folder, fresh_address, run_cli, spawn, wait_for};
 
 scenarios![
     killed_member_fails_and_can_rejoin,

@@ -2,13 +2,17 @@
 
 mod client;
 mod datacenters;
+mod example;
 mod failover;
 mod full_disk;
+mod gossip;
 mod long_runs;
 mod members;
 mod membership;
 mod mesh_secondary;
 mod mesh_state;
+mod metrics;
+mod outages;
 mod problems;
 mod remote_requests;
 mod replicas;
@@ -20,13 +24,17 @@ mod status;
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     client::SCENARIOS,
     datacenters::SCENARIOS,
+    example::SCENARIOS,
     failover::SCENARIOS,
     full_disk::SCENARIOS,
+    gossip::SCENARIOS,
     long_runs::SCENARIOS,
     members::SCENARIOS,
     membership::SCENARIOS,
     mesh_secondary::SCENARIOS,
     mesh_state::SCENARIOS,
+    metrics::SCENARIOS,
+    outages::SCENARIOS,
     problems::SCENARIOS,
     remote_requests::SCENARIOS,
     replicas::SCENARIOS,

@@ -12,7 +12,7 @@ use hickory_proto::{op::ResponseCode, rr::RecordType};
 use serde_json::{Value, json};
 
 use crate::support::{
-    self, Agent, LICTOR, copy_folder, fresh_address,
+    Agent, LICTOR, copy_folder, fresh_address,
     host::{Host, NAMES, ONE_OF_THREE, addresses, leader, three_servers, time_until, vote_after_one_second},
     load::check_rolling_restart,
     run_cli, run_with_input,

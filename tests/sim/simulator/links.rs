@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     sync::{
         Mutex, MutexGuard,
         atomic::{AtomicU16, Ordering::Relaxed},
@@ -40,6 +40,18 @@ pub(super) fn free_port() -> u16 {
 }
 
 impl Links {
+    /// Drops all packets from each address in `from` to each other one in `to`.
+    pub fn cut(&mut self, from: &[Ipv4Addr], to: &[Ipv4Addr]) {
+        let pairs = from.iter().flat_map(|from| to.iter().map(move |to| ((*from).into(), (*to).into())));
+        self.cuts.extend(pairs.filter(|(from, to)| from != to));
+    }
+
+    /// Drops all packets between an address and the others.
+    pub fn cut_off(&mut self, address: Ipv4Addr, others: &[Ipv4Addr]) {
+        self.cut(&[address], others);
+        self.cut(others, &[address]);
+    }
+
     pub(super) fn is_cut(&self, from: IpAddr, to: IpAddr) -> bool {
         self.cuts.contains(&(from, to)) || self.absent.contains(&from) || self.absent.contains(&to)
     }
