@@ -53,6 +53,7 @@ impl From<WriteError> for Failure {
             WriteError::Raft(ProposeError::NoLeader | ProposeError::Stopped) => return Failure::NoLeader,
             WriteError::Denied(denied) => return denied.clone().into(),
             WriteError::Token(error) => return error.clone().into(),
+            WriteError::Rpc(CallError::Forbidden(text)) => return Failure::Forbidden(text.clone()),
             WriteError::Raft(ProposeError::Unknown | ProposeError::Late) => ErrorKind::MayHaveHappened,
             WriteError::Raft(ProposeError::Overloaded) => ErrorKind::RateLimited,
             WriteError::Raft(ProposeError::Unsupported) => ErrorKind::TooOld,

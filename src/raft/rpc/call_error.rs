@@ -47,6 +47,7 @@ impl CallError {
         match self {
             CallError::Broken(_) | CallError::TimedOut => ErrorKind::MayHaveHappened,
             CallError::NoLeader => ErrorKind::NoLeader,
+            CallError::Forbidden(_) => ErrorKind::Denied,
             CallError::WithKind(kind, _) => *kind,
             _ => ErrorKind::Other,
         }

@@ -138,6 +138,7 @@ mod tests {
         for (kind, name) in NAMES {
             assert_eq!(ErrorKind::received(Some(name), ""), kind);
             let received = CallError::from(Status::from(Failure::WithKind(kind, "reworded".into())));
+            assert_eq!(received.kind().is_forbidden(), kind.is_forbidden(), "a server may pass {kind:?} on");
             match kind {
                 _ if kind.is_forbidden() => assert_eq!(received, CallError::Forbidden("reworded".into())),
                 _ => assert_eq!(
