@@ -361,5 +361,8 @@ pub fn provider() -> Arc<CryptoProvider> {
     // rustls deprecates this provider because it has no post-quantum key exchange. The alternative, aws-lc, is a large
     // C library that would have to be built, too.
     #[allow(deprecated)]
-    Arc::new(ring::default_provider())
+    let mut provider = ring::default_provider();
+    // rustls prefers P-384, with which the key exchange costs more than the rest of a handshake.
+    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
+    Arc::new(provider)
 }
