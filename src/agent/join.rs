@@ -239,13 +239,15 @@ impl JoinSettings {
     }
 
     /// Joins the addresses at which no living member is, whenever `is_needed` returns true, until the pool ends. The
-    /// number of attempts has no limit, because an agent that has run must not stop for a fault of others.
+    /// number of attempts has no limit, because an agent that has run must not stop for a fault of others. Calls
+    /// `attempted` with the errors of each attempt.
     pub(super) async fn join_again(
         &self,
         pool: &Pool,
         cluster: &str,
         own: SocketAddr,
         is_needed: impl Fn() -> bool,
+        attempted: impl Fn(&str),
     ) {
         let interval = self.interval.max(INTERVAL_MIN);
         let (mut pause, mut logged) = (CHECK_INTERVAL, String::new());
@@ -269,6 +271,7 @@ impl JoinSettings {
             let joined = outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).count();
             errors.extend(outcomes.into_iter().filter_map(failure));
             let error = errors.join("; ");
+            attempted(&error);
             if joined == 0 && !error.is_empty() && error != logged {
                 tracing::warn!(cluster, error, "failed to join the configured addresses again, will retry");
             }

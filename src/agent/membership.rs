@@ -228,7 +228,9 @@ impl Membership {
             true => cluster.leader().is_none(),
             false => cluster.other_live_servers().is_empty(),
         };
-        self.leave_started.run_until_cancelled(joining.join_again(&self.pool, "LAN", own, is_lost)).await;
+        self.leave_started
+            .run_until_cancelled(joining.join_again(&self.pool, "LAN", own, is_lost, |_| {}))
+            .await;
     }
 
     /// Returns the gossip address of this agent.

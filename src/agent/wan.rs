@@ -19,7 +19,10 @@ use super::{
 use lictor_catalog::{Coordinate, Text, fold};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer};
 use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags};
-use lictor_io::backoff::Backoff;
+use lictor_io::{
+    backoff::Backoff,
+    supervisor::{self, Job, Work},
+};
 use lictor_raft::rpc;
 
 /// This server as a member of the pool.
@@ -42,6 +45,11 @@ const MEMBERS_MAX: usize = 4096;
 const DISTANCE_INTERVAL: Duration = Duration::from_secs(30);
 /// Pauses between attempts to add the other servers of this datacenter.
 const ADD_RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
+const FIRST_JOIN: Work = Work {
+    kind: supervisor::Kind::Other,
+    failure: "this server has reached no other datacenter, so queries for their names fail",
+    advice: "check the addresses in retry_join_wan, and port 8302",
+};
 
 /// Starts gossip with this server as the only member. Returns `None` on a client agent, and if this gossip is disabled.
 /// `datacenter_id` is the ID of this server's datacenter, if it is known already.
@@ -110,7 +118,13 @@ pub async fn run(
         // Other servers reject this one until its tags contain the ID of its datacenter.
         wan.announce_datacenter(server.wait_for_datacenter_id().await).await;
         tokio::join!(
-            wan.join(&settings, &join_failed, &stop),
+            wan.join(
+                &settings,
+                server.datacenters(),
+                cluster.supervisor().job(&FIRST_JOIN),
+                &join_failed,
+                &stop
+            ),
             wan.add_own_servers(cluster.members(), server.datacenters(), &settings),
             wan.follow_datacenters(server.datacenters(), &agent_tls),
             membership::log_changes(&wan.pool, &wan.name, &wan.counters, None, || {}),
@@ -138,17 +152,39 @@ impl Wan {
         }
     }
 
-    async fn join(&self, settings: &PoolSettings, join_failed: &CancellationToken, stop: &CancellationToken) {
+    /// Joins the configured addresses. Until another datacenter is reached, those that fail are reported to `job`.
+    async fn join(
+        &self,
+        settings: &PoolSettings,
+        datacenters: &Datacenters,
+        job: Job,
+        join_failed: &CancellationToken,
+        stop: &CancellationToken,
+    ) {
         let joining = &settings.joining;
         if joining.addresses.is_empty() {
             return;
         }
-        if joining.join_until_success(&self.pool, "WAN", self.address, stop, || {}).await.is_err() {
-            tracing::error!(error = "agent: max join WAN retry exhausted, exiting", "Retry join failed");
-            return join_failed.cancel();
-        }
-        // Each address may belong to another datacenter, so one living member is not enough.
-        joining.join_again(&self.pool, "WAN", self.address, || true).await;
+        let report = |error: &str| match error.is_empty() || !datacenters.is_joining() {
+            true => job.succeeded(),
+            false => job.failed(error),
+        };
+        let join = async {
+            report("no address has accepted a join");
+            if joining.join_until_success(&self.pool, "WAN", self.address, stop, || {}).await.is_err() {
+                tracing::error!(error = "agent: max join WAN retry exhausted, exiting", "Retry join failed");
+                return join_failed.cancel();
+            }
+            // Each address may belong to another datacenter, so one living member is not enough.
+            joining.join_again(&self.pool, "WAN", self.address, || true, report).await;
+        };
+        // The other datacenter may also join this one.
+        let reached = async {
+            let mut changes = datacenters.changes();
+            while datacenters.is_joining() && changes.changed().await.is_ok() {}
+            job.succeeded();
+        };
+        tokio::join!(join, reached);
     }
 
     /// Adds the other servers of this datacenter to the pool whenever one of them is missing.

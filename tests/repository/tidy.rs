@@ -20,10 +20,9 @@ fn files_start_with_module_documentation() {
 /// Otherwise `lictor status` stays green while the loop fails. Duties of the leader report through `Term`.
 #[test]
 fn loops_that_retry_report_to_the_supervisor() {
-    // The configured addresses may be gone for good, a single datacenter needs no WAN pool, an old snapshot does no
-    // harm, and an alias check shows its own errors.
-    const HARMLESS: [&str; 4] =
-        ["agent/join.rs", "agent/wan.rs", "raft/snapshot_store.rs", "cluster/client/followed_nodes.rs"];
+    // The configured addresses may be gone for good, an old snapshot does no harm, and an alias check shows its own errors.
+    const HARMLESS: [&str; 3] =
+        ["agent/join.rs", "raft/snapshot_store.rs", "cluster/client/followed_nodes.rs"];
     let is_unsupervised = |(file, text): &(PathBuf, String)| {
         let is_harmless = HARMLESS.iter().any(|harmless| file.ends_with(harmless));
         text.contains("will retry")
