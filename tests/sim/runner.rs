@@ -88,7 +88,7 @@ pub fn main(scenarios: &[Scenario]) -> ExitCode {
     let jobs = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| (0..jobs).for_each(|job| drop(scope.spawn(move || work(job)))));
     let failures = failures.into_inner().unwrap();
-    failures.iter().for_each(|failure| println!("\n{failure}"));
+    failures.iter().for_each(|failure| println!("failed: {failure}"));
     let result = if failures.is_empty() { "ok" } else { "FAILED" };
     println!("\ntest result: {result}. {} passed; {} failed\n", count - failures.len(), failures.len());
     if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -127,10 +127,10 @@ fn select<'a>(scenarios: &'a [Scenario], arguments: &[String]) -> Vec<(&'a Scena
     scenarios.iter().filter(is_selected).flat_map(with_seeds).collect()
 }
 
-/// Runs a seed, and prints its result.
+/// Runs a seed, and prints its result. For a failure, it also prints the end of its story.
 ///
 /// # Errors
-/// Returns the end of its story, and the command that repeats it.
+/// Returns the command that repeats it.
 fn run_and_report(scenario: &Scenario, seed: u64, job: usize, shows_story: bool) -> Result<(), String> {
     let name = scenario.name();
     let folder = env::temp_dir().join(format!(
@@ -150,15 +150,16 @@ fn run_and_report(scenario: &Scenario, seed: u64, job: usize, shows_story: bool)
         }
         return Ok(());
     }
-    println!("test {name} (seed {seed}) ... FAILED");
     let panic_at = lines.iter().position(|line| line.contains(" panicked at ")).unwrap_or(lines.len());
     let end = &lines[panic_at.saturating_sub(STORY_LINES_MAX / 2)..];
-    Err(format!(
-        "---- {name} (seed {seed}): {} ----\n{}\nThe log of all agents is {}/log. Repeat it with:\n  LICTOR_SEEDS={seed} cargo test --test sim -- --exact {name}",
+    let command = format!("LICTOR_SEEDS={seed} cargo test --test sim -- --exact {name}");
+    println!(
+        "test {name} (seed {seed}) ... FAILED with {}\n{}\nThe log of all agents is {}/log. Repeat it with:\n  {command}",
         output.status,
         end[..end.len().min(STORY_LINES_MAX)].join("\n"),
         folder.display(),
-    ))
+    );
+    Err(command)
 }
 
 /// Returns the command that runs a seed with its files in a new folder.

@@ -51,6 +51,8 @@ pub struct Kept {
 pub struct Client<'a> {
     pub round: &'a Round,
     pub datacenter: String,
+    /// The number of all datacenters.
+    pub datacenters: usize,
     pub api: Api,
     /// All agents of the datacenter.
     pub others: Vec<Api>,
@@ -258,7 +260,7 @@ impl Client<'_> {
 
     /// Asks for a service that always exists. The agent may fail to answer, but it must not say that there is none.
     fn query(&mut self) {
-        let datacenter = format!("dc{}", self.random.u8(1..=2));
+        let datacenter = format!("dc{}", self.random.usize(1..=self.datacenters));
         let Ok(answer) = self.api.resolve(&format!("fixed.service.{datacenter}.consul")) else { return };
         if answer.addresses.is_empty() && answer.code != ResponseCode::ServFail && !answer.is_stale {
             let details = format!("{:?} returned {answer:?} for the service fixed in {datacenter}", self.api);

@@ -1,8 +1,9 @@
 //! The faults of the random test: how a seed selects them, and how they begin and end.
 
-use std::{fs, time::Duration};
+use std::{fs, net::Ipv4Addr, time::Duration};
 
 use fastrand::Rng;
+use serde_json::json;
 
 use super::{
     storm::{self, lose_power},
@@ -176,6 +177,9 @@ pub fn select(random: &mut Rng, round: usize, world: &World, leaders: [usize; 2]
     let (group, main) = kinds.nth(round % KINDS).unwrap();
     let (is_outage, has_second) = (group == 0, has_second && group < 2);
     let mut faults = vec![pick(first, main)];
+    // A secondary datacenter without data cannot check the token of a restore without the primary one.
+    let needs_primary = first == 1 && matches!(&faults[0], Fault::Wipe(hosts) if hosts.len() > 1);
+    let has_second = has_second && !needs_primary;
     faults.extend(has_second.then(|| match faults[0] {
         _ if is_outage => pick(second, kind),
         Fault::Restart(_) => pick(first, |choice| choice.cut_between_datacenters()),
@@ -221,12 +225,28 @@ impl Fault {
     /// Makes the copies that the fault needs. Returns the snapshot to restore, if there is one.
     pub fn prepare(&self, world: &mut World) -> Option<Vec<u8>> {
         let saved_at = match self {
-            Fault::RollBack(hosts) => {
-                hosts.iter().for_each(|at| world.copy_data(*at));
+            Fault::RollBack(hosts) if hosts.len() == 1 => {
+                world.copy_data(hosts[0]);
+                return None;
+            }
+            Fault::RollBack(servers) => {
+                // A client agent sees a change that will be lost, and returns only when the new history is longer.
+                let absent = *world.clients(&world.hosts[servers[0]].datacenter).last().unwrap();
+                move_instance(world, absent, "moved", 1);
+                servers.iter().for_each(|at| world.copy_data(*at));
+                move_instance(world, absent, "moved", 2);
+                world.set_frozen(absent, true);
+                return None;
+            }
+            Fault::Recover(at) => {
+                advance_serial(world, *at);
                 return None;
             }
             Fault::Wipe(hosts) if hosts.len() > 1 => hosts[0],
-            Fault::Restore(at) => *at,
+            Fault::Restore(at) => {
+                advance_serial(world, *at);
+                *at
+            }
             Fault::Token(fault) => {
                 fault.prepare(world);
                 return None;
@@ -262,15 +282,9 @@ impl Fault {
             Fault::Wipe(hosts) => restart(world, hosts, World::wipe),
             Fault::RollBack(hosts) if hosts.len() == 1 => restart(world, hosts, World::roll_back),
             Fault::RollBack(servers) => {
-                // A client agent returns only when the new history is longer than the one that it knows.
-                let absent = world.clients(&world.hosts[servers[0]].datacenter)[0];
-                world.set_frozen(absent, true);
+                let absent = *world.clients(&world.hosts[servers[0]].datacenter).last().unwrap();
                 restart(world, servers, World::roll_back);
-                for number in 0..60 {
-                    world.wait("a write", |world| {
-                        world.api(servers[0]).put(&format!("/v1/kv/new/{number}"), "")
-                    });
-                }
+                (1..20).for_each(|number| move_instance(world, servers[0], "other", number));
                 world.set_frozen(absent, false);
             }
             Fault::LosePower(hosts) => {
@@ -349,13 +363,37 @@ impl Fault {
     }
 }
 
+/// Gives an instance of `flux` an address and a check, and waits until this agent answers with it.
+fn move_instance(world: &mut World, at: usize, node: &str, number: u8) {
+    let address = Ipv4Addr::new(203, 0, 113, number + if node == "moved" { 0 } else { 100 });
+    let check = json!({"Name": "c", "Status": "passing", "Notes": address});
+    let instance = json!({"Node": node, "Address": address, "Service": {"Service": "flux", "Port": number}, "Check": check});
+    world.wait("a registration", |world| world.api(at).put("/v1/catalog/register", &instance.to_string()));
+    world.wait("its address", |world| {
+        let answer = world.api(at).resolve("flux.service.consul")?;
+        answer.addresses.contains(&address).then_some(()).ok_or(format!("{answer:?}"))
+    });
+}
+
+/// Lets the clocks of a datacenter be ahead during a change, so that the serial of the zone stays ahead of them.
+fn advance_serial(world: &mut World, at: usize) {
+    let agents = world.agents(&world.hosts[at].datacenter);
+    agents.iter().for_each(|at| world.network.set_clock(*at, 200));
+    move_instance(world, at, "moved", 1);
+    thread::park_timeout(Duration::from_secs(2));
+    agents.iter().for_each(|at| world.network.set_clock(*at, 0));
+}
+
 /// Follows "Most servers are lost" in `docs/backup.md`, with a server that lacks the last writes.
 fn recover(world: &mut World, at: usize) {
     let (datacenter, data) =
         (world.hosts[at].datacenter.clone(), format!("-data-dir={}", world.hosts[at].data().display()));
     let servers = world.servers(&datacenter);
     world.kill(at);
-    thread::park_timeout(Duration::from_secs(4));
+    for number in 1..4 {
+        move_instance(world, *servers.iter().find(|other| **other != at).unwrap(), "lost", number);
+        thread::park_timeout(Duration::from_secs(1));
+    }
     servers.iter().for_each(|at| world.kill(*at));
     run_with_input(&mut world.cli(at, &["operator", "raft", "recover", &data]), &datacenter).success();
     for other in servers.iter().filter(|other| **other != at) {

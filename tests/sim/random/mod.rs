@@ -27,29 +27,34 @@ use self::{
 use crate::{
     simulator::seed,
     support::system::{say, thread},
-    world::{Host, PRIMARY, World},
+    world::{Host, PRIMARY, Size, World},
     writes,
 };
 
-scenarios![faults: 0..fault::KINDS as u64, storm: 0..2];
+scenarios![faults: 0..fault::KINDS as u64, storm: 0..2, short_storm_in_one_datacenter: 0..4];
 
-const DATACENTERS: [&str; 2] = [PRIMARY, "dc2"];
+const TWO_DATACENTERS: &[Size] = &[(3, 2), (3, 1)];
 /// With the default intervals, gossip between datacenters would need a minute for each fault.
 const CONFIG: &str = r#"gossip_wan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 4 }"#;
 
 /// Consecutive seeds go through all kinds of faults.
 fn faults() {
-    run(|world, random| {
-        let leaders = DATACENTERS.map(|datacenter| world.leader(datacenter));
+    run(TWO_DATACENTERS, |world, random| {
+        let leaders = [PRIMARY, "dc2"].map(|datacenter| world.leader(datacenter));
         fault::select(random, seed() as usize, world, leaders)
     });
 }
 
 fn storm() {
-    run(|_, random| vec![Fault::Storm(random.usize(10..40))]);
+    run(TWO_DATACENTERS, |_, random| vec![Fault::Storm(random.usize(10..40))]);
 }
 
-fn run(select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
+/// With few hosts, the faults often hit a majority. A seed is also cheaper.
+fn short_storm_in_one_datacenter() {
+    run(&[(3, 1)], |_, random| vec![Fault::Storm(random.usize(5..20))]);
+}
+
+fn run(sizes: &[Size], select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
     let mut random = Rng::with_seed(seed());
     let has_automatic_certificates = random.u8(..3) == 0;
     let prepare = |host: &mut Host| {
@@ -58,11 +63,11 @@ fn run(select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
         host.config = format!("{CONFIG}\n{}", transfers.unwrap_or_default());
         host.has_automatic_certificates = has_automatic_certificates;
     };
-    World::run_with(&[(3, 2), (3, 1)], prepare, |world| {
+    World::run_with(sizes, prepare, |world| {
         let secondary =
             Secondary::start(world.servers(PRIMARY).into_iter().map(|at| world.api(at)).collect());
-        for datacenter in DATACENTERS {
-            let api = world.api(world.servers(datacenter)[0]);
+        for datacenter in world.datacenters() {
+            let api = world.api(world.servers(&datacenter)[0]);
             world.wait("a fixed service", |_| api.put("/v1/catalog/register", FIXED));
         }
         check_replicas(world);
@@ -80,6 +85,9 @@ fn run(select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
 /// Begins and ends faults, and checks everything.
 fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut random: Rng) {
     let round = Round::new();
+    // The servers could learn the serial only from a secondary that signs its responses.
+    let goes_back = faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1));
+    goes_back.then(|| secondary.allow_repeated_serials());
     let losing: Vec<String> = faults.iter().filter_map(|fault| fault.loses_writes(world)).collect();
     let snapshots: Vec<_> = faults.iter().map(|fault| fault.prepare(world)).collect();
     let uses_token = |user: User| faults.iter().filter_map(Fault::of_token).any(|fault| fault.user == user);
@@ -90,6 +98,7 @@ fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut ran
             let client = Client {
                 round: &round,
                 datacenter,
+                datacenters: world.datacenters().len(),
                 api: host.api,
                 others,
                 loses_rights: uses_token(User::Agent(at)),
@@ -128,8 +137,7 @@ fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut ran
         check_writes(world, false);
         round.is_over.store(true, Ordering::Relaxed);
     });
-    // The servers could learn the serial only from a secondary that signs its responses.
-    if faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1)) {
+    if goes_back {
         secondary.forget();
     }
     check_secondary(world, secondary);
@@ -139,7 +147,7 @@ fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut ran
         Vec::from_iter(round.kept.lock().unwrap().drain(..).filter(|write| is_spared(&write.datacenter)));
     check_kept(world, &kept);
     let operations: usize =
-        DATACENTERS.into_iter().filter(|dc| is_spared(dc)).map(|dc| round.check_histories(dc)).sum();
+        world.datacenters().iter().filter(|dc| is_spared(dc)).map(|dc| round.check_histories(dc)).sum();
     assert!(operations > 0, "no client has used a key or a lock");
     let wrong_answers = round.wrong_answers.lock().unwrap();
     assert_eq!(wrong_answers.iter().find(|(datacenter, _)| is_spared(datacenter)), None);
@@ -186,7 +194,7 @@ fn check_answers(world: &mut World, faults: &[Fault]) {
             answer.map_err(|error| format!("{}: {error}", world.hosts[at].name))
         };
         let wrong_answer = |at: usize| {
-            let of_web = DATACENTERS.into_iter().find_map(|datacenter| {
+            let of_web = world.datacenters().iter().find_map(|datacenter| {
                 let answer = web(at, datacenter).ok().filter(|it| is_wrong(world, datacenter, it))?;
                 Some(format!("it returns {answer:?} for {datacenter}"))
             });
@@ -194,7 +202,7 @@ fn check_answers(world: &mut World, faults: &[Fault]) {
         };
         let check = |at: usize, observer: &mut Observer| {
             observer.check(world, at, || wrong_answer(at))?;
-            DATACENTERS.into_iter().try_for_each(|it| check_answer(world, at, it, &web(at, it)?))
+            world.datacenters().iter().try_for_each(|it| check_answer(world, at, it, &web(at, it)?))
         };
         thread::scope(|scope| {
             let running = observers.iter_mut().enumerate().filter(|(at, _)| world.hosts[*at].responds());
@@ -223,7 +231,7 @@ fn check_members(world: &mut World) {
                 compare(
                     "/v1/agent/members?wan=1",
                     is_alive,
-                    DATACENTERS.map(|dc| world.servers(dc)).concat(),
+                    world.datacenters().iter().flat_map(|dc| world.servers(dc)).collect(),
                 )?;
                 let votes = |server: &Value| server["Voter"] == true;
                 compare("/v1/operator/autopilot/health", votes, world.servers(&host.datacenter))?;
@@ -236,8 +244,10 @@ fn check_members(world: &mut World) {
 /// Checks that each agent answers with the healthy instances of the catalog, in both datacenters.
 fn check_replicas(world: &mut World) {
     world.wait("equal replicas", |world| {
-        for (datacenter, service) in
-            DATACENTERS.iter().flat_map(|dc| ["web", "fixed", "flux", "kept", "secret"].map(|s| (dc, s)))
+        for (datacenter, service) in world
+            .datacenters()
+            .iter()
+            .flat_map(|dc| ["web", "fixed", "flux", "kept", "secret"].map(|s| (dc, s)))
         {
             let healthy = world
                 .api(0)

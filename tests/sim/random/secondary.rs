@@ -2,7 +2,7 @@
 //! interval, and it ignores a server whose serial is not newer than its own.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io::{Read, Write},
     net::{Ipv4Addr, SocketAddr},
     path::Path,
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Secondary(Arc<Mutex<Zone>>);
 
 #[derive(Default)]
@@ -34,6 +34,8 @@ struct Zone {
     soa: Option<Record>,
     /// The other records, such as `web.service.consul. A 10.0.0.1`.
     records: BTreeSet<String>,
+    /// The records of each serial that it has had. `None` if the servers may use a serial twice.
+    versions: Option<BTreeMap<u32, BTreeSet<String>>>,
 }
 
 const ADDRESS: SocketAddr = SocketAddr::new(OPERATOR, 5353);
@@ -54,7 +56,8 @@ pub fn configure(folder: &Path) -> String {
 impl Secondary {
     /// Starts a thread that follows these servers until the scenario ends.
     pub fn start(servers: Vec<Api>) -> Secondary {
-        let (secondary, socket) = (Secondary::default(), UdpSocket::bind(ADDRESS).unwrap());
+        let zone = Zone { versions: Some(BTreeMap::new()), ..Zone::default() };
+        let (secondary, socket) = (Secondary(Arc::new(Mutex::new(zone))), UdpSocket::bind(ADDRESS).unwrap());
         let own = secondary.clone();
         socket.set_read_timeout(Some(REFRESH)).unwrap();
         thread::spawn(move || {
@@ -72,6 +75,11 @@ impl Secondary {
             }
         });
         secondary
+    }
+
+    /// Accepts that the servers use a serial twice, because they go back in time.
+    pub fn allow_repeated_serials(&self) {
+        self.0.lock().unwrap().versions = None;
     }
 
     /// Drops the zone, as an operator does after the servers have gone back in time.
@@ -92,7 +100,10 @@ impl Secondary {
     /// Asks a server for the changes since the own version, and applies them.
     fn refresh(&self, server: Api) {
         let own = self.0.lock().unwrap().soa.clone();
-        let Some(records) = transfer(server, own.clone()).filter(|records| records.len() > 1) else { return };
+        let Some(records) = transfer(server, own.clone()) else { return };
+        if records.len() == 1 {
+            return self.compare(server);
+        }
         let mut zone = self.0.lock().unwrap();
         if zone.soa != own || own.and_then(|own| serial(&own)) >= serial(&records[0]) {
             return;
@@ -105,7 +116,7 @@ impl Secondary {
         // Each SOA record switches between the deleted records and the added ones.
         let mut adds = true;
         for record in changes {
-            let text = format!("{} {} {}", record.name, record.record_type(), record.data);
+            let text = text(record);
             match serial(record) {
                 Some(_) => adds = !adds,
                 None if adds => drop(zone.records.insert(text)),
@@ -117,7 +128,26 @@ impl Secondary {
             }
         }
         zone.soa = Some(records[0].clone());
+        let version = serial(&records[0]).map(|serial| (serial, zone.records.clone()));
+        zone.versions.iter_mut().for_each(|versions| versions.extend(version.clone()));
     }
+
+    /// Checks that the zone of a server has the records that its serial has always had.
+    fn compare(&self, server: Api) {
+        let Some(records) = transfer(server, None).filter(|records| records.len() > 1) else { return };
+        let (zone, serial) = (self.0.lock().unwrap(), serial(&records[0]).unwrap());
+        let Some(earlier) = zone.versions.as_ref().and_then(|versions| versions.get(&serial)) else { return };
+        let found: BTreeSet<String> = records[1..records.len() - 1].iter().map(text).collect();
+        let difference = Vec::from_iter(found.symmetric_difference(earlier));
+        assert!(
+            difference.is_empty(),
+            "the serial {serial} has two contents, which differ in {difference:?}"
+        );
+    }
+}
+
+fn text(record: &Record) -> String {
+    format!("{} {} {}", record.name, record.record_type(), record.data)
 }
 
 fn serial(record: &Record) -> Option<u32> {

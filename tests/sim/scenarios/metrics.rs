@@ -1,10 +1,8 @@
 //! The stream of metrics.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 
-use hickory_proto::rr::RecordType;
-
-use crate::support::{Agent, DEADLINE, ask, ask_tcp, system::TcpStream, wait_for};
+use crate::support::{Agent, DEADLINE, system::TcpStream};
 
 scenarios![metrics_are_streamed_after_each_interval,];
 

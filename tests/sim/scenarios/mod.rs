@@ -4,6 +4,7 @@ mod client;
 mod datacenters;
 mod example;
 mod failover;
+mod findings;
 mod full_disk;
 mod gossip;
 mod long_runs;
@@ -26,6 +27,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     datacenters::SCENARIOS,
     example::SCENARIOS,
     failover::SCENARIOS,
+    findings::SCENARIOS,
     full_disk::SCENARIOS,
     gossip::SCENARIOS,
     long_runs::SCENARIOS,

@@ -9,12 +9,10 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 
-use crate::support::{
-    self, SetOnDrop, ask_with_edns, exchange, host::Host, is_stale, run_cli, try_ask, wait_for,
-};
+use crate::support::system::{Instant, thread};
 use crate::{
-    network::{Network, shell},
-    support::system::{Instant, thread},
+    simulator::links::links,
+    support::{self, SetOnDrop, ask_with_edns, exchange, host::Host, is_stale, run_cli, try_ask, wait_for},
 };
 
 scenarios![
@@ -26,7 +24,6 @@ scenarios![
 /// A datacenter with servers and one client agent, which runs an instance of the service `web`.
 struct Datacenter {
     name: &'static str,
-    network: u8,
     servers: Vec<Host>,
     client: Host,
 }
@@ -42,7 +39,6 @@ impl Datacenter {
         let names = ["oak", "ash", "elm"].into_iter().zip(1..).take(servers);
         let mut datacenter = Datacenter {
             name,
-            network,
             servers: names.map(|(name, number)| host(name, number)).collect(),
             client: host("fir", 9),
         };

@@ -20,7 +20,8 @@ scenarios![
     deleted_token_for_dns_is_reported,
     unusable_files_and_replica_are_reported,
     secondary_datacenter_reports_what_it_cannot_copy,
-    server_that_cannot_vote_is_reported,
+    server_that_cannot_vote_is_reported: 4..7,
+    server_that_has_reached_no_other_datacenter_is_reported,
 ];
 
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
@@ -311,7 +312,8 @@ fn server_that_cannot_vote_is_reported() {
     let ash = joined("ash", &oak, &["-server"]);
     // A follower passes on that the leader refuses a token.
     let token = Token::new(&oak, r#"service "web" { policy = "write" }"#);
-    wait_for("the token", || token.is_known(&ash).then_some(()), || ash.log());
+    oak.wait_for_write("after-the-token");
+    ash.wait_for_keys(&["after-the-token".into()]);
     register(&ash, "web", &token);
     wait_for_instances(&oak, "web", 1);
     token.delete(&oak);
@@ -329,4 +331,18 @@ fn server_that_cannot_vote_is_reported() {
     elm.start(&[oak.address], &["-server"]);
     oak.wait_for_voters(&["ash", "elm", "oak"]);
     wait_for_green(&oak);
+}
+
+/// Found by the seed 208 of `random::faults`. An own address in the list changes nothing, and is no problem by itself.
+fn server_that_has_reached_no_other_datacenter_is_reported() {
+    let [mut oak, mut ash, mut elm] = ["oak", "ash", "elm"].map(Host::unsecured);
+    let join = |host: &Host| format!("-retry-join-wan={}", host.address);
+    let (to_oak, to_elm) = (join(&oak), join(&elm));
+    oak.start(&[], &[SERVER[0], SERVER[1], &to_oak]);
+    ash.start(&[], &[SERVER[0], SERVER[1], &join(&ash), &to_elm]);
+    ash.wait_for_log("agent running!");
+    wait_for_problems(&ash, 1, &[&["work_fails", "no other datacenter", "retry_join_wan"]]);
+    assert_eq!(run_cli(&oak, &["status"]).2, 0);
+    elm.start(&[], &[SERVER[0], SERVER[1], "-datacenter=dc2"]);
+    wait_for_green(&ash);
 }

@@ -189,7 +189,10 @@ impl Connection {
         let ((from, to), links) = (self.sides(side), links());
         let Some(&(written_at, _)) = from.outbox.front().filter(|_| from.due <= now()) else { return false };
         if !std::mem::take(&mut from.is_on_its_way) {
-            match links.send(from.address.ip(), to.address.ip()) {
+            // While no acknowledgement arrives, only the first segment is sent again.
+            let is_unheard = links.is_cut(to.address.ip(), from.address.ip())
+                && from.stalled_since.is_some_and(|since| since + REPEAT_AFTER <= now());
+            match links.send(from.address.ip(), to.address.ip()).filter(|_| !is_unheard) {
                 None => {
                     let since = *from.stalled_since.get_or_insert(now());
                     from.due = now() + REPEAT_AFTER + (now() - since).min(120_000);
