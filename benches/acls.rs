@@ -8,9 +8,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
-#[path = "../tests/support/jwt.rs"]
-#[allow(dead_code, reason = "tests use more of it")]
-mod jwt;
 mod support;
 
 use std::{
@@ -20,9 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jwt::Issuer;
 use serde_json::{Value, json};
-use support::{Client, Outcome, Served};
+use support::{Client, Outcome, Served, jwt::Issuer};
 
 const OPEN: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 61);
 const SECURED: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 62);

@@ -8,6 +8,8 @@ mod dns;
 mod finished;
 #[path = "../../tests/support/folder.rs"]
 mod folder;
+#[path = "../../tests/support/jwt.rs"]
+pub mod jwt;
 #[path = "../../tests/support/process.rs"]
 mod process;
 #[path = "../../tests/support/system.rs"]

@@ -343,6 +343,13 @@ impl World {
         copy_folder(&self.hosts[at].folder.join("copy"), &self.hosts[at].data());
     }
 
+    /// Writes so often that servers no longer repeat the earlier changes for a replica that connects.
+    pub fn age_changes(&mut self, at: usize) {
+        for number in 0..1000 {
+            self.wait("a write", |world| world.api(at).put("/v1/kv/counter", &number.to_string()));
+        }
+    }
+
     /// Restores a snapshot through an agent.
     pub fn restore(&mut self, at: usize, snapshot: &[u8]) {
         self.wait("a restore", |world| world.api(at).send_as(ROOT, "PUT", "/v1/snapshot", snapshot));

@@ -233,6 +233,7 @@ impl Fault {
                 // A client agent sees a change that will be lost, and returns only when the new history is longer.
                 let absent = *world.clients(&world.hosts[servers[0]].datacenter).last().unwrap();
                 move_instance(world, absent, "moved", 1);
+                world.age_changes(servers[0]);
                 servers.iter().for_each(|at| world.copy_data(*at));
                 move_instance(world, absent, "moved", 2);
                 world.set_frozen(absent, true);

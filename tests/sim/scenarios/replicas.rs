@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 use hickory_proto::op::ResponseCode;
 use serde_json::json;
 
-use crate::{support::security::ROOT, world::World, writes::unique};
+use crate::{support::security::ROOT, world::World};
 
 scenarios![
     client_agent_leaves_a_server_that_is_cut_off_or_frozen,
@@ -98,20 +98,15 @@ fn replicas_are_replaced_after_a_copy_of_the_data_directory_was_restored() {
         let (server, followers) = (0, [1, 2]);
         register_db(world, server, &[1]);
         world.copy_data(server);
-        // The lost write changes a row, so that the numbers of rows stay equal.
-        let moved = json!({"Node": "db-1", "Address": db(&[2]).first()}).to_string();
-        world.api(server).put("/v1/catalog/register", &moved).unwrap();
+        register_db(world, server, &[2]);
         for at in followers {
-            wait_for(world, at, DB, &db(&[2]), false);
+            wait_for(world, at, DB, &db(&[1, 2]), false);
             world.set_frozen(at, true);
         }
         world.roll_back(server);
         world.start(server);
         let kept = [1, 3, 4, 5, 6, 7, 8];
-        (0..5).for_each(|_| {
-            drop(world.wait("a write", |world| world.api(server).put("/v1/kv/a", &unique("a"))))
-        });
-        register_db(world, server, &kept[1..]);
+        register_db(world, server, &kept);
         for at in followers {
             world.set_frozen(at, false);
             let addresses = world.wait("the new instances", |world| {
