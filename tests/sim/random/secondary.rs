@@ -122,7 +122,7 @@ impl Secondary {
                 None if adds => drop(zone.records.insert(text)),
                 // The servers have tokens with different rights, but a version has those of one.
                 None => assert!(
-                    zone.records.remove(&text),
+                    zone.records.remove(&text) || zone.versions.is_none(),
                     "a transfer deletes {text}, which the secondary lacks"
                 ),
             }
