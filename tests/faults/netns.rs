@@ -119,7 +119,7 @@ fn datacenter_works_although_packets_are_lost() {
         (1..=HOSTS).for_each(|at| network.lose(at, "ip saddr != 10.98.0.254 numgen random mod 100 < 5"));
         let (hosts, fir) = start_datacenter();
         let has_lost_many = || {
-            hosts[0].wait_for_write("a");
+            fir.wait_for_write("a");
             (1..=HOSTS).all(|at| network.lost(at) >= 5).then_some(())
         };
         wait_for("lost packets at all hosts", has_lost_many, || hosts[0].log());

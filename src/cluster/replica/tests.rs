@@ -263,15 +263,18 @@ async fn follower_receives_only_what_its_token_may_read() {
             let reply = server.raft.propose(random_command(&mut random)).await.unwrap();
             last = reply.ok().filter(|applied| applied.changed).map_or(last, |applied| applied.index);
         }
-        while follower.complete_copies == 0 || follower.copy.index() < last {
+        // The part is updated by another thread, so it may pass `last`.
+        let mut current = part.catalog().await;
+        while follower.complete_copies == 0 || follower.copy.index() < last.max(current.index()) {
             follower.receive(timeout(DEADLINE, parts.next()).await.unwrap().unwrap());
             let is_secret = |row: &&ReplicaRow| match row.key() {
                 RowKey::Node(node) | RowKey::Instance(node, _) => !node.starts_with("node-1"),
                 _ => false,
             };
             assert_eq!(follower.rows.iter().find(is_secret), None);
+            current = part.catalog().await;
         }
-        assert_eq!(copied(&follower.copy), copied(&*part.catalog().await));
+        assert_eq!(copied(&follower.copy), copied(&current));
         let visible = |catalog: &Catalog| catalog.nodes().map(|entry| entry.node().name.clone()).collect();
         let mut expected: Vec<_> = visible(&server.raft.catalog());
         expected.retain(|name| name.starts_with("node-1"));
