@@ -364,7 +364,7 @@ fn registration_that_cannot_be_saved_changes_nothing() {
 /// The data directory is a file system of 256 KiB.
 #[test]
 fn registrations_fail_only_while_the_disk_is_full() {
-    require!("unshare -rm true");
+    require!("mount", "unshare -rm true");
     let data = Data::new();
     let mut command = Command::new("unshare");
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).args(["-rm", "sh", "-c"]);

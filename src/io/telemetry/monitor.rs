@@ -172,6 +172,9 @@ mod tests {
 
     use super::*;
 
+    /// A monitor changes the level of the whole process, so the tests must not run together.
+    static ALONE: Mutex<()> = Mutex::new(());
+
     fn received(client: &mut LogLines) -> Vec<String> {
         let lines = std::iter::from_fn(|| client.lines.try_recv().ok());
         lines.map(|line| line.split_once(' ').unwrap().1.trim_end().to_string()).collect()
@@ -179,7 +182,7 @@ mod tests {
 
     #[test]
     fn each_client_follows_at_its_own_level() {
-        let monitor = Monitor::default();
+        let (_alone, monitor) = (crate::mutex::lock(&ALONE), Monitor::default());
         let log = Registry::default().with(monitor.clone().with_filter(monitor.clone()));
         tracing::subscriber::with_default(log, || {
             tracing::error!("no client gets this");
@@ -199,7 +202,7 @@ mod tests {
 
     #[test]
     fn slow_client_gets_the_number_of_lost_lines() {
-        let monitor = Monitor::default();
+        let (_alone, monitor) = (crate::mutex::lock(&ALONE), Monitor::default());
         let log = Registry::default().with(monitor.clone().with_filter(monitor.clone()));
         tracing::subscriber::with_default(log, || {
             let mut slow = monitor.follow(Level::INFO, false).unwrap();
@@ -219,7 +222,7 @@ mod tests {
 
     #[test]
     fn too_many_clients_are_rejected() {
-        let monitor = Monitor::default();
+        let (_alone, monitor) = (crate::mutex::lock(&ALONE), Monitor::default());
         let all: Vec<_> = (0..FOLLOWERS_MAX).map(|_| monitor.follow(Level::INFO, true).unwrap()).collect();
         assert!(monitor.follow(Level::INFO, true).is_none());
         drop(all);

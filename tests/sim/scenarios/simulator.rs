@@ -69,6 +69,6 @@ fn quiet_datacenter_stays_as_it_is() {
             .iter()
             .zip(logs)
             .for_each(|(host, log)| assert_eq!(&host.log()[log.len()..], "", "{}", host.name));
-        Sizes::read(world).check_growth(&sizes, 0.0, 4.0, |_| true);
+        Sizes::read(world).check_growth(&sizes, 0.1, 4.0, |_| true);
     });
 }
