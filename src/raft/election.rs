@@ -581,8 +581,9 @@ impl Election {
         let answered = self.reached_at(&self.leading.answered, now).max(self.leading.since);
         self.leading.is_silent = answered.is_none_or(|answered| now - answered > self.timing.lost);
         let (is_silent, sent) = (self.leading.is_silent, &mut self.leading.sent);
-        let peers =
-            self.status.voters.others(self.id).into_iter().chain(self.status.learners.iter().copied());
+        // A leader can lose its vote, if it was elected during its own removal.
+        let learners = self.status.learners.iter().copied().filter(|learner| *learner != self.id);
+        let peers = self.status.voters.others(self.id).into_iter().chain(learners);
         let free: Vec<ServerId> = peers.filter(|peer| !sent.contains_key(peer)).collect();
         sent.extend(free.iter().map(|peer| (*peer, now)));
         let term = self.leading.term.unwrap_or_default();

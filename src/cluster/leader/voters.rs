@@ -349,7 +349,9 @@ impl Voters {
                 && status(input, server) == Some(Status::Alive)
                 && self.is_stable(input, server, now)
         };
-        self.others(input).find(is_ready).map(|server| Action::Promote(server.id))
+        // A leader that was elected during its own removal has lost its vote.
+        let own = input.servers.iter().find(|server| server.id == self.raft_id && !server.votes);
+        own.or_else(|| self.others(input).find(is_ready)).map(|server| Action::Promote(server.id))
     }
 
     /// Returns a server whose name, node ID, address or command version has changed.

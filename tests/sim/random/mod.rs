@@ -31,7 +31,7 @@ use crate::{
     writes,
 };
 
-scenarios![faults: 0..fault::KINDS as u64, storm: 0..2, short_storm_in_one_datacenter: 0..4];
+scenarios![faults: 0..fault::KINDS as u64, storm: 0..2, short_storm_in_one_datacenter: 0..4, leader_without_a_vote: 1820..1821];
 
 const TWO_DATACENTERS: &[Size] = &[(3, 2), (3, 1)];
 /// With the default intervals, gossip between datacenters would need a minute for each fault.
@@ -52,6 +52,11 @@ fn storm() {
 /// With few hosts, the faults often hit a majority. A seed is also cheaper.
 fn short_storm_in_one_datacenter() {
     run(&[(3, 1)], |_, random| vec![Fault::Storm(random.usize(5..20))]);
+}
+
+/// With this seed, a leader loses its vote. It must not send heartbeats to itself, which would never end.
+fn leader_without_a_vote() {
+    short_storm_in_one_datacenter();
 }
 
 fn run(sizes: &[Size], select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
