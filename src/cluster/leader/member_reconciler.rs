@@ -45,6 +45,8 @@ pub struct MemberReconciler {
     /// Members that had already failed or left when this server became the leader, although the catalog has them as
     /// healthy, and the time at which they are compared.
     doubtful: BTreeMap<Key, Instant>,
+    /// The time at which a new leader compares the living members once more.
+    second_comparison: Option<Instant>,
     detector: MassFailureDetector,
     suspicion: Suspicion,
     seed: u64,
@@ -102,6 +104,7 @@ impl MemberReconciler {
             left: BTreeSet::new(),
             returned: BTreeMap::new(),
             doubtful: BTreeMap::new(),
+            second_comparison: None,
             detector: MassFailureDetector::new(detector, seed),
             suspicion,
             seed,
@@ -120,6 +123,8 @@ impl MemberReconciler {
         let gone = members.iter().filter(|(key, member)| is_gone(member.status) && **key != self.own_key);
         let doubtful = gone.filter(|(key, _)| catalog.node(key).is_some_and(|entry| is_healthy(entry)));
         self.doubtful = doubtful.map(|(key, _)| (key.clone(), now + DOUBT_DELAY)).collect();
+        // If this server leads again in the same term, a failure that it has proposed earlier may still be applied.
+        self.second_comparison = Some(now + DOUBT_DELAY);
     }
 
     /// Updates the members from gossip.
@@ -205,6 +210,10 @@ impl MemberReconciler {
     /// Ends the delays that have passed. Returns the members to ping over TCP, if a round of pings is due. Its outcome
     /// must be passed to [`MemberReconciler::pinged`].
     pub fn judge(&mut self, catalog: &Catalog, now: Instant) -> Option<Vec<Key>> {
+        if self.second_comparison.take_if(|at| *at <= now).is_some() {
+            let alive = self.members.iter().filter(|(_, member)| member.status == gossip::Status::Alive);
+            self.pending.extend(alive.map(|(key, _)| (key.clone(), 0)));
+        }
         let doubtful = self.doubtful.extract_if(.., |_, at| *at <= now);
         for (key, _) in doubtful.chain(self.returned.extract_if(.., |_, at| *at <= now)) {
             self.pending.insert(key, 0);
@@ -266,7 +275,8 @@ impl MemberReconciler {
 
     /// Returns the time at which `judge` must run again.
     pub fn due(&self) -> Option<Instant> {
-        let delayed = self.returned.values().chain(self.doubtful.values()).copied();
+        let delayed =
+            self.returned.values().chain(self.doubtful.values()).chain(&self.second_comparison).copied();
         self.detector.due().into_iter().chain(delayed).chain(self.awaited().map(|(_, until)| until)).min()
     }
 

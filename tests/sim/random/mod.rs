@@ -31,7 +31,7 @@ use crate::{
     writes,
 };
 
-scenarios![faults: 0..fault::KINDS as u64, storm: 0..2, short_storm_in_one_datacenter: 0..4, leader_without_a_vote: 1820..1821];
+scenarios![faults: 0..fault::KINDS as u64, storm: 0..2, short_storm_in_one_datacenter: 0..4, leader_without_a_vote: 1820..1821, late_write_of_a_failure: 2763..2764];
 
 const TWO_DATACENTERS: &[Size] = &[(3, 2), (3, 1)];
 /// With the default intervals, gossip between datacenters would need a minute for each fault.
@@ -56,6 +56,11 @@ fn short_storm_in_one_datacenter() {
 
 /// With this seed, a leader loses its vote. It must not send heartbeats to itself, which would never end.
 fn leader_without_a_vote() {
+    short_storm_in_one_datacenter();
+}
+
+/// With this seed, a leader loses its majority for a moment, and a failure is applied after the member has returned.
+fn late_write_of_a_failure() {
     short_storm_in_one_datacenter();
 }
 
