@@ -1,8 +1,10 @@
 //! Tests of the log, and of clients that follow the log or the metrics over HTTP.
 
 use std::{
+    collections::BTreeSet,
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
+    path::PathBuf,
 };
 
 use hickory_proto::rr::RecordType;
@@ -55,12 +57,12 @@ fn start() -> Agent {
     Agent::start_with(&["-dev", "-log-level=info"], &[("c.hcl", check)])
 }
 
-/// Counts the open sockets of the agent.
-fn connections(agent: &Agent) -> usize {
+/// Returns the open sockets of the agent.
+fn sockets(agent: &Agent) -> BTreeSet<PathBuf> {
     let folder = format!("/proc/{}/fd", agent.id());
     let targets =
         std::fs::read_dir(folder).unwrap().flatten().filter_map(|fd| std::fs::read_link(fd.path()).ok());
-    targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
+    targets.filter(|target| target.to_string_lossy().starts_with("socket:")).collect()
 }
 
 /// Lines of the log that contain a text, without their time.
@@ -188,13 +190,14 @@ fn each_follower_chooses_its_log_level() {
 #[cfg(target_os = "linux")]
 fn followers_are_limited_and_end_with_the_agent() {
     let mut agent = start();
-    let before = connections(&agent);
     let followers: Vec<Follower> = (0..32).map(|_| Follower::start(&agent, "/v1/agent/monitor")).collect();
+    // The agent can also open and close sockets for its own work.
+    let open = sockets(&agent);
     let (status, text) = agent.request("GET", "/v1/agent/monitor", "");
     assert_eq!((status, &*text), (429, "Too many clients follow the log of this agent, try again later"));
     drop(followers);
-    let left = || connections(&agent) == before;
-    wait_for("the connections to end", || left().then_some(()), || connections(&agent).to_string());
+    let closed = || open.difference(&sockets(&agent)).count();
+    wait_for("the connections to end", || (closed() >= 32).then_some(()), || closed().to_string());
     let mut last = Follower::start(&agent, "/v1/agent/monitor");
     let mut metrics = Follower::start(&agent, "/v1/agent/metrics/stream");
     agent.signal("TERM");
