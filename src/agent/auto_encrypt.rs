@@ -46,9 +46,9 @@ struct Enrollment {
 }
 
 /// A certificate of this agent.
-struct Own {
-    key: Arc<CertifiedKey>,
-    info: CertificateInfo,
+pub struct Own {
+    pub key: Arc<CertifiedKey>,
+    pub info: CertificateInfo,
 }
 
 const RETRY: Backoff =
@@ -182,7 +182,7 @@ impl Enrollment {
 }
 
 impl Own {
-    fn parse(pem: &str) -> Result<Own, String> {
+    pub fn parse(pem: &str) -> Result<Own, String> {
         let invalid = |error: &dyn std::error::Error| format!("the certificate is invalid: {error}");
         let chain: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
         let chain = chain.map_err(|error| invalid(&error))?;

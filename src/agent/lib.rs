@@ -19,6 +19,7 @@ mod history;
 mod host;
 mod http_api;
 mod interfaces;
+pub mod invited;
 mod join;
 mod join_command;
 mod join_provider;
@@ -131,6 +132,7 @@ impl Agent {
             );
         }
         let state_dir = data_dir.filter(|_| !settings.in_memory);
+        let (identity, seed) = read_seed(identity, &mut settings, state_dir)?;
         let (membership, pool_task) =
             membership::start(identity.clone(), &settings, state_dir, stop.clone())?;
         let (cluster, cluster_tasks) = open_cluster(&identity, &mut settings, &membership, state_dir).await?;
@@ -191,6 +193,7 @@ impl Agent {
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
         shared.report_problems(&mut tasks, &stop);
         shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
+        invited::start(&shared, seed, &mut tasks, &stop);
         shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
         let rpc = listeners.rpc.map(|server| server.with_tls(agent_tls));
         shared.serve_api((listeners.http, listeners.grpc), rpc, dns_handler, https_dns, &mut tasks, &stop);
@@ -523,7 +526,9 @@ impl Shared {
         }
         if let (Some(rpc), Some(server)) = (rpc, self.cluster.server().cloned()) {
             let (http, cluster) = (http.forward_handler(api.clone()), self.cluster.clone());
-            let handler = Arc::new(rpc_handler::RpcHandler { cluster, server, http, dns: dns_handler });
+            let hosts = invited::Admissions::new(self.clone(), server.clone());
+            let handler =
+                Arc::new(rpc_handler::RpcHandler { cluster, server, http, dns: dns_handler, hosts });
             let (limits, stop) = (self.settings.rpc_limits.clone(), stop.clone());
             tasks.spawn_boxed(async move {
                 if let Err(error) = rpc.run(handler, limits, stop).await {
@@ -569,6 +574,22 @@ fn secure_rpc(
         warn_of_plain_rpc((settings.rpc.local_address, identity.server_port).into(), settings.acls.is_some());
     }
     agent_tls
+}
+
+/// Lets the first server of `lictor init` create its datacenter, with the first management token.
+fn read_seed(
+    identity: Arc<Identity>,
+    settings: &mut Settings,
+    state_dir: Option<&Path>,
+) -> Result<(Arc<Identity>, Option<invited::Seed>), String> {
+    let state_dir = state_dir.filter(|_| identity.server && settings.reloadable.tls.auto_encrypt.is_invited);
+    let Some(seed) = state_dir.map(invited::Seed::read).transpose()?.flatten() else {
+        return Ok((identity, None));
+    };
+    if let Some(acls) = &mut settings.acls {
+        acls.initial_management = seed.management.clone();
+    }
+    Ok((Identity { bootstrap_expect: 1, ..Identity::clone(&identity) }.into(), Some(seed)))
 }
 
 /// Opens Raft on a server, or the connection to the servers on a client agent.
@@ -642,6 +663,11 @@ fn warn_of_plain_rpc(listener: SocketAddr, acls: bool) {
         tracing::warn!(
             port,
             "this server accepts requests without TLS at the public address {address}: every host that reaches this port can change the catalog; {advice}"
+        );
+    } else if !listener.ip().is_loopback() {
+        tracing::warn!(
+            port,
+            "this server accepts other hosts without TLS: every host that reaches this port can change the catalog; {advice}"
         );
     }
 }

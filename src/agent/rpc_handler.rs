@@ -21,6 +21,7 @@ pub struct RpcHandler {
     pub server: Arc<Server>,
     pub http: ForwardHandler,
     pub dns: dns::ForwardHandler,
+    pub hosts: crate::invited::Admissions,
 }
 
 impl rpc::Handler for RpcHandler {
@@ -100,6 +101,14 @@ impl rpc::Handler for RpcHandler {
     fn sign(self: Arc<Self>, request: SignRequest) -> Pending<Result<SignResponse, Failure>> {
         let sender = if request.forwarded { Sender::Server } else { Sender::ClientAgent };
         Box::pin(async move { self.server.sign(sender, request).await })
+    }
+
+    fn host(
+        self: Arc<Self>,
+        request: rpc::HostRequest,
+        from: IpAddr,
+    ) -> Pending<Result<rpc::HostResponse, String>> {
+        Box::pin(async move { self.hosts.answer(request, from).await })
     }
 
     fn proxy_streams(&self, known: uuid::Uuid) -> StreamList {

@@ -58,6 +58,10 @@ pub use access::{
     Authorizers, BindingRule, Bootstrap, CloneToken, Denied, Link, Links, Need, NodeIdentity, OwnedRight,
     Policy, ReadScope, Role, RoleWrite, Secret, ServiceIdentity, Token, TokenError, TokenWrite,
 };
+pub use access::{
+    AgentsAuthority, HostIdentity, HostRole, HostWrite, Invitation, NewHost, UNKNOWN_INVITATION,
+    check_host_name, host_services,
+};
 pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
 pub use command::apply::{
     Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, Refusal, Register, Reply,

@@ -17,6 +17,7 @@ use tokio::{
 
 use super::{
     failure::{Failure, Outcome},
+    init::at_start,
     log, notify,
     output::report,
     watches::Watches,
@@ -34,12 +35,13 @@ use lictor_io::{
         reachable_address,
         tls::{self, ConnectionSettings, Loaded, Tls},
     },
-    task::spawn_blocking,
+    task::{block_on, spawn_blocking},
     telemetry::Monitor,
 };
 
-pub fn run(flags: Flags) -> Outcome {
-    let (config, tls) = load_files(&flags)?;
+pub fn run(mut flags: Flags) -> Outcome {
+    let loaded = block_on(Box::pin(load_files(&mut flags)));
+    let (config, tls) = loaded.map_err(|error| Failure::new(error.to_string()))??;
     let (level, monitor) = log::start(&config.log).map_err(Failure::new)?;
     raise_open_files_limit();
     // This changes environment variables, which is safe only before the runtime starts its threads.
@@ -60,13 +62,17 @@ pub fn run(flags: Flags) -> Outcome {
 
 /// Runs an agent on the runtime of the caller, who also sets up the log.
 #[cfg(feature = "sim")]
-pub async fn simulate(flags: Flags) -> Outcome {
-    let ((config, tls), level) = (load_files(&flags)?, log::LevelHandle::without_log());
+pub async fn simulate(mut flags: Flags) -> Outcome {
+    let ((config, tls), level) = (load_files(&mut flags).await?, log::LevelHandle::without_log());
     run_agent(flags, config, (Activation::default(), tls), level, Monitor::default()).await
 }
 
-fn load_files(flags: &Flags) -> Result<(Config, Arc<Tls>), Failure> {
-    let config = load(flags).map_err(|errors| Failure::new(format!("==> {errors}")))?;
+async fn load_files(flags: &mut Flags) -> Result<(Config, Arc<Tls>), Failure> {
+    let read = |flags: &Flags| load(flags).map_err(|errors| Failure::new(format!("==> {errors}")));
+    let mut config = read(flags)?;
+    if at_start::join(flags, &config).await.map_err(|error| Failure::new(format!("==> {error}")))? {
+        config = read(flags)?;
+    }
     let tls =
         Loaded::load(&config.agent.reloadable.tls).map_err(|error| Failure::new(format!("==> {error}")))?;
     Ok((config, Arc::new(Tls::from(tls))))

@@ -10,12 +10,12 @@ use super::{
     dns_key::DnsKey,
     event, events, explain,
     failure::Outcome,
-    help, import, info, intention, keygen, keyring,
+    help, import, info, init, intention, invite, keygen, keyring,
     kv::{self, transfer},
     lock, maint, members, monitor,
     operator::{autopilot, confirm_failed, raft, recover, usage},
     output::OutputFormat,
-    reload, rtt, services, snapshot, status, tls, validate, version, watch,
+    reload, remove, rtt, services, snapshot, status, tls, validate, version, watch,
 };
 use lictor_agent::config::{self, Flags};
 
@@ -62,9 +62,15 @@ pub enum Command {
     Import(WithServers<import::Import>),
     /// Prints statistics of the agent
     Info(WithAgent<OutputFormat>),
+    /// Sets this host up: as the first server of a secured datacenter, or with an invitation
+    #[command(after_help = "Example: lictor init -bind 10.0.0.1")]
+    Init(init::Init),
     /// Manages intentions, which say which services may connect to each other
     #[command(subcommand)]
     Intention(intention::Intentions),
+    /// Creates the invitation with which another host joins, or lists or revokes invitations
+    #[command(after_help = "Example: lictor invite -uses 50 -ttl 24h")]
+    Invite(WithAgent<invite::Invite>),
     /// Makes the agent join other agents
     #[command(after_help = "Example: lictor join 10.0.0.1 10.0.0.2")]
     Join(WithAgent<members::Join>),
@@ -106,6 +112,9 @@ pub enum Command {
     Operator(Operator),
     /// Makes the agent read its configuration again
     Reload(WithAgent<()>),
+    /// Removes a host, and ends its token and its certificate
+    #[command(after_help = "Example: lictor remove ash")]
+    Remove(WithAgent<remove::Remove>),
     /// Estimates the round-trip time between two nodes
     #[command(after_help = "Example: lictor rtt oak elm")]
     Rtt(WithAgent<rtt::Rtt>),
@@ -303,6 +312,9 @@ impl Command {
             Command::Import(command) => command.run(import::import),
             Command::Info(command) => command.run(info::info),
             Command::Intention(command) => command.run(),
+            Command::Init(flags) => init::init(flags),
+            Command::Invite(command) => command.run(invite::invite),
+            Command::Remove(command) => command.run(remove::remove),
             Command::Join(command) => command.run(members::join),
             Command::Keygen => keygen::keygen(),
             Command::Keyring(command) => command.run(keyring::keyring),

@@ -11,8 +11,11 @@ use super::{
 const KEY_BYTES: usize = 32;
 
 pub fn keygen() -> Outcome {
+    print(new_key().map_err(Failure::new)?)
+}
+
+pub fn new_key() -> Result<String, &'static str> {
     let mut key = [0; KEY_BYTES];
-    let drawn = SystemRandom::new().fill(&mut key);
-    drawn.map_err(|_| Failure::new("Error reading random data: the system gives none"))?;
-    print(BASE64_STANDARD.encode(key))
+    SystemRandom::new().fill(&mut key).map_err(|_| "Error reading random data: the system gives none")?;
+    Ok(BASE64_STANDARD.encode(key))
 }

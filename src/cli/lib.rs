@@ -24,7 +24,9 @@ mod flags;
 mod help;
 mod import;
 mod info;
+mod init;
 mod intention;
+mod invite;
 mod keygen;
 mod keyring;
 mod kv;
@@ -38,6 +40,7 @@ mod operator;
 mod output;
 mod problems;
 mod reload;
+mod remove;
 mod rtt;
 mod services;
 mod snapshot;
@@ -82,9 +85,19 @@ pub fn simulate_agent(flags: Vec<String>) -> futures_util::future::LocalBoxFutur
 fn exit_code(outcome: Outcome) -> u8 {
     let Err(Failure { code, text, .. }) = outcome else { return 0 };
     if !text.is_empty() {
-        print_error(text);
+        print_error(without_invitations(&text));
     }
     code
+}
+
+/// Hides the invitations in an error. It can repeat an argument that was given at the wrong place.
+fn without_invitations(text: &str) -> String {
+    let mut parts = text.split("lictor1-");
+    let start = parts.next().unwrap_or_default().to_string();
+    parts.fold(start, |shown, part| {
+        let rest = part.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric());
+        format!("{shown}lictor1-{}{rest}", if rest.len() < part.len() { "…" } else { "" })
+    })
 }
 
 fn run(arguments: &[String]) -> Outcome {
@@ -168,7 +181,8 @@ fn unknown_command(root: &clap::Command, group: &clap::Command, word: &str) -> S
 /// Returns the command or group with this name at the top level or anywhere below `group`, if there is exactly one.
 /// Other groups are left out, because their commands do something else: `kv get` does not replace `snapshot get`.
 fn only_command_named(word: &str, root: &clap::Command, group: &clap::Command) -> Option<String> {
-    let top = root.get_subcommands().filter(|_| !std::ptr::eq(root, group));
+    // `lictor remove` removes a host, which is never what `lictor dns remove` means.
+    let top = root.get_subcommands().filter(|_| !std::ptr::eq(root, group) && word != "remove");
     let mut found = top.chain(help::all_commands(group)).filter(|command| command.get_name() == word);
     found.next().filter(|_| found.next().is_none()).map(help::full_name)
 }

@@ -97,10 +97,7 @@ impl OwnRequest {
     }
 
     /// Sends the request to another datacenter. It may be sent twice.
-    pub(crate) async fn send_to_datacenter(
-        mut self,
-        other: &Datacenter,
-    ) -> Result<OwnResponse, RequestError> {
+    pub async fn send_to_datacenter(mut self, other: &Datacenter) -> Result<OwnResponse, RequestError> {
         self.head.datacenter = other.name().clone();
         self.read(other.blocking_query(self.call(other.rpc(), true)).await?).await
     }

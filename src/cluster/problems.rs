@@ -68,7 +68,10 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
         problems.push(of_certificate(node));
     }
     if let Some(reason) = tls.and_then(|tls| tls.enrollment_problem()) {
-        let text = format!("auto_encrypt cannot get or renew the certificate of this agent: {reason}");
+        let text = match tls.is_some_and(|tls| tls.is_invited()) {
+            true => format!("this agent cannot get or renew its certificate: {reason}"),
+            false => format!("auto_encrypt cannot get or renew the certificate of this agent: {reason}"),
+        };
         problems.push(Problem::new(NOT_RENEWED, node, text));
     }
     if let Some(replica) = cluster.replica() {
@@ -97,6 +100,17 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
     if !ignored.is_empty() {
         let text =
             format!("these settings do not secure this agent, because of -ignore-security-key: {ignored}");
+        problems.push(Problem::new(SECURITY, node, text));
+    }
+    let connector = cluster.rpc.connector();
+    if cluster.identity.server
+        && !connector.local_address.is_loopback()
+        && connector.tls.as_ref().is_some_and(|tls| tls.accepts_plain())
+    {
+        let port = cluster.identity.server_port;
+        let text = format!(
+            "port {port} accepts other hosts without TLS, so they can change the catalog; set verify_incoming in tls.internal_rpc"
+        );
         problems.push(Problem::new(SECURITY, node, text));
     }
     let lags = own_lag(cluster).into_iter().chain(lags_of_other_datacenters(cluster));

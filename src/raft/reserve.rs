@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use super::{ServerId, disk_space::Space, messages::Receiver};
 use lictor_catalog::{
-    AclWrite, Catalog, Check, Command, KvVerb, Node, Op, QueryWrite, Register, Restore, RowVerb, SERF_HEALTH,
-    Service, SessionWrite, Status, fold,
+    AclWrite, Catalog, Check, Command, HostWrite, KvVerb, Node, Op, QueryWrite, Register, Restore, RowVerb,
+    SERF_HEALTH, Service, SessionWrite, Status, fold,
 };
 
 /// The disk space that other servers have reported in their responses.
@@ -72,6 +72,7 @@ pub(super) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
             }
         }),
         Command::Acl(AclWrite::Copy { rows, .. }) => rows.is_empty(),
+        Command::Host(write) => matches!(**write, HostWrite::Revoke(_) | HostWrite::Remove { .. }),
         Command::Records { records, .. } => records.is_empty(),
         Command::ConfigEntries(write) => write.only_deletes(),
         Command::Intention(write) => write.only_deletes(),

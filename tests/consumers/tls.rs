@@ -119,8 +119,18 @@ const VERIFY: &str = "https { verify_incoming = true }";
 #[test]
 fn commands_of_the_example_work() {
     require!("curl", "kdig");
-    let cluster = ExampleCluster::new("secured");
-    let (readme, folder) = (cluster.readme(), examples().join("secured"));
+    check_example("secured-by-hand");
+}
+
+#[test]
+fn commands_of_the_example_with_invitations_work() {
+    require!("curl", "dig");
+    check_example("secured");
+}
+
+fn check_example(name: &str) {
+    let cluster = ExampleCluster::new(name);
+    let (readme, folder) = (cluster.readme(), examples().join(name));
     // The test uses another directory than `data`, and prints the exit code of each command.
     let mut script = format!("PATH={}:$PATH\n", Path::new(LICTOR).parent().unwrap().display());
     let mut commands = Vec::new();
@@ -130,7 +140,7 @@ fn commands_of_the_example_work() {
             let line = line.replace("cd data", "cd \"$LICTOR_DATA\"").replace("cd ..", "cd \"$EXAMPLE\"");
             // The agent notices missing and new rights with a short delay. Shortly after its start, it answers DNS queries
             // with its own instances before the leader has them. It logs a failed handshake after the client has seen it.
-            let waits = ["kdig", "grep ", "/v1/health"].iter().any(|part| line.contains(part));
+            let waits = ["dig @", "grep ", "/v1/health"].iter().any(|part| line.contains(part));
             let command = match waits {
                 true => format!(
                     "for _ in $(seq 300); do found=$({line}); case $found in '' | '[]') sleep 0.1 ;; *) break ;; esac; done; echo \"$found\""
@@ -161,7 +171,7 @@ fn commands_of_the_example_work() {
         if line.starts_with("grep ") {
             assert!(output.contains("TLS handshake error"), "{line}: {output}");
         }
-        if line.starts_with("kdig") || line.contains("/v1/health") {
+        if line.contains("dig @") || line.contains("/v1/health") {
             assert!(output.contains(&format!("{}.4", cluster.net)), "{line}: {output}");
         }
     }

@@ -14,6 +14,7 @@ mod writes;
 
 mod crash_recovery;
 mod full_disk;
+mod init;
 mod linearizable;
 mod lock;
 mod netns;

@@ -5,6 +5,11 @@ use lictor_io::net::tls::AutoEncrypt;
 
 /// Reads the block, and reports invalid values.
 pub fn read(top: &mut Fields) -> AutoEncrypt {
+    let is_invited = top.block("lictor").and_then(|mut block| block.bool("invited")) == Some(true);
+    AutoEncrypt { is_invited, ..read_block(top) }
+}
+
+fn read_block(top: &mut Fields) -> AutoEncrypt {
     let Some(mut block) = top.block("auto_encrypt") else { return AutoEncrypt::default() };
     let mut switch = |key| {
         let (is_on, path) = (block.bool(key) == Some(true), block.path(key));
@@ -31,8 +36,14 @@ pub fn read(top: &mut Fields) -> AutoEncrypt {
 
 /// Checks the block against the other settings of the agent.
 pub fn check(top: &mut Fields, config: &super::Config) {
-    let Some(block) = top.block("auto_encrypt") else { return };
     let tls = &config.agent.reloadable.tls;
+    let AutoEncrypt { is_invited, requests, .. } = tls.auto_encrypt;
+    if is_invited && (requests || tls.internal_rpc.authorities.is_none() || config.agent.acls.is_none()) {
+        let text =
+            "lictor.invited needs acl.enabled and tls.internal_rpc.ca_file, and excludes auto_encrypt.tls";
+        top.error("lictor", text);
+    }
+    let Some(block) = top.block("auto_encrypt") else { return };
     let (AutoEncrypt { requests, allows, .. }, rpc) = (&tls.auto_encrypt, &tls.internal_rpc);
     if *requests && config.server {
         block.error("tls", "auto_encrypt.tls can only be used on a client.");
@@ -44,7 +55,7 @@ pub fn check(top: &mut Fields, config: &super::Config) {
     }
     if !config.server {
         block.error("allow_tls", "auto_encrypt.allow_tls can only be used on a server.");
-    } else if rpc.identity.is_none() || rpc.authorities.is_none() {
+    } else if rpc.identity.is_none() && !is_invited || rpc.authorities.is_none() {
         let text = "auto_encrypt.allow_tls needs ca_file, cert_file and key_file in tls.internal_rpc";
         block.error("allow_tls", text);
     } else if !config.agent.mesh.is_enabled {

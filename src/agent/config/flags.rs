@@ -26,6 +26,9 @@ pub struct Flags {
     /// start without this security setting, such as auto_config; repeatable
     #[arg(long = "ignore-security-key", value_name = "KEY")]
     pub ignored_security: Vec<String>,
+    /// file with an invitation, with which the agent joins at its first start (default: that in $LICTOR_INVITATION)
+    #[arg(long, value_name = "FILE")]
+    pub invitation_file: Option<String>,
     #[command(flatten)]
     pub keys: KeyFlags,
     // Arguments after the flags. Any such argument is an error.

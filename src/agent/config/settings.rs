@@ -464,6 +464,8 @@ fn read_unix_sockets(top: &mut Fields) -> http::UnixSocket {
 fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     let Some(mut own) = top.block("lictor") else { return };
     let agent::Reloadable { dns, http, .. } = &mut agent.reloadable;
+    // `auto_encrypt` reads this key.
+    own.take("invited");
     dns.recursion.from = addresses::read_networks(&mut own, "recursion_from");
     agent.free_bytes_min = own.bytes("free_bytes_min").unwrap_or(agent.free_bytes_min);
     let archive_bytes_max = own.bytes("snapshot_bytes_max");

@@ -230,14 +230,14 @@ impl Keys {
         let [https, grpc, mut internal_rpc] =
             [&self.https, &self.grpc, &self.internal_rpc].map(|block| block.inherit(&self.defaults));
         internal_rpc.remove_ignored(diagnostics);
-        let is_automatic = self.auto_encrypt.requests;
-        let internal_rpc = internal_rpc.settings(is_automatic, diagnostics);
+        let (is_automatic, is_invited) = (self.auto_encrypt.requests, self.auto_encrypt.is_invited);
+        let internal_rpc = internal_rpc.settings(is_automatic || is_invited, diagnostics);
         Settings {
             // HTTPS and gRPC have no outgoing connections, so `verify_outgoing` has no effect on them.
             https: Block { verify_outgoing: None, ..https }.settings(is_automatic, diagnostics),
             grpc: Block { verify_outgoing: None, ..grpc }.settings(is_automatic, diagnostics),
             internal_rpc: ConnectionSettings {
-                verify_outgoing: internal_rpc.verify_outgoing || is_automatic,
+                verify_outgoing: internal_rpc.verify_outgoing || is_automatic || is_invited,
                 ..internal_rpc
             },
             recursor_authorities: None,

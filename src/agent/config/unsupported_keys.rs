@@ -154,7 +154,8 @@ pub fn take_unsupported(block: &mut Fields, keys: Keys) {
             block.warn(key, unsupported_warning(&path));
         }
         for (path, location) in security_settings {
-            reject_security_setting(block.diagnostics, &path, location, "remove the key");
+            let advice = "remove the key and let this host join with an invitation from `lictor invite`";
+            reject_security_setting(block.diagnostics, &path, location, advice);
         }
     }
 }

@@ -9,9 +9,9 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{ANONYMOUS, AclRefusal, Authorizers, Need, OwnedRight, Token};
+use super::{ANONYMOUS, AclRefusal, Authorizers, HostIdentity, Need, OwnedRight, Token};
 use crate::{
-    Catalog, OpError, Query, Text,
+    Catalog, Command, OpError, Query, Register, Text,
     acl::{
         Authorizer, Decision, DefaultPolicy, Level, Match, NamedRules, Operation, Resource, Right, Rule,
         Rules, RulesError,
@@ -74,6 +74,15 @@ impl TokenError {
     pub fn is_unknown_token(&self) -> bool {
         matches!(self, TokenError::Refused(AclRefusal::NotFound | AclRefusal::NotBootstrapped))
     }
+}
+
+/// Returns whether a registration is on the node of a host, and puts only a listed name into the mesh.
+fn is_own(host: &HostIdentity, register: &Register) -> bool {
+    let is_allowed = register.service.as_ref().is_none_or(|service| match service.mesh_name() {
+        Some(name) => host.lists(name),
+        None => !service.is_proxy(),
+    });
+    is_allowed && register.node.name.eq_ignore_ascii_case(&host.node)
 }
 
 impl Authorizers {
@@ -283,12 +292,46 @@ impl Authorization {
     /// # Errors
     /// If the caller has none of the possible rights.
     pub fn meet(&self, need: &Need) -> Result<OwnedRight, Denied> {
-        let met = need.any_of.iter().find(|right| self.may(&right.borrowed()));
+        let is_met = |right: &&OwnedRight| self.may(&right.borrowed()) && !self.is_only_for_agent(right);
+        let met = need.any_of.iter().find(is_met);
         met.cloned().ok_or_else(|| match (&need.unknown, need.any_of.last()) {
             (Some(text), _) => Denied::Unknown(text.clone()),
             (None, Some(right)) => self.denied(&right.borrowed()),
             (None, None) => Denied::Unknown("Permission denied".into()),
         })
+    }
+
+    /// Like [`Authorization::meet`], for a command that an agent sends for itself. With the token of its host, it may
+    /// register services on its own node.
+    ///
+    /// # Errors
+    /// If the agent has none of the possible rights.
+    pub fn meet_as_agent(&self, need: &Need, command: &Command) -> Result<OwnedRight, Denied> {
+        match (&self.token.host, command, &need.any_of[..]) {
+            (Some(host), Command::Register(register), [right])
+                if self.is_only_for_agent(right)
+                    && is_own(host, register)
+                    && str::from_utf8(&right.name).is_ok_and(|name| host.may_register(name)) =>
+            {
+                Ok(right.clone())
+            }
+            _ => self.meet(need),
+        }
+    }
+
+    /// Checks the right to register a service through the API.
+    ///
+    /// # Errors
+    /// If the caller lacks it. The token of a host always does.
+    pub fn check_registration(&self, service: &str) -> Result<(), Denied> {
+        let any_of = vec![OwnedRight::new(Resource::Service, Operation::Write, service)];
+        self.meet(&Need { at: 0, any_of, unknown: None }).map(drop)
+    }
+
+    /// Returns whether the caller is a host, and the right is to write a service.
+    fn is_only_for_agent(&self, right: &OwnedRight) -> bool {
+        self.token.host.is_some()
+            && (right.resource, right.operation) == (Resource::Service, Operation::Write)
     }
 
     /// Returns the operations of a transaction with these needs for which the caller lacks a right.

@@ -9,7 +9,7 @@ use std::{
 
 use uuid::Uuid;
 
-use super::{Policy, Token};
+use super::{HostIdentity, Policy, Token};
 use crate::{
     Catalog, Text,
     acl::{
@@ -39,6 +39,7 @@ enum Source {
     Policy(Arc<Policy>),
     ServiceIdentity(Text),
     NodeIdentity(Text),
+    Host(Arc<HostIdentity>),
 }
 
 struct Compiled {
@@ -128,9 +129,11 @@ impl Authorizers {
             let nodes = links.nodes.iter().filter(|own| is_here(&own.datacenter));
             sources.extend(nodes.map(|own| Source::NodeIdentity(own.node.clone())));
         }
+        let host = token.host.clone().filter(|host| host.is_for_replication || is_here(&host.datacenter));
+        sources.extend(host.map(Source::Host));
         sources.sort_by_key(|source| match source {
             Source::Policy(policy) => (!source.is_large(), Some(policy.id)),
-            Source::ServiceIdentity(_) | Source::NodeIdentity(_) => (true, None),
+            Source::ServiceIdentity(_) | Source::NodeIdentity(_) | Source::Host(_) => (true, None),
         });
         sources.dedup();
         sources
@@ -190,6 +193,9 @@ impl Source {
             Source::NodeIdentity(node) => {
                 (format!("node identity {node}").into(), Rules::parse(&node_identity_rules(node)))
             }
+            Source::Host(host) => {
+                (format!("host identity {}", host.node).into(), Rules::parse(&host.rules()))
+            }
         };
         Ok(NamedRules { policy, rules: Arc::new(rules?) })
     }
@@ -201,6 +207,7 @@ impl Hash for Source {
         match self {
             Source::Policy(policy) => policy.id.hash(state),
             Source::ServiceIdentity(name) | Source::NodeIdentity(name) => name.hash(state),
+            Source::Host(host) => host.node.hash(state),
         }
     }
 }

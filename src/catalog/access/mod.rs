@@ -15,6 +15,8 @@ mod authorization;
 mod authorize;
 mod checks;
 mod export;
+mod host;
+mod invitation;
 mod needs;
 mod refusal;
 mod tables;
@@ -36,6 +38,8 @@ use checks::check_auth_method;
 pub use authorization::{Authorization, Denied, ReadScope, TokenError};
 pub use authorize::Authorizers;
 pub use export::{AclDifference, AclExport, AclId};
+pub use host::{HostIdentity, check_host_name, host_services};
+pub use invitation::{AgentsAuthority, HostRole, HostWrite, Invitation, NewHost, UNKNOWN_INVITATION};
 pub use needs::{Need, OwnedRight};
 pub use refusal::AclRefusal;
 pub use write::{AclWrite, Bootstrap, CloneToken, Link, RoleWrite, TokenWrite};
@@ -67,6 +71,9 @@ pub struct Token {
     pub is_local: bool,
     /// Name of the auth method at which the token was created. Empty for other tokens.
     pub auth_method: Text,
+    /// The host to which the token belongs, if it has joined with an invitation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<Arc<HostIdentity>>,
     /// Nanoseconds since 1970 at which the token expires.
     pub expires_at: Option<u64>,
     /// Nanoseconds since 1970 at which the token was created.
@@ -183,6 +190,8 @@ pub(super) struct Acls {
     pub roles: Stored<Role>,
     pub auth_methods: Stored<AuthMethod>,
     pub binding_rules: Stored<BindingRule>,
+    pub invitations: Stored<Invitation>,
+    pub authority: Stored<AgentsAuthority>,
     /// Index at which the ACLs were bootstrapped.
     pub bootstrapped: Option<u64>,
 }
@@ -311,7 +320,8 @@ impl Catalog {
         if checks::is_root_word(secret) {
             return Err(AclRefusal::RootAcl);
         }
-        match self.token_by_secret(secret).filter(|token| !token.is_expired(now)) {
+        let is_removed = |token: &Token| token.host.as_ref().is_some_and(|host| host.is_removed);
+        match self.token_by_secret(secret).filter(|token| !token.is_expired(now) && !is_removed(token)) {
             Some(token) => Ok(token.clone()),
             None if self.acl_reset_index().is_none() => Err(AclRefusal::NotBootstrapped),
             None => Err(AclRefusal::NotFound),

@@ -105,6 +105,7 @@ impl Catalog {
             | Command::SetDatacenterId(_)
             | Command::SetVirtualRange(_)
             | Command::Zone(_)
+            | Command::Host(_)
             | Command::Acl(_) => vec![OwnedRight::new(Resource::Acl, Operation::Write, "")],
         };
         needs.into_iter().map(Need::one).collect()

@@ -18,6 +18,9 @@ pub struct TokenLookups {
     pub by_secret: HashMap<Text, Uuid>,
     /// Tokens that expire, by time.
     pub by_expiry: imbl::OrdSet<(u64, Uuid)>,
+    /// Tokens of hosts that were not removed, by datacenter and node.
+    pub by_host: imbl::OrdSet<(Key, Key, Uuid)>,
+    pub of_removed_hosts: imbl::OrdSet<Uuid>,
 }
 
 /// Declares what these tables have in common. `$read` is the operation on the resource `acl` that permits reading.
@@ -130,11 +133,22 @@ impl Lookups<Role> for ByName {
 impl Lookups<Token> for TokenLookups {
     fn add(&mut self, token: &Token) -> bool {
         self.by_expiry.extend(token.expires_at.map(|at| (at, token.accessor)));
+        match token.host.as_deref() {
+            Some(host) if host.is_removed => self.of_removed_hosts.extend([token.accessor]),
+            Some(host) => {
+                self.by_host.extend([(fold_key(&host.datacenter), fold_key(&host.node), token.accessor)])
+            }
+            None => {}
+        }
         self.by_secret.insert(token.secret.0.clone(), token.accessor).is_none()
     }
 
     fn remove(&mut self, token: &Token) {
         self.by_secret.remove(&token.secret.0);
+        if let Some(host) = &token.host {
+            self.of_removed_hosts.remove(&token.accessor);
+            self.by_host.remove(&(fold_key(&host.datacenter), fold_key(&host.node), token.accessor));
+        }
         if let Some(at) = token.expires_at {
             self.by_expiry.remove(&(at, token.accessor));
         }

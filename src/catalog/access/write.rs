@@ -173,7 +173,15 @@ impl Write<'_> {
             AclWrite::DeleteToken { accessor, caller } if caller == Some(accessor) => {
                 Err(AclRefusal::OwnToken)
             }
-            AclWrite::DeleteToken { accessor, .. } => Ok(self.delete(RecordKey::AclTokens(accessor))),
+            AclWrite::DeleteToken { accessor, .. } => {
+                let host = self.catalog.token(accessor).and_then(|token| token.host.clone());
+                // The certificate of a host must end with its token.
+                let Some(host) = host.filter(|host| !host.is_removed && !host.is_for_replication) else {
+                    return Ok(self.delete(RecordKey::AclTokens(accessor)));
+                };
+                self.remove_host(&host.datacenter, &host.node, false);
+                Ok(Answer::Done)
+            }
             AclWrite::ExpireTokens { now, only_local } => self.expire_tokens(now, only_local),
             AclWrite::CreatePolicy(policy) => self.create_policy(*policy),
             AclWrite::UpdatePolicy(policy) => self.update_policy(*policy),

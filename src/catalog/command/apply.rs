@@ -10,9 +10,9 @@ use uuid::Uuid;
 
 use super::{restore::Restore, write::Write};
 use crate::{
-    AclRefusal, AclWrite, AnyRecord, Blob, Catalog, Check, EntryWrite, Key, KvWrite, Node, NodeCoordinate,
-    NodeEntry, Op, OpError, OpResult, OwnedRight, QueryWrite, RecordKey, Row, RowKey, Service, SessionWrite,
-    SetAutopilot, SetCa, Status, Table, Text, VirtualRange, ZoneWrite, check_meta,
+    AclRefusal, AclWrite, AnyRecord, Blob, Catalog, Check, EntryWrite, HostWrite, Key, KvWrite, Node,
+    NodeCoordinate, NodeEntry, Op, OpError, OpResult, OwnedRight, QueryWrite, RecordKey, Row, RowKey,
+    Service, SessionWrite, SetAutopilot, SetCa, Status, Table, Text, VirtualRange, ZoneWrite, check_meta,
     config_entry::IntentionWrite, fold, fold_key, table::newest_version,
 };
 
@@ -67,6 +67,7 @@ pub enum Command {
     ConfigEntries(EntryWrite),
     Intention(IntentionWrite),
     Zone(ZoneWrite),
+    Host(Box<HostWrite>),
 }
 
 /// Writes a node, then a service on it, then checks. If one of them is rejected, nothing changes.
@@ -282,6 +283,7 @@ impl Command {
             Command::SetCa(_) => 5,
             Command::ConfigEntries(_) | Command::Intention(_) => 5,
             Command::SetVirtualRange(_) | Command::Zone(_) => 5,
+            Command::Host(_) => 6,
             Command::Permitted { command, .. } => command.version().max(4),
             Command::Records { deleted, records } => {
                 let keys = deleted.iter().cloned().chain(records.iter().map(AnyRecord::key));
@@ -300,7 +302,7 @@ impl Command {
     /// other agents.
     pub fn writes_acls(&self) -> bool {
         match self {
-            Command::Acl(_) | Command::Permitted { .. } => true,
+            Command::Acl(_) | Command::Host(_) | Command::Permitted { .. } => true,
             Command::Restore(Restore::Rows { rows, .. }) => rows.iter().any(Row::has_acls),
             _ => false,
         }
@@ -495,6 +497,7 @@ impl Write<'_> {
                 return Ok(if self.set_autopilot(set) { Answer::Done } else { Answer::NotDone });
             }
             Command::Acl(write) => return Ok(self.acl(write)?),
+            Command::Host(write) => self.host(*write).map_err(Refusal::Record)?,
             Command::Records { deleted, records } => self.records(deleted, records)?,
             Command::SetCa(set) => return self.set_ca(*set),
             Command::ConfigEntries(write) => return self.change_entries(write.datacenter, write.changes),

@@ -29,6 +29,8 @@ pub enum Table {
     Intentions,
     VirtualPool,
     VirtualAddresses,
+    Invitations,
+    AgentsAuthority,
     #[cfg(test)]
     Notes,
 }
@@ -121,5 +123,7 @@ tables! {
     Intentions(crate::config_entry::IntentionsEntry) in intentions,
     VirtualPool(crate::store::virtual_ip::VirtualPool) in virtual_pool,
     VirtualAddresses(crate::store::virtual_ip::VirtualAddress) in virtual_addresses,
+    Invitations(crate::Invitation) in acls.invitations,
+    AgentsAuthority(crate::AgentsAuthority) in acls.authority,
     #[cfg(test)] Notes(crate::table::note::Note) in notes,
 }

@@ -54,7 +54,7 @@ pub async fn run(
     output_bytes_max: usize,
 ) -> Result<ProgramExit, String> {
     let mut command = Command::new(program);
-    command.args(args);
+    command.args(args).env_remove("LICTOR_INVITATION");
     run_command(command, &[], cancel, limit, output_bytes_max).await?.ok_or_else(|| timeout_message(limit))
 }
 

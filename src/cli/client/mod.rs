@@ -37,6 +37,7 @@ use self::{
 use super::{
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
+    init::layout::{ADMIN_TOKEN, HOST_TOKEN, Layout},
     output::{OutputFormat, print_error, print_json},
 };
 use lictor_io::{
@@ -117,6 +118,8 @@ pub struct Client {
     host: HeaderValue,
     prefix: String,
     token: Option<HeaderValue>,
+    /// The administrator's token on this host, unless the user has chosen a token.
+    administrator: Option<HeaderValue>,
     authorization: Option<HeaderValue>,
     /// Query parameters of all requests.
     common_parameters: Vec<(&'static str, String)>,
@@ -238,7 +241,29 @@ pub fn variable(name: &str) -> Option<String> {
 impl Client {
     /// Returns a client for the agent that the flags or environment variables select.
     fn new(agent: AgentFlags, servers: ServerFlags) -> Result<Client, String> {
-        Client::with_variables(agent, servers, variable)
+        let own = Layout::find();
+        let variable = |name: &str| match (name, &own) {
+            ("CONSUL_HTTP_ADDR", Some((_, host))) => {
+                variable(name).or_else(|| Some(host.http_addr.clone()).filter(is_set))
+            }
+            _ => variable(name),
+        };
+        let mut client = Client::with_variables(agent, servers, variable)?;
+        // The tokens of this host go only to its own agent.
+        if let Some((layout, host)) = &own
+            && client.token.is_none()
+            && client.base.strip_prefix("http://") == Some(&host.http_addr)
+        {
+            let read = |name| HeaderValue::from_str(&layout.token(name)?).ok();
+            (client.token, client.administrator) = (read(HOST_TOKEN), read(ADMIN_TOKEN));
+        }
+        Ok(client)
+    }
+
+    /// Uses the administrator's token instead of that of the host, if this host has it.
+    pub fn for_administrator(mut self) -> Client {
+        self.token = self.administrator.take().or(self.token);
+        self
     }
 
     /// Returns a client for another agent than that of the command. Environment variables are not used.
@@ -298,6 +323,7 @@ impl Client {
                 .filter_map(|(name, value)| Some((name, value?)))
                 .collect(),
             read_parameters: servers.stale.then(|| ("stale", String::new())).into_iter().collect(),
+            administrator: None,
             idle: RefCell::default(),
             omits_hidden_warning: Cell::new(false),
             advice: "start one with `lictor agent -dev`, or set the address of another with -http-addr",
@@ -331,6 +357,7 @@ impl Client {
             authorization: None,
             common_parameters: datacenter.map(|name| ("dc", name)).into_iter().collect(),
             read_parameters: Vec::new(),
+            administrator: None,
             idle: RefCell::default(),
             // The warning would be on the standard error of the agent.
             omits_hidden_warning: Cell::new(true),

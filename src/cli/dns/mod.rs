@@ -73,6 +73,31 @@ fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
     text.parse().map_err(|_| "expected ADDRESS:PORT")
 }
 
+impl Install {
+    /// Returns the flags of `lictor dns install -apply`.
+    pub fn apply() -> Install {
+        let (outside, root) = ("example.com".into(), "/".into());
+        let (resolver, domain, server, ask) = (None, None, None, None);
+        Install {
+            dry_run: false,
+            apply: true,
+            undo: false,
+            resolver,
+            domain,
+            server,
+            reverse: Vec::new(),
+            ask,
+            outside,
+            root,
+        }
+    }
+}
+
+/// Returns whether programs of this host would ask the agent directly, which works only on port 53.
+pub fn needs_port_53() -> bool {
+    detect::detect(&Host::new("/".into()), true).is_ok_and(|found| found.resolver == Resolver::ResolvConf)
+}
+
 pub async fn install(client: Client, flags: Install) -> Outcome {
     if flags.apply && (flags.undo || flags.dry_run) {
         return Err(Failure::new("dns install: -apply cannot be combined with -undo or -dry-run"));

@@ -115,7 +115,14 @@ impl<'a> Blocked<'a> {
     /// Returns why a token is unknown or lacks a right. `None` also if no server can say it.
     async fn refusal(&self, secret: &Secret, right: Option<&Right<'_>>) -> Option<String> {
         match self.registrations.cluster.token_resolver().authorize(secret, TokenScope::Catalog).await {
-            Ok(rights) => Some(rights.filter(|it| !it.is_unchecked())?.check(right?).err()?.to_string()),
+            Ok(rights) => {
+                let (rights, right) = (rights.filter(|it| !it.is_unchecked())?, right?);
+                let service = str::from_utf8(right.name).ok().filter(|_| right.resource == Resource::Service);
+                match rights.token().host.as_ref().zip(service) {
+                    Some((host, service)) if host.may_register(service) => None,
+                    _ => Some(rights.check(right).err()?.to_string()),
+                }
+            }
             Err(error) => error.is_unknown_token().then(|| error.to_string()),
         }
     }

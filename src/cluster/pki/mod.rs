@@ -1,10 +1,12 @@
 //! Creates and signs certificates. The caller provides the time, and stores the results.
 //!
-//! There are two authorities: `files` has that of `lictor tls`, and `signer` has that of the service mesh.
+//! There are three authorities: `files` has that of `lictor tls`, `hosts` that of invited agents, and `signer`
+//! has that of the service mesh.
 
 mod files;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod hosts;
 mod issuer;
 mod key;
 mod request;
@@ -16,6 +18,9 @@ mod x509;
 
 pub use files::{Authority, AuthorityRequest, CertificateRequest, Issued, create_authority};
 
+pub use hosts::{
+    HOST_CERTIFICATE_SECS, certificate_pem, create_agents_authority, create_host_request, sign_host,
+};
 pub use key::check_key;
 pub(crate) use key::create_key;
 pub use request::create_request;

@@ -13,6 +13,7 @@ mod bootstrap_task;
 mod coordinates;
 mod departure;
 pub(super) mod health;
+mod invited_members;
 pub(super) mod metrics;
 pub(super) mod operator;
 mod permitted;
@@ -188,7 +189,13 @@ impl Server {
         stop: &CancellationToken,
     ) {
         tasks.spawn_boxed(self.feed.clone().run(stop.clone()));
-        let (raft, leadership, members) = (self.raft.clone(), self.raft.leadership(), self.members.clone());
+        let (raft, leadership, mut members) =
+            (self.raft.clone(), self.raft.leadership(), self.members.clone());
+        if self.rpc.connector().tls.as_ref().is_some_and(|tls| tls.is_invited()) {
+            let counted = watch::Sender::new(members.borrow().clone());
+            members = counted.subscribe();
+            spawn_until(tasks, stop, self.clone().follow_invited_members(counted));
+        }
         tasks.spawn_boxed(self.duties.clone().run(raft, leadership, members, ready, stop.clone()));
         tasks.spawn_boxed(self.clone().join_datacenter(stop.clone()));
         spawn_until(tasks, stop, self.clone().follow_health());

@@ -65,7 +65,11 @@ impl Server {
             None => None,
         };
         match authorization {
-            Some(authorization) => self.propose_permitted(command, &authorization).await,
+            Some(authorization) => {
+                let host = authorization.token().host.as_ref();
+                let is_agent = host.is_some_and(|host| host.datacenter == self.identity.datacenter);
+                self.propose_checked(command, &authorization, is_agent).await
+            }
             None => self.propose_as_leader(command).await,
         }
     }
@@ -80,6 +84,16 @@ impl Server {
         command: Command,
         authorization: &'a Authorization,
     ) -> BoxFuture<'a, Result<Reply, WriteError>> {
+        self.propose_checked(command, authorization, false)
+    }
+
+    /// `is_agent` says whether an agent of this datacenter sends the command with the token of its host.
+    fn propose_checked<'a>(
+        &'a self,
+        command: Command,
+        authorization: &'a Authorization,
+        is_agent: bool,
+    ) -> BoxFuture<'a, Result<Reply, WriteError>> {
         Box::pin(async move {
             for _ in 0..CHECKS_MAX {
                 let needs = self.raft.catalog().needs(&command);
@@ -89,8 +103,11 @@ impl Server {
                         return Ok(Err(Refusal::Txn(denied)));
                     }
                 }
-                let rights =
-                    needs.iter().map(|need| authorization.meet(need)).collect::<Result<_, Denied>>()?;
+                let meet = |need| match is_agent {
+                    true => authorization.meet_as_agent(need, &command),
+                    false => authorization.meet(need),
+                };
+                let rights = needs.iter().map(meet).collect::<Result<_, Denied>>()?;
                 let checked = match &command {
                     // The right for a write to a key does not depend on the stored data.
                     Command::Kv(_) => command.clone(),

@@ -76,6 +76,11 @@ impl AgentTokens {
         self.secrets.subscribe()
     }
 
+    /// Tells the subscribers that a token which was refused may be valid now.
+    pub fn notify(&self) {
+        self.secrets.send_modify(|_| ());
+    }
+
     /// Replaces a token until the next start or reload.
     pub fn set(&self, purpose: TokenPurpose, secret: Secret) {
         self.secrets.send_modify(|secrets| secrets[purpose as usize] = secret);

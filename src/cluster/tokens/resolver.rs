@@ -120,7 +120,22 @@ impl TokenResolver {
         {
             return Some(Resolution::Known(Ok(authorization)));
         }
-        Some(acls.resolve(&self.source.catalog(), secret))
+        Some(match acls.resolve(&self.source.catalog(), secret) {
+            // Root administers an invited host also while no server can be reached.
+            Resolution::Remote(rights) if scope == TokenScope::Agent && self.is_of_own_host(secret) => {
+                let node = self.identity.node_name.clone();
+                let or_own = move |it: Authorization| {
+                    if it.is_unchecked() { Authorization::of_recovery_token(&node) } else { it }
+                };
+                Resolution::Remote(Box::pin(async { rights.await.map(or_own) }))
+            }
+            resolution => resolution,
+        })
+    }
+
+    fn is_of_own_host(&self, secret: &Secret) -> bool {
+        let is_invited = self.rpc.connector().tls.as_ref().is_some_and(|tls| tls.is_invited());
+        is_invited && !secret.0.is_empty() && self.agent_tokens.get(TokenPurpose::Agent) == *secret
     }
 
     /// Waits for the result of [`TokenResolver::resolve`]. Fails if no valid token has this secret.

@@ -12,7 +12,8 @@ use tokio_util::either::Either;
 
 use super::{
     agent_tls::AgentTls,
-    connect::{ACCEPTED, Stream},
+    connect::{ACCEPTED, Stream, peer_certificate},
+    enrollment::{NOT_ALLOWED, Sender},
     frame,
 };
 use lictor_io::net::{
@@ -134,13 +135,14 @@ impl Acceptor {
     }
 
     /// Checks whether a caller may request a certificate over this connection.
-    pub fn check_enrollment(&self, stream: &Stream) -> Result<(), &'static str> {
-        match stream {
-            Either::Left(_) => Err("certificates are requested only over TLS"),
-            _ if self.tls.as_ref().is_some_and(AgentTls::signs_certificates) => Ok(()),
-            _ => Err(
-                "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint: set auto_encrypt.allow_tls on the servers",
-            ),
+    pub fn check_enrollment(&self, stream: &Stream, address: IpAddr) -> Result<Sender, &'static str> {
+        match (stream, &self.tls) {
+            (Either::Left(_), _) => Err("certificates are requested only over TLS"),
+            (_, Some(tls)) if tls.signs_certificates() || tls.accepts_invitations() => {
+                let is_server = peer_certificate(stream).is_some_and(|it| tls.is_of_any_server(it));
+                Ok(Sender { address, is_server, may_enroll: tls.signs_certificates() })
+            }
+            _ => Err(NOT_ALLOWED),
         }
     }
 

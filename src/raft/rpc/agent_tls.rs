@@ -4,11 +4,12 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
 use tokio::time::timeout;
+use uuid::Uuid;
 
 use lictor_catalog::Text;
 use lictor_io::{
     clock,
-    net::tls::{Tls, check_name, mesh_identity},
+    net::tls::{Tls, check_name, invited_host, mesh_identity},
 };
 
 /// TLS settings of the connections to the servers of one datacenter.
@@ -19,6 +20,9 @@ pub struct AgentTls {
     domain: Text,
     datacenter: Text,
 }
+
+/// A name in the certificates of all invited servers.
+pub const ANY_SERVER: &str = "server.lictor.invalid";
 
 /// How long a new connection waits for the first automatic certificate. It is shorter than any time limit for
 /// connecting, so that the caller learns the reason.
@@ -88,6 +92,43 @@ impl AgentTls {
         self.certificates.current().settings().auto_encrypt.allows
     }
 
+    /// Returns whether this agent gets its certificate with the token of its host.
+    pub fn is_invited(&self) -> bool {
+        self.certificates.current().settings().auto_encrypt.is_invited
+    }
+
+    /// Returns whether this server answers invited hosts.
+    pub(super) fn accepts_invitations(&self) -> bool {
+        self.is_invited() || self.certificates.automatic().hosts.has_authority()
+    }
+
+    /// Returns the certificates of the authorities that sign for servers, as DER. This reads files.
+    pub fn authorities(&self) -> Result<Vec<Vec<u8>>, String> {
+        let files = self.certificates.current().settings().internal_rpc.authorities.clone();
+        files.ok_or("tls.internal_rpc has no ca_file")?.certificates()
+    }
+
+    /// Returns whether a verified certificate is that of an invited server in any datacenter, or of any server in this one.
+    pub(super) fn is_of_any_server(&self, certificate: &CertificateDer) -> bool {
+        self.check_server(Some(certificate)).is_ok()
+            || invited_host(certificate).is_some() && check_name(certificate, ANY_SERVER).is_ok()
+    }
+
+    pub(super) fn is_of_removed_host(&self, certificate: &CertificateDer) -> bool {
+        invited_host(certificate).is_some_and(|host| self.certificates.automatic().hosts.is_removed(host))
+    }
+
+    /// Returns once an invited host has been removed.
+    pub(super) async fn removal(&self, host: Uuid) {
+        loop {
+            let replaced = self.certificates.replaced();
+            if self.certificates.automatic().hosts.is_removed(host) {
+                return;
+            }
+            replaced.await;
+        }
+    }
+
     /// Returns why the last request for the automatic certificate of this agent failed. `None` if it did not.
     pub fn enrollment_problem(&self) -> Option<String> {
         self.certificates.automatic().problem
@@ -101,7 +142,8 @@ impl AgentTls {
         let received = async {
             loop {
                 let (replaced, current) = (self.certificates.replaced(), self.certificates.current());
-                if !current.settings().auto_encrypt.requests || current.internal_rpc.key.is_some() {
+                let is_automatic = current.settings().auto_encrypt.requests || self.is_invited();
+                if !is_automatic || current.internal_rpc.key.is_some() {
                     return;
                 }
                 replaced.await;
@@ -109,7 +151,8 @@ impl AgentTls {
         };
         timeout(CERTIFICATE_WAIT, received).await.map_err(|_| {
             let reason = self.enrollment_problem().unwrap_or_else(|| "no server has responded".into());
-            format!("auto_encrypt: this agent has no certificate yet: {reason}")
+            let feature = if self.is_invited() { "" } else { "auto_encrypt: " };
+            format!("{feature}this agent has no certificate yet: {reason}")
         })
     }
 

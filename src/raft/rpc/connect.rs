@@ -6,16 +6,22 @@ use std::{
     sync::Arc,
 };
 
-use rustls::{AlertDescription, ClientConfig, Error, InvalidMessage, pki_types::ServerName};
+use rustls::{
+    AlertDescription, ClientConfig, Error, InvalidMessage,
+    pki_types::{CertificateDer, ServerName},
+};
 use tokio::io::AsyncReadExt;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
-use super::agent_tls::{AgentTls, check_not_of_mesh};
+use super::{
+    agent_tls::{AgentTls, check_not_of_mesh},
+    message::Pending,
+};
 use lictor_io::{
     net::{
         self,
-        tls::{certificate_error, explain},
+        tls::{certificate_error, explain, invited_host},
     },
     threads::Executor,
 };
@@ -79,7 +85,11 @@ impl Connector {
         };
         // Boxed, so that waiting requests need no memory for a handshake.
         let stream = Box::pin(start_tls(stream, config, tls.server_name())).await;
-        stream.map(|stream| Either::Right(Box::new(stream))).map_err(|error| match error.get_ref() {
+        let stream = stream.map(|stream| Either::Right(Box::new(stream)));
+        if stream.as_ref().ok().and_then(peer_certificate).is_some_and(|it| tls.is_of_removed_host(it)) {
+            return Err(ConnectError::Tls(format!("the server {server} was removed")));
+        }
+        stream.map_err(|error| match error.get_ref() {
             Some(_) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 if is_rejection(&error) {
                     tls.report_rejection();
@@ -93,6 +103,33 @@ impl Connector {
             }
             _ => ConnectError::Tcp(error),
         })
+    }
+}
+
+/// Connects with TLS to a server that must have this name.
+pub(super) async fn connect_to_named(
+    server: SocketAddr,
+    config: Arc<ClientConfig>,
+    name: &str,
+) -> Result<Stream, String> {
+    let stream = net::Stream::connect(server).await.map_err(|error| net::reason(&error))?;
+    let stream = start_tls(stream, config, name.into()).await.map_err(|error| describe(&error))?;
+    Ok(Either::Right(Box::new(stream)))
+}
+
+/// Returns the certificate with which the other side has identified itself.
+pub(super) fn peer_certificate(stream: &Stream) -> Option<&CertificateDer<'static>> {
+    match stream {
+        Either::Left(_) => None,
+        Either::Right(tls) => tls.get_ref().1.peer_certificates()?.first(),
+    }
+}
+
+/// Returns a future that ends when the invited host at the other end of a connection is removed.
+pub(super) fn removal(tls: Option<&AgentTls>, stream: &Stream) -> Pending<()> {
+    match tls.cloned().zip(peer_certificate(stream).and_then(invited_host)) {
+        Some((tls, host)) => Box::pin(async move { tls.removal(host).await }),
+        None => Box::pin(std::future::pending()),
     }
 }
 
@@ -115,10 +152,12 @@ async fn start_tls(
 
 /// Returns whether a server has rejected the certificate of this agent in a way that a new one can repair.
 fn is_rejection(error: &io::Error) -> bool {
-    use AlertDescription::{AccessDenied, CertificateExpired, DecryptError, UnknownCA};
+    use AlertDescription::{AccessDenied, CertificateExpired, CertificateRevoked, DecryptError, UnknownCA};
     matches!(
         error.get_ref().and_then(|inner| inner.downcast_ref()),
-        Some(Error::AlertReceived(AccessDenied | CertificateExpired | DecryptError | UnknownCA))
+        Some(Error::AlertReceived(
+            AccessDenied | CertificateExpired | CertificateRevoked | DecryptError | UnknownCA
+        ))
     )
 }
 

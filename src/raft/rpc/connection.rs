@@ -20,7 +20,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::body::Body;
 
 use super::{
-    connect::{ConnectError, Connector},
+    connect::{ConnectError, Connector, removal},
     message::ServerIdentity,
 };
 use lictor_io::task::SpawnBoxed;
@@ -129,6 +129,7 @@ impl ServerConnection {
         tasks: &Tasks,
     ) -> Result<http2::SendRequest<Body>, ConnectError> {
         let stream = connector.connect(self.address).await?;
+        let removed = removal(connector.tls.as_ref(), &stream);
         let mut http = http2::Builder::new(tasks.clone());
         http.timer(TokioTimer::new())
             .keep_alive_interval(KEEP_ALIVE)
@@ -138,7 +139,7 @@ impl ServerConnection {
         let (sender, connection) = http.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         tasks.execute(async {
             // Pending calls receive the error themselves.
-            let _broken = connection.await;
+            let _broken = futures_util::future::select(std::pin::pin!(connection), removed).await;
         });
         Ok(sender)
     }

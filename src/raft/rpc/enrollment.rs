@@ -1,11 +1,17 @@
 //! Connections over which a client agent requests its certificate (`auto_encrypt`). They use TLS without a client
 //! certificate, so they also work if the agent has none, or one that the servers no longer accept. Such an agent
 //! also asks over them for the rights of a token, so that an operator can give it the token for its certificate.
+//! Invited hosts send their requests in the same way.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -13,8 +19,9 @@ use tokio::{
 };
 
 use super::{
-    connect::{Connector, Stream},
+    connect::{Connector, Stream, connect_to_named},
     frame::{self, Frame, Opening},
+    host::{HostRequest, HostResponse},
     message::{Handler, SignRequest, SignResponse, TokenRequest, TokenResponse},
 };
 use lictor_catalog::{Secret, msgpack};
@@ -43,6 +50,52 @@ struct Request {
     token: Secret,
     /// Asks for the rights of a token instead of a certificate.
     rights: Option<TokenRequest>,
+    host: Option<HostRequest>,
+}
+
+/// What a server knows about the sender of a request.
+pub struct Sender {
+    pub address: IpAddr,
+    /// Whether it has the certificate of a server in any datacenter.
+    pub is_server: bool,
+    /// Whether it may request a certificate with `auto_encrypt`.
+    pub may_enroll: bool,
+}
+
+/// The reason why a server signs no certificates for `auto_encrypt`.
+pub const NOT_ALLOWED: &str = "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint: set auto_encrypt.allow_tls on the servers";
+
+impl HostRequest {
+    /// Sends the request for a running agent. Only one with an origin is sent with the certificate of that agent. The
+    /// caller sets the time limit.
+    pub fn send<'a>(
+        &'a self,
+        connector: &'a Connector,
+        server: SocketAddr,
+    ) -> BoxFuture<'a, Result<HostResponse, String>> {
+        Box::pin(async move {
+            let stream = match self.origin {
+                Some(_) => connector.connect(server).await,
+                None => connector.connect_anonymously(server).await,
+            };
+            self.send_on(stream.map_err(|error| error.to_string())?, server).await
+        })
+    }
+
+    /// Sends the request for a host without an agent. The server must have the name `name`.
+    pub fn send_with<'a>(
+        &'a self,
+        config: Arc<ClientConfig>,
+        name: &'a str,
+        server: SocketAddr,
+    ) -> BoxFuture<'a, Result<HostResponse, String>> {
+        Box::pin(async move { self.send_on(connect_to_named(server, config, name).await?, server).await })
+    }
+
+    async fn send_on(&self, stream: Stream, server: SocketAddr) -> Result<HostResponse, String> {
+        let request = msgpack::encode(&Request { host: Some(self.clone()), ..Request::default() })?;
+        msgpack::decode(&exchange_on(stream, request, server).await?)
+    }
 }
 
 impl EnrollRequest {
@@ -73,7 +126,11 @@ pub fn request_rights<'a>(
 }
 
 async fn exchange(request: Vec<u8>, connector: &Connector, server: SocketAddr) -> Result<Bytes, String> {
-    let mut stream = connector.connect_anonymously(server).await.map_err(|error| error.to_string())?;
+    let stream = connector.connect_anonymously(server).await.map_err(|error| error.to_string())?;
+    exchange_on(stream, request, server).await
+}
+
+async fn exchange_on(mut stream: Stream, request: Vec<u8>, server: SocketAddr) -> Result<Bytes, String> {
     let exchange = async {
         stream.write_all(&OPENING).await?;
         frame::write(&mut stream, frame::REQUEST, request.into()).await?;
@@ -92,14 +149,24 @@ async fn exchange(request: Vec<u8>, connector: &Connector, server: SocketAddr) -
 ///
 /// # Errors
 /// Returns why the connection ended early.
-pub async fn serve(mut stream: Stream, handler: Arc<dyn Handler>, deadline: Instant) -> io::Result<()> {
+pub async fn serve(
+    mut stream: Stream,
+    handler: Arc<dyn Handler>,
+    sender: Sender,
+    deadline: Instant,
+) -> io::Result<()> {
     timeout_at(deadline, frame::read_opening(&mut stream, OPENING)).await??;
     let request = timeout_at(deadline, frame::read(&mut (&mut stream).take(REQUEST_BYTES_MAX))).await??;
     let Some(request) = request else { return Ok(()) };
-    let Request { csr, token, rights } = msgpack::decode(&request.content).map_err(io::Error::other)?;
-    let response = match rights {
-        Some(request) => describe_token(handler, request).await,
-        None => {
+    let Request { csr, token, rights, host } = msgpack::decode(&request.content).map_err(io::Error::other)?;
+    let response = match (host, rights) {
+        (Some(HostRequest { action, origin }), _) => {
+            let request = HostRequest { action, origin: origin.filter(|_| sender.is_server) };
+            handler.host(request, sender.address).await.and_then(|response| msgpack::encode(&response))
+        }
+        _ if !sender.may_enroll => Err(NOT_ALLOWED.into()),
+        (None, Some(request)) => describe_token(handler, request).await,
+        (None, None) => {
             sign(handler, SignRequest { request: csr, token, only_agent: true, ..SignRequest::default() })
                 .await
         }

@@ -10,13 +10,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     time::timeout,
 };
 
 use super::{
-    connect::{ConnectError, Connector, Stream, socket},
+    connect::{ConnectError, Connector, Stream, removal, socket},
     frame::{self, CONTENT_BYTES_MAX, Frame},
     message::Pending,
     raft_connection::OPENING,
@@ -52,6 +53,8 @@ struct Link {
     /// The attempt to connect. It stays here if its request is cancelled, and the next request continues it. Elections
     /// have short time limits, and a TLS handshake needs several round trips.
     opening: Option<Pending<Result<Stream, LaneError>>>,
+    /// Ends when the other server is removed.
+    removal: Option<Pending<()>>,
 }
 
 /// Why a request failed.
@@ -100,9 +103,14 @@ impl Lanes {
     }
 
     async fn call_over(&self, link: &mut Link, to: SocketAddr, request: Bytes) -> Result<Bytes, LaneError> {
-        let mut stream = match link.idle.take().filter(is_idle) {
+        let is_removed = link.removal.take_if(|removal| removal.now_or_never().is_some()).is_some();
+        let mut stream = match link.idle.take().filter(|stream| !is_removed && is_idle(stream)) {
             Some(stream) => stream,
-            None => self.open(link, to).await?,
+            None => {
+                let stream = self.open(link, to).await?;
+                link.removal = Some(removal(self.connector.tls.as_ref(), &stream));
+                stream
+            }
         };
         // If this fails or is cancelled, the stream is dropped. Otherwise the next caller would read this response.
         let response = exchange(&mut stream, request).await?;

@@ -24,7 +24,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     accept::{Accepted, Acceptor, Permission},
     agent_tls::AgentTls,
-    connect::{Stream, serve_on, socket},
+    connect::{Stream, removal, serve_on, socket},
     connection::{CONNECTION_WINDOW_BYTES, KEEP_ALIVE, KEEP_ALIVE_WAIT, STREAM_WINDOW_BYTES, Tasks},
     counters::Counters,
     dispatch, enrollment,
@@ -212,6 +212,7 @@ impl Connection {
         let accepted = shutdown.run_until_cancelled(self.acceptor.accept(stream, from, deadline)).await;
         let Some(Some(accepted)) = accepted else { return };
         let tls = self.acceptor.tls.clone().filter(|_| accepted.is_plain());
+        let removed = removal(self.acceptor.tls.as_ref(), &accepted.stream);
         let stop = shutdown.child_token();
         self.shutdown = stop.clone();
         let mut serving = pin!(self.serve_accepted(accepted, from, deadline));
@@ -219,6 +220,7 @@ impl Connection {
             biased;
             () = &mut serving => return,
             () = rejects_plain(tls) => stop.cancel(),
+            () = removed => stop.cancel(),
         }
         serving.await;
     }
@@ -228,12 +230,16 @@ impl Connection {
         let is_raft = first_byte == raft_connection::OPENING[0];
         if first_byte == enrollment::OPENING[0] {
             let serve = async {
-                if let Err(reason) = self.acceptor.check_enrollment(&stream) {
-                    self.acceptor.reject(stream, from, deadline, reason).await;
-                    return Ok(());
-                }
+                let sender = match self.acceptor.check_enrollment(&stream, from) {
+                    Ok(sender) => sender,
+                    Err(reason) => {
+                        self.acceptor.reject(stream, from, deadline, reason).await;
+                        return Ok(());
+                    }
+                };
                 let handler = self.handler.clone();
-                serve_on(&self.workers, stream, |stream| enrollment::serve(stream, handler, deadline)).await
+                serve_on(&self.workers, stream, |stream| enrollment::serve(stream, handler, sender, deadline))
+                    .await
             };
             return log_end(shutdown.run_until_cancelled(serve).await.unwrap_or(Ok(())));
         }

@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 use super::{
     error_kind::ErrorKind,
+    host::{HostRequest, HostResponse},
     problem::{Problem, ProblemReport},
     replica::{ReplicaParts, ReplicaRequest},
 };
@@ -61,6 +62,11 @@ pub trait Handler: Send + Sync + 'static {
     /// Signs the certificate of a service or a client agent.
     fn sign(self: Arc<Self>, _request: SignRequest) -> Pending<Result<SignResponse, Failure>> {
         Box::pin(std::future::ready(Err(Failure::Other("this server signs no certificates".into()))))
+    }
+
+    /// Answers an invited host. `from` is the address of the connection.
+    fn host(self: Arc<Self>, _request: HostRequest, _from: IpAddr) -> Pending<Result<HostResponse, String>> {
+        Box::pin(std::future::ready(Err("this server accepts no invitations".into())))
     }
 
     /// Returns the proxies that have a stream to this server, unless the list has the version `known`.

@@ -29,6 +29,7 @@ mod error_kind;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod host;
 mod lanes;
 mod leader_route;
 mod listen;
@@ -42,7 +43,7 @@ mod servers;
 #[cfg(test)]
 mod tests;
 
-pub use agent_tls::AgentTls;
+pub use agent_tls::{ANY_SERVER, AgentTls};
 pub use call::{Client, Settings};
 pub use call_error::CallError;
 pub use codec::Encoded;
@@ -50,6 +51,7 @@ pub use connect::Connector;
 pub use counters::Counters;
 pub use enrollment::{EnrollRequest, request_rights};
 pub use error_kind::ErrorKind;
+pub use host::{HostAction, HostOrigin, HostRequest, HostResponse, Joined};
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{

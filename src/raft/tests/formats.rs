@@ -14,9 +14,10 @@ use super::{
     *,
 };
 use lictor_catalog::{
-    AclWrite, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION, Coordinate, Indexes, KvOp,
-    KvVerb, KvWrite, Link, NodeCoordinate, Op, OwnedRight, Policy, Query, QueryWrite, Restore, RoleWrite,
-    Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Text, TokenWrite,
+    AclWrite, AgentsAuthority, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION, Coordinate,
+    HostRole, HostWrite, Indexes, Invitation, KvOp, KvVerb, KvWrite, Link, NewHost, NodeCoordinate, Op,
+    OwnedRight, Policy, Query, QueryWrite, Restore, RoleWrite, Row, Secret, ServiceQuery, Session,
+    SessionCheck, SessionWrite, SetAutopilot, TABLES, Text, TokenWrite,
     acl::{Operation, Resource},
 };
 
@@ -69,6 +70,51 @@ async fn files_of_released_versions_are_readable() {
         assert_eq!(records, (table.records)(&expected).collect::<Vec<_>>());
     }
     assert_eq!(fifth.ca_state().unwrap().settings.concurrent_requests_max, 11);
+
+    let (_, _, sixth) = state_of_version("v6").await;
+    check_rows_of_every_kind(&sixth, &["Acl", "DatacenterId", "Record", "ZoneSerial"]);
+    assert_eq!(&*sixth.agents_authority().unwrap().key.0, "key");
+    assert!(sixth.invitations().map(|it| it.uses_left).eq([1; 8]));
+    let host = sixth.host_tokens("dc1", "host-7").next().unwrap().host.clone().unwrap();
+    assert!(host.is_server && host.may_register("web") && !host.may_register("api"));
+    assert_eq!(sixth.removed_hosts().len(), 4);
+}
+
+/// Returns the commands of version 6.
+fn host_commands(turn: u16) -> Vec<Command> {
+    if turn < 4 {
+        return Vec::new(); // access control is not bootstrapped yet
+    }
+    let (id, node) =
+        (uuid::Uuid::from_u128((u128::from(turn) + 1) << 100), Text::from(format!("host-{turn}")));
+    let (datacenter, services, role) = (Text::from("dc1"), ["web".into()].into(), HostRole::Server);
+    let invitation = Invitation {
+        id,
+        role,
+        datacenter: datacenter.clone(),
+        services,
+        uses_left: 2,
+        expires_at: 9,
+        ..Default::default()
+    };
+    let host = NewHost {
+        node: node.clone(),
+        accessor: id,
+        secret: Secret(id.to_string().into()),
+        ..NewHost::default()
+    };
+    let mut writes = vec![
+        HostWrite::CreateAuthority(AgentsAuthority { key: Secret("key".into()), ..Default::default() }),
+        HostWrite::SetGossipKey(Secret(node.clone())),
+        HostWrite::Invite { invitation, now: 1 },
+        HostWrite::Join { invitation: id, host, is_name_taken: false },
+    ];
+    writes.extend(turn.is_multiple_of(2).then_some(HostWrite::Remove {
+        datacenter,
+        node,
+        returns_use: false,
+    }));
+    writes.into_iter().map(|write| Command::Host(write.into())).collect()
 }
 
 /// Checks that the catalog has rows of every kind: those of version 2, and `newer` ones.
@@ -129,7 +175,10 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
         raft.set_command_version(COMMAND_VERSION);
         raft.consensus.add_learner(2, learner().into(), false).await.unwrap();
         for turn in 0..TURNS {
-            for command in [commands_of_every_kind(turn), mesh_commands(turn, &raft.catalog())].concat() {
+            for command in
+                [commands_of_every_kind(turn), mesh_commands(turn, &raft.catalog()), host_commands(turn)]
+                    .concat()
+            {
                 raft.propose(command).await.unwrap().unwrap();
             }
         }

@@ -7,6 +7,7 @@ mod failover;
 mod findings;
 mod full_disk;
 mod gossip;
+mod invitations;
 mod long_runs;
 mod members;
 mod membership;
@@ -30,6 +31,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     findings::SCENARIOS,
     full_disk::SCENARIOS,
     gossip::SCENARIOS,
+    invitations::SCENARIOS,
     long_runs::SCENARIOS,
     members::SCENARIOS,
     membership::SCENARIOS,

@@ -192,7 +192,11 @@ impl Call {
         change.aliases().try_for_each(|alias| self.check_alias(alias))?;
         for _ in 0..CHECKS_MAX {
             let owners = registrations.owners(&change);
-            owners.iter().try_for_each(|owner| self.check_owner(owner))?;
+            match (&change, self.authorization.as_ref().is_some_and(|it| it.token().host.is_some())) {
+                // A host may start and end the maintenance of everything on its own node.
+                (Change::Maintain { .. } | Change::Resume { .. }, true) => self.check_owner(&Owner::Node)?,
+                _ => owners.iter().try_for_each(|owner| self.check_owner(owner))?,
+            }
             let permitted = Change::Permitted { change: Box::new(change.clone()), owners };
             match registrations.change(permitted).await {
                 Err(ChangeError::Unknown(Unknown::OtherOwners)) => {}
@@ -250,7 +254,9 @@ impl Call {
             Owner::Node => {
                 self.check(Resource::Node, Operation::Write, &*self.api.cluster.identity().node_name)
             }
-            Owner::Service(name) => self.check(Resource::Service, Operation::Write, &**name),
+            Owner::Service(name) => {
+                Ok(self.authorization.iter().try_for_each(|it| it.check_registration(name))?)
+            }
         }
     }
 

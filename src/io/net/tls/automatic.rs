@@ -14,7 +14,7 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-use super::provider;
+use super::{invited::InvitedHosts, provider};
 
 /// The settings of the block `auto_encrypt`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub struct AutoEncrypt {
     pub addresses: Vec<IpAddr>,
     /// Whether the listener for gRPC uses the certificate if it has no other.
     pub is_for_grpc: bool,
+    /// Whether this agent gets its certificate with the token of its host, as `lictor.invited` says.
+    pub is_invited: bool,
 }
 
 /// What this agent has received from the authority of the mesh.
@@ -40,6 +42,7 @@ pub struct Automatic {
     pub problem: Option<String>,
     /// The client agents that this server accepts.
     pub agents: Option<MeshAgents>,
+    pub hosts: InvitedHosts,
 }
 
 /// Recognizes the certificates of the client agents of one datacenter.

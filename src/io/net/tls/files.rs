@@ -45,6 +45,16 @@ impl AuthorityFiles {
         Ok(authorities)
     }
 
+    /// Returns the certificates in the files as DER, sorted and each once.
+    pub fn certificates(&self) -> Result<Vec<Vec<u8>>, String> {
+        let mut all = std::collections::BTreeSet::new();
+        for path in self.files()? {
+            let pem = read_small(&path).map_err(|error| format!("{}: {}", path.display(), reason(&error)))?;
+            all.extend(CertificateDer::pem_slice_iter(&pem).flatten().map(|der| der.to_vec()));
+        }
+        Ok(all.into_iter().collect())
+    }
+
     fn files(&self) -> Result<Vec<PathBuf>, String> {
         match self {
             AuthorityFiles::File(file) => Ok(vec![file.clone()]),

@@ -5,6 +5,7 @@ mod automatic;
 mod client;
 mod files;
 mod handshake;
+mod invited;
 mod names;
 mod settings;
 mod unsupported;
@@ -36,6 +37,7 @@ pub(crate) use automatic::Automatic;
 pub use automatic::{AutoEncrypt, MeshAgents, mesh_identity};
 pub use client::{RecursorClients, TrustedServers, client_config};
 pub use handshake::{HandshakeLog, explain, explain_unsupported};
+pub use invited::{HOST_URI, InvitedHosts, invited_host};
 pub use names::{certificate_error, check_name};
 pub use settings::{
     AuthorityFiles, CipherSuiteError, ConnectionSettings, IdentityFiles, Missing, Settings, Version,
@@ -104,8 +106,8 @@ enum Callers<'a> {
     /// Other agents. A certificate is always requested, so that servers can identify themselves. Sessions are not
     /// resumed, because that would accept certificates that have expired since. It would also save little: the
     /// connections last long, and after a restart of a server no session is known. The value recognizes
-    /// client agents with an automatic certificate.
-    Agents(Option<&'a MeshAgents>),
+    /// agents with an automatic certificate.
+    Agents(Option<&'a MeshAgents>, &'a InvitedHosts),
 }
 
 impl Tls {
@@ -205,11 +207,16 @@ impl Loaded {
                 connections.key.clone_from(&automatic.own);
             }
         }
+        if auto_encrypt.is_invited {
+            self.internal_rpc.key.clone_from(&automatic.own);
+        }
         self.https.configure(https, HTTPS_PROTOCOLS, Callers::Clients)?;
         self.grpc.configure(grpc, GRPC_PROTOCOLS, Callers::Clients)?;
         // An agent that requests its certificate has none yet. `rpc` permits it nothing else.
-        let verify_incoming = internal_rpc.verify_incoming && !auto_encrypt.allows;
-        let agents = Callers::Agents(automatic.agents.as_ref().filter(|_| auto_encrypt.allows));
+        let enrolls = auto_encrypt.allows || auto_encrypt.is_invited || automatic.hosts.has_authority();
+        let verify_incoming = internal_rpc.verify_incoming && !enrolls;
+        let agents =
+            Callers::Agents(automatic.agents.as_ref().filter(|_| auto_encrypt.allows), &automatic.hosts);
         self.internal_rpc.configure(
             &ConnectionSettings { verify_incoming, ..internal_rpc.clone() },
             &[],
@@ -301,7 +308,7 @@ fn server_config(
     let provider = Arc::new(allowed_suites(settings));
     let builder = ServerConfig::builder_with_details(provider.clone(), crate::clock::for_tls())
         .with_protocol_versions(versions(settings))?;
-    let is_for_agents = matches!(callers, Callers::Agents(_));
+    let is_for_agents = matches!(callers, Callers::Agents(..));
     let builder = match authorities.filter(|_| settings.verify_incoming || is_for_agents) {
         Some(authorities) => {
             let mut verifier = WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider);
@@ -309,8 +316,11 @@ fn server_config(
                 verifier = verifier.allow_unauthenticated();
             }
             let standard = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-            let mesh = if let Callers::Agents(mesh) = callers { mesh.cloned() } else { None };
-            let verifier = verify::ClientVerifier { standard, authorities, is_for_agents, mesh };
+            let (mesh, hosts) = match callers {
+                Callers::Agents(mesh, hosts) => (mesh.cloned(), hosts.clone()),
+                Callers::Clients => Default::default(),
+            };
+            let verifier = verify::ClientVerifier { standard, authorities, is_for_agents, mesh, hosts };
             builder.with_client_cert_verifier(Arc::new(verifier))
         }
         None => builder.with_no_client_auth(),

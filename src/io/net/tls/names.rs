@@ -47,6 +47,7 @@ pub fn certificate_error(error: &CertificateError) -> String {
         | CertificateError::ExpiredContext { .. }
         | CertificateError::NotValidYet
         | CertificateError::NotValidYetContext { .. } => "certificate has expired or is not yet valid".into(),
+        CertificateError::Revoked => "certificate of a host that was removed".into(),
         error => Unsupported::in_error(error).map_or_else(|| error.to_string(), Unsupported::to_string),
     }
 }

@@ -25,6 +25,7 @@ use x509_parser::{
 
 use super::{
     automatic::{MeshAgents, mesh_identity},
+    invited::{InvitedHosts, invited_host},
     unsupported::Unsupported,
 };
 
@@ -47,6 +48,7 @@ pub struct ClientVerifier {
     /// only with `authorities`. They stay apart even if an operator uses one root for both.
     pub is_for_agents: bool,
     pub mesh: Option<MeshAgents>,
+    pub hosts: InvitedHosts,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -146,6 +148,14 @@ impl ClientCertVerifier for ClientVerifier {
             let verifier = self.mesh.as_ref().and_then(|mesh| mesh.verifier_for(&identity));
             let verifier = verifier.ok_or(CertificateError::ApplicationVerificationFailure)?;
             return verifier.verify_client_cert(certificate, intermediates, now);
+        }
+        if let Some(host) = invited_host(certificate) {
+            if self.hosts.is_removed(host) {
+                return Err(CertificateError::Revoked.into());
+            }
+            if let Some(verifier) = &self.hosts.verifier {
+                return verifier.verify_client_cert(certificate, intermediates, now);
+            }
         }
         let Err(error) = self.standard.verify_client_cert(certificate, intermediates, now) else {
             return Ok(ClientCertVerified::assertion());

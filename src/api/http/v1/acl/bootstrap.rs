@@ -45,6 +45,12 @@ pub async fn bootstrap(call: Call) -> Outcome {
         let text = "The built-in policies do not exist yet, because other servers have an old version. Try again later";
         return Err(HttpError::failed(text));
     }
+    if call.api.cluster.acls().is_some_and(|acls| !acls.settings().initial_management.0.is_empty()) {
+        // A client must not get the first token just before the leader creates the configured one.
+        let source = call.api.cluster.read_source();
+        let created = wait_until(source, vec![Topic::Acl(Table::AclTokens)], |it| it.acl_reset_index());
+        let _is_created = timeout(call.api.cluster.rpc().leader_wait(), created).await;
+    }
     let malformed = |error: Malformed| HttpError::bad(format!("Request decoding failed: {error}"));
     let body: BootstrapBody = call.optional_body().and_then(|body| body.decode()).map_err(malformed)?;
     let secret = match &*body.bootstrap_secret {

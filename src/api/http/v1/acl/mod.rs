@@ -12,6 +12,7 @@ mod encode;
 mod expanded;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod invitation;
 mod login;
 mod replication;
 mod request;
@@ -62,6 +63,13 @@ pub const ROUTES: &[Route] = &of_acls([
         |call| Box::pin(binding_rule::handle(call))),
     Route::new("/v1/acl/binding-rule/", ONE, Read(Resource::Acl), Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(binding_rule::handle(call))),
+    Route::get("/v1/acl/invitations", Read(Resource::Acl), |call| Box::pin(invitation::list(call))),
+    Route::put("/v1/acl/invitation", Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(invitation::create(call))).datacenter_in(DatacenterIn::Primary),
+    Route::write("/v1/acl/invitation/", &["DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(invitation::revoke(call))).datacenter_in(DatacenterIn::Primary),
+    Route::write("/v1/acl/host/", &["DELETE"], Write(Resource::Acl), Repeat::IfNotExecuted,
+        |call| Box::pin(invitation::remove_host(call))).datacenter_in(DatacenterIn::Primary),
     Route::get("/v1/acl/policies", Read(Resource::Acl), |call| Box::pin(handle(call, Target::All(Kind::Policy)))),
     Route::put("/v1/acl/policy", Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(handle(call, Target::One(Kind::Policy)))).datacenter_in(DatacenterIn::Primary),

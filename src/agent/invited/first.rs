@@ -1,0 +1,90 @@
+//! Stores the authority and the token of the first server in a new datacenter. Afterwards, it keeps the gossip key in the
+//! catalog current.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use tokio::{sync::mpsc, time::sleep};
+
+use super::seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
+use crate::shared::Shared;
+use lictor_catalog::{Command, HostWrite, NewHost, Subscribe};
+use lictor_cluster::{Server, unix_nanos};
+use lictor_io::{
+    atomic_file, plain_text, random,
+    supervisor::{Kind, Work},
+    task::spawn_blocking,
+};
+
+const CREATE: Work = Work {
+    kind: Kind::Other,
+    failure: "the first server cannot complete the new datacenter",
+    advice: "look at its log",
+};
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Interval at which the leader compares its gossip key with the stored one.
+const KEY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Never returns.
+pub async fn run(shared: Arc<Shared>, server: Arc<Server>, seed: Option<Seed>) {
+    if let (Some(seed), Some(data_dir)) = (seed, &shared.data_dir) {
+        let job = shared.cluster.supervisor().job(&CREATE);
+        server.wait_for_datacenter_id().await;
+        for attempt in 1.. {
+            let Err(error) = create(&shared, &server, &seed, data_dir).await else { break };
+            job.failed(error);
+            sleep(RETRY_PAUSE * attempt.min(100)).await;
+        }
+    }
+    loop {
+        sleep(KEY_INTERVAL).await;
+        let Some(stored) = server.raft().catalog().agents_authority().map(|it| it.gossip_key.clone()) else {
+            continue;
+        };
+        if server.raft().is_leader()
+            && let Ok(key) = shared.gossip_key().await
+            && key != stored
+        {
+            let _is_repeated_later = propose(&server, HostWrite::SetGossipKey(key)).await;
+        }
+    }
+}
+
+/// Each step can be repeated.
+async fn create(shared: &Shared, server: &Server, seed: &Seed, data_dir: &Path) -> Result<(), String> {
+    let files = [SNAPSHOT_FILE, SEED_FILE].map(|name| data_dir.join(name));
+    if let Some(authority) = &seed.authority {
+        server.raft().catalog().acl_reset_index().ok_or("there is no management token yet")?;
+        if files[0].exists() && server.raft().catalog().agents_authority().is_none() {
+            let path = files[0].clone();
+            let read = spawn_blocking(move || {
+                plain_text::read(&path, u64::MAX - 1).map_err(atomic_file::with_path(&path))
+            });
+            let (sender, pieces) = mpsc::channel(1);
+            let _has_room = sender.try_send(read.await.map_err(|error| error.to_string())??.into());
+            drop(sender);
+            let bytes_max = shared.settings.http.load().limits.archive_bytes_max;
+            server.restore(pieces, bytes_max).await.map_err(|error| error.to_string())?;
+        }
+        propose(server, HostWrite::CreateAuthority(authority.clone())).await?;
+        let (identity, secret) = (shared.cluster.identity(), shared.cluster.tokens().own());
+        let (node, now) = (identity.node_name.clone(), unix_nanos().unwrap_or(0));
+        let host = NewHost { node, accessor: random::id(), secret, replication: None, now };
+        propose(server, HostWrite::First { datacenter: identity.datacenter.clone(), host }).await?;
+        // The writes of this agent were refused without its token.
+        shared.cluster.tokens().notify();
+    }
+    let data_dir = data_dir.to_owned();
+    let remove = move || {
+        files
+            .iter()
+            .try_for_each(|it| atomic_file::remove(it))
+            .and_then(|()| atomic_file::sync_directory(&data_dir))
+    };
+    spawn_blocking(remove).await.map_err(|error| error.to_string())?
+}
+
+async fn propose(server: &Server, write: HostWrite) -> Result<(), String> {
+    let reply =
+        server.propose_as_leader(Command::Host(write.into())).await.map_err(|error| error.to_string())?;
+    reply.map(drop).map_err(|refusal| refusal.to_string())
+}

@@ -1,0 +1,367 @@
+//! Invitations, the authority that signs the certificates of invited agents, and the commands that add and remove hosts.
+//! Only the primary datacenter has these tables. The others copy the tokens of the hosts.
+
+use std::sync::Arc;
+
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{HostIdentity, Links, Policy, Secret, Token, checks::check_secret};
+use crate::{
+    Catalog, Mismatch, RecordKey, Text,
+    acl::{Operation, Resource, Right},
+    command::write::Write,
+    fold_key,
+    table::{Distribution, Reader, Record, indexes_in_fields},
+};
+
+/// Lets hosts join. It has only the digest of its secret.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Invitation {
+    /// See [`Invitation::id_of`].
+    pub id: Uuid,
+    pub role: HostRole,
+    pub datacenter: Text,
+    /// See [`HostIdentity::services`].
+    pub services: Arc<[Text]>,
+    pub uses_left: u32,
+    /// How often a host that has failed to start can still give its use back.
+    pub returns_left: u32,
+    /// Nanoseconds since 1970.
+    pub expires_at: u64,
+    pub created: u64,
+    pub modified: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostRole {
+    #[default]
+    Client,
+    Server,
+    /// The first server of another datacenter.
+    Datacenter,
+}
+
+/// The authority of the invited agents. It is not that of the mesh.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentsAuthority {
+    /// The certificate and the private key, as PEM.
+    pub certificate: Text,
+    pub key: Secret,
+    /// The key that encrypts gossip, so that a snapshot is enough to replace all servers. Empty if they were secured by
+    /// hand.
+    pub gossip_key: Secret,
+    pub created: u64,
+    pub modified: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum HostWrite {
+    /// Stores the authority, unless there is one.
+    CreateAuthority(AgentsAuthority),
+    SetGossipKey(Secret),
+    /// Adds an invitation, and deletes those that have expired. `now` is in nanoseconds since 1970.
+    Invite {
+        invitation: Invitation,
+        now: u64,
+    },
+    Revoke(Uuid),
+    /// Spends a use of an invitation, unless this host has done that already.
+    Join {
+        invitation: Uuid,
+        host: NewHost,
+        is_name_taken: bool,
+    },
+    /// Adds the first server, which replaces a host with the same name.
+    First {
+        datacenter: Text,
+        host: NewHost,
+    },
+    /// Ends the tokens and certificates of a host. With `returns_use`, its invitation can be used once more.
+    Remove {
+        datacenter: Text,
+        node: Text,
+        returns_use: bool,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NewHost {
+    pub node: Text,
+    pub accessor: Uuid,
+    pub secret: Secret,
+    /// Accessor ID and secret of the replication token, which only servers of other datacenters get.
+    pub replication: Option<(Uuid, Secret)>,
+    /// Nanoseconds since 1970.
+    pub now: u64,
+}
+
+/// ID of the policy with what all hosts may read. Operators can change it.
+const HOSTS_POLICY: Uuid = Uuid::from_u128(0x6c69_6374_6f72_4000_8000_686f_7374_7300);
+const HOSTS_RULES: &str = r#"node_prefix "" { policy = "read" }
+service_prefix "" { policy = "read" }
+query_prefix "" { policy = "read" }
+"#;
+/// Maximum number of invitations that have not expired. Further ones are rejected.
+const INVITATIONS_MAX: usize = 10_000;
+/// The reason for a secret that no invitation has.
+pub const UNKNOWN_INVITATION: &str = "the servers do not know this invitation; it may have expired or been revoked. Create one with `lictor invite`";
+
+macro_rules! host_table {
+    ($name:literal) => {
+        type Lookups = ();
+
+        const NAME: &'static str = $name;
+        const VERSION: u32 = 6;
+        const READERS: &'static [Reader] = &[Reader::All(Resource::Acl, Operation::Write)];
+        const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+
+        fn right(&self, _: Operation) -> Option<Right<'_>> {
+            Some(Right::new(Resource::Acl, Operation::Write, ""))
+        }
+
+        fn check(&self, _: &Catalog) -> Result<(), Mismatch> {
+            Ok(())
+        }
+
+        indexes_in_fields!();
+    };
+}
+
+impl Record for Invitation {
+    type Key = Uuid;
+    host_table!("Invitations");
+
+    fn key(&self) -> Uuid {
+        self.id
+    }
+}
+
+impl Record for AgentsAuthority {
+    type Key = ();
+    host_table!("AgentsAuthority");
+
+    fn key(&self) {}
+}
+
+impl Invitation {
+    /// Returns the ID of the invitation with this secret, which is the start of its SHA-256.
+    pub fn id_of(secret: Uuid) -> Uuid {
+        Uuid::from_slice(&digest(&SHA256, secret.as_bytes()).as_ref()[..16]).unwrap_or_default()
+    }
+}
+
+impl Catalog {
+    pub fn invitation(&self, id: Uuid) -> Option<&Arc<Invitation>> {
+        self.acls.invitations.get(&id)
+    }
+
+    pub fn invitations(&self) -> impl Iterator<Item = &Arc<Invitation>> {
+        self.acls.invitations.values()
+    }
+
+    pub fn agents_authority(&self) -> Option<&Arc<AgentsAuthority>> {
+        self.acls.authority.get(&())
+    }
+
+    /// Returns the tokens of a host, unless it was removed.
+    pub fn host_tokens(&self, datacenter: &str, node: &str) -> impl Iterator<Item = &Arc<Token>> + use<'_> {
+        let key = |id| (fold_key(&datacenter.into()), fold_key(&node.into()), id);
+        let hosts = self.acls.tokens.lookups.by_host.range(key(Uuid::nil())..=key(Uuid::max()));
+        hosts.filter_map(|(_, _, id)| self.token(*id))
+    }
+
+    /// Returns whether a server of a datacenter has joined with an invitation, and has not been removed.
+    pub fn has_invited_server(&self, datacenter: &str) -> bool {
+        let key = fold_key(&datacenter.into());
+        let hosts = self.acls.tokens.lookups.by_host.range((key.clone(), Text::default(), Uuid::nil())..);
+        let mut hosts = hosts.take_while(|(own, ..)| *own == key).filter_map(|(_, _, id)| self.token(*id));
+        hosts.any(|token| token.host.as_ref().is_some_and(|host| host.is_server))
+    }
+
+    /// Returns the accessor IDs of the tokens of removed hosts.
+    pub fn removed_hosts(&self) -> &imbl::OrdSet<Uuid> {
+        &self.acls.tokens.lookups.of_removed_hosts
+    }
+
+    /// Gives a restored catalog the hosts of `current` with their authority. A restore must neither lock out the hosts that
+    /// have joined since the snapshot, nor bring removed ones back.
+    pub(crate) fn keep_hosts(&mut self, current: &Catalog) {
+        if current.agents_authority().is_none() {
+            return;
+        }
+        (self.acls.authority, self.acls.invitations) =
+            (current.acls.authority.clone(), current.acls.invitations.clone());
+        let mut write = Write::new(self);
+        for token in current.tokens().filter(|token| token.host.is_some()) {
+            let former = write.catalog.token(token.accessor).cloned();
+            let is_removed = |token: &Token| token.host.as_ref().is_some_and(|host| host.is_removed);
+            if former.is_none() && write.catalog.token_by_secret(&token.secret.0).is_none()
+                || is_removed(token)
+            {
+                let links = write.links_of(token);
+                write.put(Token { links, roles: Vec::new(), ..Token::clone(token) }, former.as_deref());
+            }
+        }
+        write.finish();
+    }
+}
+
+impl Write<'_> {
+    pub(crate) fn host(&mut self, write: HostWrite) -> Result<(), String> {
+        match write {
+            HostWrite::CreateAuthority(authority) if self.catalog.agents_authority().is_none() => {
+                self.put(authority, None)
+            }
+            HostWrite::CreateAuthority(_) => {}
+            HostWrite::SetGossipKey(gossip_key) => {
+                let former = self.catalog.agents_authority().cloned().ok_or("there is no authority")?;
+                self.put(AgentsAuthority { gossip_key, ..AgentsAuthority::clone(&former) }, Some(&former));
+            }
+            HostWrite::Invite { invitation, now } => {
+                let expired = self.catalog.invitations().filter(|it| it.expires_at <= now).map(|it| it.id);
+                let expired: Vec<Uuid> = expired.collect();
+                if self.catalog.acls.invitations.len() - expired.len() >= INVITATIONS_MAX {
+                    return Err(format!("there are {INVITATIONS_MAX} invitations already; revoke some"));
+                }
+                for id in expired {
+                    self.delete(RecordKey::Invitations(id));
+                }
+                self.put(invitation, None);
+            }
+            HostWrite::Revoke(id) => {
+                self.catalog.invitation(id).ok_or_else(|| format!("there is no invitation {id}"))?;
+                self.delete(RecordKey::Invitations(id));
+            }
+            HostWrite::Join { invitation, host, is_name_taken } => {
+                self.join(invitation, host, is_name_taken)?
+            }
+            HostWrite::First { .. } if self.catalog.agents_authority().is_none() => {
+                return Err("there is no authority".into());
+            }
+            HostWrite::First { datacenter, host } => {
+                if self.catalog.token_by_secret(&host.secret.0).is_none() {
+                    self.remove_host(&datacenter, &host.node, false);
+                    let (node, services) = (host.node.clone(), [Text::from("*")].into());
+                    let identity = HostIdentity { node, datacenter, services, ..HostIdentity::default() };
+                    self.add_host(HostIdentity { is_server: true, ..identity }, host);
+                }
+            }
+            HostWrite::Remove { datacenter, node, returns_use } => {
+                self.remove_host(&datacenter, &node, returns_use)
+            }
+        }
+        Ok(())
+    }
+
+    fn join(&mut self, id: Uuid, host: NewHost, is_name_taken: bool) -> Result<(), String> {
+        let former = self.catalog.invitation(id).cloned().ok_or(UNKNOWN_INVITATION)?;
+        let Invitation { role, datacenter, services, .. } = &*former;
+        let identity = HostIdentity {
+            node: host.node.clone(),
+            datacenter: datacenter.clone(),
+            is_server: *role != HostRole::Client,
+            services: services.clone(),
+            invitation: id,
+            ..HostIdentity::default()
+        };
+        match self.catalog.token_by_secret(&host.secret.0).map(|token| token.host.as_deref()) {
+            Some(Some(known)) if *known == identity => return Ok(()),
+            Some(Some(known)) if known.invitation == id && !known.is_removed => {
+                return Err(format!("this host has used the invitation with the name {}", known.node));
+            }
+            Some(_) => return Err("the secret of this host is in use".into()),
+            None => check_secret(&host.secret).map_err(|refusal| refusal.to_string())?,
+        }
+        if former.expires_at <= host.now {
+            return Err("the invitation has expired; create another one with `lictor invite`".into());
+        }
+        if former.uses_left == 0 {
+            return Err("the invitation is used up; create another one with `lictor invite`".into());
+        }
+        if is_name_taken || self.catalog.host_tokens(datacenter, &host.node).next().is_some() {
+            return Err(format!(
+                "{datacenter} has a node {0} already; choose another name with -node, or run `lictor remove {0}` if it is gone",
+                host.node
+            ));
+        }
+        if *role == HostRole::Datacenter && self.catalog.has_invited_server(datacenter) {
+            return Err(format!(
+                "{datacenter} has its first server already; invite further ones with -server"
+            ));
+        }
+        self.put(Invitation { uses_left: former.uses_left - 1, ..Invitation::clone(&former) }, Some(&former));
+        self.add_host(identity, host);
+        Ok(())
+    }
+
+    fn add_host(&mut self, identity: HostIdentity, host: NewHost) {
+        let replication = host.replication.filter(|_| identity.is_server).map(|token| (token, true));
+        for ((accessor, secret), is_for_replication) in
+            [((host.accessor, host.secret), false)].into_iter().chain(replication)
+        {
+            let purpose = if is_for_replication { "Replication at the host" } else { "Host" };
+            let token = Token {
+                accessor,
+                secret,
+                description: format!("{purpose} {} in {}", identity.node, identity.datacenter).into(),
+                host: Some(HostIdentity { is_for_replication, ..identity.clone() }.into()),
+                created_at: host.now,
+                ..Token::default()
+            };
+            let links = self.links_of(&token);
+            self.put(Token { links, ..token }, None);
+        }
+    }
+
+    /// Returns the links of a host's token, and creates their policy if it is missing.
+    fn links_of(&mut self, token: &Token) -> Links {
+        if token.host.as_ref().is_none_or(|host| host.is_removed || host.is_for_replication) {
+            return Links::default();
+        }
+        if self.catalog.policy(HOSTS_POLICY).is_none() {
+            let names = ["invited-hosts".to_string()]
+                .into_iter()
+                .chain((2..).map(|at| format!("invited-hosts-{at}")));
+            let name = names.into_iter().find(|name| self.catalog.policy_by_name(name).is_none());
+            let policy = Policy {
+                id: HOSTS_POLICY,
+                name: name.unwrap_or_default().into(),
+                description: "What invited hosts may read, also for DNS".into(),
+                rules: HOSTS_RULES.into(),
+                ..Policy::default()
+            };
+            self.put(policy, None);
+        }
+        Links { policies: vec![HOSTS_POLICY], ..Links::default() }
+    }
+
+    pub(super) fn remove_host(&mut self, datacenter: &str, node: &str, returns_use: bool) {
+        for former in self.catalog.host_tokens(datacenter, node).cloned().collect::<Vec<_>>() {
+            let Some(host) = former.host.as_deref() else { continue };
+            let invitation = self.catalog.invitation(host.invitation).cloned();
+            let is_returned = returns_use && !host.is_for_replication;
+            if let Some(former) = invitation.filter(|it| is_returned && it.returns_left > 0) {
+                let (uses_left, returns_left) = (former.uses_left + 1, former.returns_left - 1);
+                self.put(Invitation { uses_left, returns_left, ..Invitation::clone(&former) }, Some(&former));
+            }
+            let token = Token {
+                description: format!(
+                    "Removed host {node} in {datacenter}; this entry blocks its certificate"
+                )
+                .into(),
+                links: Links::default(),
+                roles: Vec::new(),
+                host: Some(
+                    HostIdentity { is_removed: true, services: Arc::default(), ..host.clone() }.into(),
+                ),
+                ..Token::clone(&former)
+            };
+            self.put(token, Some(&former));
+        }
+    }
+}

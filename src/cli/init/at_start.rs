@@ -1,0 +1,55 @@
+//! Lets `lictor agent` use an invitation at its first start. It keeps the configuration in its data directory, because a
+//! container may have no other place to write.
+
+use super::{
+    layout::{CONFIG, Layout, OWN_CONFIG},
+    render::Own,
+    setup::{Origin, Setup},
+};
+use crate::output::report;
+use lictor_agent::config::{Config, Flags};
+use lictor_io::{host, net::reachable_address, plain_text::read_small_text};
+
+/// Returns the invitation in a file, or else in the environment.
+pub fn given(file: Option<&str>) -> Result<Option<String>, String> {
+    let Some(path) = file else {
+        return Ok(host::variable("LICTOR_INVITATION").filter(|text| !text.is_empty()));
+    };
+    if path.starts_with("lictor1-") {
+        return Err("-invitation-file: found an invitation; expected the path of a file".into());
+    }
+    let text = std::fs::File::open(path).and_then(|mut file| read_small_text(&mut file));
+    text.map(Some).map_err(|error| format!("-invitation-file: {path}: {error}"))
+}
+
+/// Joins if there is an invitation and the agent has not done that. Returns whether it has added the configuration of
+/// that join to the flags, before their own files.
+pub async fn join(flags: &mut Flags, config: &Config) -> Result<bool, String> {
+    let directory =
+        config.data_dir.as_deref().map(std::path::absolute).transpose().map_err(|error| error.to_string())?;
+    let layout = directory.map(|data| Layout { config: data.join(OWN_CONFIG), data });
+    let has_joined =
+        layout.as_ref().is_some_and(|layout| layout.host().is_some() && layout.file(CONFIG).exists());
+    if !has_joined {
+        if config.agent.reloadable.tls.auto_encrypt.is_invited {
+            return Ok(false);
+        }
+        let Some(text) = given(flags.invitation_file.as_deref())? else { return Ok(false) };
+        let layout = layout
+            .clone()
+            .filter(|_| !flags.dev)
+            .ok_or("an invitation needs -data-dir, and excludes -dev")?;
+        let own = Own { node: config.node_name.clone(), bind: None, client: None, dns: None };
+        let http_addr =
+            config.agent.http_addrs.first().map(|it| reachable_address(*it).to_string()).unwrap_or_default();
+        let setup = Setup { layout, origin: Origin::Invited(text.parse()?), own, http_addr, owner: None };
+        if let Some(before) = setup.check()? {
+            let joined = setup.create(&before).await?;
+            if !config.log.json {
+                report(format!("==> Joined the datacenter {} with an invitation", joined.datacenter));
+            }
+        }
+    }
+    flags.paths.splice(..0, layout.map(|layout| layout.config.display().to_string()));
+    Ok(true)
+}

@@ -1,0 +1,126 @@
+//! The text of the configuration files that `lictor init` writes.
+
+use std::{
+    fmt::Display,
+    net::{IpAddr, SocketAddr},
+};
+
+use super::layout::{AUTHORITY, Layout, SECRETS};
+use lictor_catalog::HostRole;
+use lictor_raft::rpc::Joined;
+
+/// The settings that the host chooses itself.
+pub struct Own {
+    pub node: String,
+    /// `None` if the flags of the agent have the addresses and the data directory.
+    pub bind: Option<IpAddr>,
+    pub client: Option<IpAddr>,
+    /// A further address for DNS.
+    pub dns: Option<SocketAddr>,
+}
+
+fn quoted(text: impl Display) -> String {
+    serde_json::Value::from(text.to_string()).to_string()
+}
+
+fn list(addresses: &[SocketAddr]) -> String {
+    format!("[{}]", addresses.iter().map(quoted).collect::<Vec<_>>().join(", "))
+}
+
+pub fn config(own: &Own, joined: &Joined, layout: &Layout) -> String {
+    let is_server = joined.role != HostRole::Client;
+    let only = |is_wanted: bool, text: String| if is_wanted { text } else { String::new() };
+    let place = own.bind.map(|bind| {
+        let data = quoted(layout.data.display());
+        format!("\ndata_dir = {data}\n# The address at which other agents reach this one.\nbind_addr = \"{bind}\"\n")
+    });
+    let client = own
+        .client
+        .map(|address| format!("# The address for DNS and the HTTP API.\nclient_addr = \"{address}\"\n"));
+    let dns = own.dns.map(|address| {
+        format!(
+            "\n  # Programs of this host find the agent here.\n  dns {{\n    listen = [\"{address}\"]\n  }}\n"
+        )
+    });
+    let wan = only(
+        !joined.primary_servers.is_empty(),
+        format!("# Servers of the primary datacenter.\nretry_join_wan = {}\n", list(&joined.primary_servers)),
+    );
+    let replication = only(is_server, "  enable_token_replication = true\n".into());
+    format!(
+        r#"# Written by `lictor init`. You can change it; the gossip key and the tokens are in {SECRETS}.
+# Put services into further files of this directory, and run `lictor reload`.
+
+# The certificate and the token of this host are valid only for these three settings.
+node_name  = {node}
+datacenter = {datacenter}
+server     = {is_server}
+
+primary_datacenter = {primary}
+domain             = {domain}
+{place}{client}
+# The servers at the time of the setup. The agent also remembers all members that it has seen.
+retry_join         = {servers}
+rejoin_after_leave = true
+{wan}
+# DNS servers for all other names. Without them, `lictor dns install` lets the agent use those of the host.
+recursors = []
+
+acl {{
+  enabled        = true
+  default_policy = "{policy}"
+{replication}}}
+
+tls {{
+  internal_rpc {{
+    ca_file                = {authority}
+    verify_incoming        = true
+    verify_server_hostname = true
+  }}
+}}
+
+lictor {{
+  # The agent gets its certificate from the servers, and renews it.
+  invited = true
+{dns}}}
+"#,
+        node = quoted(&own.node),
+        datacenter = quoted(&joined.datacenter),
+        primary = quoted(&joined.primary_datacenter),
+        domain = quoted(&joined.domain),
+        place = place.unwrap_or_default(),
+        client = client.unwrap_or_default(),
+        servers = list(&joined.servers),
+        policy = if joined.allows_by_default { "allow" } else { "deny" },
+        authority = quoted(layout.file(AUTHORITY).display()),
+        dns = dns.unwrap_or_default(),
+    )
+}
+
+pub fn secrets(joined: &Joined, token: &str) -> String {
+    let replication = match &*joined.replication_token.0 {
+        "" => String::new(),
+        secret => format!(
+            "    # Copies tokens and intentions from the primary datacenter.\n    replication = {}\n",
+            quoted(secret)
+        ),
+    };
+    format!(
+        r#"# Written by `lictor init`. Only root and the agent may read this file.
+
+# The first key for gossip. After `lictor keyring`, the agent uses those in its data directory.
+encrypt = {key}
+
+acl {{
+  tokens {{
+    # The token of this host. There is no default token, so clients of the HTTP API need their own.
+    agent                            = {token}
+    dns                              = {token}
+    config_file_service_registration = {token}
+{replication}  }}
+}}
+"#,
+        key = quoted(&joined.gossip_key.0),
+        token = quoted(token),
+    )
+}

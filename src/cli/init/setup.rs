@@ -1,0 +1,286 @@
+//! Creates the files of a host: for the first server by itself, and for other hosts with an invitation.
+
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt, chown},
+    path::{Path, PathBuf},
+};
+
+use uuid::Uuid;
+
+use super::{
+    join,
+    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, HostFile, KEYS, Layout, SECRETS},
+    render::{self, Own},
+};
+use crate::keygen::new_key;
+use lictor_agent::{
+    DataDir,
+    invited::{SEED_FILE, SNAPSHOT_FILE, Seed},
+};
+use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
+use lictor_cluster::{InvitationLine, pki::create_agents_authority};
+use lictor_io::{atomic_file, random};
+use lictor_raft::{
+    read_archive,
+    rpc::{HostAction, HostResponse, Joined},
+};
+
+pub enum Origin {
+    /// The first server. It can restore a snapshot.
+    First {
+        datacenter: String,
+        snapshot: Option<PathBuf>,
+    },
+    Invited(InvitationLine),
+}
+
+/// The setup of one host.
+pub struct Setup {
+    pub layout: Layout,
+    pub origin: Origin,
+    pub own: Own,
+    pub http_addr: String,
+    /// The user and the group of the agent, unless they are those of this process.
+    pub owner: Option<(u32, u32)>,
+}
+
+/// What existed before a setup, so that it can be taken back.
+pub struct Before {
+    packaged: Option<Vec<u8>>,
+    /// The directories that did not exist, from the innermost one.
+    missing: Vec<PathBuf>,
+}
+
+/// Maximum size of a snapshot after decompression. A larger one is rejected.
+const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
+/// The files `lictor.hcl` of the packages, without comments and white space.
+const PACKAGED: [&str; 2] = [
+    r#"server=truebootstrap_expect=1data_dir="/var/lib/lictor"bind_addr="127.0.0.1"lictor{dns{listen=["127.0.0.1:53"]}}"#,
+    r#"server=truebootstrap_expect=1datacenter="dc1"data_dir="/var/lib/lictor"bind_addr="127.0.0.1"recursors=[]lictor{dns{listen=["127.0.0.1:53"]}}"#,
+];
+
+fn is_packaged(text: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(text);
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    PACKAGED.contains(&&*lines.flat_map(str::split_whitespace).collect::<String>())
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    let all = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    all.filter(|path| !path.ends_with("lost+found"))
+}
+
+impl Setup {
+    fn invitation(&self) -> Uuid {
+        if let Origin::Invited(line) = &self.origin { Invitation::id_of(line.secret) } else { Uuid::nil() }
+    }
+
+    /// Returns `None` if the same setup has been completed before.
+    ///
+    /// # Errors
+    /// If the host is set up in another way.
+    pub fn check(&self) -> Result<Option<Before>, String> {
+        let Layout { config, data } = &self.layout;
+        if self.own.node.starts_with("lictor1-") {
+            return Err("-node: found an invitation; expected the name of this host".into());
+        }
+        check_host_name("node", &self.own.node)?;
+        let (host, existing) = (self.layout.host(), atomic_file::read(&self.layout.file(CONFIG))?);
+        let is_repeated = host.as_ref().is_some_and(|host| host.invitation == self.invitation());
+        let is_set_up = existing.as_ref().is_some_and(|text| !is_packaged(text));
+        if is_set_up && is_repeated {
+            return Ok(None);
+        }
+        // An interrupted setup leaves only its own files, and no agent has run with them.
+        let may_resume = is_repeated && (!self.invitation().is_nil() || data.join(SEED_FILE).exists());
+        let own: &[&str] = match host {
+            Some(_) if may_resume => &[],
+            Some(_) => &[SECRETS],
+            None => &[SECRETS, AUTHORITY, HOST_TOKEN, ADMIN_TOKEN],
+        };
+        let is_state = |path: &PathBuf| {
+            path != config
+                && !["format", "lock", SEED_FILE, SNAPSHOT_FILE].iter().any(|name| path.ends_with(name))
+        };
+        let obstacle = own.iter().map(|name| self.layout.file(name)).find(|path| path.exists());
+        let obstacle =
+            is_set_up.then(|| self.layout.file(CONFIG)).or(obstacle).or_else(|| entries(data).find(is_state));
+        if let Some(path) = obstacle {
+            let (path, config, data) = (path.display(), config.display(), data.display());
+            return Err(format!(
+                "this host is set up already: {path} exists. To start again, stop its agent, and empty {config} and {data}"
+            ));
+        }
+        let keys = self.layout.file(KEYS);
+        let mut missing: Vec<PathBuf> =
+            keys.ancestors().chain(data.ancestors()).filter(|it| !it.exists()).map(Into::into).collect();
+        missing.sort_by(|a, b| b.cmp(a));
+        Ok(Some(Before { packaged: existing, missing }))
+    }
+
+    /// Writes all files. After an error, nothing is left, unless the error says so.
+    pub async fn create(&self, before: &Before) -> Result<Joined, String> {
+        let is_resumed = self.layout.host().is_some_and(|host| host.invitation == self.invitation());
+        let token = self.prepare(is_resumed).inspect_err(|_| self.remove_files(before))?;
+        let (joined, authorities) = match &self.origin {
+            Origin::First { datacenter, snapshot } => {
+                self.first(datacenter, snapshot.as_deref()).inspect_err(|_| self.remove_files(before))?
+            }
+            Origin::Invited(line) => {
+                let (node, token) = (self.own.node.as_str().into(), Secret(token.as_str().into()));
+                match join::send(line, HostAction::Join { invitation: line.secret, node, token }).await {
+                    Ok((HostResponse::Joined(joined), authorities)) => (*joined, authorities),
+                    Ok(_) => return Err(self.unsure("a server has sent an unexpected response")),
+                    Err(error) if error.is_unsure || is_resumed && !error.is_final => {
+                        return Err(self.unsure(&error.text));
+                    }
+                    Err(error) => {
+                        self.remove_files(before);
+                        return Err(error.text);
+                    }
+                }
+            }
+        };
+        match self.write_config(&joined, &authorities, &token) {
+            Ok(()) => Ok(joined),
+            Err(error) => Err(self.take_back(before, &error).await),
+        }
+    }
+
+    /// Gives the use of the invitation back, and removes all files. Returns the error with the result.
+    pub async fn take_back(&self, before: &Before, error: &str) -> String {
+        if let (Origin::Invited(line), Some(token)) = (&self.origin, self.layout.token(HOST_TOKEN))
+            && join::send(line, HostAction::Withdraw { token: Secret(token.into()) }).await.is_err()
+        {
+            self.remove_except_token(before);
+            return self.unsure(error);
+        }
+        self.remove_files(before);
+        error.into()
+    }
+
+    fn unsure(&self, error: &str) -> String {
+        let keys = self.layout.file(KEYS);
+        format!(
+            "{error}\nThe servers may have admitted this host, so {} was kept. Run the same command again.",
+            keys.display()
+        )
+    }
+
+    /// Stores the secret of this host, before any server knows it.
+    fn prepare(&self, is_resumed: bool) -> Result<String, String> {
+        DataDir::open(&self.layout.data)?;
+        // An interrupted setup may have had another role.
+        [SEED_FILE, SNAPSHOT_FILE]
+            .iter()
+            .try_for_each(|name| atomic_file::remove(&self.layout.data.join(name)))?;
+        fs::create_dir_all(&self.layout.config).map_err(atomic_file::with_path(&self.layout.config))?;
+        let token =
+            self.layout.token(HOST_TOKEN).filter(|_| is_resumed).unwrap_or_else(|| random::id().to_string());
+        let host = HostFile { invitation: self.invitation(), http_addr: self.http_addr.clone() };
+        if !is_resumed {
+            atomic_file::remove(&self.layout.file(HOST_TOKEN))?;
+        }
+        self.write(HOST, &serde_json::to_string(&host).map_err(|error| error.to_string())?)?;
+        self.write(HOST_TOKEN, &format!("{token}\n"))?;
+        Ok(token)
+    }
+
+    fn first(&self, datacenter: &str, snapshot: Option<&Path>) -> Result<(Joined, String), String> {
+        let management = Secret(random::id().to_string().into());
+        let authority = match snapshot {
+            None => {
+                self.write(ADMIN_TOKEN, &format!("{}\n", management.0))?;
+                lictor_catalog::AgentsAuthority {
+                    gossip_key: Secret(new_key()?.into()),
+                    ..create_agents_authority()?
+                }
+            }
+            Some(path) => {
+                let bytes = fs::read(path).map_err(atomic_file::with_path(path))?;
+                let (_, catalog) = read_archive(&bytes[..], SNAPSHOT_BYTES_MAX)
+                    .map_err(|error| format!("{}: {error}", path.display()))?;
+                let authority = catalog.agents_authority().filter(|_| catalog.has_invited_server(datacenter));
+                let authority = authority.ok_or_else(|| {
+                    format!("{}: expected a snapshot of the primary datacenter {datacenter}, which `lictor init` has created; see -datacenter", path.display())
+                })?;
+                atomic_file::write(&self.layout.data.join(SNAPSHOT_FILE), &bytes)?;
+                lictor_catalog::AgentsAuthority::clone(authority)
+            }
+        };
+        let joined = Joined {
+            role: HostRole::Server,
+            datacenter: datacenter.into(),
+            primary_datacenter: datacenter.into(),
+            domain: "consul".into(),
+            gossip_key: authority.gossip_key.clone(),
+            ..Joined::default()
+        };
+        let certificate = authority.certificate.to_string();
+        Seed { authority: Some(authority), management }.write(&self.layout.data)?;
+        Ok((joined, certificate))
+    }
+
+    /// The main file comes last, because it marks the setup as complete.
+    fn write_config(&self, joined: &Joined, authorities: &str, token: &str) -> Result<(), String> {
+        if joined.role == HostRole::Datacenter {
+            Seed::default().write(&self.layout.data)?;
+        }
+        self.write(AUTHORITY, authorities)?;
+        self.write(SECRETS, &render::secrets(joined, token))?;
+        let public = |path: PathBuf, mode| {
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode))
+                .map_err(atomic_file::with_path(&path))
+        };
+        public(self.layout.file(KEYS), 0o755)?;
+        public(self.layout.file(AUTHORITY), 0o644)?;
+        if let Some((user, group)) = self.owner {
+            let data = self.layout.data.clone();
+            for path in entries(&data).chain([data.clone(), self.layout.file(SECRETS)]) {
+                chown(&path, Some(user), Some(group)).map_err(atomic_file::with_path(&path))?;
+            }
+        }
+        self.write(CONFIG, &render::config(&self.own, joined, &self.layout))?;
+        public(self.layout.file(CONFIG), 0o644)
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), String> {
+        atomic_file::write(&self.layout.file(name), text.as_bytes())
+    }
+
+    /// Removes as much as possible. The error of the setup matters more than one of this function.
+    fn remove_files(&self, before: &Before) {
+        self.remove_except_token(before);
+        for name in [HOST_TOKEN, HOST] {
+            let _is_gone = fs::remove_file(self.layout.file(name));
+        }
+        before.missing.iter().for_each(|directory| drop(fs::remove_dir(directory)));
+    }
+
+    fn remove_except_token(&self, before: &Before) {
+        let Layout { config, data } = &self.layout;
+        let own = [SECRETS, AUTHORITY, ADMIN_TOKEN].map(|name| self.layout.file(name));
+        // An agent that uses the data directory keeps it.
+        let state: Vec<PathBuf> = DataDir::open(data)
+            .map(|_| entries(data).filter(|it| it != config).collect())
+            .unwrap_or_default();
+        for path in own.into_iter().chain(state) {
+            let _is_gone = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+        }
+        let _is_restored = match &before.packaged {
+            Some(text) => fs::write(self.layout.file(CONFIG), text),
+            None => fs::remove_file(self.layout.file(CONFIG)),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_the_unchanged_file_of_the_package_is_replaced() {
+        let packaged = std::fs::read_to_string("../../examples/systemd/lictor.hcl").unwrap();
+        assert!(super::is_packaged(packaged.as_bytes()));
+        assert!(!super::is_packaged(packaged.replace("dc1", "north").as_bytes()));
+    }
+}

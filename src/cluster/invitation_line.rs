@@ -1,0 +1,91 @@
+//! The line that `lictor invite` prints and `lictor init` reads.
+
+use std::{net::SocketAddr, str::FromStr};
+
+use data_encoding::BASE32_NOPAD;
+use ring::digest::{Context, SHA256, digest};
+use uuid::Uuid;
+
+/// What a host needs to find the servers, to verify them, and to prove that it is invited.
+#[derive(Clone, PartialEq, Eq)]
+pub struct InvitationLine {
+    pub secret: Uuid,
+    /// See [`InvitationLine::digest_of`].
+    pub digest: Uuid,
+    /// The name in the certificates of the servers, such as `server.dc1.consul`.
+    pub server_name: String,
+    pub servers: Vec<SocketAddr>,
+}
+
+const PREFIX: &str = "lictor1-";
+const CHECK_BYTES: usize = 3;
+/// Maximum length of an invitation. A longer one is rejected.
+const LINE_BYTES_MAX: usize = 4096;
+
+impl InvitationLine {
+    /// Returns the digest of the certificates of authorities, which are DER.
+    pub fn digest_of(authorities: &[Vec<u8>]) -> Uuid {
+        let mut all = Context::new(&SHA256);
+        authorities.iter().for_each(|der| all.update(digest(&SHA256, der).as_ref()));
+        Uuid::from_slice(&all.finish().as_ref()[..16]).unwrap_or_default()
+    }
+
+    /// Returns the line. This is not `Display`, so that it does not get into a log by mistake.
+    pub fn reveal(&self) -> String {
+        let servers: String = self.servers.iter().map(|server| format!(" {server}")).collect();
+        let parts: [&[u8]; 4] =
+            [self.secret.as_bytes(), self.digest.as_bytes(), self.server_name.as_bytes(), servers.as_bytes()];
+        let mut bytes = parts.concat();
+        bytes.extend_from_slice(&digest(&SHA256, &bytes).as_ref()[..CHECK_BYTES]);
+        format!("{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
+    }
+
+    fn decode(text: &str) -> Option<InvitationLine> {
+        let bytes = BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes()).ok()?;
+        let (bytes, check) = bytes.split_last_chunk::<CHECK_BYTES>()?;
+        let (secret, rest) =
+            bytes.split_first_chunk().filter(|_| digest(&SHA256, bytes).as_ref().starts_with(check))?;
+        let (digest, rest) = rest.split_first_chunk()?;
+        let (server_name, servers) = str::from_utf8(rest).ok()?.split_once(' ')?;
+        let servers = servers.split(' ').map(|server| server.parse().ok()).collect::<Option<_>>()?;
+        let (secret, digest) = (Uuid::from_bytes(*secret), Uuid::from_bytes(*digest));
+        Some(InvitationLine { secret, digest, server_name: server_name.into(), servers })
+    }
+}
+
+impl FromStr for InvitationLine {
+    type Err = &'static str;
+
+    /// Also reads the whole output of `lictor invite`. Errors contain no part of the text.
+    fn from_str(text: &str) -> Result<InvitationLine, &'static str> {
+        let (_, rest) = text
+            .split_once(PREFIX)
+            .ok_or("found no invitation; expected a line that starts with lictor1-")?;
+        let word = rest.split(|letter: char| !letter.is_ascii_alphanumeric()).next();
+        let line = word.filter(|word| word.len() <= LINE_BYTES_MAX).and_then(InvitationLine::decode);
+        line.ok_or("the invitation is incomplete or altered; copy the whole line again")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_is_read_from_any_text_unless_it_is_altered() {
+        let servers = ["10.0.0.1:8300", "[fd00::2]:1"].map(|it| it.parse().unwrap()).into();
+        let (secret, digest) = (Uuid::from_u128(7), Uuid::max());
+        let invitation = InvitationLine { secret, digest, server_name: "server.dc1.consul".into(), servers };
+        let line = invitation.reveal();
+        for text in
+            [line.clone(), format!("\u{feff}{line}\r\n"), format!("Run:\n  sudo lictor init '{line}'\n")]
+        {
+            assert!(text.parse() == Ok(invitation.clone()));
+        }
+        for at in 0..line.len() {
+            let other = if &line[at..=at] == "q" { "a" } else { "q" };
+            assert!(format!("{}{other}{}", &line[..at], &line[at + 1..]).parse::<InvitationLine>().is_err());
+            assert!(line[..at].parse::<InvitationLine>().is_err());
+        }
+    }
+}

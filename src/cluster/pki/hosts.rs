@@ -1,0 +1,82 @@
+//! The authority of the invited agents, and the certificates that it signs for them.
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyIdMethod, KeyUsagePurpose, PublicKeyData, SanType,
+};
+use uuid::Uuid;
+use x509_parser::prelude::ASN1Time;
+
+use super::{
+    issuer::Issuer,
+    key::{AuthorityKey, key_id, key_pem, new_key, pem},
+    request::{IntermediateRequest, KeyAndRequest, request_pem},
+    x509::{first_certificate, ia5, parse, random_serial},
+};
+use lictor_catalog::{AgentsAuthority, HostIdentity, Secret};
+use lictor_io::net::tls::HOST_URI;
+use lictor_raft::rpc::ANY_SERVER;
+
+/// Time for which the certificate of an invited agent is valid. It is renewed after a third of this time.
+pub const HOST_CERTIFICATE_SECS: i64 = 90 * 24 * 60 * 60;
+/// All certificates are valid from 2020, so that a signer whose clock is ahead does no harm.
+const START_SECS: i64 = 1_577_836_800;
+/// The authority does not expire: this is the last second of the year 9999.
+const END_SECS: i64 = 253_402_300_799;
+
+pub fn create_agents_authority() -> Result<AgentsAuthority, String> {
+    let key = new_key()?;
+    let mut params = params(&format!("lictor agents {}", random_serial()), &key, END_SECS)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign];
+    let certificate = params.self_signed(&key).map_err(|error| error.to_string())?.pem().into();
+    Ok(AgentsAuthority { certificate, key: Secret(key_pem(&key)?.into()), ..AgentsAuthority::default() })
+}
+
+pub fn create_host_request() -> Result<KeyAndRequest, String> {
+    let key = new_key()?;
+    Ok(KeyAndRequest { key: key_pem(&key)?, request: request_pem(&key, Vec::new())? })
+}
+
+/// Signs the key in a request for the host whose token has the accessor ID `id`. The names in the request are ignored.
+pub fn sign_host(
+    authority: &AgentsAuthority,
+    (id, host): (Uuid, &HostIdentity),
+    domain: &str,
+    request: &str,
+    now_secs: i64,
+) -> Result<String, String> {
+    let key = IntermediateRequest::parse(request)?.0;
+    let mut params = params(&host.node, &key, now_secs + HOST_CERTIFICATE_SECS)?;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    params.subject_alt_names = vec![SanType::URI(ia5(format!("{HOST_URI}{id}"))?)];
+    if host.is_server {
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        for name in
+            [format!("server.{}.{}", host.datacenter, domain.trim_end_matches('.')), ANY_SERVER.into()]
+        {
+            params.subject_alt_names.push(SanType::DnsName(ia5(name)?));
+        }
+    }
+    let certificate = first_certificate(&authority.certificate)?;
+    let issuer = Issuer::new(&parse(&certificate)?, AuthorityKey::parse(&authority.key.0)?);
+    Ok(certificate_pem(&issuer.sign(&params, &key, None)?))
+}
+
+pub fn certificate_pem(der: &[u8]) -> String {
+    pem("CERTIFICATE", der)
+}
+
+fn params(name: &str, key: &impl PublicKeyData, end_secs: i64) -> Result<CertificateParams, String> {
+    let time = |secs| ASN1Time::from_timestamp(secs).map_err(|_| "the clock of this server is wrong");
+    let mut params = CertificateParams::default();
+    (params.not_before, params.not_after) = (time(START_SECS)?.to_datetime(), time(end_secs)?.to_datetime());
+    params.serial_number = Some(random_serial().to_be_bytes().to_vec().into());
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.key_identifier_method = KeyIdMethod::PreSpecified(key_id(key));
+    Ok(params)
+}

@@ -1,0 +1,74 @@
+//! Decides which members count for the leader of a datacenter whose servers were invited. Every host with the gossip key
+//! can announce any name and any role, so the leader compares them with the tokens of the hosts.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use tokio::{sync::watch, time::sleep};
+
+use super::Server;
+use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, Watcher, fold_key};
+use lictor_gossip::{Member, Members, Status};
+use lictor_io::supervisor::{Cause, Kind, Work};
+
+const WORK: Work = Work {
+    kind: Kind::Other,
+    failure: "a member was removed, or has another name or role than in its invitation, so the leader ignores it",
+    advice: "stop or correct its agent, and change the gossip key if you cannot",
+};
+/// Least time between two comparisons, each of which reads all members.
+const PAUSE: Duration = Duration::from_millis(100);
+
+impl Server {
+    /// Publishes the members that count. Never returns.
+    pub(super) async fn follow_invited_members(self: Arc<Self>, counted: watch::Sender<Members>) {
+        let (mut members, mut leadership) = (self.members.clone(), self.raft.leadership());
+        let mut watcher = Watcher::new(&self.raft, vec![Table::AclTokens.topic(), Topic::Nodes]);
+        let job = self.supervisor.job(&WORK);
+        loop {
+            let mut all = members.borrow_and_update().clone();
+            let (is_fresh, mut parts) = (self.raft.fresh().load(Ordering::Acquire), BTreeMap::new());
+            for (key, is_removed) in self.ignored_members(&all, &self.raft.catalog()) {
+                let Some(member) = all.remove(&key) else { continue };
+                if member.status.is_present() && self.raft.is_leader() {
+                    let node = member.name.to_string();
+                    parts.insert(node.clone(), Cause { node, ..Cause::new(&member.name) });
+                }
+                // A member that has left loses its node and its vote at once. An outdated catalog must not cause that.
+                if is_removed && is_fresh {
+                    all.insert(key, Member { status: Status::Left, ..Member::clone(&member) }.into());
+                }
+            }
+            job.set(parts);
+            counted.send_if_modified(|counted| std::mem::replace(counted, all) != *counted);
+            sleep(PAUSE).await;
+            tokio::select! {
+                Ok(()) = members.changed() => {}
+                Ok(()) = leadership.changed() => {}
+                _ = watcher.changed() => {}
+            }
+        }
+    }
+
+    /// Also says for each whether it was removed.
+    /// A client agent without an invitation counts once it has registered its node, for which it needs a token.
+    fn ignored_members(&self, members: &Members, catalog: &Catalog) -> Vec<(Key, bool)> {
+        let datacenter = &self.identity.datacenter;
+        let removed = catalog.removed_hosts().iter().filter_map(|id| catalog.token(*id)?.host.as_ref());
+        let removed: BTreeSet<Key> =
+            removed.filter(|it| it.datacenter == *datacenter).map(|it| fold_key(&it.node)).collect();
+        let others = members.iter().filter(|(_, member)| member.name != self.identity.node_name);
+        let ignored = others.filter_map(|(key, member)| {
+            let (is_ignored, is_removed) =
+                match catalog.host_tokens(datacenter, key).find_map(|it| it.host.as_ref()) {
+                    Some(host) => (member.is_server() && !host.is_server, false),
+                    None => (member.is_server() || catalog.node(key).is_none(), removed.contains(key)),
+                };
+            (is_ignored || is_removed).then(|| (key.clone(), is_removed))
+        });
+        ignored.collect()
+    }
+}

@@ -1,0 +1,72 @@
+//! The requests of invited hosts. They are sent on connections for enrollment, which need no certificate.
+
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use lictor_catalog::{HostRole, Secret, Text};
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct HostRequest {
+    pub action: HostAction,
+    /// Set by the first server that receives the request. It counts only if a server has sent it.
+    pub origin: Option<HostOrigin>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub enum HostAction {
+    /// Asks for the authorities of the servers, which the sender compares with the digest in its invitation.
+    Authorities,
+    /// Spends a use of the invitation with this secret. The host chooses the secret of its token, so that it can repeat
+    /// the request.
+    Join { invitation: Uuid, node: Text, token: Secret },
+    /// Takes a join back, because the host has failed to start.
+    Withdraw { token: Secret },
+    /// Asks for a certificate for the key in a signing request.
+    Sign { token: Secret, request: String, node: Text, is_server: bool },
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct HostOrigin {
+    /// Address of the host.
+    pub address: IpAddr,
+    /// Datacenter of the first server.
+    pub datacenter: Text,
+    /// Whether that datacenter has a node with the requested name.
+    pub is_name_taken: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum HostResponse {
+    /// Certificates as DER.
+    Authorities(Vec<Vec<u8>>),
+    Joined(Box<Joined>),
+    Withdrawn,
+    /// A certificate as PEM.
+    Signed(String),
+    /// The request has had no effect, and other servers would refuse it, too.
+    Refused(String),
+    /// The same, but an earlier request of this host may have admitted it.
+    Deferred(String),
+}
+
+/// What a host needs for its configuration.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Joined {
+    pub role: HostRole,
+    pub datacenter: Text,
+    pub primary_datacenter: Text,
+    pub domain: Text,
+    /// Whether the default policy allows everything.
+    pub allows_by_default: bool,
+    /// Empty if gossip is not encrypted.
+    pub gossip_key: Secret,
+    /// Empty, except for a server of another datacenter than the primary one.
+    pub replication_token: Secret,
+    /// Gossip addresses of the servers in the datacenter of the host.
+    pub servers: Vec<SocketAddr>,
+    /// Gossip addresses of the servers in the primary datacenter, for the servers of other datacenters.
+    pub primary_servers: Vec<SocketAddr>,
+}

@@ -1,0 +1,443 @@
+//! Datacenters whose hosts are set up with `lictor init` and invitations.
+
+use std::{
+    fs, net::Ipv4Addr, os::unix::fs::PermissionsExt, process::Command, sync::atomic::Ordering::Relaxed,
+    time::Duration,
+};
+
+use hickory_proto::rr::RecordType;
+use serde_json::{Value, json};
+
+use crate::{
+    simulator::links::{Quality, links},
+    support::{
+        Finished, Folder, LICTOR, MACHINE, Process, fresh_address, host::Host, machine, piped, run,
+        run_with_input, system::thread, try_ask, try_request, wait_for,
+    },
+};
+use lictor_cluster::InvitationLine;
+
+scenarios![
+    wrong_invitations_are_refused_and_leave_nothing,
+    host_registers_only_its_own_services,
+    removed_hosts_lose_their_tokens_and_certificates,
+    no_use_is_spent_twice_although_joins_and_servers_are_interrupted,
+    certificates_renew_ten_times_without_the_first_server,
+    datacenter_survives_a_restore_into_a_new_server,
+    datacenter_that_was_secured_by_hand_invites_a_client_agent,
+    agent_joins_at_its_first_start,
+];
+
+const DAY_SECS: i64 = 24 * 60 * 60;
+
+struct Site {
+    name: &'static str,
+    address: Ipv4Addr,
+    folder: Folder,
+    agent: Option<Process>,
+}
+
+impl Site {
+    fn new(name: &'static str) -> Site {
+        Site { name, address: fresh_address(), folder: Folder::new(), agent: None }
+    }
+
+    /// Sets a host up, and waits until it is a healthy member with the service `web`.
+    fn joined(name: &'static str, arguments: &[&str]) -> Site {
+        let mut site = Site::new(name);
+        run(&mut site.init(arguments)).success();
+        site.complete(arguments);
+        site
+    }
+
+    fn complete(&mut self, arguments: &[&str]) {
+        self.folder.write("web.hcl", r#"service { name = "web" port = 80 }"#);
+        self.start();
+        self.agent.as_ref().unwrap().wait_for_log("Log data will now stream");
+        let is_healthy =
+            || run(&mut self.init(arguments)).success().contains("is a healthy member").then_some(());
+        wait_for("a healthy member", is_healthy, || self.log());
+    }
+
+    fn command(&self, words: &[&str]) -> Command {
+        let mut command = piped(LICTOR);
+        command.args(words).env(MACHINE, self.address.to_string()).env("LICTOR_DIR", &self.folder);
+        command
+    }
+
+    fn init(&self, arguments: &[&str]) -> Command {
+        let mut command = self.command(&["init", &format!("-node={}", self.name)]);
+        command.args([format!("-bind={}", self.address), format!("-client={}", self.address)]);
+        command.arg(format!("-dir={}", self.folder.display())).args(arguments);
+        command
+    }
+
+    fn start(&mut self) {
+        self.agent = None;
+        let mut command = self.command(&["agent", &format!("-config-dir={}", self.folder.display())]);
+        self.agent = Some(Process::start(&mut command));
+    }
+
+    fn run(&self, words: &[&str]) -> Finished {
+        run(&mut self.command(words))
+    }
+
+    fn log(&self) -> String {
+        self.agent.as_ref().map(Process::log).unwrap_or_default()
+    }
+
+    fn token(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.join(format!("keys/{name}.token"))).unwrap().trim().into()
+    }
+
+    /// Creates a token with these rules, on the first server.
+    fn token_with(&self, rules: &str) -> String {
+        let create = |path, body: Value| self.request(&self.token("admin"), "PUT", path, &body.to_string()).1;
+        create("/v1/acl/policy", json!({"Name": "own", "Rules": rules}));
+        let token = create("/v1/acl/token", json!({"Policies": [{"Name": "own"}]}));
+        serde_json::from_str::<Value>(&token).unwrap()["SecretID"].as_str().unwrap().into()
+    }
+
+    fn invite(&self, flags: &[&str]) -> String {
+        let created: Value =
+            serde_json::from_str(&self.run(&[&["invite", "-format=json"], flags].concat()).success())
+                .unwrap();
+        created["Invitation"].as_str().unwrap().into()
+    }
+
+    fn request(&self, token: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+        try_request((self.address, 8500).into(), method, &format!("{path}?token={token}"), body).unwrap()
+    }
+
+    /// Waits until a name has exactly the addresses of these hosts.
+    fn wait_for_name(&self, name: &str, hosts: &[&Site]) {
+        let mut expected: Vec<String> = hosts.iter().map(|host| host.address.to_string()).collect();
+        expected.sort();
+        let found = || {
+            let response = try_ask((self.address, 8600).into(), name, RecordType::A).ok()?;
+            let mut found: Vec<String> = response.answers.iter().map(|it| it.data.to_string()).collect();
+            found.sort();
+            Some(found)
+        };
+        wait_for(
+            name,
+            || found().filter(|found| *found == expected),
+            || format!("{:?}\n{}", found(), self.log()),
+        );
+    }
+
+    fn wait_for_status(&self, expected: impl Fn(&Finished) -> bool) {
+        let status = || self.run(&["status"]);
+        wait_for("the status", || expected(&status()).then_some(()), || status().text() + &self.log());
+    }
+
+    #[track_caller]
+    fn is_refused(&self, invitation: &str, reason: &str) {
+        let refused = run(&mut self.init(&[invitation]));
+        assert!(!refused.is_success() && refused.stderr.contains(reason), "{}", refused.text());
+        assert_eq!(fs::read_dir(&self.folder).unwrap().count(), 0, "{}", refused.text());
+    }
+}
+
+fn sleep(secs: u64) {
+    thread::park_timeout(Duration::from_secs(secs));
+}
+
+/// Returns three voting servers.
+fn servers() -> [Site; 3] {
+    let oak = Site::joined("oak", &[]);
+    let invitation = oak.invite(&["-server", "-uses=2"]);
+    let [elm, yew] = ["elm", "yew"].map(|name| Site::joined(name, &[&invitation]));
+    let peers = || oak.run(&["operator", "raft", "list-peers", "-token", &oak.token("admin")]).text();
+    wait_for("three voters", || (peers().matches("true").count() == 3).then_some(()), peers);
+    [oak, elm, yew]
+}
+
+fn wrong_invitations_are_refused_and_leave_nothing() {
+    let (oak, mut other, ash) = (Site::joined("oak", &[]), Site::joined("other", &[]), Site::new("ash"));
+    let (invitation, expiring, revoked) = (oak.invite(&[]), oak.invite(&["-ttl=5s"]), oak.invite(&[]));
+    let line: InvitationLine = invitation.parse().unwrap();
+    let id = lictor_catalog::Invitation::id_of(revoked.parse::<InvitationLine>().unwrap().secret).to_string();
+    oak.run(&["invite", "-revoke", &id]).success();
+    sleep(6);
+    assert_eq!(oak.run(&["invite", "-list"]).success().lines().count(), 2);
+    ash.is_refused(&invitation[..invitation.len() - 1], "incomplete or altered");
+    ash.is_refused(&expiring, "has expired");
+    ash.is_refused(&revoked, "do not know this invitation");
+    Site::new("OAK").is_refused(&invitation, "has a node OAK already");
+    let servers = vec![(other.address, 8300).into()];
+    ash.is_refused(&InvitationLine { servers, ..line.clone() }.reveal(), "the secret was not sent");
+    assert!(!other.log().contains("invitation"), "{}", other.log());
+
+    run_with_input(&mut ash.init(&["-"]), &format!("{invitation}\n")).success();
+    for file in ["secrets.hcl", "keys/host.token"] {
+        assert_eq!(fs::metadata(ash.folder.join(file)).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+    assert!(
+        ash.run(&["validate", ash.folder.to_str().unwrap()]).success().trim() == "Configuration is valid!"
+    );
+    assert!(run(&mut ash.init(&[&oak.invite(&[])])).stderr.contains("set up already"));
+    Site::new("ash").is_refused(&invitation, "used up");
+    let guessed = InvitationLine { secret: uuid::Uuid::max(), ..line.clone() }.reveal();
+    let is_limited = |_| run(&mut Site::new("fir").init(&[&guessed])).stderr.contains("too many invitations");
+    assert!((0..12).any(is_limited));
+    assert!(!oak.log().contains("lictor1-") && !oak.log().contains(&line.secret.to_string()));
+
+    for words in [
+        &["agent", "-dev", &invitation][..],
+        &[&invitation],
+        &["remove", &invitation],
+        &["init", "-bind", &invitation],
+    ] {
+        assert!(!oak.run(words).text().contains(&invitation[..30]), "{words:?}");
+    }
+    // A host whose configuration has another name keeps its data.
+    other.agent = None;
+    fs::rename(other.folder.join("lictor.hcl"), other.folder.join("server.hcl")).unwrap();
+    for arguments in [&[&*invitation][..], &[]] {
+        assert!(run(&mut other.init(arguments)).stderr.contains("set up already"));
+    }
+    assert!(other.folder.join("data/raft").exists() && other.folder.join("keys/admin.token").exists());
+
+    let token = oak.token_with(r#"acl = "write""#);
+    oak.invite(&["-token", &token]);
+    for (token, flag) in [(&token, "-server"), (&token, "-datacenter=dc2"), (&oak.token("host"), "-uses=1")] {
+        assert!(oak.run(&["invite", "-token", token, flag]).stderr.contains("Permission denied"), "{flag}");
+    }
+}
+
+fn host_registers_only_its_own_services() {
+    let oak = Site::joined("oak", &[]);
+    let mut ash = Site::joined("ash", &[&oak.invite(&["-services=web,api-*"])]);
+    let sidecar = "port = 81 connect { sidecar_service {} }";
+    ash.folder.write("web.hcl", &format!("service {{ name = \"web\" {sidecar} }}"));
+    ash.folder
+        .write("api.hcl", &format!("service {{ name = \"api-1\" {sidecar} }}\nservice {{ name = \"db\" }}"));
+    ash.run(&["reload"]).success();
+    oak.wait_for_name("api-1.service.consul.", &[&ash]);
+    ash.wait_for_status(|status| status.stdout.contains("registration_blocked"));
+    let (admin, token) = (oak.token("admin"), ash.token("host"));
+    let services = oak.run(&["catalog", "services"]).success();
+    assert_eq!(services, "api-1\nconsul\nweb\nweb-sidecar-proxy\n");
+    assert!(!oak.request(&admin, "GET", "/v1/catalog/connect/api-1", "").1.contains("ash"));
+
+    let register = |node: &str| json!({"Node": node, "Address": "10.0.0.9", "SkipNodeUpdate": true, "Service": {"Service": "web"}});
+    for (path, body) in [
+        ("/v1/agent/service/register", json!({"Name": "web", "ID": "second"})),
+        ("/v1/catalog/register", register("ash")),
+        ("/v1/catalog/register", register("oak")),
+        ("/v1/catalog/deregister", json!({"Node": "oak", "ServiceID": "web"})),
+        ("/v1/config", json!({"Kind": "service-defaults", "Name": "web"})),
+        ("/v1/acl/bootstrap", json!({})),
+    ] {
+        for token in ["", &token] {
+            assert_eq!(ash.request(token, "PUT", path, &body.to_string()).0, 403, "{path} {body}");
+        }
+    }
+    for (service, status) in [("web", 200), ("api-1", 403)] {
+        assert_eq!(ash.request(&token, "GET", &format!("/v1/agent/connect/ca/leaf/{service}"), "").0, status);
+    }
+    assert_eq!(oak.request(&oak.token("host"), "GET", "/v1/agent/connect/ca/leaf/web", "").0, 403);
+    assert!(ash.run(&["members"]).success().contains("oak"));
+    ash.run(&["explain", "api-1.service.consul"]).success();
+    ash.run(&["maint", "-enable", "-service=api-1"]).success();
+    oak.wait_for_name("api-1.service.consul.", &[]);
+
+    // Its files can claim another role or name.
+    for (change, reason) in
+        [("server = true", "server = false"), ("node_name = \"pine\"", "node_name = \"ash\"")]
+    {
+        ash.folder.write("z.hcl", change);
+        ash.start();
+        wait_for("a refusal", || ash.log().replace('\\', "").contains(reason).then_some(()), || ash.log());
+        sleep(30);
+        assert_eq!(
+            oak.run(&["operator", "raft", "list-peers", "-token", &admin]).success().lines().count(),
+            2
+        );
+        assert!(!oak.request(&admin, "GET", "/v1/catalog/nodes", "").1.contains("pine"));
+        oak.wait_for_name("consul.service.consul.", &[&oak]);
+        oak.wait_for_status(|status| status.stdout.contains("so the leader ignores it"));
+    }
+}
+
+fn removed_hosts_lose_their_tokens_and_certificates() {
+    let [oak, elm, yew] = servers();
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let (admin, snapshot) = (oak.token("admin"), oak.folder.join("data/a.snap"));
+    oak.run(&["snapshot", "save", "-token", &admin, snapshot.to_str().unwrap()]).success();
+    let fir = Site::joined("fir", &[&oak.invite(&[])]);
+    assert_eq!(ash.request(&admin, "PUT", "/v1/kv/a", "").0, 200);
+    assert!(oak.run(&["remove", "ash"]).success().contains("still knows the gossip key"));
+    sleep(3);
+    // Not even another token gets through its connections.
+    assert_ne!(ash.request(&admin, "PUT", "/v1/kv/a", "").0, 200);
+    assert_eq!(oak.request(&ash.token("host"), "GET", "/v1/catalog/nodes", "").0, 403);
+    ash.wait_for_status(|status| status.text().contains("this host was removed"));
+
+    oak.run(&["snapshot", "restore", "-token", &admin, snapshot.to_str().unwrap()]).success();
+    assert_eq!(oak.request(&ash.token("host"), "GET", "/v1/catalog/nodes", "").0, 403);
+    assert_eq!(oak.request(&fir.token("host"), "GET", "/v1/catalog/nodes", "").0, 200);
+    sleep(60);
+    assert!(!oak.run(&["catalog", "nodes"]).success().contains("ash"));
+
+    let pine = Site::joined("pine", &[&oak.invite(&[])]);
+    let own: Value =
+        serde_json::from_str(&pine.request(&pine.token("host"), "GET", "/v1/acl/token/self", "").1).unwrap();
+    oak.run(&[
+        "acl",
+        "token",
+        "delete",
+        "-token",
+        &admin,
+        "-accessor-id",
+        own["AccessorID"].as_str().unwrap(),
+    ])
+    .success();
+    pine.wait_for_status(|status| status.text().contains("this host was removed"));
+
+    let operator = oak.token_with(r#"operator = "write""#);
+    let raft = || {
+        oak.request(&admin, "GET", "/v1/operator/raft/configuration", "").1.matches("\"Voter\":true").count()
+    };
+    assert!(oak.run(&["remove", "-token", &operator, "yew"]).stderr.contains("Permission denied"));
+    assert_eq!(raft(), 3);
+
+    assert!(oak.run(&["remove", "oak"]).stderr.contains("cannot remove itself"));
+    elm.run(&["remove", "-token", &admin, "oak"]).success();
+    sleep(60);
+    let peers = elm.run(&["operator", "raft", "list-peers", "-token", &admin]).success();
+    assert!(!peers.contains("oak"), "{peers}");
+    fir.wait_for_name("web.service.consul.", &[&elm, &yew, &fir]);
+    assert!(elm.run(&["remove", "-token", &admin, "box"]).stderr.contains("has no node box"));
+}
+
+fn no_use_is_spent_twice_although_joins_and_servers_are_interrupted() {
+    let mut servers = servers();
+    let invitation = servers[0].invite(&["-uses=4"]);
+    let mut hosts = ["a", "b", "c", "d", "e", "f", "g"].map(Site::new);
+    links().poor = servers
+        .iter()
+        .map(|it| (it.address.into(), Quality { loss_percent: 5, delay_millis_max: 60 }))
+        .collect();
+    for round in 0..12 {
+        let joins: Vec<_> = hosts.iter().map(|host| Process::start(&mut host.init(&[&invitation]))).collect();
+        thread::park_timeout(Duration::from_millis(200 + 150 * round));
+        servers[round as usize % 3].start();
+        drop(joins);
+        sleep(20);
+    }
+    links().poor.clear();
+    sleep(120);
+    let results = hosts.each_ref().map(|host| run(&mut host.init(&[&invitation])));
+    let texts = results.each_ref().map(Finished::text);
+    assert_eq!(results.iter().filter(|it| it.is_success()).count(), 4, "{texts:#?}");
+    assert_eq!(texts.iter().filter(|it| it.contains("used up")).count(), 3, "{texts:#?}");
+    for (host, _) in hosts.iter().zip(&results).filter(|(_, result)| !result.is_success()) {
+        assert!(!host.folder.join("keys/host.token").exists());
+    }
+    for (host, _) in hosts.iter_mut().zip(&results).filter(|(_, result)| result.is_success()) {
+        host.complete(&[&invitation]);
+    }
+    let (_, tokens) = servers[0].request(&servers[0].token("admin"), "GET", "/v1/acl/tokens", "");
+    assert_eq!(tokens.matches("\"Host ").count(), 7, "{tokens}");
+}
+
+fn certificates_renew_ten_times_without_the_first_server() {
+    let [oak, elm, yew] = servers();
+    let admin = oak.token("admin");
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    let fir = Site::joined("fir", &[&far.invite(&["-token", &admin])]);
+    ash.wait_for_name("web.service.dc2.consul.", &[&far, &fir]);
+    let roots = |site: &Site| {
+        serde_json::from_str::<Value>(&site.request(&admin, "GET", "/v1/connect/ca/roots", "").1)
+            .unwrap_or_default()["TrustDomain"]
+            .clone()
+    };
+    wait_for(
+        "one mesh",
+        || (roots(&far) == roots(&elm) && roots(&elm).is_string()).then_some(()),
+        || far.log(),
+    );
+    drop(oak);
+    let mut all = [elm, yew, ash, far, fir];
+    let certificate = |site: &Site| fs::read(site.folder.join("data/agent.pem")).unwrap();
+    let mut days = 0;
+    for round in 1..=10 {
+        let former = all.each_ref().map(certificate);
+        // In one round, all hosts are off until their certificates have expired.
+        days += if round == 5 { 400 } else { 45 };
+        all.iter().for_each(|site| machine(&site.address.to_string()).clock.store(days * DAY_SECS, Relaxed));
+        if round == 5 {
+            all.iter_mut().for_each(Site::start);
+        }
+        for (site, former) in all.iter().zip(former) {
+            wait_for("a new certificate", || (certificate(site) != former).then_some(()), || site.log());
+        }
+    }
+    all.iter_mut().for_each(Site::start);
+    let [elm, yew, ash, far, fir] = &all;
+    let pine = Site::new("pine");
+    machine(&pine.address.to_string()).clock.store(days * DAY_SECS, Relaxed);
+    fir.wait_for_name("web.service.dc1.consul.", &[elm, yew, ash]);
+    ash.wait_for_name("web.service.dc2.consul.", &[far, fir]);
+    fir.wait_for_status(Finished::is_success);
+    run(&mut pine.init(&[&ash.invite(&["-token", &admin])])).success();
+
+    // The second datacenter is lost, and is invited again.
+    let [elm, yew, _, far, fir] = all;
+    drop((far, fir));
+    sleep(120);
+    elm.run(&["remove", "-token", &admin, "-datacenter=dc2", "far"]).success();
+    let invite = || yew.run(&["invite", "-token", &admin, "-datacenter=dc2"]).text();
+    wait_for("an invitation", || invite().contains("the first server").then_some(()), invite);
+}
+
+fn datacenter_survives_a_restore_into_a_new_server() {
+    let oak = Site::joined("oak", &[]);
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let (admin, backups) = (oak.token("admin"), Folder::new());
+    let (snapshot, key) = (backups.join("a.snap").display().to_string(), oak.run(&["keygen"]).success());
+    for step in ["-install", "-use"] {
+        oak.run(&["keyring", "-token", &admin, step, key.trim()]).success();
+    }
+    oak.run(&["kv", "put", "-token", &admin, "a", "1"]).success();
+    sleep(15);
+    oak.run(&["snapshot", "save", "-token", &admin, &snapshot]).success();
+    drop(oak);
+    sleep(120);
+    let elm = Site::joined("elm", &["-restore", &snapshot]);
+    elm.run(&["join", &ash.address.to_string()]).success();
+    elm.run(&["remove", "-token", &admin, "oak"]).success();
+    ash.wait_for_name("web.service.consul.", &[&elm, &ash]);
+    let read = || ash.run(&["kv", "get", "-token", &admin, "a"]).text();
+    wait_for("the key", || (read() == "1\n").then_some(()), || read() + &ash.log());
+    Site::joined("oak", &[&elm.invite(&["-token", &admin, "-server"])]);
+    assert!(!elm.folder.join("data/first-server.json").exists());
+}
+
+fn datacenter_that_was_secured_by_hand_invites_a_client_agent() {
+    let mut oak = Host::new("oak");
+    oak.start(&[], &["-server", "-bootstrap-expect=1"]);
+    oak.wait_for_write("a");
+    let ash = Site::joined("ash", &[&oak.run(&["invite"])]);
+    oak.wait_for_answers("web.service.consul.", RecordType::A, &[&format!("A {}", ash.address)]);
+    assert!(crate::support::run_cli(&oak, &["invite", "-server"]).1.contains("only client agents"));
+    oak.run(&["remove", "ash"]);
+    ash.wait_for_status(|status| status.text().contains("this host was removed"));
+}
+
+fn agent_joins_at_its_first_start() {
+    let (oak, mut ash) = (Site::joined("oak", &[]), Site::new("ash"));
+    let invitation = oak.invite(&[]);
+    // The invitation is used up at the second start, and missing at the third one.
+    for variable in [&*invitation, &invitation, ""] {
+        let (bind, client) = (format!("-bind={}", ash.address), format!("-client={}", ash.address));
+        let flags = ["agent", "-node=ash", &ash.folder.data_flag(), &bind, &client];
+        ash.agent = None;
+        ash.agent = Some(Process::start(ash.command(&flags).env("LICTOR_INVITATION", variable)));
+        ash.wait_for_name("web.service.consul.", &[&oak]);
+        ash.wait_for_status(Finished::is_success);
+    }
+}
