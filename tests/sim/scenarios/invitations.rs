@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use crate::{
     simulator::links::{Quality, links},
     support::{
-        Finished, Folder, LICTOR, MACHINE, Process, fresh_address, host::Host, machine, piped, run,
-        run_with_input, system::thread, try_ask, try_request, wait_for,
+        DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, exchange_bytes, fresh_address, host::Host,
+        machine, piped, run, run_with_input, system::thread, try_ask, try_request, wait_for,
     },
 };
 use lictor_cluster::InvitationLine;
@@ -198,6 +198,13 @@ fn wrong_invitations_are_refused_and_leave_nothing() {
         assert!(run(&mut other.init(arguments)).stderr.contains("set up already"));
     }
     assert!(other.folder.join("data/raft").exists() && other.folder.join("keys/admin.token").exists());
+
+    for path in ["/v1/internal/export/AgentsAuthority", "/v1/internal/acl/export", "/v1/agent/self"] {
+        let headers = format!("X-Consul-Token: {}\r\n", oak.token("admin"));
+        let (_, body) =
+            exchange_bytes((oak.address, 8500).into(), "GET", path, &headers, &[], DEADLINE).unwrap();
+        assert!(!body.is_empty() && !String::from_utf8_lossy(&body).contains("PRIVATE KEY"), "{path}");
+    }
 
     let token = oak.token_with(r#"acl = "write""#);
     oak.invite(&["-token", &token]);
@@ -396,7 +403,7 @@ fn certificates_renew_ten_times_without_the_first_server() {
 
 fn datacenter_survives_a_restore_into_a_new_server() {
     let oak = Site::joined("oak", &[]);
-    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    let mut ash = Site::joined("ash", &[&oak.invite(&[])]);
     let (admin, backups) = (oak.token("admin"), Folder::new());
     let (snapshot, key) = (backups.join("a.snap").display().to_string(), oak.run(&["keygen"]).success());
     for step in ["-install", "-use"] {
@@ -406,7 +413,11 @@ fn datacenter_survives_a_restore_into_a_new_server() {
     sleep(15);
     oak.run(&["snapshot", "save", "-token", &admin, &snapshot]).success();
     drop(oak);
+    ash.start();
     sleep(120);
+    // Root needs no server to administer its own agent.
+    ash.run(&["reload"]).success();
+    assert_eq!(ash.request("", "PUT", "/v1/agent/reload", "").0, 403);
     let elm = Site::joined("elm", &["-restore", &snapshot]);
     elm.run(&["join", &ash.address.to_string()]).success();
     elm.run(&["remove", "-token", &admin, "oak"]).success();
