@@ -26,6 +26,7 @@ scenarios![
     datacenter_survives_a_restore_into_a_new_server,
     datacenter_that_was_secured_by_hand_invites_a_client_agent,
     agent_joins_at_its_first_start,
+    status_reports_a_certificate_that_no_server_renews,
 ];
 
 const DAY_SECS: i64 = 24 * 60 * 60;
@@ -451,4 +452,16 @@ fn agent_joins_at_its_first_start() {
         ash.wait_for_name("web.service.consul.", &[&oak]);
         ash.wait_for_status(Finished::is_success);
     }
+}
+
+fn status_reports_a_certificate_that_no_server_renews() {
+    let mut oak = Site::joined("oak", &[]);
+    let ash = Site::joined("ash", &[&oak.invite(&[])]);
+    oak.agent = None;
+    for site in [&oak, &ash] {
+        machine(&site.address.to_string()).clock.store(45 * DAY_SECS, Relaxed);
+    }
+    ash.wait_for_status(|status| status.text().contains("certificate_not_renewed"));
+    oak.start();
+    ash.wait_for_status(Finished::is_success);
 }
