@@ -1,4 +1,4 @@
-//! Sets up hosts as root, each in a network namespace with its own `/etc`, `/var/lib` and `/run`. A script stands for
+//! Sets up hosts as root, each in a network namespace with its own `/etc`, `/var/lib` and `/run`. A script replaces
 //! `systemctl`: it runs the agent as the user `lictor`, as the unit does.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};

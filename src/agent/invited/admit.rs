@@ -80,7 +80,7 @@ impl Admissions {
             }
             HostResponse::Joined(joined) if is_first => self.complete(joined).await?,
             HostResponse::Withdrawn => {
-                // Otherwise its name would stay in use.
+                // Remove the node of the host, so that a repeated join can use its name.
                 let own = &self.shared.cluster.identity().datacenter;
                 if let Some(host) = withdrawn
                     .and_then(|it| it.host.clone())
@@ -221,7 +221,7 @@ impl Admissions {
         Ok(HostResponse::Joined(joined.into()))
     }
 
-    /// Adds what only a server near the host knows.
+    /// Adds the gossip key, the settings and the server addresses of this datacenter.
     async fn complete(&self, joined: &mut Joined) -> Result<(), String> {
         let Shared { cluster, settings, wan, .. } = &*self.shared;
         let servers = |members: &Members, datacenter: &str| -> Vec<SocketAddr> {

@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after a new certificate that is due already, because some clock is wrong.
 const WRONG_CLOCK_PAUSE: Duration = Duration::from_secs(5 * 60);
 
-/// Never returns.
+/// Loads the stored certificate, and replaces it when it is due or a server rejects it. Never returns.
 pub async fn keep_valid(shared: Arc<Shared>) {
     let mut end_secs = load(&shared).await;
     loop {

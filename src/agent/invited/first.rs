@@ -24,7 +24,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which the leader compares its gossip key with the stored one.
 const KEY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Never returns.
+/// Completes a new datacenter if there is a seed, and then stores each new gossip key. Never returns.
 pub async fn run(shared: Arc<Shared>, server: Arc<Server>, seed: Option<Seed>) {
     if let (Some(seed), Some(data_dir)) = (seed, &shared.data_dir) {
         let job = shared.cluster.supervisor().job(&CREATE);
@@ -49,7 +49,7 @@ pub async fn run(shared: Arc<Shared>, server: Arc<Server>, seed: Option<Seed>) {
     }
 }
 
-/// Each step can be repeated.
+/// Restores the snapshot, stores the authority and the token, and deletes the seed. Each step can be repeated.
 async fn create(shared: &Shared, server: &Server, seed: &Seed, data_dir: &Path) -> Result<(), String> {
     let files = [SNAPSHOT_FILE, SEED_FILE].map(|name| data_dir.join(name));
     if let Some(authority) = &seed.authority {

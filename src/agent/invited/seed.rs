@@ -1,5 +1,5 @@
-//! The file with which `lictor init` tells the first server to create its datacenter. The server deletes it afterwards,
-//! so it never creates a second one.
+//! The file that makes the first server create its datacenter. `lictor init` writes it, and the server deletes it
+//! afterwards, so that it never creates a second datacenter.
 
 use std::path::Path;
 

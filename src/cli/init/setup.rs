@@ -76,7 +76,7 @@ impl Setup {
         if let Origin::Invited(line) = &self.origin { Invitation::id_of(line.secret) } else { Uuid::nil() }
     }
 
-    /// Returns `None` if the same setup has been completed before.
+    /// Checks that the setup overwrites nothing. Returns `None` if the same setup has been completed before.
     ///
     /// # Errors
     /// If the host is set up in another way.

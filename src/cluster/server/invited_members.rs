@@ -53,7 +53,7 @@ impl Server {
         }
     }
 
-    /// Also says for each whether it was removed.
+    /// Returns the members that the leader ignores, each with whether its host was removed.
     /// A client agent without an invitation counts once it has registered its node, for which it needs a token.
     fn ignored_members(&self, members: &Members, catalog: &Catalog) -> Vec<(Key, bool)> {
         let datacenter = &self.identity.datacenter;

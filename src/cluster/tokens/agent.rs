@@ -76,7 +76,7 @@ impl AgentTokens {
         self.secrets.subscribe()
     }
 
-    /// Tells the subscribers that a token which was refused may be valid now.
+    /// Notifies the subscribers without a change, so that they retry the requests whose token was refused.
     pub fn notify(&self) {
         self.secrets.send_modify(|_| ());
     }

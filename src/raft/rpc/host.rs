@@ -47,7 +47,7 @@ pub enum HostResponse {
     Signed(String),
     /// The request has had no effect, and other servers would refuse it, too.
     Refused(String),
-    /// The same, but an earlier request of this host may have admitted it.
+    /// The request has had no effect, but an earlier one may have admitted the host.
     Deferred(String),
 }
 
