@@ -84,6 +84,7 @@ pub use model::map::Map;
 pub use model::meta::{InvalidMeta, check_meta};
 pub use model::name::{check_visible, is_printable};
 pub use model::network::{Network, ParseNetworkError};
+pub use model::ports::{NamedPort, PORTS_MAX, Ports};
 pub use model::proxy::{InvalidMesh, Proxy, ProxySettings, Upstream as ProxyUpstream, check_mesh};
 pub use model::record::{Check, Health, Locality, Node, Service, ServiceAddress, Status, Weights};
 pub use model::text::{Key, Text, fold, fold_key};

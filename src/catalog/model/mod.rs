@@ -9,6 +9,7 @@ pub(crate) mod map;
 pub(crate) mod meta;
 pub(crate) mod name;
 pub(crate) mod network;
+pub(crate) mod ports;
 pub(crate) mod proxy;
 pub(crate) mod record;
 pub(crate) mod text;

@@ -6,7 +6,7 @@ use std::{fmt, net::Ipv4Addr, sync::Arc};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{map::Map, proxy::Proxy, text::Text};
+use super::{map::Map, ports::Ports, proxy::Proxy, text::Text};
 
 /// A host in the catalog. It may run no agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,8 +39,10 @@ pub struct Service {
     /// IP address or host name. If empty, the node's address is used.
     pub address: Text,
     pub tagged_addresses: Option<Map<ServiceAddress>>,
-    /// Port of the service, or 0 if it has none.
+    /// Port of the service, or 0 if it has none. With named ports, it is the default one.
     pub port: u16,
+    #[serde(skip_serializing_if = "Ports::is_empty")]
+    pub ports: Ports,
     pub socket_path: Text,
     pub meta: Option<Map<Text>>,
     pub weights: Weights,
