@@ -37,6 +37,10 @@ impl rpc::Handler for RpcHandler {
         })
     }
 
+    fn command_version(&self) -> u32 {
+        self.server.raft().command_version()
+    }
+
     fn propose(self: Arc<Self>, request: ProposeRequest) -> Pending<Result<Reply, Failure>> {
         let ProposeRequest { command, forwarded, token, is_from_server } = request;
         let (command, token) = match command {

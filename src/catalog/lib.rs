@@ -84,7 +84,7 @@ pub use model::map::Map;
 pub use model::meta::{InvalidMeta, check_meta};
 pub use model::name::{check_visible, is_printable};
 pub use model::network::{Network, ParseNetworkError};
-pub use model::ports::{NamedPort, PORTS_MAX, Ports};
+pub use model::ports::{InvalidPorts, NamedPort, PORTS_MAX, PORTS_VERSION, Ports};
 pub use model::proxy::{InvalidMesh, Proxy, ProxySettings, Upstream as ProxyUpstream, check_mesh};
 pub use model::record::{Check, Health, Locality, Node, Service, ServiceAddress, Status, Weights};
 pub use model::text::{Key, Text, fold, fold_key};
@@ -130,6 +130,8 @@ pub struct Catalog {
     /// Nodes and services by IP address.
     residents: imbl::OrdSet<AddressEntry>,
     failing: index::failing::FailingIndex,
+    /// Number of instances with named ports.
+    instances_with_ports: usize,
     kv: store::kv::Kv,
     sessions: store::session::Sessions,
     coordinates: Stored<NodeCoordinate>,
@@ -472,6 +474,8 @@ impl Catalog {
                 );
             }
         }
+        let all = self.nodes().flat_map(|entry| entry.instances());
+        assert_eq!(self.instances_with_ports, all.filter(|it| it.has_ports()).count());
         assert_eq!(self.residents.len(), residents, "the address index has an outdated entry");
         assert!(
             self.ids

@@ -3,6 +3,7 @@
 mod model;
 mod overview;
 pub(super) mod permitted;
+mod ports;
 mod replica;
 mod restore;
 mod scaling;

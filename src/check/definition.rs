@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use lictor_catalog::{self as catalog, Secret, Service, Status, Text, syntax::DurationText};
+use lictor_catalog::{self as catalog, Ports, Secret, Service, Status, Text, syntax::DurationText};
 
 /// A valid check, ready to run.
 #[derive(Clone, Debug, PartialEq)]
@@ -164,6 +164,7 @@ pub struct ServiceSpec {
     pub tags: Option<Vec<String>>,
     pub address: Option<String>,
     pub port: Option<i64>,
+    pub ports: Ports,
     pub socket_path: Option<String>,
     pub tagged_addresses: Option<Vec<(String, String, i64)>>,
     pub meta: Option<Vec<(String, String)>>,

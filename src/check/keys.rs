@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::{CheckSpec, ServiceSpec};
 use lictor_catalog::{
-    ProxySettings, Secret,
+    NamedPort, ProxySettings, Secret,
     syntax::{
         DurationText,
         decode::{Ignored, Pairs, Unsupported, keys},
@@ -23,6 +23,7 @@ keys! {
         tags: Option<Vec<String>>,
         address: Option<String>,
         port: Option<i64>,
+        ports: Vec<PortKeys> = "Ports*",
         socket_path: Option<String>,
         tagged_addresses: Pairs<AddressKeys> = "TaggedAddresses|tagged_addresses",
         meta: Option<Pairs<String>> = "Meta*",
@@ -32,6 +33,8 @@ keys! {
     }
 
     pub(crate) struct AddressKeys { address: String, port: i64 }
+
+    pub(crate) struct PortKeys { name: String, port: u16, default: bool }
 
     pub(crate) struct WeightKeys { passing: Option<i64>, warning: Option<i64> }
 
@@ -91,12 +94,14 @@ impl ServiceKeys {
     /// Returns the definition, and the settings of its proxy.
     pub fn split(self) -> (ServiceSpec, Option<ProxySettings>) {
         let tagged = self.tagged_addresses.0.into_iter().map(|(key, it)| (key, it.address, it.port));
+        let port = |PortKeys { name, port, default }| NamedPort { name: name.into(), port, default };
         let spec = ServiceSpec {
             id: self.id,
             kind: self.kind,
             tags: self.tags,
             address: self.address,
             port: self.port,
+            ports: self.ports.into_iter().map(port).collect::<Vec<_>>().into(),
             socket_path: self.socket_path,
             tagged_addresses: Some(tagged.collect()),
             meta: self.meta.map(|meta| meta.0),

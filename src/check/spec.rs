@@ -7,7 +7,8 @@ use std::{sync::Arc, time::Duration};
 
 use super::{Alias, CheckSpec, Definition, Kind, ServiceDefinition, ServiceSpec, Thresholds, Tls};
 use lictor_catalog::{
-    InvalidMeta, Service, ServiceAddress, Status, Text, Weights, check_meta, syntax::DurationText,
+    InvalidMeta, InvalidPorts, Service, ServiceAddress, Status, Text, Weights, check_meta,
+    syntax::DurationText,
 };
 
 /// Reason why a definition is rejected. The texts are Consul's. The caller adds which definition it was.
@@ -33,6 +34,8 @@ pub enum Invalid {
     NoServiceName,
     #[error("invalid port {0}; expected 0 to 65535")]
     Port(i64),
+    #[error(transparent)]
+    Ports(#[from] InvalidPorts),
     #[error("Invalid service address")]
     WildcardAddress,
     #[error("service {0} cannot have both socket path {1} and address/port")]
@@ -214,7 +217,7 @@ impl ServiceSpec {
         if matches!(address.as_str(), "0.0.0.0" | "::" | "[::]") {
             return Err(Invalid::WildcardAddress);
         }
-        let own_port = port(self.port.unwrap_or(0))?;
+        let own_port = self.ports.service_port(port(self.port.unwrap_or(0))?)?;
         if !socket_path.is_empty() && (!address.is_empty() || own_port != 0) {
             return Err(Invalid::SocketAndAddress(name, socket_path));
         }
@@ -234,6 +237,7 @@ impl ServiceSpec {
             address: address.into(),
             tagged_addresses: (!tagged.is_empty()).then(|| tagged.into_iter().collect()),
             port: own_port,
+            ports: self.ports,
             socket_path: socket_path.into(),
             meta: (!meta.is_empty())
                 .then(|| meta.into_iter().map(|(key, value)| (key, Text::from(value))).collect()),

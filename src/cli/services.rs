@@ -145,7 +145,7 @@ fn to_api_service(definition: &ServiceDefinition) -> Value {
     let mut sidecar = definition.sidecar.as_deref().map(to_api_service);
     // The agent chooses the ID of a sidecar.
     sidecar.iter_mut().for_each(|sidecar| sidecar["ID"] = Value::Null);
-    json!({
+    let mut body = json!({
         "ID": &*service.id,
         "Name": &*service.name,
         "Kind": &*service.kind,
@@ -162,7 +162,14 @@ fn to_api_service(definition: &ServiceDefinition) -> Value {
         "Connect": { "Native": service.connect_native, "SidecarService": sidecar },
         "Token": &*definition.token.0,
         "Checks": definition.checks.iter().map(|check| to_api_check(&check.written)).collect::<Vec<_>>(),
-    })
+    });
+    // Older agents reject this key.
+    if !service.ports.is_empty() {
+        let ports = service.ports.iter();
+        body["Ports"] =
+            ports.map(|it| json!({ "Name": &*it.name, "Port": it.port, "Default": it.default })).collect();
+    }
+    body
 }
 
 /// Converts a check from a file to the format of the API. Some keys have other names there, headers are a

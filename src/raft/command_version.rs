@@ -20,6 +20,12 @@ impl Raft {
         if oldest == COMMAND_VERSION { oldest } else { oldest.max(self.required_command_version()) }
     }
 
+    /// Returns whether a server is known to have a command version below this one. The versions of the first servers
+    /// are unknown for a moment after a datacenter is created.
+    pub(crate) fn has_server_before(&self, version: u32) -> bool {
+        self.command_versions().into_values().flatten().any(|known| known < version)
+    }
+
     /// Returns the command version that a server needs for the data that the catalog already has. An older server
     /// cannot follow the leader in any case, so it is no reason to reject such commands.
     pub fn required_command_version(&self) -> u32 {

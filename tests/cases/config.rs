@@ -257,6 +257,7 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
             if service.service.connect_native { " connect-native" } else { "" },
             service.service.proxy.as_ref().map_or(String::new(), |proxy| format!(" proxy {}", proxy.json)),
         ));
+        lines.extend(service.service.ports.iter().map(|port| format!("  {port:?}")));
         lines.extend(service.checks.iter().map(|check| format!("  {}", check_line(check))));
     }
     lines.extend(checks.iter().map(check_line));

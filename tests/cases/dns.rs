@@ -10,6 +10,7 @@
 //! query 1 geo-pay pay ttl=15                         prepared query with this ID; `regexp=` makes it a
 //! template
 //! node ash 10.1.0.11 at:eu/a                         region and zone; `at=eu/a` for a service, `set locality eu/a`
+//! service api on ash ports=http:80,grpc:90           named ports; the first is the default one
 //! coordinate ash 0.5                                 network coordinate of a node, in seconds
 //! in dc2 node wan1 10.2.0.21                         any of these lines for the catalog of another datacenter
 //! entry {"Kind":…,DNS}                               config entry in JSON; `DNS` is the opt-in to traffic rules
@@ -50,8 +51,9 @@ use hickory_proto::{
 };
 use lictor::{
     catalog::{
-        Catalog, Check, Command, Coordinate, EntryWrite, Locality, Map, Node, NodeCoordinate, Proxy,
-        Query as PreparedQuery, QueryWrite, Register, Secret, Service, ServiceAddress, Target, Text, Weights,
+        Catalog, Check, Command, Coordinate, EntryWrite, Locality, Map, NamedPort, Node, NodeCoordinate,
+        Proxy, Query as PreparedQuery, QueryWrite, Register, Secret, Service, ServiceAddress, Target, Text,
+        Weights,
     },
     dns::{
         AnswerError, CatalogState, Client, Datacenter, Datacenters, ForwardError, ForwardHandler,
@@ -329,6 +331,14 @@ impl Case {
             match key {
                 "id" => service.id = value.into(),
                 "port" => service.port = value.parse().unwrap(),
+                "ports" => {
+                    let named = |(at, text): (usize, &str)| {
+                        let (name, port) = text.split_once(':').expect("NAME:PORT");
+                        NamedPort { name: name.into(), port: port.parse().unwrap(), default: at == 0 }
+                    };
+                    service.ports = Vec::from_iter(value.split(',').enumerate().map(named)).into();
+                    service.port = service.ports[0].port;
+                }
                 "address" => service.address = value.into(),
                 "tags" => service.tags = value.split(',').map(Text::from).collect(),
                 "at" => service.locality = Some(locality(value).into()),
@@ -715,7 +725,7 @@ impl Forwarder for NoServer {
 }
 
 /// The datacenter of the cases, and the others. Each server finds the earlier ones nearer.
-const DATACENTERS: [&str; 3] = ["dc1", "dc2", "dc3"];
+const DATACENTERS: [&str; 4] = ["dc1", "dc2", "dc3", "port"];
 
 /// Forwards queries to servers of the [`DATACENTERS`], which are in the same process and have no replicas.
 struct DatacenterForwarder(BTreeMap<String, (Published, Arc<ForwardHandler>)>);
@@ -888,7 +898,7 @@ impl Servers {
             }
         }
         // Client agents have no replicas of other datacenters.
-        let is_elsewhere = case.file.ends_with("/datacenters.txt");
+        let is_elsewhere = case.file.ends_with("datacenters.txt");
         if is_elsewhere || DIFFERENT_WITHOUT_SERVERS.iter().any(|name| question.line.starts_with(name)) {
             replies.retain(|(name, _)| *name != WITHOUT_SERVERS);
         }

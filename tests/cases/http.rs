@@ -100,7 +100,7 @@ macro_rules! scripts {
     )*};
 }
 
-scripts! { agent catalog compatibility confirm_failed coordinate decoding event explain fields filter health kv metrics overview parameters proxy query register session status transport txn unsupported }
+scripts! { agent catalog compatibility confirm_failed coordinate decoding event explain fields filter health kv metrics overview parameters ports proxy query register session status transport txn unsupported }
 
 #[tokio::test]
 async fn operator() {

@@ -23,6 +23,7 @@ mod mesh_proxy;
 mod messages;
 mod metrics;
 mod monitor;
+mod named_ports;
 mod names;
 mod near;
 mod process;

@@ -241,8 +241,9 @@ fn each_view_fits_a_phone_and_shows_names_as_text() {
         json!({"Name": name, "CheckID": "c", "ServiceID": name, "Status": "critical", "Output": name});
     let intentions =
         json!({"Kind": "service-intentions", "Name": "web", "Sources": [{"Name": name, "Action": "deny"}]});
+    let ports = json!([{"Name": "p".repeat(63), "Port": 1, "Default": true}]);
     for service in [
-        json!({"Service": name, "Tags": [name], "Meta": {"a": name}}),
+        json!({"Service": name, "Tags": [name], "Meta": {"a": name}, "Ports": ports}),
         json!({"Service": "proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}),
     ] {
         let body = json!({"Node": name, "Address": name, "Service": service, "Check": check});
@@ -290,6 +291,17 @@ fn service_has_details_names_and_a_timeline() {
     page.run("await page.focus('#search'); await page.keyboard.press('Control+V')");
     page.wait_for_text("Nothing matches the search.");
     assert_eq!(page.run("return await page.inputValue('#search')"), "blue.web.service.consul");
+    assert_no_errors(&page);
+}
+
+#[test]
+fn service_shows_its_named_ports() {
+    let agent = start(&[]);
+    let ports = json!([{"Name": "http", "Port": 80, "Default": true}, {"Name": "grpc", "Port": 9090}]);
+    agent.put_ok("/v1/agent/service/register", &json!({"Name": "api", "Ports": ports}).to_string());
+    let Some(page) = open(&agent, "?service=api") else { return };
+    wait_for_element(&page, "section[aria-label=Instances] summary >> text=grpc 9090");
+    page.wait_for_text("api.service.grpc.port.consul");
     assert_no_errors(&page);
 }
 

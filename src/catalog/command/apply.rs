@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::{restore::Restore, write::Write};
 use crate::{
     AclRefusal, AclWrite, AnyRecord, Blob, Catalog, Check, EntryWrite, HostWrite, Key, KvWrite, Node,
-    NodeCoordinate, NodeEntry, Op, OpError, OpResult, OwnedRight, QueryWrite, RecordKey, Row, RowKey,
+    NodeCoordinate, NodeEntry, Op, OpError, OpResult, OwnedRight, Ports, QueryWrite, RecordKey, Row, RowKey,
     Service, SessionWrite, SetAutopilot, SetCa, Status, Table, Text, VirtualRange, ZoneWrite, check_meta,
     config_entry::IntentionWrite, fold, fold_key, table::newest_version,
 };
@@ -265,10 +265,11 @@ impl Command {
     /// the command differently.
     pub fn version(&self) -> u32 {
         match self {
-            Command::Register(_) | Command::Deregister { .. } => 1,
+            Command::Register(register) => register.service.as_ref().map_or(1, |it| it.ports.version()),
+            Command::Deregister { .. } => 1,
+            Command::Txn(ops) => ops.iter().map(Op::version).fold(2, u32::max),
             Command::Kv(_)
             | Command::Session(_)
-            | Command::Txn(_)
             | Command::EndLockDelays(_)
             | Command::ForgetTombstones { .. }
             | Command::Coordinates(_)
@@ -289,6 +290,24 @@ impl Command {
                 let keys = deleted.iter().cloned().chain(records.iter().map(AnyRecord::key));
                 keys.map(|key| key.table().version).fold(5, u32::max)
             }
+        }
+    }
+
+    /// Removes the named ports from the services that the command writes. They keep their default port.
+    pub fn remove_named_ports(&mut self) {
+        match self {
+            Command::Register(register) => {
+                register.service.iter_mut().for_each(|it| it.ports = Ports::default())
+            }
+            Command::Txn(ops) => {
+                for op in ops {
+                    if let Op::Service { service, .. } = op {
+                        service.ports = Ports::default();
+                    }
+                }
+            }
+            Command::Permitted { command, .. } => command.remove_named_ports(),
+            _ => {}
         }
     }
 
@@ -420,6 +439,7 @@ impl Catalog {
         if service.name.is_empty() {
             return Err(Refusal::NoServiceName);
         }
+        service.ports.check(service.port).map_err(|fault| Refusal::Record(fault.to_string()))?;
         let Some(meta) = &service.meta else { return Ok(()) };
         check_meta(meta.iter().map(|(key, value)| (&**key, &**value))).map_err(|fault| Refusal::Meta {
             node: node.name.clone(),

@@ -115,6 +115,11 @@ impl Op {
     pub fn is_read(&self) -> bool {
         matches!(self, Op::Kv(op) if op.is_read())
     }
+
+    /// Returns the command version that the record of this operation needs.
+    pub(crate) fn version(&self) -> u32 {
+        if let Op::Service { service, .. } = self { service.ports.version() } else { 1 }
+    }
 }
 
 impl From<&str> for RowVerb {

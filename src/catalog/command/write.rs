@@ -226,6 +226,7 @@ impl<'a> Write<'a> {
         }
         self.remove_instance(&instance);
         self.catalog.failing.replace_checks(&instance.checks, &[]);
+        self.catalog.instances_with_ports -= usize::from(instance.has_ports());
         self.update_address(AddressEntry::service(&instance), AddressEntries::default());
         self.update_mesh_services(Some(&instance), None);
         let entry = self.node_entry(node);
@@ -282,6 +283,8 @@ impl<'a> Write<'a> {
         }
         let former_checks = former.as_ref().map_or(&[][..], |former| &former.checks);
         self.catalog.failing.replace_checks(former_checks, &instance.checks);
+        self.catalog.instances_with_ports += usize::from(instance.has_ports());
+        self.catalog.instances_with_ports -= usize::from(former.as_deref().is_some_and(Instance::has_ports));
         self.update_mesh_services(former.as_deref(), Some(&instance));
         let is_former = |former: &Arc<Instance>| {
             Arc::ptr_eq(&former.service, &instance.service) && Arc::ptr_eq(&former.node, &instance.node)

@@ -6,7 +6,7 @@ use super::{
     defaults::FailoverPolicy,
     fields::{DefaultOnly, Nanos, Span, check_name, fields},
 };
-use crate::{HealthService, Text, filter::Filter, syntax::decode::Unsupported};
+use crate::{Text, filter::Filter, model::filter_fields::SubsetMember, syntax::decode::Unsupported};
 
 fields! {
     pub struct Resolver {
@@ -156,7 +156,7 @@ impl Subset {
         if self.filter.is_empty() {
             return Ok(());
         }
-        let filter = Filter::<HealthService>::parse(&self.filter);
+        let filter = Filter::<SubsetMember>::parse(&self.filter);
         filter
             .map(drop)
             .map_err(|error| format!("Filter for subset {name:?} is not a valid expression: {error}"))

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::{
     AclRow, AnyRecord, Autopilot, Blob, Catalog, Check, Entry, HashMap, Instance, Key, LockDelay, Node,
-    NodeCoordinate, NodeEntry, Query, Service, ServiceEntry, Session, TABLES, Table, Text,
+    NodeCoordinate, NodeEntry, PORTS_VERSION, Query, Service, ServiceEntry, Session, TABLES, Table, Text,
     command::restore::Staging, fold, fold_key, index::address_index::AddressEntry, model::intern::alike,
     table::replicated,
 };
@@ -187,6 +187,7 @@ impl Catalog {
     /// Returns the lowest version of snapshots and commands that has all rows of the catalog.
     pub fn version(&self) -> u32 {
         let tables = TABLES.iter().filter(|table| (table.len)(self) > 0).map(|table| table.version);
+        let tables = tables.chain((self.instances_with_ports > 0).then_some(PORTS_VERSION));
         let others = self.single_rows().map(|row| row.command_version());
         tables.chain(others).chain(self.staged_rows().map(Row::command_version)).fold(2, u32::max)
     }
@@ -250,12 +251,13 @@ impl Row {
         match self {
             Row::Indexes(_)
             | Row::Group { .. }
-            | Row::Node(_)
             | Row::Session(_)
             | Row::Entry(_)
             | Row::Tombstone { .. }
-            | Row::LockDelay { .. }
-            | Row::MoreServices(_) => 2,
+            | Row::LockDelay { .. } => 2,
+            Row::Node(NodeRow { services, .. }) | Row::MoreServices(services) => {
+                services.iter().map(|row| row.service.ports.version()).fold(2, u32::max)
+            }
             Row::Staged { rows, .. } => rows.iter().map(Row::command_version).max().unwrap_or(2),
             Row::DatacenterId(_) => 3,
             Row::ZoneSerial(_) => 5,
@@ -438,6 +440,7 @@ impl Building {
             checks.into_iter().map(|check| self.shared_check(check, &home.node, Some(&service))).collect();
         let instance = home.join(service, checks);
         self.catalog.failing.replace_checks(&[], &instance.checks);
+        self.catalog.instances_with_ports += usize::from(instance.has_ports());
         if let Some(gathered) = self.groups.get_mut(&key) {
             gathered.instances.push(instance.clone());
         }

@@ -314,6 +314,10 @@ impl Instance {
         self.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
     }
 
+    pub(crate) fn has_ports(&self) -> bool {
+        !self.service.ports.is_empty()
+    }
+
     /// Returns the checks that affect the health: first those of the node.
     pub fn all_checks(&self) -> impl Iterator<Item = &Arc<Check>> {
         self.node_checks.iter().chain(self.checks.iter())

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::{
     map::Map,
+    ports::NamedPort,
     record::{Check, Node, Service, ServiceAddress},
 };
 use crate::{
@@ -23,6 +24,9 @@ pub struct ServiceRecord;
 pub struct HealthCheck;
 /// An instance with its node and checks, as listed by `/health/service`.
 pub struct HealthService;
+/// An instance, as the subsets of resolvers select it. It has no named ports, because older agents and servers of other
+/// datacenters receive these filters, too, and could not evaluate them.
+pub(crate) struct SubsetMember;
 
 impl<V: 'static> Map<V> {
     /// Returns a field for the keys of a map, or for one of its values.
@@ -79,6 +83,7 @@ impl Shape for ServiceRecord {
             ["Tags"] => Field::texts(|service: &Service| &service.tags),
             ["Meta", rest @ ..] => Map::field(rest, |service: &Service| service.meta.as_ref(), text),
             ["Port"] => Field::number(|service: &Service| service.port.into()),
+            ["Ports", rest @ ..] => ports(rest),
             ["Address"] => Field::text(|service: &Service| &service.address),
             ["SocketPath"] => Field::text(|service: &Service| &service.socket_path),
             ["TaggedAddresses", rest @ ..] => {
@@ -94,6 +99,24 @@ impl Shape for ServiceRecord {
             _ => None,
         }
     }
+}
+
+/// Returns the list of the named ports, or a field of them. The test is true if it is true for any port.
+fn ports(path: &[&str]) -> Option<Field<Service>> {
+    let field = match path {
+        [] => {
+            return Field::new(Kind::List, |service: &Service, holds| {
+                holds(Found::List { is_empty: service.ports.is_empty() })
+            });
+        }
+        ["Name"] => Field::text(|port: &NamedPort| &port.name)?,
+        ["Port"] => Field::number(|port: &NamedPort| port.port.into())?,
+        ["Default"] => Field::flag(|port: &NamedPort| port.default)?,
+        _ => return None,
+    };
+    Field::new(field.kind, move |service: &Service, holds| {
+        service.ports.iter().any(|it| field.any(it, holds))
+    })
 }
 
 /// Returns a field of the `Proxy` object. For lists, the test is true if it is true for any item.
@@ -216,6 +239,14 @@ impl Shape for HealthService {
             }
             _ => None,
         }
+    }
+}
+
+impl Shape for SubsetMember {
+    type Record = Instance;
+
+    fn field(path: &[&str]) -> Option<Field<Instance>> {
+        HealthService::field(path).filter(|_| !path.starts_with(&["Service", "Ports"]))
     }
 }
 

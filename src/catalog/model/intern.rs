@@ -59,6 +59,7 @@ impl Interner {
         if !alike(&mut service.tags, similar.iter().map(|other| &other.tags)) {
             Arc::make_mut(&mut service.tags).iter_mut().for_each(|tag| self.text(tag));
         }
+        alike(&mut service.ports, similar.iter().map(|other| &other.ports));
         alike(&mut service.proxy, similar.iter().map(|other| &other.proxy));
         if !alike(&mut service.meta, similar.iter().map(|other| &other.meta)) {
             self.map(&mut service.meta, Interner::text);

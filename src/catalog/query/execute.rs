@@ -30,6 +30,8 @@ pub struct QueryResult {
 pub enum Exclusion {
     /// The instance lacks this tag.
     MissingTag(Text),
+    /// The instance lacks the named port in a DNS name.
+    MissingPort(Text),
     /// The instance has this tag, which the lookup rules out.
     UnwantedTag(Text),
     /// The node lacks metadata that a prepared query demands.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use lictor_catalog::{InvalidMeta, VIRTUAL_TAG, check_meta};
@@ -27,7 +27,7 @@ pub struct Node {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
+#[serde(remote = "Self", rename_all = "PascalCase", default)]
 pub struct Service {
     #[serde(rename = "ID")]
     pub id: String,
@@ -40,6 +40,9 @@ pub struct Service {
     pub address: String,
     /// Consul accepts any number.
     pub port: i64,
+    /// Older servers reject this key, even if it is empty.
+    #[serde(deserialize_with = "null_as_default", skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<NamedPort>,
     pub socket_path: String,
     #[serde(deserialize_with = "without_virtual_address")]
     pub tagged_addresses: CopiedJson,
@@ -50,6 +53,29 @@ pub struct Service {
     pub proxy: CopiedJson,
     pub connect: CopiedJson,
     pub locality: CopiedJson,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NamedPort {
+    pub name: String,
+    pub port: i64,
+    pub default: bool,
+}
+
+impl<'de> Deserialize<'de> for Service {
+    /// Fills in a missing port as lictor does, so that an instance with only named ports equals its copy.
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Service, D::Error> {
+        let service = Service::deserialize(deserializer)?;
+        let default = service.ports.iter().find(|it| it.default && service.port == 0);
+        Ok(Service { port: default.map_or(service.port, |it| it.port), ..service })
+    }
+}
+
+impl Serialize for Service {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Service::serialize(self, serializer)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

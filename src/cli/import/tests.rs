@@ -381,3 +381,14 @@ fn virtual_address_is_no_difference() {
     let service = |json: &str| serde_json::from_str::<super::rows::Service>(json).unwrap();
     assert_eq!(service(r#"{"TaggedAddresses":{"consul-virtual":{"Address":"240.0.0.1"}}}"#), service("{}"));
 }
+
+#[test]
+fn instance_with_only_named_ports_equals_its_copy() {
+    let service = |json: &str| serde_json::from_str::<super::rows::Service>(json).unwrap();
+    let ports = r#""Ports":[{"Name":"grpc","Port":90},{"Name":"http","Port":80,"Default":true}]"#;
+    let original = service(&format!("{{{ports}}}"));
+    assert_eq!(original, service(&format!(r#"{{"Port":80,{ports}}}"#)));
+    assert_ne!(original, service(r#"{"Port":80}"#));
+    assert_eq!(serde_json::to_value(original).unwrap()["Ports"][0]["Name"], "grpc");
+    assert_eq!(serde_json::to_value(service(r#"{"Ports":null}"#)).unwrap().get("Ports"), None);
+}

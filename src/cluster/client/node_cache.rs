@@ -3,7 +3,10 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering},
+    },
 };
 
 use arc_swap::ArcSwap;
@@ -11,7 +14,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::tokens::agent::AgentTokens;
-use lictor_catalog::{Catalog, Command, Key, NodeEntry, Register, RowKey, Service, Target, Text, fold};
+use lictor_catalog::{
+    COMMAND_VERSION, Catalog, Command, Key, NodeEntry, Register, RowKey, Service, Target, Text, fold,
+};
 use lictor_io::mutex::lock;
 use lictor_raft::rpc::{self, CallError, Rows};
 
@@ -29,6 +34,7 @@ struct Shared {
     changed: watch::Sender<u64>,
     /// Indexes at which the servers last changed the services of this agent's node, by ID.
     modified: ArcSwap<BTreeMap<Text, u64>>,
+    command_version: AtomicU32,
 }
 
 /// Digests of nodes whose rows differ from the server's, because the local catalog fills in some fields
@@ -39,7 +45,8 @@ impl NodeCache {
     pub fn new(rpc: rpc::Client, own: &Text, tokens: AgentTokens) -> Self {
         let (catalog, writing, changed) = (ArcSwap::default(), Mutex::default(), watch::channel(0).0);
         let (own, modified) = (fold(own).into(), ArcSwap::default());
-        NodeCache(Arc::new(Shared { rpc, tokens, own, catalog, writing, changed, modified }))
+        let command_version = COMMAND_VERSION.into();
+        NodeCache(Arc::new(Shared { rpc, tokens, own, catalog, writing, changed, modified, command_version }))
     }
 
     /// Applies commands of this agent before or after they are written on the servers. Returns for each command
@@ -89,11 +96,18 @@ impl NodeCache {
         self.0.modified.load().get(&service.id).copied().unwrap_or(0)
     }
 
+    /// Returns the newest version of commands that all servers understood when a node was last read.
+    pub(super) fn command_version(&self) -> u32 {
+        self.0.command_version.load(Ordering::Relaxed)
+    }
+
     /// Reads a node from a server. Nothing is transferred if the node is unchanged. Returns whether the cache has
     /// changed.
     pub async fn refresh(&self, node: &Text) -> Result<bool, CallError> {
         let key: Key = fold(node).into();
-        let rows = self.0.rpc.node(node, &self.expected_digest(&key), self.0.tokens.own()).await?;
+        let known = self.expected_digest(&key);
+        let (rows, version) = self.0.rpc.node_and_version(node, &known, self.0.tokens.own()).await?;
+        self.0.command_version.store(version, Ordering::Relaxed);
         Ok(rows.is_some_and(|rows| self.replace(&key, rows)))
     }
 

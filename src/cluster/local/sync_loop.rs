@@ -22,7 +22,9 @@ use super::{
     write_token::WriteToken,
 };
 use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, now};
-use lictor_catalog::{Command, Key, Reply, Service, Subscribe, Topic, WakeReason, Watcher, fold};
+use lictor_catalog::{
+    COMMAND_VERSION, Command, Key, Reply, Service, Subscribe, Topic, WakeReason, Watcher, fold,
+};
 use lictor_check::CheckUpdate;
 use lictor_io::supervisor::{Kind, Work};
 use lictor_raft::rpc::CallError;
@@ -99,6 +101,8 @@ impl Registrations {
             None => client.and_then(ClientAgent::own_node),
         };
         let entry = entry.as_deref();
+        let version = raft.map(|raft| raft.command_version()).or(client.map(ClientAgent::command_version));
+        let version = version.unwrap_or(COMMAND_VERSION);
         let writes = {
             let mut state = self.state.lock();
             if scope == Scope::Everything {
@@ -107,10 +111,13 @@ impl Registrations {
                 anti_entropy::adopt_tags(&mut state.local, entry, modified, now());
             }
             let (node, tokens) = (self.node(), self.cluster.tokens());
-            let mut writes = anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, now());
+            let mut difference = |entry| {
+                anti_entropy::difference(&mut state.local, &node, entry, scope, tokens, version, now())
+            };
+            let mut writes = difference(entry);
             // A server without disk space does not see what the leader has removed, so it writes everything again.
             if scope == Scope::Everything && raft.is_some_and(|raft| raft.is_disk_exhausted()) {
-                writes.extend(anti_entropy::difference(&mut state.local, &node, None, scope, tokens, now()));
+                writes.extend(difference(None));
             }
             writes
         };

@@ -14,7 +14,7 @@ pub(crate) mod suggestions;
 pub(crate) mod trace;
 mod viewpoint;
 
-use std::ptr;
+use std::{ptr, sync::Arc};
 
 use self::{
     explanation::failover_note,
@@ -138,7 +138,8 @@ impl Explanation {
         if self.response.answers_total == 0 {
             self.suggestions.clone_from(&finding.suggestions);
         }
-        let place = format!("in the datacenter {}", finding.datacenter);
+        let port = finding.port.as_ref().map_or(String::new(), |port| format!(", at their port {port}"));
+        let place = format!("in the datacenter {}{port}", finding.datacenter);
         self.steps.clone_from(&finding.steps);
         self.meaning = match &finding.subject {
             Subject::Service { name, tag } if !finding.steps.is_empty() => {
@@ -172,10 +173,10 @@ impl Explanation {
     }
 
     fn add_instances(&mut self, view: &View, query: &Query, limits: &ResponseLimits, findings: &[Finding]) {
-        let mut listed: Vec<(usize, &Finding, &Instance, &InstanceResult)> = Vec::new();
+        let mut listed: Vec<(usize, &Finding, &Arc<Instance>, &InstanceResult)> = Vec::new();
         for finding in findings {
             let instances = finding.instances.iter();
-            listed.extend(instances.map(|(instance, result)| (rank(result), finding, &**instance, result)));
+            listed.extend(instances.map(|(instance, result)| (rank(result), finding, instance, result)));
         }
         self.instances_total = listed.len();
         // The sort is stable, so instances stay sorted by their nodes.
@@ -206,7 +207,8 @@ impl Explanation {
             let explained = of_finding.map(|(_, _, instance, result)| {
                 let labels = &name.wire[..name.wire.len() - 1];
                 let addresses = address::of_instance(instance, labels, finding.addresses);
-                ExplainedInstance::new(&context, instance, result, &addresses)
+                let instance = trace::as_answered(instance, finding.port.as_deref());
+                ExplainedInstance::new(&context, &instance, result, &addresses)
             });
             self.instances.extend(explained);
         }

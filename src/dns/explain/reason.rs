@@ -132,6 +132,13 @@ fn excluded(instance: &Instance, exclusion: &Exclusion) -> String {
             [one] => format!("it does not have the tag {tag}, only {one}"),
             tags => format!("it does not have the tag {tag}, only {}", list(tags)),
         },
+        Exclusion::MissingPort(port) if instance.service.ports.is_empty() => {
+            format!("it does not have the port {port}; it has no named ports")
+        }
+        Exclusion::MissingPort(port) => {
+            let names: Vec<Text> = instance.service.ports.iter().map(|it| it.name.clone()).collect();
+            format!("it does not have the port {port}, only {}", list(&names))
+        }
         Exclusion::UnwantedTag(tag) => format!("it has the tag {tag}, which the prepared query excludes"),
         Exclusion::NodeMeta => "its node does not have the metadata that the prepared query requires".into(),
         Exclusion::ServiceMeta => "it does not have the metadata that the prepared query requires".into(),

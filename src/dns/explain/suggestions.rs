@@ -12,7 +12,7 @@ use lictor_catalog::{Catalog, ServiceEntry, View, suggest::similar};
 const SUGGESTIONS_MAX: usize = 5;
 /// Minimum length of the shorter name if a name is suggested because one of the two begins with the other.
 const PREFIX_CHARS_MIN: usize = 3;
-/// Maximum number of different tags that are compared.
+/// Maximum number of different tags or ports that are compared.
 const TAGS_MAX: usize = 10_000;
 const KEYWORDS: [&str; 4] = ["service", "node", "query", "connect"];
 
@@ -20,7 +20,10 @@ const KEYWORDS: [&str; 4] = ["service", "node", "query", "connect"];
 pub fn of_missing_name(context: &AnswerContext, reader: &View, lookup: &Lookup) -> Vec<String> {
     let names = Names { context, reader };
     let mut found = match lookup {
-        Lookup::Service { service, tag } => names.for_service(&context.text(service), tag.as_ref()),
+        Lookup::Service { service, port: Some(port), .. } if names.has_service(&context.text(service)) => {
+            names.for_port(&context.text(service), &context.text(port))
+        }
+        Lookup::Service { service, tag, .. } => names.for_service(&context.text(service), tag.as_ref()),
         Lookup::Connect(service) if context.catalog.service(&context.text(service)).is_some() => {
             vec![names.below(&[&context.text(service), "service"])]
         }
@@ -109,6 +112,15 @@ impl Names<'_> {
         let node = self.has_node(name).then(|| self.below(&[name, "node"]));
         let services = similar_or_longer(name, &services).into_iter();
         node.into_iter().chain(others).chain(services.map(|near| self.below(&[near, "service"]))).collect()
+    }
+
+    fn for_port(&self, service: &str, port: &str) -> Vec<String> {
+        let instances = self.catalog().service(service).into_iter().flat_map(|entry| entry.instances());
+        let readable = instances.filter(|instance| self.reader.has_instance(instance));
+        let ports = readable.flat_map(|instance| instance.service.ports.iter().map(|port| &*port.name));
+        let ports = similar(port, ports.take(TAGS_MAX).collect::<BTreeSet<_>>()).into_iter();
+        let names = ports.map(|port| self.below(&[service, "service", port, "port"]));
+        names.chain([self.below(&[service, "service"])]).collect()
     }
 
     fn for_node(&self, name: &str) -> Vec<String> {

@@ -7,6 +7,7 @@ use ahash::AHashSet;
 
 use crate::{
     explain::suggestions,
+    fast,
     protocol::{
         Data, Owner, RawRecord,
         message::kind,
@@ -36,6 +37,8 @@ pub struct Trace {
 /// What a name means in one datacenter, and the instances to which it refers.
 pub struct Finding {
     pub subject: Subject,
+    /// The named port in the name, in lower case.
+    pub port: Option<String>,
     pub datacenter: Text,
     /// Whether this is not the datacenter of this agent.
     pub is_elsewhere: bool,
@@ -139,6 +142,7 @@ impl Trace {
     pub fn add_name(&mut self, name: &Name, lookup: &Lookup, own: &DatacenterLabels, other: Option<&str>) {
         self.findings.push(Finding {
             subject: Subject::new(name, lookup),
+            port: lookup.port().map(|port| text_of(name, port)),
             datacenter: other.unwrap_or(own.name()).into(),
             is_elsewhere: other.is_some(),
             is_former: false,
@@ -162,6 +166,10 @@ impl Trace {
         let Some(finding) = self.findings.last_mut() else { return };
         (finding.addresses, finding.is_former) = (context.addresses, context.is_former);
         finding.target = context.target.cloned();
+        if matches!(lookup, Lookup::Unknown | Lookup::UnknownDatacenter) && context.is_parent_of_ports() {
+            finding.subject = Subject::new(context.name, &Lookup::Parent);
+        }
+        let port = finding.port.clone();
         if let Lookup::Node(part) = lookup
             && let Some(entry) = context.find_node(&context.text(part))
         {
@@ -225,7 +233,9 @@ impl Trace {
                 None if uses_gossip && !keeps_failed && context.is_on_failed_host(&instance) => {
                     InstanceResult::HostFailed
                 }
-                exclusion => self.result(reader, context, &instance, exclusion),
+                exclusion => {
+                    self.result(reader, context, &as_answered(&instance, port.as_deref()), exclusion)
+                }
             };
             let is_usable = matches!(
                 result,
@@ -254,10 +264,9 @@ impl Trace {
             hosts.for_each(|(_, of_host)| *of_host = result.clone());
         }
         let finding = self.findings.last_mut().expect("the name was added before");
-        if found
-            .iter()
-            .all(|(_, result)| matches!(result, InstanceResult::Excluded(Exclusion::MissingTag(_))))
-        {
+        if found.iter().all(|(_, result)| {
+            matches!(result, InstanceResult::Excluded(Exclusion::MissingTag(_) | Exclusion::MissingPort(_)))
+        }) {
             finding.suggestions = suggestions::of_missing_name(context, reader, lookup);
         }
         finding.instances = found;
@@ -371,7 +380,7 @@ fn candidates(
     query: Option<Arc<Query>>,
 ) -> Vec<(Arc<Instance>, Option<Exclusion>)> {
     let (access, service, tag) = match (lookup, &query) {
-        (Lookup::Service { service, tag }, _) => match context.target {
+        (Lookup::Service { service, tag, .. }, _) => match context.target {
             Some(target) => (Access::Direct, target.service.to_string(), None),
             None => (Access::Direct, context.text(service), tag.as_ref()),
         },
@@ -385,16 +394,32 @@ fn candidates(
     let catalog = if is_own { reader.unfiltered() } else { context.catalog };
     let known = context.catalog.service_by(access, &service);
     let Some(entry) = known.or_else(|| catalog.service_by(access, &service)) else { return Vec::new() };
+    let (entry, port) =
+        (fast::at_port(entry, context.name, lookup), lookup.port().map(|it| context.text(it)));
     let conditions = match query {
         Some(query) => Conditions::Query(query),
         None => Conditions::Tags(wanted_tags(entry, tag.map(|tag| context.text(tag)).as_deref())),
     };
     let all = catalog.service_by(access, &service).into_iter().flat_map(|entry| entry.instances());
-    let exclusion = |instance: &Instance| match &conditions {
-        Conditions::Tags(tags) => context.exclusion(instance, tags),
-        Conditions::Query(query) => query.service.exclusion(instance),
+    let exclusion = |instance: &Instance| match (&port, &conditions) {
+        (Some(port), _) if instance.service.ports.named(port).is_none() => {
+            Some(Exclusion::MissingPort(port.as_str().into()))
+        }
+        (_, Conditions::Tags(tags)) => context.exclusion(instance, tags),
+        (_, Conditions::Query(query)) => query.service.exclusion(instance),
     };
     all.map(|instance| (instance.clone(), exclusion(instance))).collect()
+}
+
+/// Returns an instance with the port that its records have in a response for this named port.
+pub fn as_answered(instance: &Arc<Instance>, port: Option<&str>) -> Arc<Instance> {
+    port.and_then(|port| address::at_port(instance, port)).unwrap_or_else(|| instance.clone())
+}
+
+fn text_of(name: &Name, part: &NamePart) -> String {
+    let mut text = String::new();
+    name.write_text(part, &mut text);
+    text
 }
 
 /// Returns whether the catalog from which DNS queries are answered has an instance.
@@ -444,13 +469,9 @@ fn answer_data(context: &AnswerContext, data: &Data) -> Option<AnswerData> {
 
 impl Subject {
     fn new(name: &Name, lookup: &Lookup) -> Subject {
-        let text = |part: &NamePart| {
-            let mut text = String::new();
-            name.write_text(part, &mut text);
-            text
-        };
+        let text = |part: &NamePart| text_of(name, part);
         match lookup {
-            Lookup::Service { service, tag } => {
+            Lookup::Service { service, tag, .. } => {
                 Subject::Service { name: text(service), tag: tag.as_ref().map(text) }
             }
             Lookup::Connect(service) => Subject::MeshService(text(service)),

@@ -12,6 +12,7 @@ mod dedup;
 mod marked;
 mod nearest;
 mod pool;
+mod ports;
 mod ranking;
 mod records;
 mod request;
@@ -32,7 +33,7 @@ pub use subsets::{Selected, Selection};
 use table::{ChunkData, ServiceData, Table};
 pub use writer::{Writer, draw};
 
-use crate::respond::{AddressKind, name::labels_of};
+use crate::respond::{AddressKind, Lookup, Name, name::labels_of};
 use lictor_catalog::{FailedHosts, ServiceEntry};
 
 /// Returns the copy of a service in which the instances on failed hosts are critical.
@@ -54,4 +55,13 @@ pub fn has_names_below(service: &ServiceEntry, tag: &str) -> bool {
 #[inline]
 pub fn subset(service: &ServiceEntry, selection: Selection) -> Selected<ServiceEntry> {
     ServiceData::of(service).subsets.subset(service, selection, |chunk| &ChunkData::of(chunk).subsets)
+}
+
+/// Returns the copy of a service for the named port in a queried name, or the service itself if the name has none.
+#[inline]
+pub fn at_port<'a>(service: &'a ServiceEntry, name: &Name, lookup: &Lookup) -> &'a ServiceEntry {
+    let Some(port) = lookup.port() else { return service };
+    ServiceData::of(service)
+        .ports
+        .copy(service, name.label(port.labels.start), |chunk| &ChunkData::of(chunk).ports)
 }

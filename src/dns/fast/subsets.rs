@@ -65,7 +65,7 @@ pub trait Size {
 }
 
 /// Returns an instance as a copy has it. `None` if it is not selected.
-type Selector<'a> = Box<dyn Fn(&Arc<Instance>) -> Option<Arc<Instance>> + 'a>;
+type Selector<'a> = dyn Fn(&Arc<Instance>) -> Option<Arc<Instance>> + 'a;
 
 /// Maximum number of selections of one kind for one service: twice as many as a resolver may have subsets. A further one
 /// replaces the oldest.
@@ -191,17 +191,13 @@ impl<'a> Selection<'a> {
         }
         let selector = self.selector();
         let part = |chunk: &Arc<Chunk>| {
-            let part = parts(chunk).get(self, chunk.instances().len(), || ChunkPart::new(chunk, &selector));
-            match &*part {
-                ChunkPart::None => None,
-                ChunkPart::All(counts) => Some((chunk.clone(), *counts)),
-                ChunkPart::Some(part, counts) => Some((part.clone(), *counts)),
-            }
+            let part = parts(chunk).get(self, chunk.instances().len(), || ChunkPart::new(chunk, &*selector));
+            part.of(chunk)
         };
         service.with_chunks(service.chunks().iter().filter_map(part))
     }
 
-    fn selector(self) -> Selector<'a> {
+    fn selector(self) -> Box<Selector<'a>> {
         match self {
             Selection::Target(target) => {
                 let is_member = target.selector();
@@ -219,7 +215,7 @@ impl<'a> Selection<'a> {
 }
 
 impl ChunkPart {
-    fn new(chunk: &Chunk, selector: &Selector) -> ChunkPart {
+    pub(super) fn new(chunk: &Chunk, selector: &Selector) -> ChunkPart {
         let all = chunk.instances();
         #[cfg(test)]
         address::INSTANCES_READ.set(address::INSTANCES_READ.get() + all.len());
@@ -231,6 +227,15 @@ impl ChunkPart {
             ChunkPart::All(counts)
         } else {
             ChunkPart::Some(Arc::new(Chunk::new(selected)), counts)
+        }
+    }
+
+    /// Returns the chunk that a copy has instead of the original one. `None` if no instance is selected.
+    pub(super) fn of(&self, original: &Arc<Chunk>) -> Option<(Arc<Chunk>, HealthCounts)> {
+        match self {
+            ChunkPart::None => None,
+            ChunkPart::All(counts) => Some((original.clone(), *counts)),
+            ChunkPart::Some(part, counts) => Some((part.clone(), *counts)),
         }
     }
 }

@@ -19,6 +19,7 @@ use super::{
     addresses::{AddressList, AddressLists},
     dedup::{key_of_v6, mixed},
     marked::MarkedSlot,
+    ports::ByPort,
     ranking::Layout,
     sampling::Weights,
     subsets::{BySelection, ChunkPart},
@@ -164,6 +165,7 @@ pub struct ServiceData {
     addresses: AddressLists,
     pub marked: MarkedSlot,
     pub subsets: BySelection<ServiceEntry>,
+    pub ports: ByPort<ServiceEntry>,
     pub layouts: OnceLock<Box<Layouts>>,
 }
 
@@ -176,6 +178,7 @@ pub struct ChunkData {
     /// One table with LAN addresses, and one with WAN addresses.
     tables: [OnceLock<Table>; 2],
     pub subsets: BySelection<ChunkPart>,
+    pub ports: ByPort<ChunkPart>,
 }
 
 impl ChunkData {

@@ -3,6 +3,7 @@
 
 mod near;
 mod outages;
+mod ports;
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 

@@ -1,9 +1,12 @@
 //! Chooses the addresses and SRV targets of service instances and nodes.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::Arc,
+};
 
 use crate::protocol::wire::name_of;
-use lictor_catalog::{Health, Instance, Node, Service, Text, Weights, registered_ip};
+use lictor_catalog::{Health, Instance, Node, Service, ServiceAddress, Text, Weights, registered_ip};
 
 /// A registered address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,6 +181,20 @@ pub fn port(service: &Service, kind: AddressKind) -> u16 {
     let tagged = service.tagged_addresses.as_ref().filter(|_| kind == AddressKind::Wan);
     let wan_port = tagged.and_then(|tagged| tagged.get("wan")).map(|wan| wan.port);
     wan_port.filter(|port| *port > 0).unwrap_or(service.port)
+}
+
+/// Returns an instance whose port is the one with this name. `None` if it has no such port. The ports of its tagged
+/// addresses replace only the default port.
+pub fn at_port(instance: &Arc<Instance>, name: &str) -> Option<Arc<Instance>> {
+    let named = instance.service.ports.named(name)?;
+    if named.default {
+        return Some(instance.clone());
+    }
+    let mut service = Service { port: named.port, ..Service::clone(&instance.service) };
+    let without_port =
+        |(tag, it): (&Text, &ServiceAddress)| (tag.clone(), ServiceAddress { port: 0, ..it.clone() });
+    service.tagged_addresses = service.tagged_addresses.map(|all| all.iter().map(without_port).collect());
+    Some(Arc::new(Instance { service: service.into(), ..Instance::clone(instance) }))
 }
 
 /// Returns the SRV weight of an instance with this health. Weights that are out of range count as 1.

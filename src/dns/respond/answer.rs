@@ -24,12 +24,18 @@ impl AnswerContext<'_> {
             Lookup::Parent if self.is_datacenter_apex() => self.apex(random),
             Lookup::Parent => Answer { ede: Some(name_is_incomplete(self.name.label(0))), ..self.no_data() },
             Lookup::NameServer => self.servers(random),
-            Lookup::Service { service, tag } => self.service(service, tag.as_ref(), random),
+            Lookup::Service { service, tag, port } => match self.target {
+                Some(target) => self.of_target(target, service, port.as_ref(), random),
+                None => self.service(service, tag.as_ref(), port.as_ref(), random),
+            },
             Lookup::Connect(service) => self.connect(service, random),
             Lookup::Virtual(service) => self.virtual_address(service),
             Lookup::Node(part) => self.node(part),
             Lookup::Query(part) => self.query(part, random),
             Lookup::Address(label) => self.address(*label),
+            Lookup::Unknown | Lookup::UnknownDatacenter if self.is_parent_of_ports() => {
+                Answer { ede: Some(name_is_incomplete(b"port")), ..self.no_data() }
+            }
             Lookup::Unknown => self.no_such_name(),
             Lookup::UnknownDatacenter => Answer { ede: Some(NO_SUCH_DATACENTER), ..self.no_such_name() },
         }
@@ -47,13 +53,18 @@ impl AnswerContext<'_> {
         }
     }
 
-    fn service(&self, service: &NamePart, tag: Option<&NamePart>, random: &mut fastrand::Rng) -> Answer {
-        if let Some(target) = self.target {
-            return self.of_target(target, service, random);
-        }
+    fn service(
+        &self,
+        service: &NamePart,
+        tag: Option<&NamePart>,
+        port: Option<&NamePart>,
+        random: &mut fastrand::Rng,
+    ) -> Answer {
         let Some(entry) = self.catalog.service(&self.text(service)) else {
             return if service.is_protocol(self.name) { self.no_data() } else { self.no_such_name() };
         };
+        let copy = port.map(|port| self.with_port(entry, port, &|_| true));
+        let entry = copy.as_ref().unwrap_or(entry);
         let tag = tag.map(|tag| self.text(tag));
         let tags = wanted_tags(entry, tag.as_deref());
         let (mut healthy, has_unhealthy) = self.select(entry, &tags);
@@ -69,9 +80,19 @@ impl AnswerContext<'_> {
     }
 
     /// Returns the instances of a target of traffic rules. The TTL is that of the queried service.
-    fn of_target(&self, target: &DnsTarget, service: &NamePart, random: &mut fastrand::Rng) -> Answer {
+    fn of_target(
+        &self,
+        target: &DnsTarget,
+        service: &NamePart,
+        port: Option<&NamePart>,
+        random: &mut fastrand::Rng,
+    ) -> Answer {
         let Some(entry) = self.catalog.service(&target.service) else { return self.none_healthy(false) };
-        let is_member = target.selector();
+        // Filters see the default port.
+        let is_in_subset = target.selector();
+        let copy = port.map(|port| self.with_port(entry, port, &is_in_subset));
+        let entry = copy.as_ref().unwrap_or(entry);
+        let is_member = |instance: &Instance| copy.is_some() || is_in_subset(instance);
         let mut healthy: Vec<&Instance> =
             entry.instances().map(|it| &**it).filter(|it| self.is_healthy(it) && is_member(it)).collect();
         self.leave_out_failed(&mut healthy);
@@ -85,6 +106,17 @@ impl AnswerContext<'_> {
             false,
             secs(self.settings.service_ttl.for_service(&self.text(service))),
         )
+    }
+
+    /// Returns a copy of a service with the members that have a named port. It is their port in the copy.
+    fn with_port(
+        &self,
+        entry: &ServiceEntry,
+        port: &NamePart,
+        is_member: &dyn Fn(&Instance) -> bool,
+    ) -> ServiceEntry {
+        let (name, members) = (self.text(port), entry.instances().filter(|it| is_member(it)));
+        entry.with_instances(members.filter_map(|it| address::at_port(it, &name)).collect())
     }
 
     /// Returns the instances of a service that a response may contain. Also returns whether others have the tags, but
@@ -294,7 +326,7 @@ impl AnswerContext<'_> {
     }
 }
 
-/// Returns the extended error for a name that only has names below it. It shows their form. `label` is the first one of
+/// Returns the extended error for a name that only has names below it. It shows their form. `label` is the keyword of
 /// the name.
 fn name_is_incomplete(label: &[u8]) -> Ede {
     let text = match label {
@@ -302,6 +334,7 @@ fn name_is_incomplete(label: &[u8]) -> Ede {
         b"query" => "the name is incomplete; expected QUERY.query[.DATACENTER].DOMAIN",
         b"connect" => "the name is incomplete; expected SERVICE.connect[.DATACENTER].DOMAIN",
         b"virtual" => "the name is incomplete; expected SERVICE.virtual.DOMAIN",
+        b"port" => "the name is incomplete; expected [TAG.]SERVICE.service.PORT.port[.DATACENTER].DOMAIN",
         b"addr" => "the name is incomplete; expected HEX-ADDRESS.addr[.DATACENTER].DOMAIN",
         _ => "the name is incomplete; expected [TAG.]SERVICE.service[.DATACENTER].DOMAIN",
     };

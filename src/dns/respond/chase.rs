@@ -142,6 +142,7 @@ impl AnswerContext<'_> {
         let service = self.find_service(lookup, &mut texts);
         let subset = self.subset(service);
         let Some(service) = subset.as_deref().or(service) else { return self.answer(lookup, random) };
+        let service = fast::at_port(service, self.name, lookup);
         let marked = self.mark_failed(Some(service));
         let preferred = self.preferred(Some(service), marked.as_ref(), &texts);
         let (service, marked) = preferred.as_deref().map_or((service, marked.as_ref()), |near| (near, None));

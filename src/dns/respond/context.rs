@@ -6,6 +6,7 @@ use ahash::AHashSet;
 
 use super::{
     AddressKind, CatalogZones, DatacenterLabels, Lookup, Name, NamePart, Rights, SrvTarget, address,
+    name::is_parent_of_ports,
 };
 use crate::{
     authority::NEGATIVE_TTL_SECS,
@@ -69,7 +70,7 @@ impl<'a> AnswerContext<'a> {
     /// lower case.
     pub fn find_service(&self, lookup: &Lookup, texts: &mut [String; 2]) -> Option<&'a ServiceEntry> {
         let (access, service, tag) = match lookup {
-            Lookup::Service { service, tag } => (Access::Direct, service, tag.as_ref()),
+            Lookup::Service { service, tag, .. } => (Access::Direct, service, tag.as_ref()),
             Lookup::Connect(service) => (Access::Mesh, service, None),
             _ => return None,
         };
@@ -252,9 +253,17 @@ impl AnswerContext<'_> {
         Answer { authority: vec![self.soa()], ..Answer::default() }
     }
 
-    /// Returns an NXDOMAIN response (RFC 2308 §2.1).
+    /// Returns an NXDOMAIN response (RFC 2308 §2.1), or NODATA if named ports may be below the name (RFC 8020). Such a
+    /// name may also be the short form of a service, as `port.dc1`.
     pub fn no_such_name(&self) -> Answer {
-        Answer { rcode: Some(Rcode::NxDomain), ..self.no_data() }
+        let is_missing = self.target.is_some() || !self.is_parent_of_ports();
+        Answer { rcode: is_missing.then_some(Rcode::NxDomain), ..self.no_data() }
+    }
+
+    pub(crate) fn is_parent_of_ports(&self) -> bool {
+        let is_datacenter =
+            |label: &[u8]| label == self.zones.own.name().as_bytes() || self.others.find(label).is_some();
+        self.zones.split(self.name).is_some_and(|depth| is_parent_of_ports(self.name, depth, is_datacenter))
     }
 
     /// Returns an NXDOMAIN response for a service without healthy instances. `any`: it has instances that are

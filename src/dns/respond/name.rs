@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use crate::{protocol::wire::name_of, settings::Settings};
+use lictor_catalog::NamedPort;
 
 /// A queried name in lower case, with the positions of its labels.
 pub struct Name<'a> {
@@ -28,6 +29,8 @@ pub enum Lookup {
     Service {
         service: NamePart,
         tag: Option<NamePart>,
+        /// The named port, as in `pay.service.grpc.port`.
+        port: Option<NamePart>,
     },
     /// `pay.connect`: instances that accept mesh connections for a service.
     Connect(NamePart),
@@ -118,9 +121,13 @@ impl DatacenterLabels {
     /// Parses a name of this datacenter, which is `depth` labels below one of our zones. The record type does not
     /// matter, because a name exists for all types or for none (RFC 8020). Names of other datacenters are unknown.
     pub fn parse(&self, name: &Name, depth: usize) -> Lookup {
-        let Some(at) = keyword(name, depth) else { return self.parse_bare(name, depth) };
+        let Some((at, has_port)) = keyword(name, depth) else { return self.parse_bare(name, depth) };
         let (keyword, parts) = (name.label(at), at);
         match keyword {
+            _ if has_port && self.is_here(name, at + 3..depth) => {
+                service(name, parts, Some(NamePart::plain(at + 1..at + 2)))
+            }
+            _ if has_port => Lookup::Unknown,
             b"addr" if parts == 1 => Lookup::Address(0),
             b"addr" if parts == 0 => Lookup::Parent,
             b"service" | b"node" | b"connect" | b"virtual" if self.is_here(name, at + 1..depth) => {
@@ -129,7 +136,7 @@ impl DatacenterLabels {
                     (b"connect", _) => Lookup::Connect(NamePart::plain(parts - 1..parts)),
                     (b"virtual", _) => Lookup::Virtual(NamePart::plain(parts - 1..parts)),
                     (b"node", _) => Lookup::Node(NamePart::plain(0..parts)),
-                    _ => service(name, parts),
+                    _ => service(name, parts, None),
                 }
             }
             b"query" if self.is_for_query_here(name, at + 1..depth) => query(name, parts),
@@ -152,35 +159,55 @@ impl DatacenterLabels {
             1 if name.label(0) == b"ns" => Lookup::NameServer,
             1 if name.label(0) == b"dc" || is_here(0) => Lookup::Parent,
             2 if is_here(0) && name.label(1) == b"dc" => Lookup::Parent,
-            3.. if is_here(depth - 2) && name.label(depth - 1) == b"dc" => service(name, depth - 2),
-            2.. if is_here(depth - 1) => service(name, depth - 1),
-            _ if name.label(depth - 1).starts_with(b"_") => service(name, depth),
+            3.. if is_here(depth - 2) && name.label(depth - 1) == b"dc" => service(name, depth - 2, None),
+            2.. if is_here(depth - 1) => service(name, depth - 1, None),
+            _ if name.label(depth - 1).starts_with(b"_") => service(name, depth, None),
             _ => Lookup::Unknown,
         }
     }
 
-    /// Returns whether the labels after a keyword denote this datacenter. They may be missing, be its name,
-    /// or be several pairs of a name and `dc`, of which the last counts. Peers are not supported.
+    /// Returns whether the labels after a keyword denote this datacenter. They may be missing.
     fn is_here(&self, name: &Name, suffix: Range<usize>) -> bool {
-        let is_here = |at: usize| name.label(at) == self.name.as_bytes();
-        let is_dc = |at: usize| name.label(at) == b"dc";
-        let first = suffix.start;
-        match suffix.len() {
-            0 => true,
-            1 => is_here(first),
-            2 => is_here(first) && is_dc(first + 1),
-            4 => is_dc(first + 1) && is_here(first + 2) && is_dc(first + 3),
-            _ => false,
-        }
+        suffix.is_empty()
+            || datacenter_in(name, suffix).is_some_and(|at| name.label(at) == self.name.as_bytes())
+    }
+}
+
+/// Returns the position of the datacenter in the labels after a keyword. They are its name, or pairs of a name and `dc`,
+/// of which the last counts. Peers are not supported.
+fn datacenter_in(name: &Name, suffix: Range<usize>) -> Option<usize> {
+    let (first, is_dc) = (suffix.start, |at: usize| name.label(at) == b"dc");
+    match suffix.len() {
+        1 => Some(first),
+        2 if is_dc(first + 1) => Some(first),
+        4 if is_dc(first + 1) && is_dc(first + 3) => Some(first + 2),
+        _ => None,
     }
 }
 
 /// Labels that say what a name refers to.
 pub const KEYWORDS: [&[u8]; 7] = [b"service", b"node", b"addr", b"query", b"connect", b"virtual", b"ingress"];
 
-/// Returns the position of the keyword that says what a name refers to.
-fn keyword(name: &Name, depth: usize) -> Option<usize> {
-    (0..depth).rev().find(|at| KEYWORDS.contains(&name.label(*at)))
+/// Returns the position of the keyword that says what a name refers to, and whether `PORT.port` follows it. The name of
+/// a port may itself be a keyword.
+fn keyword(name: &Name, depth: usize) -> Option<(usize, bool)> {
+    let last = (0..depth).rev().find(|at| KEYWORDS.contains(&name.label(*at)))?;
+    let has_port = |at: &usize| {
+        at + 2 < depth && *at > 0 && name.label(*at) == b"service" && name.label(at + 2) == b"port"
+    };
+    Some([last, last.saturating_sub(1)].into_iter().find(has_port).map_or((last, false), |at| (at, true)))
+}
+
+/// Returns whether the names of named ports may be below a name: it is `[[service.]PORT.]port`, with or without a
+/// datacenter. `is_datacenter` says whether a label is the name of one.
+pub fn is_parent_of_ports(name: &Name, depth: usize, is_datacenter: impl Fn(&[u8]) -> bool) -> bool {
+    (0..depth.min(3)).any(|at| {
+        name.label(at) == b"port"
+            && (at < 1 || NamedPort::is_valid_name(name.label(at - 1)))
+            && (at < 2 || name.label(0) == b"service")
+            && (at + 1 == depth
+                || datacenter_in(name, at + 1..depth).is_some_and(|it| is_datacenter(name.label(it))))
+    })
 }
 
 /// Where a name contains its datacenter.
@@ -197,20 +224,16 @@ impl DatacenterPosition {
     pub fn find(name: &Name, depth: usize) -> Option<Self> {
         let is_dc = |at: usize| name.label(at) == b"dc";
         let certain = |label| Some(DatacenterPosition { label, is_certain: true });
-        let Some(at) = keyword(name, depth) else {
+        let Some((at, has_port)) = keyword(name, depth) else {
             return match depth {
                 0 => None,
                 2.. if is_dc(depth - 1) => certain(depth - 2),
                 _ => Some(DatacenterPosition { label: depth - 1, is_certain: false }),
             };
         };
-        let first = at + 1;
-        match (name.label(at), depth - first) {
-            (b"service" | b"node" | b"connect" | b"query", 1) => certain(first),
-            (b"service" | b"node" | b"connect", 2) if is_dc(first + 1) => certain(first),
-            (b"service" | b"node" | b"connect", 4) if is_dc(first + 1) && is_dc(first + 3) => {
-                certain(first + 2)
-            }
+        let suffix = at + if has_port { 3 } else { 1 }..depth;
+        match (name.label(at), suffix.len()) {
+            (b"service" | b"node" | b"connect", _) | (b"query", 1) => certain(datacenter_in(name, suffix)?),
             _ => None,
         }
     }
@@ -218,17 +241,18 @@ impl DatacenterPosition {
 
 /// Parses a service name. `_web._tcp` has the form of RFC 2782. Otherwise the last label is the service, and
 /// all labels before it are the tag.
-fn service(name: &Name, parts: usize) -> Lookup {
+fn service(name: &Name, parts: usize, port: Option<NamePart>) -> Lookup {
     let underscored = |at: usize| name.label(at).starts_with(b"_");
     if parts == 2 && underscored(0) && underscored(1) {
         let tag = NamePart { labels: 1..2, underscored: true };
         return Lookup::Service {
             service: NamePart { labels: 0..1, underscored: true },
             tag: (!is_any_protocol(name.label(1))).then_some(tag),
+            port,
         };
     }
     let tag = (parts > 1).then(|| NamePart::plain(0..parts - 1));
-    Lookup::Service { service: NamePart::plain(parts - 1..parts), tag }
+    Lookup::Service { service: NamePart::plain(parts - 1..parts), tag, port }
 }
 
 /// Parses the name of a prepared query, which may contain dots. The form of RFC 2782 may have any protocol:
@@ -253,6 +277,11 @@ impl Lookup {
     /// Returns whether the catalog decides if the name exists.
     pub fn is_in_catalog(&self) -> bool {
         self.is_of_service() || matches!(self, Lookup::Node(_))
+    }
+
+    /// Returns the label of the named port, if the name has one.
+    pub fn port(&self) -> Option<&NamePart> {
+        if let Lookup::Service { port, .. } = self { port.as_ref() } else { None }
     }
 
     /// Returns whether the name refers to instances of a service.
@@ -397,9 +426,10 @@ mod tests {
             text.clone()
         };
         match zones.own.parse(&name, depth) {
-            Lookup::Service { service, tag: None } => format!("service {}", of(&service)),
-            Lookup::Service { service, tag: Some(tag) } => {
-                format!("service {} tag {}", of(&service), of(&tag))
+            Lookup::Service { service, tag, port } => {
+                let parts = [("service", Some(service)), ("tag", tag), ("port", port)].into_iter();
+                let parts = parts.filter_map(|(kind, part)| Some(format!("{kind} {}", of(&part?))));
+                parts.collect::<Vec<_>>().join(" ")
             }
             Lookup::Node(part) => format!("node {}", of(&part)),
             Lookup::Connect(part) => format!("connect {}", of(&part)),
@@ -426,6 +456,17 @@ mod tests {
             ("pay.service.x.peer.dc1.dc.consul", "unknown"),
             ("pay.service.dc1.extra.consul", "unknown"),
             ("pay.service.nodc.consul", "unknown"),
+            ("pay.service.GRPC.port.consul", "service pay port grpc"),
+            ("v1.2.pay.service.grpc.port.dc1.consul", "service pay tag v1.2 port grpc"),
+            ("_pay._tcp.service.grpc.port.dc1.dc.consul", "service pay port grpc"),
+            ("pay.service.service.port.consul", "service pay port service"),
+            ("pay.service.port.port.consul", "service pay port port"),
+            ("pay.service.addr.port.dc1.consul", "service pay port addr"),
+            ("pay.service.node.port.dc2.consul", "unknown"),
+            ("pay.service.a.b.port.consul", "unknown"),
+            ("pay.connect.grpc.port.consul", "unknown"),
+            ("pay.service.a.port.node.consul", "node pay.service.a.port"),
+            ("pay.service.a.port.service.consul", "service port tag pay.service.a"),
             ("web.service.node.consul", "node web.service"),
             ("ignored.pay.connect.dc1.consul", "connect pay"),
             ("pay.connect.dc2.consul", "unknown"),

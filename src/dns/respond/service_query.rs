@@ -37,7 +37,8 @@ impl<'a> ServiceQuery<'a, '_> {
     ) -> Option<Answer> {
         let context = self.context;
         let subset = context.subset(service);
-        let service = subset.as_deref().or(service);
+        let service =
+            subset.as_deref().or(service).map(|service| fast::at_port(service, context.name, lookup));
         let marked = context.mark_failed(service);
         let preferred = context.preferred(service, marked.as_ref(), texts);
         let (service, marked) =

@@ -182,8 +182,11 @@ pub fn is_parent(
         {
             true
         }
-        (Lookup::Service { service, tag: Some(tag) }, Some(catalog)) if !tag.underscored => {
-            catalog.service(&text(&service)).is_some_and(|entry| fast::has_names_below(entry, &text(&tag)))
+        (ref lookup @ Lookup::Service { ref service, tag: Some(ref tag), .. }, Some(catalog))
+            if !tag.underscored =>
+        {
+            let entry = catalog.service(&text(service)).map(|entry| fast::at_port(entry, name, lookup));
+            entry.is_some_and(|entry| fast::has_names_below(entry, &text(tag)))
         }
         (Lookup::Query(part), Some(catalog)) if has_all_queries => {
             let text = text(&part);

@@ -40,7 +40,7 @@ impl<'a> Rules<'a> {
         (name, depth): (&Name, usize),
         lookup: &Lookup,
     ) -> Option<Rules<'a>> {
-        let Lookup::Service { service, tag } = lookup else { return None };
+        let Lookup::Service { service, tag, .. } = lookup else { return None };
         let label = |part: &NamePart| &name.label(part.labels.start)[usize::from(part.underscored)..];
         let subset = match tag {
             Some(tag) if tag.labels.len() > 1 => return None,

@@ -21,7 +21,7 @@ use crate::{
     protocol::{Opt, Parsed, Rcode, message::kind, wire},
     respond::{CatalogZones, Name, ResponseLimits, context::NONE_HEALTHY, request, signed::is_parent},
 };
-use lictor_catalog::{Catalog, Check, Command, EntryWrite, Node, Register, Service, Status};
+use lictor_catalog::{Catalog, Check, Command, EntryWrite, NamedPort, Node, Register, Service, Status};
 
 const DO: u8 = 0x80;
 const CO: u8 = 0x40;
@@ -331,6 +331,38 @@ fn tag_without_healthy_instances_is_not_denied_if_names_below_it_exist() {
     let name = [&wire::name_of("sick.web.service.south.consul").unwrap()[..], &[0]].concat();
     let zones = CatalogZones::new(&agent.settings);
     assert!(is_parent((&agent.settings, &zones), Some(&agent.catalog), true, &Name::new(&name), &unhealthy));
+}
+
+#[test]
+fn names_above_a_named_port_are_not_denied() {
+    let mut agent = Agent::new(0);
+    for (tag, status, port) in [
+        ("sick", Status::Critical, "grpc"),
+        ("x.sick", Status::Passing, "grpc"),
+        ("x.other", Status::Passing, "http"),
+    ] {
+        let node = Node { name: tag.into(), address: "10.1.0.9".into(), ..Node::default() };
+        let ports = vec![NamedPort { name: port.into(), port: 90, default: true }].into();
+        let service =
+            Service { name: "web".into(), tags: [tag.into()].into(), port: 90, ports, ..Service::default() };
+        let checks = vec![Check { id: "up".into(), service_id: "web".into(), status, ..Check::default() }];
+        let register = Register { node, service: Some(service), checks, ..Register::default() };
+        agent.catalog.apply(Command::Register(Box::new(register))).0.unwrap();
+    }
+    for (name, code, answers) in [
+        ("x.sick.web.service.grpc.port", ResponseCode::NoError, 2),
+        ("sick.web.service.grpc.port", ResponseCode::NoError, 0),
+        ("web.service.grpc.port", ResponseCode::NoError, 2),
+        ("service.grpc.port", ResponseCode::NoError, 0),
+        ("grpc.port", ResponseCode::NoError, 0),
+        ("port", ResponseCode::NoError, 0),
+        ("other.web.service.grpc.port", ResponseCode::NXDomain, 0),
+        ("web.service.missing.port", ResponseCode::NXDomain, 0),
+        ("*.port", ResponseCode::NXDomain, 0),
+    ] {
+        let response = agent.ask(&format!("{name}.consul"), kind::A, DO);
+        assert_eq!((response.metadata.response_code, response.answers.len()), (code, answers), "{name}");
+    }
 }
 
 #[test]

@@ -27,7 +27,8 @@ use lictor_catalog::{
 };
 
 /// Version of the rules in this file. A mark states the version by which all servers build its records. Version 1 has
-/// only one SRV record for an instance with addresses of both families.
+/// only one SRV record for an instance with addresses of both families. Both versions have the names of named ports,
+/// because a catalog has none while a server does not know them.
 pub const FORMAT: u32 = 2;
 /// Maximum length of a name as text, without the final dot. Longer names are left out.
 const NAME_CHARS_MAX: usize = 253;
@@ -196,6 +197,7 @@ impl Layout {
     }
 
     /// Returns the records of all names of a service: the plain one, that of RFC 2782, and those of tags and subsets.
+    /// The first two also exist for each named port. Tags with ports do not, because there could be too many such names.
     pub fn service(&self, name: &str, source: &ServiceSource) -> Part {
         let mut part = Part::default();
         // In a queried name, only the last label before `service` is the service.
@@ -210,10 +212,25 @@ impl Layout {
                 _ if name.starts_with('_') && tag.starts_with('_') && !tag.contains('.') => vec![],
                 _ => vec![(format!("{tag}.{name}.service"), true)],
             };
-            for (labels, has_addresses) in labels {
-                for owner in self.names(&labels, is_local) {
-                    let sets = self.sets(&owner, endpoints, has_addresses, &mut part.addresses);
-                    part.add(&owner, ttl_secs, sets.into_iter());
+            let mut by_port = BTreeMap::from([(None, endpoints.to_vec())]);
+            for endpoint in endpoints.iter().filter(|_| tag.is_empty()) {
+                for port in endpoint.instance.service.ports.iter() {
+                    by_port.entry(Some(fold(&port.name))).or_default().push(endpoint);
+                }
+            }
+            for (port, endpoints) in &by_port {
+                let suffix = port.as_ref().map_or(String::new(), |port| format!(".{port}.port"));
+                for (labels, has_addresses) in &labels {
+                    for owner in self.names(&format!("{labels}{suffix}"), is_local) {
+                        let sets = self.sets(
+                            &owner,
+                            endpoints,
+                            port.as_deref(),
+                            *has_addresses,
+                            &mut part.addresses,
+                        );
+                        part.add(&owner, ttl_secs, sets.into_iter());
+                    }
                 }
             }
         };
@@ -275,6 +292,7 @@ impl Layout {
         &self,
         owner: &str,
         endpoints: &[&Endpoint],
+        port: Option<&str>,
         has_addresses: bool,
         used: &mut BTreeSet<IpAddr>,
     ) -> Vec<ZoneData> {
@@ -297,10 +315,13 @@ impl Layout {
                 }
                 let Some(target) = self.target(target.clone(), &instance.node, used) else { continue };
                 let size = RECORD_BYTES + target.len();
-                targets.entry((target, instance.service.port)).or_insert_with(|| {
-                    bytes += size;
-                    address::weight(instance.service.weights, instance.health)
-                });
+                let named = port.and_then(|port| instance.service.ports.named(port));
+                targets.entry((target, named.map_or(instance.service.port, |it| it.port))).or_insert_with(
+                    || {
+                        bytes += size;
+                        address::weight(instance.service.weights, instance.health)
+                    },
+                );
             }
         }
         let targets =

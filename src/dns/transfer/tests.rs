@@ -25,8 +25,8 @@ use super::{
 };
 use crate::respond::{Client, Transport};
 use lictor_catalog::{
-    Authorization, Check, Command, KvVerb, KvWrite, Node, ReadRules, Register, Service, ServiceAddress,
-    Status, Target, ZoneSettings, ZoneWrite,
+    Authorization, Check, Command, KvVerb, KvWrite, NamedPort, Node, ReadRules, Register, Service,
+    ServiceAddress, Status, Target, ZoneSettings, ZoneWrite,
     config_entry::{ConfigEntry, EntryChange, EntryWrite},
 };
 
@@ -109,6 +109,27 @@ fn line(record: &Record) -> String {
 
 fn lines(text: &str) -> BTreeSet<String> {
     text.lines().map(|line| line.trim().to_string()).collect()
+}
+
+#[test]
+fn named_ports_have_names_without_tags() {
+    let mut server = TestServer::of_datacenter();
+    let node = Node { name: "ash".into(), address: "10.1.0.1".into(), ..Node::default() };
+    let port = |name: &str, port, default| NamedPort { name: name.into(), port, default };
+    let ports = vec![port("http", 80, true), port("gRPC", 90, false)].into();
+    let service =
+        Service { name: "api".into(), tags: ["v1".into()].into(), port: 80, ports, ..Service::default() };
+    let register = Register { node, service: Some(service), ..Register::default() };
+    server.catalog.apply(Command::Register(register.into())).0.unwrap();
+    let settings = Arc::new(server.settings.for_zone(None).unwrap());
+    server.catalog.apply(Command::Zone(ZoneWrite::Mark { unix_secs: NOW_SECS, settings })).0.unwrap();
+    server.primary.catalog.store(Some(Arc::new(server.catalog.clone())));
+    let of_port: BTreeSet<String> =
+        server.zone().into_iter().filter(|line| line.contains(".grpc.port.")).collect();
+    let expected = "api.service.grpc.port.dc1.consul. 0 A 10.1.0.1
+        api.service.grpc.port.dc1.consul. 0 SRV 1 1 90 ash.node.dc1.consul.
+        _api._tcp.service.grpc.port.dc1.consul. 0 SRV 1 1 90 ash.node.dc1.consul.";
+    assert_eq!(of_port, lines(expected));
 }
 
 /// A leader of an earlier version marks the format 1.

@@ -244,6 +244,17 @@ impl Client {
         known: &'a Bytes,
         token: Secret,
     ) -> BoxFuture<'a, Result<Option<Rows>, CallError>> {
+        Box::pin(async move { Ok(self.node_and_version(node, known, token).await?.0) })
+    }
+
+    /// Works like [`Client::node`]. Also returns the newest version of commands that all servers understand, or 0 if
+    /// the server is too old to say so.
+    pub fn node_and_version<'a>(
+        &'a self,
+        node: &'a Text,
+        known: &'a Bytes,
+        token: Secret,
+    ) -> BoxFuture<'a, Result<(Option<Rows>, u32), CallError>> {
         Box::pin(async move {
             let request = NodeRequest { node: node.clone(), known: known.clone(), token };
             self.call(Kind::Read, self.time_limit(), move |sender| Box::pin(rows(sender, request.clone())))
@@ -651,14 +662,15 @@ async fn streaming(
     Ok(grpc.streaming(Request::new(request), path, Encoded).await?.into_inner())
 }
 
-async fn rows(sender: Sender, request: NodeRequest) -> Result<Option<Rows>, Status> {
+async fn rows(sender: Sender, request: NodeRequest) -> Result<(Option<Rows>, u32), Status> {
     let request = tokio_stream::once(encode(&request)?);
     let mut parts = streaming(sender, dispatch::NODE, request).await?;
-    let (mut rows, mut count) = (Rows::default(), 0);
+    let (mut rows, mut count, mut version) = (Rows::default(), 0, 0);
     while let Some(part) = parts.message().await? {
         let part: NodeResponse = decode(&part)?;
+        version = part.command_version;
         if part.same {
-            return Ok(None);
+            return Ok((None, version));
         }
         count += part.checks.len() + part.services.len();
         if count > ROWS_MAX {
@@ -668,5 +680,5 @@ async fn rows(sender: Sender, request: NodeRequest) -> Result<Option<Rows>, Stat
         }
         part.add_to(&mut rows);
     }
-    Ok(Some(rows))
+    Ok((Some(rows), version))
 }

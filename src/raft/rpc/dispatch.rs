@@ -150,12 +150,14 @@ fn grpc() -> Grpc<Encoded> {
 /// Sends the rows of a node, or reports that their digest equals the client's.
 async fn node(handler: Arc<dyn Handler>, request: Bytes) -> Result<Parts, Status> {
     let NodeRequest { node, known, token } = decode(&request)?;
+    let command_version = handler.command_version();
     let entry = handler.node(node, token).await?;
     let parts = match Rows::digest(entry.as_deref()) == known {
         true => vec![NodeResponse { same: true, ..NodeResponse::default() }],
         false => Rows::parts(entry.as_deref()),
     };
-    Ok(Parts(Box::pin(tokio_stream::iter(parts.into_iter().map(|part| encode(&part))))))
+    let parts = parts.into_iter().map(move |part| encode(&NodeResponse { command_version, ..part }));
+    Ok(Parts(Box::pin(tokio_stream::iter(parts))))
 }
 
 async fn http(handler: Arc<dyn Handler>, request: Streaming<Bytes>) -> Result<Parts, Status> {

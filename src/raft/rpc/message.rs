@@ -20,8 +20,8 @@ use super::{
     replica::{ReplicaParts, ReplicaRequest},
 };
 use lictor_catalog::{
-    AclRefusal, AclRow, CaRoots, Command, Denied, DnsTarget, NodeCoordinate, NodeEntry, Query, Reply, Secret,
-    Text, TokenError,
+    AclRefusal, AclRow, COMMAND_VERSION, CaRoots, Command, Denied, DnsTarget, NodeCoordinate, NodeEntry,
+    Query, Reply, Secret, Text, TokenError,
 };
 use lictor_io::threads::Executor;
 
@@ -38,6 +38,11 @@ pub type Pieces = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 pub trait Handler: Send + Sync + 'static {
     /// Returns a node with what the owner of a token may read on it. `None` if there is no such node.
     fn node(self: Arc<Self>, name: Text, token: Secret) -> Pending<Result<Option<Arc<NodeEntry>>, Failure>>;
+
+    /// Returns the newest version of commands that all servers understand.
+    fn command_version(&self) -> u32 {
+        COMMAND_VERSION
+    }
 
     /// Proposes a command to Raft and returns the result of applying it.
     fn propose(self: Arc<Self>, request: ProposeRequest) -> Pending<Result<Reply, Failure>>;

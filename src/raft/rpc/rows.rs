@@ -33,6 +33,8 @@ pub struct ServiceRows {
 pub(super) struct NodeResponse {
     /// Whether the client's rows are up to date. This message then contains no rows.
     pub same: bool,
+    /// See [`Handler::command_version`](super::Handler::command_version). Servers before version 7 do not send it.
+    pub command_version: u32,
     pub node: Option<Node>,
     pub checks: Vec<Check>,
     pub services: Vec<ServiceRows>,

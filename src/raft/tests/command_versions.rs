@@ -4,7 +4,7 @@ use super::{
     cluster::{Cluster, peer},
     *,
 };
-use lictor_catalog::{AclWrite, COMMAND_VERSION};
+use lictor_catalog::{AclWrite, COMMAND_VERSION, NamedPort};
 
 /// Starts three servers, and stores these versions for them.
 async fn cluster_with(versions: [Option<u32>; 3]) -> Cluster {
@@ -66,4 +66,26 @@ async fn commands_that_the_catalog_already_needs_are_written_without_stored_vers
     write_acls(&cluster).await.unwrap();
     cluster.kill(leader).await;
     assert_eq!(write_acls(&cluster).await, Ok(()));
+}
+
+/// An unknown version is usually known a moment later, so the caller must repeat the write instead of losing its ports.
+#[tokio::test(start_paused = true)]
+async fn named_ports_are_removed_only_for_a_server_that_is_known_to_be_older() {
+    for (version, expected) in
+        [(None, Err(ProposeError::Unsupported)), (Some(6), Ok((80, 0))), (Some(7), Ok((80, 1)))]
+    {
+        let mut cluster = cluster_with([Some(COMMAND_VERSION), Some(COMMAND_VERSION), version]).await;
+        cluster.kill(3).await;
+        let leader = &cluster.servers[&cluster.leader().await];
+        let ports = vec![NamedPort { name: "http".into(), port: 80, default: true }].into();
+        let service = Some(Service { name: "web".into(), port: 80, ports, ..Service::default() });
+        let node = Node { name: "ash".into(), ..Node::default() };
+        let written =
+            leader.propose(Command::Register(Register { node, service, ..Register::default() }.into())).await;
+        let stored = written.map(|_| {
+            let service = leader.catalog().node("ash").unwrap().instance("web").unwrap().service.clone();
+            (service.port, service.ports.len())
+        });
+        assert_eq!(stored, expected, "{version:?}");
+    }
 }

@@ -15,9 +15,9 @@ use super::{
 };
 use lictor_catalog::{
     AclWrite, AgentsAuthority, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION, Coordinate,
-    HostRole, HostWrite, Indexes, Invitation, KvOp, KvVerb, KvWrite, Link, NewHost, NodeCoordinate, Op,
-    OwnedRight, Policy, Query, QueryWrite, Restore, RoleWrite, Row, Secret, ServiceQuery, Session,
-    SessionCheck, SessionWrite, SetAutopilot, TABLES, Text, TokenWrite,
+    HostRole, HostWrite, Indexes, Invitation, KvOp, KvVerb, KvWrite, Link, NamedPort, NewHost,
+    NodeCoordinate, Op, OwnedRight, Policy, Ports, Query, QueryWrite, Restore, RoleWrite, Row, Secret,
+    ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Text, TokenWrite,
     acl::{Operation, Resource},
 };
 
@@ -78,6 +78,23 @@ async fn files_of_released_versions_are_readable() {
     let host = sixth.host_tokens("dc1", "host-7").next().unwrap().host.clone().unwrap();
     assert!(host.is_server && host.may_register("web") && !host.may_register("api"));
     assert_eq!(sixth.removed_hosts().len(), 4);
+
+    let (_, _, seventh) = state_of_version("v7").await;
+    check_rows_of_every_kind(&seventh, &["Acl", "DatacenterId", "Record", "ZoneSerial"]);
+    let ports = seventh.service("ports").unwrap().instances().map(|it| it.service.ports.clone());
+    assert_eq!(Vec::from_iter(ports), Vec::from_iter((0..TURNS).map(named_ports)));
+}
+
+fn named_ports(turn: u16) -> Ports {
+    let port = |name: &str, port, default| NamedPort { name: name.into(), port, default };
+    vec![port("http", 80, true), port("grpc", 9000 + turn, false)].into()
+}
+
+/// Returns the commands of version 7.
+fn port_commands(turn: u16) -> Vec<Command> {
+    let node = Node { name: format!("ports-{turn:02}").into(), ..Node::default() };
+    let service = Service { name: "ports".into(), port: 80, ports: named_ports(turn), ..Service::default() };
+    vec![Command::Register(Register { node, service: Some(service), ..Register::default() }.into())]
 }
 
 /// Returns the commands of version 6.
@@ -175,9 +192,13 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
         raft.set_command_version(COMMAND_VERSION);
         raft.consensus.add_learner(2, learner().into(), false).await.unwrap();
         for turn in 0..TURNS {
-            for command in
-                [commands_of_every_kind(turn), mesh_commands(turn, &raft.catalog()), host_commands(turn)]
-                    .concat()
+            for command in [
+                commands_of_every_kind(turn),
+                mesh_commands(turn, &raft.catalog()),
+                host_commands(turn),
+                port_commands(turn),
+            ]
+            .concat()
             {
                 raft.propose(command).await.unwrap().unwrap();
             }

@@ -176,11 +176,16 @@ fn instances_that_the_dns_server_may_not_read_are_explained() {
 #[test]
 fn missing_names_suggest_similar_ones() {
     let fixture = std::fs::read_to_string("tests/dns/fixture.txt").unwrap();
-    let case = Case::new("here", "suggestions", &format!("{fixture}\nquery 1 geo-pay pay"));
+    let case = Case::new(
+        "here",
+        "suggestions",
+        &format!("{fixture}\nquery 1 geo-pay pay\nservice api on ash ports=grpc:90"),
+    );
     for (name, expected) in [
         ("pya.service.consul", "pay.service.consul"),
         ("pay-side.service.consul", "pay-sidecar-proxy.service.consul, pay.service.consul"),
         ("geen.pay.service.consul", "green.pay.service.consul, pay.service.consul"),
+        ("api.service.grcp.port.consul", "api.service.consul, api.service.grpc.port.consul"),
         ("ash.service.consul", "ash.node.consul"),
         ("birhc.node.consul", "birch.node.consul"),
         ("pay.node.consul", "pay.service.consul"),

@@ -14,6 +14,7 @@ mod membership;
 mod mesh_secondary;
 mod mesh_state;
 mod metrics;
+mod named_ports;
 mod outages;
 mod problems;
 mod remote_requests;
@@ -38,6 +39,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     mesh_secondary::SCENARIOS,
     mesh_state::SCENARIOS,
     metrics::SCENARIOS,
+    named_ports::SCENARIOS,
     outages::SCENARIOS,
     problems::SCENARIOS,
     remote_requests::SCENARIOS,

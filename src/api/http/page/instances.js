@@ -64,6 +64,7 @@ function Item({ instance: { Node, Service, Checks }, isOfNode, maintenance }) {
         <strong>${Service.ID}</strong>
         <span>${isOfNode ? html`<${ServiceLink} name=${Service.Service} />` : html`on <${NodeLink} name=${Node.Node} />`}</span>
         <code>${address}</code>
+        ${Service.Ports?.map(({ Name, Port }) => html`<span class="note">${Name} <code>${Port}</code></span>`)}
         <${Tags} tags=${Service.Tags} />
       </summary>
       <div class="details">

@@ -18,11 +18,12 @@ const ending = ({ datacenter, isOwn, domain }) => (isOwn ? domain : `${datacente
  * @param {string} service
  * @param {Place} place
  * @param {string[]} tags
+ * @param {string[]} ports names of the ports
  * @param {string[]} queries names of the prepared queries for the service
  * @param {Topology} [topology]
  * @returns {DnsName[]}
  */
-export function serviceNames(service, place, tags, queries, topology) {
+export function serviceNames(service, place, tags, ports, queries, topology) {
   const [end, subsets] = [ending(place), topology?.DNSSubsets ?? []];
   // A subset wins over a tag of the same name.
   const otherTags = tags.filter((tag) => !subsets.includes(tag.toLowerCase()));
@@ -30,6 +31,7 @@ export function serviceNames(service, place, tags, queries, topology) {
     { name: `${service}.service.${end}`, meaning: "healthy instances" },
     place.isOwn && { name: `${service}.service.${place.datacenter}.${end}`, meaning: "from any datacenter" },
     { name: `_${service}._tcp.service.${end}`, meaning: "with ports (SRV)", type: "SRV" },
+    ...ports.map((port) => ({ name: `${service}.service.${port}.port.${end}`, meaning: "named port (SRV)", type: "SRV" })),
     topology?.InMesh && { name: `${service}.connect.${end}`, meaning: "its proxies" },
     topology?.VirtualAddress && { name: `${service}.virtual.${end}`, meaning: "virtual address" },
     ...subsets.map((subset) => ({ name: `${subset}.${service}.service.${end}`, meaning: "subset" })),

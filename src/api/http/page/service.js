@@ -26,11 +26,13 @@ export function ServiceView({ name }) {
   const queries = (prepared.data ?? []).filter(
     (it) => !it.Template?.Type && it.Service.Service.toLowerCase() === name.toLowerCase(),
   );
-  const { Health: health, Tags: tags = [] } = instances.data ?? {};
+  const { Health: health, Tags: tags = [], Items: shown = [] } = instances.data ?? {};
+  const ports = new Set(shown.flatMap(({ Service }) => Service.Ports ?? []).map(({ Name }) => Name.toLowerCase()));
   const names = serviceNames(
     name,
     { datacenter, isOwn, domain },
     tags,
+    [...ports],
     queries.map(({ Name }) => Name),
     topology.data,
   );

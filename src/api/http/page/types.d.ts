@@ -44,6 +44,7 @@ type Instance = {
     Tags: string[];
     Address: string;
     Port?: number;
+    Ports?: { Name: string; Port: number; Default: boolean }[];
     SocketPath?: string;
     Meta: Pairs;
   };

@@ -207,6 +207,7 @@ fn node_service_as(json: &mut Json, service: &Service, empty: Empty) {
         if port != 0 {
             json.key("Port").number(port);
         }
+        ports(json, "Ports", service, port);
         json.text_unless_empty("SocketPath", &service.socket_path);
         weights(json.key("Weights"), service.weights);
         json.key("EnableTagOverride").flag(service.enable_tag_override);
@@ -235,6 +236,7 @@ pub fn service_node(json: &mut Json, node: &Node, service: &Service) {
         json.key("ServiceMeta");
         map(json, service.meta.as_ref());
         json.key("ServicePort").number(port);
+        ports(json, "ServicePorts", service, port);
         json.key("ServiceSocketPath").text(&service.socket_path);
         json.key("ServiceEnableTagOverride").flag(service.enable_tag_override);
         json.key("ServiceProxy").raw(proxy(service));
@@ -258,6 +260,7 @@ pub fn agent_service(json: &mut Json, service: &Service, datacenter: &str, hash:
         json.key("Meta");
         map(json, service.meta.as_ref());
         json.key("Port").number(service.port);
+        ports(json, "Ports", service, service.port);
         json.key("Address").text(&service.address);
         json.text_unless_empty("SocketPath", &service.socket_path);
         addresses(json, "TaggedAddresses", service);
@@ -510,6 +513,22 @@ fn service_address<'a>(json: &Json, service: &'a Service) -> (&'a str, u16) {
         Some(ServiceAddress { address, port }) => (address, *port),
         None => (&service.address, service.port),
     }
+}
+
+/// Writes the named ports of a service, if it has any. `default` is the port that is written for the service itself.
+fn ports(json: &mut Json, key: &str, service: &Service, default: u16) {
+    if service.ports.is_empty() {
+        return;
+    }
+    json.key(key).list(|json| {
+        for port in service.ports.iter() {
+            json.object(|json| {
+                json.key("Name").text(&port.name);
+                json.key("Port").number(if port.default { default } else { port.port });
+                json.key("Default").flag(port.default);
+            });
+        }
+    });
 }
 
 pub fn indexes(json: &mut Json, created: u64, modified: u64) {

@@ -184,7 +184,8 @@ fn validate_service((service, port): (Service, i64)) -> Result<Service, HttpErro
     }
     let out_of_range = |_| HttpError::failed(format!("Invalid service port {port}; expected 0 to 65535"));
     let id = service.id_or_name().clone();
-    Ok(Service { id, port: port.try_into().map_err(out_of_range)?, ..service })
+    let port = service.ports.service_port(port.try_into().map_err(out_of_range)?);
+    Ok(Service { id, port: port.map_err(|invalid| HttpError::bad(invalid.to_string()))?, ..service })
 }
 
 impl CatalogNode {
@@ -247,7 +248,8 @@ impl CatalogService {
     /// Returns the service of a transaction.
     pub fn build(self) -> Result<Service, Malformed> {
         let (service, number) = self.split()?;
-        Ok(Service { port: port(number)?, ..service })
+        let port = service.ports.service_port(port(number)?);
+        Ok(Service { port: port.map_err(|invalid| Malformed::Other(invalid.to_string()))?, ..service })
     }
 
     /// Returns the service, and its port, which may be out of range.
@@ -263,6 +265,7 @@ impl CatalogService {
             kind: text(spec.kind),
             tags: spec.tags.unwrap_or_default().into_iter().map(Text::from).collect(),
             address: text(spec.address),
+            ports: spec.ports,
             meta: spec.meta.map(|meta| meta.into_iter().map(|(key, value)| (key, value.into())).collect()),
             // Without a passing weight, both are 1. With one, a missing warning weight is 0.
             weights: if passing > 0 { Weights { passing, warning } } else { Weights::default() },
