@@ -19,6 +19,7 @@ pub mod grpc;
 pub mod host;
 mod http;
 pub mod jwt;
+pub mod kubernetes;
 pub mod load;
 mod process;
 mod require;
