@@ -62,6 +62,7 @@ pub use access::{
     AgentsAuthority, HostIdentity, HostRole, HostWrite, Invitation, NewHost, UNKNOWN_INVITATION,
     check_host_name, host_services,
 };
+pub use access::{PolicyTemplate, TemplatedPolicy};
 pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
 pub use command::apply::{
     Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, Refusal, Register, Reply,

@@ -7,6 +7,7 @@ mod command_versions;
 mod disks;
 mod failover;
 mod formats;
+mod formats_access;
 mod formats_mesh;
 mod reserve;
 mod sim_disks;

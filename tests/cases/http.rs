@@ -11,6 +11,7 @@ mod config_entries;
 mod datacenters;
 mod forwarded;
 mod intentions;
+mod kubernetes_login;
 mod limits;
 mod registrations;
 mod replication;
@@ -120,6 +121,13 @@ async fn acl() {
     }
     let api = Running::with_backend(Settings::default(), Backend::with_acls().await);
     script::run(api.addr, include_str!("../http/acl.txt")).await;
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn templated_policies() {
+    let api = Running::with_backend(Settings::default(), Backend::with_acls().await);
+    script::run(api.addr, include_str!("../http/templated_policies.txt")).await;
     api.stop().await;
 }
 

@@ -14,8 +14,8 @@ use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Folder, LICTOR, Process, fresh_address, host::Host, installed, piped, program_without_mesh,
-    request, run, run_cli, security::ROOT, try_request, wait_for,
+    Agent, Folder, LICTOR, Process, authority::Authority, fresh_address, host::Host, installed, jwt::Issuer,
+    piped, program_without_mesh, request, run, run_cli, security::ROOT, try_request, wait_for,
 };
 
 /// Returns a command that uses the agent at this address, and does not check for updates.
@@ -128,6 +128,33 @@ fn consul_and_lictor_save_and_restore_snapshots_of_lictor() {
 fn row(output: &str, name: &str) -> String {
     let line = output.lines().find(|line| line.starts_with(&format!("{name}  ")));
     Vec::from_iter(line.unwrap_or_else(|| panic!("{name}: {output}")).split_whitespace().skip(1)).join(" ")
+}
+
+#[test]
+fn auth_method_for_kubernetes_is_imported_with_its_binding_rules() {
+    let Some(program) = program() else { return };
+    let (consul, (_server, lictor)) = (Consul::start(&program), datacenter(WITH_MESH));
+    let host = format!("https://{}:6443", fresh_address());
+    let config = json!({"Host": host, "CACert": Authority::new().pem, "ServiceAccountJWT": Issuer::new().sign(&json!({}))});
+    consul.send(
+        "PUT",
+        "/v1/acl/auth-method",
+        &json!({"Name": "pods", "Type": "kubernetes", "Config": config}),
+    );
+    let rule = json!({
+        "AuthMethod": "pods", "Selector": "serviceaccount.namespace==shop",
+        "BindType": "service", "BindName": "${serviceaccount.name}",
+    });
+    consul.send("PUT", "/v1/acl/binding-rule", &rule);
+    let (from, from_token) = (format!("-from={}", consul.http), format!("-from-token={ROOT}"));
+    let (output, errors, code) = run_cli(&lictor, &["import", &from, &from_token, "-with=acls"]);
+    assert_eq!((&*errors, code), ("", 0), "{output}");
+    assert_eq!(
+        ["auth-methods", "binding-rules"].map(|name| row(&output, name)),
+        ["1 1 0 0 0"; 2],
+        "{output}"
+    );
+    assert_eq!(lictor.get("/v1/acl/auth-method/pods")["Config"], config);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::{
 
 use uuid::Uuid;
 
-use super::{HostIdentity, Policy, Token};
+use super::{HostIdentity, Policy, PolicyTemplate, Token};
 use crate::{
     Catalog, Text,
     acl::{
@@ -39,6 +39,7 @@ enum Source {
     Policy(Arc<Policy>),
     ServiceIdentity(Text),
     NodeIdentity(Text),
+    Templated(PolicyTemplate, Text),
     Host(Arc<HostIdentity>),
 }
 
@@ -128,12 +129,17 @@ impl Authorizers {
             sources.extend(services.map(|own| Source::ServiceIdentity(own.service.clone())));
             let nodes = links.nodes.iter().filter(|own| is_here(&own.datacenter));
             sources.extend(nodes.map(|own| Source::NodeIdentity(own.node.clone())));
+            let templated = links.templated.iter().filter(|own| is_valid(&own.datacenters));
+            sources.extend(templated.map(|own| Source::Templated(own.template, own.name.clone())));
         }
         let host = token.host.clone().filter(|host| host.is_for_replication || is_here(&host.datacenter));
         sources.extend(host.map(Source::Host));
         sources.sort_by_key(|source| match source {
             Source::Policy(policy) => (!source.is_large(), Some(policy.id)),
-            Source::ServiceIdentity(_) | Source::NodeIdentity(_) | Source::Host(_) => (true, None),
+            Source::ServiceIdentity(_)
+            | Source::NodeIdentity(_)
+            | Source::Templated(..)
+            | Source::Host(_) => (true, None),
         });
         sources.dedup();
         sources
@@ -193,6 +199,9 @@ impl Source {
             Source::NodeIdentity(node) => {
                 (format!("node identity {node}").into(), Rules::parse(&node_identity_rules(node)))
             }
+            Source::Templated(template, name) => {
+                (template.label(name).into(), Rules::parse(&template.rules(name)))
+            }
             Source::Host(host) => {
                 (format!("host identity {}", host.node).into(), Rules::parse(&host.rules()))
             }
@@ -207,6 +216,7 @@ impl Hash for Source {
         match self {
             Source::Policy(policy) => policy.id.hash(state),
             Source::ServiceIdentity(name) | Source::NodeIdentity(name) => name.hash(state),
+            Source::Templated(template, name) => (template, name).hash(state),
             Source::Host(host) => host.node.hash(state),
         }
     }

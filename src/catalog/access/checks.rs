@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::{
-    AuthMethod, BindingRule, Links, Secret,
+    AuthMethod, BindingRule, Links, PolicyTemplate, Secret, TemplatedPolicy,
     refusal::{AclRefusal, IdField, LinkOwner, Named},
 };
 use crate::acl::is_identity_name;
@@ -64,7 +64,7 @@ fn is_plain(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(is_allowed)
 }
 
-/// Checks the identities of a token or role.
+/// Checks the identities and templated policies of a token or role.
 pub fn check_identities(links: &Links, owner: LinkOwner, is_local: bool) -> Result<(), AclRefusal> {
     for identity in &links.services {
         let service = &identity.service;
@@ -89,7 +89,7 @@ pub fn check_identities(links: &Links, owner: LinkOwner, is_local: bool) -> Resu
             return Err(AclRefusal::NodeName);
         }
     }
-    Ok(())
+    links.templated.iter().try_for_each(TemplatedPolicy::check)
 }
 
 pub fn check_auth_method(method: &AuthMethod) -> Result<(), AclRefusal> {
@@ -110,7 +110,9 @@ pub fn check_binding_rule(rule: &BindingRule) -> Result<(), AclRefusal> {
         return Err(AclRefusal::NoBindingField(field.into()));
     }
     match &*rule.bind_type {
-        "service" | "node" | "role" => Ok(()),
+        "templated-policy" => PolicyTemplate::parse(&rule.bind_name)?.check_presence(&rule.template_variable),
+        _ if !rule.template_variable.is_empty() => Err(AclRefusal::UnusedBindVars),
+        "service" | "node" | "role" | "policy" => Ok(()),
         _ => Err(AclRefusal::BindType(rule.bind_type.clone())),
     }
 }

@@ -9,7 +9,8 @@
 //! Links are stored as IDs. When a policy or role is deleted, its links are removed from all tokens and roles. The
 //! module `tables` declares the tables, `write` applies commands, `checks` validates names, and `authorize` compiles the
 //! rules of tokens. `needs` finds out which rights a command needs. `export` copies objects to other datacenters, and
-//! `token_rows` describes a token to other agents.
+//! `token_rows` describes a token to other agents. `templated` has the templated policies, and `version` says which
+//! objects older servers cannot store.
 
 mod authorization;
 mod authorize;
@@ -20,7 +21,9 @@ mod invitation;
 mod needs;
 mod refusal;
 mod tables;
+mod templated;
 mod token_rows;
+mod version;
 mod write;
 
 use std::{fmt, sync::Arc};
@@ -42,6 +45,7 @@ pub use host::{HostIdentity, check_host_name, host_services};
 pub use invitation::{AgentsAuthority, HostRole, HostWrite, Invitation, NewHost, UNKNOWN_INVITATION};
 pub use needs::{Need, OwnedRight};
 pub use refusal::AclRefusal;
+pub use templated::{PolicyTemplate, TemplatedPolicy};
 pub use write::{AclWrite, Bootstrap, CloneToken, Link, RoleWrite, TokenWrite};
 
 /// Accessor ID of the token that is used for requests without a token.
@@ -90,6 +94,8 @@ pub struct Links {
     pub policies: Vec<Uuid>,
     pub services: Vec<ServiceIdentity>,
     pub nodes: Vec<NodeIdentity>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub templated: Vec<TemplatedPolicy>,
 }
 
 /// The rights that a service needs to register itself and to find others.
@@ -134,8 +140,8 @@ pub struct Role {
     pub modified: u64,
 }
 
-/// A way to log in, for example with a JWT.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A way to log in, for example with a JWT. Its debug format leaves out the settings, which may contain a secret.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AuthMethod {
     pub name: Text,
@@ -162,10 +168,14 @@ pub struct BindingRule {
     pub auth_method: Text,
     /// Condition for the credentials. If empty, the rule applies to every login.
     pub selector: Text,
-    /// What the token gets: `service`, `node` or `role`.
+    /// What the token gets: `service`, `node`, `role`, `policy` or `templated-policy`.
     pub bind_type: Text,
-    /// Name of the service, node or role, possibly with variables such as `${value.user}`.
+    /// Name of the service, node, role or policy, possibly with variables such as `${value.user}`. The name of a
+    /// template has no variables.
     pub bind_name: Text,
+    /// The name that is filled into the template, possibly with variables. Empty for the other types.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub template_variable: Text,
     pub created: u64,
     pub modified: u64,
 }
@@ -199,6 +209,28 @@ pub(super) struct Acls {
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("<hidden>")
+    }
+}
+
+impl fmt::Debug for AuthMethod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AuthMethod")
+            .field("name", &self.name)
+            .field("kind", &self.kind)
+            .finish_non_exhaustive()
+    }
+}
+
+impl TemplatedPolicy {
+    /// Returns a policy with the same effect.
+    pub fn to_policy(&self) -> Policy {
+        Policy {
+            id: self.id(),
+            name: self.template.label(&self.name).into(),
+            rules: self.template.rules(&self.name).into(),
+            datacenters: self.datacenters.clone(),
+            ..Policy::default()
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::Text;
 
-/// Reason why a command for access control is rejected. The catalog has not changed. The texts equal Consul's.
+/// Reason why a command for access control is rejected. The catalog has not changed. Most texts equal Consul's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AclRefusal {
     #[error("ACL not found")]
@@ -120,6 +120,19 @@ pub enum AclRefusal {
     BindingAuthMethodChanged,
     #[error("cannot find binding rule {0}")]
     NoBindingRule(Uuid),
+
+    #[error("Unknown templated policy {0:?}: expected builtin/dns, builtin/node or builtin/service")]
+    UnknownTemplate(Text),
+    #[error("Templated policy {0} needs the variable Name")]
+    NoTemplateVariable(Text),
+    #[error("Templated policy {0} has no variables")]
+    UnusedTemplateVariable(Text),
+    #[error(
+        "Templated policy has the invalid name {0:?}. Only lowercase alphanumeric characters, '-' and '_' are allowed"
+    )]
+    TemplateVariable(Text),
+    #[error("Invalid Binding Rule: BindVars needs the BindType \"templated-policy\"")]
+    UnusedBindVars,
 }
 
 /// Defines an enum whose variants are shown as a fixed text in errors.

@@ -21,6 +21,8 @@ pub struct TokenLookups {
     /// Tokens of hosts that were not removed, by datacenter and node.
     pub by_host: imbl::OrdSet<(Key, Key, Uuid)>,
     pub of_removed_hosts: imbl::OrdSet<Uuid>,
+    /// Number of tokens with templated policies.
+    pub with_templates: usize,
 }
 
 /// Declares what these tables have in common. `$read` is the operation on the resource `acl` that permits reading.
@@ -140,11 +142,13 @@ impl Lookups<Token> for TokenLookups {
             }
             None => {}
         }
+        self.with_templates += usize::from(!token.links.templated.is_empty());
         self.by_secret.insert(token.secret.0.clone(), token.accessor).is_none()
     }
 
     fn remove(&mut self, token: &Token) {
         self.by_secret.remove(&token.secret.0);
+        self.with_templates -= usize::from(!token.links.templated.is_empty());
         if let Some(host) = &token.host {
             self.of_removed_hosts.remove(&token.accessor);
             self.by_host.remove(&(fold_key(&host.datacenter), fold_key(&host.node), token.accessor));

@@ -1,6 +1,7 @@
 //! Tests of tokens, policies, roles, auth methods and binding rules.
 
 mod export;
+mod templated;
 
 use super::*;
 use crate::{

@@ -2,23 +2,38 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{AclRow, Authorization, Authorizers, Secret, Token, TokenError};
+use super::{AclRow, Authorization, Authorizers, Links, Role, Secret, TemplatedPolicy, Token, TokenError};
 use crate::{Catalog, Mismatch, Text, acl::DefaultPolicy};
 
 impl Catalog {
     /// Returns the rows that determine the rights of a token. They do not contain its secret.
+    ///
+    /// Templated policies are sent as ordinary ones. Older agents would ignore them otherwise, and then permit too much
+    /// if the default policy is `allow`.
     pub fn rows_of_token(&self, token: &Token) -> Vec<AclRow> {
         let roles: Vec<_> = token.roles.iter().filter_map(|id| self.role(*id)).collect();
         let links = [&token.links].into_iter().chain(roles.iter().map(|role| &role.links));
-        let policies = links.flat_map(|links| &links.policies).filter_map(|id| self.policy(*id));
-        let policies: BTreeMap<_, _> = policies.map(|policy| (policy.id, policy)).collect();
+        let policies =
+            links.clone().flat_map(|links| &links.policies).filter_map(|id| self.policy(*id).cloned());
+        let templated = links.flat_map(|links| &links.templated).map(|own| Arc::new(own.to_policy()));
+        let policies: BTreeMap<_, _> = policies.chain(templated).map(|policy| (policy.id, policy)).collect();
         // The auth method is not among the rows.
         let (secret, auth_method) = (Secret::default(), Text::default());
-        let token = Token { secret, auth_method, ..token.clone() };
-        let policies = policies.into_values().cloned().map(AclRow::Policy);
-        let roles = roles.into_iter().cloned().map(AclRow::Role);
-        policies.chain(roles).chain([AclRow::Token(Arc::new(token))]).collect()
+        let token = Token { secret, auth_method, links: without_templates(&token.links), ..token.clone() };
+        let policies = policies.into_values().map(AclRow::Policy);
+        let roles = roles.into_iter().map(|role| match role.links.templated.is_empty() {
+            true => role.clone(),
+            false => Arc::new(Role { links: without_templates(&role.links), ..Role::clone(role) }),
+        });
+        policies.chain(roles.map(AclRow::Role)).chain([AclRow::Token(Arc::new(token))]).collect()
     }
+}
+
+/// Replaces each templated policy by a link to the policy with the same effect.
+fn without_templates(links: &Links) -> Links {
+    let mut links = links.clone();
+    links.policies.extend(std::mem::take(&mut links.templated).iter().map(TemplatedPolicy::id));
+    links
 }
 
 impl Authorization {

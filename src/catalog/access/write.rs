@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::{
     ANONYMOUS, AclId, AclRefusal, AclRow, AuthMethod, BindingRule, Links, NodeIdentity, Policy, Role, Secret,
-    ServiceIdentity, Token,
+    ServiceIdentity, TemplatedPolicy, Token,
     checks::{
         check_binding_rule, check_identities, check_policy_name, check_role_name, check_secret, is_reserved,
         is_root_word,
@@ -100,6 +100,8 @@ pub struct TokenWrite {
     pub roles: Vec<Link>,
     pub services: Vec<ServiceIdentity>,
     pub nodes: Vec<NodeIdentity>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub templated: Vec<TemplatedPolicy>,
     pub is_local: bool,
     /// Empty, except at a login. An update may repeat the name.
     pub auth_method: Text,
@@ -129,6 +131,8 @@ pub struct RoleWrite {
     pub policies: Vec<Link>,
     pub services: Vec<ServiceIdentity>,
     pub nodes: Vec<NodeIdentity>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub templated: Vec<TemplatedPolicy>,
 }
 
 /// Refers to a policy or role.
@@ -318,6 +322,7 @@ impl Write<'_> {
             roles: ids(&original.roles),
             services: original.links.services.clone(),
             nodes: original.links.nodes.clone(),
+            templated: original.links.templated.clone(),
             is_local: original.is_local,
             auth_method: Text::default(),
             expires_at: original.expires_at,
@@ -456,7 +461,12 @@ impl Catalog {
             Link::Id(id) => self.role(*id).map(|role| role.id),
             Link::Name(name) => self.role_by_name(&fold(name)).map(|role| role.id),
         })?;
-        let links = Links { policies, services: write.services.clone(), nodes: write.nodes.clone() };
+        let links = Links {
+            policies,
+            services: write.services.clone(),
+            nodes: write.nodes.clone(),
+            templated: write.templated.clone(),
+        };
         check_identities(&links, LinkOwner::Token, write.is_local)?;
         Ok((links, roles))
     }
@@ -469,12 +479,12 @@ impl Catalog {
     }
 
     fn new_role(&self, write: RoleWrite) -> Result<Role, AclRefusal> {
-        let RoleWrite { id, name, description, policies, services, nodes } = write;
+        let RoleWrite { id, name, description, policies, services, nodes, templated } = write;
         check_role_name(&name)?;
         if self.role_by_name(&fold(&name)).is_some_and(|holder| holder.id != id) {
             return Err(AclRefusal::NameInUse { kind: Named::Role, name });
         }
-        let links = Links { policies: self.policy_ids(&policies)?, services, nodes };
+        let links = Links { policies: self.policy_ids(&policies)?, services, nodes, templated };
         check_identities(&links, LinkOwner::Role, false)?;
         Ok(Role { id, name, description, links, ..Role::default() })
     }

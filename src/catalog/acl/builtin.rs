@@ -92,6 +92,11 @@ pub fn node_identity_rules(node: &str) -> String {
     [("node", node, "write"), ("service_prefix", "", "read")].map(named_rule).concat()
 }
 
+/// Returns the rules that an agent needs to answer all DNS queries.
+pub fn dns_rules() -> String {
+    ["node_prefix", "service_prefix", "query_prefix"].map(|key| named_rule((key, "", "read"))).concat()
+}
+
 fn named_rule((key, name, level): (&str, &str, &str)) -> String {
     format!("\n{key} \"{name}\" {{\n\tpolicy = \"{level}\"\n}}")
 }

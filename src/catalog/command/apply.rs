@@ -280,15 +280,15 @@ impl Command {
             }
             Command::Restore(Restore::Begin { .. } | Restore::End { .. } | Restore::GiveUp) => 2,
             Command::SetDatacenterId(_) => 3,
-            Command::Acl(_) => 4,
+            Command::Acl(write) => write.version(),
             Command::SetCa(_) => 5,
             Command::ConfigEntries(_) | Command::Intention(_) => 5,
             Command::SetVirtualRange(_) | Command::Zone(_) => 5,
             Command::Host(_) => 6,
             Command::Permitted { command, .. } => command.version().max(4),
             Command::Records { deleted, records } => {
-                let keys = deleted.iter().cloned().chain(records.iter().map(AnyRecord::key));
-                keys.map(|key| key.table().version).fold(5, u32::max)
+                let deleted = deleted.iter().map(|key| key.table().version);
+                deleted.chain(records.iter().map(AnyRecord::version)).fold(5, u32::max)
             }
         }
     }

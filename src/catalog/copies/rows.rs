@@ -188,7 +188,7 @@ impl Catalog {
     pub fn version(&self) -> u32 {
         let tables = TABLES.iter().filter(|table| (table.len)(self) > 0).map(|table| table.version);
         let tables = tables.chain((self.instances_with_ports > 0).then_some(PORTS_VERSION));
-        let others = self.single_rows().map(|row| row.command_version());
+        let others = self.single_rows().map(|row| row.command_version()).chain(self.acls.version());
         tables.chain(others).chain(self.staged_rows().map(Row::command_version)).fold(2, u32::max)
     }
 
@@ -263,7 +263,7 @@ impl Row {
             Row::ZoneSerial(_) => 5,
             Row::Acl(AclRow::Bootstrapped(_)) => 4,
             Row::Coordinate(_) | Row::Query(_) | Row::Autopilot(_) | Row::Acl(_) | Row::Record(_) => {
-                self.record().expect("these rows have records").key().table().version
+                self.record().expect("these rows have records").version()
             }
         }
     }

@@ -19,7 +19,7 @@ use crate::{
 
 #[derive(Args)]
 pub struct Create {
-    /// type of the credentials, such as jwt
+    /// type of the credentials: jwt or kubernetes
     #[arg(long)]
     r#type: Option<String>,
     #[command(flatten)]

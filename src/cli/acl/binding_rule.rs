@@ -12,7 +12,7 @@ use super::{
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    flags::{is_set, required},
+    flags::{Pair, is_set, parse_pair, required},
 };
 
 #[derive(Args)]
@@ -28,12 +28,15 @@ pub struct Create {
 
 #[derive(Args)]
 pub struct Fields {
-    /// whether -bind-name is the name of a service, node or role (default: service)
+    /// what -bind-name names: service, node, role, policy or templated-policy (default: service)
     #[arg(long, value_name = "WORD")]
     bind_type: Option<String>,
-    /// name of the service, node or role; may contain variables such as ${value.user}
+    /// name of the service, node, role or policy, which may contain variables such as ${value.user}; or a template
     #[arg(long, value_name = "NAME")]
     bind_name: Option<String>,
+    /// name of the service or node for the template, which may contain variables
+    #[arg(long, value_name = "name=NAME", value_parser = parse_pair)]
+    bind_vars: Option<Pair>,
     /// condition for the claims of the client (default: none)
     #[arg(long, value_name = "EXPRESSION")]
     selector: Option<String>,
@@ -54,6 +57,13 @@ impl Fields {
     fn apply(self, rule: &mut Value) {
         set_fields(rule, &[("BindType", self.bind_type), ("BindName", self.bind_name)]);
         set_fields(rule, &[("Selector", self.selector), ("Description", self.description)]);
+        if let Some((key, value)) = self.bind_vars {
+            rule["BindVars"] = json!({ key: value });
+        } else if let Some(fields) =
+            rule.as_object_mut().filter(|it| it.get("BindType") != Some(&json!("templated-policy")))
+        {
+            fields.remove("BindVars");
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::identities::{node_identity, service_identity};
+use super::identities::{node_identity, service_identity, template_with_name, templated_policy};
 use crate::output::value_text;
 
 /// Returns the lines after the simple fields of a token.
@@ -16,23 +16,24 @@ pub fn rows(token: &Value) -> Vec<String> {
             .flat_map(|policy| policy_rows(&format!("Policy Name: {}", value_text(&policy["Name"])), policy))
             .collect()
     };
-    let identities = |owner: &Value, key: &str, name: &str, kind: &str, text: fn(&Value) -> String| {
-        let rows = list(&owner[key]).into_iter().flat_map(|identity| {
-            let description =
-                format!("synthetic policy for {kind} identity {:?}", value_text(&identity[name]));
+    // The policy with the rules of an identity or templated policy is found by its description.
+    let synthetic = |owner: &Value, key: &str, origin: fn(&Value) -> String, text: fn(&Value) -> String| {
+        let rows = list(&owner[key]).into_iter().flat_map(|item| {
+            let description = format!("synthetic policy for {}", origin(&item));
             let policy = all.iter().find(|policy| policy["Description"] == *description);
-            policy_rows(&format!("Name: {}", text(&identity)), policy.unwrap_or(&Value::Null))
+            policy_rows(&format!("Name: {}", text(&item)), policy.unwrap_or(&Value::Null))
         });
         rows.collect::<Vec<String>>()
     };
+    let service = |identity: &Value| format!("service identity {:?}", value_text(&identity["ServiceName"]));
+    let node = |identity: &Value| format!("node identity {:?}", value_text(&identity["NodeName"]));
+    let template = |policy: &Value| format!("templated policy {}", template_with_name(policy));
     let groups = |owner: &Value| {
         [
             ("Policies:", linked(owner)),
-            (
-                "Service Identities:",
-                identities(owner, "ServiceIdentities", "ServiceName", "service", service_identity),
-            ),
-            ("Node Identities:", identities(owner, "NodeIdentities", "NodeName", "node", node_identity)),
+            ("Service Identities:", synthetic(owner, "ServiceIdentities", service, service_identity)),
+            ("Node Identities:", synthetic(owner, "NodeIdentities", node, node_identity)),
+            ("Templated Policies:", synthetic(owner, "TemplatedPolicies", template, templated_policy)),
         ]
     };
     let titled = |(title, rows): (&str, Vec<String>)| {

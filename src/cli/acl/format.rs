@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     expanded,
-    identities::{names, node_identity, service_identity},
+    identities::{names, node_identity, service_identity, templated_policy},
 };
 use crate::{
     client::Response,
@@ -91,6 +91,9 @@ fn rows(kind: Kind, object: &Value, meta: bool, in_list: bool) -> Vec<String> {
     keys.retain(|key| kind != Kind::AuthMethod || object[*key].is_string() || *key == "Description");
     let mut rows = texts(object, width, &keys);
     rows.extend((kind == Kind::Policy).then(|| row("Datacenters", &names(&object["Datacenters"]), width)));
+    rows.extend(
+        object["BindVars"]["Name"].as_str().map(|name| row("BindVars", &format!("name={name}"), width)),
+    );
     rows.extend(meta.then(|| meta_rows(object, width)).into_iter().flatten());
     rows.extend(match (kind, in_list) {
         (Kind::Role, _) => link_rows(object),
@@ -128,6 +131,7 @@ fn link_rows(object: &Value) -> Vec<String> {
         ("Roles", "Roles"),
         ("Service Identities", "ServiceIdentities"),
         ("Node Identities", "NodeIdentities"),
+        ("Templated Policies", "TemplatedPolicies"),
     ] {
         let items = object[key].as_array().map(Vec::as_slice).unwrap_or_default();
         rows.extend((!items.is_empty()).then(|| format!("{label}:")));
@@ -135,6 +139,7 @@ fn link_rows(object: &Value) -> Vec<String> {
             let text = match key {
                 "ServiceIdentities" => service_identity(item),
                 "NodeIdentities" => node_identity(item),
+                "TemplatedPolicies" => templated_policy(item),
                 _ => format!("{} - {}", value_text(&item["ID"]), value_text(&item["Name"])),
             };
             format!("{INDENT}{text}")

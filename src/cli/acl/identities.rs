@@ -1,13 +1,26 @@
-//! Formats the service identities and node identities of tokens and roles.
+//! Formats the service identities, node identities and templated policies of tokens and roles.
 
 use serde_json::Value;
 
 use crate::output::value_text;
 
 pub fn service_identity(identity: &Value) -> String {
-    let datacenters = names(&identity["Datacenters"]);
-    let datacenters = if datacenters.is_empty() { "all" } else { &datacenters };
-    format!("{} (Datacenters: {datacenters})", value_text(&identity["ServiceName"]))
+    with_datacenters(&value_text(&identity["ServiceName"]), identity)
+}
+
+pub fn templated_policy(policy: &Value) -> String {
+    with_datacenters(&template_with_name(policy), policy)
+}
+
+/// Returns the template of a templated policy, followed by its variable if it has one.
+pub fn template_with_name(policy: &Value) -> String {
+    let parts = [&policy["TemplateName"], &policy["TemplateVariables"]["Name"]];
+    parts.into_iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
+}
+
+fn with_datacenters(name: &str, object: &Value) -> String {
+    let datacenters = names(&object["Datacenters"]);
+    format!("{name} (Datacenters: {})", if datacenters.is_empty() { "all" } else { &datacenters })
 }
 
 pub fn node_identity(identity: &Value) -> String {

@@ -45,6 +45,12 @@ pub struct Identities {
     /// node identity: the rights that the agent on this node needs (repeatable)
     #[arg(long, value_name = "NAME:DC")]
     pub node_identity: Vec<String>,
+    /// templated policy: builtin/service, builtin/node or builtin/dns
+    #[arg(long, value_name = "TEMPLATE")]
+    pub templated_policy: Option<String>,
+    /// name of the service or node for the templated policy
+    #[arg(long, value_name = "name:NAME")]
+    pub var: Option<String>,
 }
 
 /// Items of the lists in a token or role. Each list has its key in the API.
@@ -60,6 +66,7 @@ impl Links {
             ("Roles", links(client, Kind::Role, &roles.role_id, &roles.role_name).await?),
             ("ServiceIdentities", services.collect::<Result<_, _>>()?),
             ("NodeIdentities", nodes.collect::<Result<_, _>>()?),
+            ("TemplatedPolicies", templated_policies(identities)?),
         ])
     }
 }
@@ -87,6 +94,22 @@ fn node_identity(text: &str) -> Result<Value, Failure> {
     match text.split(':').collect::<Vec<_>>()[..] {
         [name, datacenter] => Ok(json!({ "NodeName": name, "Datacenter": datacenter })),
         _ => Err(Failure::new(format!("Malformed -node-identity argument: {text:?}"))),
+    }
+}
+
+fn templated_policies(flags: &Identities) -> Result<Vec<Value>, Failure> {
+    match (&flags.templated_policy, &flags.var) {
+        (None, None) => Ok(Vec::new()),
+        (None, Some(_)) => Err(Failure::new("Cannot use -var without -templated-policy")),
+        (Some(template), None) => Ok(vec![json!({ "TemplateName": template })]),
+        (Some(template), Some(text)) => match text.split_once(':') {
+            Some((key, name)) if key.eq_ignore_ascii_case("name") => {
+                Ok(vec![json!({ "TemplateName": template, "TemplateVariables": { "Name": name } })])
+            }
+            _ => {
+                Err(Failure::new(format!("Malformed -var argument {text:?}: expected one such as name:web")))
+            }
+        },
     }
 }
 

@@ -28,7 +28,7 @@ pub struct Login {
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     meta: Vec<Pair>,
     /// type of the auth method
-    #[arg(long, value_parser = ["jwt"])]
+    #[arg(long, value_parser = ["jwt", "kubernetes"])]
     r#type: Option<String>,
 }
 

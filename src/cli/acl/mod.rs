@@ -27,6 +27,7 @@ use self::{
 use super::{client::WithServers, failure::Outcome};
 
 #[derive(Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "a process parses one command")]
 pub enum Acl {
     /// Manages the ways in which clients can log in
     #[command(subcommand)]

@@ -53,7 +53,7 @@ pub async fn create(client: Client, WithFormat { flags: role, format }: WithForm
     let lists = role.apply(&mut body).lists(&client).await?;
     if lists.iter().all(|(_, items)| items.is_empty()) {
         return Err(Failure::new(
-            "Cannot create a role without specifying -policy-name, -policy-id, -service-identity, or -node-identity at least once",
+            "Cannot create a role without specifying -policy-name, -policy-id, -service-identity, -node-identity, or -templated-policy at least once",
         ));
     }
     append(&mut body, lists);

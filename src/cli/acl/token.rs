@@ -115,6 +115,9 @@ struct AppendFlags {
     /// node identity to add (repeatable)
     #[arg(long, value_name = "NAME:DC")]
     append_node_identity: Vec<String>,
+    /// templated policy to add, with the variable of -var
+    #[arg(long, value_name = "TEMPLATE")]
+    append_templated_policy: Option<String>,
 }
 
 /// Old flags, with which the flags without `append-` add to a list, too.
@@ -161,7 +164,7 @@ pub async fn create(client: Client, arguments: Create) -> Outcome {
     let lists = links.lists(&client).await?;
     if lists.iter().all(|(_, items)| items.is_empty()) {
         return Err(Failure::new(
-            "Cannot create a token without specifying -policy-name, -policy-id, -role-name, -role-id, -service-identity, or -node-identity at least once",
+            "Cannot create a token without specifying -policy-name, -policy-id, -role-name, -role-id, -service-identity, -node-identity, or -templated-policy at least once",
         ));
     }
     let mut body = json!({ "Local": local });
@@ -199,11 +202,12 @@ pub async fn clone(client: Client, CloneToken { selected, description, format }:
 
 /// Changes only what flags name.
 pub async fn update(client: Client, arguments: Update) -> Outcome {
-    let Update { selected, description, links, appended, merge, format } = arguments;
+    let Update { selected, description, mut links, appended, merge, format } = arguments;
     let missing = "Cannot update a token without specifying the -accessor-id parameter";
     let accessor = selected.accessor(&client, missing).await?;
+    let var = links.identities.var.take_if(|_| appended.append_templated_policy.is_some());
     let given = links.lists(&client).await?;
-    let appended = appended.into_links().lists(&client).await?;
+    let appended = appended.into_links(var).lists(&client).await?;
     for ((key, given), (_, appended)) in given.iter().zip(&appended) {
         if !given.is_empty() && !appended.is_empty() {
             return Err(Failure::new(conflict(key)));
@@ -223,12 +227,17 @@ pub async fn update(client: Client, arguments: Update) -> Outcome {
 }
 
 impl AppendFlags {
-    fn into_links(self) -> Links {
+    fn into_links(self, var: Option<String>) -> Links {
         let (service_identity, node_identity) = (self.append_service_identity, self.append_node_identity);
         Links {
             policies: PolicyLinks { policy_id: self.append_policy_id, policy_name: self.append_policy_name },
             roles: RoleLinks { role_id: self.append_role_id, role_name: self.append_role_name },
-            identities: Identities { service_identity, node_identity },
+            identities: Identities {
+                service_identity,
+                node_identity,
+                templated_policy: self.append_templated_policy,
+                var,
+            },
         }
     }
 }
@@ -239,7 +248,8 @@ impl Merge {
             "Policies" => self.merge_policies,
             "Roles" => self.merge_roles,
             "ServiceIdentities" => self.merge_service_identities,
-            _ => self.merge_node_identities,
+            "NodeIdentities" => self.merge_node_identities,
+            _ => false,
         }
     }
 }
@@ -250,7 +260,8 @@ fn conflict(key: &str) -> String {
         "Policies" => (&["policy-id", "policy-name"][..], "policies"),
         "Roles" => (&["role-id", "role-name"][..], "roles"),
         "ServiceIdentities" => (&["service-identity"][..], "service identities"),
-        _ => (&["node-identity"][..], "node identities"),
+        "NodeIdentities" => (&["node-identity"][..], "node identities"),
+        _ => (&["templated-policy"][..], "templated policies"),
     };
     let list =
         |prefix: &str| flags.iter().map(|flag| format!("{prefix}{flag}")).collect::<Vec<_>>().join(" or ");

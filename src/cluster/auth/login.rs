@@ -5,15 +5,14 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::{
-    bind_name::fill_bind_name,
-    claims::LoginClaims,
-    jwt::{JwtConfig, cache::LoginKeys, keys::VerifyError},
+    bind::bind,
+    claims::Identity,
+    jwt::{cache::LoginKeys, keys::VerifyError},
+    kubernetes::{ReviewError, reviews::TokenReviews},
+    method::MethodConfig,
 };
 use crate::{Acls, Cluster, WriteError, unix_nanos};
-use lictor_catalog::{
-    AclRefusal, AclWrite, AuthMethod, Catalog, Command, Link, NodeIdentity, Refusal, Secret, ServiceIdentity,
-    Text, Token, TokenWrite, acl::is_identity_name, filter::Filter, fold,
-};
+use lictor_catalog::{AclRefusal, AclWrite, Command, Refusal, Secret, Text, Token, TokenWrite};
 use lictor_io::random;
 
 /// The request of a client for a token.
@@ -24,7 +23,14 @@ pub struct Login {
     pub meta: Vec<(String, String)>,
 }
 
-/// Why a client gets no token. The texts are Consul's.
+/// What a server keeps between logins about the identity providers.
+#[derive(Default)]
+pub struct Providers {
+    keys: LoginKeys,
+    reviews: TokenReviews,
+}
+
+/// Why a client gets no token. Most texts are Consul's.
 #[derive(Debug, thiserror::Error)]
 pub enum LoginError {
     /// This datacenter stores no tokens, so it cannot create any.
@@ -33,9 +39,12 @@ pub enum LoginError {
     /// The JWT is missing or invalid.
     #[error("{0}")]
     Credentials(String),
-    /// The auth method or a binding rule is invalid, or the keys of the auth method are not available.
+    /// The auth method or a binding rule is invalid, or the identity provider is not available.
     #[error("{0}")]
     Invalid(String),
+    /// Too many logins wait for the identity provider.
+    #[error("{0}")]
+    Busy(String),
     /// The JWT is valid, but no binding rule applies to it.
     #[error("Permission denied")]
     NoRights,
@@ -56,7 +65,7 @@ impl Login {
     pub fn run<'a>(
         &'a self,
         cluster: &'a Cluster,
-        keys: &'a LoginKeys,
+        providers: &'a Providers,
     ) -> BoxFuture<'a, Result<Arc<Token>, LoginError>> {
         Box::pin(async move {
             check_logins(cluster)?;
@@ -68,16 +77,20 @@ impl Login {
             if self.credentials.is_empty() {
                 return Err(LoginError::Credentials("missing jwt".into()));
             }
-            let config = JwtConfig::parse(&method.config).map_err(LoginError::Invalid)?;
+            let identity = match MethodConfig::parse(&method).map_err(LoginError::Invalid)? {
+                MethodConfig::Jwt(config) => {
+                    let now = unix_nanos().unwrap_or(0);
+                    Identity::Claims(providers.keys.verify(&config, &self.credentials, now).await?)
+                }
+                MethodConfig::Kubernetes(config) => {
+                    let review =
+                        providers.reviews.review(catalog(), &method.name, &config, &self.credentials);
+                    Identity::ServiceAccount(review.await?)
+                }
+            };
             let (now, datacenter) = (unix_nanos().unwrap_or(0), &cluster.identity().datacenter);
-            let claims = keys.verify(&config, &self.credentials, now).await.map_err(|error| match error {
-                VerifyError::Keys(text) => LoginError::Invalid(text),
-                invalid => LoginError::Credentials(invalid.to_string()),
-            })?;
-            let bound = bind(&catalog(), &method, &claims, datacenter).map_err(LoginError::Invalid)?;
-            if bound.roles.is_empty() && bound.services.is_empty() && bound.nodes.is_empty() {
-                return Err(LoginError::NoRights);
-            }
+            let bound = bind(&catalog(), &method.name, &identity, datacenter).map_err(LoginError::Invalid)?;
+            let bound = bound.ok_or(LoginError::NoRights)?;
             let accessor = random::id();
             let token = TokenWrite {
                 accessor,
@@ -109,44 +122,23 @@ impl Login {
     }
 }
 
-/// Returns a token with what the binding rules of the auth method give to a client. Roles that do not exist are left
-/// out.
-fn bind(
-    catalog: &Catalog,
-    method: &AuthMethod,
-    claims: &LoginClaims,
-    datacenter: &Text,
-) -> Result<TokenWrite, String> {
-    let mut token = TokenWrite::default();
-    for rule in catalog.binding_rules().filter(|rule| rule.auth_method == method.name) {
-        if !rule.selector.is_empty() {
-            let selector = Filter::<LoginClaims>::parse_stored(&rule.selector);
-            if !selector.map_err(|error| error.to_string())?.matches(claims) {
-                continue;
-            }
-        }
-        let value = |variable: &str| {
-            let value = claims.value.get(variable.strip_prefix("value.")?)?;
-            Some(value.to_ascii_lowercase()).filter(|value| !value.is_empty())
-        };
-        // Without this claim, the client could get the name of another service: `web` instead of `TEAM-web`.
-        let Ok(name) = fill_bind_name(&rule.bind_name, value) else { continue };
-        if *rule.bind_type == *"role" {
-            let role = catalog.role_by_name(&fold(&name)).map(|role| Link::Id(role.id));
-            token.roles.extend(role);
-            continue;
-        }
-        if !is_identity_name(&name) {
-            return Err(format!(
-                "computed {:?} bind name for bind target is invalid: {name:?}",
-                rule.bind_type
-            ));
-        }
-        if *rule.bind_type == *"node" {
-            token.nodes.push(NodeIdentity { node: name.into(), datacenter: datacenter.clone() });
-        } else {
-            token.services.push(ServiceIdentity { service: name.into(), datacenters: Vec::new() });
+impl From<VerifyError> for LoginError {
+    fn from(error: VerifyError) -> LoginError {
+        match error {
+            VerifyError::Keys(text) => LoginError::Invalid(text),
+            invalid => LoginError::Credentials(invalid.to_string()),
         }
     }
-    Ok(token)
+}
+
+impl From<ReviewError> for LoginError {
+    fn from(error: ReviewError) -> LoginError {
+        match error {
+            ReviewError::Unavailable => LoginError::Invalid(error.to_string()),
+            ReviewError::Busy => LoginError::Busy(error.to_string()),
+            ReviewError::Malformed | ReviewError::Refused | ReviewError::NoServiceAccount => {
+                LoginError::Credentials(error.to_string())
+            }
+        }
+    }
 }

@@ -40,7 +40,8 @@ impl Target {
 /// - `write NAME TEXT` writes a file in the directory DIR.
 /// - `PUT PATH BODY` sends a request to the agent, and `until PATH` waits until a GET request succeeds.
 /// - `certificate NAME` prints the properties of a certificate in the directory DIR, which is the current directory.
-/// - `id NAME PATH KEY` reads the ID of an object from a key of a response. Later commands can use it by this name.
+/// - `id NAME PATH KEY` reads the ID of an object from a key of a response, or of its first item. Later commands can
+///   use it by this name.
 /// - `session NAME` creates a session that later commands can use by this name.
 ///
 /// The expected result follows after the command: `  ` starts a line of standard output, `! ` a line of standard error,
@@ -127,7 +128,7 @@ fn step(agent: &Target, line: &str, input: &str, names: &mut Vec<(String, String
             let (status, answer) = agent.request("GET", &format!("{path}?token={}", agent.token), "");
             assert_eq!(status, 200, "{line}: {answer}");
             let object: serde_json::Value = serde_json::from_str(&answer).unwrap();
-            names.push((name.into(), object[key].as_str().unwrap().into()));
+            names.push((name.into(), object.get(0).unwrap_or(&object)[key].as_str().unwrap().into()));
             String::new()
         }
         "session" => {

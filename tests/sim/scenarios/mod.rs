@@ -23,6 +23,7 @@ mod servers;
 mod sessions;
 mod simulator;
 mod status;
+mod templated_policies;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     client::SCENARIOS,
@@ -48,4 +49,5 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     sessions::SCENARIOS,
     simulator::SCENARIOS,
     status::SCENARIOS,
+    templated_policies::SCENARIOS,
 ];

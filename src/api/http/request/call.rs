@@ -28,7 +28,7 @@ use lictor_catalog::{
         parse_duration, parse_flag,
     },
 };
-use lictor_cluster::{Cluster, Consistency, auth::LoginKeys, local::Registrations};
+use lictor_cluster::{Cluster, Consistency, auth::Providers, local::Registrations};
 use lictor_dns::HttpsQueries;
 use lictor_mesh::{Mesh, xds::Xds};
 use lictor_raft::rpc::FailoverQuery;
@@ -41,8 +41,8 @@ pub struct Api {
     /// Answers DNS queries over HTTPS, and explains responses.
     pub dns: Arc<HttpsQueries>,
     pub settings: Arc<ArcSwap<Settings>>,
-    /// Keys of the identity providers with which clients log in.
-    pub(crate) login_keys: LoginKeys,
+    /// Keys and limits for the identity providers with which clients log in.
+    pub(crate) login_providers: Providers,
     /// What this agent knows about the service mesh.
     pub(crate) mesh: Arc<Mesh>,
     /// The streams of Envoy proxies.
@@ -69,7 +69,7 @@ impl Api {
             agent,
             dns,
             settings,
-            login_keys: LoginKeys::default(),
+            login_providers: Providers::default(),
             mesh,
             xds,
             shared_reads: SharedReads::default(),

@@ -224,7 +224,8 @@ fn is_builtin(policy: &Value) -> bool {
     text(policy, "ID").starts_with("00000000-0000-0000-0000-0000000000")
 }
 
-/// Makes a role or a token refer to policies and roles by their names, because the copies have other IDs.
+/// Makes a role or a token refer to policies and roles by their names, because the copies have other IDs. Its
+/// templated policies get the form that lictor returns.
 fn with_links_by_name(mut owner: Value) -> Value {
     for field in ["Policies", "Roles"] {
         let Some(links) = owner.get_mut(field).and_then(Value::as_array_mut) else { continue };
@@ -237,13 +238,29 @@ fn with_links_by_name(mut owner: Value) -> Value {
         }
         links.sort_by_cached_key(Value::to_string);
     }
+    for policy in owner.get_mut("TemplatedPolicies").and_then(Value::as_array_mut).into_iter().flatten() {
+        normalize_variables(policy, "TemplateVariables");
+        if let Some(fields) = policy.as_object_mut() {
+            fields.retain(|name, value| name != "TemplateID" && !is_empty(value));
+        }
+    }
     owner
 }
 
+/// Spells the variable of a template as lictor does, so that the case of its key is no difference.
+fn normalize_variables(object: &mut Value, field: &str) {
+    if let Some(variables) = object.get_mut(field).and_then(Value::as_object_mut)
+        && let Some(name) = variables.remove("name")
+    {
+        variables.insert("Name".into(), name);
+    }
+}
+
 /// A binding rule has no name, so it is identified by its effect.
-fn binding_rule(rule: Value) -> Option<Object> {
-    let key =
-        format!("{:?}", ["AuthMethod", "Selector", "BindType", "BindName"].map(|field| text(&rule, field)));
+fn binding_rule(mut rule: Value) -> Option<Object> {
+    normalize_variables(&mut rule, "BindVars");
+    let fields = ["AuthMethod", "Selector", "BindType", "BindName"].map(|field| text(&rule, field));
+    let key = format!("{fields:?} {:?}", text(&rule["BindVars"], "Name"));
     let label = format!("{:?} of {:?}", text(&rule, "BindName"), text(&rule, "AuthMethod"));
     Some(new_object(key, label, "ID", rule))
 }
@@ -388,5 +405,22 @@ mod tests {
             obstacle(json!({"SecretID": "s", "AuthMethod": "m"})),
             Some(Obstacle::Temporary(_))
         ));
+    }
+
+    #[test]
+    fn templated_policies_and_their_binding_rules_are_compared_by_their_effect() {
+        let role = |policy: Value| with_links_by_name(json!({"TemplatedPolicies": [policy]}));
+        assert_eq!(
+            role(
+                json!({"TemplateID": "1", "TemplateName": "builtin/node", "TemplateVariables": {"name": "oak"}, "Datacenters": null})
+            ),
+            role(json!({"TemplateName": "builtin/node", "TemplateVariables": {"Name": "oak"}}))
+        );
+        let rule = |variables: Value| {
+            let rule = binding_rule(json!({"BindName": "builtin/node", "BindVars": variables})).unwrap();
+            (rule.key, rule.body)
+        };
+        assert_eq!(rule(json!({"name": "oak"})), rule(json!({"Name": "oak"})));
+        assert_ne!(rule(json!({"Name": "oak"})).0, rule(json!({"Name": "elm"})).0);
     }
 }

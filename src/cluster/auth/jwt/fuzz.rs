@@ -1,11 +1,14 @@
-//! Fuzz target for JWTs, their claims and keys, the settings of auth methods, and the names in binding rules.
+//! Fuzz target for JWTs, their claims and keys, TokenReviews, the settings of auth methods, and the names in binding rules.
 
 use std::sync::LazyLock;
 
 use serde_json::Value;
 
 use super::{JwtConfig, KeySource, NANOS, keys};
-use crate::auth::bind_name::fill_bind_name;
+use crate::auth::{
+    bind_name::fill_bind_name,
+    kubernetes::{KubernetesConfig, service_account},
+};
 
 /// An auth method in the first paragraph, and the only JWT that its key has signed in the second.
 const SEEDS: &str = include_str!("../../../../tests/fuzz/seeds/jwt.txt");
@@ -34,10 +37,25 @@ pub fn jwt(input: &[u8]) -> bool {
         assert!(claims["iss"] == "iss" && claims["exp"].as_f64().is_none_or(|end| end >= (NOW - 60) as f64));
         assert!(method.map(claims).is_err() || !claims["sub"].is_object());
     }
+    let is_cluster = KubernetesConfig::parse(text).is_ok();
+    assert!(
+        KubernetesConfig::parse(&KubernetesConfig::without_secret(text)).is_err(),
+        "the token is not hidden"
+    );
+    let review = serde_json::from_slice(input).unwrap_or_default();
+    let account = service_account(&review).inspect(|account| {
+        let user = format!("system:serviceaccount:{}:{}", account.namespace, account.name);
+        assert!(review["status"]["authenticated"] == true && review["status"]["user"]["username"] == user);
+    });
     let escaped = text.replace("${", "$${");
     assert_eq!(fill_bind_name(&escaped, |_| None).as_deref(), Ok(text));
     assert!(fill_bind_name(text, |_| Some(String::new())).unwrap_or_default().len() <= text.len());
-    keys::check_header(text).is_ok() || config.is_ok() || keys.is_ok() || claims.is_some()
+    keys::check_header(text).is_ok()
+        || config.is_ok()
+        || keys.is_ok()
+        || claims.is_some()
+        || is_cluster
+        || account.is_ok()
 }
 
 fn seed(number: usize) -> &'static str {

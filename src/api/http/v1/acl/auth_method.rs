@@ -12,13 +12,14 @@ use crate::http::{
 };
 use lictor_catalog::{
     AclWrite, AuthMethod, Refusal, Table, Text,
+    acl::{Operation, Resource, Right},
     syntax::{
         DurationText,
         decode::{Ignored, Malformed, Settings, from_body, keys},
         format_duration,
     },
 };
-use lictor_cluster::auth::{self, JwtConfig};
+use lictor_cluster::auth::MethodConfig;
 
 /// The shortest lifetime of a token in nanoseconds.
 const TTL_MIN: i64 = 60_000_000_000;
@@ -28,7 +29,7 @@ pub async fn list(call: Call) -> Outcome {
     read(&call, Scope::Acl(Table::AclAuthMethods), |catalog, _| {
         Ok(Reply::json(|json| {
             json.list(|json| {
-                catalog.auth_methods().for_each(|method| json.object(|json| fields(json, method, false)));
+                catalog.auth_methods().for_each(|method| json.object(|json| fields(json, method, None)));
             });
         }))
     })
@@ -42,9 +43,13 @@ pub async fn handle(mut call: Call) -> Outcome {
         call.name("Missing auth method name")?;
     }
     if call.is_get() {
-        return read(&call, Scope::Acl(Table::AclAuthMethods), |catalog, _| {
+        return read(&call, Scope::Acl(Table::AclAuthMethods), |catalog, authorization| {
             let method = catalog.auth_method(&call.rest).ok_or_else(missing)?;
-            Ok(Reply::json(|json| json.object(|json| fields(json, method, true))))
+            let config = match authorization.may(&Right::new(Resource::Acl, Operation::Write, "")) {
+                true => method.config.to_string(),
+                false => MethodConfig::without_secrets(method),
+            };
+            Ok(Reply::json(|json| json.object(|json| fields(json, method, Some(&config)))))
         })
         .await;
     }
@@ -66,16 +71,15 @@ pub async fn handle(mut call: Call) -> Outcome {
     }
     catalog.unfiltered().check_new_auth_method(&method).map_err(|refusal| refused(Refusal::Acl(refusal)))?;
     drop(catalog);
-    check_config(&method)
-        .await
-        .map_err(|fault| HttpError::failed(format!("Invalid Auth Method: {fault}")))?;
+    let invalid = |fault| HttpError::failed(format!("Invalid Auth Method: {fault}"));
+    MethodConfig::parse(&method).map_err(invalid)?.check_provider().await.map_err(invalid)?;
     // The identity provider may have taken long to respond.
     call.renew_authorization().await?;
     let name = method.name.clone();
     write(&call, AclWrite::SetAuthMethod(method.into())).await?;
     let catalog = call.catalog();
     let method = catalog.unfiltered().auth_method(&name).ok_or_else(missing)?;
-    Ok(Reply::json(|json| json.object(|json| fields(json, method, true))))
+    Ok(Reply::json(|json| json.object(|json| fields(json, method, Some(&method.config)))))
 }
 
 fn missing() -> HttpError {
@@ -118,19 +122,8 @@ fn decode(call: &Call) -> Result<AuthMethod, HttpError> {
     Ok(AuthMethod { token_ttl_nanos: ttl.unsigned_abs(), ..method })
 }
 
-/// Checks the settings for the type of the auth method. The catalog rejects unknown types.
-async fn check_config(method: &AuthMethod) -> Result<(), String> {
-    match &*method.kind {
-        "jwt" => auth::fetch_keys(&JwtConfig::parse(&method.config)?).await.map(drop),
-        "kubernetes" | "aws-iam" => {
-            Err(format!("lictor does not support the type {:?} yet; use \"jwt\"", method.kind))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Writes the fields of an auth method. Lists contain no settings.
-fn fields(json: &mut Json, method: &AuthMethod, with_config: bool) {
+fn fields(json: &mut Json, method: &AuthMethod, config: Option<&str>) {
     if method.token_ttl_nanos > 0 {
         let ttl = i64::try_from(method.token_ttl_nanos).unwrap_or(i64::MAX);
         json.key("MaxTokenTTL").text(&format_duration(ttl));
@@ -146,8 +139,8 @@ fn fields(json: &mut Json, method: &AuthMethod, with_config: bool) {
             json.key(key).text(text);
         }
     }
-    if with_config {
-        json.key("Config").raw(&method.config);
+    if let Some(config) = config {
+        json.key("Config").raw(config);
     }
     indexes(json, method.created, method.modified);
 }

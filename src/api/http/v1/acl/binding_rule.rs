@@ -4,7 +4,8 @@ use hyper::Method;
 use uuid::Uuid;
 
 use super::{
-    request::deleted,
+    encode::template_variables,
+    request::{VariablesBody, deleted},
     shared::{check_logins, read, write},
 };
 use crate::http::{
@@ -13,10 +14,9 @@ use crate::http::{
 };
 use lictor_catalog::{
     AclWrite, BindingRule, Catalog, Table, Text,
-    filter::Filter,
     syntax::decode::{Ignored, Malformed, keys},
 };
-use lictor_cluster::auth::{JwtConfig, LoginClaims, fill_bind_name};
+use lictor_cluster::auth::MethodConfig;
 use lictor_io::random;
 
 pub async fn list(call: Call) -> Outcome {
@@ -74,6 +74,7 @@ keys! {
         selector: Text,
         bind_type: Text,
         bind_name: Text,
+        bind_vars: VariablesBody,
         _ignored: Ignored = "ID|CreateIndex|ModifyIndex",
         _enterprise: Ignored = "$enterprise",
     }
@@ -90,23 +91,27 @@ fn decode(call: &Call, existing: Option<Uuid>) -> Result<BindingRule, HttpError>
         None if given.is_empty() => random::id(),
         None => return Err(HttpError::bad("Cannot specify the ID when creating a new binding rule")),
     };
-    let RuleBody { description, auth_method, selector, bind_type, bind_name, .. } =
+    let RuleBody { description, auth_method, selector, bind_type, bind_name, bind_vars, .. } =
         body.decode().map_err(malformed)?;
-    Ok(BindingRule { id, description, auth_method, selector, bind_type, bind_name, created: 0, modified: 0 })
+    let template_variable = bind_vars.name;
+    Ok(BindingRule {
+        id,
+        description,
+        auth_method,
+        selector,
+        bind_type,
+        bind_name,
+        template_variable,
+        created: 0,
+        modified: 0,
+    })
 }
 
-/// Checks the selector, and the variables in the name. The catalog checks the other fields.
+/// Checks what depends on the auth method. The catalog rejects the rule if there is none.
 fn check(rule: &BindingRule, catalog: &Catalog) -> Result<(), String> {
-    if !rule.selector.is_empty() {
-        Filter::<LoginClaims>::parse(&rule.selector)
-            .map_err(|error| format!("invalid Binding Rule: Selector is invalid: {error}"))?;
-    }
-    let Some(method) = catalog.auth_method(&rule.auth_method) else { return Ok(()) };
-    let config = JwtConfig::parse(&method.config)?;
-    let value = |name: &str| config.has_variable(name).then(String::new);
-    fill_bind_name(&rule.bind_name, value)
-        .map(drop)
-        .map_err(|fault| format!("Invalid Binding Rule: invalid BindName: {fault}"))
+    catalog
+        .auth_method(&rule.auth_method)
+        .map_or(Ok(()), |method| MethodConfig::parse(method)?.check_rule(rule))
 }
 
 fn encode(json: &mut Json, rule: &BindingRule) {
@@ -117,6 +122,7 @@ fn encode(json: &mut Json, rule: &BindingRule) {
         json.key("Selector").text(&rule.selector);
         json.key("BindType").text(&rule.bind_type);
         json.key("BindName").text(&rule.bind_name);
+        template_variables(json, "BindVars", &rule.template_variable);
         indexes(json, rule.created, rule.modified);
     });
 }

@@ -129,6 +129,26 @@ fn identities(json: &mut Json, links: &Links) {
             }
         });
     }
+    if !links.templated.is_empty() {
+        json.key("TemplatedPolicies").list(|json| {
+            for policy in &links.templated {
+                json.object(|json| {
+                    json.key("TemplateName").text(policy.template.as_str());
+                    template_variables(json, "TemplateVariables", &policy.name);
+                    if !policy.datacenters.is_empty() {
+                        json.key("Datacenters").texts(&policy.datacenters);
+                    }
+                });
+            }
+        });
+    }
+}
+
+/// Writes the variables of a template under this key, unless it has none.
+pub fn template_variables(json: &mut Json, key: &str, name: &str) {
+    if !name.is_empty() {
+        json.key(key).object(|json| json.key("Name").text(name));
+    }
 }
 
 /// Writes a checksum with which clients notice changes. It differs from Consul's, but has the same length.

@@ -46,7 +46,7 @@ pub fn reply(
     })
 }
 
-/// Returns policies with the rules of all identities.
+/// Returns policies with the rules of all identities and templated policies.
 fn identity_policies(links: &Links) -> impl Iterator<Item = Policy> {
     let services = links.services.iter().map(|identity| {
         let rules = service_identity_rules(&identity.service);
@@ -56,7 +56,16 @@ fn identity_policies(links: &Links) -> impl Iterator<Item = Policy> {
         let datacenters = std::slice::from_ref(&identity.datacenter);
         identity_policy("node", &identity.node, node_identity_rules(&identity.node), datacenters)
     });
-    services.chain(nodes)
+    let templated = links.templated.iter().map(|templated| {
+        let policy = templated.to_policy();
+        let description = format!("synthetic policy for {}", policy.name).into();
+        Policy { name: synthetic_name(policy.id), description, ..policy }
+    });
+    services.chain(nodes).chain(templated)
+}
+
+fn synthetic_name(id: Uuid) -> Text {
+    format!("synthetic-policy-{}", id.simple()).into()
 }
 
 /// Returns a policy with the rules of an identity. Its ID depends only on its content.
@@ -65,7 +74,7 @@ fn identity_policy(kind: &str, name: &str, rules: String, datacenters: &[Text]) 
     let id = Uuid::from_slice(&hash.as_ref()[..16]).unwrap_or_default();
     Policy {
         id,
-        name: format!("synthetic-policy-{}", id.simple()).into(),
+        name: synthetic_name(id),
         description: format!("synthetic policy for {kind} identity {name:?}").into(),
         rules: rules.into(),
         datacenters: datacenters.to_vec(),

@@ -32,7 +32,7 @@ pub async fn login(call: Call) -> Outcome {
     let body: LoginBody = from_body(&call.body)
         .map_err(|error| HttpError::bad(format!("Failed to decode request body: {error}")))?;
     let login = Login { auth_method: body.auth_method, credentials: body.bearer_token, meta: body.meta.0 };
-    let token = login.run(&call.api.cluster, &call.api.login_keys).await?;
+    let token = login.run(&call.api.cluster, &call.api.login_providers).await?;
     Ok(Reply::json(|json| encode::token(json, call.catalog().unfiltered(), &token, Secrets::Shown)))
 }
 
@@ -57,6 +57,7 @@ impl From<LoginError> for HttpError {
             LoginError::Refused(refusal) => refused(refusal),
             LoginError::Write(error) => error.into(),
             LoginError::NoRights => HttpError::new(StatusCode::FORBIDDEN, error.to_string()),
+            LoginError::Busy(text) => HttpError::new(StatusCode::TOO_MANY_REQUESTS, text),
             LoginError::Credentials(text) => Failure::WithKind(ErrorKind::InvalidCredentials, text).into(),
             LoginError::NoTokens | LoginError::Invalid(_) => HttpError::failed(error.to_string()),
         }

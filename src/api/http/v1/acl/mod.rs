@@ -17,6 +17,7 @@ mod login;
 mod replication;
 mod request;
 mod shared;
+mod templates;
 
 use self::{
     encode::Secrets,
@@ -76,6 +77,8 @@ pub const ROUTES: &[Route] = &of_acls([
     Route::new("/v1/acl/policy/", ONE, Read(Resource::Acl), Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(handle(call, Target::One(Kind::Policy)))).datacenter_in(DatacenterIn::Primary),
     Route::get("/v1/acl/policy/name/", Read(Resource::Acl), |call| Box::pin(handle(call, Target::Named(Kind::Policy)))),
+    Route::get("/v1/acl/templated-policies", Read(Resource::Acl), |call| Box::pin(templates::list(call))),
+    Route::get("/v1/acl/templated-policy/name/", Read(Resource::Acl), |call| Box::pin(templates::read(call))),
     Route::get("/v1/acl/roles", Read(Resource::Acl), |call| Box::pin(handle(call, Target::All(Kind::Role)))),
     Route::put("/v1/acl/role", Write(Resource::Acl), Repeat::IfNotExecuted,
         |call| Box::pin(handle(call, Target::One(Kind::Role)))).datacenter_in(DatacenterIn::Primary),

@@ -12,8 +12,8 @@ use crate::http::{
     response::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
-    AclRefusal, AclWrite, Answer, Catalog, CloneToken, Link, NodeIdentity, Policy, Refusal, RoleWrite,
-    Secret, ServiceIdentity, Text, TokenWrite,
+    AclRefusal, AclWrite, Answer, Catalog, CloneToken, Link, NodeIdentity, Policy, PolicyTemplate, Refusal,
+    RoleWrite, Secret, ServiceIdentity, TemplatedPolicy, Text, TokenWrite,
     acl::{DefaultPolicy, Rules},
     fold,
     syntax::{
@@ -137,6 +137,7 @@ keys! {
         policies: Vec<LinkBody>,
         service_identities: Vec<ServiceIdentityBody>,
         node_identities: Vec<NodeIdentityBody>,
+        templated_policies: Vec<TemplatedPolicyBody>,
         _ignored: Ignored = "CreateTime|Hash|CreateIndex|ModifyIndex",
         _enterprise: Ignored = "$enterprise",
     }
@@ -147,10 +148,20 @@ keys! {
 
     struct NodeIdentityBody { node_name: Text, datacenter: Text }
 
+    struct TemplatedPolicyBody {
+        template_name: String,
+        template_variables: VariablesBody,
+        datacenters: Vec<Text>,
+        _id: Ignored = "TemplateID",
+    }
+
+    /// The variables of a template.
+    pub struct VariablesBody { name: Text }
+
     /// A request to clone a token. The other keys of a token have no effect.
     struct CloneBody {
         description: Text,
-        _links: Ignored = "Policies|Roles|ServiceIdentities|NodeIdentities",
+        _links: Ignored = "Policies|Roles|ServiceIdentities|NodeIdentities|TemplatedPolicies",
         _others: Ignored = "AccessorID|SecretID|Local|AuthMethod|ExpirationTime|ExpirationTTL|CreateTime|Hash",
     }
 }
@@ -211,11 +222,12 @@ impl Request<'_> {
                 let (policy, role) = (id_filter("policy")?, id_filter("role")?);
                 let tokens = catalog.tokens().filter(|token| {
                     let has_service = |name: &str| {
-                        token
-                            .links
-                            .services
-                            .iter()
-                            .any(|identity| identity.service.eq_ignore_ascii_case(name))
+                        let identities = token.links.services.iter().map(|identity| &identity.service);
+                        let templated =
+                            token.links.templated.iter().filter(|it| it.template == PolicyTemplate::Service);
+                        identities
+                            .chain(templated.map(|it| &it.name))
+                            .any(|service| service.eq_ignore_ascii_case(name))
                     };
                     policy.is_none_or(|id| token.links.policies.contains(&id))
                         && role.is_none_or(|id| token.roles.contains(&id))
@@ -411,7 +423,7 @@ fn token(body: Object, accessor: Uuid, now: u64) -> Result<(TokenWrite, i64), Ma
             Some(time.timestamp_nanos_opt().and_then(|nanos| u64::try_from(nanos).ok()).unwrap_or(0))
         }
     };
-    let RoleWrite { description, policies, services, nodes, .. } = body.rest.build()?;
+    let RoleWrite { description, policies, services, nodes, templated, .. } = body.rest.build()?;
     let token = TokenWrite {
         accessor,
         accessor_spelling: None,
@@ -421,6 +433,7 @@ fn token(body: Object, accessor: Uuid, now: u64) -> Result<(TokenWrite, i64), Ma
         roles: links(body.roles, "Roles")?,
         services,
         nodes,
+        templated,
         is_local: body.local,
         auth_method: body.auth_method,
         expires_at,
@@ -463,11 +476,21 @@ impl LinksBody {
             datacenters: it.datacenters,
         };
         let node = |it: NodeIdentityBody| NodeIdentity { node: it.node_name, datacenter: it.datacenter };
+        let templated = |it: TemplatedPolicyBody| {
+            let template = PolicyTemplate::parse(&it.template_name)
+                .map_err(|error| Malformed::Other(error.to_string()))?;
+            Ok(TemplatedPolicy { template, name: it.template_variables.name, datacenters: it.datacenters })
+        };
         Ok(RoleWrite {
             description: self.description,
             policies: links(self.policies, "Policies")?,
             services: self.service_identities.into_iter().map(service).collect(),
             nodes: self.node_identities.into_iter().map(node).collect(),
+            templated: self
+                .templated_policies
+                .into_iter()
+                .map(templated)
+                .collect::<Result<_, Malformed>>()?,
             ..RoleWrite::default()
         })
     }

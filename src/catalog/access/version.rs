@@ -1,0 +1,90 @@
+//! The command version that a server needs for each object. An older server would drop fields that it does not know, or
+//! reject what the others accept.
+
+use super::{AclRow, AclWrite, Acls, AuthMethod, BindingRule, Role, TemplatedPolicy, Token};
+use crate::AnyRecord;
+
+/// The version that introduced access control.
+const FIRST: u32 = 4;
+/// The version that introduced templated policies, binding rules for policies, and logins from Kubernetes.
+const WITH_TEMPLATES: u32 = 7;
+
+fn version_if(is_new: bool) -> u32 {
+    if is_new { WITH_TEMPLATES } else { FIRST }
+}
+
+fn of_templated(policies: &[TemplatedPolicy]) -> u32 {
+    version_if(!policies.is_empty())
+}
+
+fn of_token(token: &Token) -> u32 {
+    of_templated(&token.links.templated)
+}
+
+fn of_role(role: &Role) -> u32 {
+    of_templated(&role.links.templated)
+}
+
+fn of_auth_method(method: &AuthMethod) -> u32 {
+    version_if(*method.kind == *"kubernetes")
+}
+
+fn of_binding_rule(rule: &BindingRule) -> u32 {
+    version_if(
+        matches!(&*rule.bind_type, "policy" | "templated-policy") || !rule.template_variable.is_empty(),
+    )
+}
+
+fn of_row(row: &AclRow) -> u32 {
+    match row {
+        AclRow::Token(token) => of_token(token),
+        AclRow::Role(role) => of_role(role),
+        AclRow::AuthMethod(method) => of_auth_method(method),
+        AclRow::BindingRule(rule) => of_binding_rule(rule),
+        AclRow::Policy(_) | AclRow::Bootstrapped(_) => FIRST,
+    }
+}
+
+impl AclWrite {
+    pub(crate) fn version(&self) -> u32 {
+        match self {
+            AclWrite::CreateToken(token) | AclWrite::Login(token) | AclWrite::UpdateToken(token) => {
+                of_templated(&token.templated)
+            }
+            AclWrite::CreateRole(role) | AclWrite::UpdateRole(role) => of_templated(&role.templated),
+            AclWrite::SetAuthMethod(method) => of_auth_method(method),
+            AclWrite::CreateBindingRule(rule) | AclWrite::UpdateBindingRule(rule) => of_binding_rule(rule),
+            AclWrite::Copy { rows, .. } => rows.iter().map(of_row).fold(FIRST, u32::max),
+            // Only a server that knows all fields of a token can have it, and so clone it.
+            AclWrite::CloneToken(_)
+            | AclWrite::Prepare { .. }
+            | AclWrite::Bootstrap(_)
+            | AclWrite::DeleteToken { .. }
+            | AclWrite::ExpireTokens { .. }
+            | AclWrite::CreatePolicy(_)
+            | AclWrite::UpdatePolicy(_)
+            | AclWrite::DeletePolicy(_)
+            | AclWrite::DeleteRole(_)
+            | AclWrite::DeleteAuthMethod { .. }
+            | AclWrite::DeleteBindingRule(_) => FIRST,
+        }
+    }
+}
+
+impl AnyRecord {
+    /// Returns the version of the record's table, or a later one if the record has newer fields.
+    pub(crate) fn version(&self) -> u32 {
+        AclRow::of(self.clone()).map_or_else(|| self.key().table().version, |row| of_row(&row))
+    }
+}
+
+impl Acls {
+    /// Returns the highest version of the objects. Tokens are counted when they are written, because they are many.
+    pub(crate) fn version(&self) -> Option<u32> {
+        let tokens = (self.tokens.lookups.with_templates > 0).then_some(WITH_TEMPLATES);
+        let roles = self.roles.values().map(|role| of_role(role));
+        let methods = self.auth_methods.values().map(|method| of_auth_method(method));
+        let rules = self.binding_rules.values().map(|rule| of_binding_rule(rule));
+        roles.chain(methods).chain(rules).chain(tokens).max()
+    }
+}
