@@ -88,6 +88,7 @@ pub use model::network::{Network, ParseNetworkError};
 pub use model::ports::{InvalidPorts, NamedPort, PORTS_MAX, PORTS_VERSION, Ports};
 pub use model::proxy::{InvalidMesh, Proxy, ProxySettings, Upstream as ProxyUpstream, check_mesh};
 pub use model::record::{Check, Health, Locality, Node, Service, ServiceAddress, Status, Weights};
+pub use model::source::SOURCE_KEY;
 pub use model::text::{Key, Text, fold, fold_key};
 pub use query::{
     Exclusion, Failover, FailoverTarget, InvalidTemplate, Query, QueryNotFound, QueryResult, QueryWrite,
@@ -100,6 +101,7 @@ pub use read::topology::{Branch, BranchKind, Neighbour, Topology};
 pub use read::view::{Caller, View};
 pub use store::autopilot::{Autopilot, SetAutopilot};
 pub use store::coordinate::{Coordinate, CoordinatesVersion, NodeCoordinate, Position};
+pub use store::kubernetes_names::KubernetesName;
 pub use store::kv::{Entry, KvVerb, KvWrite, LockDelay};
 pub use store::session::{Behavior, Session, SessionCheck, SessionWrite};
 pub use store::virtual_ip::{VIRTUAL_TAG, VirtualRange};
@@ -145,6 +147,7 @@ pub struct Catalog {
     intentions: Stored<config_entry::IntentionsEntry>,
     virtual_pool: Stored<store::virtual_ip::VirtualPool>,
     virtual_addresses: Stored<store::virtual_ip::VirtualAddress>,
+    kubernetes_names: Stored<KubernetesName>,
     #[cfg(test)]
     notes: Stored<table::note::Note>,
     /// Versions of the DNS zone. `None` until the first one is marked.

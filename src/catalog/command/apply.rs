@@ -20,7 +20,7 @@ use crate::{
 pub const SERF_HEALTH: &str = "serfHealth";
 
 /// Version of the newest commands that this program can apply, see [`Command::version`].
-pub const COMMAND_VERSION: u32 = if newest_version() > 7 { newest_version() } else { 7 };
+pub const COMMAND_VERSION: u32 = newest_version();
 /// Command version that all servers understand, because earlier ones could not share a datacenter.
 pub const COMMAND_VERSION_MIN: u32 = 3;
 

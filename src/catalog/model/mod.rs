@@ -12,4 +12,5 @@ pub(crate) mod network;
 pub(crate) mod ports;
 pub(crate) mod proxy;
 pub(crate) mod record;
+pub(crate) mod source;
 pub(crate) mod text;

@@ -2,6 +2,7 @@
 
 pub(crate) mod autopilot;
 pub(crate) mod coordinate;
+pub(crate) mod kubernetes_names;
 pub(crate) mod kv;
 pub(crate) mod session;
 pub(crate) mod virtual_ip;

@@ -31,6 +31,7 @@ pub enum Table {
     VirtualAddresses,
     Invitations,
     AgentsAuthority,
+    KubernetesNames,
     #[cfg(test)]
     Notes,
 }
@@ -125,5 +126,6 @@ tables! {
     VirtualAddresses(crate::store::virtual_ip::VirtualAddress) in virtual_addresses,
     Invitations(crate::Invitation) in acls.invitations,
     AgentsAuthority(crate::AgentsAuthority) in acls.authority,
+    KubernetesNames(crate::KubernetesName) in kubernetes_names,
     #[cfg(test)] Notes(crate::table::note::Note) in notes,
 }

@@ -10,14 +10,15 @@ use tempfile::TempDir;
 
 use super::{
     disks::{lead, register_with_check, settings},
+    formats_access::access_commands,
     formats_mesh::{mesh_commands, zone_settings},
     *,
 };
 use lictor_catalog::{
-    AclWrite, AgentsAuthority, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION, Coordinate,
-    HostRole, HostWrite, Indexes, Invitation, KvOp, KvVerb, KvWrite, Link, NamedPort, NewHost,
-    NodeCoordinate, Op, OwnedRight, Policy, Ports, Query, QueryWrite, Restore, RoleWrite, Row, Secret,
-    ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Text, TokenWrite,
+    AclWrite, AgentsAuthority, AnyRecord, AuthMethod, Autopilot, BindingRule, Bootstrap, COMMAND_VERSION,
+    Coordinate, HostRole, HostWrite, Indexes, Invitation, KubernetesName, KvOp, KvVerb, KvWrite, Link,
+    NamedPort, NewHost, NodeCoordinate, Op, OwnedRight, Policy, Ports, Query, QueryWrite, Restore, RoleWrite,
+    Row, Secret, ServiceQuery, Session, SessionCheck, SessionWrite, SetAutopilot, TABLES, Text, TokenWrite,
     acl::{Operation, Resource},
 };
 
@@ -83,6 +84,8 @@ async fn files_of_released_versions_are_readable() {
     check_rows_of_every_kind(&seventh, &["Acl", "DatacenterId", "Record", "ZoneSerial"]);
     let ports = seventh.service("ports").unwrap().instances().map(|it| it.service.ports.clone());
     assert_eq!(Vec::from_iter(ports), Vec::from_iter((0..TURNS).map(named_ports)));
+    assert_eq!(seventh.kubernetes_names().filter(|it| &*it.namespace == "shop").count(), usize::from(TURNS));
+    assert!(seventh.tokens().any(|token| !token.links.templated.is_empty()));
 }
 
 fn named_ports(turn: u16) -> Ports {
@@ -94,7 +97,16 @@ fn named_ports(turn: u16) -> Ports {
 fn port_commands(turn: u16) -> Vec<Command> {
     let node = Node { name: format!("ports-{turn:02}").into(), ..Node::default() };
     let service = Service { name: "ports".into(), port: 80, ports: named_ports(turn), ..Service::default() };
-    vec![Command::Register(Register { node, service: Some(service), ..Register::default() }.into())]
+    let name = KubernetesName {
+        name: node.name.clone(),
+        cluster: "prod".into(),
+        namespace: "shop".into(),
+        ..Default::default()
+    };
+    vec![
+        Command::Register(Register { node, service: Some(service), ..Register::default() }.into()),
+        Command::Records { deleted: vec![], records: vec![AnyRecord::KubernetesNames(name.into())] },
+    ]
 }
 
 /// Returns the commands of version 6.
@@ -197,6 +209,7 @@ async fn state_of_version(version: &str) -> (ServerId, BTreeMap<ServerId, Peer>,
                 mesh_commands(turn, &raft.catalog()),
                 host_commands(turn),
                 port_commands(turn),
+                access_commands(turn),
             ]
             .concat()
             {
