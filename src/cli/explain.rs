@@ -76,12 +76,15 @@ fn text(explanation: &Explanation) -> String {
         parts.push(format!("Traffic rules:{}", steps.collect::<String>()));
     }
     if !instances.is_empty() {
+        let has_sources = instances.iter().any(|it| !it.source.is_empty());
+        let column = |text: &str| if has_sources { format!("{text}\t") } else { String::new() };
         let row = |it: &ExplainedInstance| {
+            let source = column(if it.source.is_empty() { "file or API" } else { &it.source });
             let address =
                 if it.address.contains(':') { format!("[{}]", it.address) } else { it.address.clone() };
-            format!("{}\t{}\t{address}:{}\t{}", it.id, it.node, it.port, it.reason)
+            format!("{}\t{}\t{address}:{}\t{source}{}", it.id, it.node, it.port, it.reason)
         };
-        let head = "Instance\tNode\tAddress\tIn the response?".to_string();
+        let head = format!("Instance\tNode\tAddress\t{}In the response?", column("Source"));
         let mut text = table(&[head].into_iter().chain(instances.iter().map(row)).collect::<Vec<_>>());
         if instances.len() < *instances_total {
             text += &format!("\n{} of {instances_total} instances are shown.", instances.len());

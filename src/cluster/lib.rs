@@ -52,7 +52,7 @@ pub use datacenters::known::{Datacenter, DatacenterError, Datacenters, RemoteSer
 pub use identity::{COMPATIBLE_VERSION, Identity};
 pub use invitation_line::InvitationLine;
 pub use known_servers::stored_datacenter_id;
-pub use leader::{AclReplicationStatus, MassFailure, Suspicion};
+pub use leader::{AclReplicationStatus, MassFailure, Suspicion, Term};
 pub use mesh_settings::MeshSettings;
 pub use open::{ClusterTasks, ReplicaLimits};
 pub use replica::{RETENTION_TIME, Replica, ReplicaSettings, ReplicaState};

@@ -33,6 +33,7 @@ const DNS_TOKEN: &str = "dns_token_invalid";
 const NEAR_LIMIT: &str = "replica_near_limit";
 const NOT_SAVED: &str = "not_saved";
 const UNUSABLE: &str = "replica_unusable";
+const SOURCE: &str = "source_lags";
 const OTHER: &str = "work_fails";
 const KINDS: &[&str] = &[
     BLOCKED,
@@ -48,6 +49,7 @@ const KINDS: &[&str] = &[
     REPLICA,
     SECURITY,
     SERVER,
+    SOURCE,
     UNUSABLE,
 ];
 
@@ -157,12 +159,13 @@ fn add_reported(cluster: &Cluster, problems: &mut Vec<Problem>) {
 }
 
 /// Returns the problems because of which a response for the catalog may be wrong. `service` is that of the name, if it
-/// has one. A server also knows those of other agents.
-pub fn affecting(cluster: &Cluster, service: &str) -> Vec<Problem> {
+/// has one, and `copied` are the nodes of its copied instances. A server also knows the problems of other agents.
+pub fn affecting(cluster: &Cluster, service: &str, copied: &[&str]) -> Vec<Problem> {
     let (node, mut problems) = (&cluster.identity.node_name, shared(cluster));
     add_reported(cluster, &mut problems);
     problems.retain(|problem| match &*problem.kind {
         BLOCKED => !service.is_empty() && problem.service.eq_ignore_ascii_case(service),
+        SOURCE => copied.iter().any(|node| node.eq_ignore_ascii_case(&problem.node)),
         DNS_TOKEN | UNUSABLE => problem.node == *node,
         _ => false,
     });
@@ -235,6 +238,7 @@ fn of_failure(Failure { work, since, cause }: &Failure, own: &Text) -> Problem {
         Kind::DnsTokenInvalid => DNS_TOKEN,
         Kind::ReplicaUnusable => UNUSABLE,
         Kind::ReplicaLags => REPLICA,
+        Kind::SourceLags => SOURCE,
         Kind::NotSaved => NOT_SAVED,
         Kind::ServerUnhealthy => SERVER,
         Kind::Other => OTHER,

@@ -53,12 +53,22 @@ pub struct Write {
     pub check: Text,
     /// Whether the write can only succeed after that of its service, which the catalog lacks.
     pub needs_service: bool,
+    /// Whether the catalog has an instance with this ID that its container no longer has.
+    pub replaces_container: bool,
 }
 
 impl Write {
     fn new(command: Command, token: WriteToken, service: &Text, check: &Text) -> Write {
         let (service, check) = (service.clone(), check.clone());
-        Write { command, token, other_token: None, service, check, needs_service: false }
+        Write {
+            command,
+            token,
+            other_token: None,
+            service,
+            check,
+            needs_service: false,
+            replaces_container: false,
+        }
     }
 
     /// Returns what the command writes or removes.
@@ -103,7 +113,11 @@ pub fn difference(
     command_version: u32,
     now: Instant,
 ) -> Vec<Write> {
-    let Selection { ids, has_node, repeated } = select(local, entry, scope, now);
+    let Selection { mut ids, has_node, repeated } = select(local, entry, scope, now);
+    ids.services.retain(|id| {
+        let stored = entry.and_then(|entry| entry.instance(id)).filter(|_| local.service(id).is_none());
+        stored.is_none_or(|stored| !local.keeps(&stored.service))
+    });
     let (own_token, no_id) = (WriteToken::own(tokens), Text::default());
     let deregister = |target, service, check, other_token: Option<WriteToken>| {
         let command = Command::Deregister { node: node.name.clone(), target };
@@ -141,7 +155,11 @@ pub fn difference(
                 let part_max = if stored.is_some() { CHECKS_PER_WRITE_MAX } else { usize::MAX };
                 for part in checks.chunks(part_max).chain(checks.is_empty().then_some(&checks[..])) {
                     let command = register(node, true, Some(Service::clone(own)), part.to_vec());
-                    writes.push(Write::new(command, token.clone(), &own.id, &no_id));
+                    let replaces_container = stored.is_some() && local.is_container(id);
+                    writes.push(Write {
+                        replaces_container,
+                        ..Write::new(command, token.clone(), &own.id, &no_id)
+                    });
                 }
             }
             (None, Some(stored)) if &**id != SERVERS => {
@@ -172,7 +190,7 @@ pub fn difference(
     writes
 }
 
-/// Returns the write that takes a failed instance out of the catalog, after the token of its service was refused for
+/// Returns the write that takes a failed or replaced instance out of the catalog, after the token of its service was refused for
 /// `refused`. The token of the agent may remove every service of its node.
 pub fn withdrawal(local: &Local, refused: &Write, tokens: &AgentTokens) -> Option<Write> {
     let Command::Register(register) = &refused.command else { return None };
@@ -184,7 +202,7 @@ pub fn withdrawal(local: &Local, refused: &Write, tokens: &AgentTokens) -> Optio
     let (node, target) = (register.node.name.clone(), Target::Service(refused.service.clone()));
     let command = Command::Deregister { node, target };
     let removal = || Write::new(command, WriteToken::own(tokens), &refused.service, &Text::default());
-    (was_tried && local.service_fails(&id)).then(removal)
+    (was_tried && (refused.replaces_container || local.service_fails(&id))).then(removal)
 }
 
 /// Returns the services that are written together with their checks, because many of the checks differ. `services` has
@@ -295,6 +313,9 @@ fn add_all_ids(ids: &mut Ids, local: &Local, entry: Option<&NodeEntry>) {
 fn differing_check<'a>(local: &'a Local, stored: Option<&Arc<Check>>, id: &str) -> Option<&'a Arc<Check>> {
     let own = local.check(id)?;
     let Some(stored) = stored else { return Some(own) };
+    if local.awaits_result(id) {
+        return None;
+    }
     let output = if local.output_waits(id) { &stored.output } else { &own.output };
     let expected = Check {
         node: stored.node.clone(),

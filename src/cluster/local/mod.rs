@@ -2,7 +2,7 @@
 //! and keeps the catalog up to date.
 //!
 //! ```text
-//! configuration files, HTTP API ─> registry <─results─ checks
+//! configuration files, HTTP API, containers ─> registry <─results─ checks
 //! registry ─anti-entropy─> commands ─> Cluster
 //! ```
 //!
@@ -30,8 +30,9 @@ pub use persistence::fuzz;
 pub use persistence::node_id;
 pub use registrations::{Registrations, StorageThread};
 pub use registry::{
-    Local, Source, Unknown,
+    Local, Source, Unknown, add_tagged_addresses,
     change::{Change, Owner},
+    containers::Copied,
     sidecars::SIDECAR_PORTS,
 };
 pub use state::{ChangeError, Settings};

@@ -230,6 +230,13 @@ impl Registrations {
         Ok(())
     }
 
+    /// Changes the instances of containers at once, also while the disk is full or slow. `change` returns whether it has changed any.
+    pub fn change_containers(&self, change: impl FnOnce(&mut Local) -> bool) {
+        for id in self.state.apply_unsaved(change) {
+            self.store.iter().for_each(|store| store.save_service_later(id.clone()));
+        }
+    }
+
     /// Returns why a restart would lose a change that is in effect, such as maintenance mode on a full disk.
     pub fn unsaved(&self) -> Option<String> {
         lictor_io::mutex::lock(&self.state.unsaved).clone()

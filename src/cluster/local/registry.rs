@@ -3,6 +3,7 @@
 //! is saved.
 
 pub mod change;
+pub mod containers;
 pub mod persisted;
 pub mod sidecars;
 mod tags;
@@ -33,6 +34,7 @@ pub enum Source {
     /// A check that a file defines as part of a service.
     FileService,
     Api,
+    Container,
 }
 
 /// Services and checks of this agent, by lower-case ID. Cloning is cheap, so that a change can be tried on a
@@ -56,6 +58,9 @@ pub struct Local {
     /// Removed services that may still be in the catalog, for their tokens.
     removed_services: BTreeMap<Key, LocalService>,
     sidecars: sidecars::Sidecars,
+    awaited: containers::Awaited,
+    /// Services that stay in the catalog only because the list of containers is awaited.
+    kept: BTreeSet<Key>,
 }
 
 /// IDs of services and checks, in lower case. Some may have been removed.
@@ -108,7 +113,7 @@ struct FailedTags {
 
 #[derive(Clone, PartialEq)]
 struct LocalCheck {
-    /// Definition of the check. `None` for maintenance mode, which has no check to run.
+    /// Definition of the check. `None` for maintenance mode and the health of a container, which have no check to run.
     definition: Option<Arc<Definition>>,
     record: Arc<Check>,
     source: Source,
@@ -116,6 +121,8 @@ struct LocalCheck {
     output_due: Option<Instant>,
     /// Time since which check runs report critical. The initial status critical does not count.
     critical_since: Option<Instant>,
+    /// Whether a result has arrived since the check was registered.
+    has_result: bool,
 }
 
 /// Error returned when a change names an unknown service or check. The texts are Consul's.
@@ -146,6 +153,9 @@ impl Local {
         add_tagged_addresses(&mut service);
         let id: Key = fold(&service.id).into();
         self.sidecars.remove(&id);
+        if source != Source::Container {
+            self.remove_container_checks(&id, |_| false);
+        }
         if replace_checks {
             let new_ids: BTreeSet<Key> = checks.iter().map(|check| fold(&check.id).into()).collect();
             let gone = self.checks_of(&id).into_iter().filter(|check| !new_ids.contains(check));
@@ -242,7 +252,9 @@ impl Local {
                 self.removed_service(&id, own);
             }
         }
-        self.remove_checks(|id, own| own.source == Source::Api || defined.contains(id));
+        self.remove_checks(|id, own| {
+            matches!(own.source, Source::Api | Source::Container) || defined.contains(id)
+        });
         for service in services {
             self.register_service(service, Source::File, false);
         }
@@ -279,7 +291,9 @@ impl Local {
             self.refusals.repeat(&Item::Service(fold(&own.record.service_id).into()), now);
         }
         own.critical_since = (status == Status::Critical).then(|| own.critical_since.unwrap_or(now));
-        let status_changed = own.record.status != status;
+        // Until now, the catalog may have kept the status of a container's probe from before a restart.
+        let is_first = !std::mem::replace(&mut own.has_result, true) && own.source == Source::Container;
+        let status_changed = own.record.status != status || is_first;
         if !status_changed && &*own.record.output == output {
             return Ok(false);
         }
@@ -463,12 +477,13 @@ impl Local {
         if let Some(own) = self.services.get(&*fold(&record.service_id)) {
             record = with_service_fields(record, &own.service);
         }
-        let (mut output_due, mut critical_since) = (None, None);
+        let (mut output_due, mut critical_since, mut has_result) = (None, None, false);
         let (mut changed, mut redefined) = (true, true);
         if let Some(previous) = self.checks.get(&id) {
             record.status = previous.record.status.clone();
             record.output = previous.record.output.clone();
             (output_due, critical_since) = (previous.output_due, previous.critical_since);
+            has_result = previous.has_result;
             (changed, redefined) = (record != *previous.record, definition != previous.definition);
         }
         if self.refusals.remove(&Item::Check(id.clone())) || changed {
@@ -477,7 +492,14 @@ impl Local {
         if redefined || source == Source::Api {
             self.rerun.insert(id.clone());
         }
-        let own = LocalCheck { definition, record: Arc::new(record), source, output_due, critical_since };
+        let own = LocalCheck {
+            definition,
+            record: Arc::new(record),
+            source,
+            output_due,
+            critical_since,
+            has_result,
+        };
         self.unsaved.insert_check(&id, &own.record);
         let service = own.service_key();
         if let Some(previous) = self.checks.insert(id.clone(), own) {
@@ -543,7 +565,7 @@ fn with_service_fields(check: Check, service: &Service) -> Check {
 }
 
 /// Adds the tagged addresses that Consul adds to a service whose address is an IP address.
-fn add_tagged_addresses(service: &mut Service) {
+pub fn add_tagged_addresses(service: &mut Service) {
     let keys = match service.address.parse::<IpAddr>() {
         Ok(IpAddr::V4(_)) => ["lan_ipv4", "wan_ipv4"],
         Ok(IpAddr::V6(_)) => ["lan_ipv6", "wan_ipv6"],

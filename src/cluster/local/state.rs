@@ -14,7 +14,7 @@ use super::registry::{
     change::{Change, Owner},
 };
 use crate::now;
-use lictor_catalog::{Status, fold};
+use lictor_catalog::{Key, Status, fold};
 use lictor_check::{CheckUpdate, Definition, Runner, cut_output};
 use lictor_io::mutex::lock;
 
@@ -94,6 +94,20 @@ impl LocalState {
         state.local.take_unsaved();
         self.restart_checks(&mut state);
         Ok(())
+    }
+
+    /// Changes registrations that need not be saved first. `change` returns whether it has changed any. Returns the services whose saved files are now outdated.
+    pub fn apply_unsaved(&self, change: impl FnOnce(&mut Local) -> bool) -> Vec<Key> {
+        let mut state = self.lock();
+        let previous = state.local.clone();
+        if !change(&mut state.local) {
+            return Vec::new();
+        }
+        log_registrations(&state.local, &previous);
+        let ids = state.local.take_unsaved().services.into_iter();
+        let outdated = ids.filter(|id| previous.service_entry(id) != state.local.service_entry(id)).collect();
+        self.restart_checks(&mut state);
+        outdated
     }
 
     /// Starts the checks of the registrations from files and from the data directory.

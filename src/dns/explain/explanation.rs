@@ -61,6 +61,9 @@ pub struct ExplainedInstance {
     pub address: String,
     pub port: u16,
     pub tags: Vec<String>,
+    /// The container or the Kubernetes service from which the instance is copied. Empty for other instances.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub source: String,
     pub answered: bool,
     /// `answered`, or a sentence that begins with `left out: `.
     pub reason: String,

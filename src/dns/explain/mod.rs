@@ -239,6 +239,7 @@ impl ExplainedInstance {
             address,
             port: address::port(service, context.finding.addresses),
             tags: service.tags.iter().map(ToString::to_string).collect(),
+            source: service.source().unwrap_or_default().into(),
             answered: *result == InstanceResult::Answered,
             reason,
             checks: failing.map(|check| ExplainedCheck::from(&**check)).collect(),

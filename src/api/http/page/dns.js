@@ -84,9 +84,9 @@ function Reasons({ explanation: { Instances: instances, InstancesTotal: total, D
   const [rows, setRows] = useState(ROWS);
   const own = usePlace().agent.Datacenter;
   const dc = Datacenter?.toLowerCase() === own.toLowerCase() ? null : Datacenter || null;
-  const row = (/** @type {ExplainedInstance} */ { Answered, ID, Node, Address, Port, Reason }) => [
+  const row = (/** @type {ExplainedInstance} */ { Answered, ID, Node, Address, Port, Reason, Source }) => [
     html`<${Mark} status=${Answered ? "passing" : "critical"} label=${Answered ? "answered" : "left out"} />`,
-    ID,
+    Source ? html`${ID} <span class="quiet">${Source}</span>` : ID,
     html`<${Link} to=${{ node: Node, dc }}>${Node}<//>`,
     html`<code>${Port ? `${Address}:${Port}` : Address}</code>`,
     html`<span class=${Answered ? "" : "critical"}>${Reason}</span>`,

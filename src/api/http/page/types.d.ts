@@ -95,7 +95,7 @@ type DnsResponse = Record<"Answers" | "Authority" | "Additional", DnsRecord[]> &
   Flags: string[];
   ExtendedErrors: { Code: number; Text: string }[];
 };
-type ExplainedInstance = Record<"ID" | "Node" | "Address" | "Reason", string> & { Answered: boolean; Port: number };
+type ExplainedInstance = Record<"ID" | "Node" | "Address" | "Reason", string> & { Answered: boolean; Port: number; Source?: string };
 type Explanation = Record<"Meaning" | "Source" | "Command", string> & {
   Service?: string;
   Datacenter?: string;

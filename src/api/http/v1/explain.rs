@@ -221,9 +221,14 @@ fn add_notes(call: &Call, explanation: &mut Explanation) {
 fn add_problems(call: &Call, explanation: &mut Explanation) {
     let cluster = &call.api.cluster;
     let is_here = *explanation.datacenter == *cluster.identity().datacenter;
-    for problem in problems::affecting(cluster, if is_here { &explanation.service } else { "" }) {
+    let copied = explanation.instances.iter().filter(|it| is_here && !it.source.is_empty());
+    let copied: Vec<&str> = copied.map(|it| &*it.node).collect();
+    for problem in problems::affecting(cluster, if is_here { &explanation.service } else { "" }, &copied) {
         // The response of another agent does not depend on the replica and the token for DNS of this one.
-        if call.query.get("response").is_none() || !problem.service.is_empty() {
+        if call.query.get("response").is_none()
+            || !problem.service.is_empty()
+            || copied.contains(&&*problem.node)
+        {
             let (node, text) = super::problems::visible(call, &problem);
             explanation
                 .notes
@@ -307,6 +312,7 @@ fn add_registrations(call: &Call, explanation: &mut Explanation) {
             address: address.to_string(),
             port: service.port,
             tags: service.tags.iter().map(ToString::to_string).collect(),
+            source: service.source().unwrap_or_default().into(),
             reason,
             ..ExplainedInstance::default()
         };

@@ -37,7 +37,7 @@ pub struct RegisteredService {
 impl Local {
     /// Returns what must be saved of a service, or `None` if nothing. `id` is in lower case.
     pub fn service_entry(&self, id: &Key) -> Option<PersistedEntry> {
-        let own = self.services.get(id)?;
+        let Some(own) = self.services.get(id) else { return self.awaited.as_ref()?.get(id).cloned() };
         let registered = (own.source == Source::Api)
             .then(|| RegisteredService { service: own.defined.clone(), token: own.token.clone() });
         let own_checks = self.checks_of(id).into_iter().filter_map(|check| self.checks.get(&check));
@@ -103,7 +103,18 @@ impl Local {
                     }
                     sidecar_ports.extend(sidecar_port.map(|port| (key.clone(), port)));
                     let Some(own) = self.services.get_mut(&key) else {
-                        if !checks.is_empty() || maintenance.is_some() {
+                        if let Some(awaited) = &mut self.awaited {
+                            let (registered, tags, sidecar_port) = (None, None, None);
+                            let entry = PersistedEntry::Service {
+                                id,
+                                registered,
+                                checks,
+                                maintenance,
+                                tags,
+                                sidecar_port,
+                            };
+                            awaited.insert(key, entry);
+                        } else if !checks.is_empty() || maintenance.is_some() {
                             tracing::warn!(
                                 service = &*id,
                                 "Dropped the saved checks of a service that no file defines any more"
@@ -117,14 +128,24 @@ impl Local {
                         Some(_) => TagsWritten::No,
                         None => TagsWritten::Unknown,
                     };
-                    checks.into_iter().for_each(|check| self.restore_check(check));
-                    if let Some(reason) = maintenance {
-                        let _cannot_fail = self.maintain(Some(&id), &reason);
-                    }
+                    self.restore_additions(&id, checks, maintenance);
                 }
             }
         }
         self.restore_sidecar_ports(&sidecar_ports);
+    }
+
+    /// Restores what clients have added to a registered service.
+    pub(super) fn restore_additions(
+        &mut self,
+        id: &str,
+        checks: Vec<Arc<Definition>>,
+        maintenance: Option<Text>,
+    ) {
+        checks.into_iter().for_each(|check| self.restore_check(check));
+        if let Some(reason) = maintenance {
+            let _cannot_fail = self.maintain(Some(id), &reason);
+        }
     }
 
     /// Restores a check with the status critical, until it reports a result.

@@ -70,7 +70,9 @@ impl Local {
 
     /// Returns whether a check has reported that it is critical, or is that of maintenance mode. `id` is in lower case.
     pub fn check_fails(&self, id: &str) -> bool {
-        self.checks.get(id).is_some_and(|own| own.critical_since.is_some() || own.definition.is_none())
+        self.checks.get(id).is_some_and(|own| {
+            own.critical_since.is_some() || own.definition.is_none() && own.source != Source::Container
+        })
     }
 
     pub fn service_fails(&self, id: &Key) -> bool {
