@@ -71,6 +71,7 @@ use lictor_io::{
 };
 use lictor_mesh::{Mesh, xds::Xds};
 use lictor_raft::{self as raft, rpc};
+use lictor_sources::{containers, kubernetes};
 use membership::Membership;
 use shared::{Addresses, LiveSettings, Metrics, Shared};
 
@@ -156,6 +157,9 @@ impl Agent {
             start: clock::utc(),
         };
         let mut local = Local::default();
+        if settings.containers.is_some() {
+            local.await_containers();
+        }
         local.set_sidecar_ports(settings.sidecar_ports.clone());
         local.reload(take(&mut reloadable.services), take(&mut reloadable.checks));
         let (registrations, storage_files) =
@@ -193,6 +197,7 @@ impl Agent {
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
         shared.report_problems(&mut tasks, &stop);
         shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
+        shared.follow_sources(settings.containers, &mut tasks, &stop);
         invited::start(&shared, seed, &mut tasks, &stop);
         shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
         let rpc = listeners.rpc.map(|server| server.with_tls(agent_tls));
@@ -404,6 +409,29 @@ impl Shared {
         auto_encrypt::start(self, identity, tasks, stop);
         spawn_until(tasks, stop, interfaces::watch(dns.clone()));
         spawn_until(tasks, stop, self.settings.host_recursors.clone().watch(supervisor.clone()));
+    }
+
+    /// Starts the tasks that register the containers of this host, and on a server the services of Kubernetes.
+    fn follow_sources(
+        &self,
+        engine: Option<containers::Settings>,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        if let Some(settings) = engine {
+            spawn_until(
+                tasks,
+                stop,
+                containers::follow(settings, self.cluster.clone(), self.registrations.clone()),
+            );
+        }
+        if self.cluster.raft().is_some() {
+            spawn_until(
+                tasks,
+                stop,
+                kubernetes::follow(self.settings.kubernetes.subscribe(), self.cluster.clone()),
+            );
+        }
     }
 
     /// Starts the tasks that end each interval of the metrics and send it to statsd servers.

@@ -18,6 +18,7 @@ use lictor_io::{
     telemetry,
 };
 use lictor_raft::rpc;
+use lictor_sources::{containers, kubernetes};
 
 /// Settings that a reload can change.
 #[derive(Clone, Debug)]
@@ -35,6 +36,8 @@ pub struct Reloadable {
     pub telemetry: telemetry::Settings,
     /// The tokens that this agent uses.
     pub tokens: AgentSecrets,
+    /// The Kubernetes clusters that this server follows while it leads.
+    pub kubernetes: kubernetes::Clusters,
 }
 
 /// Settings with which an agent is started.
@@ -85,6 +88,8 @@ pub struct Settings {
     /// Further addresses of the node by their tags, such as `lan_ipv6`.
     pub tagged_addresses: Vec<(&'static str, IpAddr)>,
     pub ignored_security: IgnoredSecurity,
+    /// `None` if this agent does not register containers.
+    pub containers: Option<containers::Settings>,
 }
 
 /// Settings of the gossip pool.

@@ -29,6 +29,7 @@ use lictor_io::{
 };
 use lictor_mesh::{Mesh, xds::Xds};
 use lictor_raft::rpc;
+use lictor_sources::kubernetes;
 
 /// The parts of a running agent that its tasks share.
 pub struct Shared {
@@ -72,6 +73,7 @@ pub struct LiveSettings {
     pub zones: Arc<Zones>,
     pub http: Arc<ArcSwap<http::Settings>>,
     pub rpc_limits: Arc<ArcSwap<rpc::Limits>>,
+    pub kubernetes: watch::Sender<kubernetes::Clusters>,
 }
 
 /// Local addresses of the listeners.
@@ -95,6 +97,7 @@ impl LiveSettings {
             zones: Arc::default(),
             http: Arc::new(ArcSwap::from_pointee(reloadable.http.clone())),
             rpc_limits: Arc::new(ArcSwap::from_pointee(reloadable.rpc_limits.clone())),
+            kubernetes: watch::Sender::new(reloadable.kubernetes.clone()),
         };
         settings.zones.read(&settings.dns);
         settings
@@ -128,8 +131,19 @@ impl Shared {
 
     async fn try_reload(&self) -> Result<(), String> {
         let (reloadable, apply_process_settings) = (self.read_config)()?;
-        let Reloadable { dns, http, rpc_limits, tls, node_meta, services, checks, local, telemetry, tokens } =
-            reloadable;
+        let Reloadable {
+            dns,
+            http,
+            rpc_limits,
+            tls,
+            node_meta,
+            services,
+            checks,
+            local,
+            telemetry,
+            tokens,
+            kubernetes,
+        } = reloadable;
         let tls = tls::Settings { auto_encrypt: self.tls.current().settings().auto_encrypt.clone(), ..tls };
         let tls =
             Loaded::load(&tls).map_err(|error| format!("Failed reloading tls configuration: {error}"))?;
@@ -144,6 +158,9 @@ impl Shared {
         self.registrations.set_locality(&dns.locality);
         self.tls.replace(tls);
         self.settings.replace(dns, http, rpc_limits).await;
+        if *self.settings.kubernetes.borrow() != kubernetes {
+            self.settings.kubernetes.send_replace(kubernetes);
+        }
         self.metrics.telemetry.set_filter(telemetry.filter);
         tracing::info!("configuration reloaded");
         Ok(())

@@ -85,6 +85,12 @@ const NODE: &[KeyFlag] = &[
     ("datacenter", Text, "datacenter", "name of this agent's datacenter"),
     ("data-dir", Text, "data_dir", "directory for the state of the agent; required without -dev"),
     ("auto-reload-config", Bool, "auto_reload_config", "reload the configuration when its files change"),
+    (
+        "containers",
+        Bool,
+        "lictor.containers.enabled",
+        "register the containers of Docker or podman by their labels",
+    ),
     ("pid-file", Text, "pid_file", "file for the process ID"),
 ];
 

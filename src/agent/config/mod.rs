@@ -8,6 +8,7 @@ mod auto_encrypt;
 mod autopilot;
 mod config_entries;
 mod connect;
+mod containers;
 mod definitions;
 mod dnssec;
 mod encryption;
@@ -22,6 +23,7 @@ mod gossip;
 mod grpc;
 mod ignored_keys;
 mod interfaces;
+mod kubernetes;
 mod load;
 mod locality;
 mod log;
@@ -121,6 +123,7 @@ impl Config {
             ("acl, except the tokens of this agent", old.acls != new.acls),
             ("acl.enable_token_persistence", old.saves_tokens != new.saves_tokens),
             ("lictor.free_bytes_min", old.free_bytes_min != new.free_bytes_min),
+            ("lictor.containers", old.containers != new.containers),
             ("lictor.replica", old.replicas != new.replicas),
             ("gossip_lan, serf_lan or another key of gossip", old.pool != new.pool),
             ("gossip_wan, serf_wan or another key of gossip", old.wan_pool != new.wan_pool),

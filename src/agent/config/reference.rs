@@ -139,21 +139,21 @@ impl Keys {
             "" => given_type,
             found => found,
         };
-        // The key of one watch cannot be set alone.
-        let (key, type_of_value) =
-            if key.starts_with("watches.") { ("watches", "") } else { (key, type_name) };
-        let other = match key {
-            "watches" => Some(r#"[{ type = "nodes", args = ["true"] }]"#.into()),
-            _ => other,
-        };
+        // The key of one watch or cluster cannot be set alone.
+        let lists = [
+            ("watches", r#"[{ type = "nodes", args = ["true"] }]"#),
+            ("lictor.kubernetes", r#"{ name = "a" }"#),
+        ];
+        let list = lists.into_iter().find(|(list, _)| key.starts_with(list));
+        let (key, other) = list.map_or((key, other), |(list, value)| (list, Some(value.into())));
         let unchanged = try_load(context, "")?;
         let value = default.strip_prefix('`').and_then(|text| text.strip_suffix('`'));
-        if let Some(value) = value.filter(|value| !value.contains('`') && key != "watches")
+        if let Some(value) = value.filter(|value| !value.contains('`') && list.is_none())
             && state(&try_load(context, &hcl_text(key, value))?) != state(&unchanged)
         {
             return Err(format!("{value} is not the default"));
         }
-        let values = other.as_deref().map_or_else(|| samples(type_of_value), |value| vec![value]);
+        let values = other.as_deref().map_or_else(|| samples(type_name), |value| vec![value]);
         let configs = values.into_iter().map(|value| try_load(context, &hcl_text(key, value)));
         let changed = configs.flatten().find(|config| state(config) != state(&unchanged));
         let changed = changed.ok_or("no known value changes the configuration; add one as the last cell")?;

@@ -78,6 +78,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             },
             telemetry: telemetry::read(&mut top),
             tokens: access_control.tokens,
+            kubernetes: Default::default(),
         },
         checks: check::Settings {
             output_bytes_max: read_output_max(&mut top).unwrap_or(4096),
@@ -111,6 +112,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         wan_pool: wan_pool.unwrap_or_default(),
         tagged_addresses: addresses::read_tagged(&mut top),
         ignored_security: Default::default(),
+        containers: None,
         encryption: encryption::read(&mut top, data_dir.as_deref(), dev),
     };
     agent.reloadable.dns.wan_addresses = agent.reloadable.http.wan_addresses;
@@ -463,7 +465,9 @@ fn read_unix_sockets(top: &mut Fields) -> http::UnixSocket {
 /// Reads the block `lictor`, whose keys do not exist in Consul.
 fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     let Some(mut own) = top.block("lictor") else { return };
-    let agent::Reloadable { dns, http, .. } = &mut agent.reloadable;
+    agent.containers = super::containers::read(&mut own);
+    let agent::Reloadable { dns, http, kubernetes, .. } = &mut agent.reloadable;
+    *kubernetes = super::kubernetes::read(&mut own, &dns.locality.region);
     // `auto_encrypt` reads this key.
     own.take("invited");
     dns.recursion.from = addresses::read_networks(&mut own, "recursion_from");

@@ -71,6 +71,13 @@ pub fn unwrap_blocks(members: &mut [Member]) {
         if BLOCK_LISTS.iter().any(|list| key.eq_ignore_ascii_case(list)) {
             continue;
         }
+        if key.eq_ignore_ascii_case("kubernetes") {
+            // Each block is one cluster, so blocks of different files are appended and not merged.
+            if let Kind::Object(_) = value.kind {
+                value.kind = Kind::List(vec![value.clone()]);
+            }
+            continue;
+        }
         if let Kind::List(items) = &mut value.kind
             && let [Value { kind: Kind::Object(_), .. }] = items[..]
         {

@@ -97,6 +97,12 @@ pub const TARGETS: &[Target] = &[
     },
     Target { name: "rpc", body: lictor_raft::rpc::fuzz::frames, seeds: seeds::rpc, words: "token" },
     Target {
+        name: "sources",
+        body: lictor_sources::fuzz::sources,
+        seeds: || paragraphs("sources"),
+        words: r#"@|\\|//|:|,|80_|CHECK_|GRPC|HTTPS|null|true|::1|NodePort|LoadBalancer|*a|&a "#,
+    },
+    Target {
         name: "values",
         body: texts::value,
         seeds: || [paragraphs("values"), vec![b"\x12\x02ok\x08\x01".into()]].concat(),

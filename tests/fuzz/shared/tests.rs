@@ -38,6 +38,7 @@ seeded_tests! {
     replica_rows: 200,
     resolver: 1000,
     rpc: 500,
+    sources: 1000,
     values: 1000,
     xds: 500,
     zone_file: 300,

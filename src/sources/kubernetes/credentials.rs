@@ -1,0 +1,199 @@
+//! Finds the address of an API server and the credentials for it, in a kubeconfig file or in the files of a pod.
+
+use std::{env, path::Path, sync::Arc};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use hyper::header::HeaderValue;
+use rustls::{
+    ClientConfig, DEFAULT_VERSIONS, RootCertStore,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::CertifiedKey,
+};
+use url::Url;
+use yaml_rust2::{Event, Yaml, YamlLoader, parser::Parser};
+
+use super::settings::Settings;
+use lictor_io::{
+    net::tls::{TrustedServers, client_config, provider},
+    plain_text::{self, display_io_error, normalize},
+};
+
+/// Where Kubernetes puts the token of a pod, and the certificate of its authority.
+const POD_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// Maximum size of a kubeconfig file, and of the files that it names. A larger one is an error.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// Maximum depth of a kubeconfig file. A deeper one is an error.
+const DEPTH_MAX: usize = 32;
+
+pub struct Credentials {
+    pub server: Url,
+    /// The name in the server's certificate, if it is not that of the URL.
+    pub server_name: Option<String>,
+    /// `None` for a URL with `http`.
+    pub tls: Option<Arc<ClientConfig>>,
+    pub authorization: Option<HeaderValue>,
+}
+
+/// Returns the content of a file, whose path may be relative to the kubeconfig file.
+pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<Vec<u8>, String>;
+
+impl Settings {
+    /// Returns why this agent could not connect to the API server, as far as its files show that.
+    pub fn check_credentials(&self) -> Result<(), String> {
+        Credentials::read(self).map(drop)
+    }
+}
+
+impl Credentials {
+    /// Reads the files. They are read for each connection, because tokens and certificates are replaced.
+    pub fn read(settings: &Settings) -> Result<Credentials, String> {
+        let Some(path) = &settings.kubeconfig else {
+            let address =
+                env::var("KUBERNETES_SERVICE_HOST").ok().zip(env::var("KUBERNETES_SERVICE_PORT").ok());
+            let (host, port) =
+                address.ok_or("kubeconfig is not set, and this agent does not run in a pod")?;
+            return Credentials::of_pod(&host, &port, &|file| read(&Path::new(POD_FOLDER).join(file)));
+        };
+        let (text, folder) = (read(path)?, path.parent().unwrap_or(path));
+        let context = settings.context.as_deref();
+        let found = Credentials::of_kubeconfig(&String::from_utf8_lossy(&text), context, &|file| {
+            read(&folder.join(file))
+        });
+        found.map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    fn of_pod(host: &str, port: &str, read: ReadFile) -> Result<Credentials, String> {
+        let host = if host.contains(':') { format!("[{host}]") } else { host.into() };
+        Ok(Credentials {
+            server: server(&format!("https://{host}:{port}"))?,
+            server_name: None,
+            tls: Some(tls(authorities(&read("ca.crt")?)?, None)?),
+            authorization: Some(bearer(&read("token")?)?),
+        })
+    }
+
+    pub fn of_kubeconfig(text: &str, context: Option<&str>, read: ReadFile) -> Result<Credentials, String> {
+        let file = parse(text)?;
+        let context = context.or(file["current-context"].as_str().filter(|name| !name.is_empty()));
+        let context = entry(
+            &file,
+            "context",
+            context.ok_or("it has no current-context; set lictor.kubernetes.context")?,
+        )?;
+        let cluster = entry(&file, "cluster", context["cluster"].as_str().unwrap_or_default())?;
+        let user = context["user"].as_str().filter(|name| !name.is_empty());
+        let user = user.map_or(Ok(&Yaml::Null), |name| entry(&file, "user", name))?;
+        let unsupported = [
+            (user, "exec"),
+            (user, "auth-provider"),
+            (user, "password"),
+            (user, "as"),
+            (cluster, "proxy-url"),
+        ];
+        if let Some((_, key)) =
+            unsupported.iter().find(|(of, key)| !of[*key].is_badvalue() && !of[*key].is_null())
+        {
+            return Err(format!(
+                "found {key}; expected a direct connection with a token or a client certificate"
+            ));
+        }
+        let server = server(cluster["server"].as_str().unwrap_or_default())?;
+        let server_name = cluster["tls-server-name"].as_str().map(Into::into);
+        if server.scheme() == "http" {
+            // Others could read the token.
+            return Ok(Credentials { server, server_name, tls: None, authorization: None });
+        }
+        let content = |of: &Yaml, key: &str| match (of[&*format!("{key}-data")].as_str(), of[key].as_str()) {
+            (Some(data), _) => {
+                let data = STANDARD.decode(data.split_whitespace().collect::<String>());
+                data.map(Some).map_err(|_| format!("{key}-data is invalid; expected base64"))
+            }
+            (None, path) => path.map(read).transpose(),
+        };
+        let trusted = match content(cluster, "certificate-authority")? {
+            Some(pem) => authorities(&pem)?,
+            None if cluster["insecure-skip-tls-verify"].as_bool() == Some(true) => TrustedServers::All,
+            None => TrustedServers::OfSystem,
+        };
+        let key = match (content(user, "client-certificate")?, content(user, "client-key")?) {
+            (Some(certificate), Some(key)) => Some(certified_key(&certificate, &key)?),
+            (None, None) => None,
+            _ => return Err("found only one of client-certificate and client-key; expected both".into()),
+        };
+        let token =
+            user["tokenFile"].as_str().map(read).transpose()?.or(user["token"].as_str().map(Into::into));
+        let authorization = token.map(|token| bearer(&token)).transpose()?;
+        Ok(Credentials { server, server_name, tls: Some(tls(trusted, key)?), authorization })
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let bytes = plain_text::read(path, FILE_BYTES_MAX);
+    bytes.map(normalize).map_err(|error| format!("{}: {}", path.display(), display_io_error(&error)))
+}
+
+/// Parses YAML. Aliases are rejected, because a few lines of them can fill the memory.
+fn parse(text: &str) -> Result<Yaml, String> {
+    let invalid = |error| format!("it is not valid YAML: {error}");
+    let (mut parser, mut depth) = (Parser::new_from_str(text), 0);
+    loop {
+        let (event, mark) = parser.next_token().map_err(invalid)?;
+        match event {
+            Event::StreamEnd => break,
+            Event::MappingStart(..) | Event::SequenceStart(..) if depth < DEPTH_MAX => depth += 1,
+            Event::MappingEnd | Event::SequenceEnd => depth -= 1,
+            Event::MappingStart(..) | Event::SequenceStart(..) | Event::Alias(_) => {
+                let expected = "expected the output of `kubectl config view --raw --minify`";
+                return Err(format!("line {} has an alias or is nested too deeply; {expected}", mark.line()));
+            }
+            _ => {}
+        }
+    }
+    Ok(YamlLoader::load_from_str(text).map_err(invalid)?.into_iter().next().unwrap_or(Yaml::Null))
+}
+
+/// Returns the context, cluster or user with this name.
+fn entry<'a>(file: &'a Yaml, kind: &str, name: &str) -> Result<&'a Yaml, String> {
+    let all = file[&*format!("{kind}s")].as_vec().map_or(&[][..], Vec::as_slice);
+    let found = all.iter().find(|it| it["name"].as_str() == Some(name)).map(|it| &it[kind]);
+    found.ok_or_else(|| {
+        let names: Vec<&str> = all.iter().filter_map(|it| it["name"].as_str()).take(10).collect();
+        format!("it has no {kind} {name:?}; expected one of {names:?}")
+    })
+}
+
+fn server(text: &str) -> Result<Url, String> {
+    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.ok_or_else(|| format!("the server is {text:?}; expected a URL such as https://10.0.0.1:6443"))
+}
+
+fn bearer(token: &[u8]) -> Result<HeaderValue, String> {
+    let header = HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat());
+    let mut header = header.map_err(|_| "the token is invalid; expected one line")?;
+    header.set_sensitive(true);
+    Ok(header)
+}
+
+fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok().filter(|all| !all.is_empty())
+}
+
+fn authorities(pem: &[u8]) -> Result<TrustedServers, String> {
+    let mut store = RootCertStore::empty();
+    match store.add_parsable_certificates(certificates(pem).unwrap_or_default()) {
+        (0, _) => Err("the certificate authority is invalid; expected certificates in PEM".into()),
+        _ => Ok(TrustedServers::Of(store.into())),
+    }
+}
+
+fn certified_key(certificate: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
+    let chain = certificates(certificate).ok_or("client-certificate is invalid; expected PEM")?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| "client-key is invalid; expected PEM")?;
+    let key =
+        provider().key_provider.load_private_key(key).map_err(|error| format!("client-key: {error}"))?;
+    Ok(Arc::new(CertifiedKey::new(chain, key)))
+}
+
+fn tls(trusted: TrustedServers, key: Option<Arc<CertifiedKey>>) -> Result<Arc<ClientConfig>, String> {
+    client_config(trusted, key, provider(), DEFAULT_VERSIONS).map(Arc::new).map_err(|error| error.to_string())
+}
