@@ -155,9 +155,13 @@ async fn inherited_sockets_are_used_and_stay_open() {
                 udp.recv(&mut [0]).expect_err("no packet; a socket that was shut down would return 0 bytes");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
         }
-        let alone = InheritedSockets { udp: vec![udp], tcp: Vec::new() };
         drop(tcp);
-        let running = Running::run(Server::bind_with_sockets(&[addr], alone, &transports()).unwrap());
+        // A program that another test is just starting can still have a copy of that socket.
+        let bind = async || {
+            let alone = InheritedSockets { udp: vec![udp.try_clone().unwrap()], tcp: Vec::new() };
+            Server::bind_with_sockets(&[addr], alone, &transports()).ok()
+        };
+        let running = Running::run(crate::support::wait_async("the free port", bind).await);
         let packet = query_packet(7, "web.service.consul", A);
         assert_eq!(ask_udp(to, &packet).await, expected(&packet, Transport::Udp), "{bound}");
         assert_eq!(ask_tcp(to, &packet).await, expected(&packet, Transport::Tcp), "{bound}");
