@@ -18,7 +18,7 @@ fn service_accounts_log_in() {
 }
 
 /// Logs in through a client agent of a new datacenter. In the cluster, this uses the namespaces that start with `login`.
-pub fn check_logins(cluster: &Kubernetes) {
+fn check_logins(cluster: &Kubernetes) {
     let (mut server, mut client, folder) = (Host::new("ash"), Host::new("elm"), Folder::new());
     server.start(&[], &["-server", "-bootstrap", "-log-level=debug"]);
     client.start(&[server.address], &["-log-level=debug"]);

@@ -18,6 +18,7 @@ mod envoy_without_agent;
 mod examples;
 mod hcl;
 mod install;
+mod kubernetes;
 mod kubernetes_login;
 mod monitoring;
 mod page;

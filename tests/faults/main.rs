@@ -12,6 +12,7 @@ mod network;
 mod world;
 mod writes;
 
+mod containers;
 mod crash_recovery;
 mod full_disk;
 mod init;

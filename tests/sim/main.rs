@@ -20,6 +20,7 @@ mod world;
 mod writes;
 
 mod random;
+mod recorded;
 mod scenarios;
 
 fn main() -> std::process::ExitCode {

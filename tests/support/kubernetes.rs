@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, StreamOwned,
     pki_types::{CertificateDer, pem::PemObject},
@@ -83,7 +84,7 @@ impl Kubernetes {
              --endpoint-reconciler-type=none --service-cluster-ip-range=10.96.0.0/16
              --service-account-issuer=https://kubernetes.default.svc --service-account-key-file={KEY_FILE}
              --service-account-signing-key-file={KEY_FILE} --token-auth-file=tokens.csv
-             --authorization-mode=RBAC --disable-admission-plugins=ServiceAccount"
+             --client-ca-file={CA_FILE} --authorization-mode=RBAC --disable-admission-plugins=ServiceAccount"
         );
         let server = start_program(&self.programs.join("kube-apiserver"), &flags, &self.folder);
         for path in ["/readyz", "/api/v1/namespaces/default"] {
@@ -142,6 +143,21 @@ users:
         );
         self.folder.write(&name, &text);
         self.folder.join(name)
+    }
+
+    /// Writes a kubeconfig file in JSON that contains all certificates, and returns its path. Its user is `server.dc1.consul`.
+    pub fn kubeconfig_with_certificate(&self) -> PathBuf {
+        let data = |file: &str| STANDARD.encode(fs::read(self.folder.join(file)).unwrap());
+        let user =
+            json!({"client-certificate-data": data(CERTIFICATE_FILE), "client-key-data": data(KEY_FILE)});
+        let file = json!({
+            "current-context": "test",
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "clusters": [{"name": "test", "cluster": {"server": self.url, "certificate-authority-data": data(CA_FILE)}}],
+            "users": [{"name": "test", "user": user}],
+        });
+        self.folder.write("kubeconfig.json", &format!("{file:#}"));
+        self.folder.join("kubeconfig.json")
     }
 
     /// Sends a request as the administrator, and returns the status and body of the response. `Value::Null` sends no

@@ -9,6 +9,7 @@ use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 use crate::{
+    recorded::{self, Recorded},
     simulator::links::{Quality, links},
     support::{
         DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, exchange_bytes, fresh_address, host::Host,
@@ -20,6 +21,7 @@ use lictor_cluster::InvitationLine;
 scenarios![
     wrong_invitations_are_refused_and_leave_nothing,
     host_registers_only_its_own_services,
+    host_registers_only_containers_with_its_own_names,
     removed_hosts_lose_their_tokens_and_certificates,
     no_use_is_spent_twice_although_joins_and_servers_are_interrupted,
     certificates_renew_ten_times_without_the_first_server,
@@ -212,6 +214,21 @@ fn wrong_invitations_are_refused_and_leave_nothing() {
     for (token, flag) in [(&token, "-server"), (&token, "-datacenter=dc2"), (&oak.token("host"), "-uses=1")] {
         assert!(oak.run(&["invite", "-token", token, flag]).stderr.contains("Permission denied"), "{flag}");
     }
+}
+
+fn host_registers_only_containers_with_its_own_names() {
+    let (oak, engine) = (Site::joined("oak", &[]), Recorded::start());
+    let mut ash = Site::joined("ash", &[&oak.invite(&["-services=web,api-*"])]);
+    ["api-1", "db"]
+        .into_iter()
+        .for_each(|name| engine.put_container(name, Some(recorded::container(name)), "start"));
+    ash.folder.write("containers.hcl", &engine.as_engine());
+    ash.start();
+    oak.wait_for_name("api-1.service.consul.", &[&ash]);
+    ash.wait_for_status(|status| {
+        status.stdout.contains("registration_blocked") && status.stdout.contains("container:db")
+    });
+    assert_eq!(oak.run(&["catalog", "services"]).success(), "api-1\nconsul\nweb\n");
 }
 
 fn host_registers_only_its_own_services() {

@@ -22,6 +22,7 @@ mod replicas;
 mod servers;
 mod sessions;
 mod simulator;
+mod sources;
 mod status;
 mod templated_policies;
 
@@ -48,6 +49,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     servers::SCENARIOS,
     sessions::SCENARIOS,
     simulator::SCENARIOS,
+    sources::SCENARIOS,
     status::SCENARIOS,
     templated_policies::SCENARIOS,
 ];

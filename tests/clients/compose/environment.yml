@@ -1,0 +1,2 @@
+channels: [conda-forge]
+dependencies: [docker-compose=5.5.1]

@@ -1,0 +1,287 @@
+//! Containers and Kubernetes services in a secured datacenter, with a recorded engine and API server.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use hickory_proto::rr::RecordType;
+use serde_json::{Value, json};
+
+use crate::{
+    recorded::{Recorded, SERVICES, SLICES, container, service, slice},
+    support::{
+        Agent, ask,
+        host::{Host, NAMES, ONE_OF_THREE, addresses, leader},
+        machine, run_cli,
+        system::{Instant, thread},
+        wait_for,
+    },
+};
+
+scenarios![
+    containers_reach_other_hosts_within_a_second,
+    restarts_of_agent_and_engine_lose_nothing_and_leave_no_ghost,
+    containers_replace_nothing_and_leave_dns_with_a_revoked_token,
+    pods_reach_other_hosts_and_survive_restarts_without_a_write,
+    status_reports_a_cluster_that_is_not_followed_and_instances_stay,
+];
+
+const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
+
+fn started(name: &'static str, join: &[&Host], arguments: &[&str]) -> Host {
+    let mut host = Host::new(name);
+    host.start(&join.iter().map(|it| it.address).collect::<Vec<_>>(), arguments);
+    host.wait_for_log("agent running!");
+    host.wait_for_write(name);
+    host
+}
+
+fn count(agent: &Agent, service: &str) -> usize {
+    ask(agent.dns(), &format!("{service}.service.consul."), RecordType::A).answers.len()
+}
+
+#[track_caller]
+fn within(secs: u64, agent: &Agent, service: &str, expected: usize) {
+    let start = Instant::now();
+    agent.wait_for_addresses(&format!("{service}.service.consul."), expected, false);
+    assert!(
+        start.elapsed() <= Duration::from_secs(secs),
+        "{expected} of {service} took {:?}",
+        start.elapsed()
+    );
+}
+
+/// Checks for some time that a service always has these instances, and that none is written.
+#[track_caller]
+fn stays(secs: u64, agent: &Agent, service: &str, expected: usize, change: impl FnOnce()) {
+    let records = || {
+        let all = agent.get(&format!("/v1/health/service/{service}?stale"));
+        let of_service = |it: &Value| {
+            let checks = it["Checks"].as_array().unwrap().iter().filter(|check| check["ServiceID"] != "");
+            (it["Service"].clone(), checks.cloned().collect::<Vec<_>>())
+        };
+        all.as_array().unwrap().iter().map(of_service).collect::<Vec<_>>()
+    };
+    let (before, start) = (records(), Instant::now());
+    change();
+    while start.elapsed() < Duration::from_secs(secs) {
+        assert_eq!(count(agent, service), expected, "after {:?}", start.elapsed());
+        thread::park_timeout(Duration::from_millis(50));
+    }
+    assert_eq!(records(), before);
+}
+
+/// Waits until a command prints a text. The empty text means that the command succeeds.
+fn wait_for_text(agent: &Agent, words: &[&str], text: &str) {
+    let run = || run_cli(agent, words);
+    let is_done = || {
+        Some(run())
+            .filter(|(output, _, code)| if text.is_empty() { *code == 0 } else { output.contains(text) })
+    };
+    wait_for(text, is_done, || run().0);
+}
+
+fn with(name: &str, pointer: &str, value: Value) -> Option<Value> {
+    let (mut details, (parent, key)) = (container(name), pointer.rsplit_once('/').unwrap());
+    details.pointer_mut(parent).unwrap()[key] = value;
+    Some(details)
+}
+
+fn containers_reach_other_hosts_within_a_second() {
+    let (engine, oak) = (Recorded::start(), started("oak", &[], &SERVER));
+    let (ash, elm) =
+        (started("ash", &[&oak], &[&format!("-hcl={}", engine.as_engine())]), started("elm", &[&oak], &[]));
+    machine(&ash.address.to_string()).clock.store(-3600, Relaxed);
+    let health = |status: &str| {
+        with("web", "/State/Health", json!({"Status": status, "Log": [{"Output": "no database"}]}))
+    };
+    for (details, event, expected, reason) in [
+        (Some(container("web")), "start", 1, "container web"),
+        (health("unhealthy"), "health_status", 0, "the container is unhealthy: no database"),
+        (health("healthy"), "health_status", 1, "answered"),
+        (with("web", "/State/Status", "paused".into()), "pause", 0, "the container is paused"),
+        (Some(container("web")), "unpause", 1, "answered"),
+        (Some(container("web")), "kill 15", 0, "the container is stopping"),
+        (
+            with("web", "/State/Status", "exited".into()),
+            "die",
+            0,
+            "no instance of the service web is registered",
+        ),
+    ] {
+        engine.put_container("web", details, event);
+        within(1, &elm, "web", expected);
+        wait_for_text(&elm, &["explain", "web"], reason);
+    }
+    for (details, expected) in [(Some(container("web")), 1), (None, 0)] {
+        engine.put_container("web", details, "");
+        within(31, &elm, "web", expected);
+    }
+}
+
+fn restarts_of_agent_and_engine_lose_nothing_and_leave_no_ghost() {
+    let (engine, oak) = (Recorded::start(), started("oak", &[], &SERVER));
+    let flag = format!("-hcl={}", engine.as_engine());
+    let mut ash = started("ash", &[&oak], &[&flag]);
+    // Only `web` has an open port. Its probe connects to the agent `oak`.
+    let mut web =
+        with("web", "/NetworkSettings/Ports/80~1tcp/0/HostIp", oak.address.to_string().into()).unwrap();
+    web["NetworkSettings"]["Ports"]["80/tcp"][0]["HostPort"] = "8500".into();
+    web["Config"]["Labels"]["SERVICE_CHECK_TCP"] = "true".into();
+    engine.put_container("web", Some(web), "start");
+    ["db", "cache", "old"]
+        .into_iter()
+        .for_each(|name| engine.put_container(name, Some(container(name)), "start"));
+    within(3, &oak, "web", 1);
+    ash.run(&["maint", "-enable", "-service=container:db"]);
+
+    stays(20, &oak, "web", 1, || {
+        engine.state().is_frozen = true;
+        engine.put_container("old", None, "");
+        ash.kill();
+        ash.start(&[oak.address], &[&flag]);
+        thread::park_timeout(Duration::from_secs(8));
+        assert_eq!([count(&oak, "web"), count(&oak, "old")], [1, 1], "no list has arrived");
+        engine.state().is_frozen = false;
+    });
+    assert_eq!(["cache", "db", "old"].map(|name| count(&oak, name)), [1, 0, 0]);
+    wait_for_text(&oak, &["explain", "db"], "maintenance");
+
+    stays(30, &oak, "web", 1, || engine.set_running(false));
+    assert_eq!(count(&oak, "cache"), 0, "its port is closed");
+    wait_for_text(&oak, &["status"], "cannot follow its container engine");
+    wait_for_text(&oak, &["explain", "web"], "problem of ash: this agent cannot follow");
+    stays(10, &oak, "web", 1, || engine.set_running(true));
+    assert_eq!(count(&oak, "cache"), 1);
+    assert!(!run_cli(&oak, &["status"]).0.contains("container engine"));
+
+    engine.set_running(false);
+    ash.kill();
+    ash.start(&[oak.address], &[&flag]);
+    within(65, &oak, "cache", 0);
+}
+
+fn containers_replace_nothing_and_leave_dns_with_a_revoked_token() {
+    let (engine, oak) = (Recorded::start(), started("oak", &[], &SERVER));
+    let token = oak
+        .put_ok("/v1/acl/token", r#"{"ServiceIdentities": [{"ServiceName": "web"}, {"ServiceName": "db"}]}"#);
+    let token: Value = serde_json::from_str(&token).unwrap();
+    let file = r#"service { name = "db", port = 5432 }"#;
+    let config = format!(
+        "-hcl={}\n{file}\nacl {{ tokens {{ config_file_service_registration = {} }} }}",
+        engine.as_engine(),
+        token["SecretID"]
+    );
+    let ash = started("ash", &[&oak], &[&config]);
+    engine.put_container("thief", with("thief", "/Config/Labels/SERVICE_ID", "DB".into()), "start");
+    engine.put_container(
+        "wrong",
+        with("wrong", "/Config/Labels/SERVICE_CHECK_SCRIPT", "reboot".into()),
+        "start",
+    );
+    engine.put_container("web", Some(container("web")), "start");
+    within(1, &oak, "web", 1);
+    wait_for_text(
+        &oak,
+        &["status"],
+        r#"the container thief is not registered: a file or a client has registered its ID "DB""#,
+    );
+    wait_for_text(
+        &oak,
+        &["explain", "wrong"],
+        "the container wrong is not registered: a key is \"SERVICE_CHECK_SCRIPT",
+    );
+    assert_eq!(oak.get("/v1/catalog/service/db")[0]["ServicePort"], 5432);
+    ["thief", "wrong"].into_iter().for_each(|name| engine.put_container(name, None, "destroy"));
+    wait_for_text(&oak, &["status"], "");
+
+    for (name, expected) in [("forbidden", 0), ("web", 1)] {
+        engine.put_container("web", with("web", "/Config/Labels/SERVICE_NAME", name.into()), "start");
+        within(1, &oak, "web", expected);
+    }
+    stays(3, &oak, "web", 1, || drop(ash.run(&["reload"])));
+    ash.put_ok("/v1/agent/service/deregister/container:web", "");
+    within(1, &oak, "web", 1);
+
+    assert_eq!(
+        oak.request("DELETE", &format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap()), "").0,
+        200
+    );
+    engine.put_container("web", Some(container("web")), "kill 15");
+    within(1, &oak, "web", 0);
+}
+
+fn pods_reach_other_hosts_and_survive_restarts_without_a_write() {
+    let cluster = Recorded::start();
+    for name in ["api", "cart", "search"] {
+        cluster.apply(SERVICES, "ADDED", service(name));
+        cluster.apply(SLICES, "ADDED", slice(name, &[true, true]));
+    }
+    let (flag, mut servers) = (format!("-hcl={}", cluster.as_cluster("")), NAMES.map(Host::new));
+    let (join, arguments) = (addresses(&servers), [ONE_OF_THREE, &[&flag]].concat());
+    servers.iter_mut().for_each(|server| server.start(&join, &arguments));
+    servers[0].wait_for_voters(&NAMES);
+    let fir = started("fir", &servers.each_ref(), &[]);
+    within(5, &fir, "search", 2);
+    for (pods, expected) in [(&[true, false][..], 1), (&[true, true, true], 3), (&[true, false, true], 2)] {
+        cluster.apply(SLICES, "MODIFIED", slice("api", pods));
+        within(1, &fir, "api", expected);
+    }
+    wait_for_text(&fir, &["explain", "api"], "the pod is not ready");
+    wait_for_text(&fir, &["explain", "api"], "Kubernetes service shop/api in prod");
+
+    let lists = cluster.state().lists;
+    stays(70, &fir, "api", 2, || ());
+    assert_eq!(cluster.state().lists, lists, "a watch that ends in time is continued");
+    stays(5, &fir, "api", 2, || cluster.expire_watches());
+    assert_eq!(cluster.state().lists, lists + 2);
+    stays(10, &fir, "api", 2, || cluster.set_running(false));
+    cluster.apply(SERVICES, "DELETED", service("cart"));
+    stays(10, &fir, "api", 2, || cluster.set_running(true));
+    assert_eq!(count(&fir, "cart"), 0, "the deletion was missed");
+    let at = leader(&servers, &fir);
+    stays(20, &fir, "api", 2, || {
+        servers[at].kill();
+        servers[at].start(&join, &arguments);
+    });
+    cluster.apply(SLICES, "MODIFIED", slice("api", &[true]));
+    within(1, &fir, "api", 1);
+
+    fir.put_ok("/v1/catalog/deregister", r#"{"Node": "kubernetes-prod"}"#);
+    within(1, &fir, "search", 2);
+    fir.put_ok("/v1/agent/service/register", r#"{"Name": "search"}"#);
+    wait_for_text(&fir, &["explain", "search"], "instances outside Kubernetes have the name search");
+    within(1, &fir, "search", 1);
+    fir.put_ok("/v1/agent/service/deregister/search", "");
+    within(1, &fir, "search", 2);
+    wait_for_text(&fir, &["status"], "");
+}
+
+fn status_reports_a_cluster_that_is_not_followed_and_instances_stay() {
+    let (cluster, oak) = (Recorded::start(), started("oak", &[], &SERVER));
+    let configure = |text: &str| {
+        oak.folder.write("cluster.hcl", text);
+        oak.run(&["reload"]);
+    };
+    cluster.apply(SERVICES, "ADDED", service("api"));
+    cluster.apply(SLICES, "ADDED", slice("api", &[true]));
+    configure(&cluster.as_cluster(""));
+    within(1, &oak, "api", 1);
+    let faults: [(&dyn Fn(bool), &str); 4] = [
+        (&|is_on| cluster.set_running(!is_on), "refused"),
+        (&|is_on| cluster.state().is_frozen = is_on, "the API server"),
+        (&|is_on| cluster.state().is_forbidden = is_on, "status 401: Unauthorized"),
+        (&|is_on| configure(&if is_on { String::new() } else { cluster.as_cluster("") }), "no block for it"),
+    ];
+    for (set, text) in faults {
+        stays(65, &oak, "api", 1, || set(true));
+        let (output, _, code) = run_cli(&oak, &["status"]);
+        assert!(code != 0 && output.contains("Kubernetes cluster") && output.contains(text), "{output}");
+        wait_for_text(&oak, &["explain", "api"], "problem of kubernetes-prod");
+        stays(10, &oak, "api", 1, || set(false));
+        wait_for_text(&oak, &["status"], "");
+    }
+    configure(&cluster.as_cluster(", names = []"));
+    within(1, &oak, "api", 0);
+    configure("");
+    thread::park_timeout(Duration::from_secs(30));
+    assert_eq!(run_cli(&oak, &["status"]).2, 0);
+}
