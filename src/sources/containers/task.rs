@@ -38,8 +38,9 @@ const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(100), Duration:
 const INSPECT_ALL_INTERVAL: Duration = Duration::from_secs(30);
 /// Shortest pause between two lists. podman sends no event when a container begins to stop, so it is asked that often.
 const LIST_PAUSE: Duration = Duration::from_millis(400);
-/// The pause is at least this many times as long as the last list took, which limits the load of the engine.
-const LIST_PAUSE_FACTOR: u32 = 4;
+/// The pause after a list, and after a comparison of all instances, is at least this many times as long as they took. That
+/// limits the load with many containers.
+const PAUSE_FACTOR: u32 = 4;
 /// Maximum number of containers that are inspected at the same time.
 const INSPECTIONS_MAX: usize = 8;
 /// How long the catalog keeps the containers of a restarted agent whose engine does not respond.
@@ -110,7 +111,7 @@ impl Follower {
         let (mut events, mut list, mut inspections) =
             (engine.events(), list_at(Instant::now()), FuturesUnordered::new());
         let (mut changes, mut all_due, mut lists) = (self.registrations.changes(), Instant::now(), 0u32);
-        let mut polls = false;
+        let (mut polls, mut register_due) = (false, Instant::now());
         loop {
             tokio::select! {
                 event = events.next() => match event {
@@ -130,8 +131,8 @@ impl Follower {
                     self.tracker.listed(ids, inspects_all);
                     lists = lists.saturating_add(1);
                     // The second list finds what has started before the stream of events was open.
-                    polls = lists == 1 || engine.is_podman() && self.tracker.has_instances();
-                    let soon = Instant::now() + LIST_PAUSE.max(time * LIST_PAUSE_FACTOR);
+                    polls = lists == 1 || self.needs_lists(engine);
+                    let soon = Instant::now() + LIST_PAUSE.max(time * PAUSE_FACTOR);
                     list = list_at(if polls { soon } else { all_due });
                     if lists == 2 {
                         tracing::info!(socket = %engine.socket, "following the container engine");
@@ -140,6 +141,7 @@ impl Follower {
                 Some((id, result)) = inspections.next() => self.tracker.inspected(id, result),
                 // A client may have removed an instance of a container, or released its ID.
                 _ = changes.changed() => self.tracker.has_changed = true,
+                () = sleep_until(register_due), if self.tracker.has_changed => {}
             }
             while inspections.len() < INSPECTIONS_MAX
                 && let Some(id) = self.tracker.next_inspection()
@@ -148,7 +150,7 @@ impl Follower {
                     async move { engine.inspect(&id).map(|result| (id.clone(), result)).await }.boxed(),
                 );
             }
-            if !polls && lists > 0 && engine.is_podman() && self.tracker.has_instances() {
+            if !polls && lists > 0 && self.needs_lists(engine) {
                 (polls, list) = (true, list_at(Instant::now()));
             }
             // An engine that refuses the stream of events still answers the first list.
@@ -158,8 +160,17 @@ impl Follower {
                 self.job
                     .report(&first.map_or(Ok(()), |(id, error)| Err(format!("the container {id}: {error}"))));
             }
-            self.register();
+            let start = Instant::now();
+            if register_due <= start || !self.tracker.has_changed {
+                self.register();
+                register_due = register_due.max(Instant::now() + start.elapsed() * PAUSE_FACTOR);
+            }
         }
+    }
+
+    /// Returns whether events are not enough: podman lacks some, and a failed inspection must be repeated.
+    fn needs_lists(&self, engine: &Engine) -> bool {
+        engine.is_podman() && self.tracker.has_instances() || !self.tracker.errors.is_empty()
     }
 
     /// Applies the changes of the containers to the registrations.
@@ -201,14 +212,14 @@ impl Follower {
     /// Forgets the containers whose ports are closed. Others can outlive their engine, so they stay.
     async fn remove_closed(&mut self) {
         let is_closed = async |address: SocketAddr| {
+            let closed =
+                [ErrorKind::ConnectionRefused, ErrorKind::HostUnreachable, ErrorKind::NetworkUnreachable];
             let connection = timeout(PROBE_TIMEOUT, Stream::connect(address)).await;
-            matches!(connection, Ok(Err(error)) if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable))
+            matches!(connection, Ok(Err(error)) if closed.contains(&error.kind()))
         };
         let probes = self.tracker.tcp_addresses().into_iter().map(|(id, addresses)| {
-            async move {
-                    join_all(addresses.into_iter().map(is_closed)).await.iter().all(|it| *it).then_some(id)
-                }
-                .boxed()
+            let results = join_all(addresses.into_iter().map(is_closed));
+            results.map(|are_closed| are_closed.iter().all(|it| *it).then_some(id)).boxed()
         });
         let closed: Vec<Option<String>> =
             stream::iter(Vec::from_iter(probes)).buffered(INSPECTIONS_MAX).collect().await;

@@ -179,6 +179,18 @@ fn restart_ends_the_effect_of_a_stop_signal() {
 }
 
 #[test]
+fn result_of_a_health_check_is_read_again_with_the_next_list() {
+    let (mut tracker, mut web) = (Tracker::new(Settings::default(), HOST), details("80:8080 NAME=api"));
+    tracker.listed(["1".into()].into(), true);
+    outputs(&mut tracker, &Ok(container(&web)));
+    tracker.event(event("container", "health_status", json!({}), [5, 5]), Instant::now());
+    assert_eq!(outputs(&mut tracker, &Ok(container(&web))), "the container is running");
+    web["State"]["Health"] = json!({"Status": "unhealthy"});
+    tracker.listed(["1".into()].into(), false);
+    assert_eq!(outputs(&mut tracker, &Ok(container(&web))), "the container is unhealthy");
+}
+
+#[test]
 fn events_of_networks_name_their_container() {
     assert_eq!(event("network", "connect", json!({"container": "of-docker"}), [0, 0]).id, "of-docker");
     assert_eq!(event("network", "connect", json!({"network": "of-podman"}), [0, 0]).id, "1");

@@ -30,6 +30,8 @@ pub struct Event {
     pub id: String,
     /// The signal that it has received.
     pub signal: Option<i32>,
+    /// Whether it reports a health check.
+    pub is_health: bool,
     pub time: DateTime<Utc>,
     /// How long ago it has happened.
     pub age: Duration,
@@ -46,6 +48,9 @@ pub struct Tracker {
     signals: BTreeMap<(String, i32), (Event, Instant)>,
     outdated: BTreeSet<String>,
     inspecting: BTreeSet<String>,
+    /// Containers to inspect again with the next list. podman can send the event of a health check before it has stored the
+    /// result.
+    doubted: BTreeSet<String>,
     /// Why listed containers could not be inspected.
     pub errors: BTreeMap<String, String>,
     /// Whether the instances may have changed.
@@ -70,13 +75,15 @@ impl Event {
         let is_idle = ["exec", "create", "init", "attach", "resize", "top", "mount"]
             .iter()
             .any(|it| action.starts_with(it));
-        (!is_idle).then_some(Event { id, signal, time, age: (now - time).to_std().unwrap_or_default() })
+        let (is_health, age) =
+            (action.starts_with("health_status"), (now - time).to_std().unwrap_or_default());
+        (!is_idle).then_some(Event { id, signal, is_health, time, age })
     }
 }
 
 impl Tracker {
     pub fn new(settings: Settings, host: IpAddr) -> Tracker {
-        let (containers, listed, signals, outdated, inspecting, errors) = Default::default();
+        let (containers, listed, signals, outdated, inspecting, doubted, errors) = Default::default();
         Tracker {
             settings,
             host,
@@ -85,6 +92,7 @@ impl Tracker {
             signals,
             outdated,
             inspecting,
+            doubted,
             errors,
             has_changed: false,
         }
@@ -93,6 +101,9 @@ impl Tracker {
     pub fn event(&mut self, event: Event, now: Instant) {
         if self.outdated.len() < OUTDATED_MAX {
             self.outdated.insert(event.id.clone());
+        }
+        if event.is_health && self.containers.contains_key(&event.id) {
+            self.doubted.insert(event.id.clone());
         }
         if let Some(signal) = event.signal.filter(|_| self.signals.len() < OUTDATED_MAX) {
             self.signals.insert((event.id.clone(), signal), (event, now));
@@ -116,6 +127,7 @@ impl Tracker {
             !self.containers.contains_key(*id) || self.listed.as_ref().is_none_or(|it| !it.contains(*id))
         };
         self.outdated.extend(ids.iter().filter(is_new).chain(self.errors.keys()).cloned());
+        self.outdated.append(&mut self.doubted);
         self.listed = Some(ids);
     }
 
