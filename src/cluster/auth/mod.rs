@@ -11,6 +11,7 @@ mod method;
 mod provider;
 mod rights;
 
+pub use claims::LoginClaims;
 #[cfg(any(test, feature = "fuzz"))]
 pub use jwt::fuzz;
 pub use login::{Login, LoginError, Providers, check_logins};

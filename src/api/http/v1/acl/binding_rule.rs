@@ -14,9 +14,10 @@ use crate::http::{
 };
 use lictor_catalog::{
     AclWrite, BindingRule, Catalog, Table, Text,
+    filter::Filter,
     syntax::decode::{Ignored, Malformed, keys},
 };
-use lictor_cluster::auth::MethodConfig;
+use lictor_cluster::auth::{LoginClaims, MethodConfig};
 use lictor_io::random;
 
 pub async fn list(call: Call) -> Outcome {
@@ -109,9 +110,13 @@ fn decode(call: &Call, existing: Option<Uuid>) -> Result<BindingRule, HttpError>
 
 /// Checks what depends on the auth method. The catalog rejects the rule if there is none.
 fn check(rule: &BindingRule, catalog: &Catalog) -> Result<(), String> {
-    catalog
-        .auth_method(&rule.auth_method)
-        .map_or(Ok(()), |method| MethodConfig::parse(method)?.check_rule(rule))
+    match catalog.auth_method(&rule.auth_method) {
+        Some(method) => MethodConfig::parse(method)?.check_rule(rule),
+        None if rule.selector.is_empty() => Ok(()),
+        None => Filter::<LoginClaims>::parse(&rule.selector)
+            .map(drop)
+            .map_err(|error| format!("invalid Binding Rule: Selector is invalid: {error}")),
+    }
 }
 
 fn encode(json: &mut Json, rule: &BindingRule) {
