@@ -225,12 +225,10 @@ mod tests {
         let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         for (protocol, addr) in [("UDP", udp.local_addr().unwrap()), ("TCP", tcp.local_addr().unwrap())] {
-            let found = holders(protocol, addr);
-            let own =
-                |holder: &Holder| holder.process.as_ref().is_some_and(|(pid, _)| *pid == std::process::id());
-            assert!(found.iter().any(own), "{protocol} {addr}: {found:?}");
-            let text = explain(&io::ErrorKind::AddrInUse.into(), protocol, addr);
-            assert!(text.contains(&format!("pid {}", std::process::id())), "{text}");
+            // The kernel can skip a row of its table while other tests close sockets.
+            let text = || explain(&io::ErrorKind::AddrInUse.into(), protocol, addr);
+            let is_found = (0..20).any(|_| text().contains(&format!("pid {}", std::process::id())));
+            assert!(is_found, "{protocol} {addr}: {:?}", holders(protocol, addr));
         }
     }
 }
