@@ -15,7 +15,7 @@ use lictor_catalog::{Chunk, Instance, ServiceEntry, Text, fold_key};
 /// A value for each named port of a service or a chunk.
 pub struct ByPort<T>(OnceLock<Box<Entries<T>>>);
 
-/// Names in lower case with their values, sorted by name. The first name is empty, and stands for all missing ports.
+/// Names in lower case with their values, sorted by name. The first name is empty. All missing ports share its value.
 struct Entries<T>(Box<[(Text, OnceLock<T>)]>);
 
 impl<T> Default for ByPort<T> {

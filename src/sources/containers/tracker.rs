@@ -50,7 +50,7 @@ pub struct Tracker {
     inspecting: BTreeSet<String>,
     /// Containers to inspect again with the next list. podman can send the event of a health check before it has stored the
     /// result.
-    doubted: BTreeSet<String>,
+    to_recheck: BTreeSet<String>,
     /// Why listed containers could not be inspected.
     pub errors: BTreeMap<String, String>,
     /// Whether the instances may have changed.
@@ -83,7 +83,7 @@ impl Event {
 
 impl Tracker {
     pub fn new(settings: Settings, host: IpAddr) -> Tracker {
-        let (containers, listed, signals, outdated, inspecting, doubted, errors) = Default::default();
+        let (containers, listed, signals, outdated, inspecting, to_recheck, errors) = Default::default();
         Tracker {
             settings,
             host,
@@ -92,7 +92,7 @@ impl Tracker {
             signals,
             outdated,
             inspecting,
-            doubted,
+            to_recheck,
             errors,
             has_changed: false,
         }
@@ -103,7 +103,7 @@ impl Tracker {
             self.outdated.insert(event.id.clone());
         }
         if event.is_health && self.containers.contains_key(&event.id) {
-            self.doubted.insert(event.id.clone());
+            self.to_recheck.insert(event.id.clone());
         }
         if let Some(signal) = event.signal.filter(|_| self.signals.len() < OUTDATED_MAX) {
             self.signals.insert((event.id.clone(), signal), (event, now));
@@ -117,9 +117,9 @@ impl Tracker {
         self.signals.retain(|(id, _), _| ids.contains(id) || self.containers.contains_key(id));
         for id in self.containers.keys() {
             // podman does not list a container that is stopping, but sends an event when it has ended.
-            let is_surprise =
+            let has_disappeared =
                 !ids.contains(id) && self.listed.as_ref().is_some_and(|former| former.contains(id));
-            if inspects_all || is_surprise {
+            if inspects_all || has_disappeared {
                 self.outdated.insert(id.clone());
             }
         }
@@ -127,7 +127,7 @@ impl Tracker {
             !self.containers.contains_key(*id) || self.listed.as_ref().is_none_or(|it| !it.contains(*id))
         };
         self.outdated.extend(ids.iter().filter(is_new).chain(self.errors.keys()).cloned());
-        self.outdated.append(&mut self.doubted);
+        self.outdated.append(&mut self.to_recheck);
         self.listed = Some(ids);
     }
 

@@ -26,7 +26,7 @@ impl Local {
         self.awaited = Some(BTreeMap::new());
     }
 
-    /// Lets the catalog lose the instances of containers that have not been registered again.
+    /// Ends the wait for the first list. Anti-entropy then removes the containers that were not registered again.
     pub fn containers_listed(&mut self) {
         self.unsaved.services.extend(self.awaited.take().into_iter().flat_map(BTreeMap::into_keys));
         self.changed.services.append(&mut self.kept);
