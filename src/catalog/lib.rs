@@ -110,7 +110,7 @@ pub use store::zone_versions::{
 };
 pub use table::{ACLS, AnyRecord, Export, RELEASED_VERSION, RecordKey, TABLES, Table};
 
-use index::{address_index::AddressEntry, check_owners::CheckOwners};
+use index::{address_index::AddressEntry, check_owners::CheckOwners, node_instances::NodeInstances};
 use table::Stored;
 
 type HashMap<K, V> = imbl::GenericHashMap<K, V, ahash::RandomState, imbl::shared_ptr::DefaultSharedPtr>;
@@ -133,6 +133,8 @@ pub struct Catalog {
     /// Nodes and services by IP address.
     residents: imbl::OrdSet<AddressEntry>,
     failing: index::failing::FailingIndex,
+    /// Number of all instances.
+    instance_count: usize,
     /// Number of instances with named ports.
     instances_with_ports: usize,
     kv: store::kv::Kv,
@@ -192,7 +194,7 @@ pub struct NodeEntry {
     checks: Arc<[Arc<Check>]>,
     /// The worst health of these checks.
     health: Health,
-    instances: imbl::OrdMap<Key, Arc<Instance>>,
+    instances: NodeInstances,
     check_owners: CheckOwners,
     index: u64,
 }
@@ -311,13 +313,14 @@ impl Catalog {
 impl NodeEntry {
     fn new(node: Arc<Node>, checks: Arc<[Arc<Check>]>, index: u64) -> NodeEntry {
         let (instances, check_owners) = Default::default();
+        let checks = shared_if_empty(checks);
         NodeEntry { node, health: worst_health(&checks), checks, instances, check_owners, index }
     }
 
     /// Replaces the checks of the node itself, and returns the former ones. The caller then rebuilds the instances.
     fn set_checks(&mut self, checks: Arc<[Arc<Check>]>) -> Arc<[Arc<Check>]> {
         self.health = worst_health(&checks);
-        std::mem::replace(&mut self.checks, checks)
+        std::mem::replace(&mut self.checks, shared_if_empty(checks))
     }
 
     /// Returns an instance on this node, without adding it.
@@ -328,7 +331,7 @@ impl NodeEntry {
             node_checks,
             service,
             health: self.health.max(worst_health(&checks)),
-            checks,
+            checks: shared_if_empty(checks),
         })
     }
 
@@ -343,7 +346,7 @@ impl NodeEntry {
 
     /// Returns the instances on this node, sorted by service ID.
     pub fn instances(&self) -> impl Iterator<Item = &Arc<Instance>> {
-        self.instances.values()
+        self.instances.iter()
     }
 
     /// Returns an instance by service ID. `id` must be lower-cased (see [`fold`]).
@@ -369,7 +372,7 @@ impl NodeEntry {
         let (mut missing, mut found): (AHashSet<_>, _) =
             (ids.into_iter().map(fold).collect(), AHashMap::new());
         let instances = self.check_owners.candidates(&self.instances, &mut missing.iter().map(|id| &**id));
-        let mut checks = self.checks.iter().chain(instances.into_iter().flat_map(|(_, it)| it.checks.iter()));
+        let mut checks = self.checks.iter().chain(instances.into_iter().flat_map(|it| it.checks.iter()));
         while !missing.is_empty()
             && let Some(check) = checks.next()
         {
@@ -382,6 +385,11 @@ impl NodeEntry {
     pub fn all_checks(&self) -> impl Iterator<Item = &Arc<Check>> {
         self.checks.iter().chain(self.instances().flat_map(|instance| instance.checks.iter()))
     }
+}
+
+/// Most lists of a replica are empty, and the default one needs no memory of its own.
+fn shared_if_empty(checks: Arc<[Arc<Check>]>) -> Arc<[Arc<Check>]> {
+    if checks.is_empty() { Arc::default() } else { checks }
 }
 
 fn worst_health(checks: &[Arc<Check>]) -> Health {
@@ -478,6 +486,7 @@ impl Catalog {
                 );
             }
         }
+        assert_eq!(self.instance_count, instances);
         let all = self.nodes().flat_map(|entry| entry.instances());
         assert_eq!(self.instances_with_ports, all.filter(|it| it.has_ports()).count());
         assert_eq!(self.residents.len(), residents, "the address index has an outdated entry");

@@ -153,14 +153,12 @@ impl Catalog {
     /// Runs operations on a copy of the catalog, which replaces the original only if all of them succeed.
     pub(crate) fn transact(&mut self, ops: Vec<Op>) -> (Result<Vec<OpResult>, Refusal>, Changes) {
         let mut next = self.clone();
-        next.words = std::mem::take(&mut self.words);
         match next.run(ops, |_, _, _| true) {
             (Ok(results), changes) => {
                 *self = next;
                 (Ok(results), changes)
             }
             (Err(errors), _) => {
-                self.words = next.words;
                 (Err(Refusal::Txn(errors)), Changes { index: self.index, ..Changes::default() })
             }
         }

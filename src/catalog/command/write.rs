@@ -226,12 +226,13 @@ impl<'a> Write<'a> {
         }
         self.remove_instance(&instance);
         self.catalog.failing.replace_checks(&instance.checks, &[]);
+        self.catalog.instance_count -= 1;
         self.catalog.instances_with_ports -= usize::from(instance.has_ports());
         self.update_address(AddressEntry::service(&instance), AddressEntries::default());
         self.update_mesh_services(Some(&instance), None);
         let entry = self.node_entry(node);
-        entry.instances.remove(&*id);
-        entry.check_owners.update(&entry.instances, &(&*id).into(), Some(&instance));
+        entry.instances.remove(&id);
+        entry.check_owners.update(&entry.instances, &id, Some(&instance));
         self.changes.rows.push(RowKey::Instance(node.clone(), (&*id).into()));
         self.touch(Table::Checks, []);
         self.touch_service_row(node);
@@ -272,7 +273,7 @@ impl<'a> Write<'a> {
     fn insert_instance(&mut self, key: &Key, name: &Text, id: Key, instance: Arc<Instance>) {
         let node = fold_key(&instance.node.name);
         let entry = self.node_entry(&node);
-        let former = entry.instances.insert(id.clone(), instance.clone());
+        let former = entry.instances.insert(instance.clone());
         entry.check_owners.update(&entry.instances, &id, former.as_deref());
         let is_same_in_copies = |former: &Arc<Instance>| {
             Arc::ptr_eq(&former.service, &instance.service)
@@ -283,6 +284,7 @@ impl<'a> Write<'a> {
         }
         let former_checks = former.as_ref().map_or(&[][..], |former| &former.checks);
         self.catalog.failing.replace_checks(former_checks, &instance.checks);
+        self.catalog.instance_count += usize::from(former.is_none());
         self.catalog.instances_with_ports += usize::from(instance.has_ports());
         self.catalog.instances_with_ports -= usize::from(former.as_deref().is_some_and(Instance::has_ports));
         self.update_mesh_services(former.as_deref(), Some(&instance));

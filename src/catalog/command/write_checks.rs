@@ -53,8 +53,8 @@ impl Write<'_> {
 
     fn put_check(&mut self, node: &Key, entry: &NodeEntry, mut check: Check, edits: &mut Edits) {
         check.node = entry.node.name.clone();
-        let instance = entry.instances.get_key_value(&*fold(&check.service_id));
-        if let Some(service) = instance.map(|(_, instance)| &instance.service) {
+        let instance = entry.instance(&fold(&check.service_id));
+        if let Some(service) = instance.map(|instance| &instance.service) {
             check.service_id = service.id.clone();
             check.service_name = service.name.clone();
             check.service_tags = service.tags.clone();
@@ -76,10 +76,10 @@ impl Write<'_> {
             }
         }
         check.modified = self.index;
-        let neighbour = self.similar_check(node, entry, instance.map(|(_, instance)| instance), &check.id);
+        let neighbour = self.similar_check(node, entry, instance, &check.id);
         let similar = former.iter().map(|(_, former)| former).chain(&neighbour);
         self.catalog.words.check(&mut check, &similar.map(|other| &**other).collect::<Vec<_>>());
-        edits.insert(instance.map(|(id, _)| id.clone()), Arc::new(check));
+        edits.insert(instance.map(|it| fold_key(&it.service.id)), Arc::new(check));
     }
 
     fn delete_check(&mut self, id: Key, owner: Owner, edits: &mut Edits) {
@@ -118,11 +118,11 @@ impl Edits {
     fn new<'a>(entry: &NodeEntry, ids: impl IntoIterator<Item = &'a str>) -> Edits {
         let ids: AHashSet<Cow<str>> = ids.into_iter().map(fold).collect();
         let instances = entry.check_owners.candidates(&entry.instances, &mut ids.iter().map(|id| &**id));
-        let of_instances = instances.into_iter().map(|(id, instance)| (Some(id), &instance.checks));
+        let of_instances = instances.into_iter().map(|it| (Some(&it.service.id), &it.checks));
         let mut current = BTreeMap::new();
         for (owner, checks) in [(None, &entry.checks)].into_iter().chain(of_instances) {
             for check in checks.iter().filter(|check| ids.contains(&*fold(&check.id))) {
-                current.entry((fold_key(&check.id), owner.cloned())).or_insert_with(|| check.clone());
+                current.entry((fold_key(&check.id), owner.map(fold_key))).or_insert_with(|| check.clone());
             }
         }
         Edits { current, changed: BTreeMap::new(), statuses: BTreeSet::new() }

@@ -57,17 +57,17 @@ impl NamedNodes {
             let Some(current) = current else { continue };
             // A node with another spelling may be hidden, so that all its instances appear or disappear.
             let comparable = known.as_ref().filter(|known| known.node.name == current.node.name);
-            for (id, instance) in &current.instances {
-                let stored = comparable.and_then(|known| known.instances.get(id));
+            for (id, instance) in current.instances.ids().zip(current.instances()) {
+                let stored = comparable.and_then(|known| known.instance(&id));
                 if stored.is_none_or(|stored| !Arc::ptr_eq(stored, instance)) {
-                    rows.insert(RowKey::Instance(name.clone(), id.clone()));
+                    rows.insert(RowKey::Instance(name.clone(), id));
                     rows.insert(RowKey::Service(fold_key(&instance.service.name)));
                     rows.extend(instance.service.mesh_name().map(|mesh| RowKey::MeshService(fold_key(mesh))));
                 }
             }
-            let removed = known.iter().flat_map(|known| known.instances.keys());
-            let removed = removed.filter(|id| !current.instances.contains_key(*id));
-            rows.extend(removed.map(|id| RowKey::Instance(name.clone(), id.clone())));
+            let removed = known.iter().flat_map(|known| known.instances.ids());
+            let removed = removed.filter(|id| current.instance(id).is_none());
+            rows.extend(removed.map(|id| RowKey::Instance(name.clone(), id)));
         }
         if let Some(former) = former {
             // Instances on other nodes change the indexes of services.

@@ -122,7 +122,7 @@ impl PermittedCatalog {
                     return original.replica_row(key);
                 }
                 let (node, id, index) = (name.clone(), id.clone(), entry.index);
-                match former.node(name).is_some_and(|former| former.instances.contains_key(&id)) {
+                match former.node(name).is_some_and(|former| former.instance(&id).is_some()) {
                     true => Some(ReplicaRow::NoInstance { node, id, index }),
                     // Only the index of the node has changed.
                     false => original.replica_row(&RowKey::Node(node)),

@@ -15,8 +15,8 @@ use uuid::Uuid;
 use super::rows::INDEX_MAX;
 use crate::{
     Access, AnyRecord, Catalog, Changes, Check, Command, Indexes, Key, Mismatch, Node, NodeEntry, Query,
-    RELEASED_VERSION, RecordKey, Service, ServiceEntry, Status, Table, Target, Text, Topic,
-    command::write::Write, fold_key, msgpack, table::replicated,
+    RELEASED_VERSION, RecordKey, Service, Status, Table, Target, Text, Topic, command::write::Write,
+    fold_key, msgpack, table::replicated,
 };
 
 /// Identifies a row of a replica. Rows must be passed to [`Catalog::merge`] in the order of their keys.
@@ -243,7 +243,7 @@ impl Catalog {
     pub fn row_keys(&self) -> impl Iterator<Item = RowKey> {
         let instances = |node: &Key, entry: &NodeEntry| {
             let keys: Vec<RowKey> =
-                entry.instances.keys().map(|id| RowKey::Instance(node.clone(), id.clone())).collect();
+                entry.instances.ids().map(|id| RowKey::Instance(node.clone(), id)).collect();
             keys
         };
         let nodes = self.node_names.iter().cloned().map(RowKey::Node);
@@ -302,12 +302,8 @@ impl Catalog {
 
     /// Returns the number of rows of a replica.
     pub fn row_count(&self) -> usize {
-        let instances = |service: &Arc<ServiceEntry>| -> usize {
-            service.chunks().iter().map(|chunk| chunk.instances().len()).sum()
-        };
         let records: usize = replicated().map(|table| (table.len)(self)).sum();
-        let rows = self.nodes.len() + self.services.len() + self.mesh_services.len() + records;
-        rows + self.services.values().map(instances).sum::<usize>()
+        self.nodes.len() + self.instance_count + self.services.len() + self.mesh_services.len() + records
     }
 
     /// Returns a copy with only nodes, instances and checks. A complete copy would also keep old values of keys in
@@ -323,7 +319,7 @@ impl Catalog {
     pub fn copy_node_from(&mut self, other: &Catalog, node: &Key) {
         let instances = |catalog: &Catalog| -> BTreeSet<RowKey> {
             let entry = catalog.nodes.get(node);
-            let ids = entry.iter().flat_map(|entry| entry.instances.keys().cloned());
+            let ids = entry.iter().flat_map(|entry| entry.instances.ids());
             ids.map(|id| RowKey::Instance(node.clone(), id)).collect()
         };
         let mut keys = &instances(self) | &instances(other);
@@ -384,7 +380,8 @@ pub struct ReplicaUpdate {
     catalog: Catalog,
     /// Records that are added at the end, because two of them may have exchanged their names.
     records: BTreeMap<RecordKey, AnyRecord>,
-    changes: ReplicaChanges,
+    /// `None` if they are not recorded.
+    changes: Option<ReplicaChanges>,
 }
 
 /// What a [`ReplicaUpdate`] has changed in the replica.
@@ -395,16 +392,21 @@ pub struct ReplicaChanges {
     pub rows: Vec<RowKey>,
 }
 
-impl ReplicaChanges {
-    fn add(&mut self, changes: Changes) {
-        self.topics.extend(changes.topics);
-        self.rows.extend(changes.rows);
-    }
-}
-
 impl ReplicaUpdate {
     pub fn new(catalog: Catalog) -> Self {
-        ReplicaUpdate { catalog, records: BTreeMap::new(), changes: ReplicaChanges::default() }
+        ReplicaUpdate { catalog, records: BTreeMap::new(), changes: Some(ReplicaChanges::default()) }
+    }
+
+    /// Starts with an empty replica, and reports no changes. Their list would need almost as much memory as the rows.
+    pub fn for_complete_copy() -> Self {
+        ReplicaUpdate { changes: None, ..ReplicaUpdate::new(Catalog::default()) }
+    }
+
+    fn record(&mut self, changes: Changes) {
+        if let Some(all) = &mut self.changes {
+            all.topics.extend(changes.topics);
+            all.rows.extend(changes.rows);
+        }
     }
 
     /// Takes over some rows. They must be sorted as their keys are, and all calls together must include the rows that
@@ -422,7 +424,8 @@ impl ReplicaUpdate {
                 None => self.records.remove(&key),
             };
         }
-        self.changes.add(write.finish());
+        let changes = write.finish();
+        self.record(changes);
         Ok(())
     }
 
@@ -448,11 +451,12 @@ impl ReplicaUpdate {
             return Err(Mismatch::FarIndex(indexes.index));
         }
         let mut write = Write::new(&mut self.catalog);
-        self.records.into_values().for_each(|record| write.store(record));
-        self.changes.add(write.finish());
+        std::mem::take(&mut self.records).into_values().for_each(|record| write.store(record));
+        let changes = write.finish();
+        self.record(changes);
         self.catalog.datacenter_id = Some(datacenter_id);
         self.catalog.set_indexes(indexes);
-        Ok((self.catalog, self.changes))
+        Ok((self.catalog, self.changes.unwrap_or_default()))
     }
 }
 

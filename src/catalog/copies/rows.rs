@@ -413,11 +413,11 @@ impl Building {
         for ServiceRow { service, checks } in services {
             let instance = self.instance(home, service, checks)?;
             let key = fold_key(&instance.service.id);
-            if home.instances.get_max().is_some_and(|(last, _)| *last >= key) {
+            if home.instances.ids().next_back().is_some_and(|last| last >= key) {
                 return Err(Mismatch::Order(home.node.name.clone()));
             }
             self.catalog.residents.extend(AddressEntry::service(&instance).into_iter().flatten());
-            home.instances.insert(key, instance);
+            home.instances.insert(instance);
         }
         Ok(())
     }
@@ -440,6 +440,7 @@ impl Building {
             checks.into_iter().map(|check| self.shared_check(check, &home.node, Some(&service))).collect();
         let instance = home.join(service, checks);
         self.catalog.failing.replace_checks(&[], &instance.checks);
+        self.catalog.instance_count += 1;
         self.catalog.instances_with_ports += usize::from(instance.has_ports());
         if let Some(gathered) = self.groups.get_mut(&key) {
             gathered.instances.push(instance.clone());

@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use super::node_instances::NodeInstances as Instances;
 use crate::{Instance, Key, fold_key};
-
-type Instances = imbl::OrdMap<Key, Arc<Instance>>;
 
 /// Lower-cased IDs of the checks of a node's instances, each with the ID of its instance. It is built by the first
 /// write to a node with many instances. Other nodes do without it, which saves memory.
@@ -16,17 +15,17 @@ const INSTANCES_MIN: usize = 64;
 
 impl CheckOwners {
     /// Records that the instance `id` was added, replaced or removed. `instances` already contains the change.
-    pub(crate) fn update(&mut self, instances: &Instances, id: &Key, former: Option<&Instance>) {
+    pub(crate) fn update(&mut self, instances: &Instances, id: &str, former: Option<&Instance>) {
         let Some(owners) = &mut self.0 else {
             if instances.len() >= INSTANCES_MIN {
-                self.0 = Some(instances.iter().flat_map(|(id, it)| entries(id, Some(it))).collect());
+                self.0 = Some(instances.iter().flat_map(|it| entries(Some(it))).collect());
             }
             return;
         };
         let current = instances.get(id).map(|instance| &**instance);
-        if entries(id, former).ne(entries(id, current)) {
-            entries(id, former).for_each(|entry| drop(owners.remove(&entry)));
-            owners.extend(entries(id, current));
+        if entries(former).ne(entries(current)) {
+            entries(former).for_each(|entry| drop(owners.remove(&entry)));
+            owners.extend(entries(current));
         }
     }
 
@@ -35,20 +34,20 @@ impl CheckOwners {
         &self,
         instances: &'a Instances,
         checks: &mut dyn Iterator<Item = &str>,
-    ) -> Vec<(&'a Key, &'a Arc<Instance>)> {
+    ) -> Vec<&'a Arc<Instance>> {
         let Some(owners) = &self.0 else { return instances.iter().collect() };
         let mut ids = BTreeSet::new();
         for check in checks {
             let following = owners.range((Key::from(check), Key::default())..);
             ids.extend(following.take_while(|(found, _)| **found == *check).map(|(_, id)| id));
         }
-        ids.into_iter().filter_map(|id| instances.get_key_value(id)).collect()
+        ids.into_iter().filter_map(|id| instances.get(id)).collect()
     }
 }
 
-fn entries<'a>(id: &'a Key, instance: Option<&'a Instance>) -> impl Iterator<Item = (Key, Key)> + 'a {
-    let checks = instance.into_iter().flat_map(|instance| instance.checks.iter());
-    checks.map(|check| (fold_key(&check.id), id.clone()))
+fn entries(instance: Option<&Instance>) -> impl Iterator<Item = (Key, Key)> {
+    let checks = instance.into_iter().flat_map(|it| it.checks.iter().map(move |check| (check, it)));
+    checks.map(|(check, instance)| (fold_key(&check.id), fold_key(&instance.service.id)))
 }
 
 #[cfg(test)]
@@ -68,7 +67,7 @@ mod tests {
         let owners = |catalog: &Catalog, check: &str| {
             let entry = catalog.node("oak").unwrap();
             let found = entry.check_owners.candidates(&entry.instances, &mut [check].into_iter());
-            found.into_iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>()
+            found.into_iter().map(|it| it.service.id.to_lowercase()).collect::<Vec<_>>()
         };
         let mut catalog = Catalog::default();
         (0..100).for_each(|number| register(&mut catalog, &format!("S{number}"), &format!("C{number}")));

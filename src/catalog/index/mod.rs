@@ -4,3 +4,4 @@ pub(crate) mod address_index;
 pub(crate) mod check_owners;
 pub(crate) mod failing;
 pub(crate) mod group;
+pub(crate) mod node_instances;

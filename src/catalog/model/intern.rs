@@ -3,7 +3,7 @@
 //!
 //! Only pointers change, not values. So servers may share different values and still have equal catalogs.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::{
     map::Map,
@@ -12,9 +12,13 @@ use super::{
 };
 
 /// A fixed-size cache of short texts that were used recently, such as tags and metadata keys. A text that
-/// loses its slot is no longer shared with later records, which is harmless.
+/// loses its slot is no longer shared with later records, which is harmless. Clones share the cache, because a
+/// replica is cloned for each change, and a new cache would cost more than the change.
+#[derive(Clone, Default)]
+pub(crate) struct Interner(Arc<Mutex<Cache>>);
+
 #[derive(Default)]
-pub(crate) struct Interner {
+struct Cache {
     slots: Vec<Text>,
     hasher: ahash::RandomState,
 }
@@ -23,17 +27,10 @@ const SLOTS: usize = 4096;
 /// Maximum size of a cached text. Longer ones rarely occur twice.
 const TEXT_BYTES_MAX: usize = 64;
 
-impl Clone for Interner {
-    /// Returns an empty cache, because most copies of a catalog are only read.
-    fn clone(&self) -> Self {
-        Interner::default()
-    }
-}
-
 impl Interner {
     /// Replaces the texts and maps of a node by equal ones from `similar` or from the cache. The other
     /// methods do the same for services and checks.
-    pub fn node(&mut self, node: &mut Node, similar: &[&Node]) {
+    pub fn node(&self, node: &mut Node, similar: &[&Node]) {
         self.text(&mut node.datacenter);
         alike(&mut node.locality, similar.iter().map(|other| &other.locality));
         alike(&mut node.address, similar.iter().map(|other| &other.address));
@@ -48,8 +45,10 @@ impl Interner {
         }
     }
 
-    pub fn service(&mut self, service: &mut Service, node: &Node, similar: &[&Service]) {
+    pub fn service(&self, service: &mut Service, node: &Node, similar: &[&Service]) {
         self.text(&mut service.kind);
+        self.text(&mut service.socket_path);
+        alike(&mut service.locality, similar.iter().map(|other| &other.locality));
         alike(&mut service.name, similar.iter().map(|other| &other.name));
         alike(&mut service.id, similar.iter().map(|other| &other.id).chain([&service.name]));
         alike(
@@ -71,7 +70,7 @@ impl Interner {
         }
     }
 
-    pub fn check(&mut self, check: &mut Check, similar: &[&Check]) {
+    pub fn check(&self, check: &mut Check, similar: &[&Check]) {
         for text in [&mut check.notes, &mut check.kind, &mut check.interval, &mut check.timeout] {
             self.text(text);
         }
@@ -80,21 +79,26 @@ impl Interner {
         alike(&mut check.output, similar.iter().map(|other| &other.output));
     }
 
-    fn map<V: Clone>(&mut self, map: &mut Option<Map<V>>, mut value: impl FnMut(&mut Self, &mut V)) {
+    fn map<V: Clone>(&self, map: &mut Option<Map<V>>, mut value: impl FnMut(&Self, &mut V)) {
         for (key, own) in map.as_mut().map(Map::pairs_mut).into_iter().flatten() {
             self.text(key);
             value(self, own);
         }
     }
 
-    fn text(&mut self, own: &mut Text) {
+    fn text(&self, own: &mut Text) {
         if own.len() > TEXT_BYTES_MAX {
             return;
         }
-        if self.slots.is_empty() {
-            self.slots.resize_with(SLOTS, Text::default);
+        if own.is_empty() {
+            *own = Text::default();
+            return;
         }
-        let slot = &mut self.slots[self.hasher.hash_one(&**own) as usize % SLOTS];
+        let Cache { slots, hasher } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if slots.is_empty() {
+            slots.resize_with(SLOTS, Text::default);
+        }
+        let slot = &mut slots[hasher.hash_one(&**own) as usize % SLOTS];
         if !alike(own, [&*slot]) {
             slot.clone_from(own);
         }

@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use crate::{
-    Access, Authorization, Catalog, Check, Entry, Instance, Key, Node, NodeCoordinate, NodeEntry, Query,
+    Access, Authorization, Catalog, Check, Entry, Instance, Node, NodeCoordinate, NodeEntry, Query,
     QueryResult, Secret, ServiceEntry, Session, Source, Text,
     acl::{Operation, Resource, Right},
     fold,
@@ -111,10 +111,8 @@ impl View {
             return None;
         }
         let mut permitted = NodeEntry::clone(entry);
-        let is_permitted =
-            |(_, instance): &(&Key, &Arc<Instance>)| self.has(Resource::Service, &*instance.service.name);
-        permitted.instances =
-            entry.instances.iter().filter(is_permitted).map(|(id, it)| (id.clone(), it.clone())).collect();
+        let is_permitted = |instance: &&Arc<Instance>| self.has(Resource::Service, &*instance.service.name);
+        permitted.instances = entry.instances().filter(is_permitted).cloned().collect();
         Some(Arc::new(permitted))
     }
 

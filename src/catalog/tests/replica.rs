@@ -199,3 +199,30 @@ fn node_from_another_catalog_changes_no_indexes() {
     assert_eq!(catalog.service("new").unwrap().index(), catalog.index());
     assert!(catalog.service("db").is_none());
 }
+
+#[test]
+fn instances_of_different_batches_share_equal_texts_and_empty_lists() {
+    let mut replica = Catalog::default();
+    for name in ["api", "web"] {
+        let (node, tags) = (Node { name: name.into(), ..Node::default() }, ["blue".into()].into());
+        let service = Service {
+            id: name.into(),
+            name: name.into(),
+            tags,
+            socket_path: "".into(),
+            ..Service::default()
+        };
+        let rows = [
+            ReplicaRow::Node { node: node.into(), index: 1, checks: vec![] },
+            ReplicaRow::Instance { node: name.into(), service: service.into(), checks: vec![], index: 1 },
+        ];
+        // An agent applies each batch to a clone.
+        replica = replica.clone();
+        replica.merge(Uuid::nil(), &crate::Indexes::default(), rows).unwrap();
+    }
+    let [api, web] = ["api", "web"].map(|name| replica.node(name).unwrap().instance(name).unwrap());
+    assert!(std::sync::Arc::ptr_eq(&api.service.tags[0], &web.service.tags[0]));
+    assert!(std::sync::Arc::ptr_eq(&api.service.socket_path, &web.service.socket_path));
+    assert!(std::sync::Arc::ptr_eq(&api.checks, &web.checks));
+    assert_eq!(replica.row_count(), 6);
+}
