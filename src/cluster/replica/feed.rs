@@ -5,9 +5,9 @@
 //! skips the parts that it cannot read.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, MutexGuard,
+        Arc,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -23,7 +23,11 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::{pace::Pace, source::Source};
+use super::{
+    pace::{self, Pace},
+    source::Source,
+    transfers::Transfers,
+};
 use lictor_catalog::{
     COMMAND_VERSION, Catalog, Digester, Indexes, RELEASED_VERSION, ReadScope, RowKey, Text, Topic,
 };
@@ -53,8 +57,8 @@ struct Shared {
     pace: std::sync::Mutex<Pace>,
     /// Notified when there is a new follower.
     joined: Notify,
-    /// The newest changes, encoded once for all followers.
-    newest: watch::Sender<Option<Arc<Batch>>>,
+    /// The newest changes, encoded once for all followers. The groups of followers receive them one after the other.
+    newest: [watch::Sender<Option<Arc<Batch>>>; pace::GROUPS],
     /// The last complete copy. New followers receive it together with the changes since.
     complete: Mutex<Option<Arc<Batch>>>,
     /// The last changes for a follower that was away. Others that return at the same time share them.
@@ -70,8 +74,7 @@ struct Common {
     followers: AtomicU32,
     /// Number of complete copies that were sent.
     complete_copies: Counter,
-    /// Start times of the running transfers of complete copies, by follower.
-    transfers: std::sync::Mutex<HashMap<u64, Instant>>,
+    transfers: Transfers,
 }
 
 /// An agent that receives changes. Nothing happens for it while it does not read.
@@ -135,13 +138,6 @@ const SHARED_CHANGES: u64 = 1000;
 const DIGEST_INTERVAL: Duration = Duration::from_secs(60);
 /// Time after which the confirmation in an encoded batch is checked again before the batch is sent.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of followers that receive the complete catalog at the same time. Others wait, and use their old
-/// replica.
-const COMPLETE_COPIES_MAX: usize = 32;
-/// Time after which a transfer does not count towards `COMPLETE_COPIES_MAX`, because its follower may have stopped
-/// reading.
-const COPY_TIME_MAX: Duration = Duration::from_secs(30);
-const COPY_POLL: Duration = Duration::from_secs(1);
 /// Batches with more rows are encoded outside the runtime's worker threads.
 const INLINE_ROWS_MAX: usize = 500;
 /// Interval at which a server that is behind a follower checks whether it has caught up.
@@ -172,7 +168,7 @@ impl Feed {
             followers: AtomicU32::new(0),
             pace: std::sync::Mutex::default(),
             joined: Notify::new(),
-            newest: watch::Sender::new(None),
+            newest: std::array::from_fn(|_| watch::Sender::new(None)),
             complete: Mutex::default(),
             missed: Mutex::default(),
             stop: CancellationToken::new(),
@@ -213,10 +209,13 @@ impl Feed {
         self.0.common.followers.fetch_add(1, Ordering::Relaxed);
         lock(&self.0.pace).follower_connected(Instant::now());
         self.0.joined.notify_one();
+        let id = fastrand::u64(..);
+        let newest = self.0.newest[id as usize % pace::GROUPS].subscribe();
+        let reported = newest.borrow().as_ref().map_or(0, |newest| newest.report);
         let follower = Follower {
             feed: self.clone(),
-            id: fastrand::u64(..),
-            newest: self.0.newest.subscribe(),
+            id,
+            newest,
             // A replica that was received with other rights must be replaced.
             at: request.known.filter(|(id, _)| *id == datacenter_id && request.scope == self.0.scope),
             // The first message says that the follower is up to date.
@@ -225,7 +224,7 @@ impl Feed {
             compares_digests: request.compares_digests,
             version: request.version.clamp(RELEASED_VERSION, COMMAND_VERSION),
             was_current: false,
-            reported: self.0.newest.borrow().as_ref().map_or(0, |newest| newest.report),
+            reported,
             sent_datacenters: None,
             sending: None,
         };
@@ -298,14 +297,27 @@ impl Feed {
                         batch.report = reports;
                     }
                     (from, examined, is_visible) = (batch.indexes.index, batch.indexes.index, false);
-                    self.0.newest.send_replace(Some(batch));
+                    sent = Instant::now();
+                    self.send(&batch, sent).await;
                 }
                 Err(error) => {
                     tracing::error!(error, "cannot send changes to client agents");
                     changed.await;
+                    sent = Instant::now();
                 }
             }
-            sent = Instant::now();
+        }
+    }
+
+    /// Passes a batch to each group of followers in turn.
+    async fn send(&self, batch: &Arc<Batch>, start: Instant) {
+        let followers = self.followers();
+        for (group, newest) in self.0.newest.iter().enumerate() {
+            let due = start + pace::delay_of_group(group, followers);
+            if due > Instant::now() {
+                sleep_until(due).await;
+            }
+            newest.send_replace(Some(batch.clone()));
         }
     }
 
@@ -345,21 +357,6 @@ impl Feed {
             is_lagging,
             digest: batch.digests.as_ref().map(|digests| digests[&version]),
         }
-    }
-
-    fn transfers(&self) -> MutexGuard<'_, HashMap<u64, Instant>> {
-        lock(&self.0.common.transfers)
-    }
-
-    /// Reserves one of the `COMPLETE_COPIES_MAX` transfers for this follower. Returns `false` if all are in use.
-    fn reserve_transfer(&self, follower: u64) -> bool {
-        let mut transfers = self.transfers();
-        transfers.retain(|_, start| start.elapsed() < COPY_TIME_MAX);
-        let is_free = transfers.len() < COMPLETE_COPIES_MAX;
-        if is_free {
-            transfers.insert(follower, Instant::now());
-        }
-        is_free
     }
 
     /// Returns all changes after `from`, or a complete copy if they are not known any more.
@@ -465,7 +462,7 @@ impl Follower {
         }
         self.at = Some((batch.datacenter_id, batch.indexes.index));
         if batch.is_complete {
-            self.feed.transfers().remove(&self.id);
+            self.feed.0.common.transfers.end(self.id);
             self.feed.0.common.complete_copies.add(1);
         }
         self.sending = None;
@@ -516,14 +513,9 @@ impl Follower {
                 }
                 None => self.feed.complete_copy(catalog).await?,
             };
-            if batch.is_complete {
-                let start = Instant::now();
-                while !self.feed.reserve_transfer(self.id) {
-                    if start.elapsed() >= REPORT_INTERVAL {
-                        return Ok(Next::KeepAlive);
-                    }
-                    sleep(COPY_POLL).await;
-                }
+            let transfers = &self.feed.0.common.transfers;
+            if batch.is_complete && !transfers.start(self.id, Instant::now() + REPORT_INTERVAL).await {
+                return Ok(Next::KeepAlive);
             }
             // The batch may have been encoded earlier for another follower.
             self.is_report_due = batch.indexes.index < index;
@@ -534,7 +526,7 @@ impl Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        self.feed.transfers().remove(&self.id);
+        self.feed.0.common.transfers.end(self.id);
         self.feed.0.followers.fetch_sub(1, Ordering::SeqCst);
         self.feed.0.common.followers.fetch_sub(1, Ordering::Relaxed);
     }

@@ -8,6 +8,7 @@
 //!
 //! - `feed`: sends changes to all followers, each change encoded only once
 //! - `pace`: decides how often changes are sent
+//! - `transfers`: limits how many followers receive a complete copy at once
 //! - `follower`: receives them, and publishes the replica
 //! - `choice`: decides which server a follower uses
 //! - `file`: stores the replica, so that an agent can answer queries when it starts without a server
@@ -26,6 +27,7 @@ pub(super) mod permitted_source;
 mod retention;
 mod selection;
 mod source;
+mod transfers;
 
 pub use feed::Feed;
 pub use follower::{Replica, ReplicaState, Settings as ReplicaSettings};

@@ -3,6 +3,7 @@
 
 mod bad_row;
 mod faults;
+mod many;
 mod versions;
 
 use std::{sync::Arc, time::Duration};

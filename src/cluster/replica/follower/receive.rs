@@ -140,8 +140,9 @@ impl Replica {
     ) -> Result<(), Fault> {
         // Only the task that receives changes replaces the received rows.
         let before = if is_complete { Catalog::default() } else { self.data().received.clone() };
-        let (mut merging, mut rows, mut bytes) = (ReplicaUpdate::new(before.clone()), 0, 0);
-        let mut changed = Vec::new();
+        let mut merging =
+            if is_complete { ReplicaUpdate::for_complete_copy() } else { ReplicaUpdate::new(before.clone()) };
+        let (mut changed, mut rows, mut bytes) = (Vec::new(), 0, 0);
         for part in parts {
             let (more, length) = unpack_rows(part).map_err(Fault::Invalid)?;
             (rows, bytes) = (rows + more.len() as u64, bytes + length as u64);

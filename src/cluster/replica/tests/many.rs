@@ -1,0 +1,83 @@
+//! Tests of one server with thousands of followers, in simulated time.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+use tokio_stream::StreamExt;
+
+use super::{Server, register, restore};
+use lictor_catalog::Subscribe;
+use lictor_raft::rpc::{ReplicaPart, ReplicaParts, ReplicaRequest};
+
+const FOLLOWERS: usize = 2_500;
+
+/// Lets each follower read in a task of its own until it has the index, and needs `read_time` for each part with rows.
+/// Returns the streams, each with the time at which it was done and with its parts.
+async fn read(
+    streams: Vec<ReplicaParts>,
+    index: u64,
+    read_time: Duration,
+) -> (Vec<ReplicaParts>, Vec<(Duration, Vec<ReplicaPart>)>) {
+    let start = Instant::now();
+    let read = |mut stream: ReplicaParts| async move {
+        let mut parts: Vec<ReplicaPart> = Vec::new();
+        while parts.last().and_then(|part| part.end.as_ref()).is_none_or(|end| end.indexes.index < index) {
+            let part = stream.next().await.unwrap();
+            if part.end.is_none() && !part.rows.is_empty() {
+                sleep(read_time).await;
+            }
+            parts.push(part);
+        }
+        (stream, (start.elapsed(), parts))
+    };
+    let tasks = streams.into_iter().map(|stream| tokio::spawn(read(stream)));
+    join_all(tasks).await.into_iter().map(Result::unwrap).unzip()
+}
+
+async fn connect(server: &Server) -> Vec<ReplicaParts> {
+    let streams = (0..FOLLOWERS).map(|_| server.feed.serve(&ReplicaRequest::default()).unwrap()).collect();
+    read(streams, server.raft.catalog().index(), Duration::ZERO).await.0
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_change_reaches_thousands_of_followers_in_a_quarter_of_a_second() {
+    let server = Server::start().await;
+    let mut streams = connect(&server).await;
+    // The followers are not new any more.
+    sleep(Duration::from_secs(11)).await;
+    for number in 0..3 {
+        server.raft.propose(register(number, "passing")).await.unwrap().unwrap();
+        let results;
+        (streams, results) = read(streams, server.raft.catalog().index(), Duration::ZERO).await;
+        let mut counts = BTreeMap::<Duration, usize>::new();
+        results.iter().for_each(|(time, _)| *counts.entry(*time).or_default() += 1);
+        assert!(counts.keys().all(|time| *time <= Duration::from_millis(250)), "{counts:?}");
+        assert!(counts.values().all(|count| *count < 250), "requests can run between the groups: {counts:?}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_catalog_is_encoded_once_and_sent_to_thousands_of_followers_without_pauses() {
+    let server = Server::start().await;
+    let streams = connect(&server).await;
+    for command in restore() {
+        server.raft.propose(command).await.unwrap().unwrap();
+    }
+    // The copy must have several parts, so that its transfer takes time.
+    for number in 0..4 {
+        let mut command = register(number, "passing");
+        let lictor_catalog::Command::Register(register) = &mut command else { unreachable!() };
+        register.node.meta = Some([("text", "x".repeat(100_000).into())].into_iter().collect());
+        server.raft.propose(command).await.unwrap().unwrap();
+    }
+    sleep(Duration::from_secs(1)).await;
+    let (_, results) = read(streams, server.raft.catalog().index(), Duration::from_millis(100)).await;
+    let first_rows = |parts: &[ReplicaPart]| parts.iter().find(|it| it.is_complete).unwrap().rows.as_ptr();
+    assert!(results.iter().all(|(_, parts)| first_rows(parts) == first_rows(&results[0].1)));
+    // 32 followers at a time need 7.9 s.
+    let longest = results.iter().map(|(time, _)| *time).max().unwrap();
+    assert!((7..10).contains(&longest.as_secs()), "{longest:?}");
+    server.stop().await;
+}
