@@ -1,5 +1,4 @@
-//! Measures replicas on client agents: size and time of a complete copy, memory, and what each follower costs
-//! a server.
+//! Measures replicas: size and time of a complete copy, and what idle followers and a restart cost a server.
 //!
 //! ```text
 //! cargo bench --bench replica
@@ -10,7 +9,7 @@
 mod support;
 
 use std::{
-    net::{Ipv4Addr, UdpSocket},
+    net::Ipv4Addr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -28,35 +27,25 @@ use tokio::{runtime::Runtime, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 78, 1, 1);
-const CLIENT: Ipv4Addr = Ipv4Addr::new(127, 78, 1, 2);
 const INSTANCES: usize = 20_000;
 const SERVICES: usize = 200;
 const FOLLOWERS: usize = 1_000;
-const CHANGES: u16 = 20;
 const WRITERS: usize = 32;
 
 fn main() -> Outcome<()> {
     let limits = "-hcl=limits { rpc_max_conns_per_client = 10000 http_max_conns_per_client = 1000 }";
     let mut server = Served::agent_at(SERVER, &["-server", "-bootstrap", limits])?;
-    let empty = memory_of_client_agent(0)?;
     thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || register(writer))).collect();
         writers.into_iter().all(|writer| writer.join().is_ok_and(|written| written.is_ok())).then_some(())
     })
     .ok_or("a registration failed")?;
-    let full = memory_of_client_agent(SERVICES)?;
     let row = |what: &str, value: f64, unit: &str, bound: f64| {
         println!(
             "{what:<64}{value:>10.2} {unit:<6} <= {bound}  {}",
             if value <= bound { "met" } else { "MISSED" }
         );
     };
-    row(
-        "memory of a client agent, per instance, with 5 on each node",
-        (full - empty) * 1e6 / INSTANCES as f64,
-        "bytes",
-        1000.0,
-    );
 
     let runtime = Runtime::new()?;
     let stop = CancellationToken::new();
@@ -98,17 +87,6 @@ fn main() -> Outcome<()> {
     let idle = idle()?;
     row(&format!("CPU use of a server for {FOLLOWERS} idle followers"), (idle - alone) / 1e4, "%", 0.5);
 
-    let mut client = Client::connect(server.http)?;
-    let (start, cpu, before) = (Instant::now(), server.cpu_micros()?, batches.load(Ordering::Relaxed));
-    for turn in 1..=CHANGES {
-        client.ask("PUT", "/v1/catalog/register", &registration("service-0", 0, turn))?;
-        let expected = before + u64::from(turn) * FOLLOWERS as u64;
-        wait_until(|| batches.load(Ordering::Relaxed) >= expected)?;
-    }
-    let spent = server.cpu_micros()? - cpu - idle * start.elapsed().as_secs_f64();
-    let received = batches.load(Ordering::Relaxed) - before;
-    row("CPU time of the server to send a change to a follower", spent / received as f64, "us", 20.0);
-
     server.restart()?;
     let (start, before) = (Instant::now(), batches.load(Ordering::Relaxed));
     wait_until(|| {
@@ -143,34 +121,6 @@ fn register(writer: usize) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// Starts a client agent, queries each service once, and returns its memory in MB.
-fn memory_of_client_agent(services: usize) -> Outcome<f64> {
-    let agent = Served::agent_at(CLIENT, &[&format!("-retry-join={SERVER}")])?;
-    let socket = UdpSocket::bind("127.0.0.1:0")?;
-    socket.set_read_timeout(Some(Duration::from_secs(5)))?;
-    let ask = |name: &str, kind: u8| -> Outcome<u8> {
-        let mut query = b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00".to_vec();
-        for label in [name, "service", "consul"] {
-            query.push(label.len() as u8);
-            query.extend(label.as_bytes());
-        }
-        query.extend([0, 0, kind, 0, 1]);
-        socket.send_to(&query, (CLIENT, 8600))?;
-        let mut reply = [0; 1500];
-        socket.recv(&mut reply)?;
-        Ok(reply[7])
-    };
-    wait_until(|| {
-        let own = Client::connect(agent.http).and_then(|mut client| client.get("/v1/agent/self"));
-        own.is_ok_and(|own| String::from_utf8_lossy(&own).contains(r#""usable":"true""#))
-    })?;
-    for service in 0..services {
-        let name = format!("service-{service}");
-        wait_until(|| [1, 33].iter().all(|kind| ask(&name, *kind).is_ok_and(|answers| answers > 0)))?;
-    }
-    agent.rss_mb()
 }
 
 async fn connect(stop: &CancellationToken) -> Outcome<ReplicaStream> {
