@@ -26,6 +26,7 @@ mod monitor;
 mod named_ports;
 mod names;
 mod near;
+mod older_secondary;
 mod process;
 mod replica;
 mod restart;

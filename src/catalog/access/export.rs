@@ -1,11 +1,16 @@
 //! What a datacenter copies from its primary datacenter: policies, roles and global tokens.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{ANONYMOUS, AclRow, Policy, Role};
+use super::{
+    ANONYMOUS, AclRow, Policy, Role, TemplatedPolicy, token_rows::without_templates, version::WITH_TEMPLATES,
+};
 use crate::{ACLS, Answer, Catalog, Export, RecordKey, Table, Text, command::write::Write, fold};
 
 /// The policies, roles and global tokens of a datacenter.
@@ -56,6 +61,36 @@ impl AclExport {
     pub fn deny_tokens(&mut self, reason: Text, catalog: &Catalog) {
         let accessors = catalog.tokens().filter(|token| !token.is_local).map(|token| token.accessor);
         (self.tokens_denied, self.denied_accessors) = (reason, Some(accessors.collect()));
+    }
+
+    /// Adapts this export of `catalog` to a datacenter whose servers understand only the command version `version`.
+    ///
+    /// Templated policies become ordinary ones. Older servers would drop them otherwise, and then permit too much if the
+    /// default policy is `allow`. `wants_tokens` is also set if the tokens were denied, because the datacenter keeps its
+    /// earlier copies of them.
+    pub fn adapt_to(&mut self, version: u32, wants_tokens: bool, catalog: &Catalog) {
+        if version >= WITH_TEMPLATES {
+            return;
+        }
+        let tokens = catalog.tokens().filter(|it| !it.is_local && (wants_tokens || it.accessor == ANONYMOUS));
+        let links = catalog.roles().map(|role| &role.links).chain(tokens.map(|token| &token.links));
+        let templated: BTreeMap<_, _> =
+            links.flat_map(|links| &links.templated).map(|it| (it.id(), it)).collect();
+        for row in &mut self.rows {
+            match row {
+                AclRow::Role(role) if !role.links.templated.is_empty() => {
+                    Arc::make_mut(role).links = without_templates(&role.links);
+                }
+                AclRow::Token(token) if !token.links.templated.is_empty() => {
+                    Arc::make_mut(token).links = without_templates(&token.links);
+                }
+                _ => {}
+            }
+        }
+        // These policies have no index of their own, so each export has them as changed objects.
+        let index = self.index();
+        self.objects.extend(templated.keys().map(|id| (AclId::Policy(*id), index)));
+        self.rows.splice(..0, templated.into_values().map(|it| AclRow::Policy(Arc::new(stored_policy(it)))));
     }
 
     /// Returns the index of the last change.
@@ -136,6 +171,12 @@ impl Write<'_> {
         }
         true
     }
+}
+
+/// Returns the policy that replaces a templated one in a catalog. Its name is unique, unlike the label of the template.
+fn stored_policy(templated: &TemplatedPolicy) -> Policy {
+    let policy = templated.to_policy();
+    Policy { name: format!("templated-{}", policy.id).into(), description: policy.name.clone(), ..policy }
 }
 
 /// Returns a temporary name for an object whose name now belongs to another object. The same command or the next one

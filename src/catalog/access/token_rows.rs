@@ -30,7 +30,7 @@ impl Catalog {
 }
 
 /// Replaces each templated policy by a link to the policy with the same effect.
-fn without_templates(links: &Links) -> Links {
+pub(super) fn without_templates(links: &Links) -> Links {
     let mut links = links.clone();
     links.policies.extend(std::mem::take(&mut links.templated).iter().map(TemplatedPolicy::id));
     links

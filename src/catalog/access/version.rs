@@ -7,7 +7,7 @@ use crate::AnyRecord;
 /// The version that introduced access control.
 const FIRST: u32 = 4;
 /// The version that introduced templated policies, binding rules for policies, and logins from Kubernetes.
-const WITH_TEMPLATES: u32 = 7;
+pub(super) const WITH_TEMPLATES: u32 = 7;
 
 fn version_if(is_new: bool) -> u32 {
     if is_new { WITH_TEMPLATES } else { FIRST }

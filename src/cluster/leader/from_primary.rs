@@ -85,6 +85,8 @@ struct Progress {
     objects: HashMap<RecordKey, u64>,
     /// Whether the last response lacked the tokens, because of the rights of the replication token.
     lacks_tokens: bool,
+    /// The command version for which the objects were requested.
+    version: u32,
 }
 
 const COPY_ACLS: Work = Work {
@@ -211,7 +213,12 @@ impl FromPrimary {
 
     /// Waits for a change in the primary datacenter, and writes it to the catalog.
     async fn copy_next(&self, term: &Term, copied: &mut Progress, job: &Job) -> Result<(), String> {
-        let Some(export) = self.request(copied.index, job).await? else {
+        let version = term.command_version();
+        if copied.version != version {
+            // Objects have another form for each version, also those that have not changed.
+            *copied = Progress { version, ..Progress::default() };
+        }
+        let Some(export) = self.request(copied.index, version, job).await? else {
             self.set_copy_state(CopyState::Current);
             lock(&self.status).last_success = Some(now());
             return Ok(());
@@ -227,7 +234,7 @@ impl FromPrimary {
         // A request with index 0 does not wait, but most tables may stay empty forever.
         let index = export.index().max((self.name != ACLS).into());
         let lacks_tokens = !export.tokens_denied.is_empty();
-        *copied = Progress { index, objects: export.keys.into_iter().collect(), lacks_tokens };
+        *copied = Progress { index, objects: export.keys.into_iter().collect(), lacks_tokens, version };
         let has_tokens = self.with_tokens && !lacks_tokens;
         let [policies, roles, tokens] = export.indexes.try_into().unwrap_or([0; 3]);
         let mut status = lock(&self.status);
@@ -241,11 +248,12 @@ impl FromPrimary {
     }
 
     /// Requests all changes since an index. Waits if there are none, and returns `None` if that takes too long.
-    async fn request(&self, since: u64, job: &Job) -> Result<Option<Export>, String> {
+    async fn request(&self, since: u64, version: u32, job: &Job) -> Result<Option<Export>, String> {
         let datacenter = self.datacenter(job).await;
         let secret = self.tokens.get(TokenPurpose::Replication);
         let uri = match self.name {
-            ACLS => format!("/v1/internal/acl/export?{}", if self.with_tokens { "tokens" } else { "" }),
+            ACLS if self.with_tokens => format!("/v1/internal/acl/export?version={version}&tokens"),
+            ACLS => format!("/v1/internal/acl/export?version={version}"),
             name => format!("/v1/internal/export/{name}?"),
         };
         let request = OwnRequest::new(uri, &secret).waiting(since, WAIT).limited_to(RESPONSE_BYTES_MAX);

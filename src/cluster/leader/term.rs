@@ -46,6 +46,11 @@ impl Term {
         }
     }
 
+    /// Returns the newest command version that this leader may write.
+    pub fn command_version(&self) -> u32 {
+        self.raft.command_version()
+    }
+
     /// Replicates a command, and returns its result when it has been applied.
     ///
     /// # Errors

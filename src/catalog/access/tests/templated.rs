@@ -69,3 +69,50 @@ fn catalog_needs_version_7_only_while_it_has_templated_policies() {
     acls.write(update(token(1))).unwrap();
     assert_eq!(acls.0.version(), 4);
 }
+
+/// Copies the changes since an index to a datacenter with this command version. Returns the export.
+fn copy_to(copy: &mut Acls, version: u32, primary: &Acls, since: u64) -> AclExport {
+    let mut export = primary.0.export_acls(since, true).unwrap();
+    export.adapt_to(version, true, &primary.0);
+    let AclDifference { deleted, rows } = export.difference(&copy.0);
+    for write in [AclWrite::Copy { deleted: vec![], rows }, AclWrite::Copy { deleted, rows: vec![] }] {
+        assert!(write.version() <= version.max(4), "{write:?}");
+        assert_eq!(copy.write(write), Ok(Answer::Done));
+    }
+    export
+}
+
+/// Returns which of the services `web` and `db` token 1 may write in `dc2`, if the default policy is `allow`.
+fn writable(acls: &Acls) -> [bool; 2] {
+    let mut authorizers = Authorizers::new("dc2".into(), DefaultPolicy::Allow);
+    let authorizer = authorizers.get(&acls.0, acls.0.token(id(1)).unwrap()).unwrap();
+    ["web", "db"].map(|name| authorizer.may(&Right::new(Resource::Service, Operation::Write, name)).allowed)
+}
+
+#[test]
+fn older_datacenter_copies_templated_policies_as_ordinary_ones() {
+    let (mut primary, mut copy) = (with_templates(), Acls::new());
+    let builtin = copy.0.policies().count();
+    let first = copy_to(&mut copy, 0, &primary, 0);
+    assert_eq!((writable(&primary), writable(&copy)), ([true, false], [true, false]));
+    assert_eq!(copy.0.policies().count(), builtin + 3, "the token and its role share one");
+
+    // These two have the same label.
+    let templated = ["dc1", "dc2"].map(|at| templated(PolicyTemplate::Service, "db", &[at])).into();
+    primary.write(update(TokenWrite { templated, ..token(1) })).unwrap();
+    let second = copy_to(&mut copy, 0, &primary, first.index());
+    assert!(second.is_complete(&first.objects.into_iter().collect()));
+    assert!(!second.is_complete(&Default::default()), "the role is missing");
+    assert_eq!(second.difference(&copy.0), AclDifference::default());
+    assert_eq!((writable(&primary), writable(&copy)), ([false, true], [false, true]));
+    assert_eq!(copy.0.policies().count(), builtin + 4, "the policy for the node is deleted");
+
+    let mut denied = primary.0.export_acls(0, false).unwrap();
+    denied.deny_tokens("denied".into(), &primary.0);
+    denied.adapt_to(0, true, &primary.0);
+    assert_eq!(denied.difference(&copy.0), AclDifference::default(), "earlier tokens keep their policies");
+
+    copy_to(&mut copy, 7, &primary, 0);
+    assert_eq!(copy.token(1).links, primary.token(1).links);
+    assert_eq!(copy.0.policies().count(), builtin);
+}

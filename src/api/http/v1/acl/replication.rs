@@ -49,16 +49,21 @@ pub async fn status(call: Call) -> Outcome {
 }
 
 /// Sends policies, roles and, with the parameter `tokens`, global tokens to the leader of another datacenter. The
-/// parameter `index` is the index up to which it has them.
+/// parameter `index` is the index up to which it has them, and `version` is the command version of its servers.
 pub async fn export(call: Call) -> Outcome {
     let since = call.index()?;
     let wants_tokens = call.query.has("tokens");
+    // Released servers send none. The objects for the oldest version have the same effect on all others.
+    let version = call.query.get("version").and_then(|version| version.parse().ok()).unwrap_or(0);
     read(&call, Scope::Copied(ACLS), |catalog, authorization| {
         // The tokens contain their secrets.
         let checked = authorization.check(&Right::new(Resource::Acl, Operation::Write, ""));
         let mut export = catalog.export_acls(since, wants_tokens && checked.is_ok());
         if let (Some(export), true, Err(denied)) = (&mut export, wants_tokens, checked) {
             export.deny_tokens(denied.to_string().as_str().into(), catalog);
+        }
+        if let Some(export) = &mut export {
+            export.adapt_to(version, wants_tokens, catalog);
         }
         Ok(Reply::new(
             hyper::StatusCode::OK,
