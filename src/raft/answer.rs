@@ -23,6 +23,7 @@ use super::{
     messages::{self, Envelope, Request, Response, decode, encode},
     network::Network,
     processes::Processes,
+    resignation::end_leadership,
     snapshot_store::Snapshots,
     snapshot_transfer::Receiver,
     stop_reason::StopReason,
@@ -150,7 +151,19 @@ impl Responder {
                     PreVote::Refused => Response::Refused,
                 })
             }
-            Request::Vote { vote, last } => self.vote(vote, last).await,
+            Request::Vote { vote, last, resigned } => {
+                if let Some(resigned) = resigned {
+                    end_leadership(&self.consensus, self.network.id(), resigned.into()).await?;
+                }
+                self.vote(vote, last).await
+            }
+            Request::Resigned { vote } => {
+                if !self.network.election().leader_resigned((from, vote.term), Instant::now()) {
+                    return Ok(Response::Refused);
+                }
+                self.consensus.trigger().elect().await.map_err(|error| error.to_string())?;
+                Ok(self.done())
+            }
             Request::TakeOver => {
                 if !self.network.election().take_over(Instant::now()) {
                     return Ok(Response::Refused);

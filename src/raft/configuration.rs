@@ -4,10 +4,10 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
 
 use futures_util::future::BoxFuture;
 use openraft::{ChangeMembers, LogId};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
-    Leadership, Peer, Raft, ServerId,
+    Peer, Raft, ServerId,
     disk_space::Space,
     messages::{Request, Response},
     peer::VersionedPeer,
@@ -54,9 +54,6 @@ impl fmt::Display for Change {
 
 /// Time limit for a change of the configuration.
 const CHANGE_WAIT: Duration = Duration::from_secs(10);
-/// Time limit for the next leader to receive the end of the log. After that, the transfer of the leadership fails.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
-const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 /// Maximum log size that a new server replays. If the log is larger, the server gets a snapshot. A new snapshot is
 /// written first if more log than this has been added since the last one.
 const LOG_FOR_NEW_SERVER_BYTES_MAX: usize = 1 << 20;
@@ -192,57 +189,6 @@ impl Raft {
             Change::Update(id, peer) => (ChangeMembers::SetNodes(with_version(id, peer)), true),
         };
         self.consensus.change_membership(changes, retain).await.map(drop).map_err(|error| error.to_string())
-    }
-
-    /// Makes another voter the leader: the given one, or the one that has received most of the log. Its disk must have
-    /// free space. Writes wait in the meantime.
-    ///
-    /// # Errors
-    /// If this server does not lead, there is no such voter, or it was not elected. This server then leads again.
-    pub fn transfer_leadership(&self, to: Option<ServerId>) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move {
-            let mut leadership = self.leadership();
-            if !leadership.borrow_and_update().leads() {
-                return Err("this server is not the leader".into());
-            }
-            let is_candidate = |server: &Server| {
-                server.votes && server.id != self.id() && to.is_none_or(|to| server.id == to)
-            };
-            if !self.servers().iter().any(is_candidate) {
-                return Err("cannot find peer".into());
-            }
-            let candidates = self.voters_with_disk_space().await;
-            let target = candidates.into_iter().find(|server| to.is_none_or(|to| server.id == to));
-            let target = target.ok_or("the other server does not respond, or its disk is almost full")?;
-            // No write is in progress while this is locked, and further ones wait.
-            let writes = timeout(CATCH_UP_WAIT, self.writes.lock()).await;
-            let _writes = writes.map_err(|_| "the last write was not confirmed in time")?;
-            let catch_up = async {
-                while self.replicated_to(target.id) < self.log.last().map(|last| last.index) {
-                    sleep(CATCH_UP_POLL).await;
-                }
-            };
-            tokio::select! {
-                caught_up = timeout(CATCH_UP_WAIT, catch_up) => caught_up
-                    .map_err(|_| format!("{} has not received the end of the log in time", target.peer))?,
-                _ = leadership.changed() => return Err("this server is no longer the leader".into()),
-            }
-            let timing = *self.network.election().timing();
-            self.network.election().begin_transfer(Instant::now());
-            self.network.election_changed();
-            // The other servers refuse to vote for a new leader until their lease has ended.
-            sleep(timing.vote_wait() + timing.lease / 10).await;
-            let request = self.network.send(target.id, &target.peer, Lane::Control, Request::TakeOver);
-            match timeout(timing.lost, request).await {
-                Ok(Ok(Response::Done(_))) => {}
-                Ok(Ok(_)) => return Err(format!("{} refused to lead", target.peer)),
-                Ok(Err(error)) => return Err(format!("{}: {error}", target.peer)),
-                Err(_) => return Err(format!("{} did not respond", target.peer)),
-            }
-            let is_elected = |leadership: &Leadership| matches!(leadership, Leadership::Follows { .. });
-            let elected = timeout(timing.lost * 2, leadership.wait_for(is_elected)).await;
-            elected.map(drop).map_err(|_| format!("{} was not elected in time", target.peer))
-        })
     }
 
     /// Returns those of the other voters that respond and have enough disk space, or more than this server. The first one has received most of the

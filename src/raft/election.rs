@@ -155,6 +155,8 @@ pub struct Election {
     /// Whether a test write is in progress.
     is_testing_disk: bool,
     promise: Option<Promise>,
+    /// The last leader that has resigned in favor of this server, and its term.
+    predecessor: Option<(ServerId, u64)>,
     leading: Leading,
 }
 
@@ -225,6 +227,7 @@ impl Election {
             failures: 0,
             is_testing_disk: false,
             promise: None,
+            predecessor: None,
             leading: Leading::default(),
         }
     }
@@ -404,6 +407,23 @@ impl Election {
         may_lead
     }
 
+    /// Handles the report that the leader of a term has resigned in favor of this server. Returns whether this server
+    /// becomes a candidate.
+    pub fn leader_resigned(&mut self, leader: (ServerId, u64), now: Instant) -> bool {
+        // The report is outdated if this server has voted since.
+        let may_lead = self.status.leader == Some(leader) && self.status.voters.contains(self.id);
+        if may_lead {
+            self.predecessor = Some(leader);
+            self.campaign = Campaign::Standing { until: now + self.timing.election_wait() };
+        }
+        may_lead
+    }
+
+    /// Returns the leader, with its term, that has resigned so that this server is elected in `term`.
+    pub fn predecessor(&self, term: u64) -> Option<(ServerId, u64)> {
+        self.predecessor.filter(|(_, resigned_in)| resigned_in + 1 == term)
+    }
+
     /// Records the answer to a heartbeat or ping. `lease` is the lease of the other server, or `None` if it has not
     /// accepted a heartbeat.
     pub fn answered(&mut self, server: ServerId, lease: Option<Duration>) {
@@ -478,8 +498,8 @@ impl Election {
         self.leading.next = self.leading.next.map(|next| next.min(now));
     }
 
-    /// Stops heartbeats, so that another server can be elected when the lease has ended. If none is elected within
-    /// `lease` and `lost` together, this server leads again.
+    /// Stops heartbeats and reads, because this server is about to resign. If it has not done that within `lease` and
+    /// `lost` together, it leads again.
     pub fn begin_transfer(&mut self, now: Instant) {
         self.leading.transfer_until = Some(now + self.timing.lease + self.timing.lost);
         self.leading.is_silent = true;

@@ -36,6 +36,7 @@ mod format;
 mod freshness;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod handover;
 mod leadership;
 mod log;
 mod messages;
@@ -47,6 +48,7 @@ mod propose_error;
 pub mod publish;
 mod recover;
 mod reserve;
+mod resignation;
 pub mod rpc;
 #[cfg(test)]
 mod sim_disk;

@@ -45,15 +45,18 @@ pub enum Request {
     /// Asks only whether the receiver can be reached.
     Ping,
     /// Asks whether the receiver would vote for the sender, whose log ends with this entry.
-    PreVote {
-        last: Option<StoredLogId>,
-    },
+    PreVote { last: Option<StoredLogId> },
     Vote {
         vote: StoredVote,
         last: Option<StoredLogId>,
+        /// The vote of the leader that has resigned in favor of the sender. Its lease does not count any more.
+        #[serde(default)]
+        resigned: Option<StoredVote>,
     },
-    /// The leader asks the receiver to become the leader.
+    /// The leader asks the receiver to become the leader, after the leases have ended.
     TakeOver,
+    /// The leader with this vote has resigned, and asks the receiver to become the leader at once.
+    Resigned { vote: StoredVote },
     Append {
         vote: StoredVote,
         previous: Option<StoredLogId>,
@@ -70,9 +73,7 @@ pub enum Request {
         is_last: bool,
     },
     /// The receiver's log ends before an entry that it has confirmed to the sender. It must not vote any more.
-    LogIsIncomplete {
-        confirmed: StoredLogId,
-    },
+    LogIsIncomplete { confirmed: StoredLogId },
 }
 
 /// State of a server that has accepted a request.

@@ -313,7 +313,12 @@ impl RaftNetwork<Types> for PeerClient {
         request: VoteRequest<ServerId>,
         _: RPCOption,
     ) -> Result<VoteResponse<ServerId>, CallError> {
-        let request = Request::Vote { vote: request.vote.into(), last: request.last_log_id.map(Into::into) };
+        let resigned = self.network.election().predecessor(request.vote.leader_id.term);
+        let request = Request::Vote {
+            vote: request.vote.into(),
+            last: request.last_log_id.map(Into::into),
+            resigned: resigned.map(|(leader, term)| Vote::new_committed(term, leader).into()),
+        };
         match self.call(Lane::Control, request).await? {
             Response::Voted { vote, last, is_granted } => {
                 Ok(VoteResponse::new(Vote::from(vote), last.map(Into::into), is_granted))

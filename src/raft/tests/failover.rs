@@ -225,17 +225,37 @@ async fn servers_that_start_together_elect_a_leader_within_a_second() {
 
 #[tokio::test(start_paused = true)]
 async fn transfer_of_the_leadership_interrupts_writes_briefly() {
-    for seed in 0..20 {
-        let cluster = Cluster::start(seed, 3).await;
+    // Of five servers, a follower must vote before its lease has ended.
+    for (seed, servers) in (0..20).zip([3, 5].into_iter().cycle()) {
+        let cluster = Cluster::start(seed, servers).await;
         cluster.write("ash", 80).await;
-        sleep(SECOND).await;
-        let old = cluster.leader().await;
-        let start = Instant::now();
-        cluster.servers[&old].transfer_leadership(None).await.unwrap();
-        cluster.write("ash", 81).await;
-        assert!(start.elapsed() < SECOND / 2, "seed {seed}: {:?}", start.elapsed());
-        assert_ne!(cluster.leader().await, old);
+        // Each leader resigns directly after its election, and after a write.
+        for port in 81..84 {
+            let old = &cluster.servers[&cluster.leader().await];
+            let start = Instant::now();
+            old.transfer_leadership(None).await.unwrap();
+            assert!(!old.may_read(), "seed {seed}");
+            cluster.write("ash", port).await;
+            assert!(start.elapsed() <= SECOND / 20, "seed {seed}: {:?}", start.elapsed());
+            assert!(!old.is_leader(), "seed {seed}");
+        }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_resignation_does_not_end_the_lease_of_the_next_leader() {
+    let cluster = Cluster::start(1, 3).await;
+    let old = &cluster.servers[&cluster.leader().await];
+    let vote = |raft: &Raft| raft.consensus.server_metrics().borrow().vote;
+    let resigned = vote(old);
+    old.transfer_leadership(None).await.unwrap();
+    sleep(SECOND).await;
+    let next = vote(old);
+    for raft in cluster.servers.values() {
+        crate::resignation::end_leadership(&raft.consensus, raft.id(), resigned).await.unwrap();
+    }
+    sleep(SECOND).await;
+    assert!(next.committed && cluster.servers.values().all(|raft| vote(raft) == next));
 }
 
 #[tokio::test(start_paused = true)]

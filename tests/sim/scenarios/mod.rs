@@ -7,6 +7,7 @@ mod failover;
 mod findings;
 mod full_disk;
 mod gossip;
+mod handover;
 mod invitations;
 mod long_runs;
 mod members;
@@ -34,6 +35,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     findings::SCENARIOS,
     full_disk::SCENARIOS,
     gossip::SCENARIOS,
+    handover::SCENARIOS,
     invitations::SCENARIOS,
     long_runs::SCENARIOS,
     members::SCENARIOS,

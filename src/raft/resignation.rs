@@ -1,0 +1,29 @@
+//! Ends a leadership in openraft, which has no call for that.
+
+use openraft::{LogId, Vote, raft::AppendEntriesRequest};
+
+use super::{ServerId, Types};
+
+/// Ends the leadership with the vote `leader` on the server `own`, and saves that. The leader itself then never leads in
+/// this term again, and a follower may vote before its lease has ended. Does nothing if the server has a later vote, so
+/// the lease of a later leader stays valid.
+///
+/// # Errors
+/// If Raft has stopped.
+pub async fn end_leadership(
+    consensus: &openraft::Raft<Types>,
+    own: ServerId,
+    leader: Vote<ServerId>,
+) -> Result<(), String> {
+    // openraft orders votes by term and ID, and only that of an elected server has a lease. So this is the next higher
+    // vote. It helps no candidate, because openraft still compares the logs before it grants a vote. openraft would take
+    // the own ID for a candidacy; this server then keeps its lease, which only delays the election.
+    let Some(next) = leader.leader_id.node_id.checked_add(1).filter(|next| *next != own) else {
+        return Ok(());
+    };
+    let vote = Vote::new(leader.leader_id.term, next);
+    // openraft saves the vote of each request for entries. It rejects the rest, because no log has this entry.
+    let prev_log_id = Some(LogId::new(leader.leader_id, u64::MAX));
+    let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+    consensus.append_entries(request).await.map(drop).map_err(|error| error.to_string())
+}
