@@ -66,6 +66,17 @@ class Agent:
             self.process.wait()
             self.process = None
 
+    def stop(self) -> None:
+        """Stops the agent in order, with SIGTERM."""
+        if self.process:
+            self.process.terminate()
+            try:
+                self.process.wait(system.DEADLINE_SECS)
+            except subprocess.TimeoutExpired:
+                raise BenchError(f"{self.name} did not stop within {system.DEADLINE_SECS} s") from None
+            finally:
+                self.kill()
+
     def crash_report(self) -> str | None:
         """Returns the end of the log if the agent has ended by itself."""
         if not self.process or self.process.poll() is None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from . import catalog, dns, placement, system, wrk
+from . import catalog, dns, handover, placement, system, wrk
 from .datacenter import Datacenter
 from .placement import held_equal
 from .system import BenchError
@@ -152,6 +152,7 @@ STAGE = Stage(
         http("write-1", partial(write, label="write a key, one client", connections=1)),
         http("write-64", partial(write, label="write a key, 64 clients", connections=64)),
         Workload("failover", failover),
+        Workload("handover", handover.measure),
         # This one is last, because it leaves a larger catalog.
         Workload("services-tenfold", read_services_tenfold, "wrk"),
     ],
