@@ -42,6 +42,7 @@ tests:
       - {series: 'up{job="lictor", instance="a"}', values: 0x60}
       - {series: 'lictor_problems{job="lictor", kind="disk_full", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="dns_token_invalid", instance="a"}', values: 1x60}
+      - {series: 'lictor_problems{job="lictor", kind="read_replica_votes", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="replica_near_limit", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="replica_lags", instance="a"}', values: 1x60}
       - {series: 'lictor_problems{job="lictor", kind="certificate_expired", instance="a"}', values: 1x60}

@@ -145,7 +145,7 @@ groups:
           runbook: docs/intentions.md#certificates-that-are-not-renewed
       # Every other kind, also of later versions. The last two are notes.
       - alert: LictorWorkFails
-        expr: lictor_problems{kind!~"disk_full|replica_lags|mass_failure|certificate_.*|security_ignored|replica_near_limit"} > 0
+        expr: lictor_problems{kind!~"disk_full|replica_lags|mass_failure|certificate_.*|security_ignored|replica_near_limit|read_replica_votes"} > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.kind }}; `lictor status` says why, and what to do"

@@ -168,6 +168,7 @@ fn tags(identity: &Identity, reconnect_timeout: Option<Duration>) -> Tags {
             1 => tags.push(("bootstrap", "1".into())),
             servers => tags.push(("expect", servers.to_string())),
         }
+        tags.extend(identity.is_read_replica.then(|| ("read_replica", "1".into())));
         tags.extend(identity.serf_wan_port.map(|port| ("wan_join_port", port.to_string())));
     } else {
         let timeout = reconnect_timeout.and_then(|timeout| i64::try_from(timeout.as_nanos()).ok());
@@ -523,6 +524,7 @@ mod tests {
             datacenter: "north".into(),
             server: true,
             bootstrap_expect: 1,
+            is_read_replica: false,
             advertise: [10, 0, 0, 1].into(),
             advertise_wan: [10, 0, 0, 1].into(),
             server_port: 8300,

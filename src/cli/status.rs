@@ -72,6 +72,8 @@ struct Server {
     name: String,
     address: String,
     is_alive: bool,
+    /// Whether it has no vote on purpose.
+    is_read_replica: bool,
 }
 
 /// Maximum number of lines in each list.
@@ -139,9 +141,17 @@ async fn servers(client: &Client) -> Result<Servers, Failure> {
     let leader = client.read(Request::get("/v1/status/leader").deadline(LEADER_TIMEOUT)).await;
     let leader: String = leader.unwrap_or_default();
     let is_server = |member: &&Member| member.is_server() && member.status() != "left";
+    let has_setting = |member: &Member| member.tag("read_replica") == "1";
+    // A server with the setting keeps a vote that it has. If no server responds, only the setting is known.
+    let mut voters = Vec::<String>::new();
+    if members.iter().any(has_setting) {
+        let request = Request::get("/v1/status/peers").deadline(LEADER_TIMEOUT);
+        voters = client.read(request).await.unwrap_or_default();
+    }
     let server = |member: &Member| {
         let address = member.address(member.tag("port"));
-        Server { name: member.name.clone(), address, is_alive: member.status() == "alive" }
+        let is_read_replica = has_setting(member) && !voters.contains(&address);
+        Server { name: member.name.clone(), address, is_alive: member.status() == "alive", is_read_replica }
     };
     let mut all: Vec<Server> = members.iter().filter(is_server).map(server).collect();
     all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -151,31 +161,38 @@ async fn servers(client: &Client) -> Result<Servers, Failure> {
 
 impl Server {
     fn to_json(&self) -> Value {
-        json!({"Node": self.name, "Address": self.address, "Alive": self.is_alive})
+        let mut json = json!({"Node": self.name, "Address": self.address, "Alive": self.is_alive});
+        if self.is_read_replica {
+            json["ReadReplica"] = true.into();
+        }
+        json
     }
 }
 
 fn describe(overview: &Overview, servers: &Servers, problems: &[Problem]) -> String {
     let Overview { datacenter, services, nodes, checks } = overview;
-    let (alive, failed): (Vec<&Server>, Vec<&Server>) = servers.all.iter().partition(|it| it.is_alive);
+    let (replicas, others): (Vec<&Server>, Vec<&Server>) =
+        servers.all.iter().partition(|it| it.is_read_replica);
     let leader = match &*servers.leader {
         "" => "NO LEADER: the catalog cannot be changed".into(),
         leader => format!("leader {leader}"),
     };
-    let names: Vec<&str> = failed.iter().map(|server| &*server.name).collect();
-    let failed = if names.is_empty() { String::new() } else { format!("; FAILED: {}", names.join(", ")) };
     let healthy = |failing: usize, total: usize| format!("{} of {total} healthy", total - failing);
     let count = match (servers.all.len(), servers.leader.is_empty()) {
         (0, true) => "none is known to this agent, or visible to this token (see retry_join)".into(),
         (0, false) => "none is visible to this token".into(),
-        (all, _) => format!("{} of {all} alive", alive.len()),
+        _ => count_alive(&others),
     };
-    let mut sections = vec![table(&[
+    let mut lines = vec![
         format!("Datacenter\t{datacenter}"),
-        format!("Servers\t{count}, {leader}{failed}"),
-        format!("Nodes\t{}", healthy(nodes.failing, nodes.total)),
-        format!("Services\t{}", healthy(services.failing, services.total)),
-    ])];
+        format!("Servers\t{count}, {leader}{}", list_failed(&others)),
+    ];
+    if !replicas.is_empty() {
+        lines.push(format!("Read replicas\t{}{}", count_alive(&replicas), list_failed(&replicas)));
+    }
+    lines.push(format!("Nodes\t{}", healthy(nodes.failing, nodes.total)));
+    lines.push(format!("Services\t{}", healthy(services.failing, services.total)));
+    let mut sections = vec![table(&lines)];
     if !problems.is_empty() {
         sections.push(describe_problems(problems));
     }
@@ -191,6 +208,16 @@ fn describe(overview: &Overview, servers: &Servers, problems: &[Problem]) -> Str
         sections.push(table(&lines) + &more(services, "services"));
     }
     sections.join("\n\n")
+}
+
+fn count_alive(servers: &[&Server]) -> String {
+    format!("{} of {} alive", servers.iter().filter(|server| server.is_alive).count(), servers.len())
+}
+
+/// Returns the end of a line that names the failed servers. It is empty if all are alive.
+fn list_failed(servers: &[&Server]) -> String {
+    let names: Vec<&str> = servers.iter().filter(|it| !it.is_alive).map(|it| &*it.name).collect();
+    if names.is_empty() { String::new() } else { format!("; FAILED: {}", names.join(", ")) }
 }
 
 fn describe_problems(problems: &[Problem]) -> String {
@@ -253,7 +280,12 @@ mod tests {
                 "Node": "oak", "ServiceID": "",
             }]},
         });
-        let server = |name: &str, is_alive| Server { name: name.into(), address: String::new(), is_alive };
+        let server = |name: &str, is_alive| Server {
+            name: name.into(),
+            address: String::new(),
+            is_alive,
+            is_read_replica: false,
+        };
         let all = vec![server("ash", true), server("elm", false), server("oak", false)];
         let servers = Servers { all, leader: String::new() };
         let text = describe(

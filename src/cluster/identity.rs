@@ -19,6 +19,8 @@ pub struct Identity {
     /// Number of servers that create a new datacenter together. 1: this server creates it alone. 0: this server joins
     /// an existing one.
     pub bootstrap_expect: u64,
+    /// Whether this is a server that should get no vote.
+    pub is_read_replica: bool,
     /// Address at which other agents reach this one.
     pub advertise: IpAddr,
     pub advertise_wan: IpAddr,

@@ -160,6 +160,7 @@ mod tests {
             datacenter: "north".into(),
             server: false,
             bootstrap_expect: 0,
+            is_read_replica: false,
             advertise: [127, 0, 0, 1].into(),
             advertise_wan: [127, 0, 0, 1].into(),
             server_port: 0,

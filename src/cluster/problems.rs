@@ -34,6 +34,7 @@ const NEAR_LIMIT: &str = "replica_near_limit";
 const NOT_SAVED: &str = "not_saved";
 const UNUSABLE: &str = "replica_unusable";
 const SOURCE: &str = "source_lags";
+const VOTES: &str = "read_replica_votes";
 const OTHER: &str = "work_fails";
 const KINDS: &[&str] = &[
     BLOCKED,
@@ -51,6 +52,7 @@ const KINDS: &[&str] = &[
     SERVER,
     SOURCE,
     UNUSABLE,
+    VOTES,
 ];
 
 /// Share of `lictor.replica.bytes_max` from which the size of a replica is worth a note.
@@ -76,6 +78,8 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
         };
         problems.push(Problem::new(NOT_RENEWED, node, text));
     }
+    let vote = cluster.server().and_then(|server| server.unwanted_vote());
+    problems.extend(vote.map(|text| Problem::new(VOTES, node, text)));
     if let Some(replica) = cluster.replica() {
         let (state, bytes_max) = (*replica.state().borrow(), replica.bytes_max());
         if !state.is_unusable && state.bytes >= bytes_max / 100 * NEAR_LIMIT_PERCENT {

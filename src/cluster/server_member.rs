@@ -19,6 +19,8 @@ pub struct ServerMember {
     /// Number of servers that must be present to create the datacenter. 0 if the server waits until a leader adds
     /// it.
     pub bootstrap_expect: usize,
+    /// Whether it should get no vote. It keeps one that it has.
+    pub is_read_replica: bool,
 }
 
 /// Servers by node ID.
@@ -63,6 +65,11 @@ pub fn has_grpc_port(member: &Member) -> bool {
     member.tag("grpc_port").or(member.tag("grpc_tls_port")).is_some()
 }
 
+/// Returns whether a member has the setting `read_replica`.
+pub fn is_read_replica(member: &Member) -> bool {
+    member.tag_or_empty("read_replica") == "1"
+}
+
 /// Parses the tags of a member. Returns `None` if it is no server of the datacenter.
 fn parse(member: &Member, datacenter: &str) -> Option<(Uuid, ServerMember)> {
     let tag = |name| member.tag_or_empty(name);
@@ -71,7 +78,13 @@ fn parse(member: &Member, datacenter: &str) -> Option<(Uuid, ServerMember)> {
     }
     let bootstrap_expect = tag("expect").parse().unwrap_or(usize::from(tag("bootstrap") == "1"));
     let address = member.rpc_address()?;
-    let server = ServerMember { name: member.name.clone(), address, status: member.status, bootstrap_expect };
+    let server = ServerMember {
+        name: member.name.clone(),
+        address,
+        status: member.status,
+        bootstrap_expect,
+        is_read_replica: is_read_replica(member),
+    };
     Some((tag("id").parse().ok()?, server))
 }
 
@@ -106,7 +119,7 @@ mod tests {
         .collect();
         let found = server_members(&members, "dc1");
         let found = found.iter().map(|(node_id, server)| {
-            let ServerMember { name, address, status, bootstrap_expect } = server;
+            let ServerMember { name, address, status, bootstrap_expect, .. } = server;
             format!("{} {name} {address} {status} {bootstrap_expect}", node_id.as_u128())
         });
         let expected = [

@@ -209,6 +209,7 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
             "leave on terminate {}, stay on interrupt {}",
             config.leave_on_terminate, config.skip_leave_on_interrupt
         ),
+        format!("read replica {}", config.identity(Default::default()).is_read_replica),
         format!("log {:?}", config.log),
         format!("pid {:?}", config.pid_file),
         format!("{:?}", agent.mass_failure),

@@ -98,6 +98,8 @@ const CLUSTER: &[KeyFlag] = &[
     ("server", Bool, "server", "run as a server"),
     ("bootstrap", Bool, "bootstrap", "start a new datacenter if the data directory has none"),
     ("bootstrap-expect", Int, "bootstrap_expect", "number of servers that create a new datacenter together"),
+    ("read-replica", Bool, "read_replica", "run this server without a vote"),
+    ("non-voting-server", Bool, "non_voting_server", "old name of -read-replica"),
     ("retry-join", List, "retry_join", "address of an agent to join, provider=… or exec=COMMAND; repeatable"),
     ("join", List, "start_join", "old name of -retry-join"),
     ("retry-interval", Text, "retry_interval", "time between two attempts to join, such as 30s"),

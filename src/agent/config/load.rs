@@ -138,6 +138,7 @@ impl fmt::Display for ConfigErrors {
 fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: &Diagnostics) {
     let mut top = Fields::top(merged, diagnostics);
     check_bootstrap(config, &mut top, flags);
+    warn_of_read_replica(config, &mut top);
     // Files that contain only definitions are used together with other files.
     if !(flags.validate && merged.is_empty()) {
         check_data_dir(config, &top, flags);
@@ -317,6 +318,20 @@ fn check_bootstrap(config: &Config, top: &mut Fields, flags: &Flags) {
         return warn_of_even_number(expect, top);
     };
     top.error(if expect > 0 { "bootstrap_expect" } else { "bootstrap" }, text);
+}
+
+/// Warns if `read_replica` may have no effect. Earlier versions ignored the key, so this is no error.
+fn warn_of_read_replica(config: &Config, top: &mut Fields) {
+    let text = match config {
+        Config { read_replica: false, .. } => return,
+        Config { server: false, .. } => "read_replica has no effect without 'server = true'",
+        Config { may_bootstrap: false, bootstrap_expect: 0, .. } => return,
+        _ => {
+            "this read replica may create a datacenter, and then it votes; remove read_replica, or remove bootstrap, bootstrap_expect and -dev"
+        }
+    };
+    top.alias("non_voting_server", "read_replica");
+    top.warn("read_replica", text);
 }
 
 /// Warns if one server less would tolerate as many failures.

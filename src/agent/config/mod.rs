@@ -71,6 +71,8 @@ pub struct Config {
     pub may_bootstrap: bool,
     /// Number of servers that must be present before a new datacenter starts. 0 means unset.
     pub bootstrap_expect: u64,
+    /// Whether this server should get no vote. It has no effect on a client agent.
+    pub read_replica: bool,
     pub data_dir: Option<PathBuf>,
     /// Address at which other agents reach this one.
     pub advertise: IpAddr,
@@ -133,6 +135,7 @@ impl Config {
             ("auto_encrypt", old.reloadable.tls.auto_encrypt != new.reloadable.tls.auto_encrypt),
             ("bootstrap", self.may_bootstrap != other.may_bootstrap),
             ("bootstrap_expect", self.bootstrap_expect != other.bootstrap_expect),
+            ("read_replica", self.read_replica != other.read_replica),
             ("bind_addr", old.rpc.local_address != new.rpc.local_address),
             ("limits.rpc_client_timeout", old.rpc.time_limit != new.rpc.time_limit),
             ("performance.rpc_hold_timeout", old.rpc.leader_wait != new.rpc.leader_wait),
@@ -178,6 +181,7 @@ impl Config {
             datacenter: self.datacenter.as_str().into(),
             server: self.server,
             bootstrap_expect: if self.may_bootstrap { 1 } else { self.bootstrap_expect },
+            is_read_replica: self.server && self.read_replica,
             advertise: self.advertise,
             advertise_wan: self.advertise_wan,
             server_port: self.server_port,

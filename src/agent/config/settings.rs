@@ -15,7 +15,9 @@ use super::{
     page,
     reader::{Diagnostics, Fields, is_datacenter_name},
     recursors, rpc, telemetry, tls,
-    unsupported_keys::{DNS_CONFIG, LIMITS, TOP_LEVEL, take_unsupported, unsupported_warning},
+    unsupported_keys::{
+        DNS_CONFIG, LIMITS, TOP_LEVEL, take_unsupported, unsupported_warning, warn_of_old_key,
+    },
     watches,
 };
 use crate as agent;
@@ -45,6 +47,9 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
     }
     let server = top.bool("server").unwrap_or(dev);
     let bootstrap_expect = top.count("bootstrap_expect", i64::MAX).unwrap_or(0);
+    warn_of_old_key(&mut top, "non_voting_server", "read_replica");
+    top.alias("non_voting_server", "read_replica");
+    let read_replica = top.bool("read_replica").unwrap_or(false);
     let node_name = top.non_empty_text("node_name").unwrap_or_else(host_name);
     let datacenter = top.datacenter("datacenter").unwrap_or_else(|| "dc1".into());
     let access_control = acl::read(&mut top, &datacenter);
@@ -127,6 +132,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         server,
         may_bootstrap: top.bool("bootstrap").unwrap_or(dev) || bootstrap_expect == 1,
         bootstrap_expect,
+        read_replica,
         data_dir,
         advertise,
         advertise_wan: addresses::read_advertised(&mut top, "advertise_addr_wan").unwrap_or(advertise),

@@ -51,7 +51,6 @@ pub const TOP_LEVEL: Keys = &[
     ("enable_debug", Bool),
     ("experiments", Texts),
     ("license_path", TEXT),
-    ("non_voting_server", Bool),
     ("partition", TEXT),
     ("peering", Block(&[("enabled", Bool), ("test_allow_peer_registrations", Bool)])),
     ("primary_gateways", Texts),
@@ -63,7 +62,6 @@ pub const TOP_LEVEL: Keys = &[
     ("raft_snapshot_interval", DURATION),
     ("raft_snapshot_threshold", Int),
     ("raft_trailing_logs", Int),
-    ("read_replica", Bool),
     ("reporting", AnyBlock),
     ("revision", Fixed),
     ("rpc", Block(&[("enable_streaming", Bool)])),
@@ -134,9 +132,7 @@ const ENTERPRISE: &[&str] = &[
     "acl.tokens.managed_service_provider",
     "audit",
     "license_path",
-    "non_voting_server",
     "partition",
-    "read_replica",
 ];
 
 /// Reads the unsupported keys of a block, and reports each as a warning or, for security settings, as an error.

@@ -5,7 +5,10 @@ use std::net::IpAddr;
 
 use uuid::Uuid;
 
-use crate::identity::{COMPATIBLE_VERSION, Identity};
+use crate::{
+    identity::{COMPATIBLE_VERSION, Identity},
+    server_member::is_read_replica,
+};
 use lictor_catalog::Text;
 use lictor_gossip as gossip;
 
@@ -18,6 +21,8 @@ pub struct Member {
     pub datacenter: Text,
     /// RPC port, if the member is a server.
     pub port: Option<u16>,
+    /// Whether the member has the setting `read_replica`.
+    pub is_read_replica: bool,
     /// Version of Consul with which the member is compatible, such as `1.16.4`.
     pub version: Text,
     pub status: gossip::Status,
@@ -33,6 +38,7 @@ impl From<&gossip::Member> for Member {
             address: member.address.ip(),
             datacenter: tag("dc").into(),
             port: tag("port").parse().ok().filter(|_| member.is_server()),
+            is_read_replica: is_read_replica(member),
             version: build.split_once(':').map_or(build, |(version, _)| version).into(),
             status: member.status,
         }
@@ -46,6 +52,7 @@ impl From<&Identity> for Member {
             id: Some(own.node_id),
             address: own.advertise,
             port: Some(own.server_port),
+            is_read_replica: own.is_read_replica,
             datacenter: own.datacenter.clone(),
             version: COMPATIBLE_VERSION.into(),
             status: gossip::Status::Alive,

@@ -157,10 +157,11 @@ fn node(member: &Member, stored: Option<&Node>) -> Node {
 }
 
 fn service(member: &Member, port: u16, stored: Option<&Service>) -> Service {
+    let is_read_replica = if member.is_read_replica { "true" } else { "false" };
     let meta = [
-        ("non_voter", "false"),
+        ("non_voter", is_read_replica),
         ("raft_version", "3"),
-        ("read_replica", "false"),
+        ("read_replica", is_read_replica),
         ("serf_protocol_current", "2"),
         ("serf_protocol_max", "5"),
         ("serf_protocol_min", "1"),

@@ -161,6 +161,7 @@ fn member() -> Member {
         address: [10, 0, 0, 1].into(),
         datacenter: "north".into(),
         port: Some(8300),
+        is_read_replica: false,
         version: "1.16.4".into(),
         status: gossip::Status::Alive,
     }

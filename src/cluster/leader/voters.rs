@@ -5,6 +5,8 @@
 //!                       healthy for          left, replaced, or dead for
 //!                       the stabilization time
 //! ```
+//!
+//! A read replica stays a learner.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -347,6 +349,7 @@ impl Voters {
         let is_ready = |server: &&Server| {
             !server.votes
                 && status(input, server) == Some(Status::Alive)
+                && may_vote(input, server)
                 && self.is_stable(input, server, now)
         };
         // A leader that was elected during its own removal has lost its vote.
@@ -388,6 +391,16 @@ impl Voters {
 
 fn status(input: &Input, server: &Server) -> Option<Status> {
     input.members.get(&server.node_id).map(|member| member.status)
+}
+
+/// Returns whether a server may get a vote. A read replica may only in a datacenter whose voters all have that setting,
+/// and are fewer than its `bootstrap_expect`. Otherwise such a datacenter would lose a voter with each long restart.
+fn may_vote(input: &Input, server: &Server) -> bool {
+    let replica = |server: &Server| input.members.get(&server.node_id).filter(|it| it.is_read_replica);
+    let mut voters = input.servers.iter().filter(|server| server.votes);
+    replica(server).is_none_or(|member| {
+        voters.clone().count() < member.bootstrap_expect && voters.all(|voter| replica(voter).is_some())
+    })
 }
 
 /// Returns a server with the name and address that gossip reports.

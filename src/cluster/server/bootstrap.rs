@@ -1,7 +1,8 @@
 //! Decides which server creates the datacenter, and with which others, so that there is only one.
 //!
 //! Runs on each server that has no data. The server with the smallest node ID asks the others of its group to
-//! follow it. It creates the datacenter when all have promised.
+//! follow it. It creates the datacenter when all have promised. Read replicas are left out, unless they are set to
+//! create a datacenter, too.
 //!
 //! ```text
 //!            group is complete, and              all promised
@@ -250,7 +251,8 @@ impl Bootstrap {
                 _ => format!("{} has data: waiting until its leader adds this server", server.name),
             });
         }
-        let alive = known.clone().filter(|(_, server)| server.status == Status::Alive);
+        let founders = self.founders();
+        let alive = founders.iter().copied();
         let mut candidates = alive.clone().filter(|(_, server)| server.bootstrap_expect > 0);
         let Some((first_id, first)) = candidates.next() else {
             return Err("no server has data or may create the datacenter: set bootstrap_expect".into());
@@ -286,10 +288,23 @@ impl Bootstrap {
         Ok([*first_id].into_iter().chain(followers).collect())
     }
 
+    /// Returns the living servers that count towards `bootstrap_expect`, in the order in which they get a vote.
+    ///
+    /// Earlier versions ignored `read_replica`, and their configurations must still create a datacenter. So a read replica
+    /// counts after the other servers if it has `bootstrap_expect` itself, or if only read replicas have it.
+    fn founders(&self) -> Vec<(&Uuid, &ServerMember)> {
+        let mut alive = Vec::from_iter(self.servers.iter().filter(|(_, it)| it.status == Status::Alive));
+        alive.sort_by_key(|(_, server)| server.is_read_replica);
+        let first = alive.iter().find(|(_, server)| server.bootstrap_expect > 0);
+        let all_count = first.is_some_and(|(_, first)| first.is_read_replica);
+        alive.retain(|(_, server)| all_count || !server.is_read_replica || server.bootstrap_expect > 0);
+        alive
+    }
+
     /// Returns the numbers of expected and of living servers, if too few are present and none of them has data.
     pub fn missing_servers(&self) -> Option<(usize, usize)> {
         let expected = self.servers.get(&self.node_id)?.bootstrap_expect;
-        let found = self.servers.values().filter(|server| server.status == Status::Alive).count();
+        let found = self.founders().len();
         (found < expected && self.answers.values().all(|answer| !answer.has_data))
             .then_some((expected, found))
     }

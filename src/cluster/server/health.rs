@@ -22,6 +22,8 @@ pub struct ServerStatus {
     pub leads: bool,
     /// Whether it is a voter.
     pub votes: bool,
+    /// Whether it has no vote because of its setting `read_replica`.
+    pub is_read_replica: bool,
     /// Its status in the gossip pool, such as `alive` or `failed`. `none` if it is not a member.
     pub gossip_status: Text,
     /// Whether it is alive, has an up-to-date log, and has free disk space.

@@ -4,6 +4,7 @@
 //! - `permitted`: the catalog as other agents and DNS clients receive it
 //! - `bootstrap`, `bootstrap_task`: creation of a datacenter by several servers
 //! - `departure`, `operator`: changes of the leader and of the Raft configuration
+//! - `read_replica`: the warning of a read replica that votes
 //! - `sign`, `signing`, `sign_limit`: the certificate authority of the service mesh
 //! - `status`, `health`, `reports`, `metrics`: what operators see
 //! - `survey`, `survey_task`: comparison with the other servers, for clocks and for the streams of proxies
@@ -17,6 +18,7 @@ mod invited_members;
 pub(super) mod metrics;
 pub(super) mod operator;
 mod permitted;
+mod read_replica;
 pub(super) mod reports;
 mod sign;
 mod sign_limit;
@@ -201,6 +203,9 @@ impl Server {
         spawn_until(tasks, stop, self.clone().follow_health());
         spawn_until(tasks, stop, self.clone().compare_with_others());
         spawn_until(tasks, stop, self.clone().identify());
+        if self.identity.is_read_replica {
+            spawn_until(tasks, stop, self.clone().warn_of_unwanted_vote());
+        }
     }
 
     /// Creates a datacenter with other servers, or waits until a leader adds this server. After an error, the task ends

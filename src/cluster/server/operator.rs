@@ -32,7 +32,7 @@ impl super::Server {
     /// Makes another voter the leader: the one with this node ID, or any.
     ///
     /// # Errors
-    /// If this server does not lead, the other one is not known, or it was not elected. This server then leads again.
+    /// If this server does not lead, the other one is not known, or it was not elected.
     pub async fn transfer_leadership_to(&self, to: Option<&str>) -> Result<(), Failure> {
         if !self.raft.is_leader() {
             return Err(Failure::NoLeader);
@@ -78,7 +78,9 @@ fn next_leader(servers: &[Server], leader: ServerId, node_id: &str) -> Result<Se
     match servers.iter().find(|server| has_node_id(server, node_id)) {
         None => Err(format!("Could not find address for server id {node_id}")),
         Some(server) if server.id == leader => Err("cannot transfer leadership to itself".into()),
-        Some(server) if !server.votes => Err(format!("{} is not a voter yet", server.peer)),
+        Some(server) if !server.votes => {
+            Err(format!("{} is not a voter yet, or is a read replica", server.peer))
+        }
         Some(server) => Ok(server.id),
     }
 }
@@ -127,7 +129,7 @@ mod tests {
         let table = [
             (1, Err("cannot transfer leadership to itself")),
             (2, Ok(2)),
-            (3, Err("s3 (10.0.0.3:8300) is not a voter yet")),
+            (3, Err("s3 (10.0.0.3:8300) is not a voter yet, or is a read replica")),
             (4, Err("Could not find address for server id 00000000-0000-0000-0000-000000000004")),
         ];
         for (id, expected) in table {

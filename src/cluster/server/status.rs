@@ -104,6 +104,7 @@ impl Server {
                 version: COMPATIBLE_VERSION.into(),
                 leads: leader == Some(peer.node_id),
                 votes,
+                is_read_replica: !votes && members.get(&peer.node_id).is_some_and(|it| it.is_read_replica),
                 healthy: health.is_some_and(|health| health.is_healthy()),
                 last_contact: health.and_then(|health| health.last_contact),
                 last_term,

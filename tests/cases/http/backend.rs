@@ -221,6 +221,7 @@ impl Backend {
             datacenter: datacenter.into(),
             server: server.is_some(),
             bootstrap_expect: 1,
+            is_read_replica: false,
             advertise: address,
             advertise_wan: address,
             server_port: 8300,

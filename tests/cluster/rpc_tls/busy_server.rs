@@ -127,6 +127,7 @@ async fn start_here(host: &Host, join: Ipv4Addr, arguments: &[&str]) -> Agent {
         datacenter: config.datacenter.as_str().into(),
         server: true,
         bootstrap_expect: config.bootstrap_expect,
+        is_read_replica: false,
         advertise: config.advertise,
         advertise_wan: config.advertise_wan,
         server_port: config.server_port,

@@ -18,6 +18,7 @@ mod metrics;
 mod named_ports;
 mod outages;
 mod problems;
+mod read_replicas;
 mod remote_requests;
 mod replicas;
 mod servers;
@@ -46,6 +47,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     named_ports::SCENARIOS,
     outages::SCENARIOS,
     problems::SCENARIOS,
+    read_replicas::SCENARIOS,
     remote_requests::SCENARIOS,
     replicas::SCENARIOS,
     servers::SCENARIOS,

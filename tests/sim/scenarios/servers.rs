@@ -356,7 +356,7 @@ fn servers_that_rebuild_the_catalog_give_no_old_answers() {
 }
 
 /// Runs `lictor operator raft recover` and types the name of a datacenter. Returns the output and the exit code.
-fn recover(data: &Path, datacenter: &str) -> (String, i32) {
+pub(super) fn recover(data: &Path, datacenter: &str) -> (String, i32) {
     let mut command = Command::new(LICTOR);
     command.args(["operator", "raft", "recover"]).arg(format!("-data-dir={}", data.display()));
     let output = run_with_input(&mut command, &format!("{datacenter}\n"));

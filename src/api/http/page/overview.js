@@ -90,13 +90,13 @@ function Changes({ events }) {
   return html`<${Show} from=${asksServer ? { ...history, data: history.data?.Events } : events}>${list}<//>`;
 }
 
-/** @typedef {{ Node: string, Address: string, Leader: boolean, Voter: boolean }} Server */
+/** @typedef {{ Node: string, Address: string, Leader: boolean, Voter: boolean, ReadReplica?: boolean }} Server */
 
 function Servers() {
-  const row = (/** @type {Server} */ { Node, Address, Leader, Voter }) => [
+  const row = (/** @type {Server} */ { Node, Address, Leader, Voter, ReadReplica }) => [
     html`<${NodeLink} name=${Node} />`,
     html`<code>${Address}</code>`,
-    Leader ? "leader" : Voter ? "follower" : "has no vote yet",
+    Leader ? "leader" : Voter ? "follower" : ReadReplica ? "read replica" : "has no vote yet",
   ];
   // Autopilot removes a dead server after some seconds. No check fails then, so the page warns of only two voters.
   const table = (/** @type {{ Servers: Server[] }} */ { Servers }) => html`

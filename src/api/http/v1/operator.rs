@@ -59,6 +59,9 @@ fn voter(json: &mut Json, server: &ServerStatus) {
         json.key("Leader").flag(server.leads);
         json.key("ProtocolVersion").text("3");
         json.key("Voter").flag(server.votes);
+        if server.is_read_replica {
+            json.key("ReadReplica").flag(true);
+        }
         json.key("LastIndex").number(server.last_index);
     });
 }
@@ -218,6 +221,10 @@ async fn state(call: Call) -> Outcome {
             json.key("Leader").text(&leader.map(|leader| leader.id.to_string()).unwrap_or_default());
             let voters = servers.iter().filter(|server| server.votes);
             json.key("Voters").list(|json| voters.for_each(|server| json.text(&server.id.to_string())));
+            let replicas = servers.iter().filter(|server| server.is_read_replica);
+            if replicas.clone().next().is_some() {
+                json.key("ReadReplicas").list(|json| replicas.for_each(|it| json.text(&it.id.to_string())));
+            }
         });
     }))
 }
@@ -225,7 +232,7 @@ async fn state(call: Call) -> Outcome {
 fn write_state(json: &mut Json, server: &ServerStatus, catalog: &Catalog) {
     json.object(|json| {
         write_server(json, server, "NodeStatus");
-        json.key("ReadReplica").flag(false);
+        json.key("ReadReplica").flag(server.is_read_replica);
         json.key("Status").text(match (server.leads, server.votes) {
             (true, _) => "leader",
             (false, true) => "voter",
@@ -236,7 +243,7 @@ fn write_state(json: &mut Json, server: &ServerStatus, catalog: &Catalog) {
         json.key("Meta").object(|json| {
             own.into_iter().flat_map(|meta| meta.iter()).for_each(|(key, value)| json.key(key).text(value));
         });
-        json.key("NodeType").text("voter");
+        json.key("NodeType").text(if server.is_read_replica { "read-replica" } else { "voter" });
     });
 }
 

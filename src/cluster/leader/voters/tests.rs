@@ -63,6 +63,7 @@ impl Scene {
             address: format!("10.0.0.{number}:8300").parse().unwrap(),
             status: Status::Alive,
             bootstrap_expect: 0,
+            is_read_replica: false,
         };
         self.members.insert(Uuid::from_u128(number), member);
         let last_contact = Some(Duration::from_millis(50));
@@ -328,4 +329,27 @@ fn server_is_not_healthy_without_a_recent_answer() {
     scene.run(1);
     assert_eq!(scene.voters.health()[&2].fault, Some(Fault::Silent));
     assert_eq!(scene.voters.health()[&3].fault, None, "server 3 has answered a later request");
+}
+
+#[test]
+fn read_replica_gets_no_vote_and_keeps_one_that_it_has() {
+    let mut scene = Scene::new();
+    let voters = |scene: &Scene| Vec::from_iter(scene.servers.iter().map(|it| (it.id, it.votes)));
+    scene.start(4);
+    scene.member(4).bootstrap_expect = 3;
+    [2, 4].into_iter().for_each(|number| scene.member(number).is_read_replica = true);
+    scene.run(60);
+    assert_eq!(voters(&scene), [(1, true), (2, true), (3, true), (4, false)]);
+    scene.fail(3);
+    scene.run(60);
+    assert_eq!(voters(&scene), [(1, true), (2, true), (4, false)], "it replaces no dead voter");
+
+    scene.member(1).is_read_replica = true;
+    scene.start(5);
+    (scene.member(5).is_read_replica, scene.member(5).bootstrap_expect) = (true, 3);
+    scene.run(60);
+    assert_eq!(voters(&scene), [(1, true), (2, true), (4, true), (5, false)], "all have the setting");
+    scene.fail(5);
+    scene.run(60);
+    assert_eq!(scene.servers.len(), 3, "a dead read replica is removed");
 }

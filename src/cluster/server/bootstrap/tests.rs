@@ -9,15 +9,17 @@ fn id(number: u128) -> Uuid {
     Uuid::from_u128(number)
 }
 
-/// Servers from words such as `1:3`, a node ID and its `bootstrap_expect`. `-` after them marks a failed one.
+/// Servers from words such as `1:3`, a node ID and its `bootstrap_expect`. `-` after them marks a failed one,
+/// and `r` a read replica.
 fn servers(text: &str) -> ServerMembers {
     let parse = |word: &str| {
-        let (number, expect) = word.trim_end_matches('-').split_once(':').unwrap();
+        let (number, expect) = word.trim_end_matches(['-', 'r']).split_once(':').unwrap();
         let server = ServerMember {
             name: format!("srv-{number}").into(),
             address: "10.0.0.1:8300".parse().unwrap(),
             status: if word.ends_with('-') { Status::Failed } else { Status::Alive },
             bootstrap_expect: expect.parse().unwrap(),
+            is_read_replica: word.contains('r'),
         };
         (id(number.parse().unwrap()), server)
     };
@@ -58,7 +60,7 @@ fn first_server_asks_the_next_ones_if_none_has_data() {
     let empty = [(2, false), (3, false), (4, false)];
     let failed = "srv-4 has failed, but may have data: start it again, or run `lictor force-leave srv-4` if it is lost";
     type Case<'a> = (&'a str, &'a [(u128, bool)], &'a str);
-    let cases: [Case; 15] = [
+    let cases: [Case; 22] = [
         ("1:1", &[], "initialize 1"),
         ("1:1 2:1", &[(2, false)], "initialize 1"),
         ("1:1 2:1", &[(2, true)], "srv-2 has data: waiting until its leader adds this server"),
@@ -82,6 +84,13 @@ fn first_server_asks_the_next_ones_if_none_has_data() {
         ("1:3 2:3 3:3 4:3-", &empty[..2], failed),
         ("1:2 2:2 3:2 4:2-", &empty, failed),
         ("1:1 4:1-", &[], failed),
+        ("1:3 2:0r 3:3", &empty[..2], "1 of 3 servers (bootstrap_expect) are missing; found: srv-1, srv-3"),
+        ("1:3 2:0r 3:3 4:0", &empty, "ask 3 for 1 3 4, ask 4 for 1 3 4"),
+        ("1:3 2:3r 3:3 4:3", &empty, "ask 3 for 1 3 4, ask 4 for 1 3 4"),
+        ("1:3r 2:3 3:3", &empty[..2], "waiting until srv-2 creates it"),
+        ("1:3 2:3r 3:3", &empty[..2], "ask 3 for 1 3 2, ask 2 for 1 3 2"),
+        ("1:3r 2:0r 3:0r", &empty[..2], "ask 2 for 1 2 3, ask 3 for 1 2 3"),
+        ("1:1r", &[], "initialize 1"),
     ];
     for (pool, answers, expected) in cases {
         assert_eq!(describe(&first_actions(pool, answers)), expected, "{pool} {answers:?}");

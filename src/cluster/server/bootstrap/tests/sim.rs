@@ -160,6 +160,7 @@ impl Sim {
                 address: "10.0.0.1:8300".parse().unwrap(),
                 status: if is_alive { Status::Alive } else { Status::Failed },
                 bootstrap_expect: self.bootstrap_expect,
+                is_read_replica: false,
             };
             (id(*server as u128), member)
         };

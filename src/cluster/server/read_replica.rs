@@ -1,0 +1,41 @@
+//! Warns if a server votes although it has the setting `read_replica`. The leader never takes a vote away, because the
+//! datacenter would tolerate fewer failures.
+
+use std::{sync::Arc, time::Duration};
+
+use super::Server;
+
+/// Interval at which a read replica checks whether it has got a vote.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Server {
+    /// Returns a warning with advice if this server should be a read replica, but votes.
+    pub(crate) fn unwanted_vote(&self) -> Option<String> {
+        if !self.identity.is_read_replica {
+            return None;
+        }
+        let voters = Vec::from_iter(self.raft.servers().into_iter().filter(|server| server.votes));
+        let own = voters.iter().find(|server| server.id == self.raft.id())?;
+        let advice = match voters.len() {
+            1 => "remove the key, because no other server votes".into(),
+            _ => format!(
+                "remove the key, or run `lictor operator raft remove-peer -address={}`, after which it returns without a vote",
+                own.peer.address
+            ),
+        };
+        Some(format!("this server has read_replica, but keeps the vote that it already has; {advice}"))
+    }
+
+    /// Logs the warning each time that this server gets a vote. Never returns.
+    pub(super) async fn warn_of_unwanted_vote(self: Arc<Self>) {
+        let mut logged = None;
+        loop {
+            let warning = self.unwanted_vote();
+            if let Some(text) = warning.as_ref().filter(|_| warning != logged) {
+                tracing::warn!("{text}");
+            }
+            logged = warning;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
