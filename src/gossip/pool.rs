@@ -152,6 +152,14 @@ impl Pool {
         self.request(|reply| Request::SetTags { tags, reply }).await
     }
 
+    /// Sets or removes one tag of this member, and keeps the others.
+    ///
+    /// # Errors
+    /// If the tags become too large.
+    pub async fn set_tag(&self, name: Text, value: Option<Text>) -> Result<Result<(), TooLarge>, PoolEnded> {
+        self.request(|reply| Request::SetTag { name, value, reply }).await
+    }
+
     /// Sets the ID of this member's datacenter. Pools whose living servers have different IDs refuse each other.
     ///
     /// # Errors

@@ -82,6 +82,7 @@ pub(crate) enum Request {
     ForceLeave { name: Text, prune: bool, reply: oneshot::Sender<Result<(), UnknownMember>> },
     Fire { name: Text, payload: Vec<u8>, reply: oneshot::Sender<Result<u64, TooLarge>> },
     SetTags { tags: Tags, reply: oneshot::Sender<Result<(), TooLarge>> },
+    SetTag { name: Text, value: Option<Text>, reply: oneshot::Sender<Result<(), TooLarge>> },
     SetDatacenterId { id: Option<uuid::Uuid>, reply: oneshot::Sender<Result<(), TooLarge>> },
     Coordinates { reply: oneshot::Sender<Vec<(Text, Coordinate)>> },
     Keyring { operation: Operation, local_only: bool, reply: oneshot::Sender<Report> },

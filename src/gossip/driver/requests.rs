@@ -34,6 +34,9 @@ impl Driver {
             Request::SetTags { tags, reply } => {
                 let _caller_gone = reply.send(self.machine.set_tags(tags, at));
             }
+            Request::SetTag { name, value, reply } => {
+                let _caller_gone = reply.send(self.machine.set_tag(name, value, at));
+            }
             Request::SetDatacenterId { id, reply } => {
                 let _caller_gone = reply.send(self.machine.set_datacenter_id(id, at));
             }

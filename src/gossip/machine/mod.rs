@@ -340,6 +340,14 @@ impl Machine {
         Ok(())
     }
 
+    /// Sets or removes one tag of this node.
+    pub fn set_tag(&mut self, name: Text, value: Option<Text>, now: Instant) -> Result<(), TooLarge> {
+        let mut tags = self.settings.tags.clone();
+        tags.remove(&name);
+        tags.extend(value.map(|value| (name, value)));
+        self.set_tags(tags, now)
+    }
+
     /// Publishes this node's record with a version larger than `known` and the current one.
     fn update_own_record(&mut self, known: u64) {
         let me = *self.foca.identity();
