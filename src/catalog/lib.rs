@@ -95,6 +95,7 @@ pub use query::{
     ServiceQuery, Source, Template,
 };
 pub use read::failed_hosts::FailedHosts;
+pub use read::health_report::{HealthReport, REPORTED_CHECK};
 pub use read::overview::{ListPart, ListRange, Overview};
 pub use read::subscribe::{Subscribe, Subscription, WakeReason, Watcher, wait_until};
 pub use read::topology::{Branch, BranchKind, Neighbour, Topology};

@@ -4,7 +4,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use super::{Query, ServiceQuery};
-use crate::{Access, Caller, Catalog, Health, Instance, Map, Text, fold};
+use crate::{Access, Caller, Catalog, Health, Instance, Map, ServiceEntry, Text, fold};
 
 /// Who runs a prepared query, and near which node.
 #[derive(Clone, Debug, Default)]
@@ -63,8 +63,20 @@ impl Catalog {
         random: &mut fastrand::Rng,
         may_read: impl Fn(&Instance) -> bool,
     ) -> QueryResult {
+        let service_entry = self.service_by(query.service.access(), &fold(&query.service.service));
+        self.execute_on(service_entry.map(|entry| &**entry), query, source, random, may_read)
+    }
+
+    /// Runs a prepared query on its service, or on a copy in which instances have another health.
+    pub fn execute_on(
+        &self,
+        service_entry: Option<&ServiceEntry>,
+        query: &Query,
+        source: &Source,
+        random: &mut fastrand::Rng,
+        may_read: impl Fn(&Instance) -> bool,
+    ) -> QueryResult {
         let wanted = &query.service;
-        let service_entry = self.service_by(wanted.access(), &fold(&wanted.service));
         let all = service_entry.into_iter().flat_map(|service_entry| service_entry.instances());
         let (mut instances, mut has_unhealthy) = (Vec::new(), false);
         for instance in all.filter(|instance| may_read(instance)) {

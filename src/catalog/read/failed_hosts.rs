@@ -1,20 +1,41 @@
-//! The hosts that have failed according to the gossip of one agent. Its DNS responses leave them out while no leader
-//! can write their failure to its catalog.
+//! The hosts that have failed according to the gossip of one agent, and the health that other agents report for their
+//! instances. Its DNS responses use both while no leader can write them to its catalog.
 
 use std::sync::Arc;
 
 use ahash::AHashMap;
 use uuid::Uuid;
 
-use crate::{Health, Instance, Key, Node, ServiceEntry, fold};
+use crate::{Health, HealthReport, Instance, Key, Node, ServiceEntry, fold};
 
-/// The members that have failed or left: their names in lower case, and their node IDs. Clones share their data.
+/// What gossip says about the members, by their names in lower case. Clones share their data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FailedHosts(Arc<AHashMap<Key, Option<Uuid>>>);
+pub struct FailedHosts(Arc<Members>);
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Members {
+    /// The node IDs of the members that have failed or left.
+    failed: AHashMap<Key, Option<Uuid>>,
+    reports: AHashMap<Key, Arc<HealthReport>>,
+}
 
 impl FailedHosts {
+    /// Creates a value from the members that have failed or left, and from the reports of members.
+    pub fn new(
+        failed: impl IntoIterator<Item = (Key, Option<Uuid>)>,
+        reports: impl IntoIterator<Item = (Key, Arc<HealthReport>)>,
+    ) -> FailedHosts {
+        let (failed, reports) = (failed.into_iter().collect(), reports.into_iter().collect());
+        FailedHosts(Arc::new(Members { failed, reports }))
+    }
+
+    /// Returns whether there is neither a failed host nor a report.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.failed.is_empty() && !self.has_reports()
+    }
+
+    pub fn has_reports(&self) -> bool {
+        !self.0.reports.is_empty()
     }
 
     /// Returns whether one value is a clone of the other.
@@ -25,27 +46,43 @@ impl FailedHosts {
     /// Returns whether the agent of a node has failed. A node with another ID is another host with the same name.
     pub fn contains(&self, node: &Node) -> bool {
         let is_same = |id: &Option<Uuid>| id.zip(node.id).is_none_or(|(failed, own)| failed == own);
-        self.0.get(&*fold(&node.name)).is_some_and(is_same)
+        self.0.failed.get(&*fold(&node.name)).is_some_and(is_same)
     }
 
     /// Returns a copy of a service in which the instances on these hosts are critical. It shares all other chunks with
     /// the original. `None` if nothing would change.
     pub fn mark(&self, service: &ServiceEntry) -> Option<ServiceEntry> {
-        let mut instances: Vec<&Arc<Instance>> = match self.0.len() < service.health_counts().total() {
-            true => self.0.keys().flat_map(|name| service.on_node(name)).collect(),
-            false => service.instances().collect(),
-        };
-        instances.retain(|instance| instance.health != Health::Critical && self.contains(&instance.node));
-        let mut marked = (!instances.is_empty()).then(|| service.clone())?;
-        for instance in instances {
-            marked.put(Arc::new(Instance { health: Health::Critical, ..Instance::clone(instance) }));
-        }
-        Some(marked)
+        replace(service, &self.0.failed, |instance| {
+            let has_failed = instance.health != Health::Critical && self.contains(&instance.node);
+            has_failed.then(|| Instance { health: Health::Critical, ..instance.clone() })
+        })
+    }
+
+    /// Returns a copy of a service in which the instances have the health that their agents report. It shares all other
+    /// chunks with the original. `None` if nothing would change.
+    pub fn apply_reports(&self, service: &ServiceEntry) -> Option<ServiceEntry> {
+        let reports = &self.0.reports;
+        replace(service, reports, |instance| reports.get(&*fold(&instance.node.name))?.apply(instance))
     }
 }
 
 impl FromIterator<(Key, Option<Uuid>)> for FailedHosts {
     fn from_iter<I: IntoIterator<Item = (Key, Option<Uuid>)>>(hosts: I) -> Self {
-        FailedHosts(Arc::new(hosts.into_iter().collect()))
+        FailedHosts::new(hosts, [])
     }
+}
+
+/// Returns a copy of a service with the instances that `change` returns. It changes only instances on `nodes`.
+fn replace<T>(
+    service: &ServiceEntry,
+    nodes: &AHashMap<Key, T>,
+    change: impl Fn(&Instance) -> Option<Instance>,
+) -> Option<ServiceEntry> {
+    let changed: Vec<Instance> = match nodes.len() < service.health_counts().total() {
+        true => nodes.keys().flat_map(|name| service.on_node(name)).filter_map(|it| change(it)).collect(),
+        false => service.instances().filter_map(|it| change(it)).collect(),
+    };
+    let mut copy = (!changed.is_empty()).then(|| service.clone())?;
+    changed.into_iter().for_each(|instance| copy.put(Arc::new(instance)));
+    Some(copy)
 }

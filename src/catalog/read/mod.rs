@@ -1,6 +1,7 @@
 //! Reads of the catalog on behalf of a caller, and waiting for its changes.
 
 pub(crate) mod failed_hosts;
+pub(crate) mod health_report;
 pub(crate) mod overview;
 pub(crate) mod subscribe;
 pub(crate) mod topology;

@@ -18,7 +18,7 @@ use std::{ptr, sync::Arc};
 
 use self::{
     explanation::failover_note,
-    reason::ReasonContext,
+    reason::{ReasonContext, report_note},
     trace::{Finding, InstanceResult, Subject, Trace},
 };
 use super::zones::{display_name, type_name};
@@ -27,7 +27,7 @@ use crate::{
     respond::{Addresses, Forwarding, Name, Outcome, Responder, ResponseLimits, View, WaitsFor, address},
     stats::QueryKind,
 };
-use lictor_catalog::{Check, Exclusion, Instance, View as Reader, output_or_reason};
+use lictor_catalog::{Check, Exclusion, Instance, REPORTED_CHECK, View as Reader, output_or_reason};
 
 pub use connection::{Condition, ConditionStatus, ExplainedConnection};
 pub use explanation::{ExplainedCheck, ExplainedInstance, Explanation};
@@ -39,6 +39,8 @@ pub use viewpoint::Viewpoint;
 const INSTANCES_MAX: usize = 200;
 /// Number of answered instances for which an explanation reserves space, even if many others are left out.
 const ANSWERED_MIN: usize = 10;
+/// Maximum number of notes about instances that are healthy according to gossip. Further ones get no note.
+const REPORT_NOTES_MAX: usize = 10;
 /// Maximum size of a check's output.
 const OUTPUT_CHARS_MAX: usize = 1024;
 const ONLY_FAILED_HOSTS: &str = "gossip says that the nodes of all healthy instances have failed or left; they are answered anyway, because this agent may be the one that is cut off";
@@ -187,6 +189,9 @@ impl Explanation {
             listed.drain(left_out.min(INSTANCES_MAX - answered)..left_out);
             listed.truncate(INSTANCES_MAX);
         }
+        let healthy = listed.iter().filter(|(.., result)| !matches!(result, InstanceResult::Excluded(_)));
+        self.notes
+            .extend(healthy.filter_map(|(_, _, instance, _)| report_note(instance)).take(REPORT_NOTES_MAX));
         let name = Name::new(query.name);
         for finding in findings {
             let count = |is_counted: fn(&InstanceResult) -> bool| {
@@ -230,7 +235,9 @@ impl ExplainedInstance {
         };
         let address = of_type.unwrap_or_else(|| registered.to_string());
         let (reason, cause) = context.reason(instance, result, &address);
-        let failing = instance.all_checks().filter(|check| check.status.as_str() != "passing");
+        let failing = instance
+            .all_checks()
+            .filter(|check| check.status.as_str() != "passing" && *check.id != *REPORTED_CHECK);
         let mut explained = ExplainedInstance {
             id: service.id_or_name().to_string(),
             service: service.name.to_string(),

@@ -7,8 +7,11 @@ use crate::{
     zones::type_name,
 };
 use lictor_catalog::{
-    Check, Exclusion, Health, Instance, NODE_MAINTENANCE, SERF_HEALTH, SERVICE_MAINTENANCE, Text,
+    Check, Exclusion, Health, Instance, NODE_MAINTENANCE, REPORTED_CHECK, SERF_HEALTH, SERVICE_MAINTENANCE,
+    Text,
 };
+
+const UNCONFIRMED: &str = "the servers have not confirmed that";
 
 /// What the reasons depend on, besides the instance.
 pub struct ReasonContext<'a> {
@@ -39,11 +42,11 @@ impl ReasonContext<'_> {
             InstanceResult::Excluded(Exclusion::Unhealthy) => {
                 let cause = self.cause(instance);
                 let text = cause.map_or("it is not healthy".into(), |check| self.unhealthy(instance, check));
-                return (format!("left out: {text}"), cause);
+                return (format!("left out: {text}"), cause.filter(|check| *check.id != *REPORTED_CHECK));
             }
             InstanceResult::Excluded(exclusion) => excluded(instance, exclusion),
             InstanceResult::HostFailed => format!(
-                "its node {} has failed or left according to the gossip of this agent; the servers have not confirmed that",
+                "its node {} has failed or left according to the gossip of this agent; {UNCONFIRMED}",
                 instance.node.name
             ),
             InstanceResult::NotChosen if !self.is_successful => "the query failed".into(),
@@ -103,6 +106,14 @@ impl ReasonContext<'_> {
             NODE_MAINTENANCE => format!("its node {} is in maintenance mode", instance.node.name),
             id if id.starts_with(SERVICE_MAINTENANCE) => "it is in maintenance mode".into(),
             SERF_HEALTH => format!("its node {} has failed", instance.node.name),
+            REPORTED_CHECK if check.status.health() < Health::Critical => {
+                format!(
+                    "its agent reports by gossip that it has a warning, and only_passing is set; {UNCONFIRMED}"
+                )
+            }
+            REPORTED_CHECK => format!(
+                "its agent reports by gossip that it is critical, in maintenance or removed; {UNCONFIRMED}"
+            ),
             _ if check.status.health() < Health::Critical => {
                 format!("the check \"{name}\" is {}, and only_passing is set", check.status)
             }
@@ -122,6 +133,13 @@ impl ReasonContext<'_> {
         };
         format!("the response has only {answered} of {healthy} healthy instances, {choice}, {cause}")
     }
+}
+
+/// Returns the note that an instance is healthy only according to its agent. `None` for other instances.
+pub fn report_note(instance: &Instance) -> Option<String> {
+    let check = instance.checks.iter().find(|check| *check.id == *REPORTED_CHECK)?;
+    let (node, id, status) = (&instance.node.name, instance.service.id_or_name(), &check.status);
+    Some(format!("the agent of {node} reports by gossip that {id} has the status {status}; {UNCONFIRMED}"))
 }
 
 fn excluded(instance: &Instance, exclusion: &Exclusion) -> String {

@@ -400,7 +400,11 @@ fn candidates(
         Some(query) => Conditions::Query(query),
         None => Conditions::Tags(wanted_tags(entry, tag.map(|tag| context.text(tag)).as_deref())),
     };
-    let all = catalog.service_by(access, &service).into_iter().flat_map(|entry| entry.instances());
+    let reported = catalog.service_by(access, &service).map(|entry| match &conditions {
+        Conditions::Query(query) => context.reported_for(query, entry),
+        Conditions::Tags(_) => context.reported(entry),
+    });
+    let all = reported.iter().flat_map(|entry| entry.instances());
     let exclusion = |instance: &Instance| match (&port, &conditions) {
         (Some(port), _) if instance.service.ports.named(port).is_none() => {
             Some(Exclusion::MissingPort(port.as_str().into()))

@@ -1,5 +1,5 @@
-//! Copies of services in which the instances on failed hosts are critical. A copy is stored with its service, and has
-//! tables like any other. So a response costs the same with and without failed hosts.
+//! Copies of services in which the instances on failed hosts are critical, or in which instances have the health that their
+//! agents report. A copy is stored with its service, and has tables like any other. So its responses cost the same.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ pub type MarkedSlot = ArcSwapOption<MarkedCopy>;
 
 pub struct MarkedCopy {
     hosts: FailedHosts,
-    /// `None` if the service has no instance on these hosts.
+    /// `None` if the copy would equal the original.
     service: Option<ServiceEntry>,
 }
 
@@ -21,12 +21,16 @@ pub struct Marked(Guard<Option<Arc<MarkedCopy>>>);
 
 impl Marked {
     /// Returns the copy that is stored in `slot`. The first call for a service and a set of hosts creates it.
-    pub(super) fn load(slot: &MarkedSlot, service: &ServiceEntry, hosts: &FailedHosts) -> Marked {
+    pub(super) fn load(
+        slot: &MarkedSlot,
+        hosts: &FailedHosts,
+        create: impl FnOnce() -> Option<ServiceEntry>,
+    ) -> Marked {
         let stored = slot.load();
         if stored.as_ref().is_some_and(|copy| copy.hosts.is_clone_of(hosts)) {
             return Marked(stored);
         }
-        let copy = Some(Arc::new(MarkedCopy { hosts: hosts.clone(), service: hosts.mark(service) }));
+        let copy = Some(Arc::new(MarkedCopy { hosts: hosts.clone(), service: create() }));
         slot.store(copy.clone());
         Marked(Guard::from_inner(copy))
     }

@@ -38,7 +38,12 @@ use lictor_catalog::{FailedHosts, ServiceEntry};
 
 /// Returns the copy of a service in which the instances on failed hosts are critical.
 pub fn mark_failed(service: &ServiceEntry, hosts: &FailedHosts) -> Marked {
-    Marked::load(&ServiceData::of(service).marked, service, hosts)
+    Marked::load(&ServiceData::of(service).marked, hosts, || hosts.mark(service))
+}
+
+/// Returns the copy of a service in which instances have the health that their agents report.
+pub fn apply_reports(service: &ServiceEntry, hosts: &FailedHosts) -> Marked {
+    Marked::load(&ServiceData::of(service).reported, hosts, || hosts.apply_reports(service))
 }
 
 /// Returns whether names may exist below that of a tag, which is in lower case. They do if a longer tag ends with it, or if

@@ -164,6 +164,7 @@ pub struct ServiceData {
     wholes: [OnceLock<Option<Box<Whole>>>; 4],
     addresses: AddressLists,
     pub marked: MarkedSlot,
+    pub reported: MarkedSlot,
     pub subsets: BySelection<ServiceEntry>,
     pub ports: ByPort<ServiceEntry>,
     pub layouts: OnceLock<Box<Layouts>>,

@@ -4,6 +4,7 @@
 mod near;
 mod outages;
 mod ports;
+mod reports;
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 

@@ -26,21 +26,40 @@ pub struct Freshness {
     changed: Notify,
 }
 
+/// Bit in [`Freshness::state`], above those of the [`CatalogState`].
+const LACKS_REPORTS: u8 = 4;
+
 impl Freshness {
     pub fn new(state: CatalogState) -> Freshness {
         Freshness { state: AtomicU8::new(state as u8), changed: Notify::new() }
     }
 
+    /// Returns the state that responses use. A complete catalog counts as stale while it lacks reported changes.
     pub fn get(&self) -> CatalogState {
-        let states = [CatalogState::Current, CatalogState::Stale, CatalogState::Incomplete];
-        states
-            .get(usize::from(self.state.load(Ordering::Acquire)))
-            .copied()
-            .unwrap_or(CatalogState::Forwarded)
+        match self.state.load(Ordering::Acquire) {
+            bits if bits < LACKS_REPORTS || state_in(bits) == CatalogState::Incomplete => state_in(bits),
+            _ => CatalogState::Stale,
+        }
+    }
+
+    /// Returns the state that was last set, even if the catalog lacks reported changes.
+    pub fn of_catalog(&self) -> CatalogState {
+        state_in(self.state.load(Ordering::Acquire))
     }
 
     pub fn set(&self, state: CatalogState) {
-        self.state.store(state as u8, Ordering::Release);
+        let with_state = |bits: u8| Some(bits & LACKS_REPORTS | state as u8);
+        let _never_fails = self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, with_state);
+        self.changed.notify_waiters();
+    }
+
+    /// Sets whether the catalog may lack changes that agents have reported by gossip. After an outage, a catalog is current
+    /// before those agents have written to it, and their failed instances must not return in that moment.
+    pub fn set_lacks_reports(&self, lacks_reports: bool) {
+        match lacks_reports {
+            true => self.state.fetch_or(LACKS_REPORTS, Ordering::AcqRel),
+            false => self.state.fetch_and(!LACKS_REPORTS, Ordering::AcqRel),
+        };
         self.changed.notify_waiters();
     }
 
@@ -54,4 +73,9 @@ impl Freshness {
             changed.await;
         }
     }
+}
+
+fn state_in(bits: u8) -> CatalogState {
+    use CatalogState::{Current, Forwarded, Incomplete, Stale};
+    [Current, Stale, Incomplete, Forwarded][usize::from(bits % LACKS_REPORTS)]
 }

@@ -3,5 +3,6 @@
 pub(crate) mod failed_hosts;
 pub(crate) mod former;
 pub(crate) mod freshness;
+pub(crate) mod reports;
 
 pub use freshness::{CatalogState, Freshness};

@@ -63,6 +63,7 @@ impl AnswerContext<'_> {
         let Some(entry) = self.catalog.service(&self.text(service)) else {
             return if service.is_protocol(self.name) { self.no_data() } else { self.no_such_name() };
         };
+        let entry = &*self.reported(entry);
         let copy = port.map(|port| self.with_port(entry, port, &|_| true));
         let entry = copy.as_ref().unwrap_or(entry);
         let tag = tag.map(|tag| self.text(tag));
@@ -88,6 +89,7 @@ impl AnswerContext<'_> {
         random: &mut fastrand::Rng,
     ) -> Answer {
         let Some(entry) = self.catalog.service(&target.service) else { return self.none_healthy(false) };
+        let entry = &*self.reported(entry);
         // Filters see the default port.
         let is_in_subset = target.selector();
         let copy = port.map(|port| self.with_port(entry, port, &is_in_subset));
@@ -165,6 +167,7 @@ impl AnswerContext<'_> {
         let Some(entry) = self.catalog.service_by(Access::Mesh, &self.text(service)) else {
             return self.no_such_name();
         };
+        let entry = &*self.reported(entry);
         let (mut healthy, has_unhealthy) = self.select(entry, &[]);
         self.keep_preferred(service, entry, &|_| true, &mut healthy);
         if healthy.is_empty() {

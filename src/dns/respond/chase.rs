@@ -139,7 +139,8 @@ impl AnswerContext<'_> {
             });
             return drawn.unwrap_or_else(|| self.no_data());
         }
-        let service = self.find_service(lookup, &mut texts);
+        let reported = self.find_service(lookup, &mut texts).map(|service| self.reported(service));
+        let service = reported.as_deref();
         let subset = self.subset(service);
         let Some(service) = subset.as_deref().or(service) else { return self.answer(lookup, random) };
         let service = fast::at_port(service, self.name, lookup);

@@ -62,7 +62,9 @@ impl<'a> AnswerContext<'a> {
         };
         let caller = Caller { node: self.agent_node().into(), address: self.source, ..Caller::default() };
         let source = Source { caller, near: "" };
-        let mut found = self.catalog.execute(&query, &source, random);
+        let service = self.catalog.service_by(query.service.access(), &fold(&query.service.service));
+        let service = service.map(|service| self.reported_for(&query, service));
+        let mut found = self.catalog.execute_on(service.as_deref(), &query, &source, random, |_| true);
         if !ignores_failed_hosts(&query) {
             found.has_unhealthy |= self.leave_out_failed(&mut found.instances);
         }
@@ -87,6 +89,7 @@ impl<'a> AnswerContext<'a> {
         let Some(service) = self.catalog.service_by(conditions.access(), &fold(&conditions.service)) else {
             return Some(self.none_healthy(false));
         };
+        let service = &*self.reported_for(query, service);
         let subset =
             (!conditions.selects_all()).then(|| fast::subset(service, fast::Selection::Query(conditions)));
         let service: &ServiceEntry = subset.as_deref().unwrap_or(service);

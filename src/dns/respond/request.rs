@@ -157,7 +157,8 @@ pub struct View<'a> {
     /// prepared query must not reveal other nodes and services than its instances.
     pub hosts: Option<&'a Catalog>,
     pub rights: Rights,
-    /// The hosts that have failed according to gossip. Stale responses leave out their instances.
+    /// The hosts that have failed according to gossip. Stale responses leave out their instances, and use the
+    /// health that agents report.
     pub failed_hosts: Option<&'a FailedHosts>,
     /// The replica from before the servers lost their data. The responder takes it from `catalog`.
     pub former: Option<&'a FormerCatalog>,

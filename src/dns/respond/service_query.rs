@@ -36,6 +36,8 @@ impl<'a> ServiceQuery<'a, '_> {
         out: &mut Vec<u8>,
     ) -> Option<Answer> {
         let context = self.context;
+        let reported = service.map(|service| context.reported(service));
+        let service = reported.as_deref();
         let subset = context.subset(service);
         let service =
             subset.as_deref().or(service).map(|service| fast::at_port(service, context.name, lookup));

@@ -10,7 +10,7 @@ fn failed(numbers: impl IntoIterator<Item = u16>) -> FailedHosts {
     numbers.into_iter().map(|number| (format!("node-{number:05}").into(), None)).collect()
 }
 
-fn create_query(catalog: &mut Catalog, name: &str, ignored: Option<&str>) {
+pub fn create_query(catalog: &mut Catalog, name: &str, ignored: Option<&str>) {
     let ignore_checks = ignored.map(|id| [id.into()].into());
     let service = ServiceQuery { service: "web".into(), ignore_checks, ..ServiceQuery::default() };
     let query = Query { id: uuid::Uuid::new_v4(), name: name.into(), service, ..Query::default() };
@@ -18,7 +18,7 @@ fn create_query(catalog: &mut Catalog, name: &str, ignored: Option<&str>) {
 }
 
 /// Returns the status of a response, whether it is stale, and the last label of each record's data, if that is a number.
-fn ask(catalog: &Catalog, state: CatalogState, hosts: &FailedHosts, name: &str) -> String {
+pub fn ask(catalog: &Catalog, state: CatalogState, hosts: &FailedHosts, name: &str) -> String {
     let (settings, zones) = (Settings::default(), StaticZones::default());
     let view = View { failed_hosts: Some(hosts), ..View::new(Some(catalog), &settings, &zones, state) };
     let packet = query(name, if name.ends_with("arpa") { kind::PTR } else { kind::A }, 4096);

@@ -1,0 +1,43 @@
+//! Gives instances the health that their agents report by gossip, while the catalog is stale.
+//!
+//! Unlike the failure of a host, a report is no guess of this agent. So it also removes the last instance of a name.
+
+use std::ops::Deref;
+
+use crate::{fast, respond::AnswerContext};
+use lictor_catalog::{Query, SERF_HEALTH, ServiceEntry};
+
+/// A service of the catalog, with the reported health. Each selection of instances starts from this.
+pub struct Reported<'s> {
+    original: &'s ServiceEntry,
+    copy: Option<fast::Marked>,
+}
+
+impl AnswerContext<'_> {
+    /// Returns a service with the reported health. It is the original while the catalog is current.
+    #[inline]
+    pub(crate) fn reported<'s>(&self, original: &'s ServiceEntry) -> Reported<'s> {
+        let hosts = self.failed_hosts.filter(|hosts| hosts.has_reports());
+        Reported { original, copy: hosts.map(|hosts| fast::apply_reports(original, hosts)) }
+    }
+
+    /// Does the same as [`AnswerContext::reported`] for the service of a prepared query. A query that ignores checks of
+    /// agents gets the original, because a report does not say which check fails.
+    #[inline]
+    pub(crate) fn reported_for<'s>(&self, query: &Query, original: &'s ServiceEntry) -> Reported<'s> {
+        match query.service.ignore_checks.as_deref().unwrap_or_default().iter().all(|id| **id == *SERF_HEALTH)
+        {
+            true => self.reported(original),
+            false => Reported { original, copy: None },
+        }
+    }
+}
+
+impl Deref for Reported<'_> {
+    type Target = ServiceEntry;
+
+    #[inline]
+    fn deref(&self) -> &ServiceEntry {
+        self.copy.as_ref().and_then(fast::Marked::service).unwrap_or(self.original)
+    }
+}
