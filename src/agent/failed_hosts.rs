@@ -1,31 +1,57 @@
-//! Reports to the DNS server which members have failed or left.
+//! Passes to the DNS server which members have failed or left, and what members report about their instances.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use arc_swap::ArcSwap;
-use tokio::{sync::watch, time::sleep};
+use tokio::time::sleep;
 
-use lictor_catalog::FailedHosts;
-use lictor_gossip::Members;
+use crate::health_reports::{Receiver, is_cut_off};
+use lictor_cluster::{Cluster, local::Registrations, now};
+use lictor_dns::{CatalogState, Published};
+use lictor_raft::Raft;
 
 /// Pause after each update, because the DNS server then computes some of its tables again.
 const UPDATE_PAUSE: Duration = Duration::from_millis(500);
 
-/// Updates `published`.
-pub async fn publish(mut members: watch::Receiver<Members>, published: Arc<ArcSwap<FailedHosts>>) {
+/// Updates the failed hosts in `published`.
+pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, published: Published) {
+    let (mut members, mut receiver) = (cluster.members(), Receiver::default());
     loop {
+        let state = published.freshness.of_catalog();
+        let is_stale = match state {
+            CatalogState::Current => false,
+            CatalogState::Stale | CatalogState::Incomplete => true,
+            CatalogState::Forwarded => is_cut_off(&cluster, &registrations),
+        };
         let current = members.borrow_and_update().clone();
-        let gone = current.iter().filter(|(_, member)| !member.status.is_present());
-        let failed: FailedHosts = gone
-            .map(|(name, member)| (name.clone(), member.tag("id").and_then(|id| id.parse().ok())))
-            .collect();
-        if failed != **published.load() {
-            published.store(Arc::new(failed));
+        receiver.follow(current, now());
+        // A server with access control has one catalog for its own DNS queries, and derives others from the whole one.
+        let catalogs = [published.catalog.load_full(), cluster.published().load_full()];
+        let confirmed = (!is_stale).then(|| confirmed(&cluster));
+        let lacks_reports = receiver.compare(confirmed, catalogs.iter().flatten().map(|it| &**it), now());
+        // A returning leader may not have received the reports yet, so a server answers itself in the meantime.
+        let may_answer = state != CatalogState::Forwarded || cluster.raft().is_some_and(Raft::is_complete);
+        published.freshness.set_lacks_reports(lacks_reports && may_answer);
+        if let Some(hosts) = receiver.take_changed() {
+            published.failed_hosts.store(Arc::new(hosts));
         }
+        drop(catalogs);
         sleep(UPDATE_PAUSE).await;
-        if members.changed().await.is_err() {
+        if !receiver.has_reports() && members.changed().await.is_err() {
             // Gossip has ended.
             return;
         }
     }
+}
+
+/// Returns the time before which all writes are in the catalog of this agent. Without a catalog, that is the current time.
+fn confirmed(cluster: &Cluster) -> Instant {
+    let of_replica = || {
+        let state = *cluster.replica()?.state().borrow();
+        state.age().filter(|_| !state.is_unusable)
+    };
+    let age = cluster.raft().map_or_else(of_replica, Raft::catalog_age);
+    age.and_then(|age| now().checked_sub(age)).unwrap_or_else(now)
 }

@@ -37,7 +37,7 @@ pub async fn follow(raft: Raft, freshness: Arc<Freshness>) {
             (true, false) => CatalogState::Stale,
             (true, true) => CatalogState::Current,
         };
-        if freshness.get() != state {
+        if freshness.of_catalog() != state {
             freshness.set(state);
         }
         let catches_up = has_leader && matches!(state, CatalogState::Incomplete | CatalogState::Stale);
@@ -58,7 +58,7 @@ pub async fn follow_replica(
     loop {
         let (now, replica) = (Instant::now(), *state.borrow_and_update());
         let (catalog_state, until) = replica_state(&replica, &settings.load(), now);
-        if freshness.get() != catalog_state {
+        if freshness.of_catalog() != catalog_state {
             freshness.set(catalog_state);
         }
         // Settings may change, too.

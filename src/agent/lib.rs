@@ -15,6 +15,7 @@ mod forward;
 mod freshness;
 mod gossip_metrics;
 mod grpc_ports;
+mod health_reports;
 mod history;
 mod host;
 mod http_api;
@@ -365,7 +366,7 @@ impl Listeners {
 }
 
 impl Shared {
-    /// Starts the tasks that follow the LAN pool and the WAN pool, and the task that records the history.
+    /// Starts the tasks that follow the LAN pool and the WAN pool, report health by gossip, and record the history.
     fn run_pools(
         &self,
         (pool, task): (PoolSettings, JoinHandle<EndReason>),
@@ -382,6 +383,8 @@ impl Shared {
             let (tls, failed) = (tls.clone(), membership.join_failed.clone());
             tasks.spawn_boxed(wan::run(wan, cluster.clone(), wan_pool, tls, failed, task, stop.clone()));
         }
+        let (pool, data_dir) = (membership.pool.clone(), self.data_dir.clone());
+        spawn_until(tasks, stop, health_reports::run(cluster.clone(), registrations.clone(), pool, data_dir));
         let record = history::record(membership.history.clone(), cluster.clone(), registrations.clone());
         spawn_until(tasks, stop, record);
     }
@@ -508,8 +511,8 @@ impl Shared {
             };
             spawn_until(tasks, stop, marker.run());
         }
-        let members = self.cluster.members();
-        spawn_until(tasks, stop, failed_hosts::publish(members, published.failed_hosts.clone()));
+        let (cluster, local) = (self.cluster.clone(), self.registrations.clone());
+        spawn_until(tasks, stop, failed_hosts::publish(cluster, local, published.clone()));
         let datacenters = published.datacenters.clone();
         let settings = self.settings.dns.clone();
         spawn_until(tasks, stop, datacenters::publish(self.cluster.clone(), settings, datacenters));

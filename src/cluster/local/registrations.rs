@@ -8,7 +8,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -26,7 +26,9 @@ use super::{
     state::{ChangeError, LocalState, Settings},
 };
 use crate::{COMPATIBLE_VERSION, Cluster, Identity, now};
-use lictor_catalog::{Check, Locality, Map, Node, Secret, Service, Status, Text, fold};
+use lictor_catalog::{
+    Check, Health, Key, Locality, Map, Node, NodeEntry, Secret, Service, Status, Text, fold,
+};
 use lictor_check::{Definition, Runner, ServiceDefinition};
 use lictor_io::telemetry::{Counter, Metric};
 
@@ -43,6 +45,8 @@ pub struct Registrations {
     pub(super) synced_changes: watch::Sender<u64>,
     /// Index of the catalog after the last write of this agent that replicas show.
     pub(super) written_index: AtomicU64,
+    /// Whether the last comparison with the catalog has reached no server with a leader.
+    pub(super) was_cut_off: AtomicBool,
     /// Number of commands that anti-entropy sent.
     pub(super) sync_writes: Counter,
     /// Number of commands that anti-entropy sent and that failed.
@@ -76,6 +80,7 @@ impl Registrations {
             tagged_addresses: ArcSwap::default(),
             synced_changes: watch::channel(0).0,
             written_index: AtomicU64::default(),
+            was_cut_off: AtomicBool::default(),
             sync_writes: Counter::default(),
             sync_failures: Counter::default(),
         };
@@ -184,6 +189,21 @@ impl Registrations {
         let node = &self.cluster.identity().node_name;
         let named = |check: &Arc<Check>| Arc::new(Check { node: node.clone(), ..Check::clone(check) });
         self.state.lock().local.checks().map(|(_, check)| named(check)).collect()
+    }
+
+    /// See [`Local::health`].
+    pub fn health(&self, stored: Option<&NodeEntry>) -> BTreeMap<Key, Health> {
+        self.state.lock().local.health(stored)
+    }
+
+    /// Returns a number that grows with each change of a service, a check, or its status.
+    pub fn change_count(&self) -> u64 {
+        *self.state.changes.borrow()
+    }
+
+    /// Returns whether the last comparison with the catalog has reached no server with a leader.
+    pub fn was_cut_off(&self) -> bool {
+        self.was_cut_off.load(Ordering::Relaxed)
     }
 
     /// Returns the number of checks for which `is_counted` returns `true`.

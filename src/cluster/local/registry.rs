@@ -4,6 +4,7 @@
 
 pub mod change;
 pub mod containers;
+mod health;
 pub mod persisted;
 pub mod sidecars;
 mod tags;

@@ -186,6 +186,7 @@ impl Registrations {
             }
         }
         sync.was_cut_off = !servers_reachable;
+        self.was_cut_off.store(!servers_reachable, Ordering::Relaxed);
         let Some(client) = client else { return outcome };
         if !refused.is_empty() {
             let accepted = writes.into_iter().filter(|write| !refused.contains(&write.item()));

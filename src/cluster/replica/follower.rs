@@ -275,6 +275,11 @@ impl Replica {
         &self.0.published
     }
 
+    /// Returns what the servers have sent, without the registrations of this agent that they may lack.
+    pub fn received(&self) -> Catalog {
+        self.data().received.clone()
+    }
+
     /// Returns the maximum size of this replica in memory. 0 if it is turned off.
     pub(crate) fn bytes_max(&self) -> u64 {
         self.0.settings.bytes_max

@@ -4,6 +4,7 @@
 mod clients;
 mod expected;
 mod fault;
+mod reports;
 mod secondary;
 pub mod sizes;
 mod storm;
@@ -133,6 +134,7 @@ fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut ran
         if !matches!(faults, [Fault::Storm(_)]) {
             check_writes(world, false);
             check_answers(world, faults);
+            reports::check_in_outage(world, faults);
             // These writes wait for their copies in the secondary datacenter.
             if !uses_token(User::Replication) {
                 check_writes(world, true);
@@ -143,6 +145,7 @@ fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut ran
         world.network.heal();
         check_green(world);
         check_members(world);
+        reports::check_ended(world);
         check_answers(world, &[]);
         check_writes(world, false);
         round.is_over.store(true, Ordering::Relaxed);

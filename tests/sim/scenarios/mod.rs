@@ -8,6 +8,7 @@ mod findings;
 mod full_disk;
 mod gossip;
 mod handover;
+mod health_reports;
 mod invitations;
 mod long_runs;
 mod members;
@@ -37,6 +38,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     full_disk::SCENARIOS,
     gossip::SCENARIOS,
     handover::SCENARIOS,
+    health_reports::SCENARIOS,
     invitations::SCENARIOS,
     long_runs::SCENARIOS,
     members::SCENARIOS,

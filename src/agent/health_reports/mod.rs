@@ -1,0 +1,16 @@
+//! Spreads the health of instances by gossip while the catalog cannot be written.
+//!
+//! A report is a tag of its member. So it reaches agents that start later, and older agents pass it on without using it.
+//!
+//! - `sender`: decides what this agent reports, without I/O
+//! - `task`: sets the tag, and saves it for the next start
+//! - `receiver`: decides which reports of members apply, without I/O
+
+mod receiver;
+mod sender;
+mod task;
+#[cfg(test)]
+mod tests;
+
+pub use receiver::Receiver;
+pub use task::{is_cut_off, run};

@@ -1,0 +1,135 @@
+//! Sets the gossip tag with the report of this agent, and saves the report for the next start.
+
+use std::{iter::successors, path::PathBuf, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use super::sender::{Draft, LISTED_MAX, Sender, TAG};
+use lictor_catalog::{HealthReport, NodeEntry, Subscribe, Text, fold};
+use lictor_cluster::{Cluster, local::Registrations, now};
+use lictor_gossip::Pool;
+use lictor_io::{atomic_file, task::spawn_blocking};
+
+/// Interval at which the report is updated. A check that flaps causes no more gossip than this allows.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns whether this agent has no contact with a leader. Writes that are denied or slow do not count.
+pub fn is_cut_off(cluster: &Cluster, registrations: &Registrations) -> bool {
+    let Some(client) = cluster.client() else { return !cluster.contact().has_leader };
+    // Without a replica, only a failed write shows that the servers have no leader.
+    let has_no_replica = client.replica().state().borrow().is_unusable;
+    client.connected_until().is_none_or(|until| until <= Instant::now())
+        || has_no_replica && registrations.was_cut_off()
+}
+
+/// Reports the instances of this agent during each outage. Never returns.
+pub async fn run(
+    cluster: Arc<Cluster>,
+    registrations: Arc<Registrations>,
+    pool: Pool,
+    data_dir: Option<PathBuf>,
+) {
+    let (file, node_id) = (data_dir.map(|folder| folder.join("health-report")), cluster.identity().node_id);
+    let path = file.clone();
+    let bytes = spawn_blocking(move || atomic_file::read(&path?).ok()?).await.ok().flatten();
+    let saved = bytes.map(|bytes| Text::from(String::from_utf8_lossy(&bytes)));
+    let mut sender = Sender::new(node_id, saved.as_ref().and_then(|text| HealthReport::parse(node_id, text)));
+    let (to_save, unsaved) = watch::channel(saved);
+    let report = async {
+        let (mut tag, mut seen_changes, mut was_cut_off) = (Tag::default(), None, false);
+        loop {
+            // Before a datacenter has had its first leader, there is no catalog to correct.
+            let is_cut_off =
+                is_cut_off(&cluster, &registrations) && cluster.datacenter_id().borrow().is_some();
+            let changes = Some(registrations.change_count());
+            if is_cut_off || !sender.is_idle() || changes != seen_changes {
+                let stored = stored_node(&cluster);
+                let own = registrations.health(stored.as_deref());
+                let draft = sender.update(&own, stored.as_deref(), is_cut_off, now());
+                if draft.is_some() && was_cut_off && !is_cut_off {
+                    // After a long outage, anti-entropy would retry too late.
+                    cluster.servers_changed();
+                }
+                tag.set(&pool, draft).await;
+                if tag.text.is_some() || sender.is_idle() {
+                    to_save.send_if_modified(|text| std::mem::replace(text, tag.text.clone()) != *text);
+                }
+            }
+            (seen_changes, was_cut_off) = (changes, is_cut_off);
+            sleep(UPDATE_INTERVAL).await;
+        }
+    };
+    tokio::join!(report, save(file, unsaved));
+}
+
+/// The tag of this agent.
+#[derive(Default)]
+struct Tag {
+    text: Option<Text>,
+    /// Whether the report lacks instances that differ from the catalog.
+    is_incomplete: bool,
+}
+
+impl Tag {
+    /// Sets the longest report for which the other tags leave space, or removes the tag. The pool ignores an unchanged tag.
+    async fn set(&mut self, pool: &Pool, draft: Option<Draft>) {
+        let Some(draft) = draft else {
+            if std::mem::take(self).text.is_some() {
+                let _pool_has_ended = pool.set_tag(TAG.into(), None).await;
+                tracing::info!("this agent no longer reports the health of its instances by gossip");
+            }
+            return;
+        };
+        for listed_max in successors(Some(LISTED_MAX), |max| Some(max / 2).filter(|half| *half > 0)) {
+            let (report, missing) = draft.report(listed_max);
+            let text = Text::from(report.to_string());
+            if pool.set_tag(TAG.into(), Some(text.clone())).await != Ok(Ok(())) {
+                continue;
+            }
+            if self.text.replace(text).is_none() {
+                tracing::info!(
+                    "no leader responds: this agent reports the health of its instances by gossip"
+                );
+            }
+            if !std::mem::replace(&mut self.is_incomplete, missing > 0) && missing > 0 {
+                tracing::warn!(
+                    listed_max,
+                    missing,
+                    "too many instances have changed to report all by gossip: other agents keep the old health of the rest until there is a leader"
+                );
+            }
+            return;
+        }
+    }
+}
+
+/// Returns the node of this agent as the servers last had it.
+fn stored_node(cluster: &Cluster) -> Option<Arc<NodeEntry>> {
+    let name = fold(&cluster.identity().node_name);
+    match cluster.replica() {
+        Some(replica) => replica.received().node(&name).cloned(),
+        None => cluster.raft()?.catalog().node(&name).cloned(),
+    }
+}
+
+/// Writes each report to a file, and removes the file after the last one. A slow disk does not delay the reports.
+async fn save(file: Option<PathBuf>, mut reports: watch::Receiver<Option<Text>>) {
+    let (Some(file), mut has_failed) = (file, false) else { return };
+    while reports.changed().await.is_ok() {
+        let (path, text) = (file.clone(), reports.borrow_and_update().clone());
+        let write = move || match text {
+            Some(text) => atomic_file::write(&path, text.as_bytes()),
+            None => atomic_file::remove(&path),
+        };
+        let error = spawn_blocking(write).await.ok().and_then(Result::err);
+        if let (false, Some(error)) = (std::mem::replace(&mut has_failed, error.is_some()), error) {
+            tracing::warn!(
+                error,
+                "failed to save the health that this agent reports: a restart would forget it"
+            );
+        }
+    }
+}
