@@ -9,6 +9,7 @@
 //!     admission    which agents may be members     rejoin            members of the previous run
 //!     datacenter_id   keeps datacenters with the same name apart
 //!     sweep        further pings while many members are suspected
+//!     idle         fewer timers while there is nothing to send
 //!     congestion   fewer packets while the host is overloaded
 //!     events       user events and queries         recent_events     events that were received already
 //!   wire      encoding of packets and streams

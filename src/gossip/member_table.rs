@@ -227,7 +227,7 @@ impl MemberTable {
         // has its address.
         let is_replaced = |address: SocketAddr| {
             let known = self.entries().filter_map(|it| Some((it.id, it.state, &*it.record.as_ref()?.tags)));
-            let received = batch.iter().filter_map(|it| Some((it.id, it.state, &it.record.as_ref()?.tags)));
+            let received = batch.iter().filter_map(|it| Some((it.id, it.state, &*it.record.as_ref()?.tags)));
             let mut there =
                 known.chain(received).filter(|(id, state, _)| id.address == address && state.is_present());
             address == id.address || there.any(|(.., tags)| tag(tags, DATACENTER_ID) == datacenter_id)
@@ -349,10 +349,10 @@ impl StoredRecord {
     pub fn new(record: Record) -> Arc<StoredRecord> {
         let Record { version, name, tags } = record;
         let key = fold(&name).as_ref().into();
-        Arc::new(StoredRecord { version, name, key, tags: Arc::new(tags) })
+        Arc::new(StoredRecord { version, name, key, tags })
     }
 
     pub fn record(&self) -> Record {
-        Record { version: self.version, name: self.name.clone(), tags: (*self.tags).clone() }
+        Record { version: self.version, name: self.name.clone(), tags: Arc::clone(&self.tags) }
     }
 }

@@ -3,7 +3,7 @@
 //! A server has the ID of its datacenter in a tag. A client agent adds this tag only to its requests for members, and
 //! only while it knows a living server with its ID. So it can still join the servers that replace its own.
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
 use uuid::Uuid;
 
@@ -37,7 +37,7 @@ impl Machine {
         if let Some(record) = &mut own.record
             && self.table.living_servers().any(|(_, known)| known == id)
         {
-            record.tags.insert(DATACENTER_ID.into(), id.clone());
+            Arc::make_mut(&mut record.tags).insert(DATACENTER_ID.into(), id.clone());
         }
     }
 
@@ -47,7 +47,7 @@ impl Machine {
         let record = sender.record.as_mut().filter(|_| self.settings.kind == Kind::Lan)?;
         let theirs = match is_server(&record.tags) {
             true => record.tags.get(DATACENTER_ID).cloned(),
-            false => record.tags.remove(DATACENTER_ID),
+            false => Arc::make_mut(&mut record.tags).remove(DATACENTER_ID),
         };
         let theirs = theirs.filter(|id| !id.is_empty())?;
         // The record of a member must stay current, because client agents choose their servers by its tags.

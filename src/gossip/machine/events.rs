@@ -29,7 +29,7 @@ impl Machine {
         self.on_event(time, &name, &payload);
         self.broadcast(&Item::Event { time, name, payload });
         self.schedule_push(now);
-        self.finish();
+        self.finish(now);
         Ok(time)
     }
 
@@ -50,7 +50,7 @@ impl Machine {
         self.on_query(time, number, me, &name, &payload);
         self.broadcast(&Item::Query { time, id: number, origin: me, name, payload });
         self.schedule_push(now);
-        self.finish();
+        self.finish(now);
         Ok(())
     }
 
@@ -70,7 +70,7 @@ impl Machine {
                 now,
             );
         }
-        self.finish();
+        self.finish(now);
     }
 
     pub(super) fn on_query_response(&mut self, query: u64, from: Text, payload: Vec<u8>) {

@@ -56,6 +56,23 @@ const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// A suspicion that was postponed by this much in total is not postponed again.
 const POSTPONED_MAX: Duration = Duration::from_secs(8);
 
+impl Probe {
+    /// Returns whether the ping was repeated and still has no response.
+    pub fn is_overdue(&self) -> bool {
+        !self.acked && self.repeats > 0
+    }
+
+    /// Returns whether this probe has the response for which a timer waits.
+    pub fn is_answer_for(&self, event: &TimerEvent) -> bool {
+        self.acked
+            && match event {
+                TimerEvent::RepeatPing(number) => *number == self.number,
+                TimerEvent::Foca(Timer::SendIndirectProbe { probed_id, .. }) => *probed_id == self.target,
+                _ => false,
+            }
+    }
+}
+
 impl Machine {
     /// Schedules a timer for foca. Suspicion timers are not passed on: this module decides when a suspicion
     /// ends.
@@ -78,6 +95,10 @@ impl Machine {
         match &timer {
             Timer::SendIndirectProbe { probed_id, .. } => self.ping_by_stream(*probed_id, now),
             Timer::ProbeRandomMember(token) if *token == self.token => self.finish_probe(),
+            Timer::PeriodicGossip(token) if *token == self.token && self.is_idle() => {
+                self.stopped_gossip = Some(*token);
+                return;
+            }
             _ => {}
         }
         let is_gossip = matches!(timer, Timer::PeriodicGossip(_));

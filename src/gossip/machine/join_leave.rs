@@ -141,7 +141,7 @@ impl Machine {
                 outcome: Err("too many requests are waiting for a reply; try again later".into()),
             });
         }
-        self.finish();
+        self.finish(now);
     }
 
     /// Handles the outcome of a join. `is_first` is false if the join was repeated.
@@ -235,7 +235,7 @@ impl Machine {
         self.local.leave_deadline = Some(now + self.settings.timing.leave_timeout);
         self.schedule_push(now);
         self.timers.schedule(now, TimerEvent::LeaveStep(0));
-        self.finish();
+        self.finish(now);
     }
 
     pub(super) fn leave_step(&mut self, step: u8, now: Instant) {
@@ -286,7 +286,7 @@ impl Machine {
         self.on_force_leave(key, generation, prune, now);
         self.broadcast(&Item::Force { key, generation, prune });
         self.schedule_push(now);
-        self.finish();
+        self.finish(now);
         Ok(())
     }
 

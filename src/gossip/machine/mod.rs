@@ -7,6 +7,7 @@ mod datacenter_id;
 mod events;
 mod health;
 mod identity_renewal;
+mod idle;
 mod join_leave;
 mod maintenance;
 mod receive;
@@ -90,6 +91,8 @@ pub struct Machine {
     votes: BTreeMap<u64, Votes>,
     last_push: Option<Instant>,
     push_scheduled: bool,
+    /// Token of foca's timer for periodic gossip, while that timer is stopped.
+    stopped_gossip: Option<u8>,
 
     requests: BTreeMap<RequestId, PendingRequest>,
     last_request: u64,
@@ -228,8 +231,8 @@ impl Machine {
         settings.timing.clamp();
         let config = config(&settings, 1);
         let foca = Foca::new(me, config, SmallRng::from_rng(&mut random), Swim);
-        let record =
-            Record { version: me.generation << 16, name: settings.name.clone(), tags: settings.tags.clone() };
+        let tags = Arc::new(settings.tags.clone());
+        let record = Record { version: me.generation << 16, name: settings.name.clone(), tags };
         let mut table = MemberTable::default();
         table.insert(Entry {
             id: me,
@@ -260,6 +263,7 @@ impl Machine {
             votes: BTreeMap::new(),
             last_push: None,
             push_scheduled: false,
+            stopped_gossip: None,
             requests: BTreeMap::new(),
             last_request: 0,
             comparison_interval: settings.timing.sync_interval,
@@ -277,7 +281,7 @@ impl Machine {
         };
         machine.emit(PoolEvent::Save(JournalEntry::Generation(me.generation)));
         machine.schedule_timers(now);
-        machine.finish();
+        machine.finish(now);
         Ok(machine)
     }
 
@@ -318,7 +322,7 @@ impl Machine {
                 TimerEvent::RequestRecord(key) => self.request_record(key, now),
             }
         }
-        self.finish();
+        self.finish(now);
     }
 
     /// Returns and removes the pending effects. Call it after each input.
@@ -336,7 +340,7 @@ impl Machine {
             self.update_own_record(0);
             self.schedule_push(now);
         }
-        self.finish();
+        self.finish(now);
         Ok(())
     }
 
@@ -353,7 +357,8 @@ impl Machine {
         let me = *self.foca.identity();
         let Some(mut entry) = self.table.get(me.key).cloned() else { return };
         let version = entry.record.as_ref().map_or(0, |record| record.version).max(known).saturating_add(1);
-        let record = Record { version, name: self.settings.name.clone(), tags: self.settings.tags.clone() };
+        let tags = Arc::new(self.settings.tags.clone());
+        let record = Record { version, name: self.settings.name.clone(), tags };
         entry.record = Some(StoredRecord::new(record.clone()));
         self.table.insert(entry);
         self.broadcast(&Item::Record { id: me, record });
@@ -372,8 +377,10 @@ impl Machine {
         self.effects.push_back(Effect::Emit(event));
     }
 
-    /// Completes the processing of an input: reports changed members, and adapts foca to the pool's size.
-    fn finish(&mut self) {
+    /// Completes the processing of an input: reports changed members, and adapts timers and foca to the pool's state.
+    fn finish(&mut self, now: Instant) {
+        self.resume_gossip(now);
+        self.drop_answered_timers();
         if self.table.take_changed() {
             self.emit(PoolEvent::MembersChanged);
         }

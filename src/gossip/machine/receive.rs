@@ -19,7 +19,7 @@ use crate::{
 impl Machine {
     pub fn on_packet(&mut self, _from: SocketAddr, bytes: &[u8], now: Instant) {
         self.process_packet(bytes, now);
-        self.finish();
+        self.finish(now);
     }
 
     /// Processes a packet, and returns whether it was valid and addressed to this node.
@@ -83,8 +83,14 @@ impl Machine {
                     self.on_ack(of, number, coordinate.as_ref(), now);
                 }
                 let updates = self.filter_updates(updates, now);
-                let message = swim_bytes(&header, &updates);
-                self.run_foca(now, |foca, out| foca.handle_data(&message, out));
+                let is_only_for_broadcasts = header.message == Message::Gossip
+                    && updates.is_empty()
+                    && self.local.has_peers
+                    && self.is_known_alive(sender, header.src_incarnation);
+                if !is_only_for_broadcasts {
+                    let message = swim_bytes(&header, &updates);
+                    self.run_foca(now, |foca, out| foca.handle_data(&message, out));
+                }
                 self.on_broadcasts(broadcasts, now);
             }
             Body::Broadcasts { .. } => self.on_broadcasts(broadcasts, now),
@@ -121,7 +127,7 @@ impl Machine {
     }
 
     /// Removes updates that foca would misjudge: about other identities of this node, about removed or
-    /// unknown dead members, and those beyond the limit of members.
+    /// unknown dead members, and those beyond the limit of members. Also removes repeated reports of a join.
     fn filter_updates(&mut self, updates: Vec<Member<Id>>, now: Instant) -> Vec<Member<Id>> {
         let me = self.me();
         let mut remaining = self.settings.members_max.saturating_sub(self.table.len());
@@ -145,7 +151,7 @@ impl Machine {
                 accepted.push(update);
             } else if self.is_pruned(id) {
                 // The member was removed on purpose. foca no longer knows it, and would add it again.
-            } else {
+            } else if update.state() != foca::State::Alive || !self.is_known_alive(id, update.incarnation()) {
                 accepted.push(update);
             }
         }
@@ -158,8 +164,24 @@ impl Machine {
         known.is_some_and(|entry| entry.state == State::Pruned && entry.id.generation >= id.generation)
     }
 
+    /// Returns whether the table has this or a later version of another member's record. Each record arrives many
+    /// times, and only the first copy is decoded.
+    fn has_record(&self, id: &Id, version: u64) -> bool {
+        let known = self.table.get(id.key).and_then(|entry| entry.record.as_ref());
+        id.key != self.me().key && known.is_some_and(|record| record.version >= version)
+    }
+
+    /// Returns whether foca would learn nothing from the report that a member is alive in this incarnation. foca
+    /// searches its whole list of members for each report.
+    fn is_known_alive(&self, id: Id, incarnation: u16) -> bool {
+        incarnation == 0 && self.table.get(id.key).is_some_and(|it| it.id == id && it.state.is_present())
+    }
+
     fn on_broadcasts(&mut self, broadcasts: Vec<Vec<u8>>, now: Instant) {
         for bytes in broadcasts {
+            if Item::record_version(&bytes).is_some_and(|(id, version)| self.has_record(&id, version)) {
+                continue;
+            }
             match Item::decode(&bytes) {
                 Ok(item) => self.on_broadcast(item, now),
                 Err(error) => self.count_malformed(&error),

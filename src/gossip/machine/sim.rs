@@ -27,13 +27,13 @@ impl Machine {
         self.table = everyone;
         self.set_admitted(true);
         self.run_foca(now, |foca, out| foca.apply_many(others.into_iter().map(Member::alive), false, out));
-        self.finish();
+        self.finish(now);
     }
 
     #[cfg(test)]
     pub(crate) fn renew_for_test(&mut self, generation: u64, now: Instant) {
         self.renew(generation, now);
-        self.finish();
+        self.finish(now);
     }
 
     pub(crate) fn is_admitted(&self) -> bool {

@@ -170,7 +170,7 @@ impl Machine {
                 Purpose::Push | Purpose::QueryResponse => {}
             }
         }
-        self.finish();
+        self.finish(now);
     }
 
     /// Processes a request that was received over a stream. Returns the reply, or `None` if the request is
@@ -184,7 +184,7 @@ impl Machine {
                 None
             }
         };
-        self.finish();
+        self.finish(now);
         reply.map(|reply| stream::encode(&reply))
     }
 

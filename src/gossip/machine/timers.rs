@@ -70,6 +70,14 @@ impl Timers {
         self.heap.peek().map(|Reverse(timer)| timer.at)
     }
 
+    pub fn peek(&self) -> Option<&TimerEvent> {
+        self.heap.peek().map(|Reverse(timer)| &timer.event)
+    }
+
+    pub fn drop_next(&mut self) {
+        self.heap.pop();
+    }
+
     pub fn pop(&mut self, now: Instant) -> Option<TimerEvent> {
         if self.next_deadline()? > now {
             return None;

@@ -129,7 +129,8 @@ fn generation_out_of_range_is_rejected() {
     let down = |generation| Packet::to_any(Body::Down { from, key: own.key, generation }).encode();
     let packets = [down(u64::MAX), down(GENERATION_MAX + 1)];
     own.generation = GENERATION_MAX + 5;
-    let record = Record { version: 1, name: "node-0".into(), tags: [("dc".into(), "dc1".into())].into() };
+    let tags = crate::Tags::from([("dc".into(), "dc1".into())]).into();
+    let record = Record { version: 1, name: "node-0".into(), tags };
     let rows = vec![Row { id: own, state: State::Alive, age_secs: 0, record: Some(record) }];
     let push = stream::encode(&Request::Push { clock: 1, rows });
     for at in [0, 2] {

@@ -28,6 +28,8 @@ mod rename;
 mod restart;
 #[cfg(test)]
 mod stale_updates;
+#[cfg(test)]
+mod work;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -98,6 +100,8 @@ pub struct Node {
     pub packets: u64,
     pub packet_bytes: u64,
     pub stream_bytes: u64,
+    /// Number of times that a timer woke the process.
+    pub wakeups: u64,
     starts: u64,
 }
 
@@ -192,6 +196,7 @@ impl Sim {
             packets: 0,
             packet_bytes: 0,
             stream_bytes: 0,
+            wakeups: 0,
             starts: 0,
         });
         self.met_at.push(None);

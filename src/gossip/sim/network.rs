@@ -34,6 +34,7 @@ impl Sim {
                 if self.nodes[to].paused_until.is_some_and(|until| until > now) {
                     return;
                 }
+                self.nodes[to].wakeups += 1;
                 if let Some(machine) = &mut self.nodes[to].machine {
                     machine.tick(now);
                 }

@@ -1,5 +1,7 @@
 //! Information that is sent to all members along with other packets.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::Malformed;
@@ -53,7 +55,8 @@ pub(crate) struct Record {
     /// Version of this record. It increases with every change, and from one run of the agent to the next.
     pub version: u64,
     pub name: Text,
-    pub tags: Tags,
+    #[serde(deserialize_with = "super::tags::deserialize")]
+    pub tags: Arc<Tags>,
 }
 
 /// A member reports that it cannot reach another one.
@@ -73,6 +76,8 @@ pub(crate) const TAG_BYTES_MAX: usize = 512;
 pub(crate) const NAME_BYTES_MAX: usize = 256;
 /// Maximum size of an item. Every packet without membership updates can carry it.
 pub(crate) const ITEM_BYTES_MAX: usize = 1200;
+/// First byte of an encoded [`Item::Record`].
+const RECORD_VARIANT: u8 = 0;
 
 impl Item {
     pub fn encode(&self) -> Vec<u8> {
@@ -86,6 +91,12 @@ impl Item {
             _ => true,
         };
         if fits && rest.is_empty() { Ok(item) } else { Err(Malformed::Invalid) }
+    }
+
+    /// Returns the member and the version of an encoded [`Item::Record`], without decoding its name and tags.
+    pub fn record_version(bytes: &[u8]) -> Option<(Id, u64)> {
+        let fields = bytes.strip_prefix(&[RECORD_VARIANT])?;
+        Some(postcard::take_from_bytes(fields).ok()?.0)
     }
 }
 
@@ -114,9 +125,17 @@ mod tests {
     use super::*;
 
     fn record(tag: usize) -> Item {
-        let tags = [("big".into(), "x".repeat(tag).as_str().into())].into();
+        let tags = Arc::new([("big".into(), "x".repeat(tag).as_str().into())].into());
         let id = Id::new(1, ([10, 0, 0, 1], 8301).into(), 7);
         Item::Record { id, record: Record { version: 1, name: "web-1".into(), tags } }
+    }
+
+    #[test]
+    fn version_is_read_only_from_records() {
+        let id = Id::new(1, ([10, 0, 0, 1], 8301).into(), 7);
+        assert_eq!(Item::record_version(&record(3).encode()), Some((id, 1)));
+        let query = Item::Query { time: 1, id: 0, origin: id, name: "keys".into(), payload: vec![0; 40] };
+        assert_eq!(Item::record_version(&query.encode()), None);
     }
 
     #[test]

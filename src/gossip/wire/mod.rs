@@ -5,6 +5,7 @@ pub(crate) mod item;
 pub(crate) mod packet;
 pub(crate) mod stream;
 pub(crate) mod swim;
+mod tags;
 
 use std::fmt;
 
