@@ -17,7 +17,7 @@ use super::{
     settings::{PoolSettings, Settings},
 };
 use lictor_catalog::{Coordinate, Text, fold};
-use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer};
+use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView};
 use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags};
 use lictor_io::{
     backoff::Backoff,
@@ -196,8 +196,10 @@ impl Wan {
     ) {
         let mut all = self.pool.members();
         let (mut retries, mut has_warned) = (0, false);
+        let servers = ServerView::new(own.clone());
         loop {
-            let missing = missing_servers(&own.borrow_and_update(), &all.borrow_and_update(), &self.identity);
+            own.mark_unchanged();
+            let missing = missing_servers(&servers.get(), &all.borrow_and_update(), &self.identity);
             if missing.is_empty() {
                 retries = 0;
                 // The other servers know all datacenters, and there are no others to join.

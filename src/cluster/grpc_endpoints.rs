@@ -24,7 +24,7 @@ impl Cluster {
             Status::Failed => may_be_cut_off,
             other => other == Status::Alive,
         };
-        let members = self.members.borrow().clone();
+        let members = self.server_view.get();
         let servers =
             members.values().filter(|it| is_listed(it.status) && it.is_server() && has_grpc_port(it));
         let mut endpoints: Vec<_> = servers

@@ -65,7 +65,8 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
     let (mut members, own) = (cluster.members.clone(), &cluster.own_datacenter);
     let (mut choice, mut saved) = (ServerChoice::new(own.stored, now()), own.stored);
     loop {
-        let known = members.borrow_and_update().clone();
+        let member_count = members.borrow_and_update().len();
+        let known = cluster.server_view.get();
         let mut next_update = None;
         if let Some(server) = cluster.server() {
             choice.affiliation = Affiliation { id: server.raft().datacenter_id(), foreign_id: None };
@@ -87,7 +88,7 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
         let is_confirmed = known.values().any(|it| it.status == Status::Alive && announced_id(it) == id);
         cluster.rpc.expect_datacenter(id.filter(|_| is_confirmed));
         let servers = cluster.other_servers(&known);
-        if cluster.rpc.update(&servers, known.len()) {
+        if cluster.rpc.update(&servers, member_count) {
             tracing::info!(servers = servers.len(), "found a server");
             cluster.servers_changed();
         }
@@ -118,12 +119,12 @@ impl Cluster {
 
     /// Returns the servers of this datacenter that are alive, except this agent.
     pub fn other_live_servers(&self) -> Vec<Address> {
-        self.other_servers(&self.members.borrow())
+        self.other_servers(&self.server_view.get())
     }
 
     /// Returns the names of the living servers in the gossip pool that have another datacenter ID.
     pub fn foreign_servers(&self) -> Vec<Text> {
-        let members = self.members.borrow();
+        let members = self.server_view.get();
         let foreign = members.values().filter(|it| it.status == Status::Alive && self.is_foreign(it));
         foreign.map(|it| it.name.clone()).collect()
     }

@@ -39,6 +39,7 @@ mod router;
 mod server;
 mod server_choice;
 mod server_member;
+mod server_view;
 mod setup;
 mod sign_error;
 mod state;
@@ -63,6 +64,7 @@ pub use server::{
     operator::PeerName,
     snapshot::Archive,
 };
+pub use server_view::ServerView;
 pub use state::Cluster;
 pub use tokens::{
     acls::{AclSettings, Acls, DownPolicy, Resolution},

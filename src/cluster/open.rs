@@ -19,6 +19,7 @@ use super::{
     identity::Identity,
     known_servers::{OwnDatacenter, follow_servers},
     server::{Server, ServerSettings},
+    server_view::ServerView,
     setup::Setup,
     state::{Cluster, Role},
     tokens::{acls::AclSettings, agent::AgentTokens, dns::DnsToken, resolver::TokenResolver},
@@ -104,6 +105,7 @@ impl Cluster {
                 DatacenterReplicas::new(datacenters.clone(), replica, rpc.clone(), token, bytes_max, folder);
             let cluster = Cluster {
                 identity,
+                server_view: ServerView::new(members.clone()),
                 members,
                 role,
                 own_datacenter,

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Mutex};
 use tokio::sync::watch;
 use uuid::Uuid;
 
+use super::server_view::ServerView;
 use lictor_catalog::Text;
 use lictor_gossip::{Member, Members, Status};
 use lictor_io::mutex::lock;
@@ -30,13 +31,18 @@ pub type ServerMembers = BTreeMap<Uuid, ServerMember>;
 /// may be thousands of them, and Raft needs an address for each message.
 pub struct ServerAddresses {
     datacenter: Text,
+    view: ServerView,
     known: Mutex<(watch::Receiver<Members>, ServerMembers)>,
 }
 
 impl ServerAddresses {
     pub fn new(mut members: watch::Receiver<Members>, datacenter: Text) -> ServerAddresses {
         let servers = server_members(&members.borrow_and_update(), &datacenter);
-        ServerAddresses { datacenter, known: Mutex::new((members, servers)) }
+        ServerAddresses {
+            datacenter,
+            view: ServerView::new(members.clone()),
+            known: Mutex::new((members, servers)),
+        }
     }
 
     /// Returns the address at which the server with this node ID receives RPCs. `None` if gossip does not know it.
@@ -44,7 +50,8 @@ impl ServerAddresses {
         let mut known = lock(&self.known);
         let (members, servers) = &mut *known;
         if members.has_changed().unwrap_or(false) {
-            *servers = server_members(&members.borrow_and_update(), &self.datacenter);
+            members.mark_unchanged();
+            *servers = server_members(&self.view.get(), &self.datacenter);
         }
         servers.get(&node_id).map(|server| server.address)
     }

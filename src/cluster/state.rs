@@ -12,6 +12,7 @@ use super::{
     known_servers::OwnDatacenter,
     replica::Replica,
     server::Server,
+    server_view::ServerView,
     tokens::{acls::Acls, agent::AgentTokens, resolver::TokenResolver},
 };
 use lictor_gossip::Members;
@@ -26,6 +27,7 @@ use lictor_raft::{
 pub struct Cluster {
     pub(super) identity: Arc<Identity>,
     pub(super) members: watch::Receiver<Members>,
+    pub(super) server_view: ServerView,
     pub(super) role: Role,
     pub(super) own_datacenter: OwnDatacenter,
     pub(super) rpc: rpc::Client,

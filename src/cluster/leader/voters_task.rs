@@ -19,6 +19,7 @@ use super::{
 use crate::{
     server::reports::{Reporter, Reports},
     server_member::{ServerMember, ServerMembers, server_members},
+    server_view::ServerView,
 };
 use lictor_catalog::{Autopilot, Command, SetAutopilot, Subscribe, Text, fold_key};
 use lictor_gossip::{Members, Pool, Status};
@@ -95,6 +96,7 @@ impl VotersTask {
         let (add, quorum, changes) = (term.job(&ADD), term.job(&QUORUM), term.job(&CHANGE));
         // Why servers have not answered their last request.
         let mut errors = BTreeMap::new();
+        let view = ServerView::new(members.clone());
         self.warn_of_ignored_settings(&term);
         loop {
             // A restored snapshot may lack the settings.
@@ -110,7 +112,8 @@ impl VotersTask {
             let servers = servers(&raft);
             let stored = raft.catalog().autopilot();
             let configured = self.configured.get().filter(|_| stored.modified == 0);
-            let pool = server_members(&members.borrow_and_update(), &self.datacenter);
+            members.mark_unchanged();
+            let pool = server_members(&view.get(), &self.datacenter);
             errors.retain(|node_id, _| pool.contains_key(node_id));
             add.set(not_added(&pool, &servers, &errors));
             match servers.iter().filter(|server| server.votes).count() {
