@@ -1,9 +1,9 @@
 //! Measures the CPU and network use of an idle member in pools of 100 and 1,000, encrypted, on loopback
 //! sockets. For comparison, the same run measures tasks that only exchange as many packets. It also measures
-//! encryption.
+//! encryption, and what one member's change costs each other member in pools of 50 and 500.
 //!
 //! ```text
-//! cargo bench --bench gossip [MEMBERS...]
+//! cargo bench --bench gossip -- [idle | change] [MEMBERS...]
 //! ```
 
 #![allow(clippy::disallowed_methods, reason = "the benchmark reads the clock and sleeps")]
@@ -17,16 +17,23 @@ use std::{
 };
 
 use lictor::gossip::{
-    Encryption, Key, Keyring, Kind, Members, Pool, PoolSettings, SavedState, Seal, SealSettings, Settings,
-    Status, Timing,
+    Encryption, EndReason, Key, Keyring, Kind, Members, Pool, PoolSettings, SavedState, Seal, SealSettings,
+    Settings, Status, Timing,
 };
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use support::{Outcome, own_cpu_time};
-use tokio::{net::UdpSocket, task::JoinSet};
+use tokio::{
+    net::UdpSocket,
+    task::{JoinHandle, JoinSet},
+};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-const MEMBERS: [usize; 2] = [100, 1_000];
+const IDLE_MEMBERS: [usize; 2] = [100, 1_000];
+const CHANGE_MEMBERS: [usize; 2] = [50, 500];
+/// Number of measured changes of each kind, and the time that each has to reach all members.
+const CHANGES: usize = 10;
+const CHANGE_TIME: Duration = Duration::from_secs(2);
 /// Duration of the measurement, and maximum time until a pool is idle.
 const MEASURED: Duration = Duration::from_secs(20);
 const CALM_WITHIN: Duration = Duration::from_secs(300);
@@ -40,20 +47,49 @@ fn main() -> Outcome<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard.min(65_536), hard)?;
     let named: Vec<usize> = std::env::args().filter_map(|word| word.parse().ok()).collect();
-    let sizes = if named.is_empty() { MEMBERS.to_vec() } else { named };
-    envelopes();
-    println!(
-        "{:<10}{:>10}{:>10}{:>10}{:>10}{:>12}{:>10}{:>10}",
-        "members", "join s", "packets/s", "UDP B/s", "TCP B/s", "CPU µs/s", "base µs/s", "ratio"
-    );
-    for size in sizes {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        runtime.block_on(idle(size))?;
+    let sizes = |usual: [usize; 2]| if named.is_empty() { usual.to_vec() } else { named.clone() };
+    let is_named = |part: &str| std::env::args().any(|word| word == part);
+    let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    if !is_named("change") {
+        envelopes();
+        println!(
+            "{:<10}{:>10}{:>10}{:>10}{:>10}{:>12}{:>10}{:>10}",
+            "members", "join s", "packets/s", "UDP B/s", "TCP B/s", "CPU µs/s", "base µs/s", "ratio"
+        );
+        for size in sizes(IDLE_MEMBERS) {
+            runtime()?.block_on(idle(size))?;
+        }
+    }
+    if !is_named("idle") {
+        println!("{:<10}{:<10}{:>10}{:>10}{:>12}", "members", "change", "packets", "CPU µs", "µs/packet");
+        for size in sizes(CHANGE_MEMBERS) {
+            runtime()?.block_on(changes(size))?;
+        }
     }
     Ok(())
 }
 
-async fn idle(size: usize) -> Outcome<()> {
+/// Members that know each other.
+struct Running {
+    pools: Vec<Pool>,
+    tasks: Vec<JoinHandle<EndReason>>,
+    stop: CancellationToken,
+    /// Time until all members knew each other.
+    joined: Duration,
+}
+
+impl Running {
+    async fn stop(self) -> Outcome<()> {
+        self.stop.cancel();
+        for task in self.tasks {
+            task.await?;
+        }
+        Ok(())
+    }
+}
+
+/// Starts members that all join at once, and returns when they are idle.
+async fn start(size: usize) -> Outcome<Running> {
     let (stop, began) = (CancellationToken::new(), Instant::now());
     let mut tasks = Vec::new();
     let mut pools: Vec<Pool> = Vec::new();
@@ -99,15 +135,61 @@ async fn idle(size: usize) -> Outcome<()> {
             return Err("the pool does not become idle".into());
         }
     }
-    let (before, busy, start) = (Sent::total(&pools), own_cpu_time(), Instant::now());
+    Ok(Running { pools, tasks, stop, joined })
+}
+
+/// Measures what each member spends, beyond its idle work, when one member changes a tag or a new one joins.
+async fn changes(size: usize) -> Outcome<()> {
+    let mut running = start(size).await?;
+    let idle = usage_per_change(&mut running, async |_, _| Ok(())).await?;
+    let tag = usage_per_change(&mut running, async |running, number| {
+        let mut tags = settings(number).node.tags;
+        tags.insert("changed".into(), number.to_string().into());
+        Ok(running.pools[number % size].set_tags(tags).await??)
+    })
+    .await?;
+    let join = usage_per_change(&mut running, async |running, number| {
+        let (pool, task) = Pool::start(settings(size + number), running.stop.clone())?;
+        pool.join(vec![running.pools[0].local()]).await.remove(0).1?;
+        running.pools.push(pool);
+        running.tasks.push(task);
+        Ok(())
+    })
+    .await?;
+    for (name, (packets, micros)) in [("tag", tag), ("join", join)] {
+        let (packets, micros) = (packets - idle.0, micros - idle.1);
+        println!("{size:<10}{name:<10}{packets:>10.1}{micros:>10.0}{:>12.1}", micros / packets);
+    }
+    running.stop().await
+}
+
+/// Makes numbered changes. Returns the packets and the CPU time in µs for one change and one member.
+async fn usage_per_change(
+    running: &mut Running,
+    change: impl AsyncFn(&mut Running, usize) -> Outcome<()>,
+) -> Outcome<(f64, f64)> {
+    let (mut packets, mut micros) = (0.0, 0.0);
+    for number in 0..CHANGES {
+        let end = tokio::time::Instant::now() + CHANGE_TIME;
+        let (before, busy) = (Sent::total(&running.pools), own_cpu_time());
+        change(running, number).await?;
+        tokio::time::sleep_until(end).await;
+        let share = (CHANGES * running.pools.len()) as f64;
+        micros += (own_cpu_time() - busy).as_secs_f64() * 1e6 / share;
+        packets += (Sent::total(&running.pools).packets - before.packets) as f64 / share;
+    }
+    Ok((packets, micros))
+}
+
+async fn idle(size: usize) -> Outcome<()> {
+    let running = start(size).await?;
+    let (pools, joined) = (&running.pools, running.joined);
+    let (before, busy, start) = (Sent::total(pools), own_cpu_time(), Instant::now());
     tokio::time::sleep(MEASURED).await;
-    let (after, busy, took) = (Sent::total(&pools), own_cpu_time() - busy, start.elapsed().as_secs_f64());
+    let (after, busy, took) = (Sent::total(pools), own_cpu_time() - busy, start.elapsed().as_secs_f64());
     let each = |count: u64| count as f64 / size as f64 / took;
     let packets = after.packets - before.packets;
-    stop.cancel();
-    for task in tasks {
-        task.await?;
-    }
+    running.stop().await?;
     let bare = bare(size, each(packets)).await?;
     let own = busy.as_secs_f64() * 1e6 / size as f64 / took;
     println!(

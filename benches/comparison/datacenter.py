@@ -64,15 +64,14 @@ class Datacenter:
         if self.security:
             self.security.create_tokens(self.admin(self.leader()))
 
-    def add_client(self, service: str | None = None) -> Agent:
-        """Configures a client agent, optionally with one instance of a service, but does not start it."""
+    def add_client(self, *services: str) -> Agent:
+        """Configures a client agent with one instance of each service, but does not start it."""
         settings: dict[str, object] = {}
         token = ""
         if self.security:
             settings, token = self.security.client_settings(self.admin(self.leader()))
-        settings |= {"retry_join": [server.address for server in self.servers], "retry_interval": "1s"}
-        if service:
-            settings["service"] = {"name": service, "port": 8080, "token": token}
+        settings |= {"retry_join": [server.address for server in self.servers], "retry_interval": "2s"}
+        settings["services"] = [{"name": name, "port": 8080, "token": token} for name in services]
         address = str(self.setup.net[1 + len(self.agents)])
         self.clients.append(Agent(self.program, f"client-{len(self.clients)}", address, self.folder, settings))
         return self.clients[-1]

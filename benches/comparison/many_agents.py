@@ -2,7 +2,7 @@
 
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -16,6 +16,8 @@ from .workload import Figure, Stage, Workload
 ALL_AGENTS_SECS = 600
 # Agents that are asked before their responses are read. More responses could overflow the buffer of the socket.
 QUERIES_AT_ONCE = 50
+# Each agent has one instance of each of these services.
+SERVICES = ("member", "second")
 
 
 @dataclass(frozen=True)
@@ -64,15 +66,16 @@ def usage(datacenter: Datacenter) -> Usage:
 
 
 def start_all(datacenter: Datacenter) -> float:
-    """Returns the time until the instance of each agent is in the catalog, on a node that gossip reports as alive."""
+    """Returns the time until the instances of each agent are in the catalog, on a node that gossip reports as alive."""
     api = datacenter.application(datacenter.leader())
-    clients = [datacenter.add_client("member") for _ in range(datacenter.setup.agents)]
+    clients = [datacenter.add_client(*SERVICES) for _ in range(datacenter.setup.agents)]
+
+    def healthy_instances(service: str) -> int:
+        entries = api.get(f"/v1/health/service/{service}?passing")
+        return sum(any(check["CheckID"] == "serfHealth" for check in entry["Checks"]) for entry in entries)
 
     def are_healthy() -> bool:
-        entries = api.get("/v1/health/service/member?passing")
-        return sum(any(check["CheckID"] == "serfHealth" for check in entry["Checks"]) for entry in entries) == len(
-            clients
-        )
+        return all(healthy_instances(service) == len(clients) for service in SERVICES)
 
     start = time.monotonic()
     for client in clients:
@@ -105,6 +108,26 @@ def wait_until_resolved(datacenter: Datacenter, service: str) -> None:
         datacenter.wait_for(f"all agents to resolve {service}", ask_all, secs=ALL_AGENTS_SECS)
 
 
+def restart_cpu_secs(datacenter: Datacenter) -> float:
+    """Returns the CPU time that the restart of one client agent costs another one."""
+    restarted, *others = datacenter.clients
+    restarts = datacenter.setup.sizes.kills
+
+    def cpu_secs_after(action: Callable[[], None]) -> float:
+        start, before = time.monotonic(), cpu_secs(others)
+        action()
+        time.sleep(max(start + datacenter.setup.secs - time.monotonic(), 0))
+        return cpu_secs(others) - before
+
+    def restart() -> None:
+        restarted.kill()
+        restarted.start()
+
+    added_secs = sum(cpu_secs_after(restart) - cpu_secs_after(lambda: None) for _ in range(restarts))
+    wait_until_resolved(datacenter, "changing")
+    return added_secs / restarts / max(len(others), 1)
+
+
 def reconnect(datacenter: Datacenter) -> list[Figure]:
     """Kills the leader, and measures until all agents know a later write."""
     if not datacenter.clients:
@@ -130,16 +153,20 @@ def measure(datacenter: Datacenter) -> list[Figure]:
     alone = usage(datacenter)
     before, bytes_before = cpu_secs(datacenter.servers), memory_bytes(datacenter.servers)
     start_secs = start_all(datacenter)
+    client_start_secs = cpu_secs(datacenter.clients) / count
     start_cpu_secs = cpu_secs(datacenter.servers) - before
     wait_until_resolved(datacenter, "changing")
     added_bytes = memory_bytes(datacenter.servers) - bytes_before
     client_bytes = memory_bytes(datacenter.clients) / count
     joined = usage(datacenter)
+    restart_secs = restart_cpu_secs(datacenter)
     each = "servers, for each agent"
     return [
         Figure(f"start of {count} agents, until all are healthy", start_secs, "s"),
+        Figure("CPU time of one of these agents until then", client_start_secs * 1e3, "ms"),
         Figure("private memory of one of these agents", client_bytes / 1e6, "MB"),
         Figure("idle CPU time of one of these agents", joined.client_idle_cores * 1e6, "µs/s"),
+        Figure("CPU time of one of these agents when another restarts", restart_secs * 1e6, "µs"),
         Figure("servers without agents: idle CPU time", alone.idle_cores * 1e6, "µs/s"),
         Figure(f"{each}: idle CPU time", (joined.idle_cores - alone.idle_cores) * 1e6 / count, "µs/s"),
         Figure(f"{each}: memory", added_bytes / 1e3 / count, "kB"),
