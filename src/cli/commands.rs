@@ -10,7 +10,7 @@ use super::{
     dns_key::DnsKey,
     event, events, explain,
     failure::Outcome,
-    help, import, info, init, intention, invite, keygen, keyring,
+    grpc, help, import, info, init, intention, invite, keygen, keyring,
     kv::{self, transfer},
     lock, maint, members, monitor,
     operator::{autopilot, confirm_failed, raft, recover, usage},
@@ -57,6 +57,9 @@ pub enum Command {
     /// Marks a failed member as left, which removes it from the catalog
     #[command(after_help = "Example: lictor force-leave -prune oak")]
     ForceLeave(WithAgent<members::ForceLeave>),
+    /// Configures gRPC clients, so that they follow the healthy instances of a service without a proxy
+    #[command(subcommand)]
+    Grpc(grpc::Grpc),
     /// Copies services, keys and tokens from a Consul datacenter
     #[command(after_help = "Example: lictor import -from http://consul:8500 -follow")]
     Import(WithServers<import::Import>),
@@ -309,6 +312,7 @@ impl Command {
             Command::Events(command) => command.run(events::events),
             Command::Explain(command) => command.run(explain::explain),
             Command::ForceLeave(command) => command.run(members::force_leave),
+            Command::Grpc(command) => command.run(),
             Command::Import(command) => command.run(import::import),
             Command::Info(command) => command.run(info::info),
             Command::Intention(command) => command.run(),

@@ -21,6 +21,7 @@ mod events;
 mod explain;
 mod failure;
 mod flags;
+mod grpc;
 mod help;
 mod import;
 mod info;

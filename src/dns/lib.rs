@@ -58,6 +58,7 @@ pub use server::{
     BindError, DeferredQueries, DuplicateAddress, HttpsQueries, HttpsResponse, InheritedSockets, Listeners,
     Server, TcpLimits, TransportSettings, covers,
 };
+pub use server::{Dependencies, EndpointError, EndpointFinder, Endpoints, Split, Version};
 pub use settings::{
     DomainRecursors, Protocol as RecursorProtocol, Recursion, Recursor, ServiceTtl, Settings, Soa, Strategy,
     is_private,

@@ -17,7 +17,9 @@ use crate::support::{
     authority::Authority,
     certificate::describe_pem,
     fresh_address,
-    grpc::{ADS, BOOTSTRAP, Call, Client, DNS, FEATURES, LOGIN, LOGOUT, Message, ROOTS, SERVERS, SIGN},
+    grpc::{
+        ADS, BOOTSTRAP, Call, Client, DNS, FEATURES, LOGIN, LOGOUT, Message, RESOLVER, ROOTS, SERVERS, SIGN,
+    },
     host::{self, Host, NAMES, ONE_OF_THREE},
     jwt::Issuer,
     query_packet,
@@ -196,7 +198,7 @@ fn dataplane_learns_features_servers_and_its_parameters() {
     assert_eq!(client.call(BOOTSTRAP, "", &Message::new().with(1, NODE_ID).with(3, "db1-proxy")), Ok(found));
     assert_eq!(client.call(BOOTSTRAP, "", &bootstrap_of("pod", "db1")).unwrap().number(1), 1);
 
-    let state_of_the_world = ADS.replace("Delta", "Stream");
+    let envoy = Message::new().with(2, Message::new().with(6, "envoy"));
     for (path, request, expected) in [
         (BOOTSTRAP, bootstrap_of("pod", "nope"), "NotFound: Service not found"),
         (BOOTSTRAP, bootstrap_of("nope&node=pod", "db1-proxy"), "NotFound: node not found"),
@@ -221,7 +223,7 @@ fn dataplane_learns_features_servers_and_its_parameters() {
         (LOGOUT, Message::new().with(1, "x"), "FailedPrecondition: ACL support disabled"),
         (DNS, dns_query("db.service.consul", 0), "InvalidArgument: protocol: found 0"),
         (DNS, Message::new().with(1, "x").with_number(2, 2), "Internal: msg: this is not a DNS query"),
-        (&state_of_the_world, empty.clone(), "Unimplemented: state-of-the-world xDS is not implemented"),
+        (RESOLVER, envoy, "Unimplemented: state-of-the-world xDS is not implemented"),
         ("/a/b", empty.clone(), "Unimplemented: unknown method /a/b"),
     ] {
         let status = client.call(path, "", &request).unwrap_err();
@@ -318,6 +320,9 @@ fn each_method_needs_exactly_its_rights() {
         let (needed, path) = line.split_once(' ').map(|(needed, path)| (needed, path.trim())).unwrap();
         let request = match path {
             ADS => clusters_of_proxy(),
+            RESOLVER => Message::new()
+                .with(3, "db.service.consul")
+                .with(4, "type.googleapis.com/envoy.config.listener.v3.Listener"),
             LOGIN => login.clone(),
             LOGOUT => Message::new().with(1, UNKNOWN),
             SIGN => csr.clone(),

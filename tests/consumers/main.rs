@@ -16,6 +16,7 @@ mod envoy;
 mod envoy_failures;
 mod envoy_without_agent;
 mod examples;
+mod grpc_clients;
 mod hcl;
 mod install;
 mod kubernetes;

@@ -3,6 +3,7 @@
 
 #[macro_use]
 mod runner;
+mod grpc_client;
 mod network;
 mod simulator;
 mod support;

@@ -25,6 +25,7 @@ use tokio_rustls::TlsConnector;
 use super::DEADLINE;
 
 pub const ADS: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
+pub const RESOLVER: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
 pub const LOGIN: &str = "/hashicorp.consul.acl.ACLService/Login";
 pub const LOGOUT: &str = "/hashicorp.consul.acl.ACLService/Logout";
 pub const SIGN: &str = "/hashicorp.consul.connectca.ConnectCAService/Sign";

@@ -1,10 +1,14 @@
-//! Envoy's aggregated discovery service, which sends a proxy its configuration.
+//! Envoy's aggregated discovery service, which sends a proxy its configuration, and a gRPC client its endpoints.
 
 use tonic::{Status, body::Body};
 
-use super::call::Call;
+use super::{call::Call, resolver};
 
 pub async fn delta(call: Call, requests: Body) -> Result<Body, Status> {
     call.require_mesh()?;
     Ok(call.api.xds.stream(call.token, call.client, requests))
+}
+
+pub async fn state_of_the_world(call: Call, requests: Body) -> Result<Body, Status> {
+    Ok(resolver::serve(call.names, call.client, requests, call.api.stop.clone()))
 }

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use url::form_urlencoded::Serializer;
 use uuid::Uuid;
 
-use super::server_lists::ServerLists;
+use super::{resolver::Names, server_lists::ServerLists};
 use crate::http::{forwarding::own_routes::OwnRoutes, request::Api, response::HttpError};
 use lictor_catalog::{ANONYMOUS, AclRow, Secret, Topic, Watcher};
 use lictor_cluster::{
@@ -30,6 +30,7 @@ pub struct Call {
     /// Address of the client. A Unix socket has none.
     pub client: Option<IpAddr>,
     pub servers: watch::Receiver<ServerLists>,
+    pub names: Arc<Names>,
 }
 
 /// The token that a call needs before its handler runs, if access control is enabled.

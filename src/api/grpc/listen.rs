@@ -94,6 +94,7 @@ impl GrpcServer {
             let is_open = !self.plain.listeners.is_empty() || !self.secure.listeners.is_empty();
             if let Some(router) = self.router.as_ref().filter(|_| is_open) {
                 spawn_until(&mut tasks, &stop, router.clone().follow_servers());
+                spawn_until(&mut tasks, &stop, router.names.clone().check_versions());
             }
             let plain = Connection::new(self.router, stop.clone());
             let secure = plain.clone().with_tls(self.tls);

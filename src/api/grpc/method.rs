@@ -47,6 +47,14 @@ pub static METHODS: &[Method] = &[
         handler: Handler::Duplex(|call, body| Box::pin(ads::delta(call, body))),
     },
     Method {
+        path: "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources",
+        http_path: Some(crate::http::dns_query::PATH),
+        // The agent's token for DNS applies.
+        token: TokenRule::Any,
+        traffic: Traffic::Read,
+        handler: Handler::Duplex(|call, body| Box::pin(ads::state_of_the_world(call, body))),
+    },
+    Method {
         path: "/hashicorp.consul.acl.ACLService/Login",
         http_path: Some(acl::LOGIN),
         token: TokenRule::Any,
@@ -106,12 +114,8 @@ pub static METHODS: &[Method] = &[
 
 /// Returns the method with this path.
 pub fn find(path: &str) -> Result<&'static Method, Status> {
-    METHODS.iter().find(|method| method.path == path).ok_or_else(|| {
-        Status::unimplemented(match path.ends_with("/StreamAggregatedResources") {
-            true => "state-of-the-world xDS is not implemented; set api_type to DELTA_GRPC".into(),
-            false => format!("unknown method {path:.200}"),
-        })
-    })
+    let method = METHODS.iter().find(|method| method.path == path);
+    method.ok_or_else(|| Status::unimplemented(format!("unknown method {path:.200}")))
 }
 
 #[cfg(test)]

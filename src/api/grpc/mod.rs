@@ -5,6 +5,7 @@
 //! - `router`, `method`, `call`: the table of methods with their rights; access rules, tokens and statuses
 //! - `messages`: the messages in Protocol Buffers
 //! - `server_lists`: the servers that streams report
+//! - `resolver`: the endpoints of names, for gRPC clients without a proxy
 //! - `acl`, `ads`, `authority`, `dataplane`, `dns`, `servers`: one service each
 
 mod acl;
@@ -17,8 +18,11 @@ mod dns;
 mod listen;
 mod messages;
 mod method;
+mod resolver;
 mod router;
 mod server_lists;
 mod servers;
 
 pub use listen::GrpcServer;
+#[cfg(any(test, feature = "fuzz"))]
+pub use resolver::fuzz as resolver_fuzz;

@@ -17,6 +17,7 @@ use tonic::{Code, Status, Streaming, body::Body, codec::EncodeBody};
 use super::{
     call::{Call, Messages, status},
     method::{self, Handler, Method, Traffic},
+    resolver::Names,
     server_lists::{self, ServerLists},
 };
 use crate::http::{
@@ -37,6 +38,7 @@ pub struct Router {
     /// Limits the number of messages that are received at the same time.
     bodies: Semaphore,
     servers: watch::Sender<ServerLists>,
+    pub names: Arc<Names>,
 }
 
 const GRPC: &str = "application/grpc";
@@ -44,7 +46,15 @@ const GRPC: &str = "application/grpc";
 impl Router {
     pub fn new(api: Arc<Api>, counters: Arc<Counters>, rate_limiter: Arc<RateLimiter>) -> Router {
         let bodies = Semaphore::new(api.settings.load().limits.bodies_max);
-        Router { api, counters, rate_limiter, bodies, servers: watch::Sender::new(ServerLists::default()) }
+        let names = Arc::new(Names::new(api.dns.endpoint_finder(), counters.clone()));
+        Router {
+            api,
+            counters,
+            rate_limiter,
+            bodies,
+            servers: watch::Sender::new(ServerLists::default()),
+            names,
+        }
     }
 
     pub fn settings(&self) -> Arc<Settings> {
@@ -73,8 +83,14 @@ impl Router {
         }
         let token = token(&head.headers, client, self.api.cluster.tokens().get(TokenPurpose::Default));
         let has_own_token = !rights::token(&Query::default(), &head.headers).0.is_empty();
-        let call =
-            Call { api: self.api.clone(), token, has_own_token, client, servers: self.servers.subscribe() };
+        let call = Call {
+            api: self.api.clone(),
+            token,
+            has_own_token,
+            client,
+            servers: self.servers.subscribe(),
+            names: self.names.clone(),
+        };
         let outcome = self.call(head.uri.path(), call, body).await;
         let (code, from) =
             (outcome.as_ref().err().map_or(Code::Ok, Status::code), client.map(tracing::field::display));

@@ -19,6 +19,20 @@ pub struct Counters {
     durations: HashMap<&'static str, [Summary; METHODS.len()], ahash::RandomState>,
     /// Durations of requests by method, without blocking queries.
     response_times: [Histogram; METHODS.len()],
+    pub(crate) grpc: GrpcCounters,
+}
+
+/// Counters of the gRPC clients that resolve names over xDS.
+#[derive(Debug, Default)]
+pub(crate) struct GrpcCounters {
+    pub streams_opened: Counter,
+    pub streams_closed: Counter,
+    pub names_added: Counter,
+    pub names_removed: Counter,
+    pub lookups: Counter,
+    pub responses: Counter,
+    pub rejections: Counter,
+    pub refusals: Counter,
 }
 
 /// Methods that are counted separately. All others are counted as the last one.
@@ -71,6 +85,42 @@ impl From<LimitReached> for Refused {
     }
 }
 
+impl GrpcCounters {
+    fn metrics(&self) -> [Metric; 6] {
+        let open = |started: &Counter, ended: &Counter| started.get().saturating_sub(ended.get()) as f64;
+        let (streams, names) =
+            (open(&self.streams_opened, &self.streams_closed), open(&self.names_added, &self.names_removed));
+        [
+            Metric::gauge("lictor.grpc.streams", "xDS streams of gRPC clients without a proxy.", streams),
+            Metric::gauge(
+                "lictor.grpc.names",
+                "Names that gRPC clients follow, once for each client address.",
+                names,
+            ),
+            Metric::count(
+                "lictor.grpc.lookups",
+                "Times that a name was resolved for gRPC clients.",
+                self.lookups.get(),
+            ),
+            Metric::count(
+                "lictor.grpc.responses",
+                "Updates that were sent to gRPC clients.",
+                self.responses.get(),
+            ),
+            Metric::count(
+                "lictor.grpc.rejections",
+                "Updates that gRPC clients rejected.",
+                self.rejections.get(),
+            ),
+            Metric::count(
+                "lictor.grpc.refusals",
+                "Streams of gRPC clients that were ended because of a limit or an invalid request.",
+                self.refusals.get(),
+            ),
+        ]
+    }
+}
+
 impl Default for Counters {
     fn default() -> Self {
         Counters {
@@ -78,6 +128,7 @@ impl Default for Counters {
             refused: Default::default(),
             durations: routes().map(|route| (route.path, Default::default())).collect(),
             response_times: Default::default(),
+            grpc: GrpcCounters::default(),
         }
     }
 }
@@ -107,6 +158,7 @@ impl Counters {
             let metric = Metric::count("lictor.http.refused", help, self.refusals(limit));
             metrics.push(metric.with("limit", limit.as_str()));
         }
+        metrics.extend(self.grpc.metrics());
         metrics
     }
 

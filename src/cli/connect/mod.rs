@@ -1,7 +1,7 @@
 //! `lictor connect`: the commands of the service mesh.
 
 mod ca;
-mod envoy;
+pub mod envoy;
 mod proxy;
 mod status;
 

@@ -55,7 +55,7 @@ impl ExplainedQuery {
     }
 
     /// Returns the query for a name in wire form, without the root.
-    pub(super) fn for_labels(labels: &[u8], qtype: u16, client: IpAddr) -> ExplainedQuery {
+    pub(crate) fn for_labels(labels: &[u8], qtype: u16, client: IpAddr) -> ExplainedQuery {
         let [[t0, t1], [c0, c1]] = [qtype, class::IN].map(u16::to_be_bytes);
         ExplainedQuery::with_question(&[labels, &[0, t0, t1, c0, c1]].concat(), client)
     }

@@ -22,7 +22,7 @@ use crate::{
         response_writer::{put_header_response, put_refusal},
         wire,
     },
-    select::Rules,
+    select::{Rules, recording::Recording},
     stats::{QueryStats, query_log},
     transfer::query::is_wanted,
     zones::Served,
@@ -61,6 +61,8 @@ pub struct Responder {
     logs: bool,
     /// Receives the data of responses that must be explained.
     pub(crate) trace: Option<Box<Trace>>,
+    /// Receives all selected instances, for a client that follows the name.
+    pub(crate) recording: Option<Box<Recording>>,
     /// Kind of the current query.
     pub(crate) query_kind: QueryKind,
     /// Number of queries of each kind since `record_duration` was called.
@@ -111,6 +113,7 @@ impl Responder {
             owns_stats,
             logs: false,
             trace: None,
+            recording: None,
             query_kind: QueryKind::Invalid,
             untimed: Default::default(),
             untimed_deferred: 0,
@@ -345,6 +348,9 @@ impl Responder {
             trace.add_name(name, lookup, &self.zones.own, other.map(Datacenter::name));
         }
         let request = &CatalogLookup { view, other, catalog_query, lookup };
+        if let Some(recording) = &mut self.recording {
+            recording.add_read(request);
+        }
         if let (Some(catalog), None) = (view.catalog, view.target) {
             let datacenter = (other.map_or(&*view.settings.datacenter, Datacenter::name), other.is_some());
             if let Some(rules) = Rules::find(catalog, datacenter, (name, depth), lookup) {
@@ -421,6 +427,9 @@ impl Responder {
         let is_missing = answer.rcode == Some(Rcode::NxDomain) && lookup.is_in_catalog();
         if is_missing && view.state == CatalogState::Incomplete {
             return Some(WaitsFor::CompleteCatalog { has_alternative: false });
+        }
+        if let Some(recording) = &mut self.recording {
+            recording.add_answer(&answer);
         }
         if let Some(hosts) = request.write_answer(answer, answers_max, limits, out) {
             return Some(hosts);

@@ -46,7 +46,11 @@ impl Responder {
         if self.trace.is_some() {
             return self.trace_rules(query, rules, limits, out);
         }
-        let mut order = rules.order(&mut self.random);
+        let only = self.recording.as_mut().and_then(|recording| recording.add_rules(rules));
+        let mut order = match only {
+            Some(position) => rules.order_of_split(position),
+            None => rules.order(&mut self.random),
+        };
         let mut first = order.next(&mut self.random);
         if let Some((target, None)) = first {
             let waits_for = self.answer_for_target(query, target, None, limits, out);
@@ -56,7 +60,7 @@ impl Responder {
             first = order.next(&mut self.random);
         }
         let waits_for = self.search_targets(query, (first, order), limits, out);
-        if waits_for.is_some() || is_successful(out) {
+        if waits_for.is_some() || is_successful(out) || only.is_some() {
             return waits_for;
         }
         self.fail_over_by_settings(query, rules, limits, out)

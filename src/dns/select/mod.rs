@@ -5,6 +5,7 @@ pub(crate) mod by_rules;
 pub(crate) mod datacenters;
 pub(crate) mod elsewhere;
 pub(crate) mod prefer;
+pub(crate) mod recording;
 pub(crate) mod rules;
 
 pub use area::Level;

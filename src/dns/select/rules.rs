@@ -63,6 +63,16 @@ impl<'a> Rules<'a> {
         order
     }
 
+    /// Returns the targets of one split. All others count as tried.
+    pub fn order_of_split(self, position: usize) -> Order<'a> {
+        Order {
+            rules: self,
+            next: (position, 0),
+            tried: (0..self.route.splits.len()).collect(),
+            weight_left: 0,
+        }
+    }
+
     /// Returns all targets, in the order of the entries. One may occur several times.
     pub fn steps(self) -> impl Iterator<Item = Step<'a>> {
         let splits = self.route.splits.iter();

@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::deferred::DeferredQueries;
+use super::{deferred::DeferredQueries, follow::EndpointFinder};
 use crate::{
     explain::{ExplainedQuery, Explanation, Viewpoint, explain, subject, trace::Subject},
     forward::NO_SERVER,
@@ -125,6 +125,11 @@ impl HttpsQueries {
     /// Removes the cached responses of recursors for a name in wire form and for the names below it. Returns their number.
     pub fn flush(&self, name: &[u8]) -> usize {
         self.deferred_queries.flush(name)
+    }
+
+    /// Returns the source of endpoints for clients that follow names. It shares the limits of all queries.
+    pub fn endpoint_finder(&self) -> EndpointFinder {
+        EndpointFinder::new(self.published.clone(), self.deferred_queries.clone())
     }
 
     /// Returns what a server needs to explain a response of this agent for a service.

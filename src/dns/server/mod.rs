@@ -2,6 +2,7 @@
 
 mod deferred;
 mod fallback;
+mod follow;
 mod https;
 mod listen;
 mod signing;
@@ -37,6 +38,7 @@ use lictor_io::{
 };
 
 pub use deferred::DeferredQueries;
+pub use follow::{Dependencies, EndpointError, EndpointFinder, Endpoints, Split, Version};
 pub use https::{HttpsQueries, HttpsResponse};
 pub use listen::{DuplicateAddress, Listeners, covers};
 pub use tcp::Limits as TcpLimits;

@@ -115,6 +115,12 @@ pub const TARGETS: &[Target] = &[
         words: "*|node_name",
     },
     Target {
+        name: "xds_clients",
+        body: lictor_api::grpc::resolver_fuzz::request,
+        seeds: lictor_api::grpc::resolver_fuzz::seeds,
+        words: "*|envoy|.|:",
+    },
+    Target {
         name: "zone_file",
         body: dns::zone_file,
         seeds: || files("corpus/zones"),

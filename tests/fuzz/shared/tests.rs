@@ -41,6 +41,7 @@ seeded_tests! {
     sources: 1000,
     values: 1000,
     xds: 500,
+    xds_clients: 500,
     zone_file: 300,
 }
 

@@ -7,6 +7,7 @@ mod failover;
 mod findings;
 mod full_disk;
 mod gossip;
+mod grpc_clients;
 mod handover;
 mod health_reports;
 mod invitations;
@@ -39,6 +40,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     gossip::SCENARIOS,
     handover::SCENARIOS,
     health_reports::SCENARIOS,
+    grpc_clients::SCENARIOS,
     invitations::SCENARIOS,
     long_runs::SCENARIOS,
     members::SCENARIOS,

@@ -93,6 +93,6 @@ impl Envoy {
 }
 
 /// Returns the value of a flag, or else that of an environment variable. Empty values count as missing.
-pub(super) fn flag_or_variable(flag: &Option<String>, name: &str) -> Option<String> {
+pub fn flag_or_variable(flag: &Option<String>, name: &str) -> Option<String> {
     flag.clone().filter(is_set).or_else(|| variable(name))
 }

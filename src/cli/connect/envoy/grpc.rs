@@ -14,7 +14,7 @@ pub(super) struct Grpc {
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Address {
+pub enum Address {
     /// An IP address or a host name, and a port.
     Tcp(String, u16),
     Unix(String),
@@ -83,7 +83,7 @@ impl Address {
 
 /// Parses the value of `-grpc-addr`, and returns whether it uses TLS. Without a scheme, it does if `has_authority` is set
 /// or if it has the usual port for TLS.
-fn parse_list(list: &str, has_authority: bool) -> Result<(Vec<Address>, bool), String> {
+pub fn parse_list(list: &str, has_authority: bool) -> Result<(Vec<Address>, bool), String> {
     let parse = |text: &str| {
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         if scheme == "unix" && !rest.is_empty() && !list.contains(',') {

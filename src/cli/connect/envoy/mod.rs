@@ -1,8 +1,8 @@
 //! `lictor connect envoy`: writes the configuration with which Envoy finds its agent, and starts Envoy with it.
 
 mod bootstrap;
-mod flags;
-mod grpc;
+pub mod flags;
+pub mod grpc;
 mod registration;
 mod telemetry;
 

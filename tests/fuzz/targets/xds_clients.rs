@@ -1,0 +1,3 @@
+#![no_main]
+
+lictor_fuzz::fuzzer!("xds_clients");

@@ -1,0 +1,281 @@
+//! gRPC clients that follow names over xDS, in secured datacenters.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::{
+    api::Api,
+    grpc_client::GrpcClient,
+    support::security::ROOT,
+    world::{World, accessor},
+};
+
+scenarios![
+    change_reaches_grpc_clients_within_100_ms_and_unrelated_ones_cost_nothing,
+    grpc_clients_get_the_instances_that_dns_selects,
+    grpc_clients_follow_failover_to_another_datacenter,
+    grpc_clients_work_while_all_servers_are_down,
+    grpc_clients_have_the_rights_of_the_token_for_dns,
+    names_of_grpc_clients_are_limited_and_end_with_their_streams,
+];
+
+const PORT: &str = "ports { grpc = 8502 }";
+const WEB: &str = "web.service.consul";
+const DB: &str = "db.service.consul";
+
+/// Registers an instance on the node `nHOST`, which has the address 10.0.0.HOST and no agent.
+fn register(api: Api, host: u8, service: Value, status: &str) {
+    let check = json!({"CheckID": "up", "Name": "up", "Status": status});
+    let node = json!({"Node": format!("n{host}"), "Address": format!("10.0.0.{host}"), "Service": service, "Check": check});
+    api.put("/v1/catalog/register", &node.to_string()).unwrap();
+}
+
+fn db() -> Value {
+    json!({"Service": "db", "Port": 1})
+}
+
+fn metric(api: Api, name: &str) -> u64 {
+    let text =
+        String::from_utf8(api.send_as(ROOT, "GET", "/v1/agent/metrics?format=prometheus", b"").unwrap())
+            .unwrap();
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
+}
+
+/// Returns the only group of `web` if these hosts are healthy.
+fn web_on(world: &World, hosts: &[usize]) -> String {
+    hosts.iter().fold("0 100%".into(), |text, at| format!("{text} {}:80", world.hosts[*at].address))
+}
+
+fn change_reaches_grpc_clients_within_100_ms_and_unrelated_ones_cost_nothing() {
+    World::run(&[(3, 1)], PORT, |world| {
+        let leader = world.leader("dc1");
+        let writer = world.api(leader);
+        register(writer, 1, db(), "passing");
+        for at in world.all() {
+            let mut client =
+                GrpcClient::follow(world.api(at).0, &[DB, "nope.service.consul", "example.com", "a..b"]);
+            for unknown in ["nope.service.consul", "example.com", "a..b"] {
+                assert!(client.wait_for(unknown, "") <= Duration::from_millis(100));
+            }
+            for (status, expected) in
+                [("passing", "0 100% 10.0.0.1:1 10.0.0.2:1"), ("critical", "0 100% 10.0.0.1:1")]
+            {
+                register(writer, 2, db(), status);
+                let time = client.wait_for(DB, expected);
+                println!("the change took {time:?} at {}", world.hosts[at].name);
+                assert!(time <= Duration::from_millis(100), "{time:?}");
+            }
+
+            let costs =
+                |client: &GrpcClient| (client.responses, metric(world.api(at), "lictor_grpc_lookups_total"));
+            let before = costs(&client);
+            for round in 0..5 {
+                register(writer, 3, json!({"Service": "other", "Port": 1 + round}), "passing");
+                writer.put("/v1/kv/key", &round.to_string()).unwrap();
+                let entry = json!({"Kind": "service-resolver", "Name": "other", "ConnectTimeout": format!("{round}s")});
+                writer.put("/v1/config", &entry.to_string()).unwrap();
+                client.receive_until(Duration::from_millis(200), |_| false);
+            }
+            assert_eq!(costs(&client), before);
+
+            // A change of the service that leaves its endpoints the same is not sent.
+            register(writer, 1, json!({"Service": "db", "Port": 1, "Tags": [at.to_string()]}), "passing");
+            client.receive_until(Duration::from_secs(70), |_| false);
+            assert_eq!((client.responses, client.has_ended), (before.0, false));
+        }
+    });
+}
+
+fn grpc_clients_get_the_instances_that_dns_selects() {
+    let config = format!(
+        "{PORT}\nlocality {{ region = \"eu\" }}\nlictor {{ dns {{ prefer = {{ cache = \"region\" }} }} }}"
+    );
+    World::run(&[(1, 1)], &config, |world| {
+        let api = world.api(0);
+        let ports = json!([{"Name": "http", "Port": 1, "Default": true}, {"Name": "grpc", "Port": 9}]);
+        let weights = json!({"Passing": 3, "Warning": 2});
+        register(api, 1, json!({"Service": "db", "Ports": ports, "Tags": ["v1"]}), "passing");
+        register(api, 2, json!({"Service": "db", "Port": 1, "Tags": ["v2"], "Weights": weights}), "passing");
+        register(api, 3, json!({"Service": "cache", "Port": 1, "Locality": {"Region": "eu"}}), "passing");
+        register(api, 4, json!({"Service": "cache", "Port": 1, "Locality": {"Region": "us"}}), "passing");
+        register(api, 5, json!({"Service": "alias", "Port": 1, "Address": "n1.node.consul"}), "passing");
+        for (name, service) in [
+            ("tagged", json!({"Service": "db", "Tags": ["v2"]})),
+            ("near", json!({"Service": "web", "Near": "_agent"})),
+        ] {
+            api.send("POST", "/v1/query", &json!({"Name": name, "Service": service}).to_string()).unwrap();
+        }
+        let mut clients = Vec::new();
+        for at in world.all() {
+            let (own, other) = (world.hosts[at].address, world.hosts[1 - at].address);
+            let near = format!("0 50% {own}:80; 1 50% {other}:80");
+            let cases = [
+                (DB, "0 25% 10.0.0.1:1; 0 75% 10.0.0.2:1"),
+                ("V1.db.service.dc1.consul.", "0 100% 10.0.0.1:1"),
+                ("v1.db.service.consul:7", "0 100% 10.0.0.1:7"),
+                ("db.service.grpc.port.consul", "0 100% 10.0.0.1:9"),
+                ("cache.service.consul", "0 100% 10.0.0.3:1"),
+                ("alias.service.consul", "0 100% 10.0.0.1:1"),
+                ("tagged.query.consul", "0 100% 10.0.0.2:1"),
+                ("near.query.consul", &near),
+                ("nope.query.consul", ""),
+                ("db.service.nope.consul", ""),
+            ];
+            let mut client = GrpcClient::follow(world.api(at).0, &cases.map(|(name, _)| name));
+            for (name, expected) in cases {
+                client.wait_for(name, expected);
+            }
+            clients.push(client);
+        }
+        let mut expect = |name: &str, groups: &str| {
+            for client in &mut clients {
+                assert!(client.wait_for(name, groups) <= Duration::from_millis(100), "{name}");
+            }
+        };
+        register(api, 3, json!({"Service": "cache", "Port": 1, "Locality": {"Region": "eu"}}), "critical");
+        expect("cache.service.consul", "0 100% 10.0.0.4:1");
+
+        let subset = |tag: &str| json!({"Filter": format!("{tag} in Service.Tags")});
+        let resolver = json!({"Kind": "service-resolver", "Name": "db", "Meta": {"lictor-dns": "true"},
+            "Subsets": {"v1": subset("v1"), "v2": subset("v2")}});
+        api.put("/v1/config", &resolver.to_string()).unwrap();
+        for (first, second) in [(90, 10), (20, 80)] {
+            let splits =
+                json!([{"Weight": first, "ServiceSubset": "v1"}, {"Weight": second, "ServiceSubset": "v2"}]);
+            api.put(
+                "/v1/config",
+                &json!({"Kind": "service-splitter", "Name": "db", "Splits": splits}).to_string(),
+            )
+            .unwrap();
+            expect(DB, &format!("0 {first}% 10.0.0.1:1; 0 {second}% 10.0.0.2:1"));
+        }
+        register(api, 1, json!({"Service": "db", "Port": 1, "Tags": ["v1"]}), "critical");
+        expect(DB, "0 100% 10.0.0.2:1");
+        register(api, 2, json!({"Service": "db", "Port": 1, "Tags": ["v2"]}), "critical");
+        expect(DB, "");
+    });
+}
+
+fn grpc_clients_follow_failover_to_another_datacenter() {
+    World::run(&[(1, 1), (1, 0)], &format!("{PORT}\nlictor {{ dns {{ failover = [\"dc2\"] }} }}"), |world| {
+        let (here, there) = (world.api(0), world.api(2));
+        register(there, 2, db(), "passing");
+        register(here, 4, json!({"Service": "ruled", "Port": 1}), "passing");
+        let resolver = json!({"Kind": "service-resolver", "Name": "ruled", "Meta": {"lictor-dns": "true"},
+            "Failover": {"*": {"Targets": [{"Service": "db", "Datacenter": "dc2"}]}}});
+        here.put("/v1/config", &resolver.to_string()).unwrap();
+        let query = json!({"Name": "geo", "Service": {"Service": "db", "Failover": {"NearestN": 1}}});
+        here.send("POST", "/v1/query", &query.to_string()).unwrap();
+        let (remote, geo, ruled) = ("db.service.dc2.consul", "geo.query.consul", "ruled.service.consul");
+        for at in world.agents("dc1") {
+            let mut client = GrpcClient::follow(world.api(at).0, &[DB, remote, geo, ruled]);
+            for (status, host, ruled_host) in [("passing", 1, 4), ("critical", 2, 2)] {
+                register(here, 1, db(), status);
+                register(here, 4, json!({"Service": "ruled", "Port": 1}), status);
+                for (name, host) in [(DB, host), (geo, host), (remote, 2), (ruled, ruled_host)] {
+                    assert!(
+                        client.wait_for(name, &format!("0 100% 10.0.0.{host}:1")) <= Duration::from_secs(2)
+                    );
+                }
+            }
+            // By then, also a client agent has a replica of the other datacenter.
+            client.receive_until(Duration::from_secs(20), |_| false);
+            for (status, expected) in
+                [("passing", "0 100% 10.0.0.2:1 10.0.0.3:1"), ("critical", "0 100% 10.0.0.2:1")]
+            {
+                register(there, 3, db(), status);
+                for name in [remote, DB, ruled] {
+                    assert!(client.wait_for(name, expected) <= Duration::from_millis(100), "{name}");
+                }
+                assert!(client.wait_for(geo, expected) <= Duration::from_secs(1));
+            }
+        }
+    });
+}
+
+fn grpc_clients_work_while_all_servers_are_down() {
+    World::run(&[(3, 2)], PORT, |world| {
+        let mut client = GrpcClient::follow(world.api(3).0, &[WEB]);
+        client.wait_for(WEB, &web_on(world, &world.all()));
+        world.switch_off(&world.servers("dc1"));
+        client.wait_for(WEB, &web_on(world, &[3, 4]));
+
+        world.restart_in_order(3);
+        client.receive_until(Duration::from_secs(1), |_| false);
+        assert!(client.has_ended);
+        world.wait("DNS", |world| world.api(3).resolve(WEB));
+        let mut client = GrpcClient::follow(world.api(3).0, &[WEB]);
+        client.receive_until(Duration::from_secs(10), |client| client.responses > 0);
+        assert_ne!(client.endpoints[WEB], "", "a client that connects again must not lose its endpoints");
+        client.wait_for(WEB, &web_on(world, &[3, 4]));
+
+        // An agent without a replica knows nothing, so it must not say that the name has no endpoints.
+        world.wipe(4);
+        world.start(4);
+        world.wait("DNS", |world| world.api(4).resolve(WEB));
+        let mut client = GrpcClient::follow(world.api(4).0, &[WEB]);
+        client.receive_until(Duration::from_secs(20), |_| false);
+        assert_eq!((client.responses, client.has_ended), (0, false));
+    });
+}
+
+fn grpc_clients_have_the_rights_of_the_token_for_dns() {
+    const SECRET: &str = "secret.service.consul";
+    World::run(&[(1, 1)], PORT, |world| {
+        let (api, everywhere) = (world.api(0), web_on(world, &world.all()));
+        register(api, 1, json!({"Service": "secret", "Port": 1}), "passing");
+        // The token of the second agent may not read `secret`.
+        GrpcClient::follow(world.api(1).0, &[SECRET]).wait_for(SECRET, "");
+        for at in world.all() {
+            let mut client = GrpcClient::follow(world.api(at).0, &[WEB, SECRET]);
+            let secret = format!("00000000-0000-4000-8000-10009990000{at}");
+            let (path, set_token) = (format!("/v1/acl/token/{}", accessor(&secret)), |token: &str| {
+                world.api(at).put("/v1/agent/token/dns", &json!({"Token": token}).to_string()).unwrap()
+            });
+            let token = |policy: &str| {
+                let rights =
+                    json!({"Policies": [{"Name": policy}], "ServiceIdentities": [{"ServiceName": "web"}]});
+                crate::world::token(&secret, rights).to_string()
+            };
+            api.put("/v1/acl/token", &token("nodes")).unwrap();
+            set_token(&secret);
+            client.wait_for(SECRET, "0 100% 10.0.0.1:1");
+            api.put(&path, &token("no-secret")).unwrap();
+            assert!(client.wait_for(SECRET, "") <= Duration::from_secs(3));
+            client.wait_for(WEB, &everywhere);
+
+            api.send("DELETE", &path, "").unwrap();
+            assert!(client.wait_for(WEB, "") <= Duration::from_secs(3));
+            set_token(&world.hosts[at].token);
+            client.wait_for(WEB, &everywhere);
+        }
+    });
+}
+
+fn names_of_grpc_clients_are_limited_and_end_with_their_streams() {
+    World::run(&[(1, 0)], PORT, |world| {
+        let api = world.api(0);
+        let names: Vec<String> = (0..1280).map(|at| format!("s{at}.service.consul")).collect();
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        let follow = |names: &[&str]| {
+            let mut client = GrpcClient::follow(api.0, names);
+            client.receive_until(Duration::from_secs(5), |client| client.endpoints.len() == names.len());
+            client
+        };
+        let gauges = || ["lictor_grpc_streams", "lictor_grpc_names"].map(|name| metric(api, name));
+        let mut clients: Vec<GrpcClient> =
+            names[..1024].chunks(256).chain([&names[..9]]).map(follow).collect();
+        assert!(clients.iter().all(|client| !client.has_ended));
+        assert_eq!(gauges(), [5, 1024], "streams share their names");
+        assert!(follow(&names[1024..1025]).has_ended);
+        assert_eq!(metric(api, "lictor_grpc_refusals_total"), 1);
+
+        clients[1].subscribe(&names[1024..]);
+        clients[1].wait_for(names[1279], "");
+        drop(clients);
+        world.wait("the end of the streams", |_| {
+            (gauges() == [0, 0]).then_some(()).ok_or(format!("{:?}", gauges()))
+        });
+    });
+}
