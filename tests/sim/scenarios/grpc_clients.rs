@@ -81,7 +81,8 @@ fn change_reaches_grpc_clients_within_100_ms_and_unrelated_ones_cost_nothing() {
 
             // A change of the service that leaves its endpoints the same is not sent.
             register(writer, 1, json!({"Service": "db", "Port": 1, "Tags": [at.to_string()]}), "passing");
-            client.receive_until(Duration::from_secs(70), |_| false);
+            // The last agent also resolves the names again after 30 s.
+            client.receive_until(Duration::from_secs(if at == 3 { 35 } else { 1 }), |_| false);
             assert_eq!((client.responses, client.has_ended), (before.0, false));
         }
     });
@@ -106,6 +107,8 @@ fn grpc_clients_get_the_instances_that_dns_selects() {
         ] {
             api.send("POST", "/v1/query", &json!({"Name": name, "Service": service}).to_string()).unwrap();
         }
+        // A client agent knows about `Near` only if it may read the query.
+        world.api(1).put("/v1/agent/token/dns", &json!({"Token": ROOT}).to_string()).unwrap();
         let mut clients = Vec::new();
         for at in world.all() {
             let (own, other) = (world.hosts[at].address, world.hosts[1 - at].address);
@@ -160,6 +163,8 @@ fn grpc_clients_get_the_instances_that_dns_selects() {
 fn grpc_clients_follow_failover_to_another_datacenter() {
     World::run(&[(1, 1), (1, 0)], &format!("{PORT}\nlictor {{ dns {{ failover = [\"dc2\"] }} }}"), |world| {
         let (here, there) = (world.api(0), world.api(2));
+        // With the rights of its server, the client agent gets a replica of the other datacenter.
+        world.api(1).put("/v1/agent/token/dns", &json!({"Token": world.hosts[0].token}).to_string()).unwrap();
         register(there, 2, db(), "passing");
         register(here, 4, json!({"Service": "ruled", "Port": 1}), "passing");
         let resolver = json!({"Kind": "service-resolver", "Name": "ruled", "Meta": {"lictor-dns": "true"},
@@ -204,11 +209,13 @@ fn grpc_clients_work_while_all_servers_are_down() {
         world.restart_in_order(3);
         client.receive_until(Duration::from_secs(1), |_| false);
         assert!(client.has_ended);
-        world.wait("DNS", |world| world.api(3).resolve(WEB));
+        let in_dns = world.wait("DNS", |world| world.api(3).resolve(WEB)).addresses;
+        let hosts: Vec<usize> =
+            world.all().into_iter().filter(|at| in_dns.contains(&world.hosts[*at].address)).collect();
+        assert!(hosts.ends_with(&[3, 4]), "{hosts:?}");
         let mut client = GrpcClient::follow(world.api(3).0, &[WEB]);
-        client.receive_until(Duration::from_secs(10), |client| client.responses > 0);
-        assert_ne!(client.endpoints[WEB], "", "a client that connects again must not lose its endpoints");
-        client.wait_for(WEB, &web_on(world, &[3, 4]));
+        client.wait_for(WEB, &web_on(world, &hosts));
+        assert_eq!(client.responses, 1, "a client that connects again must not lose its endpoints");
 
         // An agent without a replica knows nothing, so it must not say that the name has no endpoints.
         world.wipe(4);
