@@ -26,7 +26,7 @@ use super::{
     call_error::CallError,
     codec::{Encoded, MESSAGE_BYTES_MAX, decode, encode},
     connect::Connector,
-    connection::{Sender, ServerConnection, Tasks},
+    connection::{ServerConnection, Tasks},
     counters::Counters,
     dispatch,
     message::{
@@ -38,6 +38,7 @@ use super::{
     replica::ReplicaRequest,
     replica_connection::ReplicaStream,
     rows::{NodeResponse, Rows},
+    sender::Sender,
     servers::{Address, Servers},
 };
 use lictor_catalog::{Command, NodeCoordinate, Reply, Secret, Text};

@@ -4,7 +4,7 @@ use std::error::Error;
 
 use tonic::{Code, Status};
 
-use super::{connection::DialError, error_kind::ErrorKind};
+use super::{connection::DialError, error_kind::ErrorKind, sender::NotSent};
 
 /// Why a call failed. `Display` returns Consul's text, including the prefix that each forwarding agent adds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -90,11 +90,8 @@ impl From<Status> for CallError {
                     kind => CallError::WithKind(kind, status.message().into()),
                 }
             }
-            _ => {
-                let source = status.source().and_then(|source| source.downcast_ref::<hyper::Error>());
-                let was_sent = source.is_none_or(|error| !error.is_canceled());
-                if was_sent { CallError::Broken("stream closed".into()) } else { CallError::NotSent }
-            }
+            _ if status.source().is_some_and(|source| source.is::<NotSent>()) => CallError::NotSent,
+            _ => CallError::Broken("stream closed".into()),
         }
     }
 }

@@ -1,27 +1,20 @@
 //! The connection to one server. All calls to the server share it. It is opened for the first call and again after it
 //! breaks.
 
-use std::{
-    io,
-    net::SocketAddr,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, time::Duration};
 
-use hyper::{Request, Response, body::Incoming, client::conn::http2, rt::Executor};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use h2::{Ping, PingPong};
+use hyper::rt::Executor;
 use tokio::{
     sync::{Mutex, watch},
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::body::Body;
 
 use super::{
     connect::{ConnectError, Connector, removal},
-    message::ServerIdentity,
+    joined_frames::JoinedFrames,
+    sender::Sender,
 };
 use lictor_io::task::SpawnBoxed;
 
@@ -36,7 +29,7 @@ pub struct ServerConnection {
 
 #[derive(Default)]
 struct State {
-    sender: Option<http2::SendRequest<Body>>,
+    sender: Option<Sender>,
     /// Time and error of the last failed dial.
     failed: Option<(Instant, DialError)>,
 }
@@ -48,7 +41,7 @@ pub struct DialError(String);
 
 /// Time limit for opening a connection.
 const DIAL_WAIT: Duration = Duration::from_secs(5);
-/// A ping is sent after this time without data.
+/// Time between two pings.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// The connection is closed if a ping gets no response in this time.
 pub const KEEP_ALIVE_WAIT: Duration = Duration::from_secs(20);
@@ -57,6 +50,10 @@ pub const KEEP_ALIVE_WAIT: Duration = Duration::from_secs(20);
 pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Maximum number of unacknowledged bytes per connection, for all streams together.
 pub const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// Maximum number of calls until the server has stated its limit.
+const FIRST_STREAMS_MAX: usize = 100;
+/// Maximum size of the headers of a response.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
 
 impl ServerConnection {
     pub fn new(address: SocketAddr) -> Self {
@@ -101,8 +98,10 @@ impl ServerConnection {
         let deadline = started + wait.min(DIAL_WAIT);
         let timed_out = || self.dial_error(connector, &ConnectError::Tcp(io::ErrorKind::TimedOut.into()));
         let mut state = timeout_at(deadline, self.state.lock()).await.map_err(|_| timed_out())?;
-        if let Some(sender) = state.sender.as_ref().filter(|sender| !sender.is_closed()) {
-            return Ok(Sender { http: sender.clone(), server: self.address, identity: None });
+        if let Some(sender) = &mut state.sender
+            && !sender.is_closed()
+        {
+            return Ok(sender.clone());
         }
         if let Some((_, error)) = state.failed.as_ref().filter(|(at, _)| *at >= started) {
             return Err(error.clone());
@@ -114,7 +113,7 @@ impl ServerConnection {
         match dialed {
             Ok(sender) => {
                 state.sender = Some(sender.clone());
-                Ok(Sender { http: sender, server: self.address, identity: None })
+                Ok(sender)
             }
             Err(error) => {
                 (state.sender, state.failed) = (None, Some((Instant::now(), error.clone())));
@@ -123,25 +122,28 @@ impl ServerConnection {
         }
     }
 
-    async fn dial(
-        &self,
-        connector: &Connector,
-        tasks: &Tasks,
-    ) -> Result<http2::SendRequest<Body>, ConnectError> {
+    async fn dial(&self, connector: &Connector, tasks: &Tasks) -> Result<Sender, ConnectError> {
         let stream = connector.connect(self.address).await?;
         let removed = removal(connector.tls.as_ref(), &stream);
-        let mut http = http2::Builder::new(tasks.clone());
-        http.timer(TokioTimer::new())
-            .keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE_WAIT)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let (sender, connection) = http.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        let mut http = h2::client::Builder::new();
+        http.initial_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_max_send_streams(FIRST_STREAMS_MAX)
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .enable_push(false);
+        let (sender, mut connection) =
+            http.handshake(JoinedFrames::new(stream)).await.map_err(io::Error::other)?;
+        let pings = connection.ping_pong();
         tasks.execute(async {
             // Pending calls receive the error themselves.
-            let _broken = futures_util::future::select(std::pin::pin!(connection), removed).await;
+            tokio::select! {
+                biased;
+                _ = connection => {}
+                () = removed => {}
+                () = ping_until_silent(pings) => {}
+            }
         });
-        Ok(sender)
+        Ok(Sender::new(sender, self.address))
     }
 
     /// Returns the text of Go's error, because operators search for it.
@@ -161,35 +163,13 @@ impl ServerConnection {
     }
 }
 
-/// Sends requests over a connection.
-#[derive(Clone)]
-pub struct Sender {
-    http: http2::SendRequest<Body>,
-    pub server: SocketAddr,
-    /// Identity of this server, which is added to each request.
-    identity: Option<Arc<ServerIdentity>>,
-}
-
-impl Sender {
-    pub fn with_identity(self, identity: Option<Arc<ServerIdentity>>) -> Sender {
-        Sender { identity, ..self }
-    }
-}
-
-impl tower_service::Service<Request<Body>> for Sender {
-    type Response = Response<Incoming>;
-    type Error = hyper::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Incoming>, hyper::Error>> + Send>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
-        self.http.poll_ready(cx)
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(identity) = &self.identity {
-            request.headers_mut().insert(ServerIdentity::HEADER, identity.to_header());
+async fn ping_until_silent(pings: Option<PingPong>) {
+    let Some(mut pings) = pings else { return std::future::pending().await };
+    loop {
+        sleep(KEEP_ALIVE).await;
+        if timeout(KEEP_ALIVE_WAIT, pings.ping(Ping::opaque())).await.is_err() {
+            return;
         }
-        Box::pin(self.http.send_request(request))
     }
 }
 

@@ -28,6 +28,7 @@ use super::{
     connection::{CONNECTION_WINDOW_BYTES, KEEP_ALIVE, KEEP_ALIVE_WAIT, STREAM_WINDOW_BYTES, Tasks},
     counters::Counters,
     dispatch, enrollment,
+    joined_frames::JoinedFrames,
     message::Handler,
     raft_connection, replica_connection,
 };
@@ -295,7 +296,7 @@ impl Connection {
                 Ok(response)
             })
         };
-        let mut connection = pin!(http2::serve(&http, Box::new(stream), answer));
+        let mut connection = pin!(http2::serve(&http, Box::new(JoinedFrames::new(stream)), answer));
         let mut handshake = pin!(sleep_until(deadline));
         let mut handshake_pending = true;
         let finished = loop {

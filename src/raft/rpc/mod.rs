@@ -30,6 +30,7 @@ mod frame;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod host;
+mod joined_frames;
 mod lanes;
 mod leader_route;
 mod listen;
@@ -39,6 +40,7 @@ mod raft_connection;
 mod replica;
 mod replica_connection;
 mod rows;
+mod sender;
 mod servers;
 #[cfg(test)]
 mod tests;

@@ -12,10 +12,10 @@ use super::{Client, Kind, ping, streaming};
 use crate::rpc::{
     body_parts,
     call_error::CallError,
-    connection::Sender,
     dispatch,
     leader_route::PROBE_INTERVAL,
     message::{Body, Failure, HttpRequest, HttpResponse, Pending, Pieces},
+    sender::Sender,
 };
 
 impl Client {

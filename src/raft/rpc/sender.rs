@@ -1,0 +1,123 @@
+//! Sends the requests of gRPC calls over an HTTP/2 connection. The caller's task does all of the work. With hyper, each
+//! call would pass through two further tasks, and wake another thread.
+
+use std::{
+    error::Error,
+    future::poll_fn,
+    net::SocketAddr,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll, Waker, ready},
+};
+
+use bytes::Bytes;
+use h2::{RecvStream, SendStream, client::SendRequest};
+use hyper::{
+    Request, Response,
+    body::{Body as _, Frame},
+};
+use tonic::body::Body;
+
+use super::message::{Pending, ServerIdentity};
+
+/// Sends requests over a connection.
+#[derive(Clone)]
+pub struct Sender {
+    http: SendRequest<Bytes>,
+    pub server: SocketAddr,
+    /// Identity of this server, which is added to each request.
+    identity: Option<Arc<ServerIdentity>>,
+}
+
+/// The connection was closed before the request was sent.
+#[derive(Debug, thiserror::Error)]
+#[error("the connection is closed")]
+pub struct NotSent;
+
+/// The body of a response.
+pub struct Received(RecvStream);
+
+type SendError = Box<dyn Error + Send + Sync>;
+
+impl Sender {
+    pub fn new(http: SendRequest<Bytes>, server: SocketAddr) -> Sender {
+        Sender { http, server, identity: None }
+    }
+
+    pub fn with_identity(self, identity: Option<Arc<ServerIdentity>>) -> Sender {
+        Sender { identity, ..self }
+    }
+
+    /// Returns whether the connection has ended, or the server accepts no more requests on it.
+    pub fn is_closed(&mut self) -> bool {
+        matches!(self.http.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Err(_)))
+    }
+}
+
+impl tower_service::Service<Request<Body>> for Sender {
+    type Response = Response<Received>;
+    type Error = SendError;
+    type Future = Pending<Result<Response<Received>, SendError>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
+        self.http.poll_ready(cx).map_err(|_| NotSent.into())
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(identity) = &self.identity {
+            request.headers_mut().insert(ServerIdentity::HEADER, identity.to_header());
+        }
+        let (head, body) = request.into_parts();
+        let opened = self.http.send_request(Request::from_parts(head, ()), false);
+        Box::pin(async move {
+            let (response, stream) = opened.map_err(|_| NotSent)?;
+            let mut response = pin!(response);
+            // A server that responds does not need the rest of the body.
+            let response = tokio::select! {
+                biased;
+                sent = send_body(body, stream) => sent.map(|()| response)?.await,
+                response = &mut response => response,
+            };
+            Ok(response?.map(Received))
+        })
+    }
+}
+
+/// Sends a body as fast as the server reads it. If the stream breaks, its response has the reason.
+async fn send_body(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), tonic::Status> {
+    // h2 has no capacity until it has written the head. The first part does not wait, so that both are written together.
+    let mut is_first = true;
+    while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+        let Ok(data) = frame?.into_data() else { continue };
+        if !std::mem::take(&mut is_first) {
+            stream.reserve_capacity(1);
+            while stream.capacity() == 0 {
+                let Some(Ok(_)) = poll_fn(|cx| stream.poll_capacity(cx)).await else { return Ok(()) };
+            }
+        }
+        if stream.send_data(data, false).is_err() {
+            return Ok(());
+        }
+    }
+    let _is_broken = stream.send_data(Bytes::new(), true);
+    Ok(())
+}
+
+impl hyper::body::Body for Received {
+    type Data = Bytes;
+    type Error = h2::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+        let Some(data) = ready!(self.0.poll_data(cx)?) else {
+            return self
+                .0
+                .poll_trailers(cx)
+                .map(|trailers| trailers.transpose().map(|it| it.map(Frame::trailers)));
+        };
+        self.0.flow_control().release_capacity(data.len())?;
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+}
