@@ -47,6 +47,7 @@ pub struct Position {
 }
 
 /// The coordinates of a catalog, for data that is valid until one of them changes.
+#[derive(Clone, Default)]
 pub struct CoordinatesVersion(Stored<NodeCoordinate>);
 
 impl Record for NodeCoordinate {
@@ -125,6 +126,14 @@ impl CoordinatesVersion {
     pub fn is_of(&self, catalog: &Catalog) -> bool {
         self.0.ptr_eq(&catalog.coordinates)
     }
+
+    /// Adds or replaces a coordinate. One that is not valid is removed instead.
+    pub fn change(&mut self, coordinate: NodeCoordinate) {
+        match coordinate.coordinate.is_valid() {
+            true => self.0.insert(Arc::new(coordinate)),
+            false => _ = self.0.remove(&coordinate.key()),
+        }
+    }
 }
 
 /// Returns the estimated round-trip time between two coordinates with the same number of dimensions, in seconds.
@@ -163,6 +172,12 @@ impl Catalog {
 
     pub fn coordinates_version(&self) -> CoordinatesVersion {
         CoordinatesVersion(self.coordinates.clone())
+    }
+
+    /// Returns a replica with the coordinates that were received beside its rows.
+    #[must_use]
+    pub fn with_coordinates(self, coordinates: &CoordinatesVersion) -> Catalog {
+        Catalog { coordinates: coordinates.0.clone(), ..self }
     }
 
     /// Sorts items by the estimated round-trip time between the node `from` and the node of each item. Items

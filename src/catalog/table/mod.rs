@@ -137,14 +137,14 @@ impl<R: Record> Deref for Stored<R> {
 }
 
 impl<R: Record> Stored<R> {
-    fn insert(&mut self, record: Arc<R>) {
+    pub(crate) fn insert(&mut self, record: Arc<R>) {
         if let Some(former) = self.records.insert(record.key(), record.clone()) {
             self.lookups.remove(&former);
         }
         self.lookups.add(&record);
     }
 
-    fn remove(&mut self, key: &R::Key) -> bool {
+    pub(crate) fn remove(&mut self, key: &R::Key) -> bool {
         self.records.remove(key).map(|former| self.lookups.remove(&former)).is_some()
     }
 }

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
+    coordinates::{CoordinateFeed, Sent},
     pace::{self, Pace},
     source::Source,
     transfers::Transfers,
@@ -63,6 +64,7 @@ struct Shared {
     complete: Mutex<Option<Arc<Batch>>>,
     /// The last changes for a follower that was away. Others that return at the same time share them.
     missed: Mutex<Option<Arc<Batch>>>,
+    coordinates: CoordinateFeed,
     stop: CancellationToken,
 }
 
@@ -99,6 +101,8 @@ struct Follower {
     reported: u64,
     /// Names of the other datacenters that were sent last.
     sent_datacenters: Option<Arc<Vec<Text>>>,
+    /// The coordinates that it has received. `None` if it wants none.
+    coordinates: Option<Sent>,
     /// The batch that is being sent, and the number of parts sent.
     sending: Option<(Arc<Batch>, usize)>,
 }
@@ -121,6 +125,8 @@ struct Batch {
     /// Encoded rows, and the version that a follower needs to read them.
     parts: Vec<(u32, Bytes)>,
     rows: usize,
+    /// Whether the catalog has a prepared query with `Near`.
+    needs_coordinates: bool,
     /// The rows include all writes that were confirmed before this time. `None` if this is not known.
     confirmed: Option<Instant>,
     /// Number of this report, if the batch was sent only because nothing had changed for a while. Otherwise 0.
@@ -171,6 +177,7 @@ impl Feed {
             newest: std::array::from_fn(|_| watch::Sender::new(None)),
             complete: Mutex::default(),
             missed: Mutex::default(),
+            coordinates: CoordinateFeed::default(),
             stop: CancellationToken::new(),
         }))
     }
@@ -226,6 +233,7 @@ impl Feed {
             was_current: false,
             reported,
             sent_datacenters: None,
+            coordinates: request.wants_coordinates.then_some(None),
             sending: None,
         };
         let next = |mut follower: Follower| async move { Some((follower.next_part().await?, follower)) };
@@ -356,6 +364,7 @@ impl Feed {
             report_millis: millis(self.0.source.usual_age() + REPORT_INTERVAL),
             is_lagging,
             digest: batch.digests.as_ref().map(|digests| digests[&version]),
+            coordinates: Bytes::new(),
         }
     }
 
@@ -460,6 +469,11 @@ impl Follower {
             end.datacenters = Some(Vec::clone(&datacenters));
             self.sent_datacenters = Some(datacenters);
         }
+        if let Some(sent) = self.coordinates.as_mut().filter(|_| batch.needs_coordinates) {
+            let changes = self.feed.0.coordinates.changes(self.feed.0.source.catalog(), sent).await;
+            let log = |error: &String| tracing::error!(error, "cannot send coordinates to a client agent");
+            end.coordinates = changes.inspect_err(log).ok()?;
+        }
         self.at = Some((batch.datacenter_id, batch.indexes.index));
         if batch.is_complete {
             self.feed.0.common.transfers.end(self.id);
@@ -543,6 +557,7 @@ impl Batch {
             parts: self.parts.iter().chain(&changes.parts).cloned().collect(),
             // The changed rows come twice, so a replica with many changes is encoded again.
             rows: self.rows.saturating_sub(4 * changes.rows),
+            needs_coordinates: changes.needs_coordinates,
             confirmed: changes.confirmed,
             report: 0,
             digests: None,
@@ -582,6 +597,7 @@ async fn encode(
             indexes: catalog.indexes(),
             parts: parts?,
             rows: count,
+            needs_coordinates: catalog.queries().any(|query| !query.service.near.is_empty()),
             report: 0,
             digests: None,
             confirmed,

@@ -29,8 +29,8 @@ use crate::{
     tokens::dns::{DnsToken, MissingRights},
 };
 use lictor_catalog::{
-    COMMAND_VERSION, Catalog, Command, Digester, Journal, Key, ReadScope, RowKey, Secret, Subscribe,
-    Subscription, Target, Text, Topic, fold,
+    COMMAND_VERSION, Catalog, Command, CoordinatesVersion, Digester, Journal, Key, ReadScope, RowKey, Secret,
+    Subscribe, Subscription, Target, Text, Topic, fold,
 };
 use lictor_io::{
     atomic_file,
@@ -91,6 +91,8 @@ type SavedPosition = ((Uuid, u64), u64, Secret);
 struct ReplicaData {
     /// What the servers have sent.
     received: Catalog,
+    /// The network coordinates that the last server has sent. They are not stored.
+    coordinates: CoordinatesVersion,
     /// Number of times that `received` was replaced, or that its index went back.
     generation: u64,
     retention: Retention,
@@ -233,6 +235,7 @@ impl Replica {
         let data = ReplicaData {
             rows: received.row_count() as u64,
             received,
+            coordinates: CoordinatesVersion::default(),
             generation: 0,
             retention: Retention::default(),
             token: Secret::default(),
@@ -376,6 +379,7 @@ impl Replica {
                 token: token.clone(),
                 compares_digests: true,
                 version: COMMAND_VERSION,
+                wants_coordinates: self.0.node_cache.is_some(),
                 ..ReplicaRequest::default()
             };
             let avoided = retry.choice.avoided(Instant::now());
@@ -489,7 +493,7 @@ impl Replica {
             (Some(_), _) => data.retention = Retention::default(),
             (None, _) => {}
         }
-        (data.received, data.scope) = Default::default();
+        (data.received, data.coordinates, data.scope) = Default::default();
         *self.digester() = Digester::default();
         self.publish(&mut data, vec![]);
         self.0.state.send_modify(|state| (state.is_unusable, state.bytes) = (true, 0));
@@ -545,7 +549,8 @@ impl Replica {
     /// Publishes the received rows, with this agent's own registrations if they may be newer. Without rows, only a
     /// former replica is published.
     fn publish(&self, copy: &mut ReplicaData, topics: Vec<Topic>) {
-        let mut catalog = copy.received.clone().with_former(copy.retention.former());
+        let mut catalog =
+            copy.received.clone().with_coordinates(&copy.coordinates).with_former(copy.retention.former());
         if position(&catalog).is_none() {
             return self.0.published.store(catalog.former().is_some().then(|| Arc::new(catalog)));
         }

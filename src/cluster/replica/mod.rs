@@ -9,6 +9,7 @@
 //! - `feed`: sends changes to all followers, each change encoded only once
 //! - `pace`: decides how often changes are sent
 //! - `transfers`: limits how many followers receive a complete copy at once
+//! - `coordinates`: adds the network coordinates of nodes, if a prepared query needs them
 //! - `follower`: receives them, and publishes the replica
 //! - `choice`: decides which server a follower uses
 //! - `file`: stores the replica, so that an agent can answer queries when it starts without a server
@@ -18,6 +19,7 @@
 //! - `selection`: decides of which other datacenters a server has a replica
 
 mod choice;
+mod coordinates;
 mod feed;
 mod file;
 mod follower;

@@ -102,6 +102,14 @@ impl<'a> AnswerContext<'a> {
         }
     }
 
+    /// Returns whether this catalog has the coordinate from which a prepared query with `Near` sorts its instances.
+    pub(crate) fn knows_distances(&self, query: &Query) -> bool {
+        match self.origin(query) {
+            Some(origin) => self.catalog.coordinates_of(&fold(origin.node)).next().is_some(),
+            None => self.catalog.coordinates().next().is_some(),
+        }
+    }
+
     /// Returns the node by whose distance a prepared query sorts its instances.
     fn origin<'q>(&'q self, query: &'q Query) -> Option<fast::Origin<'q>> {
         let node = self.catalog.near_node(&query.service.near, self.agent_node(), self.source)?;

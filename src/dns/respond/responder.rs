@@ -404,7 +404,7 @@ impl Responder {
                 return None;
             }
             if let Some(prepared) = &prepared {
-                if forwards && request.needs_server(prepared) {
+                if forwards && request.needs_server(prepared, &context) {
                     return forwarded();
                 }
                 let is_server = self.forwarding == Forwarding::OtherDatacenters;
@@ -587,11 +587,12 @@ impl<'a> CatalogLookup<'a> {
         !prepared.token.is_empty() && self.view.has_other_rights_than_queries()
     }
 
-    /// Returns whether a current replica leaves a prepared query to a server. Only servers know the rights of its token
-    /// and the network coordinates of nodes.
-    fn needs_server(&self, prepared: &lictor_catalog::Query) -> bool {
+    /// Returns whether a current replica leaves a prepared query to a server. Only servers know the rights of its token,
+    /// and older ones send no network coordinates.
+    fn needs_server(&self, prepared: &lictor_catalog::Query, context: &AnswerContext) -> bool {
         let is_by_distance = !prepared.service.near.is_empty() && self.view.prepared_query.is_none();
-        self.view.state == CatalogState::Current && (self.needs_token(prepared) || is_by_distance)
+        let lacks_coordinates = is_by_distance && !context.knows_distances(prepared);
+        self.view.state == CatalogState::Current && (self.needs_token(prepared) || lacks_coordinates)
     }
 
     /// Writes the response with this answer, unless the recursors must first resolve host names in it.

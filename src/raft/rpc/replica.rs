@@ -33,6 +33,8 @@ pub struct ReplicaRequest {
     /// The newest version of tables that the client can read. It receives no rows of newer ones. Clients up to version 4
     /// may not send it, so a lower number means 4.
     pub version: u32,
+    /// Whether the client uses [`ReplicaEnd::coordinates`].
+    pub wants_coordinates: bool,
 }
 
 /// A part of the changes of a catalog. A batch has one or several parts, of which only the last one has an `end`.
@@ -70,6 +72,10 @@ pub struct ReplicaEnd {
     pub is_lagging: bool,
     /// Digest that the replica must have with this batch. Only some batches have one.
     pub digest: Option<u64>,
+    /// The network coordinates that have changed since the last batch on this connection. They are sent only while the
+    /// replica has a prepared query with `Near`.
+    #[serde(skip_serializing_if = "Bytes::is_empty")]
+    pub coordinates: Bytes,
 }
 
 /// A server sends a batch at least at this interval, even if nothing has changed. Clients rely on it, so later versions

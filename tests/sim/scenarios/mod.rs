@@ -18,6 +18,7 @@ mod mesh_secondary;
 mod mesh_state;
 mod metrics;
 mod named_ports;
+mod near;
 mod outages;
 mod problems;
 mod read_replicas;
@@ -44,6 +45,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     invitations::SCENARIOS,
     long_runs::SCENARIOS,
     members::SCENARIOS,
+    near::SCENARIOS,
     membership::SCENARIOS,
     mesh_secondary::SCENARIOS,
     mesh_state::SCENARIOS,

@@ -14,7 +14,7 @@ use super::{
     Fault, MEMORY_FACTOR, OLD_REPORT_INTERVAL, Replica, ReplicaData, ReplicaState, Retry, SERVER_TIMEOUT,
     memory_of,
 };
-use crate::replica::choice::Followed;
+use crate::replica::{choice::Followed, coordinates};
 use lictor_catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic};
 use lictor_io::task::spawn_blocking;
 use lictor_raft::rpc::{
@@ -75,10 +75,11 @@ impl Replica {
             // The first batch of an older server may have been encoded long ago.
             let is_first = !replace(&mut has_received, true);
             let is_lagging = end.is_lagging || !is_first && self.lags_with_older_version(&end);
+            let size = std::mem::take(&mut bytes) + end.coordinates.len();
             let (is_small, generation) =
-                (std::mem::take(&mut bytes) <= INLINE_BYTES_MAX && end.digest.is_none(), self.generation());
+                (size <= INLINE_BYTES_MAX && end.digest.is_none(), self.generation());
             let (replica, parts, token) = (self.clone(), std::mem::take(&mut parts), token.clone());
-            let merge = move || survive(|| replica.merge(&end, part.is_complete, &parts, token));
+            let merge = move || survive(|| replica.merge(&end, part.is_complete, is_first, &parts, token));
             if is_small {
                 merge()?;
             } else {
@@ -130,11 +131,12 @@ impl Replica {
         if memory > self.0.settings.bytes_max { Err(Fault::TooLarge(memory)) } else { Ok(()) }
     }
 
-    /// Adds received rows to the replica, and publishes it.
+    /// Adds received rows to the replica, and publishes it. The first batch of a connection has all coordinates.
     fn merge(
         &self,
         end: &ReplicaEnd,
         is_complete: bool,
+        is_first: bool,
         parts: &[Bytes],
         token: Secret,
     ) -> Result<(), Fault> {
@@ -163,6 +165,8 @@ impl Replica {
             return Err(Fault::Invalid(DIFFERS.into()));
         }
         let is_replaced = is_complete || end.indexes.index < before.index();
+        let known = if is_first { Default::default() } else { self.data().coordinates.clone() };
+        let coordinates = coordinates::apply(known, &end.coordinates).map_err(Fault::Invalid)?;
         let mut copy = self.data();
         let arrived = if is_complete { (rows, bytes) } else { (copy.rows + rows, copy.bytes + bytes) };
         self.check_size(memory_of(&catalog, arrived))?;
@@ -177,7 +181,7 @@ impl Replica {
         if retention.expiry() > expiry {
             self.former_kept();
         }
-        (copy.received, copy.token, copy.scope) = (catalog, token, end.scope);
+        (copy.received, copy.coordinates, copy.token, copy.scope) = (catalog, coordinates, token, end.scope);
         let index = end.indexes.index;
         copy.generation += u64::from(is_replaced);
         match is_replaced {
