@@ -35,7 +35,11 @@ pub struct Sender {
 pub struct NotSent;
 
 /// The body of a response.
-pub struct Received(RecvStream);
+pub struct Received {
+    stream: RecvStream,
+    /// Sends the rest of the request, if the server has responded before its end.
+    upload: Option<Pending<Result<(), tonic::Status>>>,
+}
 
 type SendError = Box<dyn Error + Send + Sync>;
 
@@ -72,13 +76,13 @@ impl tower_service::Service<Request<Body>> for Sender {
         Box::pin(async move {
             let (response, stream) = opened.map_err(|_| NotSent)?;
             let mut response = pin!(response);
-            // A server that responds does not need the rest of the body.
-            let response = tokio::select! {
+            let mut upload: Pending<_> = Box::pin(send_body(body, stream));
+            let (response, upload) = tokio::select! {
                 biased;
-                sent = send_body(body, stream) => sent.map(|()| response)?.await,
-                response = &mut response => response,
+                sent = &mut upload => (sent.map(|()| response)?.await, None),
+                response = &mut response => (response, Some(upload)),
             };
-            Ok(response?.map(Received))
+            Ok(response?.map(|stream| Received { stream, upload }))
         })
     }
 }
@@ -111,13 +115,14 @@ impl hyper::body::Body for Received {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        let Some(data) = ready!(self.0.poll_data(cx)?) else {
-            return self
-                .0
-                .poll_trailers(cx)
-                .map(|trailers| trailers.transpose().map(|it| it.map(Frame::trailers)));
+        if let Some(Poll::Ready(sent)) = self.upload.as_mut().map(|upload| upload.as_mut().poll(cx)) {
+            self.upload = None;
+            sent.map_err(|_| h2::Reason::CANCEL)?;
+        }
+        let Some(data) = ready!(self.stream.poll_data(cx)?) else {
+            return self.stream.poll_trailers(cx).map(|it| it.transpose().map(|it| it.map(Frame::trailers)));
         };
-        self.0.flow_control().release_capacity(data.len())?;
+        self.stream.flow_control().release_capacity(data.len())?;
         Poll::Ready(Some(Ok(Frame::data(data))))
     }
 }
