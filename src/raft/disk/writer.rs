@@ -8,6 +8,7 @@ use std::{
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
+        mpsc::RecvTimeoutError,
     },
     thread,
     time::Duration,
@@ -47,7 +48,7 @@ pub(super) struct Writer {
 pub struct Shared {
     /// Entries below this index are durable.
     pub(super) durable_end: Arc<AtomicU64>,
-    /// Log ID of the last committed entry. It is saved with the next transaction.
+    /// Log ID of the last committed entry. It is saved with the next transaction, or after [`COMMITTED_WAIT`].
     pub(super) committed: Arc<Mutex<Option<LogId<u64>>>>,
     /// Reason why writing has failed.
     pub(super) failure: watch::Sender<Option<String>>,
@@ -92,12 +93,20 @@ pub(super) const NUMBER: &str = "number";
 /// Key that says that the write-ahead file may have later transactions. An orderly stop removes it. Its value is a copy of
 /// [`NUMBER`], so that it has no effect after a version that does not know it has written a transaction.
 pub(super) const CONTINUED: &str = "continued";
+/// Time without a write after which a server saves how much of its log is committed. If it is killed and starts without a
+/// leader, it applies only that much.
+const COMMITTED_WAIT: Duration = Duration::from_secs(1);
 
 impl Writer {
     /// Writes jobs until all senders are dropped or a write fails.
     pub async fn run(mut self) {
-        while let Ok(first) = self.jobs.recv(Duration::MAX).await {
-            let jobs: Vec<Job> = [first].into_iter().chain(self.jobs.try_iter()).collect();
+        loop {
+            let jobs: Vec<Job> = match self.jobs.recv(COMMITTED_WAIT).await {
+                Ok(first) => [first].into_iter().chain(self.jobs.try_iter()).collect(),
+                Err(RecvTimeoutError::Timeout) if lock(&self.shared.committed).is_none() => continue,
+                Err(RecvTimeoutError::Timeout) => Vec::new(),
+                Err(RecvTimeoutError::Disconnected) => break,
+            };
             let written = self.write(&jobs, true);
             let has_failed = written.is_err();
             self.shared.complete(jobs, written);
