@@ -2,13 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{LICTOR, host::Host, released_program, wait_for};
+use crate::support::{LICTOR, host::Host, released_program, try_request, wait_for};
 
 const SECRET: &str = "00000000-0000-4000-8000-100000099997";
 
 /// Returns the token, as a datacenter has it.
 fn token(host: &Host) -> Option<Value> {
-    let (status, body) = host.request("GET", &format!("/v1/acl/token/self?token={SECRET}"), "");
+    let path = format!("/v1/acl/token/self?token={SECRET}");
+    let (status, body) = try_request(host.http(), "GET", &path, "").ok()?;
     serde_json::from_str(&body).ok().filter(|_| status == 200)
 }
 

@@ -1,7 +1,7 @@
 //! What a datacenter copies from its primary datacenter: policies, roles and global tokens.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -53,6 +53,14 @@ impl Catalog {
     /// `None` if nothing has changed.
     pub fn export_acls(&self, since: u64, with_tokens: bool) -> Option<AclExport> {
         self.export(ACLS, since, (!with_tokens).then_some(Table::AclTokens)).map(AclExport::from)
+    }
+
+    /// Returns the policies that replace templated ones for tokens that an export does not update: local ones, and all
+    /// with `are_tokens_denied`. No operator has deleted these policies, so the tokens must not lose their limits.
+    pub(crate) fn needed_template_policies(&self, are_tokens_denied: bool) -> HashSet<Uuid> {
+        let tokens = self.tokens().filter(|token| token.is_local || are_tokens_denied);
+        let linked = tokens.flat_map(|token| token.links.policies.iter().copied());
+        linked.filter(|id| self.policy(*id).is_some_and(|policy| policy.name == stored_name(*id))).collect()
     }
 }
 
@@ -176,7 +184,11 @@ impl Write<'_> {
 /// Returns the policy that replaces a templated one in a catalog. Its name is unique, unlike the label of the template.
 fn stored_policy(templated: &TemplatedPolicy) -> Policy {
     let policy = templated.to_policy();
-    Policy { name: format!("templated-{}", policy.id).into(), description: policy.name.clone(), ..policy }
+    Policy { name: stored_name(policy.id), description: policy.name.clone(), ..policy }
+}
+
+fn stored_name(id: Uuid) -> Text {
+    format!("templated-{id}").into()
 }
 
 /// Returns a temporary name for an object whose name now belongs to another object. The same command or the next one

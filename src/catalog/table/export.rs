@@ -113,7 +113,11 @@ impl Export {
         let copies =
             own.filter(|record| record.origin(catalog) == Origin::Primary).map(|record| record.key());
         let is_new = |it: &&AnyRecord| it.origin(catalog) != Origin::Local && catalog.differs_from(it);
-        let deleted = copies.filter(|key| !exported.contains(key)).collect();
+        let mut deleted: Vec<_> = copies.filter(|key| !exported.contains(key)).collect();
+        if deleted.iter().any(|key| matches!(key, RecordKey::AclPolicies(_))) {
+            let needed = catalog.needed_template_policies(!self.tokens_denied.is_empty());
+            deleted.retain(|key| !matches!(key, RecordKey::AclPolicies(id) if needed.contains(id)));
+        }
         (deleted, self.records.iter().filter(is_new).cloned().collect())
     }
 }

@@ -111,6 +111,11 @@ fn older_datacenter_copies_templated_policies_as_ordinary_ones() {
     denied.deny_tokens("denied".into(), &primary.0);
     denied.adapt_to(0, true, &primary.0);
     assert_eq!(denied.difference(&copy.0), AclDifference::default(), "earlier tokens keep their policies");
+    let mut upgraded = primary.0.export_acls(0, false).unwrap();
+    upgraded.deny_tokens("denied".into(), &primary.0);
+    let AclDifference { deleted, rows } = upgraded.difference(&copy.0);
+    copy.write(AclWrite::Copy { deleted, rows }).unwrap();
+    assert_eq!(writable(&copy), [false, true], "also after an upgrade");
 
     copy_to(&mut copy, 7, &primary, 0);
     assert_eq!(copy.token(1).links, primary.token(1).links);
