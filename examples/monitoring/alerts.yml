@@ -143,7 +143,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot renew a certificate of the service mesh; `lictor status` there says why"
           runbook: docs/intentions.md#certificates-that-are-not-renewed
-      # Every other kind, also of later versions. The last two are notes.
+      # Every other kind, also of later versions. The last three are notes.
       - alert: LictorWorkFails
         expr: lictor_problems{kind!~"disk_full|replica_lags|mass_failure|certificate_.*|security_ignored|replica_near_limit|read_replica_votes"} > 0
         labels: {severity: critical}

@@ -393,14 +393,11 @@ fn status(input: &Input, server: &Server) -> Option<Status> {
     input.members.get(&server.node_id).map(|member| member.status)
 }
 
-/// Returns whether a server may get a vote. A read replica may only in a datacenter whose voters all have that setting,
-/// and are fewer than its `bootstrap_expect`. Otherwise such a datacenter would lose a voter with each long restart.
+/// Returns whether a server may get a vote. A read replica may only while the voters are fewer than its own
+/// `bootstrap_expect`. Otherwise a voter that has this setting would lose its vote with a long restart.
 fn may_vote(input: &Input, server: &Server) -> bool {
-    let replica = |server: &Server| input.members.get(&server.node_id).filter(|it| it.is_read_replica);
-    let mut voters = input.servers.iter().filter(|server| server.votes);
-    replica(server).is_none_or(|member| {
-        voters.clone().count() < member.bootstrap_expect && voters.all(|voter| replica(voter).is_some())
-    })
+    let replica = input.members.get(&server.node_id).filter(|member| member.is_read_replica);
+    replica.is_none_or(|member| input.servers.iter().filter(|it| it.votes).count() < member.bootstrap_expect)
 }
 
 /// Returns a server with the name and address that gossip reports.

@@ -248,6 +248,10 @@ impl Bootstrap {
         if let Some((_, server)) = others.clone().find(|(id, _)| has_data(id)) {
             return Err(match server.status {
                 Status::Failed => failed(server),
+                _ if server.is_read_replica => format!(
+                    "the read replica {} has data: waiting until its leader adds this server; if all voters are lost, stop it and empty its data directory",
+                    server.name
+                ),
                 _ => format!("{} has data: waiting until its leader adds this server", server.name),
             });
         }

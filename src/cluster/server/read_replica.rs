@@ -18,6 +18,7 @@ impl Server {
         let own = voters.iter().find(|server| server.id == self.raft.id())?;
         let advice = match voters.len() {
             1 => "remove the key, because no other server votes".into(),
+            2 | 3 => "remove the key, or add another voter first".into(),
             _ => format!(
                 "remove the key, or run `lictor operator raft remove-peer -address={}`, after which it returns without a vote",
                 own.peer.address

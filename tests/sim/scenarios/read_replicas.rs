@@ -13,7 +13,7 @@ use crate::support::{
 };
 
 scenarios![
-    read_replica_serves_clients_and_votes_only_without_the_setting,
+    read_replica_answers_and_votes_only_without_the_setting,
     voter_with_the_setting_warns_until_an_operator_removes_its_vote,
     servers_that_all_have_the_setting_create_a_datacenter,
     read_replica_outlives_the_voters_and_can_recover_the_datacenter,
@@ -41,7 +41,7 @@ fn wait_for_status(host: &Host, code: i32, texts: &[&str]) -> String {
     wait_for(&format!("{texts:?}"), status, || format!("{:?}", run_cli(host, &["status"])))
 }
 
-fn read_replica_serves_clients_and_votes_only_without_the_setting() {
+fn read_replica_answers_and_votes_only_without_the_setting() {
     let (mut hosts, mut yew) = (NAMES.map(Host::new), Host::new("yew"));
     let join = addresses(&hosts);
     hosts[..2].iter_mut().for_each(|host| host.start(&join, ONE_OF_THREE));
@@ -87,7 +87,7 @@ fn read_replica_serves_clients_and_votes_only_without_the_setting() {
 
     yew.kill();
     yew.start(&join, REPLICA);
-    wait_for_status(ash, 0, &["Servers 4 of 4 alive", WARNING]);
+    wait_for_status(ash, 0, &["Servers 4 of 4 alive", WARNING, &format!("-address={}:8300", yew.address)]);
 }
 
 fn voter_with_the_setting_warns_until_an_operator_removes_its_vote() {
@@ -97,7 +97,11 @@ fn voter_with_the_setting_warns_until_an_operator_removes_its_vote() {
     hosts[2].start(&join, &["-server", "-non-voting-server"]);
     let [ash, _, oak] = &hosts;
     let address = format!("-address={}:8300", oak.address);
-    let status = wait_for_status(ash, 0, &["Servers 3 of 3 alive", "read_replica_votes oak", &address]);
+    let status = wait_for_status(
+        ash,
+        0,
+        &["Servers 3 of 3 alive", "read_replica_votes oak", "add another voter first"],
+    );
     assert!(!status.contains("Read replicas"), "{status}");
     thread::park_timeout(PROMOTION_TIME);
     assert_eq!(oak.log().matches(WARNING).count(), 1, "{}", oak.log());

@@ -336,7 +336,7 @@ fn read_replica_gets_no_vote_and_keeps_one_that_it_has() {
     let mut scene = Scene::new();
     let voters = |scene: &Scene| Vec::from_iter(scene.servers.iter().map(|it| (it.id, it.votes)));
     scene.start(4);
-    scene.member(4).bootstrap_expect = 3;
+    scene.member(4).bootstrap_expect = 0;
     [2, 4].into_iter().for_each(|number| scene.member(number).is_read_replica = true);
     scene.run(60);
     assert_eq!(voters(&scene), [(1, true), (2, true), (3, true), (4, false)]);
@@ -344,11 +344,11 @@ fn read_replica_gets_no_vote_and_keeps_one_that_it_has() {
     scene.run(60);
     assert_eq!(voters(&scene), [(1, true), (2, true), (4, false)], "it replaces no dead voter");
 
-    scene.member(1).is_read_replica = true;
+    scene.member(4).bootstrap_expect = 3;
     scene.start(5);
     (scene.member(5).is_read_replica, scene.member(5).bootstrap_expect) = (true, 3);
     scene.run(60);
-    assert_eq!(voters(&scene), [(1, true), (2, true), (4, true), (5, false)], "all have the setting");
+    assert_eq!(voters(&scene), [(1, true), (2, true), (4, true), (5, false)], "it expects three voters");
     scene.fail(5);
     scene.run(60);
     assert_eq!(scene.servers.len(), 3, "a dead read replica is removed");

@@ -60,10 +60,15 @@ fn first_server_asks_the_next_ones_if_none_has_data() {
     let empty = [(2, false), (3, false), (4, false)];
     let failed = "srv-4 has failed, but may have data: start it again, or run `lictor force-leave srv-4` if it is lost";
     type Case<'a> = (&'a str, &'a [(u128, bool)], &'a str);
-    let cases: [Case; 22] = [
+    let cases: [Case; 23] = [
         ("1:1", &[], "initialize 1"),
         ("1:1 2:1", &[(2, false)], "initialize 1"),
         ("1:1 2:1", &[(2, true)], "srv-2 has data: waiting until its leader adds this server"),
+        (
+            "1:1 2:0r",
+            &[(2, true)],
+            "the read replica srv-2 has data: waiting until its leader adds this server; if all voters are lost, stop it and empty its data directory",
+        ),
         ("1:3 2:3", &[(2, false)], "1 of 3 servers (bootstrap_expect) are missing; found: srv-1, srv-2"),
         ("1:3 2:3 3:3", &empty[..2], "ask 2 for 1 2 3, ask 3 for 1 2 3"),
         ("1:3 2:3 3:3 4:3", &empty, "ask 2 for 1 2 3, ask 3 for 1 2 3"),
