@@ -14,6 +14,8 @@ use lictor_raft::Raft;
 
 /// Pause after each update, because the DNS server then computes some of its tables again.
 const UPDATE_PAUSE: Duration = Duration::from_millis(500);
+/// Pause after changes of members that do not concern the DNS server.
+const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Updates the failed hosts in `published`.
 pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, published: Published) {
@@ -34,11 +36,13 @@ pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, p
         // A returning leader may not have received the reports yet, so a server answers itself in the meantime.
         let may_answer = state != CatalogState::Forwarded || cluster.raft().is_some_and(Raft::is_complete);
         published.freshness.set_lacks_reports(lacks_reports && may_answer);
-        if let Some(hosts) = receiver.take_changed() {
+        let changed = receiver.take_changed();
+        let pause = if changed.is_some() || receiver.has_reports() { UPDATE_PAUSE } else { CHECK_PAUSE };
+        if let Some(hosts) = changed {
             published.failed_hosts.store(Arc::new(hosts));
         }
         drop(catalogs);
-        sleep(UPDATE_PAUSE).await;
+        sleep(pause).await;
         if !receiver.has_reports() && members.changed().await.is_err() {
             // Gossip has ended.
             return;

@@ -345,7 +345,9 @@ async fn run_alias(id: Text, alias: Alias, generation: u64, shared: Arc<Shared>)
             topics = needed;
             continue;
         }
-        if std::mem::take(&mut is_new) && is_missing {
+        // After a start without servers, the check keeps its status, because its target is unknown.
+        let is_unknown = !shared.catalog.is_loaded();
+        if (std::mem::replace(&mut is_new, is_unknown) || is_unknown) && is_missing {
             let _ignored = timeout(NEW_TARGET_LIMIT, changed).await;
             continue;
         }

@@ -66,6 +66,8 @@ struct Servers {
     /// Name of the leader, or its address if the access token does not permit reading the name. Empty if there is no
     /// leader.
     leader: String,
+    /// The members that report the health of their instances by gossip, while there is no leader.
+    reporting: Vec<String>,
 }
 
 struct Server {
@@ -78,6 +80,8 @@ struct Server {
 
 /// Maximum number of lines in each list.
 const LINES_MAX: usize = 50;
+/// Maximum number of nodes that one line names.
+const NAMES_MAX: usize = 10;
 /// Maximum number of characters of a check's output.
 const OUTPUT_CHARS_MAX: usize = 120;
 /// Timeout of the request for the leader. A client agent without servers fails to answer it.
@@ -113,6 +117,9 @@ pub async fn status(client: Client, output: OutputFormat) -> Outcome {
         overview["Leader"] = servers.leader.into();
         overview["Servers"] = servers.all.iter().map(Server::to_json).collect();
         overview["Problems"] = json!(problems);
+        if !servers.reporting.is_empty() {
+            overview["ReportingNodes"] = json!(servers.reporting);
+        }
         print_json(overview.to_string().as_bytes())?;
     } else {
         let overview: Overview =
@@ -156,7 +163,9 @@ async fn servers(client: &Client) -> Result<Servers, Failure> {
     let mut all: Vec<Server> = members.iter().filter(is_server).map(server).collect();
     all.sort_by(|a, b| a.name.cmp(&b.name));
     let name = all.iter().find(|server| server.address == leader).map(|server| server.name.clone());
-    Ok(Servers { all, leader: name.unwrap_or(leader) })
+    let reports = |member: &&Member| leader.is_empty() && !member.tag("lictor_health").is_empty();
+    let reporting = members.iter().filter(reports).map(|member| member.name.clone()).collect();
+    Ok(Servers { all, leader: name.unwrap_or(leader), reporting })
 }
 
 impl Server {
@@ -192,6 +201,13 @@ fn describe(overview: &Overview, servers: &Servers, problems: &[Problem]) -> Str
     }
     lines.push(format!("Nodes\t{}", healthy(nodes.failing, nodes.total)));
     lines.push(format!("Services\t{}", healthy(services.failing, services.total)));
+    if !servers.reporting.is_empty() {
+        let names = servers.reporting[..servers.reporting.len().min(NAMES_MAX)].join(", ");
+        let more = if servers.reporting.len() > NAMES_MAX { ", ..." } else { "" };
+        lines.push(format!(
+            "Outdated\tthe health on {names}{more} is newer in DNS than here; run `lictor explain NAME`"
+        ));
+    }
     let mut sections = vec![table(&lines)];
     if !problems.is_empty() {
         sections.push(describe_problems(problems));
@@ -262,7 +278,8 @@ mod tests {
         for (leader, expected) in
             [("", "none is known to this agent"), ("a", "none is visible to this token, leader a")]
         {
-            let text = describe(&overview, &Servers { all: vec![], leader: leader.into() }, &[]);
+            let text =
+                describe(&overview, &Servers { all: vec![], leader: leader.into(), reporting: vec![] }, &[]);
             assert!(text.contains(&format!("Servers     {expected}")), "{text}");
         }
     }
@@ -287,7 +304,7 @@ mod tests {
             is_read_replica: false,
         };
         let all = vec![server("ash", true), server("elm", false), server("oak", false)];
-        let servers = Servers { all, leader: String::new() };
+        let servers = Servers { all, leader: String::new(), reporting: vec!["fir".into()] };
         let text = describe(
             &serde_json::from_value(overview).unwrap(),
             &servers,
@@ -300,6 +317,7 @@ Datacenter  dc1
 Servers     1 of 3 alive, NO LEADER: the catalog cannot be changed; FAILED: elm, oak
 Nodes       2 of 3 healthy
 Services    8 of 9 healthy
+Outdated    the health on fir is newer in DNS than here; run `lictor explain NAME`
 
 Problem    Node  Description
 disk_full  ash   is full

@@ -88,7 +88,11 @@ impl Receiver {
         };
         let former = self.reports.remove(name);
         let report = match id.zip(member.tag(TAG)).and_then(|(id, text)| HealthReport::parse(id, text)) {
-            _ if member.status == Status::Left => None,
+            // An agent also leaves when it restarts. Its failed instances must not return because of that.
+            _ if member.status == Status::Left => {
+                let known = former.as_ref().filter(|it| Some(it.report.node_id()) == id);
+                known.and_then(|it| it.report.failures()).map(|report| (Arc::new(report), true))
+            }
             Some(report) => Some((Arc::new(report), member.status == Status::Failed)),
             None => {
                 former.as_ref().map(|it| (it.report.clone(), true)).filter(|it| Some(it.0.node_id()) == id)

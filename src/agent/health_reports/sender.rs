@@ -93,7 +93,8 @@ impl Sender {
         };
         let draft = self.draft(&stored, start);
         if is_cut_off {
-            self.is_reporting = draft.differing > 0 && now >= start + OUTAGE_MIN;
+            // A saved report shows that the outage began before the start of this agent.
+            self.is_reporting = draft.differing > 0 && (self.saved.is_some() || now >= start + OUTAGE_MIN);
         } else {
             // A replica that lacks an instance cannot confirm its health, because its token may not read it.
             let is_written = |(id, health): &(Key, Health)| {

@@ -80,12 +80,13 @@ fn agent_reports_what_may_differ_while_it_reaches_no_leader() {
             "0 none c p; 2 none c p c; 30 leader c p c; 39 leader c p c; 40 leader c p",
         ),
         ("start", "", "0 none ???? pcpc; 5 none ???? pcpc; 6 none pc?? pcpc; 7 none pccp pcpc -ccp"),
-        ("restart", "cpc", "0 none ???? pcpp; 2 none ???? pcpp cpc; 3 none pcc? pcpp pcc"),
+        ("restart", "cpc", "0 none ???? pcpp cpc; 2 none ???? pcpp cpc; 3 none pcc? pcpp pcc"),
         ("new check", "", "0 leader p p; 1 leader ? c; 20 none ? c; 30 none ? c; 31 none p c p"),
-        ("restart with a leader", "c", "0 none ? p; 1 leader ? p; 20 none ? p; 30 none ? p"),
+        ("restart with a leader", "c", "0 leader ? p; 20 none ? p; 30 none ? p"),
     ];
     for (title, saved, steps) in cases {
-        let (mut sender, start) = (Sender::new(NODE, Some(report(saved))), Instant::now());
+        let (mut sender, start) =
+            (Sender::new(NODE, (!saved.is_empty()).then(|| report(saved))), Instant::now());
         for step in steps.split("; ") {
             let words: Vec<&str> = step.split(' ').collect();
             let (now, stored) = (start + Duration::from_secs(words[0].parse().unwrap()), catalog(words[3]));
@@ -152,7 +153,9 @@ fn report_applies_until_the_catalog_has_its_changes() {
             "failed",
             "0 failed c stale p yes; 5 failed c current p no; 6 failed c stale p no; 7 alive c stale p yes",
         ),
-        ("left", "0 alive c stale p yes; 1 left c stale p no"),
+        ("restart after a failure", "0 alive c stale p yes; 1 left c stale p yes; 2 alive - stale p yes"),
+        ("left after a recovery", "0 alive p stale c yes; 1 left p stale c no"),
+        ("new report of a removed member", "0 left - stale p no; 1 left c stale p no"),
         ("pruned", "0 alive c stale p yes; 1 pruned - stale p no"),
         ("another host", "0 alive c stale p yes; 1 replaced - stale p no"),
     ];

@@ -63,6 +63,13 @@ impl HealthReport {
         Some(HealthReport { node_id, listed, are_others_critical })
     }
 
+    /// Returns a copy that reports only the critical instances. `None` if there are none.
+    pub fn failures(&self) -> Option<HealthReport> {
+        let mut copy = self.clone();
+        copy.listed.values_mut().filter(|it| **it != Health::Critical).for_each(|it| *it = Health::Unknown);
+        (copy.are_others_critical || copy.listed.values().any(|it| *it == Health::Critical)).then_some(copy)
+    }
+
     pub fn node_id(&self) -> Uuid {
         self.node_id
     }

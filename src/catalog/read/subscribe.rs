@@ -10,6 +10,11 @@ pub trait Subscribe: Send + Sync + 'static {
     /// Returns the last published catalog. It is empty until the first command is applied.
     fn catalog(&self) -> Arc<Catalog>;
 
+    /// Returns whether the catalog has been read from its source. Until then, what it lacks may still exist.
+    fn is_loaded(&self) -> bool {
+        true
+    }
+
     /// Starts to watch for changes to these topics.
     fn subscribe(&self, topics: Vec<Topic>) -> Subscription;
 }

@@ -26,6 +26,10 @@ impl Subscribe for FollowedNodes {
         self.node_cache.catalog()
     }
 
+    fn is_loaded(&self) -> bool {
+        self.node_cache.has_reached_a_server()
+    }
+
     /// Waits until a node in the node cache has changed. Other topics are ignored.
     fn subscribe(&self, topics: Vec<Topic>) -> Subscription {
         let nodes = topics.into_iter().filter_map(|topic| match topic {

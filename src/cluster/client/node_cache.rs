@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, HashSet},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
 };
 
@@ -35,6 +35,7 @@ struct Shared {
     /// Indexes at which the servers last changed the services of this agent's node, by ID.
     modified: ArcSwap<BTreeMap<Text, u64>>,
     command_version: AtomicU32,
+    has_reached_a_server: AtomicBool,
 }
 
 /// Digests of nodes whose rows differ from the server's, because the local catalog fills in some fields
@@ -45,8 +46,18 @@ impl NodeCache {
     pub fn new(rpc: rpc::Client, own: &Text, tokens: AgentTokens) -> Self {
         let (catalog, writing, changed) = (ArcSwap::default(), Mutex::default(), watch::channel(0).0);
         let (own, modified) = (fold(own).into(), ArcSwap::default());
-        let command_version = COMMAND_VERSION.into();
-        NodeCache(Arc::new(Shared { rpc, tokens, own, catalog, writing, changed, modified, command_version }))
+        let (command_version, has_reached_a_server) = (COMMAND_VERSION.into(), false.into());
+        NodeCache(Arc::new(Shared {
+            rpc,
+            tokens,
+            own,
+            catalog,
+            writing,
+            changed,
+            modified,
+            command_version,
+            has_reached_a_server,
+        }))
     }
 
     /// Applies commands of this agent before or after they are written on the servers. Returns for each command
@@ -101,6 +112,11 @@ impl NodeCache {
         self.0.command_version.load(Ordering::Relaxed)
     }
 
+    /// Returns whether any node has been read since the start.
+    pub(super) fn has_reached_a_server(&self) -> bool {
+        self.0.has_reached_a_server.load(Ordering::Relaxed)
+    }
+
     /// Reads a node from a server. Nothing is transferred if the node is unchanged. Returns whether the cache has
     /// changed.
     pub async fn refresh(&self, node: &Text) -> Result<bool, CallError> {
@@ -108,6 +124,7 @@ impl NodeCache {
         let known = self.expected_digest(&key);
         let (rows, version) = self.0.rpc.node_and_version(node, &known, self.0.tokens.own()).await?;
         self.0.command_version.store(version, Ordering::Relaxed);
+        self.0.has_reached_a_server.store(true, Ordering::Relaxed);
         Ok(rows.is_some_and(|rows| self.replace(&key, rows)))
     }
 

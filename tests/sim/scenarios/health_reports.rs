@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     api::Api,
+    grpc_client::GrpcClient,
     simulator::{links::Quality, seed},
     support::{
         security::ROOT,
@@ -24,6 +25,8 @@ scenarios![
     datacenter_with_a_leader_has_no_reports,
     agents_report_instances_that_their_replicas_lack,
     report_has_a_limit_and_ends_with_its_member,
+    orderly_restart_in_an_outage_changes_no_health,
+    killed_server_knows_its_last_write_without_a_leader,
 ];
 
 const JOB: &str = "job.service.consul";
@@ -216,6 +219,8 @@ fn reports_survive_restarts_and_wrong_clocks() {
         wait(world, &world.all(), JOB, &[1, 2]);
         world.restart_in_order(late);
         wait_until_stale(world, &[late], false);
+        // It saves the other members, so that it can join them without a server.
+        thread::park_timeout(Duration::from_secs(10));
         world.kill(late);
         world.kill(0);
         change(world, (sender, "check/fail/job-2"), &[receiver], JOB, &[1]);
@@ -355,5 +360,48 @@ fn report_has_a_limit_and_ends_with_its_member() {
         world.switch_off(&[1, 2]);
         wait_until_stale(world, &[server, receiver], true);
         change(world, (server, "check/fail/disk"), &[receiver], JOB, &[]);
+    });
+}
+
+fn orderly_restart_in_an_outage_changes_no_health() {
+    World::run(&[(1, 2)], "ports { grpc = 8502 }", |world| {
+        let (sender, receiver) = (1, 2);
+        (1..=2).for_each(|number| register(world, sender, "job", number));
+        register(world, receiver, "spare", 7);
+        let check = json!({"AliasNode": world.hosts[receiver].name, "AliasService": "job-7"});
+        let with_alias = json!({"Name": "job", "ID": "job-3", "Address": "192.0.2.3", "Check": check});
+        put(world, sender, "agent/service/register", with_alias);
+        wait(world, &world.all(), JOB, &[1, 2, 3]);
+        let target = format!("{JOB}:9");
+        let mut client = GrpcClient::follow(world.api(receiver).0, &[&target]);
+        client.wait_for(&target, "0 100% 192.0.2.1:9 192.0.2.2:9 192.0.2.3:9");
+        world.kill(0);
+        change(world, (sender, "check/fail/job-2"), &[receiver], JOB, &[1, 3]);
+        client.wait_for(&target, "0 100% 192.0.2.1:9 192.0.2.3:9");
+
+        let api = world.api(receiver);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                for _ in 0..300 {
+                    let addresses = api.resolve(JOB).unwrap().addresses;
+                    assert!(!addresses.contains(&[192, 0, 2, 2].into()), "the failed instance has returned");
+                    thread::park_timeout(PAUSE);
+                }
+            });
+            world.restart_in_order(sender);
+        });
+        wait(world, &[receiver], JOB, &[1, 3]);
+        stays(world, &[receiver], &[1, 3], 10);
+    });
+}
+
+fn killed_server_knows_its_last_write_without_a_leader() {
+    World::run(&[(3, 0)], "", |world| {
+        let leader = world.leader("dc1");
+        put(world, leader, "kv/last", json!(1));
+        thread::park_timeout(Duration::from_secs(3));
+        world.all().into_iter().for_each(|at| world.kill(at));
+        world.start(leader);
+        world.wait("the key", |world| world.api(leader).get("/v1/kv/last?stale"));
     });
 }
