@@ -24,7 +24,7 @@ use lictor_io::net::{Stream, reachable_address};
 #[derive(Subcommand)]
 pub enum Grpc {
     /// Prints the configuration with which gRPC clients resolve names such as xds:///web.service.consul
-    #[command(after_help = "Example: export GRPC_XDS_BOOTSTRAP_CONFIG=\"$(lictor grpc bootstrap)\"")]
+    #[command(after_help = "Example: lictor grpc bootstrap -grpc-addr 172.17.0.1:8502")]
     Bootstrap(WithAgent<Bootstrap>),
 }
 

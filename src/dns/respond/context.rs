@@ -61,6 +61,8 @@ pub struct AnswerContext<'a> {
     pub zone_bytes: usize,
     /// Upper bound for the number of records that fit into the response.
     pub items_max: usize,
+    /// Whether an instance with addresses of both families gets an SRV record for each, or only for IPv4.
+    pub has_second_targets: bool,
 }
 
 pub const NONE_HEALTHY: Ede = Ede { code: 0, text: "the service has no healthy instances" };
@@ -199,6 +201,11 @@ impl AnswerContext<'_> {
             };
             let Some(target) = target else { continue };
             let second = address::second_target(instance, &target, self.query_labels(), self.addresses);
+            let (target, second) = match second {
+                _ if self.has_second_targets => (target, second),
+                Some(v4 @ SrvTarget::Address(IpAddr::V4(_))) => (v4, None),
+                _ => (target, None),
+            };
             for target in [target].into_iter().chain(second) {
                 let node = (target == SrvTarget::Node).then_some(&*instance.node.name);
                 if seen.insert((node, target.clone(), address::port(&instance.service, self.addresses))) {

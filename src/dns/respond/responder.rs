@@ -349,7 +349,8 @@ impl Responder {
         }
         let request = &CatalogLookup { view, other, catalog_query, lookup };
         if let Some(recording) = &mut self.recording {
-            recording.add_read(request);
+            let CatalogQuery { name, depth, source, .. } = *catalog_query;
+            recording.add_read((view, other.map(Datacenter::name)), (name, depth), lookup, source);
         }
         if let (Some(catalog), None) = (view.catalog, view.target) {
             let datacenter = (other.map_or(&*view.settings.datacenter, Datacenter::name), other.is_some());
@@ -388,7 +389,9 @@ impl Responder {
             put_refusal(out, query, limits, Rcode::ServFail, AA, Some(ede));
             return None;
         };
-        let context = request.context(catalog, &self.zones, self.forwarding, limits);
+        let mut context = request.context(catalog, &self.zones, self.forwarding, limits);
+        // A gRPC client would give such an instance twice its share.
+        context.has_second_targets = self.recording.is_none();
         if let Some(trace) = &mut self.trace {
             trace.add_instances(&context, lookup);
         }
@@ -657,6 +660,7 @@ fn plain_context<'a>(
         static_zones: view.zones,
         prepared_query: None,
         target: None,
+        has_second_targets: true,
         is_replica,
         is_former: view.is_former(),
         failed_hosts: view.failed_hosts.filter(|_| view.is_stale()),

@@ -8,7 +8,7 @@ use std::{
 use super::Rules;
 use crate::{
     protocol::{Answer, Data, Owner},
-    respond::{Lookup, Name, NamePart, responder::CatalogLookup},
+    respond::{Lookup, Name, NamePart, View},
 };
 use lictor_catalog::{Access, Catalog, DnsTarget, Query, ServiceEntry, Text, fold};
 
@@ -22,8 +22,8 @@ pub struct Recording {
     pub reads: Vec<Read>,
     /// The addresses and weights in the last answer, in its order.
     pub endpoints: Vec<(SocketAddr, u16)>,
-    /// Whether this order is that of the distance.
-    pub is_by_distance: bool,
+    /// The node by whose distance they are sorted.
+    pub origin: Option<Text>,
     /// Whether an instance has a host name as its address.
     pub has_host_names: bool,
 }
@@ -44,31 +44,47 @@ pub struct Read {
 /// The parts of a catalog that determine the instances of a name.
 #[derive(Default)]
 struct Rows {
-    splits: Option<Vec<(u32, DnsTarget, Box<[DnsTarget]>)>>,
+    splits: Option<Vec<SplitRow>>,
     query: Option<Arc<Query>>,
     service: Option<Arc<ServiceEntry>>,
 }
 
+/// The weight of a split, its first target, and its targets for failover.
+type SplitRow = (u32, DnsTarget, Box<[DnsTarget]>);
+
 impl Recording {
     #[cold]
-    pub fn add_read(&mut self, CatalogLookup { view, other, catalog_query, lookup }: &CatalogLookup) {
-        self.is_by_distance = false;
+    pub fn add_read(
+        &mut self,
+        (view, other): (&View, Option<&str>),
+        (name, depth): (&Name, usize),
+        lookup: &Lookup,
+        source: Option<IpAddr>,
+    ) {
+        self.origin = None;
         let Some(catalog) = view.catalog else { return };
         let mut read = Read {
-            datacenter: other.map(|other| other.name().into()),
-            depth: catalog_query.depth,
+            datacenter: other.map(Text::from),
+            depth,
             lookup: Lookup::clone(lookup),
             target: view.target.cloned(),
             query: view.prepared_query.cloned().map(Arc::new),
             rows: Rows::default(),
         };
-        read.rows = read.rows_in(catalog, catalog_query.name);
+        read.rows = read.rows_in(catalog, name);
         if let (Some(query), Some(service)) = (&read.rows.query, &read.rows.service) {
             let agent = if other.is_some() { "" } else { &view.settings.node };
-            let origin = catalog.near_node(&query.service.near, agent, catalog_query.source);
-            // Without a healthy instance, a server answers from another datacenter, in random order.
-            let counts = service.health_counts();
-            self.is_by_distance = origin.is_some_and(|it| !it.is_empty()) && counts.critical < counts.total();
+            let origin = catalog.near_node(&query.service.near, agent, source);
+            // The order is random if no distance is known, or if a server answers from another datacenter.
+            let is_placed = |node: &str| catalog.coordinates_of(&fold(node)).next().is_some();
+            let knows_a_distance = |origin: &&str| {
+                let is_origin_placed = is_placed(origin);
+                let mut usable = service.instances().filter(|it| query.service.exclusion(it).is_none());
+                usable.any(|it| {
+                    it.node.name.eq_ignore_ascii_case(origin) || is_origin_placed && is_placed(&it.node.name)
+                })
+            };
+            self.origin = origin.filter(knows_a_distance).map(Text::from);
         }
         self.reads.push(read);
     }

@@ -85,6 +85,8 @@ pub struct Dependencies {
     reads: Vec<Read>,
     /// Whether the endpoints also depend on servers, recursors or other names. Only finding them again shows a change.
     pub must_poll: bool,
+    /// The node by whose distance the endpoints are sorted.
+    pub origin: Option<lictor_catalog::Text>,
 }
 
 /// The published data on which all names depend.
@@ -153,7 +155,8 @@ impl EndpointFinder {
             let (labels, conditions) = (wire::name_of(name).unwrap_or_default(), self.version().conditions);
             let name = [&labels[..], &[0]].concat();
             let is_ours = CatalogZones::new(&conditions.settings).split(&Name::new(&name)).is_some();
-            let mut dependencies = Dependencies { name, conditions, reads: Vec::new(), must_poll: false };
+            let mut dependencies =
+                Dependencies { name, conditions, reads: Vec::new(), must_poll: false, origin: None };
             if !is_ours {
                 return (Ok(Endpoints::default()), dependencies);
             }
@@ -173,7 +176,8 @@ impl EndpointFinder {
         };
         let (recording, first) = self.ask(query, Some(0), dependencies);
         let Some(targets) = recording.splits else {
-            return Ok(whole(first.await?, recording.is_by_distance));
+            dependencies.origin = recording.origin;
+            return Ok(whole(first.await?, dependencies.origin.is_some()));
         };
         let mut pending = vec![first];
         pending.extend((1..targets.len()).map(|position| self.ask(query, Some(position), dependencies).1));

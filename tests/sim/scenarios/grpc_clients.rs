@@ -101,7 +101,12 @@ fn grpc_clients_get_the_instances_that_dns_selects() {
         register(api, 3, json!({"Service": "cache", "Port": 1, "Locality": {"Region": "eu"}}), "passing");
         register(api, 4, json!({"Service": "cache", "Port": 1, "Locality": {"Region": "us"}}), "passing");
         register(api, 5, json!({"Service": "alias", "Port": 1, "Address": "n1.node.consul"}), "passing");
+        let both = json!({"lan_ipv6": {"Address": "fd00::6", "Port": 1}});
+        let dual = json!({"Service": "dual", "Port": 1, "Address": "10.0.1.6", "TaggedAddresses": both});
+        register(api, 6, dual, "passing");
         for (name, service) in [
+            ("unplaced", json!({"Service": "cache", "Near": "_agent"})),
+            ("moved", json!({"Service": "cache", "Near": "n3"})),
             ("tagged", json!({"Service": "db", "Tags": ["v2"]})),
             ("near", json!({"Service": "web", "Near": "_agent"})),
         ] {
@@ -122,6 +127,9 @@ fn grpc_clients_get_the_instances_that_dns_selects() {
                 ("alias.service.consul", "0 100% 10.0.0.1:1"),
                 ("tagged.query.consul", "0 100% 10.0.0.2:1"),
                 ("near.query.consul", &near),
+                ("unplaced.query.consul", "0 100% 10.0.0.3:1 10.0.0.4:1"),
+                ("moved.query.consul", "0 50% 10.0.0.3:1; 1 50% 10.0.0.4:1"),
+                ("dual.service.consul", "0 100% 10.0.1.6:1"),
                 ("nope.query.consul", ""),
                 ("db.service.nope.consul", ""),
             ];
@@ -130,6 +138,14 @@ fn grpc_clients_get_the_instances_that_dns_selects() {
                 client.wait_for(name, expected);
             }
             clients.push(client);
+        }
+        let queries = api.get("/v1/query").unwrap();
+        let mut moved = queries.as_array().unwrap().iter().find(|it| it["Name"] == "moved").unwrap().clone();
+        moved["Service"]["Near"] = "n4".into();
+        api.put(&format!("/v1/query/{}", moved["ID"].as_str().unwrap()), &moved.to_string()).unwrap();
+        for client in &mut clients {
+            let time = client.wait_for("moved.query.consul", "0 50% 10.0.0.4:1; 1 50% 10.0.0.3:1");
+            assert!(time <= Duration::from_secs(1), "{time:?}");
         }
         let mut expect = |name: &str, groups: &str| {
             for client in &mut clients {

@@ -36,7 +36,10 @@ fn wait_for_nearest(world: &mut World, host: u8) {
 }
 
 fn client_agent_sorts_by_distance_without_a_server() {
-    World::run(&[(1, 1)], "dns_config { a_record_limit = 1 }", |world| {
+    World::run(&[(1, 1)], "", |world| {
+        world.hosts[1].config = "dns_config { a_record_limit = 1 }".into();
+        world.restart_in_order(1);
+        world.wait("the restart", |world| world.api(1).get("/v1/catalog/nodes"));
         let api = world.api(0);
         world.api(1).put("/v1/agent/token/dns", &json!({"Token": ROOT}).to_string()).unwrap();
         (1..=5).for_each(|host| place(api, host, f64::from(host) * 10.));

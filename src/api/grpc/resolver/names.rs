@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::{resources, shares};
 use crate::http::counters::Counters;
+use lictor_catalog::Text;
 use lictor_dns::{Dependencies, EndpointError, EndpointFinder, Endpoints, Version};
 use lictor_io::{
     mutex::lock,
@@ -121,8 +122,8 @@ impl Names {
         let (name, port) = split_port(target);
         let mut versions = self.version.subscribe();
         let (mut refresh_at, mut invalid_since) = (Instant::now(), None);
-        // The addresses that were last published in the order of their distance.
-        let mut sorted: Option<BTreeSet<SocketAddr>> = None;
+        // The addresses that were last published in the order of their distance, and the node from which it counts.
+        let mut sorted: Option<(BTreeSet<SocketAddr>, Text)> = None;
         loop {
             versions.mark_unchanged();
             let start = Instant::now();
@@ -138,7 +139,8 @@ impl Names {
             // After other errors, clients keep what they have, also from before a restart of this agent.
             if let Some(endpoints) = found.ok().or(is_denied.then(Endpoints::default)) {
                 // Equal distances have a random order, which must not move the calls at each lookup.
-                let former = std::mem::replace(&mut sorted, addresses_by_distance(&endpoints));
+                let current = addresses_by_distance(&endpoints).zip(dependencies.origin.clone());
+                let former = std::mem::replace(&mut sorted, current);
                 if sorted.is_none() || sorted != former {
                     let new = Some(resources::endpoints(target, shares::groups(&endpoints, port)));
                     if *resource.borrow() != new {
