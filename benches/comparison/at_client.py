@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from . import catalog, dns, handover, placement, system, wrk
+from .at_server import FITTING
 from .datacenter import Datacenter
 from .placement import held_equal
 from .system import BenchError
@@ -113,6 +114,28 @@ def resolve(datacenter: Datacenter, transport: str) -> list[Figure]:
     return cost(datacenter, f"DNS over {transport.upper()}, {catalog.SMALL} addresses", send, shows_rate=True)
 
 
+def resolve_near(datacenter: Datacenter) -> list[Figure]:
+    """Compares a prepared query that sorts by distance with the name of its service."""
+    sizes, api = datacenter.setup.sizes, datacenter.admin(datacenter.leader())
+    count = sizes.enormous // 2
+    catalog.write(api, (catalog.instance("nearby", number, number % sizes.nodes) for number in range(count)))
+    for number in range(sizes.nodes):
+        coordinate = {"Vec": [number / 1e4] + [0] * 7, "Error": 0.1, "Adjustment": 0, "Height": 1e-5}
+        api.put("/v1/coordinate/update", {"Node": f"node-{number}", "Coord": coordinate})
+    prepared = {"Name": "nearest1", "Service": {"Service": "nearby", "Near": "node-0"}}
+    api.send("POST", "/v1/query", json.dumps(prepared).encode())
+    datacenter.wait_until_idle()
+
+    def measure(datacenter: Datacenter, name: str, label: str) -> list[Figure]:
+        # Both names have the same length. Consul 1.7 sends one record more than fits.
+        answers = range(min(count, FITTING), FITTING + 2)
+        queries = dns.Queries(datacenter.clients[0].address, name, answers, "udp", datacenter.folder)
+        return cost(datacenter, label, partial(queries.send, outstanding=16, timeout_secs=system.DEADLINE_SECS / 2))
+
+    labels = {"nearby": f"DNS, a service with {count:,} instances", "nearest1.query": "the same by a query with `Near`"}
+    return [it for name in labels for it in held_equal(partial(measure, name=name, label=labels[name]))(datacenter)]
+
+
 def failover(datacenter: Datacenter) -> list[Figure]:
     api = datacenter.application(datacenter.clients[0])
     pauses = []
@@ -153,7 +176,8 @@ STAGE = Stage(
         http("write-64", partial(write, label="write a key, 64 clients", connections=64)),
         Workload("failover", failover),
         Workload("handover", handover.measure),
-        # This one is last, because it leaves a larger catalog.
+        # These are last, because they leave a larger catalog.
         Workload("services-tenfold", read_services_tenfold, "wrk"),
+        Workload("dns-near", resolve_near, "dnsperf"),
     ],
 )

@@ -13,8 +13,9 @@ UDP_BYTES_MAX = 1232
 
 
 def query(service: str) -> bytes:
-    """Returns a query for A records, with EDNS."""
-    name = b"".join(bytes([len(label)]) + label.encode() for label in (service, "service", "consul", ""))
+    """Returns a query for A records, with EDNS. `service` may also be a prepared query, as in `geo.query`."""
+    labels = (service if "." in service else f"{service}.service").split(".")
+    name = b"".join(bytes([len(label)]) + label.encode() for label in (*labels, "consul", ""))
     edns = struct.pack("!BHHIH", 0, 41, UDP_BYTES_MAX, 0, 0)
     return struct.pack("!6H", 1, 0, 1, 0, 0, 1) + name + struct.pack("!HH", 1, 1) + edns
 

@@ -11,7 +11,7 @@ from .system import run, wait_for
 
 DISCOVER = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 POLICIES = {
-    "dns": DISCOVER,
+    "dns": DISCOVER + 'query_prefix "" { policy = "read" }\n',
     "application": DISCOVER + 'key_prefix "" { policy = "write" }\n',
     "agent": 'node_prefix "" { policy = "write" }\nservice_prefix "" { policy = "write" }\n',
 }
