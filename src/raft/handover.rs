@@ -53,9 +53,10 @@ impl Raft {
             end_leadership(&self.consensus, self.id(), vote).await?;
             // Another server than the requested one leads only after a failure.
             tokio::select! {
-                Ok(found) = leadership.wait_for(|it| matches!(it, Leadership::Follows { .. })) => match *found {
-                    Leadership::Follows { node_id, .. } if to.is_none() || node_id == target.peer.node_id => Ok(()),
-                    _ => Err(format!("another server than {} was elected", target.peer)),
+                found = leadership.wait_for(|it| matches!(it, Leadership::Follows { .. })) => match found.as_deref() {
+                    Ok(Leadership::Follows { node_id, .. }) if to.is_none() || *node_id == target.peer.node_id => Ok(()),
+                    Ok(_) => Err(format!("another server than {} was elected", target.peer)),
+                    Err(_) => Err("this server has stopped".into()),
                 },
                 error = self.ask_to_lead(&target, vote) => Err(error),
             }

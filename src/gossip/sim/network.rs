@@ -34,7 +34,9 @@ impl Sim {
                 if self.nodes[to].paused_until.is_some_and(|until| until > now) {
                     return;
                 }
-                self.nodes[to].wakeups += 1;
+                // A real process would have moved its timer if nothing is due.
+                let due = self.nodes[to].machine.as_ref().and_then(|machine| machine.next_timer());
+                self.nodes[to].wakeups += u64::from(due.is_some_and(|due| due <= now));
                 if let Some(machine) = &mut self.nodes[to].machine {
                     machine.tick(now);
                 }

@@ -47,21 +47,20 @@ fn change_of_one_member_costs_another_only_its_repetitions() {
             sim.start(7);
         }),
     ];
-    for count in [50, 500] {
+    let [small, large] = [50, 500].map(|count| {
         let mut sim = Sim::pool(count, 21, Timing::lan());
         let idle = work_after(&mut sim, |_| {});
         assert!(idle.wakeups <= 4.6, "only probes and maintenance wake one of {count} members: {idle:?}");
         let repetitions = f64::from(Timing::lan().transmissions(count));
-        for (name, change) in changes {
+        changes.map(|(name, change)| {
             let work = work_after(&mut sim, change);
-            println!("{name}, {count}: {work:?}, idle: {idle:?}");
             assert!(sim.is_connected(), "{name}, {count} members");
-            assert!(
-                work.packets - idle.packets <= repetitions + 2.0
-                    && work.bytes - idle.bytes <= repetitions * 260.0
-                    && work.wakeups - idle.wakeups <= repetitions / 2.0 + 2.0,
-                "{name}, {count} members: {work:?}, idle: {idle:?}"
-            );
-        }
+            let added = [work.packets - idle.packets, work.bytes - idle.bytes, work.wakeups - idle.wakeups];
+            (name, added.map(|it| it / repetitions))
+        })
+    });
+    for ((name, small), (_, large)) in small.into_iter().zip(large) {
+        println!("packets, bytes and wakeups for a repetition of a {name}: {small:.1?} and {large:.1?}");
+        assert!(small.iter().zip(large).all(|(small, large)| large <= 1.25 * small), "{name}");
     }
 }

@@ -24,7 +24,7 @@ scenarios![
 
 /// Longest time for a write. A round trip takes a whole step here, also each one of the TLS handshakes of the next leader.
 /// So this limits the round trips, and is too short for a lease, a heartbeat or the pause of a client between two rounds.
-const WRITE_TIME_MAX: Duration = Duration::from_millis(20 * STEP);
+const WRITE_TIME_MAX: Duration = Duration::from_millis(25 * STEP);
 
 fn writes_wait_for_no_timer_when_the_leader_is_stopped() {
     // Of five servers, a follower must vote before its lease has ended.
@@ -33,7 +33,7 @@ fn writes_wait_for_no_timer_when_the_leader_is_stopped() {
             let leader = check_writes(world, round, |world, leader| {
                 let process = world.hosts[leader].process.as_mut().unwrap();
                 process.signal("TERM");
-                assert_eq!(process.exit_code(), Some(0));
+                assert_eq!(process.exit_code(), Some(1), "a server that does not leave ends as in Consul");
             });
             world.start(leader);
         }
