@@ -685,7 +685,7 @@ fn expected_without_servers(expected: &[String], reply: Option<&[u8]>) -> Vec<St
 }
 
 /// Queries whose CNAMEs lead from the catalog into a zone file or back. Agents without a catalog do not
-/// follow them (`docs/dns.md`).
+/// follow them (`docs/zones.md`).
 const BETWEEN_CATALOG_AND_ZONES: [&str; 9] = [
     "pay.corp.example ",
     "topay.corp.example ",
