@@ -67,7 +67,7 @@ fn visible(catalog: &Catalog) -> Sent {
         .nodes()
         .flat_map(|entry| catalog.coordinates_of(&fold(&entry.node().name)).cloned().collect::<Vec<_>>());
     let all: Coordinates = of_nodes.map(|it| ((it.node.clone(), it.segment.clone()), it)).collect();
-    (all.values().map(|it| msgpack::bytes_of(it)).sum::<usize>() <= BYTES_MAX).then(|| Arc::new(all))
+    (all.values().map(msgpack::bytes_of).sum::<usize>() <= BYTES_MAX).then(|| Arc::new(all))
 }
 
 /// Encodes the removed coordinates as invalid ones, and then those that have changed.
@@ -111,7 +111,8 @@ mod tests {
         let (feed, mut sent, mut received) =
             (CoordinateFeed::default(), [None, None], CoordinatesVersion::default());
         // A negative height removes the node.
-        let steps: [(&[(&str, f64)], &[&str]); 4] = [
+        type Step<'a> = (&'a [(&'a str, f64)], &'a [&'a str]);
+        let steps: [Step; 4] = [
             (&[("Ash", 1.), ("elm", 2.), ("hidden", 3.)], &["Ash", "elm"]),
             (&[("elm", 4.), ("hidden", 5.)], &["elm"]),
             (&[], &[]),

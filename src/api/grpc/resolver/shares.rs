@@ -88,7 +88,9 @@ mod tests {
     use lictor_dns::Split;
 
     /// A split has its weight, and for each endpoint the last byte of its address, its port and its weight.
-    fn endpoints(splits: &[(u32, &[(u8, u16, u16)])], is_by_distance: bool) -> Endpoints {
+    type Splits<'a> = &'a [(u32, &'a [(u8, u16, u16)])];
+
+    fn endpoints(splits: Splits, is_by_distance: bool) -> Endpoints {
         let split = |(weight, all): &(u32, &[(u8, u16, u16)])| Split {
             weight: *weight,
             endpoints: all
@@ -110,7 +112,7 @@ mod tests {
 
     #[test]
     fn groups_have_the_shares_of_their_splits_and_weights() {
-        let cases: [(&[(u32, &[(u8, u16, u16)])], &str); 7] = [
+        let cases: [(Splits, &str); 7] = [
             (&[], ""),
             (&[(1, &[(2, 80, 1), (1, 80, 1), (3, 80, 6)])], "0 25% [1:80, 2:80]; 0 75% [3:80]"),
             (&[(90, &[(1, 80, 5)]), (10, &[(2, 80, 1), (3, 80, 1)])], "0 90% [1:80]; 0 10% [2:80, 3:80]"),
