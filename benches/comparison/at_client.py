@@ -15,6 +15,8 @@ from .system import BenchError
 from .workload import Figure, Stage, Workload, cost
 
 CONNECTIONS = 16
+# Time in which servers store new coordinates, and send them to client agents.
+COORDINATES_SECS = 12
 
 
 def prepare(datacenter: Datacenter) -> None:
@@ -124,6 +126,7 @@ def resolve_near(datacenter: Datacenter) -> list[Figure]:
         api.put("/v1/coordinate/update", {"Node": f"node-{number}", "Coord": coordinate})
     prepared = {"Name": "nearest1", "Service": {"Service": "nearby", "Near": "node-0"}}
     api.send("POST", "/v1/query", json.dumps(prepared).encode())
+    time.sleep(COORDINATES_SECS)
     datacenter.wait_until_idle()
 
     def measure(datacenter: Datacenter, name: str, label: str) -> list[Figure]:
