@@ -1,6 +1,6 @@
 //! Sends the network coordinates of nodes along with a replica, so that a client agent can sort instances by distance.
 //!
-//! They are no rows of the replica, because most datacenters have no prepared query with `Near`. A follower starts each
+//! They are not rows of the replica, because most datacenters have no prepared query with `Near`. A follower starts each
 //! connection without coordinates, and receives their changes at the end of each batch.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -61,7 +61,8 @@ impl CoordinateFeed {
     }
 }
 
-/// Returns the coordinates of the nodes in a catalog. The part that a token may read also has those of hidden nodes.
+/// Returns the coordinates of the nodes in a catalog. A catalog that is filtered for a token still stores those of hidden
+/// nodes, which must not be sent.
 fn visible(catalog: &Catalog) -> Sent {
     let of_nodes = catalog
         .nodes()

@@ -61,7 +61,7 @@ pub struct AnswerContext<'a> {
     pub zone_bytes: usize,
     /// Upper bound for the number of records that fit into the response.
     pub items_max: usize,
-    /// Whether an instance with addresses of both families gets an SRV record for each, or only for IPv4.
+    /// Whether an instance with an IPv4 and an IPv6 address gets an SRV record for each. If not, it gets one for IPv4.
     pub has_second_targets: bool,
 }
 

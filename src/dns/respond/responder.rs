@@ -390,7 +390,7 @@ impl Responder {
             return None;
         };
         let mut context = request.context(catalog, &self.zones, self.forwarding, limits);
-        // A gRPC client would give such an instance twice its share.
+        // A gRPC client would give an instance with two SRV records twice its share.
         context.has_second_targets = self.recording.is_none();
         if let Some(trace) = &mut self.trace {
             trace.add_instances(&context, lookup);

@@ -122,7 +122,7 @@ impl Names {
         let (name, port) = split_port(target);
         let mut versions = self.version.subscribe();
         let (mut refresh_at, mut invalid_since) = (Instant::now(), None);
-        // The addresses that were last published in the order of their distance, and the node from which it counts.
+        // The addresses that were last published in the order of their distance, and the node from which it is measured.
         let mut sorted: Option<(BTreeSet<SocketAddr>, Text)> = None;
         loop {
             versions.mark_unchanged();
