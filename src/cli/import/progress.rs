@@ -1,6 +1,10 @@
 //! What `lictor import` prints: a line for each meaningful change. Errors that stay the same are printed once.
 
-use std::{collections::BTreeMap, fmt::Display, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    time::Duration,
+};
 
 use super::{
     follow::Event,
@@ -87,12 +91,13 @@ impl Progress {
             warn(format_args!("lictor rejects the copy of {object}: {error}"));
         }
         self.rejected = written.rejected;
+        if self.is_complete {
+            self.describe_changes(&plan.changes, &written.outdated).iter().for_each(report);
+        }
         if !written.outdated.is_empty() || written.has_more {
             return Ok(Some(AGAIN_AFTER));
         }
-        if self.is_complete {
-            self.report_changes(&plan.changes);
-        } else {
+        if !self.is_complete {
             self.is_complete = true;
             let (mut nodes, mut instances) = plan.copies;
             for change in &plan.changes {
@@ -114,9 +119,11 @@ impl Progress {
             || self.rejected.contains_key(&format!("{id} on {}", change.node))
     }
 
-    fn report_changes(&self, changes: &[NodeChange]) {
+    /// Returns the lines for what was written. The nodes in `outdated` are compared again, and described then.
+    fn describe_changes(&self, changes: &[NodeChange], outdated: &[String]) -> Vec<String> {
+        let outdated: BTreeSet<&String> = outdated.iter().collect();
         let names = |of: fn(&NodeChange) -> &[String]| {
-            let all = changes.iter().flat_map(|change| {
+            let all = changes.iter().filter(|change| !outdated.contains(&change.node)).flat_map(|change| {
                 let written = of(change).iter().filter(|id| !self.is_rejected(change, id));
                 written.map(|id| format!("{id} on {}", change.node))
             });
@@ -126,11 +133,9 @@ impl Progress {
             if more > 0 { format!("{shown} and {more} more") } else { shown }
         };
         let (added, removed) = (names(|change| &change.added), names(|change| &change.removed));
-        for (what, names) in [("Added", added), ("Removed", removed)] {
-            if !names.is_empty() {
-                report(format_args!("{what} {names}"));
-            }
-        }
+        let lines =
+            [("Added", added), ("Removed", removed)].into_iter().filter(|(_, names)| !names.is_empty());
+        lines.map(|(what, names)| format!("{what} {names}")).collect()
     }
 
     fn report_kept(&mut self, kept: KeptCounts) {
@@ -165,4 +170,21 @@ pub fn warn(text: impl Display) {
         "[WARN] import: {}",
         text.to_string().replace(char::is_control, " ").trim_end()
     ));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_changes_are_described_although_another_node_was_outdated() {
+        let removal = |node: &str| NodeChange {
+            node: node.into(),
+            removed: vec!["db".into()],
+            ..NodeChange::default()
+        };
+        let progress = Progress::new("consul:8500".into(), "dc1".into(), true);
+        let lines = progress.describe_changes(&[removal("oak"), removal("elm")], &["elm".into()]);
+        assert_eq!(lines, ["Removed db on oak"]);
+    }
 }
