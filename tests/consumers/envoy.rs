@@ -191,7 +191,7 @@ fn commands_of_the_manual_work() {
         let logs = || running.iter().map(Process::log).collect::<String>();
         wait_for(line, works, || format!("{}\n{}", run(&mut shell(line)).text(), logs()));
     }
-    assert!(steps >= 15, "{steps} commands were found");
+    assert!(steps >= 30, "{steps} commands were found");
     for process in &mut running {
         assert!(!process.has_ended(), "{}", process.log());
     }
