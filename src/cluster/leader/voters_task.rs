@@ -26,7 +26,7 @@ use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{
     mutex::lock,
     random,
-    supervisor::{Cause, Kind, Work},
+    supervisor::{Cause, Job, Kind, Work},
     task::SpawnBoxed,
 };
 use lictor_raft::{Change, Peer, Raft, rpc};
@@ -96,6 +96,8 @@ impl VotersTask {
         let (add, quorum, changes) = (term.job(&ADD), term.job(&QUORUM), term.job(&CHANGE));
         // Why servers have not answered their last request.
         let mut errors = BTreeMap::new();
+        // The failed server that was removed last, until more than two vote.
+        let mut removed: Option<Text> = None;
         let view = ServerView::new(members.clone());
         self.warn_of_ignored_settings(&term);
         loop {
@@ -116,9 +118,11 @@ impl VotersTask {
             let pool = server_members(&view.get(), &self.datacenter);
             errors.retain(|node_id, _| pool.contains_key(node_id));
             add.set(not_added(&pool, &servers, &errors));
-            match servers.iter().filter(|server| server.votes).count() {
-                2 if self.expected != 2 => quorum.failed("if either of them fails, no write is possible"),
-                _ => quorum.succeeded(),
+            if servers.iter().filter(|server| server.votes).count() == 2 && self.expected != 2 {
+                report_two_voters(&quorum, removed.as_deref());
+            } else {
+                removed = None;
+                quorum.succeeded();
             }
             let actions = voters.next(
                 &Input {
@@ -166,6 +170,7 @@ impl VotersTask {
                 match changed {
                     Ok(()) => {
                         tracing::info!("changed the Raft configuration: {change}");
+                        removed = failed.clone().or(removed);
                         // If many members have failed at once, they may return.
                         let failed =
                             failed.filter(|name| !member_sync.unconfirmed().contains(&fold_key(name)));
@@ -244,6 +249,14 @@ impl VotersTask {
             }
         }
     }
+}
+
+/// Reports that only two servers vote. If the third was `removed` after a failure, this continues its problem at once.
+fn report_two_voters(quorum: &Job, removed: Option<&str>) {
+    let Some(name) = removed else { return quorum.failed("if either of them fails, no write is possible") };
+    let text = "this server has failed and was removed, and votes again soon after it is started. If another one fails, no write is possible";
+    quorum.set([(String::new(), Cause { node: name.into(), ..Cause::new(text) })].into());
+    quorum.escalate();
 }
 
 /// Returns the servers that are alive in gossip and not in the Raft configuration, each with the cause.
