@@ -178,5 +178,16 @@ pub async fn force_leave(client: Client, ForceLeave { prune, wan, node }: ForceL
     let request = Request::put(format!("/v1/agent/force-leave/{node}"))
         .with_any("prune", prune.then_some("1"))
         .with_any("wan", wan.then_some("1"));
-    client.ok(request).await.map(drop).context("Error force leaving")
+    client.ok(request).await.context("Error force leaving")?;
+    // The token may lack the right to see the member.
+    client.omit_hidden_warning();
+    let members = Request::get("/v1/agent/members").with_any("wan", wan.then_some("1"));
+    let members: Vec<Member> = client.read(members).await.unwrap_or_default();
+    if members.iter().any(|member| member.name.eq_ignore_ascii_case(&node) && member.status() == "alive") {
+        let list = if wan { "lictor members -wan" } else { "lictor members" };
+        print_error(format_args!(
+            "{node} still counts as alive. It leaves once gossip has noticed its failure; see `{list}`."
+        ));
+    }
+    Ok(())
 }

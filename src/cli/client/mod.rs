@@ -120,6 +120,8 @@ pub struct Client {
     token: Option<HeaderValue>,
     /// The administrator's token on this host, unless the user has chosen a token.
     administrator: Option<HeaderValue>,
+    /// Whether `token` is that of this host, because the user has chosen none.
+    has_host_token: bool,
     authorization: Option<HeaderValue>,
     /// Query parameters of all requests.
     common_parameters: Vec<(&'static str, String)>,
@@ -256,12 +258,15 @@ impl Client {
         {
             let read = |name| HeaderValue::from_str(&layout.token(name)?).ok();
             (client.token, client.administrator) = (read(HOST_TOKEN), read(ADMIN_TOKEN));
+            client.has_host_token = client.token.is_some();
+            client.advice = "start it with `systemctl start lictor`, or with `lictor agent -config-dir=…`";
         }
         Ok(client)
     }
 
     /// Uses the administrator's token instead of that of the host, if this host has it.
     pub fn for_administrator(mut self) -> Client {
+        self.has_host_token &= self.administrator.is_none();
         self.token = self.administrator.take().or(self.token);
         self
     }
@@ -324,6 +329,7 @@ impl Client {
                 .collect(),
             read_parameters: servers.stale.then(|| ("stale", String::new())).into_iter().collect(),
             administrator: None,
+            has_host_token: false,
             idle: RefCell::default(),
             omits_hidden_warning: Cell::new(false),
             advice: "start one with `lictor agent -dev`, or set the address of another with -http-addr",
@@ -358,11 +364,17 @@ impl Client {
             common_parameters: datacenter.map(|name| ("dc", name)).into_iter().collect(),
             read_parameters: Vec::new(),
             administrator: None,
+            has_host_token: false,
             idle: RefCell::default(),
             // The warning would be on the standard error of the agent.
             omits_hidden_warning: Cell::new(true),
             advice: "check its listeners",
         })
+    }
+
+    /// Prints no warning about hidden results from now on.
+    pub fn omit_hidden_warning(&self) {
+        self.omits_hidden_warning.set(true);
     }
 
     /// Returns the URL of the agent, for messages.
@@ -408,11 +420,7 @@ impl Client {
     /// Sends a request and returns the response. Other status codes than 200 are errors.
     pub async fn ok(&self, request: Request) -> Result<Response, ClientError> {
         let response = self.send(request).await?;
-        if response.code == 200 {
-            Ok(response)
-        } else {
-            Err(ClientError::Status(response.code, response.text()))
-        }
+        if response.code == 200 { Ok(response) } else { Err(self.refusal(response.code, response.text())) }
     }
 
     /// Sends a request and returns the response, or `None` if the object does not exist.
@@ -445,7 +453,15 @@ impl Client {
         }
         let text = timeout(DEADLINE, stream.body.collect()).await;
         let text = text.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
-        Err(ClientError::Status(code, String::from_utf8_lossy(&text).into_owned()))
+        Err(self.refusal(code, String::from_utf8_lossy(&text).into_owned()))
+    }
+
+    /// Returns the error for an unexpected status code. It says if the refused token was not chosen by the user.
+    pub fn refusal(&self, code: u16, mut text: String) -> ClientError {
+        if code == 403 && self.has_host_token {
+            text += "; this is the token of the host, so pass another with -token-file, such as keys/admin.token of the first server";
+        }
+        ClientError::Status(code, text)
     }
 
     /// Sends a request over the idle connection if it is still open, otherwise over a new one.

@@ -231,5 +231,17 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
         lines.push(format!("  {sudo}lictor invite -server -uses 2    # two further servers"));
         lines.push(format!("  {sudo}lictor invite -uses 50 -ttl 24h  # client agents"));
     }
+    if matches!(setup.origin, Origin::First { snapshot: Some(_), .. }) {
+        lines.push(format!(
+            "\nThe data is that of the snapshot. Copy your admin.token to {}, and then:",
+            admin.display()
+        ));
+        lines.push(format!(
+            "  {sudo}lictor join ADDRESS            # any client agent, if this host has a new address"
+        ));
+        lines.push(format!("  {sudo}lictor remove NAME             # each lost server with another name"));
+        lines.push(format!("  {sudo}lictor invite -server -uses 2"));
+        lines.push("Other datacenters need `lictor force-leave -wan` for the lost servers, and `lictor join -wan` with this address.".into());
+    }
     lines.join("\n")
 }

@@ -203,7 +203,7 @@ impl Setup {
                     .map_err(|error| format!("{}: {error}", path.display()))?;
                 let authority = catalog.agents_authority().filter(|_| catalog.has_invited_server(datacenter));
                 let authority = authority.ok_or_else(|| {
-                    format!("{}: expected a snapshot of the primary datacenter {datacenter}, which `lictor init` has created; see -datacenter", path.display())
+                    format!("{}: expected a snapshot of the primary datacenter {datacenter}, which `lictor init` has created. If it has another name, see -datacenter. Any other datacenter starts with a new invitation, and then `lictor snapshot restore`", path.display())
                 })?;
                 atomic_file::write(&self.layout.data.join(SNAPSHOT_FILE), &bytes)?;
                 lictor_catalog::AgentsAuthority::clone(authority)

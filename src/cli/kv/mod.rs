@@ -115,7 +115,7 @@ pub async fn read(client: &Client, request: Request) -> Result<(Vec<Entry>, u64)
     match response.code {
         200 => Ok((response.read()?, response.index)),
         404 if response.body.is_empty() => Ok((Vec::new(), response.index)),
-        code => Err(ClientError::Status(code, response.text())),
+        code => Err(client.refusal(code, response.text())),
     }
 }
 

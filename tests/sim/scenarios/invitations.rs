@@ -26,6 +26,8 @@ scenarios![
     no_use_is_spent_twice_although_joins_and_servers_are_interrupted,
     certificates_renew_ten_times_without_the_first_server,
     datacenter_survives_a_restore_into_a_new_server,
+    each_of_two_datacenters_survives_the_loss_of_its_servers,
+    status_names_a_dead_server_without_a_gap,
     datacenter_that_was_secured_by_hand_invites_a_client_agent,
     agent_joins_at_its_first_start,
     status_reports_a_certificate_that_no_server_renews,
@@ -444,6 +446,64 @@ fn datacenter_survives_a_restore_into_a_new_server() {
     wait_for("the key", || (read() == "1\n").then_some(()), || read() + &ash.log());
     Site::joined("oak", &[&elm.invite(&["-token", &admin, "-server"])]);
     assert!(!elm.folder.join("data/first-server.json").exists());
+}
+
+/// Follows "Replace all servers" in `docs/invitations.md`, with new addresses.
+fn each_of_two_datacenters_survives_the_loss_of_its_servers() {
+    let oak = Site::joined("oak", &[]);
+    let far = Site::joined("far", &[&oak.invite(&["-datacenter=dc2"])]);
+    let (admin, backups) = (format!("-token={}", oak.token("admin")), Folder::new());
+    let [first, second] = ["dc1", "dc2"].map(|name| backups.join(name).display().to_string());
+    let succeeds = |site: &Site, words: &[&str]| {
+        wait_for(words[0], || site.run(words).is_success().then_some(()), || site.run(words).text());
+    };
+    for words in [&["kv", "put", "a", "2"][..], &["kv", "get", "a"], &["snapshot", "save", &second]] {
+        let refused = far.run(words);
+        assert!(refused.stderr.contains("this is the token of the host"), "{words:?}: {}", refused.text());
+    }
+    succeeds(&far, &["kv", "put", &admin, "a", "2"]);
+    far.run(&["snapshot", "save", &admin, &second]).success();
+    drop(far);
+    let refused = run(&mut Site::new("fen").init(&["-restore", &second, "-datacenter=dc2"]));
+    assert!(refused.stderr.contains("starts with a new invitation"), "{}", refused.text());
+    oak.run(&["remove", "-datacenter=dc2", "far"]).success();
+    sleep(240);
+    let fen = Site::joined("fen", &[&oak.invite(&["-datacenter=dc2"])]);
+    succeeds(&fen, &["snapshot", "restore", &admin, &second]);
+    assert_eq!(fen.run(&["kv", "get", &admin, "a"]).success(), "2\n");
+    oak.wait_for_name("web.service.dc2.consul.", &[&fen]);
+
+    oak.run(&["snapshot", "save", &admin, &first]).success();
+    drop(oak);
+    let early = fen.run(&["force-leave", &admin, "-wan", "oak.dc1"]);
+    assert!(early.is_success() && early.stderr.contains("oak.dc1 still counts as alive"), "{}", early.text());
+    let mut elm = Site::new("elm");
+    let printed = run(&mut elm.init(&["-restore", &first])).success();
+    assert!(printed.contains("`lictor join -wan`"), "{printed}");
+    assert!(elm.run(&["status"]).text().contains("systemctl start lictor"));
+    elm.complete(&["-restore", &first]);
+    sleep(240);
+    fen.run(&["join", &admin, "-wan", &elm.address.to_string()]).success();
+    elm.run(&["remove", &admin, "oak"]).success();
+    elm.wait_for_name("web.service.dc2.consul.", &[&fen]);
+    fen.wait_for_name("web.service.dc1.consul.", &[&elm]);
+    [&elm, &fen].into_iter().for_each(|site| site.wait_for_status(Finished::is_success));
+}
+
+/// Autopilot removes the server after some seconds. Its problem then becomes that of two voters.
+fn status_names_a_dead_server_without_a_gap() {
+    let [oak, _elm, mut yew] = servers();
+    oak.wait_for_status(Finished::is_success);
+    yew.agent = None;
+    oak.wait_for_status(|status| !status.is_success());
+    for _ in 0..60 {
+        sleep(1);
+        let status = oak.run(&["status"]);
+        assert!(!status.is_success() && status.text().contains("yew"), "{}", status.text());
+    }
+    oak.wait_for_status(|status| status.text().contains("has failed and was removed"));
+    yew.start();
+    oak.wait_for_status(Finished::is_success);
 }
 
 fn datacenter_that_was_secured_by_hand_invites_a_client_agent() {
