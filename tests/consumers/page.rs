@@ -70,6 +70,16 @@ pub(crate) fn assert_no_errors(page: &Page) {
     );
 }
 
+/// Waits until the view has loaded, and checks that axe-core finds nothing in it, in the light and in the dark theme.
+pub(crate) fn assert_accessible(page: &Page) {
+    let found = page.run(
+        "await page.waitForSelector('#title, #token');
+        await page.waitForSelector('.loading', { state: 'detached' });
+        return await barriers()",
+    );
+    assert_eq!(found, json!([]), "{}", page.run("return page.url()"));
+}
+
 #[test]
 fn page_shows_why_an_instance_is_missing() {
     let agent = start(&[]);

@@ -3,6 +3,7 @@
 "use strict";
 const { existsSync } = require("fs");
 const http = require("http");
+const axe = require("axe-core");
 const { chromium } = require("playwright-core");
 
 const AsyncFunction = (async () => {}).constructor;
@@ -24,6 +25,23 @@ function saveMessages() {
   new MutationObserver(save).observe(document, { subtree: true, childList: true, characterData: true });
 }
 
+/** Returns what axe-core finds in a page, in the light and in the dark theme: one line for each element and rule. */
+async function findBarriers(page) {
+  // The security policy of the page does not apply to `evaluate`.
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
+  const lines = [];
+  // The themes differ only in their colors.
+  const themes = { dark: { runOnly: ["color-contrast", "link-in-text-block"] }, light: {} };
+  for (const [colorScheme, options] of Object.entries(themes)) {
+    await page.emulateMedia({ colorScheme });
+    const run = async (options) => (await window.axe.run({ ...options, resultTypes: ["violations"] })).violations;
+    for (const { id, nodes } of await page.evaluate(run, options)) {
+      lines.push(...nodes.map(({ html, failureSummary }) => `${colorScheme}: ${id}: ${html}: ${failureSummary}`));
+    }
+  }
+  return lines;
+}
+
 /** Opens a page with its own storage. `errors` has the errors of its scripts, and `requests` its open requests. */
 async function newPage(browser) {
   const page = await browser.newPage({ viewport: { width: 1240, height: 1000 } });
@@ -42,7 +60,7 @@ async function newPage(browser) {
       await page.waitForTimeout(50);
     }
   };
-  return { page, errors, requests, text };
+  return { page, errors, requests, text, barriers: () => findBarriers(page) };
 }
 
 async function main() {

@@ -169,7 +169,7 @@ export function Table({ label, head, rows, keys, empty }) {
   return html`
     <table role="table" aria-label=${label}>
       <thead>
-        <tr>${head.map((title) => html`<th scope="col" aria-label=${title}>${!isHidden(title) && title}</th>`)}</tr>
+        <tr>${head.map((title) => html`<th scope="col"><span class=${isHidden(title) ? "unseen" : null}>${title}</span></th>`)}</tr>
       </thead>
       <tbody>
         ${rows.map(
