@@ -101,7 +101,7 @@ macro_rules! scripts {
     )*};
 }
 
-scripts! { agent catalog compatibility confirm_failed coordinate decoding event explain fields filter health kv metrics overview parameters ports proxy query register session status transport txn unsupported }
+scripts! { agent catalog compatibility confirm_failed coordinate decoding event explain fields filter health kv metrics overview parameters ports proxy query register service_list session status transport txn unsupported }
 
 #[tokio::test]
 async fn operator() {

@@ -37,6 +37,7 @@ mod overview;
 mod problems;
 mod query;
 mod register;
+mod service_list;
 mod session;
 mod snapshot;
 mod status;

@@ -1,15 +1,17 @@
 //! `/v1/catalog/overview`: numbers of services, nodes and failing checks, and a part of each list. The routes below it
 //! have a part of the instances of one service or node. The web page and `lictor status` use them.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
 
+use super::service_list::{Condition, Order, Selection, ServiceList, sidecar_for};
 use crate::http::{
     request::{Call, Scope, blocking_query::visible_node},
     response::{HttpError, Json, Outcome, encode},
     routing::{Requirement::Objects, Route},
 };
 use lictor_catalog::{
-    Access, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, fold, output_or_reason,
+    Access, HealthCounts, Instance, ListPart, ListRange, NodeEntry, Status, Text, View, fold,
+    output_or_reason,
 };
 use lictor_cluster::watch::Topics;
 
@@ -34,6 +36,8 @@ async fn overview(call: Call) -> Outcome {
     let search = search_text(&call);
     let from = |name| range(&call, &search, name);
     let (services, nodes, checks) = (from("services_from")?, from("nodes_from")?, from("checks_from")?);
+    let tag = call.query.get("tag").map(fold);
+    let folded = call.query.has("fold").then(|| selection(&call, services, tag.as_deref())).transpose()?;
     let known_index = call.index()?;
     if known_index > 0 && !call.only_waits && Scope::Overview.index(call.catalog().unfiltered()) > known_index
     {
@@ -44,11 +48,15 @@ async fn overview(call: Call) -> Outcome {
         json.object(|json| {
             json.key("Datacenter").text(call.api.datacenter());
             json.key("Instances").number(overview.instance_count() as u64);
-            list(json.key("Services"), overview.services(services), |json, (service, counts)| {
-                json.key("Name").text(service.name());
-                json.key("Tags").list(|json| service.tags(TAGS_MAX).iter().for_each(|tag| json.text(tag)));
-                write_counts(json, counts);
-            });
+            match &folded {
+                Some(selection) => write_folded(json, view, selection),
+                None => list(json.key("Services"), overview.services(services), |json, (service, counts)| {
+                    json.key("Name").text(service.name());
+                    json.key("Tags")
+                        .list(|json| service.tags(TAGS_MAX).iter().for_each(|tag| json.text(tag)));
+                    write_counts(json, counts);
+                }),
+            }
             list(json.key("Nodes"), overview.nodes(nodes), |json, entry| {
                 json.key("Node").text(&entry.node().name);
                 json.key("Address").text(&entry.node().address);
@@ -70,12 +78,56 @@ async fn overview(call: Call) -> Outcome {
     .await
 }
 
+/// Reads the parameters that select and sort the folded services.
+fn selection<'a>(
+    call: &'a Call,
+    range: ListRange<'a>,
+    tag: Option<&'a str>,
+) -> Result<Selection<'a>, HttpError> {
+    let invalid = |name: &str, found: &str, expected: &str| {
+        HttpError::bad(format!("Invalid value {found:?} for ?{name}: expected {expected}"))
+    };
+    let conditions: &[Condition] = match call.query.get("health") {
+        None => &[Condition::Passing, Condition::Warning, Condition::Critical],
+        Some("passing") => &[Condition::Passing],
+        Some("warning") => &[Condition::Warning],
+        Some("critical") => &[Condition::Critical],
+        Some("failing") => &[Condition::Warning, Condition::Critical],
+        Some(other) => return Err(invalid("health", other, "passing, warning, critical or failing")),
+    };
+    let order = match call.query.get("sort") {
+        None | Some("health") => Order::Health,
+        Some("name") => Order::Name,
+        Some("instances") => Order::Instances,
+        Some(other) => return Err(invalid("sort", other, "health, name or instances")),
+    };
+    Ok(Selection { range, tag, source: call.query.get("source"), conditions, order })
+}
+
+/// Writes the keys `Services` and `Sources`.
+fn write_folded(json: &mut Json, view: &View, selection: &Selection<'_>) {
+    let services = ServiceList::new(view);
+    let sources = |json: &mut Json, rows| {
+        json.key("Sources").list(|json| services.sources(rows).iter().for_each(|source| json.text(source)));
+    };
+    list(json.key("Services"), services.select(selection), |json, row| {
+        json.key("Name").text(row.service.name());
+        json.key("Tags").list(|json| row.tags(selection, TAGS_MAX).iter().for_each(|tag| json.text(tag)));
+        write_counts(json, row.counts);
+        json.key("Sidecars").object(|json| write_counts(json, row.sidecar_counts));
+        sources(json, slice::from_ref(row));
+    });
+    sources(json, services.rows());
+}
+
 async fn service(call: Call) -> Outcome {
     let (key, search) = (fold(call.name("Missing service name")?), search_text(&call));
     let range = range(&call, &search, "from")?;
-    let scope = Scope::Service { key: key.as_ref().into(), access: Access::Direct, checks: true };
+    let access = if call.query.has("sidecars") { Access::Mesh } else { Access::Direct };
+    let scope = Scope::Service { key: key.as_ref().into(), access, checks: true };
+    let is_wanted = |it: &&Arc<Instance>| access == Access::Direct || sidecar_for(&it.service).is_some();
     call.read(scope, |view, json| {
-        let all: Vec<_> = view.instances(Access::Direct, &key).collect();
+        let all: Vec<_> = view.instances(access, &key).filter(is_wanted).collect();
         let tags: BTreeSet<&Text> = all.iter().flat_map(|instance| instance.service.tags.iter()).collect();
         json.object(|json| {
             json.key("Tags").list(|json| tags.iter().take(ITEMS_MAX).for_each(|tag| json.text(tag)));
