@@ -24,6 +24,7 @@ mod kubernetes_login;
 mod monitoring;
 mod page;
 mod page_changes;
+mod page_lists;
 mod resolv_conf;
 mod resolvers;
 mod systemd;

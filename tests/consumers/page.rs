@@ -72,12 +72,9 @@ pub(crate) fn assert_no_errors(page: &Page) {
 
 /// Waits until the view has loaded, and checks that axe-core finds nothing in it, in the light and in the dark theme.
 pub(crate) fn assert_accessible(page: &Page) {
-    let found = page.run(
-        "await page.waitForSelector('#title, #token');
-        await page.waitForSelector('.loading', { state: 'detached' });
-        return await barriers()",
-    );
-    assert_eq!(found, json!([]), "{}", page.run("return page.url()"));
+    wait_for_element(page, "#title, #token");
+    page.run("await page.waitForSelector('.loading', { state: 'detached' })");
+    assert_eq!(page.barriers(), json!([]), "{}", page.run("return page.url()"));
 }
 
 #[test]
@@ -310,7 +307,11 @@ fn service_shows_its_named_ports() {
     let ports = json!([{"Name": "http", "Port": 80, "Default": true}, {"Name": "grpc", "Port": 9090}]);
     agent.put_ok("/v1/agent/service/register", &json!({"Name": "api", "Ports": ports}).to_string());
     let Some(page) = open(&agent, "?service=api") else { return };
-    wait_for_element(&page, "section[aria-label=Instances] summary >> text=grpc 9090");
+    wait_for_element(&page, "section[aria-label=Instances] .summary >> text=grpc 9090");
+    // The details of a passing instance are closed at first.
+    assert_eq!(page.run("return await page.isVisible('.details')"), false);
+    page.run("await page.press('[aria-label=\"Details of api\"]', 'Enter')");
+    wait_for_element(&page, ".details >> text=Start maintenance");
     page.wait_for_text("api.service.grpc.port.consul");
     assert_no_errors(&page);
 }

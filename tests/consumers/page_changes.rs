@@ -238,6 +238,14 @@ fn page_warns_of_a_lost_server_and_changes_maintenance_without_a_leader() {
     click(&page, "Start maintenance");
     page.wait_for_text("The maintenance of fir has started.");
     page.wait_for_text("End maintenance");
+
+    page.run("await page.click('nav >> text=Overview')");
+    page.wait_for_text("voter without a leader");
+    let servers_text =
+        || page.run("return await page.locator('table[aria-label=Servers]').allInnerTexts()").to_string();
+    let has_failed = || Some(servers_text()).filter(|text| text.contains("does not respond"));
+    let text = wait_for("the dead server in the list", has_failed, servers_text);
+    assert!(!text.contains("follower"), "{text}");
 }
 
 #[test]
@@ -288,7 +296,9 @@ fn read_only_page_offers_no_changes() {
     ] {
         page.run(&format!("await page.goto(new URL('?{view}', page.url()).href)"));
         wait_for_element(&page, loaded);
-        let buttons = page.run("return await page.locator('main button, .button.primary').allTextContents()");
+        // The button for maintenance would be in the details of an instance.
+        page.run("for (const button of await page.$$('main [aria-expanded=false]')) await button.click()");
+        let buttons = page.run("return await page.locator('main button:not([aria-expanded]), .button.primary').allTextContents()");
         let reads = |button: &serde_json::Value| button == "Copy" || button == "Download";
         assert!(buttons.as_array().unwrap().iter().all(reads), "{view}: {buttons}");
     }

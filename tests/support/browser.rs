@@ -70,6 +70,21 @@ impl Page {
             text,
         )
     }
+
+    /// Returns a list of what axe-core finds in the light and in the dark theme. On a busy host, this takes longer
+    /// than one request may.
+    pub fn barriers(&self) -> Value {
+        self.run("page.barriers = barriers().catch((error) => [String(error)])");
+        let mut found = Value::Null;
+        poll(6 * DEADLINE, &mut || {
+            found = self.run(
+                "return await Promise.race([page.barriers, new Promise((end) => setTimeout(end, 1_000))])",
+            );
+            !found.is_null()
+        });
+        assert!(!found.is_null(), "axe-core has not ended");
+        found
+    }
 }
 
 impl Drop for Page {

@@ -1,41 +1,116 @@
-// The lists of services and of nodes. What fails comes first.
+// The lists of services and of nodes. What fails comes first, unless the user selects another order.
 
 import { html } from "./vendor/preact.js";
 import { pathOf, useData } from "./api.js";
-import { HealthBar, Mark, Pages, ROWS, Search, Show, Table, Tags, Title, count, firstRow, statusOf } from "./parts.js";
-import { NodeLink, ServiceLink, view } from "./url.js";
+import {
+  Choice,
+  HealthBar,
+  HealthMark,
+  Mark,
+  Pages,
+  ROWS,
+  Search,
+  Show,
+  Table,
+  Title,
+  count,
+  firstRow,
+  healthText,
+  statusOf,
+} from "./parts.js";
+import { Link, NodeLink, ServiceLink, view } from "./url.js";
+
+/** Number of tags in a row. The view of the service has all of them. */
+const TAGS_SHOWN = 5;
+/** Prefix of a search for a whole tag. */
+const TAG = "tag:";
+
+const HEALTHS = {
+  "": "Any health",
+  failing: "Not healthy",
+  critical: "Down",
+  warning: "Degraded",
+  passing: "Healthy",
+};
+const ORDERS = { "": "Worst first", name: "By name", instances: "Largest first" };
+
+/**
+ * Servers that do not know the parameter `fold` send no `Sidecars` and `Sources`, and cannot filter or sort.
+ * @typedef {ServiceSummary & { Sidecars?: Counts, Sources?: string[] }} ServiceRow
+ * @typedef {{ Services: Part<ServiceRow>, Sources?: string[] }} ServiceList
+ */
 
 export function Services() {
-  const row = (/** @type {ServiceSummary} */ service) => [
-    html`<${Mark} status=${statusOf(service)} />`,
-    html`<${ServiceLink} name=${service.Name} />`,
-    html`<${Tags} tags=${service.Tags} />`,
-    html`<${HealthBar} counts=${service} />`,
+  const { search = "", health, source, sort } = view();
+  const wanted = search.startsWith(TAG) ? { tag: search.slice(TAG.length).trim() } : { search };
+  const parameters = { fold: "", ...wanted, health, source, sort, services_from: firstRow(), limit: ROWS };
+  /** @type {Loaded<ServiceList>} */
+  const loaded = useData(pathOf("/v1/catalog/overview", parameters), { keepsOld: true });
+  const table = (/** @type {ServiceList} */ { Services: { Items, Matching, Total }, Sources }) => {
+    const rows = Items.map((service) => serviceRow(service, Boolean(Sources)));
+    const empty = Total > 0 ? "No service matches the filters." : "There are no services.";
+    return html`
+      <${Table} label="Services" head=${["status", "name", "tags", "health"]} rows=${rows} empty=${empty} />
+      <${Pages} total=${Matching} label="Pages of services" />
+    `;
+  };
+  return html`
+    <${Title} name="Services"><${Search} label="Search name or tag" /><//>
+    <section>
+      ${(loaded.data?.Sources || loaded.error?.status === 400) && html`<${Filters} sources=${loaded.data?.Sources ?? []} />`}
+      <${Show} from=${loaded}>${table}<//>
+    </section>
+  `;
+}
+
+/** @param {{ sources: string[] }} properties */
+function Filters({ sources }) {
+  const label = (/** @type {string} */ source) => (source === "direct" ? "Registered directly" : `From ${source}`);
+  const choices = [["", "Any source"], ...sources.map((source) => [source, label(source)])];
+  return html`<div class="row filters">
+    <${Choice} name="health" label="Health" choices=${Object.entries(HEALTHS)} />
+    ${(sources.length > 1 || view().source) && html`<${Choice} name="source" label="Source" choices=${choices} />`}
+    <${Choice} name="sort" label="Order" choices=${Object.entries(ORDERS)} />
+  </div>`;
+}
+
+/** @param {ServiceRow} service @param {boolean} findsTags whether the servers can search for a tag */
+function serviceRow(service, findsTags) {
+  const { Name, Tags, Sidecars, Sources = [] } = service;
+  const sidecars = Sidecars?.Instances ? Sidecars : undefined;
+  const isFailing = sidecars && statusOf(sidecars) !== "passing";
+  const notes = Sources.filter((source) => source !== "direct");
+  if (sidecars && !isFailing) notes.push(count(sidecars.Instances, "sidecar"));
+  const tag = (/** @type {string} */ tag) =>
+    findsTags
+      ? html`<${Link} to=${{ ...view(), from: null, search: TAG + tag }} focus="search" aria-label="Search the tag ${tag}">${tag}<//> `
+      : html`<span>${tag}</span> `;
+  return [
+    html`<${HealthMark} counts=${service} sidecars=${sidecars} />`,
+    html`<${ServiceLink} name=${Name} /> <span class="note">${notes.join(", ")}</span>`,
+    Tags.length > 0 &&
+      html`<span class="tags">${Tags.slice(0, TAGS_SHOWN).map(tag)}</span>
+        ${Tags.length > TAGS_SHOWN && html`<span class="note">and more</span>`}`,
+    html`<${HealthBar} counts=${service} />
+      ${isFailing && html`<div class="sidecars ${statusOf(sidecars)}">sidecars: ${healthText(sidecars)}</div>`}`,
   ];
-  return html`<${List} title="Services" head=${["status", "name", "tags", "health"]} row=${row} />`;
 }
 
 export function Nodes() {
+  const parameters = { search: view().search, nodes_from: firstRow(), limit: ROWS };
+  const loaded = useData(pathOf("/v1/catalog/overview", parameters), { keepsOld: true });
   const row = (/** @type {NodeSummary} */ { Node, Address, Status, Instances }) => [
     html`<${Mark} status=${Status} />`,
     html`<${NodeLink} name=${Node} />`,
     html`<code>${Address}</code>`,
     count(Instances, "instance"),
   ];
-  return html`<${List} title="Nodes" head=${["status", "name", "address", "instances"]} row=${row} />`;
-}
-
-/** @param {{ title: "Services" | "Nodes", head: string[], row: (item: any) => Content[] }} properties */
-function List({ title, head, row }) {
-  const noun = title.toLowerCase();
-  const parameters = { search: view().search, [`${noun}_from`]: firstRow(), limit: ROWS };
-  const overview = useData(pathOf("/v1/catalog/overview", parameters), { keepsOld: true });
-  const table = (/** @type {Overview} */ { [title]: { Items, Matching } }) => html`
-    <${Table} label=${title} head=${head} rows=${Items.map(row)} empty="There are no ${noun}." />
-    <${Pages} total=${Matching} label="Pages of ${noun}" />
+  const table = (/** @type {Overview} */ { Nodes: { Items, Matching } }) => html`
+    <${Table} label="Nodes" head=${["status", "name", "address", "instances"]} rows=${Items.map(row)} empty="There are no nodes." />
+    <${Pages} total=${Matching} label="Pages of nodes" />
   `;
   return html`
-    <${Title} name=${title}><${Search} label="Search ${noun}" /><//>
-    <section><${Show} from=${overview}>${table}<//></section>
+    <${Title} name="Nodes"><${Search} label="Search nodes" /><//>
+    <section><${Show} from=${loaded}>${table}<//></section>
   `;
 }

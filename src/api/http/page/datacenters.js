@@ -1,8 +1,8 @@
 // All datacenters, with their health, their distance, and the age of this agent's copy of their catalog.
 
 import { html } from "./vendor/preact.js";
-import { pathOf, useData, useIsFiltered, usePlace } from "./api.js";
-import { Facts, Mark, Title, count, number, reasonOf } from "./parts.js";
+import { pathOf, useData, usePlace } from "./api.js";
+import { Facts, Mark, Title, count, number, reasonOf, useHiding } from "./parts.js";
 import { Link } from "./url.js";
 
 /** The error of a network coordinate before its first measurement. */
@@ -63,18 +63,20 @@ function Datacenter({ name, distance }) {
   const isOwn = name === agent.Datacenter;
   const dc = isOwn ? null : name;
   /** @type {Loaded<Overview>} */
-  const overview = useData(pathOf("/v1/catalog/overview", { dc, limit: 0 }));
-  const [status, text] = health(overview, useIsFiltered(overview));
+  const overview = useData(pathOf("/v1/catalog/overview", { dc, fold: "", limit: 0 }));
+  const isFiltered = useHiding(overview) !== "no";
+  const [status, text] = health(overview, isFiltered);
   const data = overview.error ? undefined : overview.data;
+  const visible = (/** @type {number} */ total) => (isFiltered && total === 0 ? "none visible" : number(total));
   const size = (/** @type {Part<unknown>} */ { Total, Failing }) =>
-    html`${number(Total)}${Failing > 0 && html`, <span class="critical">${number(Failing)} failing</span>`}`;
+    html`${visible(Total)}${Failing > 0 && html`, <span class="critical">${number(Failing)} failing</span>`}`;
   const copy = agent.Catalogs[name];
   const age =
     copy && html`${ageText(copy.AgeSeconds)} old${!copy.Current && html`, <span class="critical">outdated</span>`}`;
   const pairs = [
     ["Services", data ? size(data.Services) : ""],
     ["Nodes", data ? size(data.Nodes) : ""],
-    ["Instances", data ? number(data.Instances) : ""],
+    ["Instances", data ? visible(data.Instances) : ""],
     ["Round trip", isOwn ? "" : distance],
     [isOwn && agent.Server ? "Catalog here" : "Replica here", age || "none"],
   ];

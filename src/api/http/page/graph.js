@@ -1,8 +1,8 @@
 // A service between its downstreams and upstreams, with the intentions on the edges and the splits in the boxes.
 
-import { html, useState } from "./vendor/preact.js";
+import { html, useContext, useState } from "./vendor/preact.js";
 import { usePlace } from "./api.js";
-import { Mark, healthText, number, statusOf } from "./parts.js";
+import { Empty, HealthMark, Hidden, Mark, healthText, number } from "./parts.js";
 import { Link } from "./url.js";
 
 /** Number of neighbours on each side that are shown at first. */
@@ -20,11 +20,12 @@ const VERDICTS = {
 /** @param {{ name: string, health?: Counts, topology: Topology }} properties */
 export function Graph({ name, health, topology: { InMesh, Targets, Downstreams, Upstreams } }) {
   const [showsAll, setShowsAll] = useState(false);
+  const none = useContext(Hidden) === "no" ? "none" : "none visible";
   if (Downstreams.Total + Upstreams.Total + Targets.length === 0) {
     const text = InMesh
       ? "No proxy or intention connects this service with another one."
       : "This service is not in the mesh.";
-    return html`<p class="quiet">${text}</p>`;
+    return html`<${Empty} text=${text} />`;
   }
   const [from, to] = [Downstreams, Upstreams].map(({ Items }) =>
     Items.slice(0, showsAll ? undefined : NEIGHBOURS_SHOWN),
@@ -34,7 +35,7 @@ export function Graph({ name, health, topology: { InMesh, Targets, Downstreams, 
     <h3 class=${title.toLowerCase()}>${title}${shown.length < total && ` (${shown.length} of ${number(total)})`}</h3>
     <ul class=${title.toLowerCase()} aria-label=${title}>
       ${shown.map((neighbour) => html`<li><${Box} neighbour=${neighbour} /></li>`)}
-      ${total === 0 && html`<li class="quiet">none</li>`}
+      ${total === 0 && html`<li class="quiet">${none}</li>`}
     </ul>
   `;
   return html`
@@ -42,8 +43,8 @@ export function Graph({ name, health, topology: { InMesh, Targets, Downstreams, 
       ${side("Downstreams", from, Downstreams.Total)}
       <${Edges} neighbours=${from} isInbound />
       <div class="box center">
-        <div>${health && html`<${Mark} status=${statusOf(health)} />`} <strong>${name}</strong></div>
-        ${health && html`<div class="note">${healthText(health)}</div>`}
+        <div>${health && html`<${HealthMark} counts=${health} />`} <strong>${name}</strong></div>
+        ${health && html`<div class="note"><${HealthText} counts=${health} /></div>`}
         <${Splits} targets=${Targets} />
       </div>
       <${Edges} neighbours=${to} />
@@ -84,13 +85,18 @@ function Box({ neighbour }) {
   const reason = Intention && isByOne && (Intention.SourceName ? rule : " by default");
   return html`<div class="box ${Configured ? "" : "unused"}">
     <div>
-      <${Mark} status=${Health ? statusOf(Health) : ""} /> <strong><${TargetLink} service=${Name} datacenter=${Datacenter} /></strong>
-      ${Health && html` <span class="note">${healthText(Health)}</span>`}
+      ${Health ? html`<${HealthMark} counts=${Health} />` : html`<${Mark} status="" />`}
+      ${" "}<strong><${TargetLink} service=${Name} datacenter=${Datacenter} /></strong>
+      ${Health && html` <span class="note"><${HealthText} counts=${Health} /></span>`}
     </div>
     <div class="note"><span class=${status}>${text}</span>${reason}${!Configured && "; no proxy found"}</div>
     <${Splits} targets=${Targets} showsVerdicts=${!isByOne} />
   </div>`;
 }
+
+/** @param {{ counts: Counts }} properties */
+const HealthText = ({ counts }) =>
+  useContext(Hidden) !== "no" && counts.Instances === 0 ? "no visible instances" : healthText(counts);
 
 /** @param {{ service: string, datacenter: string }} properties */
 function TargetLink({ service, datacenter }) {

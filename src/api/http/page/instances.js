@@ -1,9 +1,9 @@
 // The instances of a service or node with their checks, and the maintenance mode.
 
-import { html } from "./vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 import { pathOf, useData, usePlace, write } from "./api.js";
 import { Change } from "./changes.js";
-import { Facts, Mark, Pages, ROWS, Search, Section, Show, Tags, firstRow, worst } from "./parts.js";
+import { Empty, Facts, Mark, Pages, ROWS, Search, Section, Show, Tags, firstRow, worst } from "./parts.js";
 import { NodeLink, ServiceLink, queryOf, view } from "./url.js";
 
 /** Loads the selected part of the instances. @param {"service" | "node"} kind @param {string} name */
@@ -33,7 +33,7 @@ export function useMaintenanceChecks(isNeeded) {
 export function InstanceList({ from, isOfNode }) {
   const maintenance = useMaintenanceChecks(usePlace().isOwn);
   const list = (/** @type {Instances} */ { Health, Matching, Items }) => html`
-    ${Matching === 0 && html`<p class="quiet">${Health.Instances > 0 ? "Nothing matches the search." : "There are no instances."}</p>`}
+    ${Matching === 0 && html`<${Empty} text=${Health.Instances > 0 ? "Nothing matches the search." : "There are no instances."} />`}
     <ul class="instances">
       ${Items.map((it) => html`<${Item} key=${`${it.Node.Node}/${it.Service.ID}`} instance=${it} isOfNode=${isOfNode} maintenance=${maintenance} />`)}
     </ul>
@@ -57,24 +57,32 @@ function Item({ instance: { Node, Service, Checks }, isOfNode, maintenance }) {
   const meta = Object.entries(Service.Meta ?? {});
   // Servers are registered by the leader, not by their agents.
   const isOwn = useIsOwnNode(Node.Node) && Service.ID !== "consul";
+  const [wanted, setWanted] = useState(/** @type {boolean | null} */ (null));
+  const isOpen = wanted ?? worst(isOfNode ? own : Checks) !== "passing";
+  // A `summary` element must not contain links, so a button opens the details. Its clicks reach the row.
+  const toggle = (/** @type {FieldEvent} */ { target }) => target.closest("a") || setWanted(!isOpen);
   return html`<li>
-    <details open=${worst(isOfNode ? own : Checks) !== "passing"}>
-      <summary>
-        <${Mark} status=${worst(Checks)} />
-        <strong>${Service.ID}</strong>
-        <span>${isOfNode ? html`<${ServiceLink} name=${Service.Service} />` : html`on <${NodeLink} name=${Node.Node} />`}</span>
+    <div class="summary" onClick=${toggle}>
+      <button aria-expanded=${isOpen} aria-label="Details of ${Service.ID}" />
+      <${Mark} status=${worst(Checks)} />
+      <strong>${Service.ID}</strong>
+      <span>${isOfNode ? html`<${ServiceLink} name=${Service.Service} />` : html`on <${NodeLink} name=${Node.Node} />`}</span>
+      <span>
         <code>${address}</code>
-        ${Service.Ports?.map(({ Name, Port }) => html`<span class="note">${Name} <code>${Port}</code></span>`)}
-        <${Tags} tags=${Service.Tags} />
-      </summary>
-      <div class="details">
-        <${CheckList} checks=${isOfNode ? own : Checks} />
-        <div>
-          ${meta.length > 0 && html`<${Facts} pairs=${meta.map(([key, value]) => [key, html`<code>${value}</code>`])} />`}
-          ${isOwn && html`<${Maintenance} id=${Service.ID} name=${Service.ID} checks=${maintenance ?? own} />`}
-        </div>
+        ${Service.Ports?.map(({ Name, Port }) => html` <span class="note">${Name} <code>${Port}</code></span>`)}
+      </span>
+      <${Tags} tags=${Service.Tags} />
+    </div>
+    ${
+      isOpen &&
+      html`<div class="details">
+      <${CheckList} checks=${isOfNode ? own : Checks} />
+      <div>
+        ${meta.length > 0 && html`<${Facts} pairs=${meta.map(([key, value]) => [key, html`<code>${value}</code>`])} />`}
+        ${isOwn && html`<${Maintenance} id=${Service.ID} name=${Service.ID} checks=${maintenance ?? own} />`}
       </div>
-    </details>
+    </div>`
+    }
   </li>`;
 }
 

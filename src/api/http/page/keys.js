@@ -17,6 +17,10 @@ export const folderOf = (key) => key.slice(0, key.slice(0, -1).lastIndexOf("/") 
 /** @param {{ name: string }} properties */
 export function Keys({ name: folder }) {
   const loaded = useData(pathOf(keyPath(folder), { keys: "", separator: "/" }), { pause: PAUSE });
+  const { agent } = usePlace();
+  // The response for a folder without visible keys does not say whether it has others.
+  const isMissing = loaded.error?.status === 404;
+  const empty = `There are no keys${isMissing && agent.ACLsEnabled ? " that your token may read" : ""}.`;
   const row = (/** @type {string} */ name) => {
     // A key may have the name of its folder.
     const isFolder = name.endsWith("/") && name !== folder;
@@ -30,16 +34,16 @@ export function Keys({ name: folder }) {
     const found = all.filter((name) => isFound(name.slice(folder.length)));
     const rows = found.slice(firstRow(), firstRow() + ROWS).map(row);
     return html`
-      <${Table} label="Keys" head=${["name"]} rows=${rows} empty="There are no keys." />
+      <${Table} label="Keys" head=${["name"]} rows=${rows} empty=${empty} />
       <${Pages} total=${found.length} label="Pages of keys" />
     `;
   };
   return html`
     <${Title} kind=${folder && html`<${Folders} path=${folderOf(folder)} />`} name=${folder.slice(folderOf(folder).length) || "Keys"}>
       <${Search} label="Search this folder" />
-      ${!usePlace().agent.PageReadOnly && html`<${Link} class="button primary" to=${{ folder, create: "" }}>New key<//>`}
+      ${!agent.PageReadOnly && html`<${Link} class="button primary" to=${{ folder, create: "" }}>New key<//>`}
     <//>
-    <section><${Show} from=${loaded.error?.status === 404 ? { data: [] } : loaded}>${table}<//></section>
+    <section><${Show} from=${isMissing ? { data: [] } : loaded}>${table}<//></section>
   `;
 }
 

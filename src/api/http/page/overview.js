@@ -1,11 +1,11 @@
 // The first view: the size of the datacenter, what fails now, recent changes and the servers.
 
 import { html } from "./vendor/preact.js";
-import { pathOf, useData, useIsFiltered, usePlace } from "./api.js";
+import { pathOf, useData, usePlace } from "./api.js";
 import { NameForm } from "./dns.js";
-import { Events, Mark, Pages, Search, Section, Show, Table, Title, firstRow, number } from "./parts.js";
+import { Events, Mark, Pages, Search, Section, Show, Table, Title, firstRow, number, useHiding } from "./parts.js";
 import { QueryChart, useQueries } from "./queries.js";
-import { Link, NodeLink, ServiceLink, view } from "./url.js";
+import { Link, NodeLink, ServiceLink, queryOf, view } from "./url.js";
 
 /** Number of rows of each list. */
 const ROWS = 8;
@@ -14,15 +14,14 @@ const ROWS = 8;
 export function Home({ events }) {
   const { datacenter, isOwn } = usePlace();
   const { search } = view();
+  const parameters = { fold: "", search, checks_from: firstRow(), limit: ROWS };
   /** @type {Loaded<Overview>} */
-  const overview = useData(pathOf("/v1/catalog/overview", { search, checks_from: firstRow(), limit: ROWS }), {
-    keepsOld: true,
-  });
-  const isFiltered = useIsFiltered(overview);
+  const overview = useData(pathOf("/v1/catalog/overview", parameters), { keepsOld: true });
+  const isFiltered = useHiding(overview) !== "no";
   const isLong = search || (overview.data?.Checks.Total ?? 0) > ROWS;
   return html`
     <${Title} kind="Datacenter" name=${datacenter}><${NameForm} /><//>
-    <${Totals} overview=${overview.data} error=${overview.error} />
+    <${Totals} overview=${overview.data} error=${overview.error} isFiltered=${isFiltered} />
     <${Section} title="Failing now" tools=${isLong && html`<${Search} label="Search failing checks" />`}>
       <${Show} from=${overview}>${(/** @type {Overview} */ { Checks }) => html`<${Failing} checks=${Checks} isFiltered=${isFiltered} />`}<//>
     <//>
@@ -33,13 +32,14 @@ export function Home({ events }) {
   `;
 }
 
-/** @param {{ overview?: Overview, error?: Failure }} properties */
-function Totals({ overview, error }) {
+/** @param {{ overview?: Overview, error?: Failure, isFiltered: boolean }} properties */
+function Totals({ overview, error, isFiltered }) {
   /** @param {string} label @param {number | undefined} total @param {Query | null} to */
   const tile = (label, total, to, failing = 0) => {
     const content = html`
       <span class="quiet">${label}</span>
       <strong>${total !== undefined ? number(total) : error ? "?" : "…"}</strong>
+      ${isFiltered && total === 0 && html`<span class="note">visible</span>`}
       ${failing > 0 && html`<span class="critical">${number(failing)} failing</span>`}
     `;
     return to ? html`<${Link} to=${to}>${content}<//>` : html`<div>${content}</div>`;
@@ -92,15 +92,35 @@ function Changes({ events }) {
 
 /** @typedef {{ Node: string, Address: string, Leader: boolean, Voter: boolean, ReadReplica?: boolean }} Server */
 
+/** What the gossip pool says about a server that is not alive, by the status of the member. */
+const ABSENCES = new Map([
+  [2, "is leaving"],
+  [3, "has left"],
+  [4, "does not respond"],
+]);
+
 function Servers() {
-  const row = (/** @type {Server} */ { Node, Address, Leader, Voter, ReadReplica }) => [
-    html`<${NodeLink} name=${Node} />`,
-    html`<code>${Address}</code>`,
-    Leader ? "leader" : Voter ? "follower" : ReadReplica ? "read replica" : "has no vote yet",
-  ];
+  const { datacenter, isOwn } = usePlace();
+  // The Raft configuration keeps a dead server, and without a leader the catalog shows it as healthy.
+  const parameters = { wan: isOwn ? null : 1, filter: 'Tags.role == "consul"' };
+  /** @type {Loaded<{ Name: string, Status: number }[]>} */
+  const { data: members = [] } = useData(`/v1/agent/members${queryOf(parameters)}`);
+  /** @param {Server} server @param {number} _ @param {Server[]} all */
+  const row = ({ Node, Address, Leader, Voter, ReadReplica }, _, all) => {
+    const status = members.find(({ Name }) => Name === (isOwn ? Node : `${Node}.${datacenter}`))?.Status;
+    const absence = status && ABSENCES.get(status);
+    const voter = all.some(({ Leader }) => Leader) ? "follower" : "voter without a leader";
+    const role = Leader ? "leader" : Voter ? voter : ReadReplica ? "read replica" : "has no vote yet";
+    return [
+      html`<${Mark} status=${absence ? "critical" : status ? "passing" : ""} label=${absence || (status ? "alive" : "not known")} />`,
+      html`<${NodeLink} name=${Node} />`,
+      html`<code>${Address}</code>`,
+      absence ? html`<span class="critical">${absence}</span>` : role,
+    ];
+  };
   // Autopilot removes a dead server after some seconds. No check fails then, so the page warns of only two voters.
   const table = (/** @type {{ Servers: Server[] }} */ { Servers }) => html`
-    <${Table} label="Servers" head=${["name", "address", "role"]} rows=${Servers.map(row)} />
+    <${Table} label="Servers" head=${["status", "name", "address", "role"]} rows=${Servers.map(row)} />
     ${Servers.filter(({ Voter }) => Voter).length === 2 && html`<p><${Mark} status="warning" /> Only two servers vote, so writes need both.</p>`}
   `;
   return html`<${Section} title="Servers">

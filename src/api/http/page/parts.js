@@ -1,7 +1,7 @@
 // Parts that all views use: sections, tables, status marks, and texts about data that is missing.
 
-import { html, useEffect } from "./vendor/preact.js";
-import { useIsFiltered } from "./api.js";
+import { createContext, html, useContext, useEffect } from "./vendor/preact.js";
+import { Agent, hasToken, useIsFiltered } from "./api.js";
 import { Link, navigate, view } from "./url.js";
 
 /** Number of rows of a list. */
@@ -48,7 +48,8 @@ export const Section = ({ title, tools, children }) => html`
 `;
 
 /** Returns the reason of a failure for the user. It names a missing right. @param {Failure} error */
-export function reasonOf({ message, name }) {
+export function reasonOf({ message, name, kind }) {
+  if (kind === "unknown-token") return "The token is not known. It may have been deleted, or have expired.";
   const [, right, object] = /lacks permission '([^']+)'(?: on ("(?:[^"\\]|\\.)*"))?/.exec(message) ?? [];
   const owner = message.includes("anonymous token") ? "This needs a token with" : "Your token lacks";
   if (right) return `${owner} the right ${right}${object ? ` on ${object}` : ""}.`;
@@ -59,12 +60,35 @@ export function reasonOf({ message, name }) {
 export const isMeshOff = ({ error }) => error?.kind === "mesh-disabled";
 
 /**
+ * Whether missing rights have left out objects. The agent does not say so to a client without a token, so the value is
+ * then `perhaps`.
+ * @typedef {"yes" | "perhaps" | "no"} Hiding
+ */
+
+/** Whether objects are left out of the data that the surrounding `Show` has. */
+export const Hidden = createContext(/** @type {Hiding} */ ("no"));
+
+/** @param {Loaded<unknown>} loaded @returns {Hiding} */
+export function useHiding(loaded) {
+  const [isFiltered, { ACLsEnabled }] = [useIsFiltered(loaded), useContext(Agent)];
+  return isFiltered ? "yes" : ACLsEnabled && !hasToken() ? "perhaps" : "no";
+}
+
+/** Says that a list is empty. `text` is shown only if rights are not the reason. @param {{ text: string }} properties */
+export function Empty({ text }) {
+  // With `yes`, a note of `Show` follows.
+  const perhaps = "Nothing is visible. Without a token, rights may be missing.";
+  const texts = { no: text, yes: "Nothing is visible.", perhaps };
+  return html`<p class="quiet">${texts[useContext(Hidden)]}</p>`;
+}
+
+/**
  * Shows data with the function `children`, or says that it is loading, outdated, incomplete or not available.
  * @template T
  * @param {{ from: Loaded<T>, children: (data: T) => Content }} properties
  */
 export function Show({ from, children }) {
-  const [{ data, error }, isFiltered] = [from, useIsFiltered(from)];
+  const [{ data, error }, hiding] = [from, useHiding(from)];
   if (data === undefined && !error) return html`<p class="loading" role="status">Loading…</p>`;
   if (data === undefined && error) {
     return html`<p class="problem">${error.status === 403 ? "" : "This could not be loaded: "}${reasonOf(error)}</p>`;
@@ -73,8 +97,8 @@ export function Show({ from, children }) {
   const isOutdated = error && error.name !== "TypeError";
   return html`
     ${isOutdated && html`<p class="alert" role="alert">This data may be outdated: ${reasonOf(error)}</p>`}
-    ${children(/** @type {T} */ (data))}
-    ${isFiltered && html`<p class="note">What your token may not read is left out.</p>`}
+    <${Hidden.Provider} value=${hiding}>${children(/** @type {T} */ (data))}<//>
+    ${hiding === "yes" && html`<p class="note">What ${hasToken() ? "your token may not read" : "needs a token"} is left out.</p>`}
   `;
 }
 
@@ -94,17 +118,31 @@ export function worst(checks) {
   return checks.some(({ Status }) => Status !== "passing") ? "warning" : "passing";
 }
 
-/** Returns the worst status of instances, or nothing if there are none. @param {Counts} counts */
+/** Returns the status of a service. It is critical only if all instances are, and empty without any. @param {Counts} counts */
 export const statusOf = ({ Instances, Passing, Critical }) =>
-  Instances === 0 ? "" : Critical > 0 ? "critical" : Passing < Instances ? "warning" : "passing";
+  Instances === 0 ? "" : Critical === Instances ? "critical" : Passing < Instances ? "warning" : "passing";
 
-/** @param {Counts} counts */
-export const healthText = ({ Instances, Critical }) =>
-  Instances === 0 ? "no instances" : `${number(Instances - Critical)} of ${number(Instances)} healthy`;
+/** Returns a text such as `3 of 5 healthy, 1 warning`. Only a passing instance is healthy. @param {Counts} counts */
+export function healthText({ Instances, Passing, Critical }) {
+  if (Instances === 0) return "no instances";
+  const warnings = Instances - Passing - Critical;
+  return `${number(Passing)} of ${number(Instances)} healthy${warnings > 0 ? `, ${count(warnings, "warning")}` : ""}`;
+}
+
+/** The words for the status of a whole service. @type {Record<string, string>} */
+const CONDITIONS = { critical: "down", warning: "degraded", passing: "healthy" };
+
+/** The mark of a service, or of its sidecars if they are worse. @param {{ counts: Counts, sidecars?: Counts }} properties */
+export function HealthMark({ counts, sidecars }) {
+  const all = sidecars ? [counts, sidecars] : [counts];
+  const status = counts.Instances > 0 ? worst(all.map((it) => ({ Status: statusOf(it) }))) : "";
+  return html`<${Mark} status=${status} label=${CONDITIONS[status]} />`;
+}
 
 /** The shares of passing, warning and critical instances. @param {{ counts: Counts }} properties */
 export function HealthBar({ counts }) {
   const { Instances, Passing, Critical } = counts;
+  if (Instances === 0) return null;
   const parts = Object.entries({ passing: Passing, warning: Instances - Passing - Critical, critical: Critical });
   const shown = parts.filter(([, share]) => share > 0);
   const label = shown.map(([status, share]) => `${number(share)} ${status}`).join(", ");
@@ -152,6 +190,20 @@ export function Search({ label }) {
   return html`<input id="search" type="search" aria-label=${label} placeholder=${label} value=${view().search ?? ""} onInput=${search} />`;
 }
 
+/**
+ * A selection for the URL parameter `name`. Each choice has a value and a text, and the empty value is the default.
+ * @param {{ name: string, label: string, choices: string[][] }} properties
+ */
+export function Choice({ name, label, choices }) {
+  const value = view()[name] ?? "";
+  const all = choices.some(([known]) => known === value) ? choices : [...choices, [value, value]];
+  const select = (/** @type {FieldEvent} */ event) =>
+    navigate({ ...view(), from: null, [name]: event.target.value || null });
+  return html`<select aria-label=${label} value=${value} onChange=${select}>
+    ${all.map(([value, text]) => html`<option key=${value} value=${value}>${text}</option>`)}
+  </select>`;
+}
+
 /** Returns whether one of these texts contains the search text. @param {string[]} texts */
 export const isFound = (...texts) =>
   texts.some((text) => text.toLowerCase().includes((view().search ?? "").toLowerCase()));
@@ -163,7 +215,7 @@ export const isFound = (...texts) =>
  */
 export function Table({ label, head, rows, keys, empty }) {
   if (rows.length === 0)
-    return empty && html`<p class="quiet">${view().search ? "Nothing matches the search." : empty}</p>`;
+    return empty && html`<${Empty} text=${view().search ? "Nothing matches the search." : empty} />`;
   const classes = head.map((title) => `column-${title.replaceAll(" ", "-")}`);
   const isHidden = (/** @type {string} */ title) => ["status", "actions"].includes(title);
   return html`

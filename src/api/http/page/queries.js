@@ -2,7 +2,7 @@
 
 import { html } from "./vendor/preact.js";
 import { useData } from "./api.js";
-import { Section, Show, number, timeText } from "./parts.js";
+import { Empty, Section, Show, number, timeText } from "./parts.js";
 import { Link } from "./url.js";
 
 /** The response codes that have their own color, from the bottom of a bar to its top. */
@@ -77,7 +77,7 @@ export function Queries() {
 
 /** @param {{ names: NameCount[], color: string }} properties */
 function Ranking({ names, color }) {
-  if (names.length === 0) return html`<p class="quiet">There are none.</p>`;
+  if (names.length === 0) return html`<${Empty} text="There are none." />`;
   const item = (/** @type {NameCount} */ { Name, Count }) => {
     const name = Name.replace(/(.)\.$/, "$1");
     return html`<li>

@@ -5,7 +5,7 @@ import { pathOf, useData, usePlace } from "./api.js";
 import { Graph } from "./graph.js";
 import { InstanceList, useInstances } from "./instances.js";
 import { Names, serviceNames } from "./names.js";
-import { HealthBar, Section, Show, Tags, Title, isMeshOff, statusOf } from "./parts.js";
+import { HealthBar, HealthMark, Section, Show, Tags, Title, healthText, isMeshOff, statusOf } from "./parts.js";
 import { Timeline } from "./timeline.js";
 import { Link } from "./url.js";
 
@@ -40,6 +40,7 @@ export function ServiceView({ name }) {
   return html`
     <${Title} kind=${html`<${Link} to=${{ view: "services" }}>Services<//>`} name=${name}>
       ${health && html`<${HealthBar} counts=${health} />`}
+      <${Sidecars} name=${name} />
       <${Tags} tags=${tags.slice(0, TAGS_MAX)} />
       <${Link} class="button end" to=${explained}>What does DNS answer?<//>
     <//>
@@ -55,4 +56,16 @@ export function ServiceView({ name }) {
       <${Names} names=${names} />
     </div>
   `;
+}
+
+/** The health of the sidecars of a service, as a link to those with the name of the worst one. @param {{ name: string }} properties */
+function Sidecars({ name }) {
+  /** @type {Loaded<{ Health: Counts, Items: { Service: { Service: string, Kind?: string } }[] }>} */
+  const { data } = useData(pathOf(`/v1/catalog/overview/service/${encodeURIComponent(name)}`, { sidecars: "", limit: 1 }));
+  const first = data?.Items[0]?.Service;
+  // Servers that do not know the parameter return the instances of the service itself.
+  if (!data || first?.Kind !== "connect-proxy" || first.Service.toLowerCase() === name.toLowerCase()) return null;
+  return html`<span>
+    <${HealthMark} counts=${data.Health} /> <${Link} to=${{ service: first.Service }}>sidecars: ${healthText(data.Health)}<//>
+  </span>`;
 }

@@ -2,7 +2,7 @@
 
 import { html } from "./vendor/preact.js";
 import { pathOf, useData } from "./api.js";
-import { Events, Section, Show, timeText } from "./parts.js";
+import { Empty, Events, Section, Show, timeText } from "./parts.js";
 import { navigate, view } from "./url.js";
 
 /** The periods that can be selected, in minutes. */
@@ -49,7 +49,7 @@ export function Timeline({ subject, label, status }) {
       }
       ${lanes.length > LANES_MAX && html`<p class="note">These are the ${LANES_MAX} of ${lanes.length} that changed last.</p>`}
       ${hasGap && html`<p class="note">This is incomplete: at ${timeText(LastGap)}, too much changed at once to be listed.</p>`}
-      ${events.length === 0 && !hasGap && html`<p class="quiet">Nothing has changed since ${timeText(start)}.</p>`}
+      ${events.length === 0 && !hasGap && html`<${Empty} text="Nothing has changed since ${timeText(start)}." />`}
       <${Events} events=${events} rows=${EVENT_ROWS} />
     `;
   };
