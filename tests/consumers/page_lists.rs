@@ -130,6 +130,18 @@ fn empty_lists_say_that_rights_are_missing() {
     go(&page, "folder=app/");
     page.wait_for_text("There are no keys that your token may read.");
 
+    // An instance and a sidecar on a hidden node leave no trace in the row of their service.
+    let copied = json!({"Service": "web", "Meta": {"external-source": "docker"}});
+    for (node, service) in [("ash", json!({"Service": "web"})), ("elm", copied), ("elm", sidecar("web"))] {
+        send("PUT", "/v1/catalog/register", json!({"Node": node, "Address": "10.0.0.9", "Service": service}));
+    }
+    let rules = r#"node "ash" { policy = "read" } service_prefix "" { policy = "read" }"#;
+    send("PUT", "/v1/acl/policy", json!({"Name": "ash", "Rules": rules}));
+    send("PUT", &format!("/v1/acl/token/{accessor}"), json!({"Policies": [{"Name": "ash"}]}));
+    go(&page, "view=services");
+    wait_for_texts(&page, "tbody tr", &["✓ web 1 of 1 healthy"]);
+    assert_eq!(page.run("return await page.isVisible('[aria-label=Source]')"), false);
+
     send("DELETE", &format!("/v1/acl/token/{accessor}"), Value::Null);
     page.run("await page.click('nav >> text=Services')");
     let text = page.wait_for_text("Forget token");
