@@ -65,8 +65,8 @@ pub use access::{
 pub use access::{PolicyTemplate, TemplatedPolicy};
 pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};
 pub use command::apply::{
-    Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, Refusal, Register, Reply,
-    SERF_HEALTH, Tables, Target, Topic,
+    Answer, Applied, COMMAND_VERSION, COMMAND_VERSION_MIN, Changes, Command, RESTORED_SERF_HEALTH, Refusal,
+    Register, Reply, SERF_HEALTH, Tables, Target, Topic,
 };
 pub use command::restore::Restore;
 pub use command::txn::{KvOp, Op, OpError, OpResult, RowVerb};
@@ -541,7 +541,10 @@ impl Catalog {
             |node, check| {
                 let is_healthy = |node_entry: &Arc<NodeEntry>| {
                     let mut checks = node_entry.all_checks();
-                    checks.any(|own| *fold(&own.id) == **check && own.status != Status::Critical)
+                    checks.any(|own| {
+                        let id = if *own.id == *RESTORED_SERF_HEALTH { SERF_HEALTH } else { &own.id };
+                        *fold(id) == **check && own.status != Status::Critical
+                    })
                 };
                 self.node(node).is_some_and(is_healthy)
             },

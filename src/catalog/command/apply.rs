@@ -18,6 +18,8 @@ use crate::{
 
 /// ID of the check that reports whether a node is alive in the gossip pool. Consul uses the same ID.
 pub const SERF_HEALTH: &str = "serfHealth";
+/// ID that [`SERF_HEALTH`] has on a node from a snapshot of Consul, until an agent of lictor takes the node over.
+pub const RESTORED_SERF_HEALTH: &str = "restored-serfHealth";
 
 /// Version of the newest commands that this program can apply, see [`Command::version`].
 pub const COMMAND_VERSION: u32 = newest_version();

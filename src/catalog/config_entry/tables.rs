@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConfigEntry, EntryKind, dns_rules::DnsServices};
 use crate::{
-    AnyRecord, Catalog, Key, Mismatch,
+    AnyRecord, Catalog, Key, Mismatch, Row,
     acl::{Operation, Resource, Right},
     fold_key,
     table::{Distribution, Lookups, Origin, Reader, Record, ToReplicas, indexes_in_fields},
@@ -84,6 +84,17 @@ impl Record for IntentionsEntry {
 
     fn set_indexes(&mut self, indexes: [u64; 2]) {
         self.0.set_indexes(indexes);
+    }
+}
+
+impl ConfigEntry {
+    /// Returns the row of a normalized entry that was created and last modified at these indexes.
+    pub fn into_row(mut self, indexes: [u64; 2]) -> Row {
+        self.set_indexes(indexes);
+        Row::Record(match self.kind() {
+            EntryKind::Intentions => AnyRecord::Intentions(IntentionsEntry(self).into()),
+            _ => AnyRecord::ConfigEntries(self.into()),
+        })
     }
 }
 

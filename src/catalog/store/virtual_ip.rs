@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fmt, net::Ipv4Addr, ops::RangeInclusive, str::F
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Access, Catalog, Key, Mismatch, RecordKey, Service, ServiceEntry, Text, Topic,
+    Access, AnyRecord, Catalog, Key, Mismatch, RecordKey, Row, Service, ServiceEntry, Text, Topic,
     acl::{Operation, Resource, Right},
     command::write::Write,
     config_entry::EntryKind,
@@ -187,6 +187,14 @@ impl Lookups<VirtualAddress> for Assigned {
 
     fn remove(&mut self, record: &VirtualAddress) {
         self.0.remove(&record.address);
+    }
+}
+
+impl Row {
+    /// Returns the row that gives a service this virtual address since `index`.
+    pub fn virtual_address(service: Text, address: Ipv4Addr, index: u64) -> Row {
+        let record = VirtualAddress { service, address: address.to_bits(), created: index, modified: index };
+        Row::Record(AnyRecord::VirtualAddresses(record.into()))
     }
 }
 
