@@ -235,20 +235,20 @@ impl From<Fault> for ArchiveError {
 }
 
 /// Decompresses an archive, and fails beyond a maximum size.
-struct LimitedReader<R> {
+pub(crate) struct LimitedReader<R> {
     from: GzDecoder<CountingReader<BufReader<R>>>,
     bytes_read: u64,
     bytes_max: u64,
 }
 
 impl<R: Read> LimitedReader<R> {
-    fn new(from: R, bytes_max: u64) -> Self {
+    pub fn new(from: R, bytes_max: u64) -> Self {
         let from = GzDecoder::new(CountingReader { from: BufReader::new(from), bytes_read: 0 });
         LimitedReader { from, bytes_read: 0, bytes_max }
     }
 
     /// Checks that nothing follows the compressed data.
-    fn end(&mut self) -> Result<(), ArchiveError> {
+    pub fn end(&mut self) -> Result<(), ArchiveError> {
         match self.from.get_mut().from.fill_buf() {
             Ok([]) => Ok(()),
             Ok(_) => Err(ArchiveError::Damaged("it has extra data at the end".into())),

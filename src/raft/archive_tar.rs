@@ -12,6 +12,8 @@ use super::snapshot::{Fault, MAGIC};
 const META: &str = "meta.json";
 const STATE: &str = "state.bin";
 const SUMS: &str = "SHA256SUMS";
+/// The first bytes of `state.bin` in a snapshot of Consul: a map whose only key is `LastIndex`.
+const CONSUL_START: &[u8; MAGIC.len()] = b"\x81\xa9LastIn";
 const BLOCK_BYTES: usize = 512;
 /// Maximum size of the other files than the snapshot. An archive with a larger one is rejected.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -27,7 +29,7 @@ pub struct SnapshotReader<R> {
 
 /// A tar file whose snapshot is being read.
 struct OpenTar {
-    meta_sum: Digest,
+    meta: Vec<u8>,
     state_sum: Context,
     state_bytes: u64,
 }
@@ -64,22 +66,34 @@ pub fn write_tar(
 }
 
 impl<R: Read> SnapshotReader<R> {
-    /// Reads up to the start of the snapshot.
-    pub fn open(mut from: R) -> Result<SnapshotReader<R>, Fault> {
+    /// Reads up to the start of a snapshot of lictor.
+    pub fn open(from: R) -> Result<SnapshotReader<R>, Fault> {
+        let reader = SnapshotReader::open_any(from)?;
+        if reader.consul_meta().is_some() {
+            let text = "it is a snapshot of Consul; start the servers without it, and then run `lictor snapshot restore`";
+            return Err(Fault::Damaged(text.into()));
+        }
+        Ok(reader)
+    }
+
+    /// Reads up to the start of a snapshot of lictor or of Consul.
+    pub fn open_any(mut from: R) -> Result<SnapshotReader<R>, Fault> {
         let mut start = [0; MAGIC.len()];
         from.read_exact(&mut start)?;
         let mut tar = None;
         if META.as_bytes().starts_with(&start) {
-            let meta_sum = digest(&SHA256, &read_file(&mut Read::chain(&start[..], &mut from), META)?);
+            let meta = read_file(&mut Read::chain(&start[..], &mut from), META)?;
             let state_bytes = read_header(&mut from, STATE)?;
             from.read_exact(&mut start)?;
-            if start != *MAGIC {
-                let text = "it is a snapshot of Consul, which lictor cannot restore; copy the data of a running Consul with `lictor import -from ADDRESS -with all`";
-                return Err(Fault::Damaged(text.into()));
-            }
-            tar = Some(OpenTar { meta_sum, state_sum: Context::new(&SHA256), state_bytes });
+            tar = Some(OpenTar { meta, state_sum: Context::new(&SHA256), state_bytes });
         }
         Ok(SnapshotReader { from: Cursor::new(start).chain(from), tar, bytes_read: 0 })
+    }
+
+    /// Returns the content of `meta.json` if this is a snapshot of Consul.
+    pub fn consul_meta(&self) -> Option<&[u8]> {
+        let start = self.from.get_ref().0.get_ref();
+        self.tar.as_ref().filter(|_| start == CONSUL_START).map(|tar| &*tar.meta)
     }
 
     /// Checks what follows the snapshot in a tar file. Call it after reading the whole snapshot.
@@ -88,7 +102,7 @@ impl<R: Read> SnapshotReader<R> {
         skip_padding(&mut self.from, tar.state_bytes)?;
         let sums = read_file(&mut self.from, SUMS)?;
         let sums = String::from_utf8_lossy(&sums);
-        let expected = sum_lines(&tar.meta_sum, &tar.state_sum.finish());
+        let expected = sum_lines(&digest(&SHA256, &tar.meta), &tar.state_sum.finish());
         for (name, line) in [META, STATE].into_iter().zip(expected) {
             if !sums.lines().any(|found| found == line) {
                 return Err(Fault::Damaged(format!("the checksum of {name} does not match")));

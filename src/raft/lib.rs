@@ -17,6 +17,7 @@
 
 mod answer;
 mod archive;
+mod archive_consul;
 mod archive_tar;
 mod batch;
 mod command_version;
@@ -95,6 +96,7 @@ pub use archive::{
     ArchiveError, ArchiveForm, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive,
     write_archive, write_archive_as,
 };
+pub use archive_consul::{detect_consul_archive, read_consul_archive};
 pub use configuration::{Change, Server};
 pub use counters::Counters;
 pub use election::Timing;

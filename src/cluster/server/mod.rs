@@ -32,6 +32,7 @@ mod writes;
 
 use std::{
     collections::BTreeSet,
+    io::Read,
     sync::{Arc, Mutex, OnceLock, atomic::Ordering},
     time::Duration,
 };
@@ -68,7 +69,7 @@ use lictor_io::{
     telemetry::{Metric, ReadSummary},
 };
 use lictor_raft::{
-    self as raft, ArchiveForm, Raft,
+    self as raft, ArchiveForm, Raft, read_archive,
     rpc::{self, Failure, Lanes, ServerIdentity},
 };
 use metrics::{RowCounter, WriteDurations};
@@ -322,7 +323,18 @@ impl Server {
     /// Replaces the catalog with the one in an archive. If this fails, nothing changes. The archive ends when `pieces`
     /// is closed. Its uncompressed size is limited to `bytes_max`.
     pub async fn restore(&self, pieces: snapshot::Pieces, bytes_max: u64) -> Result<(), Failure> {
-        self.snapshots.restore(&self.raft, pieces, bytes_max).await
+        let read =
+            move |from: &mut dyn Read| read_archive(from, bytes_max).map_err(|error| error.to_string());
+        self.restore_with(pieces, Box::new(read)).await
+    }
+
+    /// Works like [`Server::restore`] for an archive that `read` decodes.
+    pub async fn restore_with(
+        &self,
+        pieces: snapshot::Pieces,
+        read: snapshot::ReadArchive,
+    ) -> Result<(), Failure> {
+        self.snapshots.restore(&self.raft, pieces, read).await
     }
 
     /// Stops accepting snapshots, and waits for those that are being saved or restored.

@@ -16,12 +16,12 @@ use tokio::sync::{
 use tokio_util::task::TaskTracker;
 
 use crate::leader::{Term, restore};
-use lictor_catalog::Subscribe;
+use lictor_catalog::{Catalog, Subscribe};
 use lictor_io::{
     clock,
     task::{SpawnBoxed, channel_from_blocking, channel_to_blocking, spawn_blocking, wait},
 };
-use lictor_raft::{ArchiveForm, ArchiveHead, Raft, read_archive, rpc::Failure, write_archive_as};
+use lictor_raft::{ArchiveForm, ArchiveHead, Raft, rpc::Failure, write_archive_as};
 
 /// An archive that is being sent.
 #[derive(Debug)]
@@ -34,6 +34,9 @@ pub struct Archive {
 
 /// An archive that is being received. It ends when the channel is closed.
 pub type Pieces = mpsc::Receiver<Bytes>;
+
+/// Returns the catalog in an archive, or the reason why it must not be restored. It runs on a blocking thread.
+pub type ReadArchive = Box<dyn FnOnce(&mut dyn Read) -> Result<(ArchiveHead, Catalog), String> + Send>;
 
 /// Snapshots that are being saved or restored.
 pub struct SnapshotTasks {
@@ -98,15 +101,14 @@ impl SnapshotTasks {
         &'a self,
         raft: &'a Raft,
         pieces: Pieces,
-        bytes_max: u64,
+        read: ReadArchive,
     ) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             let permit = self.try_acquire()?;
             let broken = |error: tokio::task::JoinError| Failure::Other(error.to_string());
-            let received = PieceReader { pieces: channel_to_blocking(pieces).await, piece: Bytes::new() };
-            let read = self.tasks.spawn_boxed(spawn_blocking(move || read_archive(received, bytes_max)));
-            let (head, catalog) =
-                read.await.flatten().map_err(broken)?.map_err(|error| Failure::Other(error.to_string()))?;
+            let mut received = PieceReader { pieces: channel_to_blocking(pieces).await, piece: Bytes::new() };
+            let read = self.tasks.spawn_boxed(spawn_blocking(move || read(&mut received)));
+            let (head, catalog) = read.await.flatten().map_err(broken)?.map_err(Failure::Other)?;
             let term = Term::current(raft).ok_or(Failure::NoLeader)?;
             let restored = self.tasks.spawn_boxed(async move {
                 let _turn = permit;

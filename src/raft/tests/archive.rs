@@ -89,7 +89,9 @@ fn damaged_tar_files_and_those_of_consul_are_rejected() {
     assert!(changed(b"\"Term\":2", b"\"Term\":3").ends_with("the checksum of meta.json does not match"));
     assert!(changed(b"  state.bin", b"0").ends_with("the checksum of state.bin does not match"));
     assert!(changed(b"state.bin", b"other").ends_with("the file \"other.bin\" where state.bin is expected"));
-    assert!(changed(b"lictsnap", b"\x81\xa9").contains("snapshot of Consul, which lictor cannot restore"));
+    assert!(
+        changed(b"lictsnap", b"\x81\xa9LastIn").contains("it is a snapshot of Consul; start the servers")
+    );
     assert!(fault(&compress(&[&file[..], b"x"].concat())).ends_with("it has extra data at the end"));
     // The last two blocks are empty.
     for length in (0..file.len() - 1024).step_by(61) {
