@@ -10,7 +10,7 @@ use super::{
     server::reports::{REPORT_INTERVAL, shorten},
     state::Cluster,
 };
-use lictor_catalog::Text;
+use lictor_catalog::{Catalog, Check, RESTORED_SERF_HEALTH, Subscribe, Text};
 use lictor_io::{
     mutex::lock,
     supervisor::{Failure, Kind},
@@ -18,6 +18,7 @@ use lictor_io::{
 };
 use lictor_raft::rpc::{Problem, ProblemReport};
 
+const AWAITED: &str = "agent_awaited";
 const CERTIFICATE: &str = "certificate_expired";
 const CLOCK: &str = "clock_differs";
 const DISK: &str = "disk_full";
@@ -37,6 +38,7 @@ const SOURCE: &str = "source_lags";
 const VOTES: &str = "read_replica_votes";
 const OTHER: &str = "work_fails";
 const KINDS: &[&str] = &[
+    AWAITED,
     BLOCKED,
     CERTIFICATE,
     CLOCK,
@@ -149,8 +151,21 @@ pub fn known(cluster: &Cluster) -> Vec<Problem> {
         );
         problems.push(Problem::new(MASS_FAILURE, &Text::default(), text));
     }
+    problems.extend(of_awaited_agents(&server.raft().catalog()));
     add_reported(cluster, &mut problems);
     problems
+}
+
+/// Returns the problem that nodes from a snapshot of Consul have no agent yet. It names the first of them.
+fn of_awaited_agents(catalog: &Catalog) -> Option<Problem> {
+    let is_restored = |check: &Arc<Check>| *check.id == *RESTORED_SERF_HEALTH;
+    let mut awaited = catalog.nodes().filter(|entry| entry.checks().iter().any(is_restored));
+    let (first, others) = (awaited.next()?, awaited.count());
+    let nodes = if others == 0 { "this node".into() } else { format!("this node and {others} more") };
+    let text = format!(
+        "no agent has joined for {nodes} from the snapshot of Consul, so their checks do not run; start lictor there, or deregister them"
+    );
+    Some(Problem::new(AWAITED, &first.node().name, text))
 }
 
 /// Adds what other agents have reported, if this is a server.
