@@ -250,9 +250,9 @@ pub enum Snapshot {
     /// Checks a snapshot and prints what it contains
     #[command(after_help = "Example: lictor snapshot inspect -kvdetails backup.snap")]
     Inspect(snapshot::Inspect),
-    /// Replaces the state of the servers with a snapshot
+    /// Replaces the state of the servers with a snapshot of lictor or of Consul
     #[command(after_help = "Example: lictor snapshot restore backup.snap")]
-    Restore(WithServers<snapshot::SnapshotFile>),
+    Restore(WithServers<snapshot::Restore>),
     /// Saves the state of the servers to a file
     #[command(after_help = "Example: lictor snapshot save backup.snap")]
     Save(WithServers<snapshot::Save>),

@@ -3,24 +3,27 @@
 
 use std::{
     collections::BTreeMap,
+    error::Error,
     fs::{self, File},
-    io::{BufReader, Write},
+    io::{BufReader, Read, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use clap::Args;
+use serde::Deserialize;
 use serde_json::json;
 
 use super::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
-    output::{OutputFormat, Progress, print, print_json, wide_table},
+    output::{OutputFormat, Progress, print, print_error, print_json, wide_table},
 };
+use lictor_api::http::consul_snapshot::{Omission, Snapshot};
 use lictor_cluster::COMPATIBLE_VERSION;
 use lictor_io::{atomic_file::create_private, disk, net::reason, plain_text::read_data_file};
-use lictor_raft::{ArchiveHead, ArchiveSummary, inspect_archive};
+use lictor_raft::{ArchiveHead, ArchiveSummary, detect_consul_archive, inspect_archive, write_archive};
 
 #[derive(Args)]
 pub struct Inspect {
@@ -49,6 +52,22 @@ pub struct Save {
 }
 
 #[derive(Args)]
+pub struct Restore {
+    /// restore a snapshot of Consul although something that restricts access is left out
+    #[arg(long)]
+    accept_loss: bool,
+    #[command(flatten)]
+    file: SnapshotFile,
+}
+
+/// The response to the restore of a snapshot of Consul.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Restored {
+    left_out: Vec<Omission>,
+}
+
+#[derive(Args)]
 pub struct SnapshotFile {
     /// path of the snapshot
     #[arg(value_name = "FILE")]
@@ -64,6 +83,8 @@ impl SnapshotFile {
 
 /// Timeout of a restore. The servers write the snapshot to disk before they respond.
 const RESTORE_DEADLINE: Duration = Duration::from_secs(600);
+/// Maximum size of a snapshot of Consul after decompression. A larger one is an error.
+const CONSUL_BYTES_MAX: u64 = 4 << 30;
 /// Maximum time between two parts of a download.
 const PIECE_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -119,20 +140,44 @@ async fn download(client: &Client, file: &Path) -> Outcome {
     disk::sync_all(&out).map_err(failed).context("Error writing snapshot file")
 }
 
-fn verify(file: &Path) -> Result<ArchiveSummary, String> {
-    let opened = File::open(file).map_err(|error| format!("open {}: {}", file.display(), reason(&error)))?;
-    inspect_archive(BufReader::new(opened)).map_err(|error| error.to_string())
+fn open(file: &Path) -> Result<BufReader<File>, String> {
+    File::open(file)
+        .map(BufReader::new)
+        .map_err(|error| format!("open {}: {}", file.display(), reason(&error)))
 }
 
-pub async fn restore(client: Client, file: SnapshotFile) -> Outcome {
+fn verify(file: &Path) -> Result<ArchiveSummary, String> {
+    inspect_archive(open(file)?).map_err(|error| error.to_string())
+}
+
+/// Returns what a restore would bring. For a snapshot of Consul, it also returns what would be left out.
+fn summarize(from: &mut dyn Read) -> Result<(ArchiveSummary, Option<Vec<Omission>>), Box<dyn Error>> {
+    let (is_consul, mut from) = detect_consul_archive(from);
+    if !is_consul {
+        return Ok((inspect_archive(from)?, None));
+    }
+    let snapshot = Snapshot::read(&mut from, CONSUL_BYTES_MAX)?;
+    let (head, bytes, mut converted) = (snapshot.head.clone(), snapshot.bytes, Vec::new());
+    let (catalog, omissions) = snapshot.convert(None)?;
+    write_archive(&mut converted, &head, &catalog)?;
+    drop(catalog);
+    Ok((ArchiveSummary { bytes, version: 1, ..inspect_archive(&converted[..])? }, Some(omissions)))
+}
+
+pub async fn restore(client: Client, Restore { accept_loss, file }: Restore) -> Outcome {
     let file = file.path()?;
     let read = read_data_file(&file).map_err(|error| format!("open {}: {}", file.display(), reason(&error)));
     let body = read.context("Error opening snapshot file")?;
     let request = Request::put("/v1/snapshot")
+        .with_any("accept-loss", accept_loss.then_some(""))
         .body(body)
         .deadline(RESTORE_DEADLINE)
         .show_progress(Progress::for_bytes("Sending"));
-    client.ok(request).await.context("Error restoring snapshot")?;
+    let response = client.ok(request).await.context("Error restoring snapshot")?;
+    let Restored { left_out } = serde_json::from_slice(&response.body).unwrap_or_default();
+    if !left_out.is_empty() {
+        print_error(describe(&left_out));
+    }
     print("Restored snapshot")
 }
 
@@ -141,7 +186,8 @@ type Sum = (String, u64, u64);
 
 pub fn inspect(arguments: Inspect) -> Outcome {
     let file = arguments.file.path()?;
-    let summary = verify(&file).context("Error reading snapshot")?;
+    let mut opened = open(&file).context("Error reading snapshot")?;
+    let (summary, omissions) = summarize(&mut opened).context("Error reading snapshot")?;
     let tables = summary.tables.iter().filter(|table| table.rows > 0);
     let tables = largest_first(tables.map(|table| (table.name.to_string(), table.bytes, table.rows)));
     let keys = if arguments.kvdetails {
@@ -150,9 +196,26 @@ pub fn inspect(arguments: Inspect) -> Outcome {
         Vec::new()
     };
     if arguments.output.is_json() {
-        print_as_json(&summary, &tables, &keys)
+        return print_as_json(&summary, &tables, &keys, omissions);
+    }
+    print_tables(&summary, &tables, &keys)?;
+    omissions.map_or(Ok(()), |omissions| print(format_args!("\n{}", describe(&omissions))))
+}
+
+/// Lists what is left out of a snapshot of Consul.
+fn describe(omissions: &[Omission]) -> String {
+    let section = |(restricts_access, title)| {
+        let listed = omissions.iter().filter(|it| it.restricts_access == restricts_access);
+        let lines: Vec<String> = listed.map(|it| format!("\n- {it}")).collect();
+        (!lines.is_empty()).then(|| format!("{title}{}", lines.concat()))
+    };
+    let titles =
+        [(true, "Left out, although it restricts access (needs -accept-loss):"), (false, "Left out:")];
+    let sections: Vec<String> = titles.into_iter().filter_map(section).collect();
+    if sections.is_empty() {
+        "Nothing is left out of this snapshot of Consul.".into()
     } else {
-        print_tables(&summary, &tables, &keys)
+        sections.join("\n\n")
     }
 }
 
@@ -215,7 +278,12 @@ fn display_size(bytes: u64) -> String {
     }
 }
 
-fn print_as_json(summary: &ArchiveSummary, tables: &[Sum], keys: &[Sum]) -> Outcome {
+fn print_as_json(
+    summary: &ArchiveSummary,
+    tables: &[Sum],
+    keys: &[Sum],
+    omissions: Option<Vec<Omission>>,
+) -> Outcome {
     let stat = |(name, bytes, count): &Sum| json!({ "Name": name, "Sum": bytes, "Count": count });
     let stats = |sums: &[Sum]| sums.iter().map(stat).collect::<Vec<_>>();
     let meta = json!({
@@ -225,13 +293,16 @@ fn print_as_json(summary: &ArchiveSummary, tables: &[Sum], keys: &[Sum]) -> Outc
         "Term": summary.head.term,
         "Version": summary.version,
     });
-    let all = json!({
+    let mut all = json!({
         "Meta": meta,
         "Stats": stats(tables),
         "StatsKV": stats(keys),
         "TotalSize": total(tables),
         "TotalSizeKV": total(keys),
     });
+    if let Some(omissions) = omissions {
+        all["LeftOut"] = json!(omissions);
+    }
     print_json(all.to_string().as_bytes())
 }
 

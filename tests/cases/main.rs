@@ -6,6 +6,7 @@ mod support;
 
 mod cli;
 mod config;
+mod consul_snapshot;
 mod differential;
 mod dns;
 #[path = "../fuzz/shared/mod.rs"]

@@ -19,31 +19,32 @@ use crate::support::{
 };
 
 /// Returns a command that uses the agent at this address, and does not check for updates.
-fn command(program: impl AsRef<OsStr>, http: SocketAddr) -> Command {
+pub fn command(program: impl AsRef<OsStr>, http: SocketAddr) -> Command {
     let mut command = piped(program);
     command.env_clear().env("CHECKPOINT_DISABLE", "1").env("CONSUL_HTTP_ADDR", http.to_string());
     command
 }
 
-fn program() -> Option<PathBuf> {
+pub fn program() -> Option<PathBuf> {
     installed("clients/consul/bin/consul")
 }
 
 /// A server of Consul with access control. Its management token is [`ROOT`], as that of lictor.
-struct Consul {
+pub struct Consul {
     _process: Process,
-    http: SocketAddr,
+    pub http: SocketAddr,
     _data: Folder,
 }
 
 impl Consul {
-    fn start(program: &Path) -> Consul {
+    pub fn start(program: &Path) -> Consul {
         let (address, data) = (fresh_address(), Folder::new());
         let settings = format!(
             r#"disable_update_check = true
             primary_datacenter = "dc1"
+            connect {{ enabled = true }}
             performance {{ raft_multiplier = 1 }}
-            acl {{ enabled = true, default_policy = "deny", tokens {{ master = "{ROOT}" }} }}"#
+            acl {{ enabled = true, default_policy = "deny", tokens {{ master = "{ROOT}", agent = "{ROOT}" }} }}"#
         );
         let http = SocketAddr::from((address, 8500));
         let mut agent = command(program, http);
@@ -65,7 +66,7 @@ impl Consul {
 
     /// Sends a request that must succeed, and returns the response.
     #[track_caller]
-    fn send(&self, method: &str, path: &str, body: &impl ToString) -> Value {
+    pub fn send(&self, method: &str, path: &str, body: &impl ToString) -> Value {
         let (status, text) = request(self.http, method, &format!("{path}?token={ROOT}"), &body.to_string());
         assert_eq!(status, 200, "{method} {path}: {text}");
         serde_json::from_str(&text).unwrap_or_default()
@@ -80,10 +81,10 @@ impl Consul {
     }
 }
 
-const WITH_MESH: &str = "connect { enabled = true }";
+pub const WITH_MESH: &str = "connect { enabled = true }";
 
 /// Returns a server with this setting, and a client agent that can write.
-fn datacenter(hcl: &str) -> (Host, Host) {
+pub fn datacenter(hcl: &str) -> (Host, Host) {
     let (mut server, mut client) = (Host::new("ash"), Host::new("elm"));
     server.start(&[], &["-server", "-bootstrap", "-hcl", hcl]);
     client.start(&[server.address], &[]);
@@ -240,15 +241,6 @@ fn everything_is_imported_from_consul_and_odd_objects_are_reported() {
     let rows = ["keys", "policies", "tokens", "instances"].map(|name| row(&output, name));
     assert_eq!(rows, ["1204 1204 0 0 1", "1 1 0 0 0", "4 3 0 1 0", "4 2 0 2 0"], "{output}");
     lictor.wait_for_answers("db.service.consul.", RecordType::A, &["A 10.0.0.1"]);
-
-    let folder = Folder::new();
-    let file = folder.join("consul.snap").display().to_string();
-    let mut save = command(&program, consul.http);
-    run(save.env("CONSUL_HTTP_TOKEN", ROOT).args(["snapshot", "save", &file])).success();
-    for verb in ["inspect", "restore"] {
-        let (_, errors, code) = run_cli(&lictor, &["snapshot", verb, &file]);
-        assert!(code == 1 && errors.contains("`lictor import -from ADDRESS -with all`"), "{errors}");
-    }
 }
 
 /// This version of Consul has intentions only in their own table, and not as config entries.

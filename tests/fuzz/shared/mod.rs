@@ -43,6 +43,12 @@ pub const TARGETS: &[Target] = &[
                 ports {|acl|${|{{ |}}|GetAllInterfaces|range |{{ end }}|\"5s\"|\"9999999h\"|9223372036854775807",
     },
     Target {
+        name: "consul_snapshot",
+        body: lictor_api::http::consul_snapshot::fuzz::snapshot,
+        seeds: seeds::consul_snapshots,
+        words: "\x11|\x13|\x16|Namespace|serfHealth|consul|anonymous|Sources|Config|critical",
+    },
+    Target {
         name: "dns_query",
         body: dns::query,
         seeds: || files("corpus/packets"),

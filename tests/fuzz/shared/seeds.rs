@@ -43,6 +43,17 @@ pub fn config() -> Vec<Vec<u8>> {
     files("corpus/config").into_iter().chain(valid.map(Vec::from)).collect()
 }
 
+/// Returns a snapshot of Consul 1.7.3, its records, and records of later versions.
+pub fn consul_snapshots() -> Vec<Vec<u8>> {
+    use lictor_api::http::consul_snapshot::fuzz;
+    let (archive, mut state) = (file("corpus/consul/1.7.3.snap"), Vec::new());
+    let mut copy =
+        |from: &mut dyn std::io::Read| from.read_to_end(&mut state).map(drop).map_err(|it| it.to_string());
+    raft::read_consul_archive(&mut &archive[..], u64::MAX, &mut copy).unwrap();
+    let cases = String::from_utf8(file("corpus/consul/records.txt")).unwrap();
+    [archive, state].into_iter().chain(cases.split("\n== ").skip(1).map(fuzz::state_of_case)).collect()
+}
+
 /// Returns messages between agents, each in a frame.
 pub fn rpc() -> Vec<Vec<u8>> {
     let frame = |content: Vec<u8>| [&[1], &(content.len() as u32).to_be_bytes()[..], &content].concat();

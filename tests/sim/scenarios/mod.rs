@@ -1,6 +1,7 @@
 //! Scenarios with a fixed course. Their seed decides only the order of events that happen at about the same time.
 
 mod client;
+mod consul_snapshot;
 mod datacenters;
 mod example;
 mod failover;
@@ -33,6 +34,7 @@ mod templated_policies;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     client::SCENARIOS,
+    consul_snapshot::SCENARIOS,
     datacenters::SCENARIOS,
     example::SCENARIOS,
     failover::SCENARIOS,

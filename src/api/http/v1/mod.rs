@@ -12,6 +12,7 @@ mod config_entry;
 mod confirm_failed;
 mod connect_ca;
 mod connect_status;
+pub mod consul_snapshot;
 mod coordinate;
 pub mod dataplane;
 mod definition;

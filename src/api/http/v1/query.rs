@@ -16,7 +16,7 @@ use lictor_catalog::{
     Secret, ServiceQuery, Source, Template, Text, View,
     acl::{Operation, Resource},
     syntax::{
-        decode::{Ignored, Unsupported, keys},
+        decode::{Ignored, Malformed, Object, Unsupported, keys},
         parse_duration, parse_flag,
     },
 };
@@ -227,9 +227,17 @@ keys! {
 
 /// Decodes and validates a prepared query with this ID.
 #[cfg(any(test, feature = "fuzz"))]
-pub fn definition(body: lictor_catalog::syntax::decode::Object, id: Uuid) -> Result<Query, HttpError> {
+pub fn definition(body: Object, id: Uuid) -> Result<Query, HttpError> {
     let query = validate(body.decode()?, id)?;
     check_template(&query).map(|()| query)
+}
+
+/// Decodes and validates a prepared query that has its ID already.
+pub(super) fn stored(body: &Object) -> Result<Query, Malformed> {
+    let body: QueryBody = body.decode()?;
+    let id = parse_id(&body.id).map_err(Malformed::Other)?;
+    let query = validate(body, id).and_then(|query| check_template(&query).map(|()| query));
+    query.map_err(|error| Malformed::Other(error.text))
 }
 
 impl ServiceBody {

@@ -1,16 +1,19 @@
 //! `/v1/snapshot`: saves and restores the whole catalog as an archive.
 
-use hyper::StatusCode;
-use tokio::sync::mpsc;
+use std::io::Read;
 
+use hyper::StatusCode;
+use tokio::sync::{mpsc, oneshot};
+
+use super::consul_snapshot::{Destination, Omission, Snapshot};
 use crate::http::{
     request::Call,
     response::{Body, HttpError, Outcome, Reply},
     routing::{BodyRule, Enterprise, Requirement::Write, Route},
 };
-use lictor_catalog::acl::Resource;
+use lictor_catalog::{Subscribe, acl::Resource, config_entry::to_json};
 use lictor_cluster::Repeat;
-use lictor_raft::ArchiveForm;
+use lictor_raft::{ArchiveForm, detect_consul_archive, read_archive};
 
 /// Both methods need the highest right, because an archive contains all secrets.
 #[rustfmt::skip]
@@ -21,6 +24,8 @@ pub const ROUTES: &[Route] = &[
 
 /// Maximum number of received pieces that are waiting to be read.
 const PIECES_MAX: usize = 8;
+/// Maximum number of omissions in an error. It counts the others.
+const NAMED_MAX: usize = 10;
 
 async fn snapshot(call: Call) -> Outcome {
     if call.is_get() { save(call).await } else { restore(call).await }
@@ -36,12 +41,13 @@ async fn save(call: Call) -> Outcome {
         .with_contact(call.api.cluster.contact()))
 }
 
-/// Restores an archive. After an error the connection is closed, because a part of the archive may be unread.
+/// Restores an archive of lictor or of Consul. After an error the connection is closed, because a part of the archive may be unread.
 async fn restore(mut call: Call) -> Outcome {
     let (body_wait, bytes_max) = {
         let limits = &call.api.settings.load().limits;
         (limits.body_wait, limits.archive_bytes_max)
     };
+    let accepts_loss = call.flag("accept-loss")?;
     let (pieces, received) = mpsc::channel(PIECES_MAX);
     let stream = call.stream.take();
     let receive = async {
@@ -50,9 +56,50 @@ async fn restore(mut call: Call) -> Outcome {
         }
     };
     let server = call.api.cluster.require_server()?;
-    let (_, restored) = tokio::join!(receive, server.restore(received, bytes_max));
+    let (raft, datacenter) = (server.raft().clone(), call.api.datacenter().clone());
+    let (has_acls, (report, reported)) = (call.api.cluster.acls().is_some(), oneshot::channel());
+    let read = move |from: &mut dyn Read| {
+        let (is_consul, mut from) = detect_consul_archive(from);
+        if !is_consul {
+            return read_archive(from, bytes_max).map_err(|error| error.to_string());
+        }
+        let snapshot = Snapshot::read(&mut from, bytes_max).map_err(|error| error.to_string())?;
+        let (head, to) = (
+            snapshot.head.clone(),
+            Destination { datacenter: &datacenter, has_acls, catalog: &raft.catalog() },
+        );
+        let (catalog, omissions) = snapshot.convert(Some(&to)).map_err(|error| error.to_string())?;
+        if !accepts_loss {
+            check_loss(&omissions)?;
+        }
+        let _client_is_gone = report.send(omissions);
+        Ok((head, catalog))
+    };
+    let (_, restored) = tokio::join!(receive, server.restore_with(received, Box::new(read)));
     Ok(match restored {
-        Ok(()) => Reply::empty(),
+        Ok(()) => reported.await.map_or_else(|_| Reply::empty(), |omissions| left_out(&omissions)),
         Err(failure) => Reply::from(HttpError::from(failure)).last(),
     })
+}
+
+/// Fails if something that restricts access would be left out.
+fn check_loss(omissions: &[Omission]) -> Result<(), String> {
+    let mut restricting = omissions.iter().filter(|it| it.restricts_access);
+    let mut lines: Vec<String> = restricting.by_ref().take(NAMED_MAX).map(|it| format!("- {it}\n")).collect();
+    if lines.is_empty() {
+        return Ok(());
+    }
+    lines.extend(restricting.next().map(|_| "- more, which `lictor snapshot inspect` lists\n".into()));
+    Err(format!(
+        "nothing was restored, because these parts of the snapshot restrict access and would be left out:\n{}correct that, or run `lictor snapshot restore -accept-loss`",
+        lines.concat()
+    ))
+}
+
+/// Returns the response to the restore of a snapshot of Consul. Consul's clients ignore it, so it is also logged.
+fn left_out(omissions: &[Omission]) -> Reply {
+    for Omission { object, reason, restricts_access } in omissions {
+        tracing::warn!(object, reason, restricts_access, "left out a part of a snapshot of Consul");
+    }
+    Reply::json(|json| json.object(|json| json.key("LeftOut").raw(&to_json(&omissions))))
 }
