@@ -3,9 +3,9 @@
 //! Another program such as logrotate may also move or delete the file. It is then created again, without a signal.
 
 use std::{
-    fs::{self, File, Metadata, OpenOptions},
+    fs::{self, File, Metadata, OpenOptions, Permissions},
     io::{self, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,6 +13,7 @@ use std::{
 use chrono::{DateTime, TimeDelta, Utc};
 
 use super::line::Line;
+use crate::disk;
 
 /// Settings of a log file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub struct LogFileSettings {
 pub struct LogFile {
     settings: LogFileSettings,
     json: bool,
+    /// Whether only the owner may read the files, and each is synced before it is rotated.
+    is_private: bool,
     /// `None` after the file could not be opened.
     current: Option<Current>,
     /// When the file was last compared with its path.
@@ -52,6 +55,8 @@ struct Current {
 const CHECK_INTERVAL: TimeDelta = TimeDelta::seconds(1);
 /// Permissions of new files, as in Consul. The log has no secrets, but names and addresses of the network.
 const MODE: u32 = 0o640;
+/// Permissions of a private log.
+const PRIVATE_MODE: u32 = 0o600;
 
 impl LogFile {
     /// Opens or creates the file. `json` selects the format of the lines.
@@ -59,13 +64,22 @@ impl LogFile {
     /// # Errors
     /// The file cannot be written.
     pub fn open(settings: LogFileSettings, json: bool, now: DateTime<Utc>) -> io::Result<LogFile> {
-        let current = Some(Current::open(&settings.path, now)?);
-        Ok(LogFile { settings, json, current, checked: now })
+        let current = Some(Current::open(&settings.path, false, now)?);
+        Ok(LogFile { settings, json, is_private: false, current, checked: now })
+    }
+
+    /// Opens or creates a file for lines of JSON that only its owner may read. An existing file gets this mode, too.
+    ///
+    /// # Errors
+    /// The file cannot be written, or its mode cannot be changed.
+    pub fn open_private(settings: LogFileSettings, now: DateTime<Utc>) -> io::Result<LogFile> {
+        let current = Some(Current::open(&settings.path, true, now)?);
+        Ok(LogFile { settings, json: true, is_private: true, current, checked: now })
     }
 
     /// Returns a log that opens its file with the first line. While that fails, it tries again every second.
     pub fn new(settings: LogFileSettings, json: bool) -> LogFile {
-        LogFile { settings, json, current: None, checked: DateTime::UNIX_EPOCH }
+        LogFile { settings, json, is_private: false, current: None, checked: DateTime::UNIX_EPOCH }
     }
 
     /// Appends a line. Before that, the file is replaced if it is too large or too old.
@@ -73,32 +87,43 @@ impl LogFile {
     /// # Errors
     /// The line was not written, or only in part.
     pub fn write(&mut self, line: &Line) -> io::Result<()> {
-        let now = line.time();
+        self.write_text(&line.format(self.json), line.time())
+    }
+
+    /// Works like [`LogFile::write`], for a line that is formatted already. It has no line break.
+    pub fn write_text(&mut self, text: &str, now: DateTime<Utc>) -> io::Result<()> {
         // The clock may also have been set back.
         if (now - self.checked).abs() >= CHECK_INTERVAL {
             self.checked = now;
             if self.current.as_ref().is_none_or(|current| current.was_moved(&self.settings.path)) {
                 self.current = None;
-                self.current = Some(Current::open(&self.settings.path, now)?);
+                self.current = Some(Current::open(&self.settings.path, self.is_private, now)?);
             }
         }
         if self.current.as_ref().is_some_and(|current| current.is_full(&self.settings, now))
             && let Err(error) = self.replace(now)
         {
-            self.append(&Line::warning(format!("failed to rotate the log file: {error}")))?;
+            self.append(&Line::warning(format!("failed to rotate the log file: {error}")).format(self.json))?;
         }
-        self.append(line)
+        self.append(text)
     }
 
-    fn append(&mut self, line: &Line) -> io::Result<()> {
+    /// Returns once the written lines are durable. Devices and pipes are not synced.
+    pub fn sync(&self) -> io::Result<()> {
+        let current = self.current.as_ref().filter(|current| current.is_regular);
+        current.map_or(Ok(()), |current| disk::sync_data(&current.file))
+    }
+
+    fn append(&mut self, text: &str) -> io::Result<()> {
         let current = self.current.as_mut().ok_or_else(|| io::Error::other("the file is not open"))?;
-        current.append(&line.format(self.json))
+        current.append(text)
     }
 
     /// Renames the file and creates a new one. If it cannot be renamed, the agent continues to write to it.
     fn replace(&mut self, now: DateTime<Utc>) -> io::Result<()> {
         let path = &self.settings.path;
-        if let Err(error) = fs::rename(path, archive_path(path, now)) {
+        let synced = if self.is_private { self.sync() } else { Ok(()) };
+        if let Err(error) = synced.and_then(|()| fs::rename(path, archive_path(path, now))) {
             if let Some(current) = &mut self.current {
                 // The next attempt follows when the file is full again.
                 (current.bytes, current.created) = (0, now);
@@ -106,19 +131,24 @@ impl LogFile {
             return Err(error);
         }
         self.current = None;
-        self.current = Some(Current::open(path, now)?);
+        self.current = Some(Current::open(path, self.is_private, now)?);
         self.settings.archives_max.map_or(Ok(()), |max| delete_archives(path, max))
     }
 }
 
 impl Current {
-    fn open(path: &Path, now: DateTime<Utc>) -> io::Result<Current> {
-        let file = OpenOptions::new().append(true).create(true).mode(MODE).open(path)?;
+    fn open(path: &Path, is_private: bool, now: DateTime<Utc>) -> io::Result<Current> {
+        let mode = if is_private { PRIVATE_MODE } else { MODE };
+        let file = OpenOptions::new().append(true).create(true).mode(mode).open(path)?;
         let metadata = file.metadata()?;
+        let (id, bytes, is_regular) = (file_id(&metadata), metadata.len(), metadata.is_file());
+        if is_private && is_regular && metadata.mode() & 0o777 != mode {
+            file.set_permissions(Permissions::from_mode(mode))?;
+        }
         // Without the time of creation, the age counts from now on.
-        let created = metadata.created().map_or(now, DateTime::from);
-        let (id, is_regular) = (file_id(&metadata), metadata.is_file());
-        Ok(Current { id, bytes: metadata.len(), created, is_regular, file, is_line_cut: false })
+        let created = metadata.created().ok().filter(|_| bytes > 0).map_or(now, DateTime::from);
+        let is_line_cut = is_regular && ends_within_line(path, bytes);
+        Ok(Current { id, bytes, created, is_regular, file, is_line_cut })
     }
 
     fn was_moved(&self, path: &Path) -> bool {
@@ -135,6 +165,7 @@ impl Current {
     fn append(&mut self, text: &str) -> io::Result<()> {
         let text = if self.is_line_cut { format!("\n{text}\n") } else { format!("{text}\n") };
         let mut rest = text.as_bytes();
+        disk::before_write(&self.file, self.bytes..self.bytes + rest.len() as u64)?;
         while !rest.is_empty() {
             let written = self.file.write(rest)?;
             if written == 0 {
@@ -146,6 +177,14 @@ impl Current {
         }
         Ok(())
     }
+}
+
+/// Returns whether a file of this size lacks its last line break.
+fn ends_within_line(path: &Path, bytes: u64) -> bool {
+    let mut last = *b"\n";
+    bytes > 0
+        && File::open(path).and_then(|file| file.read_exact_at(&mut last, bytes - 1)).is_ok()
+        && last != *b"\n"
 }
 
 fn file_id(metadata: &Metadata) -> (u64, u64) {
@@ -161,8 +200,15 @@ fn name_parts(path: &Path) -> (String, String) {
 
 fn archive_path(path: &Path, now: DateTime<Utc>) -> PathBuf {
     let (start, end) = name_parts(path);
-    let nanos = now.timestamp_nanos_opt().unwrap_or_default();
-    path.with_file_name(format!("{start}{nanos}{end}"))
+    let mut nanos = now.timestamp_nanos_opt().unwrap_or_default();
+    loop {
+        let archive = path.with_file_name(format!("{start}{nanos}{end}"));
+        // A clock can show the same time twice.
+        if !archive.exists() {
+            return archive;
+        }
+        nanos += 1;
+    }
 }
 
 /// Deletes all earlier log files except the newest `max`. Other files in the directory stay, even if their names are
@@ -186,8 +232,6 @@ fn delete_archives(path: &Path, max: usize) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
     use tempfile::TempDir;
 
@@ -231,6 +275,19 @@ mod tests {
         let mut file = LogFile::open(settings, false, now).unwrap();
         write(&mut file, now + TimeDelta::minutes(9), &["6", "7"]);
         assert_eq!(messages_of(&folder), ["5 6", "other", "7"], "the size of an existing file counts");
+    }
+
+    #[test]
+    fn private_log_restricts_an_existing_file_ends_its_last_line_and_overwrites_no_archive() {
+        let (folder, now) = (TempDir::new().unwrap(), Utc::now());
+        let settings = LogFileSettings { bytes_max: Some(4), ..settings_of(&folder) };
+        fs::write(&settings.path, "cut").unwrap();
+        let mut file = LogFile::open_private(settings, now).unwrap();
+        ["one", "two", "three"].iter().for_each(|text| file.write_text(text, now).unwrap());
+        assert_eq!(messages_of(&folder), ["cut one", "two", "three"]);
+        for entry in fs::read_dir(folder.path()).unwrap() {
+            assert_eq!(entry.unwrap().metadata().unwrap().mode() & 0o777, 0o600);
+        }
     }
 
     #[test]
