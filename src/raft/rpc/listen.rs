@@ -153,7 +153,7 @@ impl Server {
             self.counters.accepted.add(1);
             let connection = Connection {
                 acceptor: acceptor.clone(),
-                handler: handler.clone(),
+                handler: handler.for_peer(from.ip().to_canonical()).unwrap_or_else(|| handler.clone()),
                 counters: self.counters.clone(),
                 tasks: tasks.clone(),
                 handshake_wait: limits.handshake_wait,

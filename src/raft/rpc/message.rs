@@ -36,6 +36,11 @@ pub type Pieces = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 /// Some requests are marked as forwarded by a server. If this server cannot handle them because it is not the leader,
 /// it returns [`Failure::NoLeader`] and does not forward them again.
 pub trait Handler: Send + Sync + 'static {
+    /// Returns the handler for a new connection from this address. `None` if this handler serves it itself.
+    fn for_peer(&self, _address: IpAddr) -> Option<Arc<dyn Handler>> {
+        None
+    }
+
     /// Returns a node with what the owner of a token may read on it. `None` if there is no such node.
     fn node(self: Arc<Self>, name: Text, token: Secret) -> Pending<Result<Option<Arc<NodeEntry>>, Failure>>;
 
