@@ -30,6 +30,7 @@ mod membership;
 mod metrics;
 pub mod port_conflict;
 pub mod resolv_conf;
+mod rpc_audit;
 mod rpc_handler;
 mod settings;
 mod shared;
@@ -52,9 +53,13 @@ use tokio::{
     sync::{mpsc, watch},
     task::{JoinHandle, JoinSet},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
-use lictor_api::{grpc::GrpcServer, http};
+use lictor_api::{
+    audit::{AuditLog, Prepared},
+    grpc::GrpcServer,
+    http,
+};
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
 use lictor_cluster::{
@@ -67,7 +72,7 @@ use lictor_gossip::EndReason;
 use lictor_io::{
     clock,
     net::tls::Tls,
-    task::{SpawnBoxed, spawn_until},
+    task::{SpawnBoxed, spawn, spawn_until},
     telemetry::{self, Telemetry, send_statsd},
 };
 use lictor_mesh::{Mesh, xds::Xds};
@@ -88,6 +93,8 @@ pub struct Agent {
     /// Thread that saves the registrations. `None` without a data directory.
     storage_thread: Option<JoinHandle<()>>,
     cluster_tasks: ClusterTasks,
+    /// The task that writes the audit log. It stops after the other tasks, whose requests still get their lines.
+    audit_task: (JoinHandle<()>, DropGuard),
     stop: CancellationToken,
     /// Keeps the lock on the data directory until the agent has stopped.
     _data_dir: Option<DataDir>,
@@ -122,6 +129,8 @@ impl Agent {
         read_config: ReadConfig,
     ) -> Result<Agent, String> {
         let mut listeners = Listeners::bind(&identity, &settings, resources.activation, &resources.tls)?;
+        let audit = Arc::<AuditLog>::default();
+        let audit_file = audit.prepare(settings.reloadable.audit.take())?;
         grpc_ports::bind_optional(&mut listeners.grpc, &settings, &identity);
         let agent_tls = secure_rpc(&identity, &mut settings, &resources.tls, &listeners.grpc);
         let stop = CancellationToken::new();
@@ -179,6 +188,7 @@ impl Agent {
             wan,
             tls: resources.tls,
             metrics,
+            audit,
             leave_requested: CancellationToken::new(),
             data_dir: state_dir.map(Into::into),
             read_config,
@@ -201,10 +211,19 @@ impl Agent {
         shared.follow_sources(settings.containers, &mut tasks, &stop);
         invited::start(&shared, seed, &mut tasks, &stop);
         shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
+        let audit_task = shared.start_audit_log(audit_file);
         let rpc = listeners.rpc.map(|server| server.with_tls(agent_tls));
         shared.serve_api((listeners.http, listeners.grpc), rpc, dns_handler, https_dns, &mut tasks, &stop);
         stop_on_error.disarm();
-        Ok(Agent { shared, tasks, storage_thread, cluster_tasks, stop, _data_dir: resources.data_dir })
+        Ok(Agent {
+            shared,
+            tasks,
+            storage_thread,
+            cluster_tasks,
+            audit_task,
+            stop,
+            _data_dir: resources.data_dir,
+        })
     }
 
     /// Reads the configuration again and applies it. If it has any error, nothing changes.
@@ -288,6 +307,11 @@ impl Agent {
         let all = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(STOP_LIMIT, all).await.is_err() {
             tracing::warn!("some tasks of the agent did not stop in time");
+        }
+        let (audit_task, stops_audit) = self.audit_task;
+        drop(stops_audit);
+        if tokio::time::timeout(STOP_LIMIT, audit_task).await.is_err() {
+            tracing::warn!("the last lines of the audit log were not written in time");
         }
         self.shared.registrations.stop(self.storage_thread).await;
         if tokio::time::timeout(STOP_LIMIT, self.cluster_tasks.stop()).await.is_err() {
@@ -454,6 +478,13 @@ impl Shared {
         }
     }
 
+    /// Starts the task that writes the audit log. It ends when the guard is dropped.
+    fn start_audit_log(&self, file: Prepared) -> (JoinHandle<()>, DropGuard) {
+        self.audit.configure(file);
+        let stop = CancellationToken::new();
+        (spawn(self.audit.clone().run(self.cluster.supervisor().clone(), stop.clone())), stop.drop_guard())
+    }
+
     /// Starts to answer DNS queries. Returns the handlers for queries that other agents forward, and for those over
     /// HTTPS.
     fn serve_dns(
@@ -549,7 +580,7 @@ impl Shared {
             self.settings.http.clone(),
             stop.clone(),
         );
-        let api = Arc::new(api.with_mesh(self.mesh.clone(), self.xds.clone()));
+        let api = Arc::new(api.with_mesh(self.mesh.clone(), self.xds.clone()).with_audit(self.audit.clone()));
         if self.cluster.is_mesh_enabled() {
             tasks.spawn_boxed(api.clone().follow_mesh());
             let (registrations, tokens) = (self.registrations.clone(), self.cluster.tokens().clone());
@@ -558,8 +589,9 @@ impl Shared {
         if let (Some(rpc), Some(server)) = (rpc, self.cluster.server().cloned()) {
             let (http, cluster) = (http.forward_handler(api.clone()), self.cluster.clone());
             let hosts = invited::Admissions::new(self.clone(), server.clone());
-            let handler =
-                Arc::new(rpc_handler::RpcHandler { cluster, server, http, dns: dns_handler, hosts });
+            let (dns, audit) = (dns_handler, self.audit.clone());
+            let inner = Arc::new(rpc_handler::RpcHandler { cluster, server, http, dns, hosts, audit });
+            let handler = Arc::new(rpc_audit::AuditedHandler { inner, peer: None });
             let (limits, stop) = (self.settings.rpc_limits.clone(), stop.clone());
             tasks.spawn_boxed(async move {
                 if let Err(error) = rpc.run(handler, limits, stop).await {

@@ -26,6 +26,7 @@ impl Shared {
         metrics.extend(self.registrations.metrics());
         metrics.extend(self.mesh.metrics(&self.cluster, &self.registrations));
         metrics.extend(self.xds.metrics());
+        metrics.extend(self.audit.metrics());
         metrics.extend(self.membership.metrics());
         metrics.extend(counters.dns.metrics(&self.cluster.identity().node_name, read));
         metrics.extend(counters.http.metrics(read));

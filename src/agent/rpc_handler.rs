@@ -3,7 +3,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use lictor_api::http::ForwardHandler;
+use lictor_api::{audit::AuditLog, http::ForwardHandler};
 use lictor_catalog::{
     Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text, View, ZoneWrite,
     acl::{Operation, Resource, Right},
@@ -22,6 +22,7 @@ pub struct RpcHandler {
     pub http: ForwardHandler,
     pub dns: dns::ForwardHandler,
     pub hosts: crate::invited::Admissions,
+    pub audit: Arc<AuditLog>,
 }
 
 impl rpc::Handler for RpcHandler {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{data_dir::DataDir, join::JoinSettings, socket_activation::Activation};
-use lictor_api::http;
+use lictor_api::{audit, http};
 use lictor_catalog::{Autopilot, Network};
 use lictor_check::{self as check, Definition, ServiceDefinition};
 use lictor_cluster::{AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits, local};
@@ -38,6 +38,8 @@ pub struct Reloadable {
     pub tokens: AgentSecrets,
     /// The Kubernetes clusters that this server follows while it leads.
     pub kubernetes: kubernetes::Clusters,
+    /// `None` if the audit log is off.
+    pub audit: Option<audit::Settings>,
 }
 
 /// Settings with which an agent is started.

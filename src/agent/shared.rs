@@ -19,7 +19,7 @@ use super::{
     wan::Wan,
     zones::Zones,
 };
-use lictor_api::http;
+use lictor_api::{audit::AuditLog, http};
 use lictor_check as check;
 use lictor_cluster::{Cluster, local::Registrations};
 use lictor_dns as dns;
@@ -44,6 +44,7 @@ pub struct Shared {
     pub addresses: Addresses,
     pub tls: Arc<Tls>,
     pub metrics: Metrics,
+    pub audit: Arc<AuditLog>,
     /// Cancelled when a client asks this agent to leave.
     pub leave_requested: CancellationToken,
     /// `None` if the agent stores nothing.
@@ -143,7 +144,9 @@ impl Shared {
             telemetry,
             tokens,
             kubernetes,
+            audit,
         } = reloadable;
+        let audit = self.audit.prepare(audit)?;
         let tls = tls::Settings { auto_encrypt: self.tls.current().settings().auto_encrypt.clone(), ..tls };
         let tls =
             Loaded::load(&tls).map_err(|error| format!("Failed reloading tls configuration: {error}"))?;
@@ -157,6 +160,7 @@ impl Shared {
         apply_process_settings()?;
         self.registrations.set_locality(&dns.locality);
         self.tls.replace(tls);
+        self.audit.configure(audit);
         self.settings.replace(dns, http, rpc_limits).await;
         if *self.settings.kubernetes.borrow() != kubernetes {
             self.settings.kubernetes.send_replace(kubernetes);

@@ -221,6 +221,7 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
     ];
     lines.extend(agent.containers.iter().map(|it| format!("containers {it:?}")));
     lines.extend(agent.reloadable.kubernetes.iter().map(|it| format!("kubernetes {it:?}")));
+    lines.extend(agent.reloadable.audit.iter().map(|it| format!("audit {it:?}")));
     let initial_management = agent.acls.as_ref().map(|acls| &acls.initial_management);
     let tokens = TokenPurpose::ALL.iter().map(|purpose| purpose.name()).zip(tokens);
     for (name, Secret(secret)) in

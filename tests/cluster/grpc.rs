@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::support::{
     Agent, DEADLINE, Folder,
+    audit::AuditFiles,
     authority::Authority,
     certificate::describe_pem,
     fresh_address,
@@ -597,4 +598,43 @@ fn proxies_leave_a_server_that_has_too_many_or_is_cut_off() {
     assert_eq!(listed.len(), 3, "a proxy can still start, and learns where it can move");
     assert!(client.call(ADS, ROOT, &clusters_of_proxy_on("pod0")).is_ok());
     assert_eq!(resolve(&client, ROOT, "proxy.service.consul").0, op::ResponseCode::NoError);
+}
+
+#[test]
+fn audit_log_has_the_writes_and_the_denied_calls() {
+    let (files, acl) = (
+        AuditFiles::new(),
+        format!(
+            r#"acl {{ enabled = true, default_policy = "deny", tokens {{ initial_management = "{ROOT}" }} }}"#
+        ),
+    );
+    let agent = Agent::start_with(&["-dev"], &[("acl.hcl", &acl), ("audit.hcl", &files.config(""))]);
+    let is_ready =
+        || (agent.request("GET", &format!("/v1/acl/token/self?token={ROOT}"), "").0 == 200).then_some(());
+    wait_for("the first token", is_ready, || agent.log());
+    let (client, login) = (connect(&agent), login_of_db(&agent));
+    let token = client.call(LOGIN, "", &login).unwrap().get(1);
+    let (accessor, secret) = (token.text(1), token.text(2));
+    let line = |method: &str, result: &str| {
+        files.wait_for(json!({"operation": format!("gRPC {method}"), "result": result}))
+    };
+    assert_eq!(line(LOGIN, "ok")["objects"], json!([{"auth_method": "pods", "new_token": accessor}]));
+
+    let identity = format!("spiffe://{}/ns/default/dc/dc1/svc/web", trust_domain(&agent));
+    client.call(SIGN, &secret, &signing_request(&[&identity], &[])).unwrap_err();
+    let denied = line(SIGN, "denied");
+    assert_eq!(
+        (&denied["accessor"], &denied["objects"]),
+        (&json!(accessor), &json!([{"certificate": identity}]))
+    );
+    client.call(FEATURES, &secret, &Message::new()).unwrap();
+    client.call(FEATURES, UNKNOWN, &Message::new()).unwrap_err();
+    assert_eq!(line(FEATURES, "denied")["accessor"], "unknown");
+    register_pod(&agent);
+    client.open(ADS, UNKNOWN, &clusters_of_proxy()).end();
+    line(ADS, "denied");
+    client.call(LOGOUT, "", &Message::new().with(1, &secret)).unwrap();
+    assert_eq!(line(LOGOUT, "ok")["accessor"], accessor);
+    assert_eq!(files.find(&json!({"operation": format!("gRPC {FEATURES}")})).len(), 1);
+    files.assert_lacks(&[ROOT, UNKNOWN, &secret, &login.text(2)]);
 }

@@ -6,6 +6,7 @@
 
 mod address;
 mod agent;
+pub mod audit;
 pub mod authority;
 pub mod browser;
 pub mod certificate;

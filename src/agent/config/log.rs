@@ -23,7 +23,7 @@ pub fn read(top: &mut Fields, default_level: &str) -> Log {
     Log {
         level: read_level(top).unwrap_or_else(|| default_level.into()),
         json: top.bool("log_json").unwrap_or(false),
-        file: read_file(top),
+        file: read_file(top, "log_", FILE_NAME),
         syslog: read_syslog(top),
     }
 }
@@ -34,19 +34,21 @@ fn read_level(top: &mut Fields) -> Option<String> {
     Some(text)
 }
 
-fn read_file(top: &mut Fields) -> Option<LogFileSettings> {
-    let path = top.non_empty_text("log_file");
+/// Reads the keys for a file and its rotation, which begin with `prefix`. `file_name` is added to a directory.
+pub fn read_file(top: &mut Fields, prefix: &str, file_name: &str) -> Option<LogFileSettings> {
+    let key = |name: &str| format!("{prefix}{name}");
+    let path = top.non_empty_text(&key("file"));
     // 0 selects the default.
     let bytes_max =
-        top.int("log_rotate_bytes").and_then(|bytes| u64::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
-    let age_max = top.duration("log_rotate_duration").filter(|age| !age.is_zero()).unwrap_or(AGE_MAX);
-    let archives_max = match top.int("log_rotate_max_files") {
+        top.int(&key("rotate_bytes")).and_then(|bytes| u64::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
+    let age_max = top.duration(&key("rotate_duration")).filter(|age| !age.is_zero()).unwrap_or(AGE_MAX);
+    let archives_max = match top.int(&key("rotate_max_files")) {
         None | Some(0) => None,
         // A negative number means that no archive is kept.
         Some(max) => Some(usize::try_from(max).unwrap_or(0)),
     };
     let path = path.map(|path| match path.ends_with('/') {
-        true => PathBuf::from(path).join(FILE_NAME),
+        true => PathBuf::from(path).join(file_name),
         false => path.into(),
     });
     Some(LogFileSettings { path: path?, bytes_max, age_max, archives_max })

@@ -3,6 +3,7 @@
 
 mod acl;
 mod addresses;
+mod audit;
 mod authority;
 mod auto_encrypt;
 mod autopilot;

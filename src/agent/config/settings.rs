@@ -84,6 +84,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             telemetry: telemetry::read(&mut top),
             tokens: access_control.tokens,
             kubernetes: Default::default(),
+            audit: None,
         },
         checks: check::Settings {
             output_bytes_max: read_output_max(&mut top).unwrap_or(4096),
@@ -472,6 +473,7 @@ fn read_unix_sockets(top: &mut Fields) -> http::UnixSocket {
 fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     let Some(mut own) = top.block("lictor") else { return };
     agent.containers = super::containers::read(&mut own);
+    agent.reloadable.audit = super::audit::read(&mut own);
     let agent::Reloadable { dns, http, kubernetes, .. } = &mut agent.reloadable;
     *kubernetes = super::kubernetes::read(&mut own, &dns.locality.region);
     // `auto_encrypt` reads this key.

@@ -223,6 +223,9 @@ pub fn unsupported_warning(path: &str) -> String {
         None if path == "acl_enforce_version_8" => {
             format!("config key {path:?} is deprecated and should be removed")
         }
+        None if path == "audit" => format!(
+            "{path:?} is a Consul Enterprise configuration and will have no effect; lictor.audit.file turns on the audit log of lictor"
+        ),
         None if ENTERPRISE.contains(&path) => {
             format!("{path:?} is a Consul Enterprise configuration and will have no effect")
         }

@@ -3,6 +3,7 @@
 //!
 //! - `listen`, `connection`: sockets, TLS, and the limits of connections
 //! - `router`, `method`, `call`: the table of methods with their rights; access rules, tokens and statuses
+//! - `audit`: the lines of calls in the audit log
 //! - `messages`: the messages in Protocol Buffers
 //! - `server_lists`: the servers that streams report
 //! - `resolver`: the endpoints of names, for gRPC clients without a proxy
@@ -10,6 +11,7 @@
 
 mod acl;
 mod ads;
+mod audit;
 mod authority;
 mod call;
 mod connection;

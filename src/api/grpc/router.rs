@@ -15,6 +15,7 @@ use tokio::{
 use tonic::{Code, Status, Streaming, body::Body, codec::EncodeBody};
 
 use super::{
+    audit::Audited,
     call::{Call, Messages, status},
     method::{self, Handler, Method, Traffic},
     resolver::Names,
@@ -104,12 +105,34 @@ impl Router {
 
     async fn call(&self, path: &str, call: Call, body: Body) -> Result<Body, Status> {
         let method = method::find(path)?;
+        let mut audited = self.api.audit.is_on().then(|| Box::new(Audited::new(method, &call)));
+        let result = self.call_method(method, call, body, audited.as_deref_mut()).await;
+        match audited {
+            Some(audited) => audited.finish(result),
+            None => result,
+        }
+    }
+
+    async fn call_method(
+        &self,
+        method: &Method,
+        call: Call,
+        body: Body,
+        mut audited: Option<&mut Audited>,
+    ) -> Result<Body, Status> {
         self.check_access(method, call.client).map_err(status)?;
         let messages: Messages = match method.handler {
             Handler::Unary(handler) => {
                 let request = self.receive(body).await?;
+                if let Some(audited) = &mut audited {
+                    Box::pin(audited.receive(request.clone())).await;
+                }
                 call.check_token(method.token).await?;
-                Box::pin(stream::once(ready(Ok(handler(call, request).await?))))
+                let response = handler(call, request).await?;
+                if let Some(audited) = audited {
+                    audited.respond(&response);
+                }
+                Box::pin(stream::once(ready(Ok(response))))
             }
             Handler::Watch(handler) => {
                 let request = self.receive(body).await?;

@@ -5,6 +5,7 @@
 //! A request passes through these folders:
 //! - `transport`: connections, bodies and their limits
 //! - `routing`: routes with their rights; access rules and rate limits
+//! - `audit`: records writes and denied requests
 //! - `forwarding`: decides which agent must answer a request, and sends it there
 //! - `request`: headers, query parameters and blocking queries
 //! - `v1`: handlers, one file per API group
@@ -13,6 +14,7 @@
 //! `page` is the web page, and `dns_query` is DNS over HTTPS. The tests in `reference` keep the manual equal to the routes.
 
 pub(crate) mod agent;
+mod audit;
 pub(crate) mod counters;
 pub(crate) mod dns_query;
 mod filter;

@@ -23,8 +23,8 @@ pub use hosts::{
 };
 pub use key::check_key;
 pub(crate) use key::create_key;
-pub use request::create_request;
 pub(crate) use request::{IntermediateRequest, LeafRequest};
+pub use request::{create_request, requested_identity};
 pub use signer::Signer;
 pub(crate) use signer::is_key_of;
 #[cfg(test)]

@@ -49,6 +49,11 @@ pub fn create_request(
     Ok(KeyAndRequest { key: key_pem(&key)?, request })
 }
 
+/// Returns the identity for which a signing request asks. `None` if the request is invalid.
+pub fn requested_identity(pem: &str) -> Option<SpiffeId> {
+    LeafRequest::parse(pem).ok().map(|request| request.id)
+}
+
 impl LeafRequest {
     /// Reads a request from PEM, and verifies that its sender has the private key.
     pub fn parse(pem: &str) -> Result<LeafRequest, String> {

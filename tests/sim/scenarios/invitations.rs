@@ -12,14 +12,16 @@ use crate::{
     recorded::{self, Recorded},
     simulator::links::{Quality, links},
     support::{
-        DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, exchange_bytes, fresh_address, host::Host,
-        machine, piped, run, run_with_input, system::thread, try_ask, try_request, wait_for,
+        DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, audit::AuditFiles, exchange_bytes,
+        fresh_address, host::Host, machine, piped, run, run_with_input, system::thread, try_ask, try_request,
+        wait_for,
     },
 };
 use lictor_cluster::InvitationLine;
 
 scenarios![
     wrong_invitations_are_refused_and_leave_nothing,
+    audit_log_names_invitations_without_their_secrets,
     host_registers_only_its_own_services,
     host_registers_only_containers_with_its_own_names,
     removed_hosts_lose_their_tokens_and_certificates,
@@ -229,6 +231,22 @@ fn host_registers_only_containers_with_its_own_names() {
         status.stdout.contains("registration_blocked") && status.stdout.contains("container:db")
     });
     assert_eq!(oak.run(&["catalog", "services"]).success(), "api-1\nconsul\nweb\n");
+}
+
+fn audit_log_names_invitations_without_their_secrets() {
+    let (oak, files) = (Site::joined("oak", &[]), AuditFiles::new());
+    oak.folder.write("audit.hcl", &files.config(""));
+    oak.run(&["reload"]).success();
+    let invitation = oak.invite(&[]);
+    let created = files.wait_for(json!({"operation": "PUT /v1/acl/invitation", "result": "ok"}));
+    let (ash, id) = (Site::joined("ash", &[&invitation]), &created["objects"][0]["invitation"]);
+    let objects = json!([{"node": "ash", "invitation": id}]);
+    files.wait_for(json!({"operation": "RPC Join", "objects": objects, "accessor": null, "result": "ok"}));
+    files.wait_for(json!({"operation": "RPC SignHost", "objects": [{"node": "ash"}], "result": "ok"}));
+    assert!(!run(&mut Site::new("elm").init(&[&invitation])).is_success());
+    files.wait_for(json!({"operation": "RPC Join", "result": "denied"}));
+    let secret = invitation.parse::<InvitationLine>().unwrap().secret.to_string();
+    files.assert_lacks(&[&invitation, &secret, &oak.token("admin"), &ash.token("host")]);
 }
 
 fn host_registers_only_its_own_services() {

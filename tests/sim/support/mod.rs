@@ -5,6 +5,8 @@
 
 #[path = "../../support/agent.rs"]
 mod agent;
+#[path = "../../support/audit.rs"]
+pub mod audit;
 #[path = "../../support/authority.rs"]
 pub mod authority;
 #[path = "../../support/dns.rs"]

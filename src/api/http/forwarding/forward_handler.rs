@@ -1,6 +1,6 @@
 //! Answers the requests that other agents forward to this server.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use http_body_util::BodyDataStream;
@@ -37,10 +37,20 @@ impl ForwardHandler {
         forwarded: HttpRequest,
         body: Pieces,
     ) -> BoxFuture<'_, Result<(HttpResponse, Pieces), Failure>> {
+        self.answer_from(None, forwarded, body)
+    }
+
+    /// Works like [`ForwardHandler::answer`]. `peer` is the address of the other agent, for the audit log.
+    pub fn answer_from(
+        &self,
+        peer: Option<IpAddr>,
+        forwarded: HttpRequest,
+        body: Pieces,
+    ) -> BoxFuture<'_, Result<(HttpResponse, Pieces), Failure>> {
         Box::pin(async move {
             let request =
                 forward::head(&forwarded).map_err(Failure::Other)?.map(|()| RequestBody::Forwarded(body));
-            let (head, body) = into_parts(self.0.answer(request, Origin::Agent(forwarded)).await);
+            let (head, body) = into_parts(self.0.answer(request, Origin::Agent(forwarded, peer)).await);
             Ok((HttpResponse { leader: self.0.api().cluster.leader(), ..head }, body))
         })
     }

@@ -13,6 +13,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Query;
+use crate::audit::AuditLog;
 use crate::http::{
     agent::Agent,
     forwarding::shared_reads::SharedReads,
@@ -48,6 +49,7 @@ pub struct Api {
     /// The streams of Envoy proxies.
     pub(crate) xds: Arc<Xds>,
     pub(crate) shared_reads: SharedReads,
+    pub(crate) audit: Arc<AuditLog>,
     /// When this is cancelled, blocking queries respond at once.
     pub stop: CancellationToken,
 }
@@ -73,6 +75,7 @@ impl Api {
             mesh,
             xds,
             shared_reads: SharedReads::default(),
+            audit: Arc::default(),
             stop,
         }
     }
@@ -80,6 +83,11 @@ impl Api {
     /// Replaces the state of the service mesh, which is otherwise only in memory.
     pub fn with_mesh(self, mesh: Arc<Mesh>, xds: Arc<Xds>) -> Api {
         Api { mesh, xds, ..self }
+    }
+
+    /// Replaces the audit log, which is otherwise off.
+    pub fn with_audit(self, audit: Arc<AuditLog>) -> Api {
+        Api { audit, ..self }
     }
 
     pub fn datacenter(&self) -> &Text {

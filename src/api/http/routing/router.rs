@@ -17,8 +17,10 @@ use super::{
     AnsweredBy, RateLimiter, Route, access, rights,
     route_table::{Found, clean, find},
 };
+use crate::audit::Source;
 use crate::http::{
     agent::Pending,
+    audit::{Audited, BodySlot},
     counters::{Counters, Refused},
     forwarding::{datacenter::check_datacenter, forward, relay},
     page,
@@ -43,8 +45,8 @@ use lictor_raft::rpc::{ErrorKind, HttpRequest};
 pub enum Origin {
     /// A client with a connection to this agent. A Unix socket has no address.
     Client(Option<IpAddr>),
-    /// Another agent, which forwards the request of a client.
-    Agent(HttpRequest),
+    /// Another agent, which forwards the request of a client, and the address of its connection.
+    Agent(HttpRequest, Option<IpAddr>),
 }
 
 /// The error for a forwarded request that only the receiving agent may answer.
@@ -76,6 +78,19 @@ enum Started {
     },
 }
 
+impl Origin {
+    fn source(&self, headers: &HeaderMap) -> Source {
+        match self {
+            Origin::Client(address) => {
+                Source { address: *address, client: forwarded_for(headers), ..Source::default() }
+            }
+            Origin::Agent(request, peer) => {
+                Source { address: *peer, client: request.source, via: request.node.clone() }
+            }
+        }
+    }
+}
+
 impl Router {
     pub fn new(api: Arc<Api>, counters: Arc<Counters>, rate_limiter: Arc<RateLimiter>) -> Router {
         let bodies_max = api.settings.load().limits.bodies_max;
@@ -94,7 +109,7 @@ impl Router {
         let (url, start) = (is_logged.then(|| query::without_token(request.uri())), Instant::now());
         let (is_from_client, client) = match origin {
             Origin::Client(client) => (true, client),
-            Origin::Agent(ref request) => (false, request.source),
+            Origin::Agent(ref request, _) => (false, request.source),
         };
         let (started, router) = (self.start(request, origin), self.clone());
         async move {
@@ -149,10 +164,35 @@ impl Router {
             Ok(found) => found,
             Err(reply) => return Started::Done { reply, has_route: false },
         };
+        if !self.api.audit.is_on() {
+            return self.start_route(&settings, (route, rest), request, origin, None);
+        }
+        let (source, is_forwarded) = (origin.source(request.headers()), matches!(origin, Origin::Agent(..)));
+        let audited = Audited::new(&self.api, (route, &rest), &request, source, is_forwarded);
+        match self.start_route(&settings, (route, rest), request, origin, Some(audited.body.clone())) {
+            Started::Done { reply, has_route } => {
+                audited.reject(&reply);
+                Started::Done { reply, has_route }
+            }
+            Started::Running { path, work, pretty, is_blocking } => {
+                Started::Running { path, work: audited.follow(work), pretty, is_blocking }
+            }
+        }
+    }
+
+    /// Starts a request whose route is known. `audited_body` receives its body for the audit log.
+    fn start_route(
+        self: &Arc<Self>,
+        settings: &Settings,
+        (route, rest): (&'static Route, String),
+        request: Request<RequestBody>,
+        origin: Origin,
+        audited_body: Option<BodySlot>,
+    ) -> Started {
         let done = |reply| Started::Done { reply, has_route: true };
         // The agent that forwards a request has checked its own access rules already.
         let access = match &origin {
-            Origin::Client(_) => access::may_ask(&settings, route.path, &rest),
+            Origin::Client(_) => access::may_ask(settings, route.path, &rest),
             Origin::Agent(..) if route.answered_by != AnsweredBy::ThisAgent => Ok(()),
             Origin::Agent(..) => Err(HttpError::new(StatusCode::FORBIDDEN, NOT_FORWARDABLE)),
         };
@@ -165,7 +205,7 @@ impl Router {
         let pretty = settings.pretty || query.has("pretty");
         let is_blocking = query.has("hash") || query.get("index").is_some_and(|index| index != "0");
         let span = tracing::debug_span!("request", method = %request.method(), route = route.path);
-        let work = span.in_scope(|| self.call(route, rest, query, request, origin));
+        let work = span.in_scope(|| self.call(route, rest, query, request, origin, audited_body));
         // Without debug logs, a waiting request has no span in its memory.
         let in_span = |work: Pending<'static, Outcome>| -> Pending<'static, Outcome> {
             if span.is_disabled() { work } else { Box::pin(work.instrument(span)) }
@@ -184,6 +224,7 @@ impl Router {
         query: Query,
         mut request: Request<RequestBody>,
         origin: Origin,
+        audited_body: Option<BodySlot>,
     ) -> Result<Pending<'static, Outcome>, Reply> {
         let allow = || format!("OPTIONS,{}", route.methods.join(","));
         if request.method() == Method::OPTIONS {
@@ -209,7 +250,7 @@ impl Router {
                 let caller = Caller { node, address, connection, has_default_token, ..Caller::default() };
                 (Sender::Client, caller, None)
             }
-            Origin::Agent(received) => {
+            Origin::Agent(received, _) => {
                 // Only servers forward the requests of other agents.
                 let sender = if received.forwarded { Sender::Server } else { Sender::ClientAgent };
                 (sender, caller_of(&received), Some(received))
@@ -234,7 +275,14 @@ impl Router {
             }
             false => {
                 let forwardable = forwardable();
-                Box::pin(self.clone().read_body_and_handle(route, call, sender, forwardable, request))
+                Box::pin(self.clone().read_body_and_handle(
+                    route,
+                    call,
+                    sender,
+                    forwardable,
+                    request,
+                    audited_body,
+                ))
             }
         })
     }
@@ -250,6 +298,7 @@ impl Router {
         sender: Sender,
         forwardable: HttpRequest,
         request: Request<RequestBody>,
+        audited_body: Option<BodySlot>,
     ) -> Outcome {
         let (body_wait, bytes_max) = {
             let limits = &self.api.settings.load().limits;
@@ -266,7 +315,12 @@ impl Router {
             return relay::handle(route, Call { stream, ..call }, sender, || forwardable).await;
         }
         match timeout_at(deadline, request_body::read(request, bytes_max, route.body.limit_name)).await {
-            Ok(Ok(body)) => relay::handle(route, Call { body, ..call }, sender, || forwardable).await,
+            Ok(Ok(body)) => {
+                if let Some(slot) = audited_body {
+                    slot.get_or_init(|| body.clone());
+                }
+                relay::handle(route, Call { body, ..call }, sender, || forwardable).await
+            }
             Ok(Err(error)) => {
                 if error.status == StatusCode::PAYLOAD_TOO_LARGE {
                     self.counters.refused(Refused::BodyBytes);

@@ -152,7 +152,7 @@ async fn delete(call: &Call, kind: &str, name: &str) -> Outcome {
 }
 
 /// Removes the key `Delete` from an item if it is true, and returns whether it was.
-fn take_delete_key(item: &mut Value) -> bool {
+pub fn take_delete_key(item: &mut Value) -> bool {
     let Kind::Object(members) = &mut item.kind else { return false };
     let flags = members.extract_if(.., |it| {
         it.key.eq_ignore_ascii_case(DELETE_KEY) && matches!(it.value.kind, Kind::Bool(_))

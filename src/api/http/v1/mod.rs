@@ -8,7 +8,7 @@ mod agent_health;
 mod agent_overview;
 mod catalog;
 mod check_copies;
-mod config_entry;
+pub(crate) mod config_entry;
 mod confirm_failed;
 mod connect_ca;
 mod connect_status;
@@ -42,7 +42,7 @@ mod snapshot;
 mod status;
 mod telemetry;
 mod topology;
-mod txn;
+pub(crate) mod txn;
 mod txn_results;
 mod unsupported;
 

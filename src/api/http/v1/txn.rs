@@ -65,7 +65,7 @@ async fn txn(call: Call) -> Outcome {
     check_limits(&ops, call.api.settings.load().limits.kv_value_bytes_max)?;
     let denied = denied_lists(&call, &ops);
     if !denied.is_empty() {
-        return Ok(refusal(&denied, |_| ()));
+        return Ok(denial(refusal(&denied, |_| ())));
     }
     if ops.is_empty() {
         return Ok(results(&[]));
@@ -77,11 +77,13 @@ async fn txn(call: Call) -> Outcome {
         check_key_count(catalog.unfiltered(), &ops)?;
     }
     if ops.iter().all(Op::is_read) {
-        let found = if denied.is_empty() { catalog.unfiltered().dry_run(ops) } else { Err(denied) };
-        return read_only(&call, found, bytes_max);
+        return match denied.is_empty() {
+            true => read_only(&call, catalog.unfiltered().dry_run(ops), bytes_max),
+            false => read_only(&call, Err(denied), bytes_max).map(denial),
+        };
     }
     if !denied.is_empty() {
-        return Ok(refusal(&denied, |_| ()));
+        return Ok(denial(refusal(&denied, |_| ())));
     }
     // Servers apply a transaction whatever the size of its results, because older ones know no limit.
     if ops.iter().any(returns_stored_data)
@@ -269,6 +271,12 @@ fn refusal(faults: &[OpError], meta: impl FnOnce(&mut Json)) -> Reply {
         // An older leader has applied the transaction, so only the text shows the kind.
         None => reply,
     }
+}
+
+/// Marks a failed transaction as denied. Its status is 409, as for other failures.
+fn denial(mut reply: Reply) -> Reply {
+    reply.headers.retain(|(name, _)| name.as_str() != ErrorKind::HEADER);
+    reply.with_static(ErrorKind::HEADER, ErrorKind::Denied.as_str())
 }
 
 fn write_faults(json: &mut Json, faults: &[OpError]) {
