@@ -1,5 +1,6 @@
 //! Scenarios with a fixed course. Their seed decides only the order of events that happen at about the same time.
 
+mod audit;
 mod client;
 mod consul_snapshot;
 mod datacenters;
@@ -33,6 +34,7 @@ mod status;
 mod templated_policies;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
+    audit::SCENARIOS,
     client::SCENARIOS,
     consul_snapshot::SCENARIOS,
     datacenters::SCENARIOS,
