@@ -12,6 +12,7 @@ use nix::{
     fcntl::{Flock, FlockArg},
 };
 
+use super::backup;
 use lictor_io::atomic_file;
 
 /// Data directory, which stays locked until this is dropped.
@@ -28,7 +29,7 @@ const FORMAT_FILE: &str = "format";
 const FORMAT_NEW: &str = "format.tmp";
 const LOCK_FILE: &str = "lock";
 /// Names of files that an unused directory may contain.
-const UNUSED_FILES: [&str; 3] = ["lost+found", LOCK_FILE, FORMAT_NEW];
+const UNUSED_FILES: [&str; 4] = ["lost+found", LOCK_FILE, FORMAT_NEW, backup::DIRECTORY];
 
 impl DataDir {
     /// Locks the directory. Creates it and its format file if they are missing.

@@ -6,7 +6,8 @@ use tracing::Level;
 
 use super::{host, members, metrics, shared::Shared, wan};
 use lictor_api::http::{
-    About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, Pending,
+    About, Agent, AgentEvent, BackupStatus, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member,
+    Pending,
 };
 use lictor_catalog::{Coordinate, Text, View};
 use lictor_io::task::spawn_blocking;
@@ -31,6 +32,10 @@ impl Agent for Shared {
 
     fn data_dir(&self) -> Option<PathBuf> {
         self.data_dir.clone()
+    }
+
+    fn backup(&self) -> Option<BackupStatus> {
+        self.settings.backups.status()
     }
 
     fn reload(&self) -> Pending<'_, Result<(), String>> {

@@ -4,6 +4,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
 mod auto_encrypt;
+pub mod backup;
 mod certificates;
 pub mod config;
 mod data_dir;
@@ -199,6 +200,7 @@ impl Agent {
         shared.report_problems(&mut tasks, &stop);
         shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
         shared.follow_sources(settings.containers, &mut tasks, &stop);
+        shared.make_backups(settings.free_bytes_min, &mut tasks, &stop);
         invited::start(&shared, seed, &mut tasks, &stop);
         shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
         let rpc = listeners.rpc.map(|server| server.with_tls(agent_tls));
@@ -435,6 +437,19 @@ impl Shared {
                 kubernetes::follow(self.settings.kubernetes.subscribe(), self.cluster.clone()),
             );
         }
+    }
+
+    /// Starts the tasks that make and upload the backups of a server.
+    fn make_backups(&self, free_bytes_min: u64, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+        let Some(server) = self.cluster.server().cloned() else { return };
+        let (backups, cluster) = (self.settings.backups.clone(), self.cluster.clone());
+        tasks.spawn_boxed(backup::run_uploads(backups.clone(), cluster.supervisor().clone(), stop.clone()));
+        let seed_file = self.data_dir.as_ref().map(|folder| folder.join(invited::SEED_FILE));
+        spawn_until(
+            tasks,
+            stop,
+            backup::Schedule { backups, cluster, server, free_bytes_min, seed_file }.run(),
+        );
     }
 
     /// Starts the tasks that end each interval of the metrics and send it to statsd servers.

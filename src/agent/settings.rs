@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{data_dir::DataDir, join::JoinSettings, socket_activation::Activation};
+use super::{backup, data_dir::DataDir, join::JoinSettings, socket_activation::Activation};
 use lictor_api::http;
 use lictor_catalog::{Autopilot, Network};
 use lictor_check::{self as check, Definition, ServiceDefinition};
@@ -38,6 +38,8 @@ pub struct Reloadable {
     pub tokens: AgentSecrets,
     /// The Kubernetes clusters that this server follows while it leads.
     pub kubernetes: kubernetes::Clusters,
+    /// `None` if this agent makes no backups.
+    pub backup: Option<backup::Settings>,
 }
 
 /// Settings with which an agent is started.

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    backup::Backups,
     interfaces,
     membership::Membership,
     resolv_conf::HostRecursors,
@@ -74,6 +75,7 @@ pub struct LiveSettings {
     pub http: Arc<ArcSwap<http::Settings>>,
     pub rpc_limits: Arc<ArcSwap<rpc::Limits>>,
     pub kubernetes: watch::Sender<kubernetes::Clusters>,
+    pub backups: Arc<Backups>,
 }
 
 /// Local addresses of the listeners.
@@ -98,6 +100,7 @@ impl LiveSettings {
             http: Arc::new(ArcSwap::from_pointee(reloadable.http.clone())),
             rpc_limits: Arc::new(ArcSwap::from_pointee(reloadable.rpc_limits.clone())),
             kubernetes: watch::Sender::new(reloadable.kubernetes.clone()),
+            backups: Arc::new(Backups::new(reloadable.backup.clone())),
         };
         settings.zones.read(&settings.dns);
         settings
@@ -143,6 +146,7 @@ impl Shared {
             telemetry,
             tokens,
             kubernetes,
+            backup,
         } = reloadable;
         let tls = tls::Settings { auto_encrypt: self.tls.current().settings().auto_encrypt.clone(), ..tls };
         let tls =
@@ -161,6 +165,7 @@ impl Shared {
         if *self.settings.kubernetes.borrow() != kubernetes {
             self.settings.kubernetes.send_replace(kubernetes);
         }
+        self.settings.backups.settings.send_replace(backup);
         self.metrics.telemetry.set_filter(telemetry.filter);
         tracing::info!("configuration reloaded");
         Ok(())

@@ -18,6 +18,8 @@ use lictor_io::{
 };
 use lictor_raft::rpc::{Problem, ProblemReport};
 
+const BACKUP: &str = "backup_overdue";
+const UPLOAD: &str = "backup_not_uploaded";
 const CERTIFICATE: &str = "certificate_expired";
 const CLOCK: &str = "clock_differs";
 const DISK: &str = "disk_full";
@@ -37,6 +39,7 @@ const SOURCE: &str = "source_lags";
 const VOTES: &str = "read_replica_votes";
 const OTHER: &str = "work_fails";
 const KINDS: &[&str] = &[
+    BACKUP,
     BLOCKED,
     CERTIFICATE,
     CLOCK,
@@ -52,6 +55,7 @@ const KINDS: &[&str] = &[
     SERVER,
     SOURCE,
     UNUSABLE,
+    UPLOAD,
     VOTES,
 ];
 
@@ -245,6 +249,8 @@ fn of_failure(Failure { work, since, cause }: &Failure, own: &Text) -> Problem {
         Kind::SourceLags => SOURCE,
         Kind::NotSaved => NOT_SAVED,
         Kind::ServerUnhealthy => SERVER,
+        Kind::BackupOverdue => BACKUP,
+        Kind::BackupNotUploaded => UPLOAD,
         Kind::Other => OTHER,
     };
     let what = format!("{} (since {})", work.failure, since.format("%F %T UTC"));

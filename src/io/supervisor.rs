@@ -45,6 +45,10 @@ pub enum Kind {
     NotSaved,
     /// The datacenter tolerates fewer failures of servers than it should.
     ServerUnhealthy,
+    /// A scheduled backup is due, and has not been made.
+    BackupOverdue,
+    /// The newest backup is only on this host.
+    BackupNotUploaded,
     Other,
 }
 

@@ -219,6 +219,7 @@ fn summary(config: &Config, host_name: &str) -> Vec<String> {
         format!("acls {:?}, saves tokens {}", agent.acls, agent.saves_tokens),
         format!("pool forgets this one after {:?}", agent.pool.advertise_reconnect_timeout),
     ];
+    lines.extend(agent.reloadable.backup.iter().map(|it| format!("backup {it:?}")));
     lines.extend(agent.containers.iter().map(|it| format!("containers {it:?}")));
     lines.extend(agent.reloadable.kubernetes.iter().map(|it| format!("kubernetes {it:?}")));
     let initial_management = agent.acls.as_ref().map(|acls| &acls.initial_management);

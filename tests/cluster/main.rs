@@ -6,6 +6,7 @@ mod support;
 mod agent;
 mod api;
 mod authority;
+mod backups;
 mod checks;
 mod client;
 mod config_entries;

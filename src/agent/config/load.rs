@@ -166,6 +166,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     auto_encrypt::check(&mut top, config);
     super::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
     super::kubernetes::check(&mut top, config, flags.validate);
+    super::backup::complete(&mut top, config);
     watches::check_listener(config, &top);
     let agent = &mut config.agent;
     let keys = "addresses.dns (with ports.dns) and lictor.dns.listen";

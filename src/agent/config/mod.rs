@@ -6,6 +6,7 @@ mod addresses;
 mod authority;
 mod auto_encrypt;
 mod autopilot;
+mod backup;
 mod config_entries;
 mod connect;
 mod containers;

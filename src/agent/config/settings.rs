@@ -84,6 +84,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             telemetry: telemetry::read(&mut top),
             tokens: access_control.tokens,
             kubernetes: Default::default(),
+            backup: None,
         },
         checks: check::Settings {
             output_bytes_max: read_output_max(&mut top).unwrap_or(4096),
@@ -471,6 +472,7 @@ fn read_unix_sockets(top: &mut Fields) -> http::UnixSocket {
 /// Reads the block `lictor`, whose keys do not exist in Consul.
 fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     let Some(mut own) = top.block("lictor") else { return };
+    agent.reloadable.backup = super::backup::read(&mut own);
     agent.containers = super::containers::read(&mut own);
     let agent::Reloadable { dns, http, kubernetes, .. } = &mut agent.reloadable;
     *kubernetes = super::kubernetes::read(&mut own, &dns.locality.region);

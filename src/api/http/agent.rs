@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Level;
 use uuid::Uuid;
 
+use super::backup_status::BackupStatus;
 use lictor_catalog::{Coordinate, Text, View};
 
 /// The result of an operation of an agent. Implementations of [`Agent`] ensure that it completes.
@@ -20,6 +21,11 @@ pub trait Agent: Send + Sync + 'static {
 
     /// Returns the data directory. `None` if the agent stores nothing.
     fn data_dir(&self) -> Option<PathBuf>;
+
+    /// Returns the state of the scheduled backups. `None` if the agent makes none.
+    fn backup(&self) -> Option<BackupStatus> {
+        None
+    }
 
     /// Reloads the configuration. If it has an error, nothing changes.
     fn reload(&self) -> Pending<'_, Result<(), String>>;

@@ -13,6 +13,7 @@
 //! `page` is the web page, and `dns_query` is DNS over HTTPS. The tests in `reference` keep the manual equal to the routes.
 
 pub(crate) mod agent;
+mod backup_status;
 pub(crate) mod counters;
 pub(crate) mod dns_query;
 mod filter;
@@ -31,6 +32,7 @@ pub use agent::{
     About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, MemberStatus,
     Pending,
 };
+pub use backup_status::{BackupStatus, LastBackup, UploadStatus};
 pub use counters::{Counters, Refused};
 pub use forwarding::forward_handler::ForwardHandler;
 pub use page::{PATH as PAGE_PATH, PageFiles};

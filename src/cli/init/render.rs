@@ -19,6 +19,17 @@ pub struct Own {
     pub dns: Option<SocketAddr>,
 }
 
+/// The default directory is inside the data directory, because the unit of systemd may write nowhere else.
+const BACKUP: &str = r#"
+  # This server saves snapshots into `backups` in its data directory. They have all secrets.
+  backup {
+    interval = "1h"
+    keep     = 48
+    # Copies each one to another host.
+    # upload = ["rclone", "copy", "{file}", "remote:lictor"]
+  }
+"#;
+
 fn quoted(text: impl Display) -> String {
     serde_json::Value::from(text.to_string()).to_string()
 }
@@ -47,6 +58,7 @@ pub fn config(own: &Own, joined: &Joined, layout: &Layout) -> String {
         format!("# Servers of the primary datacenter.\nretry_join_wan = {}\n", list(&joined.primary_servers)),
     );
     let replication = only(is_server, "  enable_token_replication = true\n".into());
+    let backup = only(is_server, BACKUP.into());
     format!(
         r#"# Written by `lictor init`. You can change it; the gossip key and the tokens are in {SECRETS}.
 # Put services into further files of this directory, and run `lictor reload`.
@@ -82,7 +94,7 @@ tls {{
 lictor {{
   # The agent gets its certificate from the servers, and renews it.
   invited = true
-{dns}}}
+{backup}{dns}}}
 "#,
         node = quoted(&own.node),
         datacenter = quoted(&joined.datacenter),

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::keygen::new_key;
 use lictor_agent::{
-    DataDir,
+    DataDir, backup,
     invited::{SEED_FILE, SNAPSHOT_FILE, Seed},
 };
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
@@ -101,7 +101,9 @@ impl Setup {
         };
         let is_state = |path: &PathBuf| {
             path != config
-                && !["format", "lock", SEED_FILE, SNAPSHOT_FILE].iter().any(|name| path.ends_with(name))
+                && !["format", "lock", SEED_FILE, SNAPSHOT_FILE, backup::DIRECTORY]
+                    .iter()
+                    .any(|name| path.ends_with(name))
         };
         let obstacle = own.iter().map(|name| self.layout.file(name)).find(|path| path.exists());
         let obstacle =
@@ -109,7 +111,7 @@ impl Setup {
         if let Some(path) = obstacle {
             let (path, config, data) = (path.display(), config.display(), data.display());
             return Err(format!(
-                "this host is set up already: {path} exists. To start again, stop its agent, and empty {config} and {data}"
+                "this host is set up already: {path} exists. To start again, stop its agent, and empty {config} and {data}; backups may stay"
             ));
         }
         let keys = self.layout.file(KEYS);
@@ -263,7 +265,7 @@ impl Setup {
         let own = [SECRETS, AUTHORITY, ADMIN_TOKEN].map(|name| self.layout.file(name));
         // An agent that uses the data directory keeps it.
         let state: Vec<PathBuf> = DataDir::open(data)
-            .map(|_| entries(data).filter(|it| it != config).collect())
+            .map(|_| entries(data).filter(|it| it != config && !it.ends_with(backup::DIRECTORY)).collect())
             .unwrap_or_default();
         for path in own.into_iter().chain(state) {
             let _is_gone = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };

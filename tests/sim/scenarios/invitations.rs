@@ -27,6 +27,7 @@ scenarios![
     certificates_renew_ten_times_without_the_first_server,
     datacenter_survives_a_restore_into_a_new_server,
     datacenter_that_was_secured_by_hand_invites_a_client_agent,
+    first_backup_of_each_server_restores_the_datacenter,
     agent_joins_at_its_first_start,
     status_reports_a_certificate_that_no_server_renews,
 ];
@@ -170,7 +171,9 @@ fn wrong_invitations_are_refused_and_leave_nothing() {
     Site::new("OAK").is_refused(&invitation, "has a node OAK already");
     let servers = vec![(other.address, 8300).into()];
     ash.is_refused(&InvitationLine { servers, ..line.clone() }.reveal(), "the secret was not sent");
-    assert!(!other.log().contains("invitation"), "{}", other.log());
+    // The path of the folder has the name of this scenario.
+    let log = other.log().replace(other.folder.to_str().unwrap(), "");
+    assert!(!log.contains("invitation"), "{log}");
 
     run_with_input(&mut ash.init(&["-"]), &format!("{invitation}\n")).success();
     for file in ["secrets.hcl", "keys/host.token"] {
@@ -455,6 +458,32 @@ fn datacenter_that_was_secured_by_hand_invites_a_client_agent() {
     assert!(crate::support::run_cli(&oak, &["invite", "-server"]).1.contains("only client agents"));
     oak.run(&["remove", "ash"]);
     ash.wait_for_status(|status| status.text().contains("this host was removed"));
+}
+
+fn first_backup_of_each_server_restores_the_datacenter() {
+    let mut oak = Site::joined("oak", &[]);
+    let (elm, ash) =
+        (Site::joined("elm", &[&oak.invite(&["-server"])]), Site::joined("ash", &[&oak.invite(&[])]));
+    let backup = |site: &Site| {
+        let paths = fs::read_dir(site.folder.join("data/backups")).ok()?.map(|it| it.unwrap().path());
+        paths.map(|path| path.display().to_string()).find(|path| path.ends_with("-1.snap"))
+    };
+    let [own, other] = [&oak, &elm].map(|site| wait_for("a backup", || backup(site), || site.log()));
+    assert!(!ash.log().contains("backup"), "{}", ash.log());
+    let admin = oak.token("admin");
+    oak.agent = None;
+    drop(ash);
+    run(&mut Site::new("yew").init(&["-restore", &other])).success();
+    drop(elm);
+    // The same host starts again, with nothing but its backups.
+    let kept = Folder::new();
+    fs::rename(oak.folder.join("data/backups"), kept.join("backups")).unwrap();
+    fs::remove_dir_all(&oak.folder).and_then(|()| fs::create_dir_all(oak.folder.join("data"))).unwrap();
+    fs::rename(kept.join("backups"), oak.folder.join("data/backups")).unwrap();
+    run(&mut oak.init(&["-restore", &own])).success();
+    oak.complete(&["-restore", &own]);
+    oak.run(&["kv", "put", "-token", &admin, "a", "1"]).success();
+    assert!(fs::exists(own).unwrap());
 }
 
 fn agent_joins_at_its_first_start() {

@@ -1,5 +1,6 @@
 //! Scenarios with a fixed course. Their seed decides only the order of events that happen at about the same time.
 
+mod backups;
 mod client;
 mod datacenters;
 mod example;
@@ -32,6 +33,7 @@ mod status;
 mod templated_policies;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
+    backups::SCENARIOS,
     client::SCENARIOS,
     datacenters::SCENARIOS,
     example::SCENARIOS,

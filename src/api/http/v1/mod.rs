@@ -6,6 +6,7 @@ mod agent_connect;
 mod agent_events;
 mod agent_health;
 mod agent_overview;
+mod backup;
 mod catalog;
 mod check_copies;
 mod config_entry;
@@ -57,6 +58,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent_events::ROUTES,
     agent_health::ROUTES,
     agent_overview::ROUTES,
+    backup::ROUTES,
     connect_status::AGENT_ROUTES,
     dns_flush::ROUTES,
     dns_history::ROUTES,

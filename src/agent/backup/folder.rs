@@ -1,0 +1,158 @@
+//! The files of one series of backups. All functions block, and none touches a file of another series or program.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, BufWriter, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+use super::name::{Entry, Series, surplus};
+use lictor_catalog::Catalog;
+use lictor_io::{
+    atomic_file::{self, with_path},
+    disk,
+};
+use lictor_raft::{ArchiveForm, ArchiveHead, inspect_archive, write_archive_as};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Folder {
+    pub directory: PathBuf,
+    pub series: Series,
+}
+
+/// Number of bytes after which the free space is measured again.
+const PIECE_BYTES: usize = 256 << 10;
+
+impl Folder {
+    pub fn path(&self, entry: Entry) -> PathBuf {
+        self.directory.join(self.series.name(entry))
+    }
+
+    /// Returns the newest backup with its size in bytes.
+    pub fn newest(&self) -> Result<Option<(Entry, u64)>, String> {
+        let Some(entry) = self.entries()?.into_iter().max() else { return Ok(None) };
+        let path = self.path(entry);
+        Ok(Some((entry, fs::metadata(&path).map_err(with_path(&path))?.len())))
+    }
+
+    /// Writes a backup and reads it back. Only then does it get its name. Returns its size in bytes.
+    ///
+    /// # Errors
+    /// Also if less than `reserve` bytes and twice the size of the catalog would stay free. No incomplete file remains.
+    pub fn write(
+        &self,
+        entry: Entry,
+        (head, catalog): (&ArchiveHead, &Catalog),
+        reserve: u64,
+    ) -> Result<u64, String> {
+        atomic_file::create_directory(&self.directory)?;
+        let unverified = self.hidden("unverified");
+        // An agent that was killed may have left this file.
+        atomic_file::remove(&unverified)?;
+        let write = || {
+            let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unverified)?;
+            let out = ReserveWriter { file: &file, directory: &self.directory, reserve };
+            let mut out = BufWriter::with_capacity(PIECE_BYTES, out);
+            write_archive_as(ArchiveForm::Plain, &mut out, head, catalog)?;
+            disk::sync_all(&file)?;
+            // The server needs space for snapshots of its own, which are not compressed.
+            let catalog_bytes = verify(&unverified, head)?;
+            check_space(&self.directory, reserve.saturating_add(2 * catalog_bytes))?;
+            let bytes = file.metadata()?.len();
+            fs::rename(&unverified, self.path(entry)).map(|()| bytes)
+        };
+        let written = write().inspect_err(|_| drop(fs::remove_file(&unverified)));
+        let bytes = written.map_err(with_path(&self.directory))?;
+        atomic_file::sync_directory(&self.directory).map(|()| bytes)
+    }
+
+    /// Deletes all backups except the `keep` newest ones.
+    pub fn delete_surplus(&self, keep: usize) -> Result<(), String> {
+        surplus(self.entries()?, keep).into_iter().try_for_each(|it| atomic_file::remove(&self.path(it)))
+    }
+
+    /// Returns whether this backup is the last one that was uploaded.
+    pub fn is_uploaded(&self, entry: Entry) -> bool {
+        atomic_file::read(&self.hidden("uploaded")) == Ok(Some(self.series.name(entry).into_bytes()))
+    }
+
+    pub fn set_uploaded(&self, entry: Entry) -> Result<(), String> {
+        atomic_file::write(&self.hidden("uploaded"), self.series.name(entry).as_bytes())
+    }
+
+    fn hidden(&self, purpose: &str) -> PathBuf {
+        self.directory.join(self.series.hidden_name(purpose))
+    }
+
+    fn entries(&self) -> Result<Vec<Entry>, String> {
+        let files = match fs::read_dir(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            files => files.and_then(Iterator::collect::<io::Result<Vec<_>>>),
+        };
+        let files = files.map_err(with_path(&self.directory))?.into_iter();
+        let regular = files.filter(|file| file.file_type().is_ok_and(|kind| kind.is_file()));
+        Ok(regular.filter_map(|file| self.series.parse(file.file_name().to_str()?)).collect())
+    }
+}
+
+/// Checks that a file has a valid catalog, and is the archive with this head. Returns its uncompressed size in bytes.
+fn verify(path: &Path, head: &ArchiveHead) -> io::Result<u64> {
+    let fault = match inspect_archive(File::open(path)?) {
+        Ok(summary) if summary.head == *head => return Ok(summary.bytes),
+        Ok(summary) => format!("found the snapshot {}; expected {}", summary.head.id, head.id),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::other(format!("the new file cannot be read back: {fault}")))
+}
+
+fn check_space(directory: &Path, needed: u64) -> io::Result<()> {
+    let Some(free) = disk::free_bytes(directory).filter(|free| *free < needed) else { return Ok(()) };
+    let (free, needed) = (free >> 20, needed.div_ceil(1 << 20));
+    Err(io::Error::other(format!(
+        "the disk has {free} MiB free; expected at least {needed} MiB after a backup"
+    )))
+}
+
+/// Writer that fails before it uses the reserve of its disk.
+struct ReserveWriter<'a> {
+    file: &'a File,
+    directory: &'a Path,
+    reserve: u64,
+}
+
+impl Write for ReserveWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        check_space(self.directory, self.reserve.saturating_add(bytes.len() as u64))?;
+        disk::append(self.file, bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chrono::DateTime;
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn damaged_or_exchanged_file_is_not_verified() {
+        let directory = tempfile::tempdir().unwrap();
+        let series = Series::new("dc1", "oak", Uuid::nil());
+        let folder = Folder { directory: directory.path().into(), series };
+        let entry = Entry { number: 1, time: DateTime::UNIX_EPOCH };
+        let head = ArchiveHead { id: "2-7-1".into(), term: 2, index: 7 };
+        fs::write(folder.hidden("unverified"), "left by a killed agent").unwrap();
+        let bytes = folder.write(entry, (&head, &Catalog::default()), 0).unwrap();
+        assert_eq!(folder.newest(), Ok(Some((entry, bytes))));
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
+        let path = folder.path(entry);
+        assert!(verify(&path, &ArchiveHead::default()).unwrap_err().to_string().contains("2-7-1"));
+        File::options().write(true).open(&path).unwrap().set_len(bytes - 1).unwrap();
+        assert!(verify(&path, &head).unwrap_err().to_string().contains("unexpected EOF"));
+    }
+}

@@ -1,0 +1,16 @@
+//! Scheduled backups. Each server saves its own catalog, so no election or lost server interrupts those of the others.
+//!
+//! ```text
+//! schedule ─writes, verifies and deletes─> folder
+//!     └─newest backup─> upload ─runs─> the operator's command
+//! ```
+
+mod folder;
+mod name;
+mod schedule;
+mod state;
+mod upload;
+
+pub use schedule::Schedule;
+pub use state::{Backups, DIRECTORY, Settings, Upload};
+pub use upload::{FILE_PLACEHOLDER, run as run_uploads};

@@ -1,0 +1,98 @@
+//! The settings of backups, and the state that their two tasks share with the API and the metrics.
+
+use std::{path::PathBuf, sync::Mutex, time::Duration};
+
+use tokio::{sync::watch, time::Instant};
+
+use super::{folder::Folder, name::Entry};
+use lictor_api::http::{BackupStatus, LastBackup, UploadStatus};
+use lictor_io::{mutex::lock, telemetry::Metric};
+
+/// The default directory for backups, inside the data directory.
+pub const DIRECTORY: &str = "backups";
+
+/// The block `lictor.backup`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    pub interval: Duration,
+    pub directory: PathBuf,
+    /// Number of backups that stay, at least 1.
+    pub keep: usize,
+    pub upload: Option<Upload>,
+}
+
+/// The command that copies a backup to another place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Upload {
+    pub program: String,
+    pub arguments: Vec<String>,
+    pub timeout: Duration,
+}
+
+/// The backups of one agent.
+pub struct Backups {
+    /// `None` if this agent makes none. Each reload sends them, so that failed work is repeated at once.
+    pub settings: watch::Sender<Option<Settings>>,
+    pub(super) last: watch::Sender<Option<Last>>,
+    /// Why the backup that is due has not been made.
+    pub(super) error: Mutex<Option<String>>,
+    /// Path of the last backup that was uploaded.
+    pub(super) uploaded: Mutex<Option<PathBuf>>,
+    pub(super) upload_error: Mutex<Option<String>>,
+}
+
+/// The newest backup.
+#[derive(Clone)]
+pub(super) struct Last {
+    pub folder: Folder,
+    pub entry: Entry,
+    pub bytes: u64,
+    /// Its age at an instant. From there on, only the monotonic clock counts.
+    pub age: (Duration, Instant),
+}
+
+impl Last {
+    pub fn age(&self) -> Duration {
+        self.age.0 + self.age.1.elapsed()
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.folder.path(self.entry)
+    }
+}
+
+impl Backups {
+    pub fn new(settings: Option<Settings>) -> Backups {
+        Backups {
+            settings: watch::Sender::new(settings),
+            last: watch::Sender::new(None),
+            error: Mutex::default(),
+            uploaded: Mutex::default(),
+            upload_error: Mutex::default(),
+        }
+    }
+
+    /// Returns `None` if this agent makes no backups.
+    pub fn status(&self) -> Option<BackupStatus> {
+        let Settings { interval, directory, keep, upload } = self.settings.borrow().clone()?;
+        let last = self.last.borrow().clone();
+        let is_done = last.as_ref().is_some_and(|last| *lock(&self.uploaded) == Some(last.path()));
+        let upload = upload.map(|_| UploadStatus { is_done, error: lock(&self.upload_error).clone() });
+        let last = last.map(|last| LastBackup {
+            file: last.folder.series.name(last.entry),
+            time: last.entry.time.format("%FT%TZ").to_string(),
+            age: last.age(),
+            bytes: last.bytes,
+        });
+        Some(BackupStatus { directory, interval, keep, last, error: lock(&self.error).clone(), upload })
+    }
+
+    pub fn metrics(&self) -> Vec<Metric> {
+        let Some(last) = self.last.borrow().clone() else { return Vec::new() };
+        let (age, bytes) = (last.age().as_secs_f64(), last.bytes as f64);
+        vec![
+            Metric::gauge("lictor.backup.age", "Seconds since the last backup of this server.", age),
+            Metric::gauge("lictor.backup.bytes", "Size of the last backup of this server.", bytes),
+        ]
+    }
+}

@@ -1,0 +1,63 @@
+//! Reads `lictor.backup`: the snapshots that a server saves by itself.
+
+use std::time::Duration;
+
+use super::{Config, reader::Fields};
+use crate::backup::{DIRECTORY, FILE_PLACEHOLDER, Settings, Upload};
+
+const INTERVAL: Duration = Duration::from_secs(3600);
+const KEEP: usize = 48;
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Returns the settings. Their directory is empty if [`complete`] must choose it.
+pub fn read(own: &mut Fields) -> Option<Settings> {
+    let mut block = own.block("backup")?;
+    let interval = read_duration(&mut block, "interval").unwrap_or(INTERVAL);
+    let directory = block.non_empty_text("directory").unwrap_or_default().into();
+    let keep = block.between("keep", 1..=100_000).unwrap_or(KEEP);
+    let upload = read_upload(&mut block);
+    let is_enabled = block.bool("enabled").unwrap_or(true);
+    block.finish();
+    is_enabled.then_some(Settings { interval, directory, keep, upload })
+}
+
+fn read_duration(block: &mut Fields, key: &str) -> Option<Duration> {
+    let duration = block.duration(key)?;
+    if duration < Duration::from_secs(1) {
+        return block.invalid(key, format!("{}: found {duration:?}; expected at least 1s", block.path(key)));
+    }
+    Some(duration)
+}
+
+fn read_upload(block: &mut Fields) -> Option<Upload> {
+    let timeout = read_duration(block, "upload_timeout").unwrap_or(UPLOAD_TIMEOUT);
+    let words = block.texts("upload")?;
+    let (program, arguments) = words.split_first()?;
+    if !arguments.iter().any(|argument| argument.contains(FILE_PLACEHOLDER)) {
+        let text = format!(
+            r#"{}: no argument has {FILE_PLACEHOLDER}; expected a program and its arguments, such as ["cp", "{FILE_PLACEHOLDER}", "/mnt/backups"]"#,
+            block.path("upload")
+        );
+        return block.invalid("upload", text);
+    }
+    Some(Upload { program: program.clone(), arguments: arguments.into(), timeout })
+}
+
+/// Applies the rules that involve other keys. Servers and client agents may share a file, so the block is no error there.
+pub fn complete(top: &mut Fields, config: &mut Config) {
+    let backup = &mut config.agent.reloadable.backup;
+    let (Some(settings), Some(own)) = (backup.as_mut(), top.block("lictor")) else { return };
+    if !config.server {
+        own.warn("backup", "lictor.backup has no effect without 'server = true'");
+        *backup = None;
+    } else if settings.directory.as_os_str().is_empty() {
+        match &config.data_dir {
+            Some(data_dir) => settings.directory = data_dir.join(DIRECTORY),
+            None if config.agent.in_memory => {
+                own.error("backup", "lictor.backup.directory is required, because there is no data_dir");
+            }
+            // This is an error of its own, except for `lictor validate`.
+            None => {}
+        }
+    }
+}
