@@ -25,9 +25,9 @@ pub struct DataDir {
 /// Beginning of the format file. The format version follows.
 const FORMAT_PREFIX: &str = "lictor data ";
 const VERSION: u32 = 1;
-const FORMAT_FILE: &str = "format";
+pub(super) const FORMAT_FILE: &str = "format";
 const FORMAT_NEW: &str = "format.tmp";
-const LOCK_FILE: &str = "lock";
+pub(super) const LOCK_FILE: &str = "lock";
 /// Names of files that an unused directory may contain.
 const UNUSED_FILES: [&str; 4] = ["lost+found", LOCK_FILE, FORMAT_NEW, backup::DIRECTORY];
 

@@ -7,6 +7,7 @@ mod auto_encrypt;
 pub mod backup;
 mod certificates;
 pub mod config;
+pub mod consul_dir;
 mod data_dir;
 mod datacenters;
 mod debug_config;

@@ -25,6 +25,7 @@ use super::{
 use lictor_agent::{
     Activation, Agent, Configured, DataDir, Reloadable, Resources, Settings,
     config::{Config, Flags, Watch, file_states, load},
+    consul_dir,
 };
 use lictor_api::http::PAGE_PATH;
 use lictor_cluster::{COMPATIBLE_VERSION, Identity, local::node_id};
@@ -102,6 +103,9 @@ async fn run_agent(
     monitor: Monitor,
 ) -> Outcome {
     let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose().map_err(Failure::new)?;
+    if let (Some(consul), Some(own)) = (&config.consul_dir, &data_dir) {
+        consul_dir::take_over(consul, own.path()).map_err(Failure::new)?;
+    }
     let node_id = node_id(config.data_dir.as_deref(), config.node_id).map_err(Failure::new)?;
     let identity = config.identity(node_id);
     if !config.log.json {

@@ -10,6 +10,7 @@ mod backups;
 mod checks;
 mod client;
 mod config_entries;
+mod consul_dir;
 mod dns_history;
 mod dns_rules;
 mod durability;

@@ -9,6 +9,7 @@ mod clients;
 mod company_dns;
 mod compare;
 mod consul;
+mod consul_dir;
 mod dnssec;
 mod encrypted_dns;
 mod encrypted_recursors;

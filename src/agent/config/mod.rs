@@ -74,7 +74,10 @@ pub struct Config {
     pub bootstrap_expect: u64,
     /// Whether this server should get no vote. It has no effect on a client agent.
     pub read_replica: bool,
+    /// The directory with the files of this agent. It is inside `consul_dir`, if that is set.
     pub data_dir: Option<PathBuf>,
+    /// The value of the key `data_dir`, if it names the directory of a client agent of Consul.
+    pub consul_dir: Option<PathBuf>,
     /// Address at which other agents reach this one.
     pub advertise: IpAddr,
     pub advertise_wan: IpAddr,

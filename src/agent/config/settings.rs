@@ -54,6 +54,10 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
     let datacenter = top.datacenter("datacenter").unwrap_or_else(|| "dc1".into());
     let access_control = acl::read(&mut top, &datacenter);
     let data_dir = top.non_empty_text("data_dir").map(PathBuf::from);
+    let (data_dir, consul_dir) = match data_dir.as_deref().and_then(agent::consul_dir::own_directory) {
+        Some(own) => (Some(own), data_dir),
+        None => (data_dir, None),
+    };
     let default_bind = if dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
     let bind = top.text("bind_addr").and_then(|text| addresses::parse_one(&top, "bind_addr", &text));
     let bind = bind.unwrap_or(default_bind.into());
@@ -135,6 +139,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         bootstrap_expect,
         read_replica,
         data_dir,
+        consul_dir,
         advertise,
         advertise_wan: addresses::read_advertised(&mut top, "advertise_addr_wan").unwrap_or(advertise),
         server_port: ports.server,

@@ -27,12 +27,13 @@ mod write_token;
 
 #[cfg(any(test, feature = "fuzz"))]
 pub use persistence::fuzz;
-pub use persistence::node_id;
+pub use persistence::{TtlState, import, node_id};
 pub use registrations::{Registrations, StorageThread};
 pub use registry::{
     Local, Source, Unknown, add_tagged_addresses,
     change::{Change, Owner},
     containers::Copied,
+    persisted::{PersistedEntry, RegisteredService},
     sidecars::SIDECAR_PORTS,
 };
 pub use state::{ChangeError, Settings};

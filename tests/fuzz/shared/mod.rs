@@ -43,6 +43,12 @@ pub const TARGETS: &[Target] = &[
                 ports {|acl|${|{{ |}}|GetAllInterfaces|range |{{ end }}|\"5s\"|\"9999999h\"|9223372036854775807",
     },
     Target {
+        name: "consul_agent",
+        body: lictor_agent::consul_dir::fuzz::file,
+        seeds: || files("corpus/consul-agent"),
+        words: r#"null|{}|[]|""|-1|9223372036854775807|_node_maintenance|"TTL":1,|"Connect":{"SidecarService":{}},"#,
+    },
+    Target {
         name: "dns_query",
         body: dns::query,
         seeds: || files("corpus/packets"),

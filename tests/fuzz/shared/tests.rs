@@ -26,6 +26,7 @@ seeded_tests! {
     acl_rules: 2000,
     certificate: 300,
     config: 1000,
+    consul_agent: 500,
     dns_query: 1000,
     dns_response: 2000,
     dns_transfer: 500,

@@ -45,6 +45,14 @@ pub fn service(body: Object, token: Secret) -> Result<ServiceDefinition, HttpErr
     Ok(definition)
 }
 
+/// Works like the route that registers a service, for a definition that does not come from a request.
+///
+/// # Errors
+/// Returns the text with which that route would reject the definition.
+pub fn decode_service(body: Object, token: Secret) -> Result<ServiceDefinition, String> {
+    service(body, token).map_err(|error| error.text)
+}
+
 fn build_service(keys: AgentService, token: Secret) -> Result<ServiceDefinition, HttpError> {
     let AgentService { check, checks, name, rest, .. } = keys;
     let checks = check

@@ -15,7 +15,7 @@ mod connect_ca;
 mod connect_status;
 mod coordinate;
 pub mod dataplane;
-mod definition;
+pub mod definition;
 mod discovery_chain;
 mod dns_flush;
 mod dns_history;

@@ -13,6 +13,7 @@
 mod file_format;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod import;
 mod node_id;
 mod registrations;
 #[cfg(test)]
@@ -47,9 +48,11 @@ use lictor_io::{
     worker::{self, Receiver},
 };
 use registrations::{Files, RegistrationFiles};
-use ttl_journal::{TtlJournal, TtlState};
+use ttl_journal::TtlJournal;
 
+pub use import::import;
 pub use node_id::node_id;
+pub use ttl_journal::TtlState;
 
 /// All saved files. One thread owns this.
 pub struct Store {
