@@ -55,7 +55,11 @@ fn wait_for_backup(agent: &Agent, number: u64) -> String {
 
 /// Waits until `lictor status` fails with a problem that has all these words. Without words, it must succeed.
 fn wait_for_status(agent: &Agent, words: &[&str]) {
-    let status = || run_cli(agent, &["status"]);
+    // Each command costs much more CPU time than a simulated second.
+    let status = || {
+        sleep(2);
+        run_cli(agent, &["status"])
+    };
     let is_expected = |(text, _, code): &(String, String, i32)| {
         *code == i32::from(!words.is_empty())
             && text.lines().any(|line| words.iter().all(|word| line.contains(word)))
