@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{data_dir::DataDir, join::JoinSettings, socket_activation::Activation};
+use super::{backup, data_dir::DataDir, join::JoinSettings, socket_activation::Activation};
 use lictor_api::{audit, http};
 use lictor_catalog::{Autopilot, Network};
 use lictor_check::{self as check, Definition, ServiceDefinition};
@@ -40,6 +40,8 @@ pub struct Reloadable {
     pub kubernetes: kubernetes::Clusters,
     /// `None` if the audit log is off.
     pub audit: Option<audit::Settings>,
+    /// `None` if this agent makes no backups.
+    pub backup: Option<backup::Settings>,
 }
 
 /// Settings with which an agent is started.

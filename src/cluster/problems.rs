@@ -19,6 +19,8 @@ use lictor_io::{
 use lictor_raft::rpc::{Problem, ProblemReport};
 
 const AWAITED: &str = "agent_awaited";
+const BACKUP: &str = "backup_overdue";
+const UPLOAD: &str = "backup_not_uploaded";
 const CERTIFICATE: &str = "certificate_expired";
 const CLOCK: &str = "clock_differs";
 const DISK: &str = "disk_full";
@@ -39,6 +41,7 @@ const VOTES: &str = "read_replica_votes";
 const OTHER: &str = "work_fails";
 const KINDS: &[&str] = &[
     AWAITED,
+    BACKUP,
     BLOCKED,
     CERTIFICATE,
     CLOCK,
@@ -54,6 +57,7 @@ const KINDS: &[&str] = &[
     SERVER,
     SOURCE,
     UNUSABLE,
+    UPLOAD,
     VOTES,
 ];
 
@@ -260,6 +264,8 @@ fn of_failure(Failure { work, since, cause }: &Failure, own: &Text) -> Problem {
         Kind::SourceLags => SOURCE,
         Kind::NotSaved => NOT_SAVED,
         Kind::ServerUnhealthy => SERVER,
+        Kind::BackupOverdue => BACKUP,
+        Kind::BackupNotUploaded => UPLOAD,
         Kind::Other => OTHER,
     };
     let what = format!("{} (since {})", work.failure, since.format("%F %T UTC"));

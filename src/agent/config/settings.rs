@@ -54,6 +54,10 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
     let datacenter = top.datacenter("datacenter").unwrap_or_else(|| "dc1".into());
     let access_control = acl::read(&mut top, &datacenter);
     let data_dir = top.non_empty_text("data_dir").map(PathBuf::from);
+    let (data_dir, consul_dir) = match data_dir.as_deref().and_then(agent::consul_dir::own_directory) {
+        Some(own) => (Some(own), data_dir),
+        None => (data_dir, None),
+    };
     let default_bind = if dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
     let bind = top.text("bind_addr").and_then(|text| addresses::parse_one(&top, "bind_addr", &text));
     let bind = bind.unwrap_or(default_bind.into());
@@ -85,6 +89,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             tokens: access_control.tokens,
             kubernetes: Default::default(),
             audit: None,
+            backup: None,
         },
         checks: check::Settings {
             output_bytes_max: read_output_max(&mut top).unwrap_or(4096),
@@ -135,6 +140,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         bootstrap_expect,
         read_replica,
         data_dir,
+        consul_dir,
         advertise,
         advertise_wan: addresses::read_advertised(&mut top, "advertise_addr_wan").unwrap_or(advertise),
         server_port: ports.server,
@@ -472,6 +478,7 @@ fn read_unix_sockets(top: &mut Fields) -> http::UnixSocket {
 /// Reads the block `lictor`, whose keys do not exist in Consul.
 fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     let Some(mut own) = top.block("lictor") else { return };
+    agent.reloadable.backup = super::backup::read(&mut own);
     agent.containers = super::containers::read(&mut own);
     agent.reloadable.audit = super::audit::read(&mut own);
     let agent::Reloadable { dns, http, kubernetes, .. } = &mut agent.reloadable;

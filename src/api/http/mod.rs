@@ -15,6 +15,7 @@
 
 pub(crate) mod agent;
 mod audit;
+mod backup_status;
 pub(crate) mod counters;
 pub(crate) mod dns_query;
 mod filter;
@@ -33,6 +34,7 @@ pub use agent::{
     About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, MemberStatus,
     Pending,
 };
+pub use backup_status::{BackupStatus, LastBackup, UploadStatus};
 pub use counters::{Counters, Refused};
 pub use forwarding::forward_handler::ForwardHandler;
 pub use page::{PATH as PAGE_PATH, PageFiles};
@@ -41,5 +43,6 @@ pub use response::proxy::{Key, PROXY, Shape, decode_proxy, stored_proxy};
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
 pub use transport::serve::{BindError, Server, UnixError};
 pub use v1::consul_snapshot;
+pub use v1::definition::decode_service;
 #[cfg(any(test, feature = "fuzz"))]
 pub use {filter::fuzz as filter_fuzz, v1::fuzz};

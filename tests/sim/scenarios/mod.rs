@@ -1,6 +1,7 @@
 //! Scenarios with a fixed course. Their seed decides only the order of events that happen at about the same time.
 
 mod audit;
+mod backups;
 mod client;
 mod consul_snapshot;
 mod datacenters;
@@ -35,6 +36,7 @@ mod templated_policies;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     audit::SCENARIOS,
+    backups::SCENARIOS,
     client::SCENARIOS,
     consul_snapshot::SCENARIOS,
     datacenters::SCENARIOS,

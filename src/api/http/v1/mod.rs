@@ -6,6 +6,7 @@ mod agent_connect;
 mod agent_events;
 mod agent_health;
 mod agent_overview;
+mod backup;
 mod catalog;
 mod check_copies;
 pub(crate) mod config_entry;
@@ -15,7 +16,7 @@ mod connect_status;
 pub mod consul_snapshot;
 mod coordinate;
 pub mod dataplane;
-mod definition;
+pub mod definition;
 mod discovery_chain;
 mod dns_flush;
 mod dns_history;
@@ -59,6 +60,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent_events::ROUTES,
     agent_health::ROUTES,
     agent_overview::ROUTES,
+    backup::ROUTES,
     connect_status::AGENT_ROUTES,
     dns_flush::ROUTES,
     dns_history::ROUTES,
