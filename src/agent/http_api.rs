@@ -6,7 +6,8 @@ use tracing::Level;
 
 use super::{host, members, metrics, shared::Shared, wan};
 use lictor_api::http::{
-    About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Member, Pending,
+    About, Agent, AgentEvent, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Listeners, Member,
+    Pending,
 };
 use lictor_catalog::{Coordinate, Text, View};
 use lictor_io::task::spawn_blocking;
@@ -27,6 +28,10 @@ impl Agent for Shared {
             coordinate: self.membership.pool.coordinate(),
             stats: self.stats(),
         }
+    }
+
+    fn listeners(&self) -> Pending<'_, Listeners> {
+        Box::pin(self.describe_listeners())
     }
 
     fn data_dir(&self) -> Option<PathBuf> {

@@ -25,6 +25,7 @@ mod join;
 mod join_command;
 mod join_provider;
 mod keyring;
+mod listeners;
 mod members;
 mod membership;
 mod metrics;
@@ -354,7 +355,9 @@ impl Listeners {
     fn addresses(&self, settings: &Settings) -> Addresses {
         Addresses {
             dns: self.dns.addrs().to_vec(),
+            dns_tls: self.dns.tls_addrs().to_vec(),
             http: self.http.addrs().to_vec(),
+            http_sockets: settings.http_sockets.iter().map(|socket| socket.path.clone()).collect(),
             https: self.http.https_addrs().to_vec(),
             grpc: self.grpc.plain_addrs().to_vec(),
             grpc_sockets: settings.grpc_sockets.iter().map(|socket| socket.path.clone()).collect(),

@@ -79,7 +79,9 @@ pub struct LiveSettings {
 /// Local addresses of the listeners.
 pub struct Addresses {
     pub dns: Vec<SocketAddr>,
+    pub dns_tls: Vec<SocketAddr>,
     pub http: Vec<SocketAddr>,
+    pub http_sockets: Vec<PathBuf>,
     pub https: Vec<SocketAddr>,
     pub grpc: Vec<SocketAddr>,
     pub grpc_sockets: Vec<PathBuf>,

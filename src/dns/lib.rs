@@ -11,7 +11,7 @@
 //! | `fast` | responses for large services, from precomputed tables |
 //! | `zones`, `recursor` | zone files; choice of recursors, their queries and the cache |
 //! | `transfer`, `sign` | zone transfers to secondary DNS servers; signatures (DNSSEC) |
-//! | `explain`, `stats` | how a response was built; counters, and the queries of the last hour |
+//! | `explain`, `stats` | how a response was built; counters, the queries of the last hour, and the latest ones |
 //! | `protocol` | parsing and encoding of messages |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
@@ -40,6 +40,7 @@ pub use explain::{
 };
 pub use forward::{AnswerError, ForwardError, ForwardHandler, ForwardedQuery, ForwardedResponse, Forwarder};
 pub use outage::{CatalogState, Freshness};
+pub use recursor::{CacheStatus, RecursorStatus};
 pub use respond::address::is_host_name;
 pub use respond::reverse::{PRIVATE_NETWORKS, private_networks};
 pub use respond::{
@@ -56,7 +57,7 @@ pub use select::{Level, area::Prefer};
 pub use server::udp_batch;
 pub use server::{
     BindError, DeferredQueries, DuplicateAddress, HttpsQueries, HttpsResponse, InheritedSockets, Listeners,
-    Server, TcpLimits, TransportSettings, covers,
+    Server, Sources, TcpLimits, TransportSettings, covers,
 };
 pub use server::{Dependencies, EndpointError, EndpointFinder, Endpoints, Split, Version};
 pub use settings::{
@@ -67,13 +68,17 @@ pub use sign::keys::{KeyError, PrivateKey, PublicKey, ZoneKeys};
 pub use stats::history::{
     Disclosure, INTERVAL_SECS as HISTORY_INTERVAL_SECS, Interval as HistoryInterval, NameCount,
 };
-pub use stats::{Counters, QueryKind, QueryTransport, query_stats::QueryCount};
+pub use stats::{
+    Counters, QueryKind, QueryTransport, latest::Recorded as RecordedQuery, query_stats::QueryCount,
+};
 #[cfg(any(test, feature = "fuzz"))]
 pub use transfer::fuzz as transfer_fuzz;
 pub use transfer::{
     key::TsigKey, notify::Notifier, primary::Primary, probe::serial_of_secondaries,
     settings::TransferSettings,
 };
-pub use zones::{LoadEvent as ZoneLoadEvent, StaticZones, ZoneFiles, display_name, parse_origin};
+pub use zones::{
+    LoadEvent as ZoneLoadEvent, StaticZoneStatus, StaticZones, ZoneFiles, display_name, parse_origin,
+};
 #[cfg(any(test, feature = "fuzz"))]
 pub use {recursor::fuzz as recursor_fuzz, sign::fuzz as sign_fuzz, zones::fuzz as zone_fuzz};

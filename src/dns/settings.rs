@@ -404,6 +404,11 @@ impl DomainRecursors {
         }
     }
 
+    /// Returns each domain in wire form without the root, and its recursors.
+    pub(crate) fn domains(&self) -> impl Iterator<Item = (&[u8], &[Recursor])> {
+        self.domains.iter().map(|(domain, recursors)| (&domain[..], &recursors[..]))
+    }
+
     /// Returns the recursors of all domains.
     pub(crate) fn recursors(&self) -> impl Iterator<Item = &Recursor> {
         self.domains.iter().flat_map(|(_, recursors)| recursors)

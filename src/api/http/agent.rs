@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Level;
 use uuid::Uuid;
 
+use super::listeners::Listeners;
 use lictor_catalog::{Coordinate, Text, View};
 
 /// The result of an operation of an agent. Implementations of [`Agent`] ensure that it completes.
@@ -72,6 +73,11 @@ pub trait Agent: Send + Sync + 'static {
 
     /// Returns a future that completes after the next event in `history`. Events count from this call on.
     fn history_changed(&self) -> Pending<'static, ()>;
+
+    /// Returns the listeners of this agent and its certificates.
+    fn listeners(&self) -> Pending<'_, Listeners> {
+        Box::pin(async { Listeners::default() })
+    }
 
     /// Returns a description of the machine on which this agent runs, as JSON.
     fn host(&self) -> Pending<'static, Vec<u8>>;

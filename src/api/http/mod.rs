@@ -17,6 +17,7 @@ pub(crate) mod counters;
 pub(crate) mod dns_query;
 mod filter;
 pub(crate) mod forwarding;
+mod listeners;
 mod page;
 #[cfg(test)]
 mod reference;
@@ -33,6 +34,7 @@ pub use agent::{
 };
 pub use counters::{Counters, Refused};
 pub use forwarding::forward_handler::ForwardHandler;
+pub use listeners::{CertificateStatus, Listener, Listeners, Protection};
 pub use page::{PATH as PAGE_PATH, PageFiles};
 pub use request::Api;
 pub use response::proxy::{Key, PROXY, Shape, decode_proxy, stored_proxy};

@@ -117,7 +117,11 @@ impl Cache {
         count
     }
 
-    fn bytes(&self) -> usize {
+    pub fn entries(&self) -> usize {
+        self.young.entries.len() + self.old.entries.len()
+    }
+
+    pub fn bytes(&self) -> usize {
         self.young.bytes + self.old.bytes
     }
 

@@ -17,6 +17,7 @@ pub struct Health {
 
 #[derive(Default)]
 struct RecursorHealth {
+    has_responded: bool,
     /// Number of failures since the last response.
     failures: u32,
     last_failure: Option<Instant>,
@@ -103,11 +104,16 @@ impl Health {
         is_due
     }
 
+    /// Returns whether a recursor has ever responded, and the number of its failures since then.
+    pub fn status(&self, recursor: &Recursor) -> (bool, u32) {
+        self.recursors.get(recursor).map_or((false, 0), |health| (health.has_responded, health.failures))
+    }
+
     /// Records a response. Returns a change if the recursor had failed before.
     pub fn record_response(&mut self, recursor: &Recursor) -> Option<HealthChange> {
         let health = self.recursors.get_mut(recursor)?;
         let was_failing = health.is_failing();
-        *health = RecursorHealth::default();
+        *health = RecursorHealth { has_responded: true, ..RecursorHealth::default() };
         was_failing.then_some(HealthChange::Recovered)
     }
 

@@ -90,6 +90,25 @@ struct State {
     random: fastrand::Rng,
 }
 
+/// What this agent knows about a configured recursor.
+pub struct RecursorStatus {
+    pub recursor: Recursor,
+    /// The domain whose names it resolves, in wire form including the root.
+    pub domain: Vec<u8>,
+    /// Whether it has responded since it was configured.
+    pub has_responded: bool,
+    /// Number of attempts without a response since its last response.
+    pub failures: u32,
+}
+
+/// Size of the cache, and its use since the agent has started.
+pub struct CacheStatus {
+    pub entries: usize,
+    pub bytes: usize,
+    pub hits: u64,
+    pub misses: u64,
+}
+
 /// Maximum number of open sockets. Further recursors count as failed.
 const SOCKETS_MAX: usize = 768;
 /// The next recursor is queried after the timeout divided by this number.
@@ -137,6 +156,27 @@ impl Recursors {
     /// Removes the cached results for a name in wire form and for the names below it. Returns their number.
     pub fn flush(&self, name: &[u8]) -> usize {
         lock(&self.shared.state).cache.flush(name)
+    }
+
+    /// Returns the state of each configured recursor, and that of the cache.
+    pub fn status(&self, settings: &Recursion) -> (Vec<RecursorStatus>, CacheStatus) {
+        let (state, counters) = (self.shared.state_for(settings), &self.shared.counters);
+        let mut all = Vec::new();
+        for (domain, recursors) in
+            [(&[][..], &settings.recursors[..])].into_iter().chain(settings.forward.domains())
+        {
+            all.extend(recursors.iter().map(|recursor| {
+                let (has_responded, failures) = state.health.status(recursor);
+                RecursorStatus {
+                    recursor: recursor.clone(),
+                    domain: [domain, &[0]].concat(),
+                    has_responded,
+                    failures,
+                }
+            }));
+        }
+        let (hits, misses) = (counters.cache_hits.get(), counters.cache_misses.get());
+        (all, CacheStatus { entries: state.cache.entries(), bytes: state.cache.bytes(), hits, misses })
     }
 
     /// Returns the result of a query. Equal queries at the same time are sent once.

@@ -233,8 +233,8 @@ impl Responder {
         let kind = self.query_kind;
         self.count(|stats| stats.counter(kind, qtype, out));
         self.stats.count_name(kind, out);
-        if self.logs && query_log::is_on() {
-            query_log::log_response(client.ip, packet, kind, out);
+        if self.logs && query_log::is_on(&self.stats) {
+            query_log::log_response(&self.stats, client.ip, packet, kind, out, None);
         }
         Outcome::Answered
     }

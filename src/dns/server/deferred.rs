@@ -6,7 +6,7 @@
 mod recursion;
 mod tsig;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -123,6 +123,10 @@ impl DeferredQueries {
         self.shared.recursors.flush(name)
     }
 
+    pub(super) fn recursors(&self) -> &Recursors {
+        &self.shared.recursors
+    }
+
     /// Completes a query. If the response is cached, or too many queries are waiting, it is written to `out`.
     /// Otherwise `out` stays empty, and `send` is called with the response later. It is not called if the
     /// agent stops before.
@@ -150,22 +154,24 @@ impl DeferredQueries {
         let (stopwatch, counters) = (Stopwatch::start(), self.shared.published.counters.clone());
         let (kind, transport) = (query.kind, query.transport);
         let qtype = query.query().map_or(0, |query| query.qtype);
-        let logged = query_log::is_on().then(|| (query.client.ip, query.packet.clone()));
-        let log = move |response: &[u8]| {
-            if let Some((client, packet)) = &logged {
-                query_log::log_response(*client, packet, kind, response);
+        let stats = &self.shared.stats[transport as usize];
+        let logged = query_log::is_on(stats).then(|| (stats.clone(), query.client.ip, query.packet.clone()));
+        let log = move |response: &[u8], waited| {
+            if let Some((stats, client, packet)) = &logged {
+                query_log::log_response(stats, *client, packet, kind, response, waited);
             }
         };
         let log_later = log.clone();
         self.start(query, token, out, move |response| {
-            counters.deferred_times.record_many(1, stopwatch.nanos());
-            log_later(&response);
+            let nanos = stopwatch.nanos();
+            counters.deferred_times.record_many(1, nanos);
+            log_later(&response, Some(Duration::from_nanos(nanos)));
             send(response);
         });
         if !out.is_empty() {
             self.shared.published.counters.deferred_times.record_many(1, stopwatch.nanos());
             self.shared.count(kind, transport, qtype, out);
-            log(out);
+            log(out, None);
         }
     }
 

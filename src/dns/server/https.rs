@@ -18,18 +18,21 @@ use crate::{
     forward::NO_SERVER,
     outage::CatalogState,
     protocol::{Parsed, RESPONSE_BLOCK_BYTES, padding, wire},
-    recursor::Question,
+    recursor::{CacheStatus, Question, RecursorStatus},
     respond::{
         CatalogZones, Client, Forwarding, Name, Outcome, Published, Responder, Rights, Transport, View,
         name::DatacenterPosition,
     },
+    settings::Settings,
     stats::{
         QueryStats, Stopwatch,
         history::{NameReader, Report, wall_clock},
+        latest::Listed,
     },
+    zones::StaticZoneStatus,
 };
 use lictor_catalog::{self as catalog, Secret};
-use lictor_io::{mutex::lock, task::spawn_blocking};
+use lictor_io::{clock, mutex::lock, task::spawn_blocking};
 
 /// Answers DNS messages from the body of a request, with the limits and rules of the other transports.
 pub struct HttpsQueries {
@@ -48,6 +51,14 @@ pub struct HttpsResponse {
     pub message: Vec<u8>,
     /// Time for which the response may be cached, according to its TTLs. 0 if it must not be cached.
     pub cache_secs: u32,
+}
+
+/// The current state of everything besides the catalog from which responses come.
+pub struct Sources {
+    pub settings: Arc<Settings>,
+    pub zones: Vec<StaticZoneStatus>,
+    pub recursors: Vec<RecursorStatus>,
+    pub cache: CacheStatus,
 }
 
 /// Result of the first attempt to answer a query.
@@ -116,10 +127,25 @@ impl HttpsQueries {
 
     /// Returns the queries of the last hour over all transports, and a reader for their names.
     pub fn history(&self) -> (Report, NameReader) {
-        let Published { counters, settings, datacenters, catalog, .. } = &self.published;
+        (self.published.counters.history(wall_clock()), self.name_reader())
+    }
+
+    /// Returns the latest queries over all transports, and a reader for their names. Queries are recorded only for some
+    /// time after this call.
+    pub fn latest_queries(&self) -> (Listed, NameReader) {
+        (self.published.counters.latest.read(clock::now(), clock::utc()), self.name_reader())
+    }
+
+    fn name_reader(&self) -> NameReader {
+        let Published { settings, datacenters, catalog, .. } = &self.published;
         let zones = CatalogZones::new(&settings.load());
-        let reader = NameReader { zones, datacenters: datacenters.load_full(), catalog: catalog.load_full() };
-        (counters.history(wall_clock()), reader)
+        NameReader { zones, datacenters: datacenters.load_full(), catalog: catalog.load_full() }
+    }
+
+    pub fn sources(&self) -> Sources {
+        let settings = self.published.settings.load_full();
+        let (recursors, cache) = self.deferred_queries.recursors().status(&settings.recursion);
+        Sources { settings, zones: self.published.zones.load().status(), recursors, cache }
     }
 
     /// Removes the cached responses of recursors for a name in wire form and for the names below it. Returns their number.

@@ -39,7 +39,7 @@ use lictor_io::{
 
 pub use deferred::DeferredQueries;
 pub use follow::{Dependencies, EndpointError, EndpointFinder, Endpoints, Split, Version};
-pub use https::{HttpsQueries, HttpsResponse};
+pub use https::{HttpsQueries, HttpsResponse, Sources};
 pub use listen::{DuplicateAddress, Listeners, covers};
 pub use tcp::Limits as TcpLimits;
 

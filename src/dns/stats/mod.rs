@@ -1,6 +1,7 @@
 //! Counts and logs queries, and keeps those of the last hour.
 
 pub(crate) mod history;
+pub(crate) mod latest;
 pub(crate) mod query_log;
 pub(crate) mod query_stats;
 

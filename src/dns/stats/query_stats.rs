@@ -10,7 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::history::{History, Report};
+use super::{
+    history::{History, Report},
+    latest::Latest,
+};
 use crate::protocol::{Rcode, message::kind};
 use lictor_io::{
     clock,
@@ -192,6 +195,8 @@ pub struct QueryStats {
     response_times: Histogram,
     /// Receives the queried names. `None` if these counters are not part of the totals.
     history: Option<Arc<History<{ CODES.len() }>>>,
+    /// Receives the queries. `None` if these counters are not part of the totals.
+    latest: Option<Arc<Latest>>,
 }
 
 impl QueryStats {
@@ -205,6 +210,7 @@ impl QueryStats {
             durations: Default::default(),
             response_times: Histogram::default(),
             history: None,
+            latest: None,
         }
     }
 
@@ -225,6 +231,12 @@ impl QueryStats {
         if let Some(history) = self.history.as_ref().filter(|_| kind != QueryKind::Invalid) {
             history.count_name(response);
         }
+    }
+
+    /// Returns the list of the latest queries while it records them.
+    #[inline]
+    pub(crate) fn latest_if_on(&self) -> Option<&Latest> {
+        self.latest.as_deref().filter(|latest| latest.is_on())
     }
 
     pub fn ignored(&self) -> &Counter {
@@ -273,6 +285,7 @@ impl Stopwatch {
 pub struct Counters {
     all_stats: Mutex<Vec<Arc<QueryStats>>>,
     history: Arc<History<{ CODES.len() }>>,
+    pub(crate) latest: Arc<Latest>,
     /// Queries for recursors that were answered from the cache.
     pub cache_hits: Counter,
     /// Queries for recursors that were not in the cache.
@@ -373,8 +386,8 @@ impl Counters {
 
     /// Returns new counters, which are included in the totals from now on.
     pub(crate) fn add_stats(&self, transport: QueryTransport) -> Arc<QueryStats> {
-        let stats =
-            Arc::new(QueryStats { history: Some(self.history.clone()), ..QueryStats::new(transport) });
+        let (history, latest) = (Some(self.history.clone()), Some(self.latest.clone()));
+        let stats = Arc::new(QueryStats { history, latest, ..QueryStats::new(transport) });
         lock(&self.all_stats).push(stats.clone());
         stats
     }

@@ -28,5 +28,5 @@ pub use display::data_text;
 pub use files::{LoadEvent, ZoneFiles};
 pub use origin::parse as parse_origin;
 pub use rdata::{type_name, type_number};
-pub use static_zones::{Served, StaticZones};
+pub use static_zones::{Served, StaticZoneStatus, StaticZones};
 pub use zone::{Found, RecordSet, Zone, display_name};

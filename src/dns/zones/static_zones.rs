@@ -20,6 +20,15 @@ pub struct StaticZones {
 /// A static zone. `None` if its file has errors and was never valid. Its names get SERVFAIL then.
 pub type Served = Option<Arc<Zone>>;
 
+/// Summary of a static zone.
+pub struct StaticZoneStatus {
+    /// Name in wire form, including the root.
+    pub name: Box<[u8]>,
+    pub is_builtin: bool,
+    /// Serial and number of records. `None` if the file was never valid.
+    pub content: Option<(u32, usize)>,
+}
+
 impl StaticZones {
     /// Returns the operator's zones. With `builtin`, the zones of `localhost` are added, unless a zone of the
     /// operator contains them.
@@ -31,6 +40,20 @@ impl StaticZones {
             let free: Vec<Arc<Zone>> = free.cloned().collect();
             free.into_iter().for_each(|zone| all.add(zone.name.clone(), Some(zone)));
         }
+        all
+    }
+
+    /// Returns a summary of each zone, sorted by name. Those of the operator come first.
+    pub(crate) fn status(&self) -> Vec<StaticZoneStatus> {
+        let status = |(name, served): (&Box<[u8]>, &Served)| StaticZoneStatus {
+            name: name.clone(),
+            is_builtin: served
+                .as_ref()
+                .is_some_and(|it| builtin::zones().iter().any(|own| Arc::ptr_eq(own, it))),
+            content: served.as_ref().map(|zone| (zone.serial, zone.records)),
+        };
+        let mut all: Vec<_> = self.zones.iter().map(status).collect();
+        all.sort_by_cached_key(|zone| (zone.is_builtin, zone::display_name(&zone.name)));
         all
     }
 

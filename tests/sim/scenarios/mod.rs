@@ -11,6 +11,7 @@ mod grpc_clients;
 mod handover;
 mod health_reports;
 mod invitations;
+mod latest_queries;
 mod long_runs;
 mod members;
 mod membership;
@@ -43,6 +44,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     health_reports::SCENARIOS,
     grpc_clients::SCENARIOS,
     invitations::SCENARIOS,
+    latest_queries::SCENARIOS,
     long_runs::SCENARIOS,
     members::SCENARIOS,
     near::SCENARIOS,

@@ -46,7 +46,8 @@ async fn history(call: Call) -> Outcome {
     Ok(if is_filtered { reply.with_static(FILTERED, "true") } else { reply })
 }
 
-fn may_read(caller: &Authorization, disclosure: &Disclosure) -> bool {
+/// Returns whether a caller may see a queried name.
+pub fn may_read(caller: &Authorization, disclosure: &Disclosure) -> bool {
     let named = |resource, name: &str| caller.may(&Right::new(resource, Operation::Read, name));
     match disclosure {
         Disclosure::Nothing => true,

@@ -5,6 +5,7 @@ mod agent;
 mod agent_connect;
 mod agent_events;
 mod agent_health;
+mod agent_listeners;
 mod agent_overview;
 mod catalog;
 mod check_copies;
@@ -18,6 +19,8 @@ mod definition;
 mod discovery_chain;
 mod dns_flush;
 mod dns_history;
+mod dns_queries;
+mod dns_sources;
 mod event;
 mod explain;
 mod explain_connection;
@@ -56,10 +59,13 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent_connect::AGENT_ROUTES,
     agent_events::ROUTES,
     agent_health::ROUTES,
+    agent_listeners::ROUTES,
     agent_overview::ROUTES,
     connect_status::AGENT_ROUTES,
     dns_flush::ROUTES,
     dns_history::ROUTES,
+    dns_queries::ROUTES,
+    dns_sources::ROUTES,
     event::LIST_ROUTES,
     member::ROUTES,
     problems::AGENT_ROUTES,

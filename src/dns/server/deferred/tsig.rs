@@ -44,8 +44,9 @@ impl DeferredQueries {
         };
         let count = |kind, response: &[u8]| {
             self.shared.count(kind, *transport, query.qtype, response);
-            if query_log::is_on() {
-                query_log::log_response(client.ip, packet, kind, response);
+            let stats = &self.shared.stats[*transport as usize];
+            if query_log::is_on(stats) {
+                query_log::log_response(stats, client.ip, packet, kind, response, None);
             }
         };
         let (unsigned, signer, serial) = match request.decide(&published.primary) {

@@ -115,6 +115,7 @@ const fn of_acls<const N: usize>(mut routes: [Route; N]) -> [Route; N] {
 async fn handle(call: Call, target: Target) -> Outcome {
     let agent = &call.api.cluster.identity().node_name;
     let acls = call.api.cluster.acls().ok_or_else(disabled)?.settings();
+    let hides_secrets = matches!(target, Target::All(Kind::Token)) && call.query.has("hide-secrets");
     let request = |authorization: &Authorization| {
         let may_write = authorization.may(&Right::new(Resource::Acl, Operation::Write, ""));
         Request {
@@ -124,7 +125,7 @@ async fn handle(call: Call, target: Target) -> Outcome {
             query: &call.query,
             body: &call.body,
             caller: authorization.token().accessor,
-            secrets: if may_write { Secrets::Shown } else { Secrets::Hidden },
+            secrets: if may_write && !hides_secrets { Secrets::Shown } else { Secrets::Hidden },
             agent,
             default_policy: acls.default_policy,
             down_policy: acls.down_policy,
