@@ -23,6 +23,8 @@ mod kubernetes;
 mod kubernetes_login;
 mod monitoring;
 mod page;
+mod page_access;
+mod page_agent;
 mod page_changes;
 mod resolv_conf;
 mod resolvers;

@@ -468,7 +468,7 @@ fn page_is_served_from_the_program_or_a_directory() {
     let (head, body) = exchange(agent.http(), "GET", "/ui/", "").unwrap();
     assert!(head.starts_with("http/1.1 200") && head.contains("content-type: text/html"), "{head}");
     assert!(head.contains("default-src 'none'; script-src 'self';") && body.contains("page.js"), "{head}");
-    for path in ["/", "/ui", "/ui/dc1/services"] {
+    for path in ["/", "/ui", "/ui/settings"] {
         let (head, _) = exchange(agent.http(), "GET", path, "").unwrap();
         assert!(head.contains("location: /ui/\r\n"), "{path}: {head}");
     }

@@ -38,6 +38,9 @@ export function usePlace() {
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 
+/** Returns whether the browser can send a token. @param {string} token */
+export const isValidToken = (token) => /^[\x21-\x7e]+$/.test(token);
+
 /** Returns whether there is no token, and the agent shows not even its own node without one. */
 export function useNeedsToken() {
   const { ACLsEnabled, Node } = useContext(Agent);
@@ -72,13 +75,14 @@ function failure(message, status, sent) {
 }
 
 /** @param {string} path @param {RequestInit} options */
-async function request(path, options) {
-  const token = sessionStorage.getItem(TOKEN);
+async function request(path, options, token = sessionStorage.getItem(TOKEN)) {
   // A redirect would lead to another key.
   const response = await fetch(path, {
     ...options,
     headers: token ? { "X-Consul-Token": token } : {},
     redirect: "manual",
+    // These responses may contain secrets, which must not reach the browser's cache on disk.
+    cache: path.startsWith("/v1/acl/") ? "no-store" : "default",
   });
   if (response.type === "opaqueredirect")
     throw failure("the request was redirected; a name must not contain // or /../", 301);
@@ -112,6 +116,18 @@ function get(path, stop, timeout = TIMEOUT) {
 export async function readCurrent(path, parameters) {
   const response = request(path + queryOf({ dc: view().dc, ...parameters }), { signal: AbortSignal.timeout(TIMEOUT) });
   return (await response.finally(reloadAll)).data;
+}
+
+/**
+ * Sends a POST request that changes nothing to the selected datacenter. `token` replaces the token in use.
+ * @param {string} path
+ * @param {Query} parameters
+ * @param {unknown} body
+ * @param {string} [token]
+ */
+export async function post(path, parameters, body, token) {
+  const options = { method: "POST", body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT) };
+  return (await request(path + queryOf({ dc: view().dc, ...parameters }), options, token)).data;
 }
 
 /**

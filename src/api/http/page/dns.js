@@ -1,9 +1,11 @@
-// What DNS answers for a name, and why each instance is in the response or not.
+// The view for DNS, which begins with what DNS answers for a name, and why each instance is in the response or not.
 
 import { html, useEffect, useState } from "./vendor/preact.js";
 import { useData, usePlace } from "./api.js";
+import { Latest } from "./latest.js";
 import { Mark, ROWS, Section, Show, Table, Title, count, number } from "./parts.js";
 import { Queries } from "./queries.js";
+import { Sources } from "./sources.js";
 import { Link, navigate, view } from "./url.js";
 
 const HINT = "Enter a name to see which instances are in the DNS response, and why others are missing.";
@@ -22,7 +24,9 @@ export function Dns() {
       <${NameForm} />
       ${name ? html`<${Show} from=${explanation}>${show}<//>` : html`<p class="quiet">${HINT}</p>`}
     <//>
+    <${Latest} />
     <${Queries} />
+    <${Sources} />
   `;
 }
 
@@ -57,7 +61,7 @@ export function NameForm() {
       onInput=${(/** @type {FieldEvent} */ event) => setText(event.target.value)}
     />
     <select aria-label="Record type" value=${type} onChange=${(/** @type {FieldEvent} */ event) => ask(event.target.value)}>
-      ${TYPES.map((name) => html`<option value=${name}>${name}</option>`)}
+      ${[...new Set([...TYPES, type])].map((name) => html`<option value=${name}>${name}</option>`)}
     </select>
     <button class="primary">Explain</button>
   </form>`;

@@ -1,5 +1,7 @@
 //! The web page `/ui/`, which shows the catalog and what DNS answers. It uses only the public HTTP API.
 
+mod links;
+
 use std::{borrow::Cow, fs, path::PathBuf};
 
 use hyper::{Method, Request, StatusCode, header::IF_NONE_MATCH};
@@ -31,25 +33,37 @@ macro_rules! embedded {
 const EMBEDDED: &[(&str, &[u8])] = embedded![
     "index.html",
     "style.css",
+    "admin.css",
+    "access.js",
+    "agent.js",
     "api.js",
     "catalog.js",
     "changes.js",
     "datacenters.js",
     "dns.js",
+    "grants.js",
     "graph.js",
     "instances.js",
     "intentions.js",
+    "invitations.js",
     "key.js",
     "keys.js",
+    "latest.js",
     "names.js",
     "node.js",
     "overview.js",
     "page.js",
     "parts.js",
+    "policies.js",
     "problems.js",
     "queries.js",
+    "rights.js",
+    "secret.js",
     "service.js",
+    "sources.js",
     "timeline.js",
+    "tokens.js",
+    "units.js",
     "url.js",
     "value.js",
     "vendor/preact.js",
@@ -85,10 +99,15 @@ pub fn answer<B>(
     let known = request.headers().get(IF_NONE_MATCH).cloned();
     Some(Box::pin(async move {
         let Some(content) = files.read(&name).await else {
-            // Links to pages of Consul's UI, such as `/ui/dc1/services`, open this page.
-            return match name.contains('.') {
-                false => Ok(Reply::new(StatusCode::FOUND, Body::Empty).with("location", path)),
-                true => Err(HttpError::missing(format!("The page has no file {name}\n"))),
+            let redirect =
+                |location: String| Ok(Reply::new(StatusCode::FOUND, Body::Empty).with("location", location));
+            return match links::query_of(&name) {
+                Some(query) => redirect(format!("{path}?{query}")),
+                None if name.contains('.') => {
+                    Err(HttpError::missing(format!("The page has no file {name}\n")))
+                }
+                // The other pages of Consul's UI, such as `/ui/settings`, lead to the overview.
+                None => redirect(path),
             };
         };
         let tag = format!("W/\"{:08x}\"", crc32fast::hash(&content));

@@ -1,7 +1,9 @@
 // The frame of the page: its header, the token, and the view that the URL selects.
 
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
-import { Agent, hasToken, pathOf, setToken, useData, useEvents, useNeedsToken, usePlace } from "./api.js";
+import { Access } from "./access.js";
+import { ThisAgent } from "./agent.js";
+import { Agent, hasToken, isValidToken, pathOf, setToken, useData, useEvents, useNeedsToken, usePlace } from "./api.js";
 import { Nodes, Services } from "./catalog.js";
 import { Messages } from "./changes.js";
 import { Datacenters, useDatacenters } from "./datacenters.js";
@@ -28,6 +30,8 @@ const TABS = [
   { name: "keys", label: "Keys", component: Keys },
   { name: "intentions", label: "Intentions", component: Intentions },
   { name: "datacenters", label: "Datacenters", component: Datacenters },
+  { name: "access", label: "Access", component: Access },
+  { name: "agent", label: "This agent", component: ThisAgent },
 ];
 
 /** Returns the component that the URL selects, the name of its tab, and the name of the object that it shows. */
@@ -56,7 +60,7 @@ function Page() {
     return html`
       <header><div class="top"><span class="brand">lictor</span></div></header>
       <main>
-        ${isRejected ? html`<${TokenForm} reason="This agent does not know the token." />` : html`<${Show} from=${agent} />`}
+        ${isRejected ? html`<${TokenForm} reason="This agent does not know the token. It may have been deleted, or have expired." />` : html`<${Show} from=${agent} />`}
       </main>
     `;
   }
@@ -151,8 +155,7 @@ function TokenForm({ reason }) {
   const use = (/** @type {FormEvent} */ event) => {
     event.preventDefault();
     const token = event.target.token.value.trim();
-    // The browser cannot send other characters.
-    if (/^[\x21-\x7e]+$/.test(token)) setToken(token);
+    if (isValidToken(token)) setToken(token);
     else setInvalid(true);
   };
   return html`

@@ -106,3 +106,69 @@ type Explanation = Record<"Meaning" | "Source" | "Command", string> & {
   Suggestions: string[];
   Steps?: string[];
 };
+
+type RecordedQuery = Record<"Time" | "Name" | "Type" | "Transport" | "Status", string> & {
+  WaitedMicroseconds?: number;
+  Client?: string;
+  AnswersTotal?: number;
+  Answers?: string[];
+  Errors?: string[];
+};
+type LatestQueries = { Since: string; HasGaps: boolean; Queries: RecordedQuery[] };
+type StaticZone = { Name: string; BuiltIn: boolean; Loaded: boolean; Serial?: number; Records?: number };
+type Recursor = { Address: string; Domain: string; HasResponded: boolean; Failures: number };
+type DnsSources = Record<"Domains" | "ReverseNetworks" | "Fallback", string[]> & {
+  Signed: boolean;
+  Transfers: boolean;
+  Zones: StaticZone[];
+  Recursors: Recursor[];
+  Cache: Record<"Entries" | "Bytes" | "BytesMax" | "Hits" | "Misses", number>;
+};
+
+type Named = { ID: string; Name: string };
+type Grants = {
+  Policies?: Named[];
+  Roles?: Named[];
+  ServiceIdentities?: { ServiceName: string; Datacenters?: string[] }[];
+  NodeIdentities?: { NodeName: string; Datacenter: string }[];
+  TemplatedPolicies?: { TemplateName: string; TemplateVariables?: { Name: string }; Datacenters?: string[] }[];
+};
+type Policy = Named & { Description: string; Datacenters: string[] | null };
+type Role = Named & Grants & { Description: string };
+type Token = Grants & {
+  AccessorID: string;
+  Description: string;
+  Local: boolean;
+  AuthMethod?: string;
+  ExpirationTime?: string;
+  CreateIndex: number;
+};
+type Invitation = Record<"ID" | "Role" | "Datacenter" | "ExpirationTime", string> & { Uses: number; Services: string[] };
+type Decision = { Allow: boolean; Policy?: string; Rule?: string; AccessorID?: string };
+
+type AgentSelf = {
+  Config: Record<"NodeName" | "NodeID" | "Datacenter" | "PrimaryDatacenter" | "LictorVersion", string> & { Server: boolean };
+  DebugConfig: {
+    AdvertiseAddrLAN: string;
+    ACLResolverSettings: Record<"ACLDefaultPolicy" | "ACLDownPolicy" | "ACLTokenTTL", string> & { ACLsEnabled: boolean };
+  };
+};
+type Certificate = Record<"File" | "Expires" | "Error", string | null> & {
+  UsedFor: string[];
+  IsAuthority: boolean;
+  SecondsLeft: number | null;
+};
+type Listeners = {
+  Listeners: Record<"Protocol" | "Address" | "Protection", string>[];
+  VerifiesServers: boolean;
+  VerifiesServerNames: boolean;
+  Certificates: Certificate[];
+};
+type Backup = {
+  Directory: string;
+  IntervalSeconds: number;
+  Keep: number;
+  Last: { File: string; Time: string; AgeSeconds: number; Bytes: number } | null;
+  Error: string;
+  Upload: { Done: boolean; Error: string } | null;
+};

@@ -1,0 +1,68 @@
+// The list of tokens, and their creation and deletion.
+
+import { html } from "./vendor/preact.js";
+import { usePlace, write } from "./api.js";
+import { Change } from "./changes.js";
+import { Expiry, GrantFields, Grants, List, grantsIn, grantsOf, isBuiltIn, useList } from "./grants.js";
+import { useSecret } from "./secret.js";
+import { Link, view } from "./url.js";
+
+/** @param {{ own?: Token }} properties */
+export function Tokens({ own }) {
+  const { datacenter } = usePlace();
+  /** @type {Loaded<Token[]>} */
+  const loaded = useList("tokens", { "hide-secrets": "" });
+  const secret = useSecret();
+  const create = async (/** @type {Record<string, string>} */ fields) => {
+    const body = {
+      Description: fields.Description,
+      ExpirationTTL: fields.ttl.trim() || undefined,
+      Local: "local" in fields,
+      ...grantsIn(fields, datacenter),
+    };
+    const token = await write("PUT", "/v1/acl/token", {}, JSON.stringify(body));
+    secret.show("This is the secret of the new token.", token.SecretID);
+    return "Created the token.";
+  };
+  const button = html`<${Change} label="New token" title="New token" action="Create" kind="primary" run=${create}>
+    <label>Description <input name="Description" autocomplete="off" /></label>
+    <${GrantFields} hasRoles />
+    <label>Lifetime <input name="ttl" autocomplete="off" placeholder="such as 8h; empty for no end" /></label>
+    <label class="choice"><input type="checkbox" name="local" /> Valid only in ${datacenter}</label>
+  <//>`;
+  const newestFirst = { ...loaded, data: loaded.data?.toSorted((a, b) => b.CreateIndex - a.CreateIndex) };
+  return html`<${List}
+    title="Tokens"
+    from=${newestFirst}
+    head=${["token", "rights", "expires", "actions"]}
+    row=${(/** @type {Token} */ token) => row(token, token.AccessorID === own?.AccessorID)}
+    texts=${(/** @type {Token} */ token) => [token.AccessorID, token.Description, ...grantsOf(token).map(({ name }) => name)]}
+    create=${button}
+    >${secret.box}<//
+  >`;
+}
+
+/** @param {Token} token */
+const nameOf = ({ Description, AccessorID }) => (Description ? `"${Description}"` : AccessorID);
+
+/** @param {Token} token @param {boolean} isInUse */
+function row(token, isInUse) {
+  const { AccessorID, Description, Local, AuthMethod, ExpirationTime } = token;
+  const badges = [isInUse && "in use", Local && "local", AuthMethod && `login with ${AuthMethod}`].filter(Boolean);
+  const remove = async () => {
+    await write("DELETE", `/v1/acl/token/${AccessorID}`, {});
+    return `Deleted the token ${nameOf(token)}.`;
+  };
+  const question = html`<${Change} label="Delete" title="Delete the token ${nameOf(token)}?" action="Delete" kind="danger" run=${remove}>
+    <p>Every client and agent that uses the token <code>${AccessorID}</code> loses its rights. This cannot be undone.</p>
+    ${isInUse && html`<p class="alert">This page uses this token, so the servers will refuse. Enter another token first.</p>`}
+  <//>`;
+  return [
+    html`${Description} ${badges.map((text) => html`<span class="badge">${text}</span> `)}
+      <code class="accessor quiet">${AccessorID}</code>`,
+    html`<${Grants} of=${token} />`,
+    html`<${Expiry} time=${ExpirationTime} />`,
+    html`<${Link} class="button" title="Check the rights of ${nameOf(token)}" to=${{ ...view(), check: AccessorID }} focus="right">Check<//>
+      ${!isBuiltIn(AccessorID) && question}`,
+  ];
+}

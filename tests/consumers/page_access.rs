@@ -1,0 +1,208 @@
+//! Tests the view of the web page for access control.
+
+use serde_json::{Value, json};
+
+use crate::{
+    page::{assert_accessible, assert_no_errors, open, start},
+    support::{Agent, browser::Page, host::Host, run_cli, security::ROOT},
+};
+
+/// Text of a user, which must not become an element.
+const MARKUP: &str = "<img src=x> & <b>co</b>";
+
+/// Clicks the last button or link with this text, in the row with the text `row` if that is not empty.
+fn click(page: &Page, row: &str, text: &str) {
+    let within = if row.is_empty() { "body".into() } else { format!("tbody tr:has-text({})", json!(row)) };
+    let target = format!("{within} >> :is(a, button):text-is({})", json!(text));
+    page.run(&format!("await page.locator({}).last().click()", json!(target)));
+}
+
+/// Fills in the open dialog, and confirms it. A field without a text is the label of a checkbox.
+fn submit(page: &Page, fields: &[(&str, &str)]) {
+    page.run(&format!(
+        "const dialog = page.locator('dialog');
+        for (const [name, text] of {}) {{
+          if (text) await dialog.locator(`[name=${{name}}]`).fill(text);
+          else await dialog.getByLabel(name, {{ exact: true }}).check();
+        }}
+        await dialog.locator('button.primary').click()",
+        json!(fields)
+    ));
+}
+
+fn use_token(page: &Page, secret: &str) {
+    page.run(&format!(
+        "await page.evaluate(() => sessionStorage.setItem('lictor-token', '{secret}')); await page.reload()"
+    ));
+}
+
+/// Asks whether the selected token may write a service, and returns the result in the words of the command.
+fn check(page: &Page, service: &str) -> String {
+    let result = page.run(&format!(
+        "await page.selectOption('#right', 'service:write');
+        await page.fill('[name=name]', '{service}');
+        await page.click('.rights button');
+        return await page.innerText('.rights [role=status] p:not(.loading)')"
+    ));
+    result.as_str().unwrap().trim_start_matches(['✓', '✕', ' ']).replace("Yes:", "yes:").replace("No:", "no:")
+}
+
+/// Returns the secret that the page shows, and hides it. Checks that it is nowhere in the browser then.
+fn take_secret(page: &Page) -> String {
+    let secret = page.run("return await page.innerText('#secret pre')");
+    assert_accessible(page);
+    click(page, "", "Hide");
+    let kept = page.run(
+        "await page.waitForSelector('#secret', { state: 'detached' });
+        const stored = await page.evaluate(() => JSON.stringify([{ ...sessionStorage }, { ...localStorage }]));
+        return page.url() + stored + await page.content()",
+    );
+    let secret = secret.as_str().unwrap().rsplit(' ').next().unwrap();
+    assert!(!kept.as_str().unwrap().contains(secret), "{kept}");
+    secret.into()
+}
+
+fn names(list: &Value, key: &str) -> Vec<String> {
+    list.as_array().unwrap().iter().map(|item| item[key].as_str().unwrap().into()).collect()
+}
+
+#[test]
+fn policy_role_token_and_invitation_are_created_and_deleted_at_a_client_agent() {
+    let [mut server, mut client] = ["oak", "ash"].map(Host::new);
+    let join = [server.address];
+    server.start(&join, &["-server", "-bootstrap-expect=1"]);
+    client.start(&join, &["-ui"]);
+    client.wait_for_write("ready");
+    let Some(page) = open(&client, "dc1/acls/policies") else { return };
+    page.wait_for_text("the rights of the agent's default token");
+
+    click(&page, "", "New policy");
+    submit(&page, &[("Name", "web"), ("Description", MARKUP), ("Rules", "service {")]);
+    page.run("await page.waitForSelector('dialog [role=alert]')");
+    submit(&page, &[("Rules", r#"acl = "write" service "web" { policy = "write" }"#)]);
+    click(&page, MARKUP, "Rules");
+    page.wait_for_text(r#"service "web" { policy = "write" }"#);
+    assert_accessible(&page);
+    click(&page, "", "Roles");
+    click(&page, "", "New role");
+    submit(&page, &[("Name", "deployers"), ("web", "")]);
+    page.wait_for_text("Created the role deployers.");
+    click(&page, "", "Tokens");
+    click(&page, "", "New token");
+    assert_accessible(&page);
+    submit(&page, &[("Description", MARKUP), ("deployers", ""), ("services", "api"), ("ttl", "8h")]);
+    let secret = take_secret(&page);
+    let token = client.get(&format!("/v1/acl/token/self?token={secret}"));
+    assert!(token["Description"] == MARKUP && token["ExpirationTime"].is_string(), "{token}");
+
+    page.run("page.lists = []; page.on('response', (it) => it.url().includes('/acl/tokens') && page.lists.push(it.text().catch(() => '')))");
+    click(&page, MARKUP, "Check");
+    page.run("await page.waitForSelector('#right:focus')");
+    for service in ["web", "api", "db"] {
+        let (expected, ..) = run_cli(&client, &["acl", "check", "-token", &secret, "service:write", service]);
+        assert_eq!(check(&page, service), expected.trim());
+    }
+    page.run("await page.waitForSelector('option[value=listed]:has-text(\"<img\")', { state: 'attached' })");
+    page.run("await page.selectOption('[name=token]', 'secret')");
+    for (entered, expected) in
+        [("1234", "The servers do not know this token."), (&secret, "no: service identity api")]
+    {
+        page.run(&format!("await page.fill('[name=secret]', '{entered}')"));
+        assert!(check(&page, "db").starts_with(expected), "{expected}");
+    }
+    let lists = page.run("return (await Promise.all(page.lists)).join()").to_string();
+    assert!(lists.contains("AccessorID") && !lists.contains(ROOT), "the page loads no secrets: {lists}");
+
+    click(&page, "", "Invitations");
+    click(&page, "", "New invitation");
+    submit(&page, &[("uses", "3"), ("services", "web, api-*")]);
+    assert!(take_secret(&page).parse::<lictor_cluster::InvitationLine>().is_ok());
+    assert_eq!(client.get("/v1/acl/invitations")[0]["Services"].as_array().unwrap().len(), 2);
+    click(&page, "3 client agents of dc1", "Revoke");
+    submit(&page, &[]);
+    page.wait_for_text("There are no invitations.");
+
+    use_token(&page, &secret);
+    for (list, row, warning) in [
+        ("Tokens", "in use", "This page uses this token"),
+        (
+            "Policies",
+            MARKUP,
+            "and from all tokens of 1 role. It cannot be undone.\n\nThe token that this page uses has this policy",
+        ),
+        ("Roles", "deployers", "The token that this page uses has this role"),
+    ] {
+        click(&page, "", list);
+        page.wait_for_text("role deployers");
+        click(&page, row, "Delete");
+        page.wait_for_text(warning);
+        click(&page, "", "Cancel");
+    }
+    assert_eq!(
+        names(&client.get("/v1/acl/roles"), "Name"),
+        ["deployers"],
+        "nothing is deleted without a confirmation"
+    );
+    use_token(&page, ROOT);
+    for (list, row, path) in
+        [("Roles", "deployers", "roles"), ("Policies", MARKUP, "policies"), ("Tokens", MARKUP, "tokens")]
+    {
+        let length = || client.get(&format!("/v1/acl/{path}")).as_array().unwrap().len();
+        let before = length();
+        click(&page, "", list);
+        click(&page, row, "Delete");
+        submit(&page, &[]);
+        page.run("await page.waitForSelector('dialog', { state: 'detached' })");
+        assert_eq!(length(), before - 1, "{list}");
+    }
+    assert_no_errors(&page);
+}
+
+#[test]
+fn view_says_why_it_shows_or_offers_less() {
+    const READER: &str = "00000001-1111-4000-8000-000000000000";
+    const RECOVERY: &str = "00000002-1111-4000-8000-000000000000";
+    let open_agent = start(&[]);
+    let Some(page) = open(&open_agent, "?view=access") else { return };
+    page.wait_for_text("Access control is off.");
+
+    let tokens = format!(r#"initial_management = "{ROOT}", agent_recovery = "{RECOVERY}""#);
+    let acls = format!(r#"acl {{ enabled = true, default_policy = "deny", tokens {{ {tokens} }} }}"#);
+    let agent = Agent::start(&["-dev", "-hcl", &acls]);
+    let put = |path: &str, body: Value| agent.put_ok(&format!("{path}?token={ROOT}"), &body.to_string());
+    put("/v1/acl/policy", json!({"Name": "reader", "Rules": r#"acl = "read""#}));
+    let reader = put("/v1/acl/token", json!({"SecretID": READER, "Policies": [{"Name": "reader"}]}));
+    let page = open(&agent, "?view=access").unwrap();
+    page.wait_for_text("the rights of the anonymous token");
+    let text = page.wait_for_text("This needs a token with the right acl:read.");
+    assert!(!text.contains("There are no") && !text.contains("New token"), "{text}");
+    use_token(&page, RECOVERY);
+    page.wait_for_text("the recovery token of this agent");
+    use_token(&page, READER);
+    assert_eq!(check(&page, "web"), "no: no rule applies, so the default policy decides");
+    click(&page, "", "New token");
+    submit(&page, &[]);
+    page.wait_for_text("Your token lacks the right acl:write.");
+    click(&page, "", "Cancel");
+    click(&page, "", "This agent");
+    page.wait_for_text("Your token lacks the right agent:read");
+
+    agent.folder.write("ui.hcl", "ui_config { read_only = true }");
+    put("/v1/agent/reload", json!({}));
+    use_token(&page, ROOT);
+    click(&page, "", "Access");
+    let text = page.wait_for_text("policy reader");
+    assert!(!text.contains("New token") && !text.contains("Delete"), "{text}");
+    assert!(check(&page, "web").starts_with("yes: policy global-management"));
+
+    use_token(&page, READER);
+    page.wait_for_text("in use");
+    let accessor =
+        serde_json::from_str::<Value>(&reader).unwrap()["AccessorID"].as_str().unwrap().to_string();
+    assert_eq!(agent.request("DELETE", &format!("/v1/acl/token/{accessor}?token={ROOT}"), "").0, 200);
+    // A further load of the page saves the wait for its next request.
+    page.run("await page.reload()");
+    let text = page.wait_for_text("This agent does not know the token. It may have been deleted");
+    assert!(!text.contains(&accessor), "{text}");
+    assert_no_errors(&page);
+}
