@@ -25,6 +25,8 @@ mod kubernetes;
 mod kubernetes_login;
 mod monitoring;
 mod page;
+mod page_access;
+mod page_agent;
 mod page_changes;
 mod page_lists;
 mod resolv_conf;

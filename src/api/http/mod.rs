@@ -20,6 +20,7 @@ pub(crate) mod counters;
 pub(crate) mod dns_query;
 mod filter;
 pub(crate) mod forwarding;
+mod listeners;
 mod page;
 #[cfg(test)]
 mod reference;
@@ -37,6 +38,7 @@ pub use agent::{
 pub use backup_status::{BackupStatus, LastBackup, UploadStatus};
 pub use counters::{Counters, Refused};
 pub use forwarding::forward_handler::ForwardHandler;
+pub use listeners::{CertificateStatus, Listener, Listeners, Protection};
 pub use page::{PATH as PAGE_PATH, PageFiles};
 pub use request::Api;
 pub use response::proxy::{Key, PROXY, Shape, decode_proxy, stored_proxy};
