@@ -202,7 +202,6 @@ fn check_spec(keys: Option<Map<String, Value>>) -> Result<CheckSpec, String> {
 }
 
 /// Returns whether a key has a value. Consul writes all keys that it knows, also those that this agent does not.
-#[expect(clippy::ptr_arg, reason = "`Map::retain` passes this type")]
 fn is_set(_key: &String, value: &mut Value) -> bool {
     !(value.is_null() || *value == "" || *value == 0 || *value == false)
 }

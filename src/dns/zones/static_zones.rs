@@ -45,14 +45,14 @@ impl StaticZones {
 
     /// Returns a summary of each zone, sorted by name. Those of the operator come first.
     pub(crate) fn status(&self) -> Vec<StaticZoneStatus> {
-        let status = |(name, served): (&Box<[u8]>, &Served)| StaticZoneStatus {
-            name: name.clone(),
+        let status = |name: &[u8], served: &Served| StaticZoneStatus {
+            name: name.into(),
             is_builtin: served
                 .as_ref()
                 .is_some_and(|it| builtin::zones().iter().any(|own| Arc::ptr_eq(own, it))),
             content: served.as_ref().map(|zone| (zone.serial, zone.records)),
         };
-        let mut all: Vec<_> = self.zones.iter().map(status).collect();
+        let mut all: Vec<_> = self.zones.iter().map(|(name, served)| status(name, served)).collect();
         all.sort_by_cached_key(|zone| (zone.is_builtin, zone::display_name(&zone.name)));
         all
     }
