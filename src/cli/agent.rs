@@ -104,7 +104,8 @@ async fn run_agent(
 ) -> Outcome {
     let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose().map_err(Failure::new)?;
     if let (Some(consul), Some(own)) = (&config.consul_dir, &data_dir) {
-        consul_dir::take_over(consul, own.path()).map_err(Failure::new)?;
+        let is_invited = tls.current().settings().auto_encrypt.is_invited;
+        consul_dir::take_over(consul, own.path(), is_invited).map_err(Failure::new)?;
     }
     let node_id = node_id(config.data_dir.as_deref(), config.node_id).map_err(Failure::new)?;
     let identity = config.identity(node_id);

@@ -66,7 +66,10 @@ pub async fn remove(client: Client, Remove { node, datacenter }: Remove) -> Outc
     }
     let request = Request::delete(format!("/v1/acl/host/{datacenter}/{node}"));
     let was_invited = client.ok(request).await.context("Error removing the host")?.is_true();
-    if !was_invited && !is_in_catalog && server.is_none() {
+    let members: Vec<Value> = client.read(Request::get("/v1/agent/members")).await.unwrap_or_default();
+    let is_member =
+        datacenter == own && members.iter().any(|it| value_text(&it["Name"]).eq_ignore_ascii_case(&node));
+    if !was_invited && !is_in_catalog && !is_member && server.is_none() {
         return Err(Failure::new(format!("{datacenter} has no node {node}; `lictor members` lists them")));
     }
     report(match was_invited {
@@ -90,5 +93,5 @@ pub async fn remove(client: Client, Remove { node, datacenter }: Remove) -> Outc
         Err(error) => return Err(Failure::new(format!("Error removing the node: {error}"))),
     }
     server.inspect(|_| report(SERVER));
-    print(GOSSIP)
+    if was_invited || is_member || server.is_some() || datacenter != own { print(GOSSIP) } else { Ok(()) }
 }

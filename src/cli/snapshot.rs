@@ -150,8 +150,10 @@ fn verify(file: &Path) -> Result<ArchiveSummary, String> {
     inspect_archive(open(file)?).map_err(|error| error.to_string())
 }
 
-/// Returns what a restore would bring. For a snapshot of Consul, it also returns what would be left out.
-fn summarize(from: &mut dyn Read) -> Result<(ArchiveSummary, Option<Vec<Omission>>), Box<dyn Error>> {
+/// What a restore would bring, and for a snapshot of Consul what it would leave out.
+type Contents = (ArchiveSummary, Option<Vec<Omission>>);
+
+fn summarize(from: &mut dyn Read) -> Result<Contents, Box<dyn Error>> {
     let (is_consul, mut from) = detect_consul_archive(from);
     if !is_consul {
         return Ok((inspect_archive(from)?, None));
@@ -163,6 +165,8 @@ fn summarize(from: &mut dyn Read) -> Result<(ArchiveSummary, Option<Vec<Omission
     drop(catalog);
     Ok((ArchiveSummary { bytes, version: 1, ..inspect_archive(&converted[..])? }, Some(omissions)))
 }
+
+const TOKEN_REPLACED: &str = "The token of this command is not in the snapshot, so it has ended. From now on, use a management token of the snapshot. After `lictor init`, put that into keys/admin.token, and into your copy of this file.";
 
 pub async fn restore(client: Client, Restore { accept_loss, file }: Restore) -> Outcome {
     let file = file.path()?;
@@ -177,6 +181,11 @@ pub async fn restore(client: Client, Restore { accept_loss, file }: Restore) -> 
     let Restored { left_out } = serde_json::from_slice(&response.body).unwrap_or_default();
     if !left_out.is_empty() {
         print_error(describe(&left_out));
+    }
+    if !client.token().is_empty()
+        && client.send(Request::get("/v1/acl/token/self")).await.is_ok_and(|own| own.code == 403)
+    {
+        print_error(TOKEN_REPLACED);
     }
     print("Restored snapshot")
 }

@@ -20,7 +20,7 @@ use lictor_cluster::local;
 use lictor_io::atomic_file::{self, with_path};
 
 /// The subdirectory with the files of this agent.
-const OWN: &str = "lictor";
+pub const OWN: &str = "lictor";
 /// File in that subdirectory that says that everything has been taken over.
 const DONE_FILE: &str = "from-consul";
 const DONE_TEXT: &str =
@@ -35,15 +35,15 @@ pub(crate) fn own_directory(data_dir: &Path) -> Option<PathBuf> {
 }
 
 /// Copies the contents of Consul's directory into `own`, which must be locked. It does nothing if this was completed
-/// before. Files with invalid contents are left out with a warning.
+/// before. Files with invalid contents are left out with a warning. An invited host keeps its own tokens.
 ///
 /// # Errors
 /// If a file cannot be opened or written. The next start tries again.
-pub fn take_over(consul: &Path, own: &Path) -> Result<(), String> {
+pub fn take_over(consul: &Path, own: &Path, is_invited: bool) -> Result<(), String> {
     if own.join(DONE_FILE).try_exists().map_err(with_path(own))? {
         return Ok(());
     }
-    copy(consul, own).map_err(|error| {
+    copy(consul, own, is_invited).map_err(|error| {
         format!(
             "failed to take over the data directory of Consul: {error}; expected that this user may read all its files, and write {}",
             own.display()
@@ -51,12 +51,12 @@ pub fn take_over(consul: &Path, own: &Path) -> Result<(), String> {
     })
 }
 
-fn copy(consul: &Path, own: &Path) -> Result<(), String> {
+fn copy(consul: &Path, own: &Path, is_invited: bool) -> Result<(), String> {
     if let Some(id) = read(&consul.join("node-id"), node_id)? {
         atomic_file::write(&own.join("node-id"), id.to_string().as_bytes())?;
     }
     // This file has the same format in both programs.
-    if let Some(tokens) = read(&consul.join("acl-tokens.json"), |bytes| Ok(bytes.to_vec()))? {
+    if !is_invited && let Some(tokens) = read(&consul.join("acl-tokens.json"), |bytes| Ok(bytes.to_vec()))? {
         atomic_file::write(&own.join("acl-tokens.json"), &tokens)?;
     }
     let mut found = Registrations::default();

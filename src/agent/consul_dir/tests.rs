@@ -33,10 +33,10 @@ fn files_that_cannot_be_opened_are_taken_over_at_the_next_start() {
     let folder = tempfile::tempdir().unwrap();
     let (services, own) = (folder.path().join("services"), folder.path().join("lictor"));
     fs::write(&services, "").unwrap();
-    assert!(take_over(folder.path(), &own).unwrap_err().contains("services: Not a directory"));
+    assert!(take_over(folder.path(), &own, false).unwrap_err().contains("services: Not a directory"));
     fs::remove_file(&services).and_then(|()| fs::create_dir(&services)).unwrap();
     fs::write(services.join("a"), r#"{"Service": {"Service": "web"}}"#).unwrap();
-    take_over(folder.path(), &own).unwrap();
+    take_over(folder.path(), &own, false).unwrap();
     assert_eq!(fs::read_dir(own.join("services")).unwrap().count(), 1);
 }
 
@@ -64,5 +64,15 @@ fn keys_of_newer_versions_are_read() {
         };
         assert_eq!(checks[0].kind, Kind::H2Ping { address: "a:1".into(), tls: None });
         assert_eq!((&*checks[0].interval_text, checks[0].thresholds.failures_before_warning), ("5s", 3));
+    }
+}
+
+#[test]
+fn saved_tokens_do_not_replace_that_of_an_invited_host() {
+    for is_invited in [false, true] {
+        let (consul, own) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::write(consul.path().join("acl-tokens.json"), r#"{"agent": "secret"}"#).unwrap();
+        take_over(consul.path(), own.path(), is_invited).unwrap();
+        assert_eq!(own.path().join("acl-tokens.json").exists(), !is_invited);
     }
 }

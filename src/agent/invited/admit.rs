@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use super::servers::addresses;
 use crate::shared::Shared;
 use lictor_catalog::{
-    Catalog, Command, HostRole, HostWrite, Invitation, NewHost, Secret, Subscribe, Target, Text,
-    UNKNOWN_INVITATION, acl::DefaultPolicy, check_host_name, fold,
+    Catalog, Command, HostRole, HostWrite, Invitation, NewHost, RESTORED_SERF_HEALTH, Secret, Subscribe,
+    Target, Text, UNKNOWN_INVITATION, acl::DefaultPolicy, check_host_name, fold,
 };
 use lictor_cluster::{Server, now, pki::sign_host, unix_nanos};
 use lictor_gossip::Members;
@@ -101,10 +101,14 @@ impl Admissions {
         HostOrigin { address, datacenter: self.shared.cluster.identity().datacenter.clone(), is_name_taken }
     }
 
+    /// Returns whether a name is taken. A node from a snapshot of Consul is free until its agent joins.
     fn has_node(&self, name: &str) -> bool {
         let (name, members) = (fold(name), self.shared.cluster.members());
         let is_member = members.borrow().get(&*name).is_some_and(|member| member.status.is_present());
-        is_member || self.server.raft().catalog().node(&name).is_some()
+        let catalog = self.server.raft().catalog();
+        let node = catalog.node(&name);
+        is_member
+            || node.is_some_and(|node| !node.checks().iter().any(|check| *check.id == *RESTORED_SERF_HEALTH))
     }
 
     async fn execute(&self, action: HostAction, origin: HostOrigin) -> Result<HostResponse, String> {

@@ -51,10 +51,12 @@ impl Layout {
 
     /// Returns the files of this host, if the user may read them.
     pub fn find() -> Option<(Layout, HostFile)> {
-        let directories = match host::variable("LICTOR_DIR").filter(|name| !name.is_empty()) {
-            Some(name) => vec![PathBuf::from(&name), PathBuf::from(name).join(OWN_CONFIG)],
-            None => vec![SYSTEM_CONFIG.into(), PathBuf::from(SYSTEM_DATA).join(OWN_CONFIG)],
+        let (config, data) = match host::variable("LICTOR_DIR").filter(|name| !name.is_empty()) {
+            Some(name) => (PathBuf::from(&name), PathBuf::from(name)),
+            None => (SYSTEM_CONFIG.into(), SYSTEM_DATA.into()),
         };
+        let directories =
+            [config, data.join(OWN_CONFIG), data.join(lictor_agent::consul_dir::OWN).join(OWN_CONFIG)];
         let layouts = directories.into_iter().map(|config| Layout { config, data: PathBuf::new() });
         layouts.into_iter().find_map(|layout| layout.host().map(|host| (layout, host)))
     }

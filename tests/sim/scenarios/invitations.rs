@@ -13,8 +13,8 @@ use crate::{
     simulator::links::{Quality, links},
     support::{
         DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, audit::AuditFiles, exchange_bytes,
-        fresh_address, host::Host, machine, piped, run, run_with_input, system::thread, try_ask, try_request,
-        wait_for,
+        fresh_address, host::Host, machine, piped, run, run_with_input, security::ROOT, system::thread,
+        try_ask, try_request, wait_for,
     },
 };
 use lictor_cluster::InvitationLine;
@@ -30,6 +30,7 @@ scenarios![
     datacenter_survives_a_restore_into_a_new_server,
     each_of_two_datacenters_survives_the_loss_of_its_servers,
     status_names_a_dead_server_without_a_gap,
+    invited_host_takes_its_node_and_its_lock_from_a_snapshot_of_consul,
     datacenter_that_was_secured_by_hand_invites_a_client_agent,
     first_backup_of_each_server_restores_the_datacenter,
     agent_joins_at_its_first_start,
@@ -509,6 +510,21 @@ fn each_of_two_datacenters_survives_the_loss_of_its_servers() {
     elm.wait_for_name("web.service.dc2.consul.", &[&fen]);
     fen.wait_for_name("web.service.dc1.consul.", &[&elm]);
     [&elm, &fen].into_iter().for_each(|site| site.wait_for_status(Finished::is_success));
+}
+
+/// The snapshot has the agent `fir` with a lock, and the node `db-1` without an agent.
+fn invited_host_takes_its_node_and_its_lock_from_a_snapshot_of_consul() {
+    let (oak, backups) = (Site::joined("oak", &[]), Folder::new());
+    let (invitation, file) = (oak.invite(&["-uses=3"]), backups.join("consul.snap").display().to_string());
+    fs::write(&file, include_bytes!("../../corpus/consul/1.7.3.snap")).unwrap();
+    let restored = oak.run(&["snapshot", "restore", "-token", &oak.token("admin"), &file]);
+    assert!(restored.is_success() && restored.stderr.contains("so it has ended"), "{}", restored.text());
+    Site::new("db-1").is_refused(&invitation, "has a node db-1 already");
+    let fir = Site::joined("fir", &[&invitation]);
+    oak.wait_for_name("web.service.consul.", &[&oak, &fir]);
+    Site::new("fir").is_refused(&invitation, "has a node fir already");
+    let lock = oak.run(&["kv", "get", "-detailed", "-token", ROOT, "lock"]).success();
+    assert!(lock.lines().any(|line| line.starts_with("Session") && line.len() > 36), "{lock}");
 }
 
 /// Autopilot removes the server after some seconds. Its problem then becomes that of two voters.
