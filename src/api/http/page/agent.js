@@ -140,7 +140,7 @@ function Backups({ backup, isServer }) {
     ["Keeps", count(Keep, "backup")],
   ];
   return html`
-    <p><${Mark} status=${status} /> ${Last ? `The last backup is ${durationText(Last.AgeSeconds)} old.` : "There is no backup yet."}</p>
+    <p><${Mark} status=${status} /> ${Last ? `The last backup is ${durationText(Last.AgeSeconds)} old.` : "There is no backup yet."}${Upload?.Error ? " Its upload fails." : ""}</p>
     ${Error && html`<p class="problem">The backup that is due has not been made: ${Error}</p>`}
     <${Facts} pairs=${pairs} />
   `;
