@@ -110,7 +110,10 @@ fn agent_takes_over_the_directory_of_consul_once_and_consul_can_return() {
 
     host.put_ok("/v1/agent/service/deregister/Web-1", "");
     start(&mut host);
-    assert_eq!(Vec::from_iter(host.get("/v1/agent/services").as_object().unwrap().keys()), ["db"]);
+    // The list is empty until a server has resolved the default token.
+    let services = || Some(host.get("/v1/agent/services")).filter(|all| *all != json!({}));
+    let services = wait_for("the services", services, || host.log());
+    assert_eq!(Vec::from_iter(services.as_object().unwrap().keys()), ["db"]);
     server.wait_for_answers("db.service.consul.", RecordType::A, &["A 192.0.2.2"]);
 
     host.kill();
