@@ -120,7 +120,8 @@ fn policy_role_token_and_invitation_are_created_and_deleted_at_a_client_agent() 
     assert_eq!(client.get("/v1/acl/invitations")[0]["Services"].as_array().unwrap().len(), 2);
     click(&page, "3 client agents of dc1", "Revoke");
     submit(&page, &[]);
-    page.wait_for_text("There are no invitations.");
+    page.wait_for_text("Nothing is visible. Without a token");
+    assert_eq!(client.get("/v1/acl/invitations"), serde_json::json!([]));
 
     use_token(&page, &secret);
     for (list, row, warning) in [
