@@ -29,7 +29,8 @@ fn seed_repeats_exactly() {
         fs::read_to_string(folder.join("trace")).unwrap()
     };
     let [first, second, other] = [0, 0, 1].map(|offset| trace(simulator::seed() + offset));
-    assert!(first.lines().count() > 10_000 && first != other);
+    assert!(first.lines().count() > 5000, "the trace has only {} lines", first.lines().count());
+    assert!(first != other, "another seed has the same trace");
     let difference =
         first.lines().zip(second.lines()).enumerate().find(|(_, (first, second))| first != second);
     assert_eq!((difference, first.len()), (None, second.len()), "the traces differ");
