@@ -35,7 +35,7 @@ pub struct Schedule {
 
 /// Why a backup was not made.
 enum Obstacle {
-    /// The catalog is not worth a backup now.
+    /// The catalog is incomplete or outdated.
     NotCurrent,
     Failed(String),
 }
@@ -130,7 +130,7 @@ impl Schedule {
         let (term, index, time, start) =
             (status.last_term, status.applied_index, clock::utc(), Instant::now());
         let head = ArchiveHead { id: format!("{term}-{index}-{}", time.timestamp_millis()), term, index };
-        // Raft's own reserve is not enough, because the server would then reject writes.
+        // A backup must leave more than Raft's reserve, or the server would soon reject writes.
         let reserve = self.free_bytes_min.saturating_mul(2);
         // An upload command may have moved the last backup away.
         let last_number = self.last().map_or(0, |last| last.entry.number);

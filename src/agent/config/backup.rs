@@ -56,7 +56,7 @@ pub fn complete(top: &mut Fields, config: &mut Config) {
             None if config.agent.in_memory => {
                 own.error("backup", "lictor.backup.directory is required, because there is no data_dir");
             }
-            // This is an error of its own, except for `lictor validate`.
+            // A missing `data_dir` is reported elsewhere, and is no error for `lictor validate`.
             None => {}
         }
     }

@@ -83,7 +83,7 @@ struct StateFile {
 
 /// Beginning of the name of a sidecar's default check. Older versions of Consul mark a sidecar in no other way.
 const SIDECAR_ALIAS: &str = "Connect Sidecar Aliasing ";
-/// TTL of a substitute in hours. It is long, so that the reason stays its output.
+/// TTL in hours of a check that replaces an unusable one. It is long, because expiry would overwrite the output.
 const SUBSTITUTE_HOURS: i64 = 24 * 365;
 
 pub fn node_id(bytes: &[u8]) -> Result<Uuid, String> {

@@ -88,7 +88,7 @@ fn read_all(directory: &Path, mut add: impl FnMut(&[u8]) -> Result<(), String>) 
 fn read<T>(path: &Path, decode: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<Option<T>, String> {
     match fs::metadata(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(with_path(path)(error)),
-        // Missing rights are no reason to leave a file out for good.
+        // A file that cannot be opened is an error, so that the next start reads it again.
         Ok(file) if file.is_file() => drop(File::open(path).map_err(with_path(path))?),
         _ => return Ok(None),
     }

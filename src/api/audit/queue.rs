@@ -39,7 +39,7 @@ pub enum Priority {
     Write,
 }
 
-/// The time by both clocks.
+/// The same moment on the monotonic clock and on the wall clock.
 pub type Now = (Instant, DateTime<Utc>);
 
 /// Maximum size of the lines that wait for the disk. Further ones are left out and counted.

@@ -96,7 +96,7 @@ impl VotersTask {
         let (add, quorum, changes) = (term.job(&ADD), term.job(&QUORUM), term.job(&CHANGE));
         // Why servers have not answered their last request.
         let mut errors = BTreeMap::new();
-        // The failed server that was removed last, until more than two vote.
+        // Name of the last server that was removed after a failure. It is kept only while two servers vote.
         let mut removed: Option<Text> = None;
         let view = ServerView::new(members.clone());
         self.warn_of_ignored_settings(&term);
@@ -251,7 +251,7 @@ impl VotersTask {
     }
 }
 
-/// Reports that only two servers vote. If the third was `removed` after a failure, this continues its problem at once.
+/// Reports that only two servers vote. If a third was `removed` after a failure, the problem names it and has no grace time.
 fn report_two_voters(quorum: &Job, removed: Option<&str>) {
     let Some(name) = removed else { return quorum.failed("if either of them fails, no write is possible") };
     let text = "this server has failed and was removed, and votes again soon after it is started. If another one fails, no write is possible";

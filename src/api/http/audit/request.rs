@@ -136,7 +136,7 @@ fn error_kind(reply: &Reply) -> Option<ErrorKind> {
 fn outcome_of(status: StatusCode, kind: Option<ErrorKind>) -> audit::Outcome {
     let outcome = match kind {
         _ if status.is_success() => audit::Outcome::new(Verdict::Ok),
-        // Released servers name no kind.
+        // Released servers do not send an `ErrorKind`.
         None if status == StatusCode::FORBIDDEN => audit::Outcome::new(Verdict::Denied),
         kind => audit::Outcome::of_error(kind.unwrap_or(ErrorKind::Other)),
     };

@@ -28,7 +28,7 @@ pub struct Acls {
     tokens: BTreeMap<Uuid, Token>,
     policies: BTreeMap<Uuid, Policy>,
     roles: BTreeMap<Uuid, Role>,
-    /// Each with its settings, if lictor can read them.
+    /// The auth methods, each with its settings if lictor can read them.
     methods: BTreeMap<Text, (AuthMethod, Option<MethodConfig>)>,
     rules: BTreeMap<Uuid, BindingRule>,
     /// The names and secrets that must be unique, each with the kind of its object.

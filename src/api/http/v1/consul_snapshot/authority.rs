@@ -18,7 +18,7 @@ use lictor_cluster::pki::{CertificateInfo, Signer};
 
 #[derive(Default)]
 pub struct Authority {
-    /// Each with the time in seconds since 1970 at which another one has replaced it.
+    /// The roots, each with the Unix time in seconds at which another root replaced it.
     roots: Vec<(CaRoot, Option<i64>)>,
     keys: Vec<KeyRecord>,
     config: Option<ConfigRecord>,

@@ -20,7 +20,7 @@ use lictor_catalog::{
 
 #[derive(Default)]
 pub struct Entries {
-    /// Each with its indexes.
+    /// The config entries, each with its indexes.
     entries: BTreeMap<(EntryKind, Key), (ConfigEntry, [u64; 2])>,
     /// The intentions of Consul before 1.9, by their destination.
     legacy: BTreeMap<Key, Vec<Item>>,
