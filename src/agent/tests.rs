@@ -12,7 +12,10 @@ use lictor_catalog::{
     Catalog, Command, Node, Register, Subscribe, Table,
     config_entry::{EntryChange, EntryKind, EntryWrite},
 };
-use lictor_io::{net::tls::Loaded, telemetry::Monitor};
+use lictor_io::{
+    net::tls::{Loaded, Tls},
+    telemetry::Monitor,
+};
 
 const DEADLINE: Duration = Duration::from_secs(120);
 const SECRET: &str = "11111111-0000-4000-8000-000000000000";

@@ -1,0 +1,265 @@
+//! Starts the tasks of an agent.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use arc_swap::ArcSwap;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{
+    auto_encrypt, backup, certificates, datacenters, failed_hosts, forward, freshness, health_reports,
+    history, interfaces, invited, membership, metrics, rpc_audit, rpc_handler, settings::PoolSettings,
+    shared::Shared, transfers, wan, zones,
+};
+use lictor_api::{audit::Prepared, grpc::GrpcServer, http};
+use lictor_cluster::{Identity, problems};
+use lictor_dns as dns;
+use lictor_gossip::EndReason;
+use lictor_io::{
+    task::{SpawnBoxed, spawn, spawn_until},
+    telemetry::{self, send_statsd},
+};
+use lictor_raft::{self as raft, rpc};
+use lictor_sources::{containers, kubernetes};
+
+impl Shared {
+    /// Starts the tasks that follow the LAN pool and the WAN pool, report health by gossip, and record the history.
+    pub(super) fn run_pools(
+        &self,
+        (pool, task): (PoolSettings, JoinHandle<EndReason>),
+        (wan_pool, wan_task): (PoolSettings, Option<JoinHandle<EndReason>>),
+        tls: &rpc::AgentTls,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        let Shared { cluster, registrations, membership, settings, .. } = self;
+        let (lan, local, http) = (membership.clone(), registrations.clone(), settings.http.clone());
+        let gossip = membership::run_gossip(lan, cluster.clone(), local, http, pool, task, stop.clone());
+        tasks.spawn_boxed(gossip);
+        if let (Some(wan), Some(task)) = (self.wan.clone(), wan_task) {
+            let (tls, failed) = (tls.clone(), membership.join_failed.clone());
+            tasks.spawn_boxed(wan::run(wan, cluster.clone(), wan_pool, tls, failed, task, stop.clone()));
+        }
+        let (pool, data_dir) = (membership.pool.clone(), self.data_dir.clone());
+        spawn_until(tasks, stop, health_reports::run(cluster.clone(), registrations.clone(), pool, data_dir));
+        let record = history::record(membership.history.clone(), cluster.clone(), registrations.clone());
+        spawn_until(tasks, stop, record);
+    }
+
+    /// Starts the task that reports the problems of this agent to the servers.
+    pub(super) fn report_problems(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+        self.cluster.supervisor().include(self.membership.pool.supervisor());
+        let own = self.clone();
+        let of_mesh = move || own.mesh.problems(&own.cluster.identity().node_name, &own.registrations);
+        spawn_until(tasks, stop, problems::report(self.cluster.clone(), of_mesh));
+    }
+
+    /// Starts the tasks that keep the zone files, the certificates, the networks and the recursors of this host current.
+    pub(super) fn watch_host(
+        &self,
+        identity: &Arc<Identity>,
+        tls: &rpc::AgentTls,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        let (dns, supervisor) = (&self.settings.dns, self.cluster.supervisor());
+        spawn_until(tasks, stop, zones::watch(self.settings.zones.clone(), dns.clone(), supervisor.clone()));
+        let server_tls = identity.server.then(|| tls.clone());
+        spawn_until(tasks, stop, certificates::watch(self.tls.clone(), server_tls, supervisor.clone()));
+        auto_encrypt::start(self, identity, tasks, stop);
+        spawn_until(tasks, stop, interfaces::watch(dns.clone()));
+        spawn_until(tasks, stop, self.settings.host_recursors.clone().watch(supervisor.clone()));
+    }
+
+    /// Starts the tasks that register the containers of this host, and on a server the services of Kubernetes.
+    pub(super) fn follow_sources(
+        &self,
+        engine: Option<containers::Settings>,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        if let Some(settings) = engine {
+            spawn_until(
+                tasks,
+                stop,
+                containers::follow(settings, self.cluster.clone(), self.registrations.clone()),
+            );
+        }
+        if self.cluster.raft().is_some() {
+            spawn_until(
+                tasks,
+                stop,
+                kubernetes::follow(self.settings.kubernetes.subscribe(), self.cluster.clone()),
+            );
+        }
+    }
+
+    /// Starts the tasks that make and upload the backups of a server.
+    pub(super) fn make_backups(
+        &self,
+        free_bytes_min: u64,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        let Some(server) = self.cluster.server().cloned() else { return };
+        let (backups, cluster) = (self.settings.backups.clone(), self.cluster.clone());
+        tasks.spawn_boxed(backup::run_uploads(backups.clone(), cluster.supervisor().clone(), stop.clone()));
+        let seed_file = self.data_dir.as_ref().map(|folder| folder.join(invited::SEED_FILE));
+        spawn_until(
+            tasks,
+            stop,
+            backup::Schedule { backups, cluster, server, free_bytes_min, seed_file }.run(),
+        );
+    }
+
+    /// Starts the tasks that end each interval of the metrics and send it to statsd servers.
+    pub(super) fn send_metrics(
+        self: &Arc<Self>,
+        to: telemetry::Settings,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        spawn_until(tasks, stop, metrics::close_intervals(self.clone()));
+        if let Some(address) = to.statsd {
+            tasks.spawn_boxed(send_statsd(address, self.metrics.telemetry.follow(), stop.clone()));
+        }
+        if let Some(server) = to.dogstatsd {
+            let node = to.with_node.then(|| self.cluster.identity().node_name.to_string());
+            tasks.spawn_boxed(server.send(node, self.metrics.telemetry.follow(), stop.clone()));
+        }
+    }
+
+    /// Starts the task that writes the audit log. It ends when the guard is dropped.
+    pub(super) fn start_audit_log(&self, file: Prepared) -> (JoinHandle<()>, DropGuard) {
+        self.audit.configure(file);
+        let stop = CancellationToken::new();
+        (spawn(self.audit.clone().run(self.cluster.supervisor().clone(), stop.clone())), stop.drop_guard())
+    }
+
+    /// Starts to answer DNS queries. Returns the handlers for queries that other agents forward, and for those over
+    /// HTTPS.
+    pub(super) fn serve_dns(
+        &self,
+        server: dns::Server,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) -> (dns::ForwardHandler, Arc<dns::HttpsQueries>) {
+        let is_server = self.cluster.raft().is_some();
+        let (state, unknown_datacenters) = match is_server {
+            true => (dns::CatalogState::Incomplete, dns::UnknownDatacenters::Possible),
+            false => (dns::CatalogState::Forwarded, dns::UnknownDatacenters::Forwarded),
+        };
+        let freshness = Arc::new(dns::Freshness::new(state));
+        if let Some(raft) = self.cluster.raft() {
+            spawn_until(tasks, stop, freshness::follow(raft.clone(), freshness.clone()));
+        }
+        if let Some(replica) = self.cluster.replica() {
+            let (state, settings) = (replica.state(), self.settings.dns.clone());
+            spawn_until(tasks, stop, freshness::follow_replica(state, settings, freshness.clone()));
+        }
+        let has_acls = self.cluster.acls().is_some();
+        let (catalog, token_catalogs) = match self.cluster.server().filter(|_| has_acls) {
+            Some(server) => {
+                let permitted = raft::publish::Published::default();
+                tasks.spawn_boxed(server.clone().publish_permitted(permitted.clone(), stop.clone()));
+                let (server, tokens) = (server.clone(), self.cluster.tokens().clone());
+                (permitted, Some(Arc::new(forward::TokenCatalogs { server, tokens }) as _))
+            }
+            // The replica of a client agent has only what its token may read.
+            None => (self.cluster.published(), None),
+        };
+        let published = dns::Published {
+            catalog,
+            settings: self.settings.dns.clone(),
+            zones: self.settings.zones.published.clone(),
+            freshness,
+            datacenters: Arc::new(ArcSwap::from_pointee(dns::Datacenters::new([], unknown_datacenters))),
+            counters: self.metrics.dns.clone(),
+            rights: if has_acls { dns::Rights::OwnToken } else { dns::Rights::Unlimited },
+            token_catalogs,
+            failed_hosts: Arc::default(),
+            primary: Arc::new(dns::Primary::new(self.cluster.published())),
+        };
+        if let Some(own) = self.cluster.server() {
+            let marker = transfers::Marker {
+                cluster: self.cluster.clone(),
+                server: own.clone(),
+                settings: self.settings.dns.clone(),
+                primary: published.primary.clone(),
+                listeners: self.addresses.dns.iter().map(SocketAddr::ip).collect(),
+                is_durable: self.data_dir.is_some(),
+                former_zone_expiry: Default::default(),
+                secondary_serial: Default::default(),
+            };
+            spawn_until(tasks, stop, marker.run());
+        }
+        let (cluster, local) = (self.cluster.clone(), self.registrations.clone());
+        spawn_until(tasks, stop, failed_hosts::publish(cluster, local, published.clone()));
+        let datacenters = published.datacenters.clone();
+        let settings = self.settings.dns.clone();
+        spawn_until(tasks, stop, datacenters::publish(self.cluster.clone(), settings, datacenters));
+        let forwarder = Arc::new(forward::DatacenterForward { cluster: self.cluster.clone() });
+        let server = match is_server {
+            true => server.with_datacenter_forwarder(forwarder.clone()),
+            false => server.with_forwarder(Arc::new(forward::DnsForward { cluster: self.cluster.clone() })),
+        };
+        let handler = dns::ForwardHandler::new(published.clone(), forwarder);
+        let (https_queries, served) = server.start(published, stop.clone());
+        tasks.spawn_boxed(async move {
+            if let Err(error) = served.await {
+                tracing::error!(%error, "the DNS server failed");
+            }
+        });
+        (handler, Arc::new(https_queries))
+    }
+
+    /// Starts to answer HTTP requests and gRPC calls, and on a server also requests of other agents.
+    pub(super) fn serve_api(
+        self: &Arc<Self>,
+        (http, grpc): (http::Server, GrpcServer),
+        rpc: Option<rpc::Server>,
+        dns_handler: dns::ForwardHandler,
+        https_dns: Arc<dns::HttpsQueries>,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        let api = http::Api::new(
+            self.cluster.clone(),
+            self.registrations.clone(),
+            self.clone(),
+            https_dns,
+            self.settings.http.clone(),
+            stop.clone(),
+        );
+        let api = Arc::new(api.with_mesh(self.mesh.clone(), self.xds.clone()).with_audit(self.audit.clone()));
+        if self.cluster.is_mesh_enabled() {
+            tasks.spawn_boxed(api.clone().follow_mesh());
+            let (registrations, tokens) = (self.registrations.clone(), self.cluster.tokens().clone());
+            spawn_until(tasks, stop, self.mesh.clone().prefetch(registrations, tokens));
+        }
+        if let (Some(rpc), Some(server)) = (rpc, self.cluster.server().cloned()) {
+            let (http, cluster) = (http.forward_handler(api.clone()), self.cluster.clone());
+            let hosts = invited::Admissions::new(self.clone(), server.clone());
+            let (dns, audit) = (dns_handler, self.audit.clone());
+            let inner = Arc::new(rpc_handler::RpcHandler { cluster, server, http, dns, hosts, audit });
+            let handler = Arc::new(rpc_audit::AuditedHandler { inner, peer: None });
+            let (limits, stop) = (self.settings.rpc_limits.clone(), stop.clone());
+            tasks.spawn_boxed(async move {
+                if let Err(error) = rpc.run(handler, limits, stop).await {
+                    tracing::error!(%error, "the RPC server failed: requests of other agents are not answered");
+                }
+            });
+        }
+        let grpc = grpc.with_api(api.clone(), &http).run(stop.clone());
+        tasks.spawn_boxed(async move {
+            if let Err(error) = grpc.await {
+                tracing::error!(%error, "the server for gRPC failed");
+            }
+        });
+        tasks.spawn_boxed(async move {
+            if let Err(error) = http.run(api).await {
+                tracing::error!(%error, "the HTTP server failed");
+            }
+        });
+    }
+}
