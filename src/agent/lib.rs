@@ -169,6 +169,7 @@ impl Agent {
             tls: resources.tls,
             metrics,
             audit,
+            token_stored: CancellationToken::new(),
             leave_requested: CancellationToken::new(),
             data_dir: state_dir.map(Into::into),
             read_config,
@@ -184,7 +185,8 @@ impl Agent {
         let storage_thread = shared.registrations.start(storage_files);
         let Shared { registrations, membership, .. } = &*shared;
         tasks.spawn_boxed(local::process_check_results(registrations.clone(), results_queue, stop.clone()));
-        tasks.spawn_boxed(local::run(registrations.clone(), membership.leave_started.clone(), stop.clone()));
+        let sync = local::run(registrations.clone(), membership.leave_started.clone(), stop.clone());
+        shared.spawn_with_token(sync, &mut tasks, &stop);
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
         shared.report_problems(&mut tasks, &stop);
         shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);

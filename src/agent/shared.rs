@@ -46,6 +46,8 @@ pub struct Shared {
     pub tls: Arc<Tls>,
     pub metrics: Metrics,
     pub audit: Arc<AuditLog>,
+    /// Cancelled once the servers can know the token of this agent. The first server of `lictor init` has to store it.
+    pub token_stored: CancellationToken,
     /// Cancelled when a client asks this agent to leave.
     pub leave_requested: CancellationToken,
     /// `None` if the agent stores nothing.

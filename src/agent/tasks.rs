@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -23,6 +24,20 @@ use lictor_raft::{self as raft, rpc};
 use lictor_sources::{containers, kubernetes};
 
 impl Shared {
+    /// Starts a task that uses the token of this agent. It waits until that is stored, so that it logs no false refusal.
+    pub(super) fn spawn_with_token(
+        &self,
+        task: BoxFuture<'static, ()>,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        let (stored, stop) = (self.token_stored.clone(), stop.clone());
+        tasks.spawn_boxed(async move {
+            stop.run_until_cancelled(stored.cancelled()).await;
+            task.await;
+        });
+    }
+
     /// Starts the tasks that follow the LAN pool and the WAN pool, report health by gossip, and record the history.
     pub(super) fn run_pools(
         &self,
@@ -161,7 +176,11 @@ impl Shared {
         let (catalog, token_catalogs) = match self.cluster.server().filter(|_| has_acls) {
             Some(server) => {
                 let permitted = raft::publish::Published::default();
-                tasks.spawn_boxed(server.clone().publish_permitted(permitted.clone(), stop.clone()));
+                self.spawn_with_token(
+                    server.clone().publish_permitted(permitted.clone(), stop.clone()),
+                    tasks,
+                    stop,
+                );
                 let (server, tokens) = (server.clone(), self.cluster.tokens().clone());
                 (permitted, Some(Arc::new(forward::TokenCatalogs { server, tokens }) as _))
             }

@@ -4,6 +4,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use tokio::{sync::mpsc, time::sleep};
+use tokio_util::sync::DropGuard;
 
 use super::seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
 use crate::shared::Shared;
@@ -24,8 +25,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which the leader compares its gossip key with the stored one.
 const KEY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Completes a new datacenter if there is a seed, and then stores each new gossip key. Never returns.
-pub async fn run(shared: Arc<Shared>, server: Arc<Server>, seed: Option<Seed>) {
+/// Completes a new datacenter if there is a seed, and then stores each new gossip key. Drops `storing` in
+/// between. Never returns.
+pub async fn run(shared: Arc<Shared>, server: Arc<Server>, seed: Option<Seed>, storing: Option<DropGuard>) {
     if let (Some(seed), Some(data_dir)) = (seed, &shared.data_dir) {
         let job = shared.cluster.supervisor().job(&CREATE);
         server.wait_for_datacenter_id().await;
@@ -35,6 +37,7 @@ pub async fn run(shared: Arc<Shared>, server: Arc<Server>, seed: Option<Seed>) {
             sleep(RETRY_PAUSE * attempt.min(100)).await;
         }
     }
+    drop(storing);
     loop {
         sleep(KEY_INTERVAL).await;
         let Some(stored) = server.raft().catalog().agents_authority().map(|it| it.gossip_key.clone()) else {
@@ -70,7 +73,7 @@ async fn create(shared: &Shared, server: &Server, seed: &Seed, data_dir: &Path) 
         let (node, now) = (identity.node_name.clone(), unix_nanos().unwrap_or(0));
         let host = NewHost { node, accessor: random::id(), secret, replication: None, now };
         propose(server, HostWrite::First { datacenter: identity.datacenter.clone(), host }).await?;
-        // The writes of this agent were refused without its token.
+        // The requests of this agent were refused without its token.
         shared.cluster.tokens().notify();
     }
     let data_dir = data_dir.to_owned();

@@ -34,6 +34,9 @@ pub(crate) fn start(
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
 ) {
+    // Only the first server keeps the guard, until it has stored its token.
+    let storing = shared.token_stored.clone().drop_guard();
+    let storing = seed.as_ref().is_some_and(|seed| seed.authority.is_some()).then_some(storing);
     let is_invited = shared.tls.current().settings().auto_encrypt.is_invited;
     if is_invited {
         spawn_until(tasks, stop, certificate::keep_valid(shared.clone()));
@@ -41,7 +44,7 @@ pub(crate) fn start(
     let Some(server) = shared.cluster.server().filter(|_| shared.cluster.acls().is_some()) else { return };
     spawn_until(tasks, stop, follow_hosts(server.raft().clone(), shared.tls.clone()));
     if is_invited {
-        spawn_until(tasks, stop, first::run(shared.clone(), server.clone(), seed));
+        spawn_until(tasks, stop, first::run(shared.clone(), server.clone(), seed, storing));
     }
 }
 

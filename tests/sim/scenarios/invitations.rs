@@ -20,6 +20,7 @@ use crate::{
 use lictor_cluster::InvitationLine;
 
 scenarios![
+    first_start_of_each_role_logs_no_warning,
     wrong_invitations_are_refused_and_leave_nothing,
     audit_log_names_invitations_without_their_secrets,
     host_registers_only_its_own_services,
@@ -160,6 +161,18 @@ fn servers() -> [Site; 3] {
     let peers = || oak.run(&["operator", "raft", "list-peers", "-token", &oak.token("admin")]).text();
     wait_for("three voters", || (peers().matches("true").count() == 3).then_some(()), peers);
     [oak, elm, yew]
+}
+
+fn first_start_of_each_role_logs_no_warning() {
+    let oak = Site::joined("oak", &[]);
+    let (elm, ash) =
+        (Site::joined("elm", &[&oak.invite(&["-server"])]), Site::joined("ash", &[&oak.invite(&[])]));
+    for site in [&oak, &elm, &ash] {
+        site.wait_for_name("web.service.consul.", &[&oak, &elm, &ash]);
+        let log = site.log();
+        let warnings = Vec::from_iter(log.lines().filter(|it| it.contains("WARN") || it.contains("ERROR")));
+        assert!(log.contains("INFO") && warnings.is_empty(), "{}: {warnings:#?}", site.name);
+    }
 }
 
 fn wrong_invitations_are_refused_and_leave_nothing() {
