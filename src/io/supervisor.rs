@@ -3,7 +3,7 @@
 //! agent, without any further code.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Display,
     sync::{Arc, Mutex, Weak},
     time::Duration,
@@ -63,7 +63,7 @@ struct JobState {
 }
 
 /// Why an attempt has failed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cause {
     pub text: String,
     /// Name of the service that is affected, if there is one.
@@ -109,7 +109,8 @@ impl Supervisor {
         lock(&self.0).extend(jobs);
     }
 
-    /// Returns the work that has failed for [`GRACE`], and has not succeeded since.
+    /// Returns the work that has failed for [`GRACE`], and has not succeeded since. Of several jobs with the same work
+    /// and the same cause, only the first is returned.
     pub fn failures(&self) -> Vec<Failure> {
         let (now, mut failures) = (Instant::now(), Vec::new());
         for job in lock(&self.0).iter().filter_map(Weak::upgrade) {
@@ -117,6 +118,8 @@ impl Supervisor {
             let is_due = |it: &&Failing| !it.is_over(now) && it.due <= it.attempted.unwrap_or(now);
             failures.extend(failing.values().filter(is_due).map(|it| it.failure.clone()));
         }
+        let mut seen = BTreeSet::new();
+        failures.retain(|it: &Failure| seen.insert((it.work.failure, it.cause.clone())));
         failures
     }
 }
@@ -197,6 +200,17 @@ mod tests {
 
     fn causes(supervisor: &Supervisor) -> Vec<String> {
         supervisor.failures().into_iter().map(|failure| failure.cause.text).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn equal_failures_of_several_jobs_are_one_problem() {
+        let supervisor = Supervisor::default();
+        let jobs = ["same", "other", "same"].map(|cause| (supervisor.job(&WORK), cause));
+        jobs.iter().for_each(|(job, cause)| job.failed(cause));
+        advance(GRACE).await;
+        assert_eq!(causes(&supervisor), ["same", "other"]);
+        jobs[0].0.succeeded();
+        assert_eq!(causes(&supervisor), ["other", "same"]);
     }
 
     #[tokio::test(start_paused = true)]
