@@ -186,7 +186,8 @@ fn describe(overview: &Overview, servers: &Servers, problems: &[Problem]) -> Str
         "" => "NO LEADER: the catalog cannot be changed".into(),
         leader => format!("leader {leader}"),
     };
-    let healthy = |failing: usize, total: usize| format!("{} of {total} healthy", total - failing);
+    let age = if servers.leader.is_empty() { " when there last was a leader" } else { "" };
+    let healthy = |failing: usize, total: usize| format!("{} of {total} healthy{age}", total - failing);
     let count = match (servers.all.len(), servers.leader.is_empty()) {
         (0, true) => "none is known to this agent, or visible to this token (see retry_join)".into(),
         (0, false) => "none is visible to this token".into(),
@@ -315,8 +316,8 @@ mod tests {
             "\
 Datacenter  dc1
 Servers     1 of 3 alive, NO LEADER: the catalog cannot be changed; FAILED: elm, oak
-Nodes       2 of 3 healthy
-Services    8 of 9 healthy
+Nodes       2 of 3 healthy when there last was a leader
+Services    8 of 9 healthy when there last was a leader
 Outdated    the health on fir is newer in DNS than here; run `lictor explain NAME`
 
 Problem    Node  Description
