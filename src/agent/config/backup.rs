@@ -24,7 +24,8 @@ pub fn read(own: &mut Fields) -> Option<Settings> {
 fn read_duration(block: &mut Fields, key: &str) -> Option<Duration> {
     let duration = block.duration(key)?;
     if duration < Duration::from_secs(1) {
-        return block.invalid(key, format!("{}: found {duration:?}; expected at least 1s", block.path(key)));
+        let found = if duration.is_zero() { "0s".into() } else { format!("{duration:?}") };
+        return block.invalid(key, format!("{}: found {found}; expected at least 1s", block.path(key)));
     }
     Some(duration)
 }
