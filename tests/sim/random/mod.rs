@@ -4,6 +4,7 @@
 mod clients;
 mod expected;
 mod fault;
+mod records;
 mod reports;
 mod secondary;
 pub mod sizes;
@@ -40,19 +41,19 @@ const CONFIG: &str = r#"gossip_wan { probe_interval = "1s", probe_timeout = "500
 
 /// Consecutive seeds go through all kinds of faults.
 fn faults() {
-    run(TWO_DATACENTERS, |world, random| {
+    run(TWO_DATACENTERS, Records::On, |world, random| {
         let leaders = [PRIMARY, "dc2"].map(|datacenter| world.leader(datacenter));
         fault::select(random, seed() as usize, world, leaders)
     });
 }
 
 fn storm() {
-    run(TWO_DATACENTERS, |_, random| vec![Fault::Storm(random.usize(10..40))]);
+    run(TWO_DATACENTERS, Records::Off, |_, random| vec![Fault::Storm(random.usize(10..40))]);
 }
 
 /// With few hosts, the faults often hit a majority. A seed is also cheaper.
 fn short_storm_in_one_datacenter() {
-    run(&[(3, 1)], |_, random| vec![Fault::Storm(random.usize(5..20))]);
+    run(&[(3, 1)], Records::Off, |_, random| vec![Fault::Storm(random.usize(5..20))]);
 }
 
 /// With this seed, a leader loses its vote. It must not send heartbeats to itself, which would never end.
@@ -65,7 +66,14 @@ fn late_write_of_a_failure() {
     short_storm_in_one_datacenter();
 }
 
-fn run(sizes: &[Size], select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
+/// Whether the agents make backups and write audit logs.
+#[derive(Clone, Copy, PartialEq)]
+enum Records {
+    On,
+    Off,
+}
+
+fn run(sizes: &[Size], records: Records, select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
     let mut random = Rng::with_seed(seed());
     let has_automatic_certificates = random.u8(..3) == 0;
     let prepare = |host: &mut Host| {
@@ -73,6 +81,7 @@ fn run(sizes: &[Size], select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
             (host.is_server && host.datacenter == PRIMARY).then(|| secondary::configure(&host.folder));
         host.config = format!("{CONFIG}\n{}", transfers.unwrap_or_default());
         host.has_automatic_certificates = has_automatic_certificates;
+        (records == Records::On).then(|| records::configure(host));
     };
     World::run_with(sizes, prepare, |world| {
         let secondary =
@@ -87,14 +96,18 @@ fn run(sizes: &[Size], select: fn(&mut World, &mut Rng) -> Vec<Fault>) {
         let names = Vec::from_iter(world.hosts.iter().map(|host| &host.name).enumerate());
         say(&format!("the hosts are {names:?}; auto_encrypt: {has_automatic_certificates}"));
         say(&format!("the faults are {faults:?}"));
-        run_round(world, &faults, &secondary, random.fork());
+        let kept = run_round(world, &faults, &secondary, random.fork());
+        if records == Records::On {
+            records::check_backups(world);
+            records::check_audit_logs(world, &kept);
+        }
         Sizes::read(world)
             .check_growth(&sizes, 1.0, 30.0, |name| ["tasks", "sockets", "files"].contains(&name));
     });
 }
 
-/// Begins and ends faults, and checks everything.
-fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut random: Rng) {
+/// Begins and ends faults, and checks everything. Returns the confirmed writes that must not be lost.
+fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut random: Rng) -> Vec<Kept> {
     let round = Round::new();
     // The servers could learn the serial only from a secondary that signs its responses.
     let goes_back = faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1));
@@ -165,6 +178,7 @@ fn run_round(world: &mut World, faults: &[Fault], secondary: &Secondary, mut ran
     let wrong_answers = round.wrong_answers.lock().unwrap();
     assert_eq!(wrong_answers.iter().find(|(datacenter, _)| is_spared(datacenter)), None);
     say(&format!("{} writes are kept, and {operations} operations are linearizable", kept.len()));
+    kept
 }
 
 /// Checks that every kind of write works through two random agents that reach a majority with disk space. Without `is_thorough`,

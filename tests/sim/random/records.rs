@@ -1,0 +1,58 @@
+//! The rules for the backups and the audit logs of agents that go through faults.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::clients::Kept;
+use crate::{
+    support::{run, security::ROOT},
+    world::{Host, World},
+};
+
+/// Turns on the audit log of a host, and the backups of a server. Both are on the disk that the faults fill.
+pub fn configure(host: &mut Host) {
+    let audit = host.folder.join("audit");
+    fs::create_dir_all(&audit).unwrap();
+    let audit = format!(r#"audit {{ file = "{}/", denied_per_second = 1000 }}"#, audit.display());
+    let backup = if host.is_server { r#"backup { interval = "30s", keep = 2 }"# } else { "" };
+    host.config += &format!("\nlictor {{\n{audit}\n{backup}\n}}");
+}
+
+/// Checks that each server has a backup that is not overdue, and that can be read.
+pub fn check_backups(world: &mut World) {
+    for at in world.datacenters().iter().flat_map(|datacenter| world.servers(datacenter)).collect::<Vec<_>>()
+    {
+        world.wait("a current backup", |world| {
+            let state = world.api(at).get("/v1/agent/backup")?;
+            let is_current =
+                state["Error"] == "" && state["Last"]["AgeSeconds"].as_u64().is_some_and(|it| it <= 30);
+            let name = state["Last"]["File"].as_str().filter(|_| is_current).ok_or(state.to_string())?;
+            let file = world.hosts[at].data().join("backups").join(name);
+            run(&mut world.cli(at, &["snapshot", "inspect", file.to_str().unwrap()])).success();
+            Ok(())
+        });
+    }
+}
+
+/// Checks that no audit log has the secret of a token. If no agent has crashed, each confirmed write of a key must have
+/// a line at a server.
+pub fn check_audit_logs(world: &mut World, kept: &[Kept]) {
+    world.wait("a line for each confirmed write", |world| {
+        let (mut has_crashed, mut written) = (false, String::new());
+        for host in &world.hosts {
+            let files = fs::read_dir(host.folder.join("audit")).unwrap();
+            let text: String = files.map(|it| fs::read_to_string(it.unwrap().path()).unwrap()).collect();
+            let mut secrets = world.hosts.iter().map(|host| &*host.token).chain([ROOT]);
+            assert_eq!(secrets.find(|secret| text.contains(secret)), None, "at {}", host.name);
+            has_crashed |= text.matches(r#""event":"started""#).count() != 1;
+            if host.is_server {
+                let lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+                written.extend(lines.filter(|it| it["result"] == "ok").map(|it| it["objects"].to_string()));
+            }
+        }
+        let mut keys = kept.iter().filter(|write| write.list.starts_with("/v1/kv") && !has_crashed);
+        keys.find(|write| !written.contains(&format!("{}\"", write.name)))
+            .map_or(Ok(()), |it| Err(it.name.clone()))
+    });
+}
