@@ -1,5 +1,7 @@
 //! Tests that a secondary datacenter admits nothing to the mesh that the primary one would refuse.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use crate::support::{Agent, host::Host, run_cli, security::ROOT, wait_for};
@@ -8,6 +10,7 @@ scenarios![
     new_datacenter_joins_the_mesh_only_with_all_intentions,
     datacenter_with_a_mesh_of_its_own_joins_only_with_all_intentions,
     datacenter_without_the_primary_one_reports_it_and_signs_for_no_unknown_token,
+    snapshot_of_consul_leaves_a_secondary_datacenter_in_its_mesh,
 ];
 
 const SERVER: [&str; 2] = ["-server", "-bootstrap-expect=1"];
@@ -122,4 +125,23 @@ fn datacenter_without_the_primary_one_reports_it_and_signs_for_no_unknown_token(
 
     north.start(&[], &NORTH);
     wait_for_status(&south, PROBLEM, false);
+}
+
+/// The snapshot has an authority, intentions and policies that the primary datacenter does not know.
+fn snapshot_of_consul_leaves_a_secondary_datacenter_in_its_mesh() {
+    let (north, mut south) = (start_north(), Host::new("elm"));
+    start_secondary(&mut south, &north, "");
+    wait_until_joined(&south, &north);
+    let snapshot = include_bytes!("../../corpus/consul/1.7.3.snap");
+    let (status, text) = south.request_bytes("PUT", "/v1/snapshot?accept-loss", snapshot);
+    assert_eq!(status, 200, "{}", String::from_utf8_lossy(&text));
+    assert_eq!(active_root(&south), active_root(&north));
+    assert_eq!(south.get(INTENTIONS)["Intentions"][0]["Action"], "deny");
+    assert_eq!(south.get("/v1/kv/lock")[0]["Key"], "lock");
+    let names = |agent: &Agent| {
+        let policies = agent.get("/v1/acl/policies");
+        BTreeSet::from_iter(policies.as_array().unwrap().iter().map(|it| it["Name"].to_string()))
+    };
+    wait_for("the policies of north", || (names(&south) == names(&north)).then_some(()), || south.log());
+    assert_eq!(south.get("/v1/agent/connect/ca/leaf/db")["Service"], "db");
 }
