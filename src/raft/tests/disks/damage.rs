@@ -101,25 +101,38 @@ async fn log_without_its_last_transaction_is_rejected() {
     assert!(text.starts_with("simulated.wal is damaged: transaction "), "{text}");
 }
 
+/// Runs a server that writes snapshots, and returns its last catalog. A stopped server may still be writing a snapshot.
+/// Therefore it gets its own runtime, whose end waits for that.
+async fn write_snapshots(settings: Settings, nodes: u16) -> Catalog {
+    let write = async move {
+        let raft = lead(settings).await;
+        for turn in 0..200 {
+            raft.propose(register_with_check(&format!("node-{}", turn % nodes), turn))
+                .await
+                .unwrap()
+                .unwrap();
+        }
+        let catalog = Catalog::clone(&raft.catalog());
+        raft.stop().await;
+        catalog
+    };
+    tokio::task::spawn_blocking(|| tokio::runtime::Runtime::new().unwrap().block_on(write)).await.unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_snapshot_is_rejected_and_incomplete_one_is_deleted() {
     let folder = TempDir::new().unwrap();
     let small = Settings { log_bytes_max: 8 << 10, ..settings(folder.path()) };
-    let raft = lead(small.clone()).await;
-    for turn in 0..200 {
-        raft.propose(register_with_check(&format!("node-{}", turn % 90), turn)).await.unwrap().unwrap();
-    }
-    let before = rows_as_text(&raft.catalog());
-    raft.stop().await;
-    // If the server stops while it writes a snapshot, the folder also has an older or an incomplete one.
+    let before = rows_as_text(&write_snapshots(small.clone(), 90).await);
     let paths = fs::read_dir(folder.path().join("snapshots")).unwrap().map(|entry| entry.unwrap().path());
-    let path =
-        paths.filter(|path| path.extension().is_none_or(|extension| extension != "tmp")).max().unwrap();
+    let path = paths.max().unwrap();
     let (bytes, mut random) = (fs::read(&path).unwrap(), fastrand::Rng::with_seed(5));
     for turn in 0..60 {
         let mut damaged = bytes.clone();
         if turn % 2 == 0 {
-            damaged[random.usize(..bytes.len())] ^= 1 << random.u8(..8);
+            // The first byte of the version may become another valid version, which has the same rows.
+            let at = random.usize(..bytes.len());
+            damaged[at + usize::from(at == snapshot::MAGIC.len())] ^= 1 << random.u8(..8);
         } else {
             damaged.truncate(random.usize(..bytes.len()));
         }
@@ -141,11 +154,7 @@ async fn damaged_snapshot_is_rejected_and_incomplete_one_is_deleted() {
 async fn log_and_snapshot_of_different_times_are_rejected() {
     let folder = TempDir::new().unwrap();
     let small = Settings { log_bytes_max: 8 << 10, ..settings(folder.path()) };
-    let raft = lead(small.clone()).await;
-    for turn in 0..200 {
-        raft.propose(register_with_check(&format!("node-{}", turn % 9), turn)).await.unwrap().unwrap();
-    }
-    raft.stop().await;
+    write_snapshots(small.clone(), 9).await;
     let (snapshots, aside) = (folder.path().join("snapshots"), folder.path().join("aside"));
     fs::rename(&snapshots, &aside).unwrap();
     let text = open(small.clone()).await.err().expect("confirmed writes are missing");
