@@ -405,12 +405,8 @@ impl World {
             if host.process.as_mut().is_some_and(Process::has_ended) {
                 let log = host.log();
                 assert!(!log.contains("panicked at"), "{} has panicked", host.name);
-                let text = format!(
-                    "{} has ended: {}",
-                    host.name,
-                    log.lines().rfind(|it| it.contains("[ERROR]")).unwrap_or_default()
-                );
-                say(&text);
+                let reason = log.lines().rfind(|it| it.contains("[ERROR]")).or(log.lines().last());
+                say(&format!("{} has ended: {}", host.name, reason.unwrap_or_default()));
                 thread::park_timeout(5 * PAUSE);
                 self.start(at);
             }

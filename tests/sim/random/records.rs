@@ -11,12 +11,12 @@ use crate::{
 };
 
 /// Turns on the audit log of a host, and the backups of a server. Both are on the disk that the faults fill.
-pub fn configure(host: &mut Host) {
+pub fn configure(host: &Host) {
     let audit = host.folder.join("audit");
     fs::create_dir_all(&audit).unwrap();
     let audit = format!(r#"audit {{ file = "{}/", denied_per_second = 1000 }}"#, audit.display());
     let backup = if host.is_server { r#"backup { interval = "30s", keep = 2 }"# } else { "" };
-    host.config += &format!("\nlictor {{\n{audit}\n{backup}\n}}");
+    fs::write(host.folder.join("records.hcl"), format!("lictor {{\n{audit}\n{backup}\n}}")).unwrap();
 }
 
 /// Checks that each server has a backup that is not overdue, and that can be read.
