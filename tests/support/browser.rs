@@ -45,7 +45,7 @@ impl Page {
     /// Returns `None` if there is no browser.
     pub fn open(url: &str) -> Option<Page> {
         static NEXT: AtomicU16 = AtomicU16::new(1);
-        let is_installed = has("chromium") && has("node") && installed(MODULES).is_some();
+        let is_installed = has("chromium-headless-shell") && has("node") && installed(MODULES).is_some();
         let (_, browser) = is_installed.then(|| &*BROWSER)?;
         let page = Page { browser: *browser, path: format!("/{}", NEXT.fetch_add(1, Ordering::Relaxed)) };
         page.run(&format!("await page.goto({})", Value::from(url)));

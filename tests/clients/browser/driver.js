@@ -64,7 +64,7 @@ async function newPage(browser) {
 }
 
 async function main() {
-  const paths = process.env.PATH.split(":").map((folder) => `${folder}/chromium`);
+  const paths = process.env.PATH.split(":").map((folder) => `${folder}/chromium-headless-shell`);
   const browser = await chromium.launch({ executablePath: paths.find(existsSync), args: FLAGS });
   process.stdin.on("end", () => browser.close().finally(() => process.exit())).resume();
   const pages = new Map();
