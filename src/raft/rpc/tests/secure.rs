@@ -93,6 +93,22 @@ fn start(memory: &Arc<Memory>, settings: ConnectionSettings, limits: Limits) -> 
 }
 
 #[tokio::test]
+async fn handshake_between_agents_uses_x25519_without_a_second_hello() {
+    let authority = Authority::new();
+    let accepting = agent_tls(incoming(authority.identity(SERVER))).incoming().unwrap();
+    let connecting = agent_tls(check_name(authority.identity(CLIENT))).outgoing().unwrap();
+    let (one, other) = tokio::io::duplex(1 << 16);
+    let (_accepted, connected) = tokio::try_join!(
+        tokio_rustls::TlsAcceptor::from(accepting).accept(one),
+        tokio_rustls::TlsConnector::from(connecting).connect(SERVER.try_into().unwrap(), other),
+    )
+    .unwrap();
+    let (_, tls) = connected.get_ref();
+    assert_eq!(tls.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
+    assert_eq!(tls.handshake_kind(), Some(rustls::HandshakeKind::Full));
+}
+
+#[tokio::test]
 async fn all_kinds_of_requests_work_over_tls() {
     let (authority, memory) = (Authority::new(), Memory::new());
     let running = start(&memory, incoming(authority.identity(SERVER)), Limits::default());
