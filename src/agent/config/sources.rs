@@ -27,6 +27,8 @@ const BLOCK_LISTS: &[&str] = &["watches", "managed_service_provider"];
 const ALL_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of entries in a directory. A directory with more is an error.
 const ENTRIES_MAX: usize = 50_000;
+/// Maximum number of `lictor` blocks in one file.
+const OWN_BLOCKS_MAX: usize = 100;
 
 /// Reads all sources in order of increasing priority: list flags, files, other flags, `-hcl` texts.
 pub fn read(flags: &Flags, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
@@ -87,6 +89,22 @@ pub fn unwrap_blocks(members: &mut [Member]) {
             unwrap_blocks(inner);
         }
     }
+}
+
+/// Makes each repeated `lictor` block a source of its own. So the examples of the manual can be added to a file that has
+/// the block already.
+pub fn separate_own_blocks(tree: Vec<Member>) -> Vec<Vec<Member>> {
+    let (mut trees, mut blocks) = (vec![Vec::new()], 0);
+    for member in tree {
+        let is_own = member.key.eq_ignore_ascii_case("lictor");
+        blocks += usize::from(is_own);
+        if is_own && (2..=OWN_BLOCKS_MAX).contains(&blocks) {
+            trees.push(vec![member]);
+        } else {
+            trees[0].push(member);
+        }
+    }
+    trees
 }
 
 /// Merges `later` into `base`. Lists are appended, blocks and maps are merged, and other values are replaced.
