@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io::Write, net::UdpSocket};
 
 use hickory_proto::rr::RecordType;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{self, Agent, DEADLINE, Folder, ask, ask_tcp, piped, require, run_with_input, wait_for};
 
@@ -133,16 +133,24 @@ fn writes_checks_and_rows_are_counted() {
     let has_output =
         || agent.get("/v1/health/checks/web")[0]["Output"].as_str().is_some_and(|output| !output.is_empty());
     wait_for("the output of the check", || has_output().then_some(()), || agent.log());
-    let before = prometheus(&agent);
-    let body = r#"{"Node":"ash","Address":"10.0.0.9","Service":{"Service":"db"},"Check":{"Status":"warning","Name":"x"}}"#;
-    assert_eq!(agent.request("PUT", "/v1/catalog/register", body).0, 200);
-    let after = prometheus(&agent);
     let put = r#"consul_api_http_count{method="PUT",path="v1_catalog_register"}"#;
-    assert!(!before.contains_key(put) && after[put] == 1.0);
+    assert!(!prometheus(&agent).contains_key(put));
+    // A new leader also writes by itself. If it does so during an attempt, the next one counts.
+    let mut attempts = 0;
+    let register = || {
+        attempts += 1;
+        let (before, name) = (prometheus(&agent), format!("db-{attempts}"));
+        let check = json!({"Status": "warning", "Name": "x"});
+        let body = json!({"Node": name, "Address": "10.0.0.9", "Service": {"Service": name}, "Check": check});
+        assert_eq!(agent.request("PUT", "/v1/catalog/register", &body.to_string()).0, 200);
+        let after = prometheus(&agent);
+        let writes = ["consul_raft_apply", "consul_raft_commitTime_count", "lictor_raft_entry_commands_sum"];
+        writes.iter().all(|name| after[*name] - before[*name] == 1.0).then_some((before, after))
+    };
+    let (before, after) = wait_for("a write that is counted once", register, || agent.log());
+    assert_eq!(after[put], f64::from(attempts));
     assert!(after[r#"lictor_http_answers_total{method="PUT",status="2xx"}"#] >= 1.0);
     let rose = |name: &str| after[name] - before[name];
-    assert_eq!((rose("consul_raft_apply"), rose("consul_raft_commitTime_count")), (1.0, 1.0));
-    assert_eq!(rose("lictor_raft_entry_commands_sum"), 1.0);
     assert!(rose("lictor_raft_sync_count") >= 1.0 && rose("lictor_raft_log_bytes") > 0.0);
     assert_eq!(rose("consul_catalog_register_count"), 1.0);
     assert_eq!(rose(r#"consul_state_nodes{datacenter="dc1"}"#), 1.0);
@@ -187,7 +195,7 @@ fn json_contains_the_last_interval() {
         stamp.len() == "2026-11-23 00:56:10 +0000 UTC".len() && stamp.ends_with("0 +0000 UTC"),
         "{stamp}"
     );
-    assert_eq!(shown["Points"], serde_json::json!([]));
+    assert_eq!(shown["Points"], json!([]));
     let counter = named(shown, "Counters", "lictor.dns.queries")[0];
     assert_eq!(
         (&counter["Min"], &counter["Max"], &counter["Mean"], &counter["Stddev"]),
