@@ -79,6 +79,18 @@ fn proxy_settings_can_have_many_keys() {
     assert!(proxy.json.contains("\"k199999\":1"));
 }
 
+#[test]
+fn file_can_have_at_most_100_lictor_blocks() {
+    let load = |blocks| {
+        let text = format!("-hcl={}", "lictor {}\n".repeat(blocks));
+        config::load(&config::parse_flags(&["-dev".into(), text]).unwrap()).map(drop)
+    };
+    assert_eq!(load(100), Ok(()));
+    let fault = load(150).unwrap_err().to_string();
+    assert!(fault.starts_with("flags-0.hcl:101:"), "{fault}");
+    assert!(fault.ends_with("found 101 or more 'lictor' blocks; expected at most 100"), "{fault}");
+}
+
 /// This is not in a data file, because the error lists the interfaces of the machine.
 #[test]
 fn missing_interface_of_bind_addr_stops_an_agent_but_not_validate() {

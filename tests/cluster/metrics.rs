@@ -135,7 +135,7 @@ fn writes_checks_and_rows_are_counted() {
     wait_for("the output of the check", || has_output().then_some(()), || agent.log());
     let put = r#"consul_api_http_count{method="PUT",path="v1_catalog_register"}"#;
     assert!(!prometheus(&agent).contains_key(put));
-    // A new leader also writes by itself. If it does so during an attempt, the next one counts.
+    // A new leader also writes by itself. If such a write is counted too, the test tries again.
     let mut attempts = 0;
     let register = || {
         attempts += 1;

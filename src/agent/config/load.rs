@@ -45,7 +45,8 @@ pub fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
     let entries = config_entries::take(&mut trees, &diagnostics);
     trees.retain(|tree| !tree.is_empty());
     let only_definitions = trees.is_empty() && entries.as_ref().is_some_and(Vec::is_empty);
-    let mut trees: Vec<_> = trees.into_iter().flat_map(sources::separate_own_blocks).collect();
+    let mut trees: Vec<_> =
+        trees.into_iter().flat_map(|tree| sources::split_at_lictor_blocks(tree, &diagnostics)).collect();
     let mut merged = Vec::new();
     for tree in &mut trees {
         sources::unwrap_blocks(tree);

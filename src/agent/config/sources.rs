@@ -28,7 +28,7 @@ const ALL_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of entries in a directory. A directory with more is an error.
 const ENTRIES_MAX: usize = 50_000;
 /// Maximum number of `lictor` blocks in one file.
-const OWN_BLOCKS_MAX: usize = 100;
+const LICTOR_BLOCKS_MAX: usize = 100;
 
 /// Reads all sources in order of increasing priority: list flags, files, other flags, `-hcl` texts.
 pub fn read(flags: &Flags, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
@@ -91,20 +91,25 @@ pub fn unwrap_blocks(members: &mut [Member]) {
     }
 }
 
-/// Makes each repeated `lictor` block a source of its own. So the examples of the manual can be added to a file that has
-/// the block already.
-pub fn separate_own_blocks(tree: Vec<Member>) -> Vec<Vec<Member>> {
-    let (mut trees, mut blocks) = (vec![Vec::new()], 0);
+/// Splits a source so that each part has at most one `lictor` block. The parts are then merged like separate files.
+/// This lets users add an example of the manual to a file that has the block already.
+pub fn split_at_lictor_blocks(tree: Vec<Member>, diagnostics: &Diagnostics) -> Vec<Vec<Member>> {
+    let (mut parts, mut blocks) = (vec![Vec::new()], 0);
     for member in tree {
-        let is_own = member.key.eq_ignore_ascii_case("lictor");
-        blocks += usize::from(is_own);
-        if is_own && (2..=OWN_BLOCKS_MAX).contains(&blocks) {
-            trees.push(vec![member]);
+        let is_lictor = member.key.eq_ignore_ascii_case("lictor");
+        blocks += usize::from(is_lictor);
+        if !is_lictor || blocks == 1 {
+            parts[0].push(member);
+        } else if blocks <= LICTOR_BLOCKS_MAX {
+            parts.push(vec![member]);
         } else {
-            trees[0].push(member);
+            let text =
+                format!("found {blocks} or more 'lictor' blocks; expected at most {LICTOR_BLOCKS_MAX}");
+            diagnostics.error(member.value.location, text);
+            break;
         }
     }
-    trees
+    parts
 }
 
 /// Merges `later` into `base`. Lists are appended, blocks and maps are merged, and other values are replaced.
