@@ -343,8 +343,8 @@ fn outgoing_config(
         true => TrustedServers::Of(authorities),
         false => TrustedServers::WithAnyName(authorities),
     };
-    // A server of rustls insists on P-384 if the client offers it. That costs another round trip, and most of the CPU
-    // time of the handshake. Agents of all versions also have X25519.
+    // A rustls server chooses P-384 whenever the client offers it. That costs another round trip, and most of the CPU
+    // time of the handshake. Agents of all versions support X25519.
     let mut provider = allowed_suites(settings);
     provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
     let mut config = client_config(trusted, key, Arc::new(provider), versions(settings))?;
@@ -376,7 +376,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     // C library that would have to be built, too.
     #[allow(deprecated)]
     let mut provider = ring::default_provider();
-    // A client of rustls would begin with P-384, whose key exchange costs more than the rest of a handshake.
+    // By default, a rustls client sends a key share for P-384, which costs more than the rest of a handshake.
     provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
     Arc::new(provider)
 }

@@ -102,7 +102,7 @@ async fn log_without_its_last_transaction_is_rejected() {
 }
 
 /// Runs a server that writes snapshots, and returns its last catalog. A stopped server may still be writing a snapshot.
-/// Therefore it gets its own runtime, whose end waits for that.
+/// Therefore it gets its own runtime: dropping the runtime waits until the file is complete.
 async fn write_snapshots(settings: Settings, nodes: u16) -> Catalog {
     let write = async move {
         let raft = lead(settings).await;
@@ -130,7 +130,7 @@ async fn damaged_snapshot_is_rejected_and_incomplete_one_is_deleted() {
     for turn in 0..60 {
         let mut damaged = bytes.clone();
         if turn % 2 == 0 {
-            // The first byte of the version may become another valid version, which has the same rows.
+            // Skip the lowest byte of the version. A flip there can give another valid version, and does no harm.
             let at = random.usize(..bytes.len());
             damaged[at + usize::from(at == snapshot::MAGIC.len())] ^= 1 << random.u8(..8);
         } else {
