@@ -2,7 +2,10 @@
 
 use fastrand::Rng;
 
-use super::{connect_ca, coordinate, definition, intention, operator, query, register, session, txn};
+use super::{
+    connect_ca, coordinate, definition, intention, operator, query, register,
+    store::{session, txn},
+};
 use crate::http::{
     request::{Query, query::without_token},
     response::{Body, HttpError, Reply, proxy::decode_proxy},

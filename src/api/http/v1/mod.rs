@@ -35,7 +35,6 @@ mod health;
 mod health_history;
 mod intention;
 mod keyring;
-mod kv;
 mod member;
 mod operator;
 mod overview;
@@ -43,13 +42,11 @@ mod problems;
 mod query;
 mod register;
 mod service_list;
-mod session;
 mod snapshot;
 mod status;
+pub(crate) mod store;
 mod telemetry;
 mod topology;
-pub(crate) mod txn;
-mod txn_results;
 mod unsupported;
 
 use super::routing::Route;
@@ -92,16 +89,16 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     health_history::ROUTES,
     intention::ROUTES,
     keyring::ROUTES,
-    kv::ROUTES,
+    store::kv::ROUTES,
     operator::ROUTES,
     overview::ROUTES,
     problems::ROUTES,
     query::ROUTES,
-    session::ROUTES,
+    store::session::ROUTES,
     snapshot::ROUTES,
     status::ROUTES,
     topology::ROUTES,
-    txn::ROUTES,
+    store::txn::ROUTES,
     confirm_failed::ROUTES,
     config_entry::ROUTES,
     discovery_chain::ROUTES,

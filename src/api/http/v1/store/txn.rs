@@ -3,14 +3,12 @@
 use base64::{DecodeError, Engine, prelude::BASE64_STANDARD};
 use hyper::StatusCode;
 
-use super::{
-    register::{CatalogCheck, CatalogNode, CatalogService},
-    txn_results,
-};
+use super::txn_results;
 use crate::http::{
     request::Call,
     response::{Body, HttpError, Json, Outcome, Reply, encode},
     routing::{BodyRule, Requirement::Objects, Route},
+    v1::register::{CatalogCheck, CatalogNode, CatalogService},
 };
 use lictor_catalog::{
     Answer, Authorization, Blob, Catalog, Command, KvOp, Op, OpError, OpResult, Refusal, RowVerb, Text,
