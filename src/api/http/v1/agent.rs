@@ -127,7 +127,7 @@ fn token_to_store(call: &Call) -> Secret {
 
 async fn register_service(call: Call) -> Outcome {
     let definition = definition::service(call.body()?, token_to_store(&call))?;
-    definition.with_sidecar().try_for_each(super::check_copies::check_definition)?;
+    definition.with_sidecar().try_for_each(super::discovery::check_copies::check_definition)?;
     let replace = call.query.all("replace-existing-checks").next();
     let replace_checks = matches!(replace, Some("" | "true"));
     for check in definition.with_sidecar().flat_map(|definition| &definition.checks) {

@@ -1,7 +1,7 @@
 //! Decodes definitions of services and checks for this agent. The keys and Consul's error texts are defined here, and
 //! `check` decides which definitions are valid.
 
-use super::register::ServiceBody;
+use super::discovery::register::ServiceBody;
 use crate::http::response::HttpError;
 use lictor_catalog::{
     Secret, Service, Status, check_mesh,

@@ -3,7 +3,9 @@
 use fastrand::Rng;
 
 use super::{
-    connect_ca, coordinate, definition, intention, operator, query, register,
+    connect_ca, definition,
+    discovery::{coordinate, query, register},
+    intention, operator,
     store::{session, txn},
 };
 use crate::http::{

@@ -8,16 +8,14 @@ mod agent_health;
 mod agent_listeners;
 mod agent_overview;
 mod backup;
-mod catalog;
-mod check_copies;
 pub(crate) mod config_entry;
 mod confirm_failed;
 mod connect_ca;
 mod connect_status;
 pub mod consul_snapshot;
-mod coordinate;
 pub mod dataplane;
 pub mod definition;
+mod discovery;
 mod discovery_chain;
 mod dns_flush;
 mod dns_history;
@@ -28,10 +26,8 @@ mod explain;
 mod explain_connection;
 mod explain_elsewhere;
 mod export;
-mod failover;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-mod health;
 mod health_history;
 mod intention;
 mod keyring;
@@ -39,8 +35,6 @@ mod member;
 mod operator;
 mod overview;
 mod problems;
-mod query;
-mod register;
 mod service_list;
 mod snapshot;
 mod status;
@@ -77,15 +71,15 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
 pub static DATACENTER_ROUTES: &[&[Route]] = &[
     acl::ROUTES,
     agent_connect::ROUTES,
-    catalog::ROUTES,
+    discovery::catalog::ROUTES,
     connect_ca::ROUTES,
     connect_status::ROUTES,
-    coordinate::ROUTES,
+    discovery::coordinate::ROUTES,
     dataplane::ROUTES,
     event::FIRE_ROUTES,
     explain::ROUTES,
     export::ROUTES,
-    health::ROUTES,
+    discovery::health::ROUTES,
     health_history::ROUTES,
     intention::ROUTES,
     keyring::ROUTES,
@@ -93,7 +87,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     operator::ROUTES,
     overview::ROUTES,
     problems::ROUTES,
-    query::ROUTES,
+    discovery::query::ROUTES,
     store::session::ROUTES,
     snapshot::ROUTES,
     status::ROUTES,

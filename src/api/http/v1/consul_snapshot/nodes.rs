@@ -10,7 +10,7 @@ use super::{
     omissions::{Loss, Omissions, named},
     packed::Item,
 };
-use crate::http::v1::register::{CatalogCheck, CatalogNode, CatalogService};
+use crate::http::v1::discovery::register::{CatalogCheck, CatalogNode, CatalogService};
 use lictor_catalog::{
     Check, Key, Node, NodeRow, RESTORED_SERF_HEALTH, Row, SERF_HEALTH, Service, ServiceRow, Status, Text,
     VIRTUAL_TAG, fold, fold_key,

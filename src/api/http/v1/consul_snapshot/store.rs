@@ -11,7 +11,7 @@ use super::{
     omissions::{Loss, Omissions, named},
     packed::Item,
 };
-use crate::http::v1::query;
+use crate::http::v1::discovery::query;
 use lictor_catalog::{
     Autopilot, Behavior, Blob, Entry, Key, Query, Row, Session, SessionCheck, Text, fold_key,
     syntax::{decode::keys, parse_duration},

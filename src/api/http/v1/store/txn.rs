@@ -8,7 +8,7 @@ use crate::http::{
     request::Call,
     response::{Body, HttpError, Json, Outcome, Reply, encode},
     routing::{BodyRule, Requirement::Objects, Route},
-    v1::register::{CatalogCheck, CatalogNode, CatalogService},
+    v1::discovery::register::{CatalogCheck, CatalogNode, CatalogService},
 };
 use lictor_catalog::{
     Answer, Authorization, Blob, Catalog, Command, KvOp, Op, OpError, OpResult, Refusal, RowVerb, Text,

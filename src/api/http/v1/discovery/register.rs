@@ -43,7 +43,7 @@ keys! {
     }
 
     /// A node in a transaction.
-    pub(super) struct CatalogNode {
+    pub(crate) struct CatalogNode {
         meta: Option<Map<Text>>,
         modify_index: u64,
         _datacenter: Ignored,
@@ -51,7 +51,7 @@ keys! {
     }
 
     /// The keys that a node has both in a registration and in a transaction.
-    pub(super) struct NodeBody {
+    pub(crate) struct NodeBody {
         id: String = "ID",
         node: Text,
         address: Text,
@@ -62,7 +62,7 @@ keys! {
         _enterprise: Ignored = "$enterprise",
     }
 
-    pub(super) struct CatalogService {
+    pub(crate) struct CatalogService {
         service: Text,
         modify_index: u64,
         _peer_name: Unsupported,
@@ -72,18 +72,18 @@ keys! {
     }
 
     /// The keys that a service has both at an agent and in the catalog.
-    pub(super) struct ServiceBody {
+    pub(crate) struct ServiceBody {
         locality: Option<LocalityBody>,
         connect: ConnectBody,
         _enterprise: Ignored = "$enterprise",
         rest: ServiceKeys = "..",
     }
 
-    pub(super) struct ConnectBody { native: bool, sidecar: Option<Object> = "SidecarService|sidecar_service" }
+    pub(crate) struct ConnectBody { native: bool, sidecar: Option<Object> = "SidecarService|sidecar_service" }
 
-    pub(super) struct LocalityBody { region: Text, zone: Text }
+    pub(crate) struct LocalityBody { region: Text, zone: Text }
 
-    pub(super) struct CatalogCheck {
+    pub(crate) struct CatalogCheck {
         name: Text,
         id: Text = "CheckID",
         status: String,
@@ -106,7 +106,7 @@ keys! {
 
     /// The definition of a check, which is stored but not executed. Unlike at an agent, keys have no aliases, and
     /// unknown keys are dropped.
-    pub(super) struct CheckDefinition {
+    pub(crate) struct CheckDefinition {
         interval: DurationText,
         timeout: DurationText,
         deregister_critical_service_after: DurationText,

@@ -233,7 +233,7 @@ pub fn definition(body: Object, id: Uuid) -> Result<Query, HttpError> {
 }
 
 /// Decodes and validates a prepared query that has its ID already.
-pub(super) fn stored(body: &Object) -> Result<Query, Malformed> {
+pub(crate) fn stored(body: &Object) -> Result<Query, Malformed> {
     let body: QueryBody = body.decode()?;
     let id = parse_id(&body.id).map_err(Malformed::Other)?;
     let query = validate(body, id).and_then(|query| check_template(&query).map(|()| query));
