@@ -44,7 +44,7 @@ pub use request::Api;
 pub use response::proxy::{Key, PROXY, Shape, decode_proxy, stored_proxy};
 pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
 pub use transport::serve::{BindError, Server, UnixError};
+pub use v1::agent::definition::decode_service;
 pub use v1::consul_snapshot;
-pub use v1::definition::decode_service;
 #[cfg(any(test, feature = "fuzz"))]
 pub use {filter::fuzz as filter_fuzz, v1::fuzz};

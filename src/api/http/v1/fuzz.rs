@@ -3,7 +3,8 @@
 use fastrand::Rng;
 
 use super::{
-    connect_ca, definition,
+    agent::definition,
+    connect_ca,
     discovery::{coordinate, query, register},
     intention, operator,
     store::{session, txn},

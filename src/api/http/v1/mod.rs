@@ -1,11 +1,8 @@
 //! The routes under `/v1/`. Each file contains one API group with its table of paths.
 
 mod acl;
-mod agent;
+pub(crate) mod agent;
 mod agent_connect;
-mod agent_events;
-mod agent_health;
-mod agent_listeners;
 mod agent_overview;
 mod backup;
 pub(crate) mod config_entry;
@@ -14,14 +11,12 @@ mod connect_ca;
 mod connect_status;
 pub mod consul_snapshot;
 pub mod dataplane;
-pub mod definition;
 mod discovery;
 mod discovery_chain;
 mod dns_flush;
 mod dns_history;
 mod dns_queries;
 mod dns_sources;
-mod event;
 mod explain;
 mod explain_connection;
 mod explain_elsewhere;
@@ -31,7 +26,6 @@ pub mod fuzz;
 mod health_history;
 mod intention;
 mod keyring;
-mod member;
 mod operator;
 mod overview;
 mod problems;
@@ -39,7 +33,6 @@ mod service_list;
 mod snapshot;
 mod status;
 pub(crate) mod store;
-mod telemetry;
 mod topology;
 mod unsupported;
 
@@ -51,9 +44,9 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     acl::AGENT_ROUTES,
     agent::ROUTES,
     agent_connect::AGENT_ROUTES,
-    agent_events::ROUTES,
-    agent_health::ROUTES,
-    agent_listeners::ROUTES,
+    agent::events::ROUTES,
+    agent::health::ROUTES,
+    agent::listeners::ROUTES,
     agent_overview::ROUTES,
     backup::ROUTES,
     connect_status::AGENT_ROUTES,
@@ -61,10 +54,10 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     dns_history::ROUTES,
     dns_queries::ROUTES,
     dns_sources::ROUTES,
-    event::LIST_ROUTES,
-    member::ROUTES,
+    agent::user_events::LIST_ROUTES,
+    agent::member::ROUTES,
     problems::AGENT_ROUTES,
-    telemetry::ROUTES,
+    agent::telemetry::ROUTES,
 ];
 
 /// Routes that only servers answer. Client agents forward them.
@@ -76,7 +69,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     connect_status::ROUTES,
     discovery::coordinate::ROUTES,
     dataplane::ROUTES,
-    event::FIRE_ROUTES,
+    agent::user_events::FIRE_ROUTES,
     explain::ROUTES,
     export::ROUTES,
     discovery::health::ROUTES,

@@ -1,11 +1,18 @@
 //! `/v1/agent`: services and checks of this agent, and the agent itself.
 
+pub(crate) mod definition;
+pub(super) mod events;
+pub(super) mod health;
+pub(super) mod listeners;
+pub(super) mod member;
+pub(super) mod telemetry;
+pub(super) mod user_events;
+
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use hyper::StatusCode;
 
-use super::definition;
 use crate::http::{
     request::{Call, blocking_query::jitter},
     response::{Body, HttpError, Json, Outcome, Reply, central_config, encode},

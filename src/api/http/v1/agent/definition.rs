@@ -1,8 +1,7 @@
 //! Decodes definitions of services and checks for this agent. The keys and Consul's error texts are defined here, and
 //! `check` decides which definitions are valid.
 
-use super::discovery::register::ServiceBody;
-use crate::http::response::HttpError;
+use crate::http::{response::HttpError, v1::discovery::register::ServiceBody};
 use lictor_catalog::{
     Secret, Service, Status, check_mesh,
     syntax::{
