@@ -13,10 +13,7 @@ pub mod consul_snapshot;
 pub mod dataplane;
 mod discovery;
 mod discovery_chain;
-mod dns_flush;
-mod dns_history;
-mod dns_queries;
-mod dns_sources;
+mod dns;
 mod explain;
 mod explain_connection;
 mod explain_elsewhere;
@@ -50,10 +47,10 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent_overview::ROUTES,
     backup::ROUTES,
     connect_status::AGENT_ROUTES,
-    dns_flush::ROUTES,
-    dns_history::ROUTES,
-    dns_queries::ROUTES,
-    dns_sources::ROUTES,
+    dns::flush::ROUTES,
+    dns::history::ROUTES,
+    dns::queries::ROUTES,
+    dns::sources::ROUTES,
     agent::user_events::LIST_ROUTES,
     agent::member::ROUTES,
     problems::AGENT_ROUTES,

@@ -2,7 +2,7 @@
 
 use chrono::SecondsFormat;
 
-use super::dns_history::may_read;
+use super::history::may_read;
 use crate::http::{
     request::Call,
     response::{Json, Outcome, Reply},
