@@ -10,7 +10,7 @@ use super::{
         BootstrapRequest, BootstrapResponse, Feature, FeaturesResponse, ListValue, Struct, Value, ValueKind,
     },
 };
-use crate::http::v1::dataplane::{Bootstrap, PATH};
+use crate::http::v1::mesh::dataplane::{Bootstrap, PATH};
 
 /// The kinds of services. Their numbers in messages start with 1.
 const KINDS: [&str; 6] =

@@ -84,7 +84,7 @@ pub static METHODS: &[Method] = &[
     },
     Method {
         path: "/hashicorp.consul.dataplane.DataplaneService/GetEnvoyBootstrapParams",
-        http_path: Some(crate::http::v1::dataplane::PATH),
+        http_path: Some(crate::http::v1::mesh::dataplane::PATH),
         token: TokenRule::Valid,
         traffic: Traffic::Read,
         handler: Handler::Unary(|call, request| Box::pin(dataplane::bootstrap(call, request))),

@@ -8,7 +8,7 @@ use crate::{
     audit::Object,
     http::{
         request::Query,
-        v1::{config_entry::take_delete_key, store::txn},
+        v1::{mesh::config_entry::take_delete_key, store::txn},
     },
 };
 use lictor_catalog::{

@@ -4,9 +4,9 @@ use fastrand::Rng;
 
 use super::{
     agent::definition,
-    connect_ca,
     discovery::{coordinate, query, register},
-    intention, operator,
+    mesh::{connect_ca, intention},
+    operator,
     store::{session, txn},
 };
 use crate::http::{

@@ -2,17 +2,11 @@
 
 mod acl;
 pub(crate) mod agent;
-mod agent_connect;
 mod agent_overview;
 mod backup;
-pub(crate) mod config_entry;
 mod confirm_failed;
-mod connect_ca;
-mod connect_status;
 pub mod consul_snapshot;
-pub mod dataplane;
 mod discovery;
-mod discovery_chain;
 mod dns;
 mod explain;
 mod explain_connection;
@@ -21,8 +15,8 @@ mod export;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod health_history;
-mod intention;
 mod keyring;
+pub(crate) mod mesh;
 mod operator;
 mod overview;
 mod problems;
@@ -30,7 +24,6 @@ mod service_list;
 mod snapshot;
 mod status;
 pub(crate) mod store;
-mod topology;
 mod unsupported;
 
 use super::routing::Route;
@@ -40,13 +33,13 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     unsupported::ROUTES,
     acl::AGENT_ROUTES,
     agent::ROUTES,
-    agent_connect::AGENT_ROUTES,
+    mesh::agent_connect::AGENT_ROUTES,
     agent::events::ROUTES,
     agent::health::ROUTES,
     agent::listeners::ROUTES,
     agent_overview::ROUTES,
     backup::ROUTES,
-    connect_status::AGENT_ROUTES,
+    mesh::connect_status::AGENT_ROUTES,
     dns::flush::ROUTES,
     dns::history::ROUTES,
     dns::queries::ROUTES,
@@ -60,18 +53,18 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
 /// Routes that only servers answer. Client agents forward them.
 pub static DATACENTER_ROUTES: &[&[Route]] = &[
     acl::ROUTES,
-    agent_connect::ROUTES,
+    mesh::agent_connect::ROUTES,
     discovery::catalog::ROUTES,
-    connect_ca::ROUTES,
-    connect_status::ROUTES,
+    mesh::connect_ca::ROUTES,
+    mesh::connect_status::ROUTES,
     discovery::coordinate::ROUTES,
-    dataplane::ROUTES,
+    mesh::dataplane::ROUTES,
     agent::user_events::FIRE_ROUTES,
     explain::ROUTES,
     export::ROUTES,
     discovery::health::ROUTES,
     health_history::ROUTES,
-    intention::ROUTES,
+    mesh::intention::ROUTES,
     keyring::ROUTES,
     store::kv::ROUTES,
     operator::ROUTES,
@@ -81,9 +74,9 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     store::session::ROUTES,
     snapshot::ROUTES,
     status::ROUTES,
-    topology::ROUTES,
+    mesh::topology::ROUTES,
     store::txn::ROUTES,
     confirm_failed::ROUTES,
-    config_entry::ROUTES,
-    discovery_chain::ROUTES,
+    mesh::config_entry::ROUTES,
+    mesh::discovery_chain::ROUTES,
 ];

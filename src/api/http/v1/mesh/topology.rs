@@ -1,11 +1,12 @@
 //! `/v1/connect/topology`, which Consul does not have: the upstreams and downstreams of a service, with intentions and
 //! splits. The web page uses it.
 
-use super::{intention::require_copy, overview::write_counts};
+use super::intention::require_copy;
 use crate::http::{
     request::Call,
     response::{Json, Outcome, Reply},
     routing::{Requirement::ReadNamed, Route},
+    v1::overview::write_counts,
 };
 use lictor_catalog::{
     Access, Branch, BranchKind, Neighbour, Topology, View, acl::Resource, config_entry::WILDCARD, fold,

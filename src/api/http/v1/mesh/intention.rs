@@ -95,7 +95,7 @@ async fn exact(mut call: Call) -> Outcome {
 }
 
 /// Decodes and validates the body for the intention with these names. Names in the body are ignored.
-pub(super) fn decode_intention(
+pub(crate) fn decode_intention(
     body: Object,
     source: Text,
     destination: &str,
