@@ -229,7 +229,7 @@ fn add_problems(call: &Call, explanation: &mut Explanation) {
             || !problem.service.is_empty()
             || copied.contains(&&*problem.node)
         {
-            let (node, text) = super::problems::visible(call, &problem);
+            let (node, text) = super::operator::problems::visible(call, &problem);
             explanation
                 .notes
                 .push(format!("{PROBLEM}{}: {text}", if node.is_empty() { "an agent" } else { node }));

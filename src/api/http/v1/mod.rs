@@ -3,26 +3,19 @@
 mod acl;
 pub(crate) mod agent;
 mod agent_overview;
-mod backup;
-mod confirm_failed;
 pub mod consul_snapshot;
 mod discovery;
 mod dns;
 mod explain;
 mod explain_connection;
 mod explain_elsewhere;
-mod export;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod health_history;
-mod keyring;
 pub(crate) mod mesh;
 mod operator;
 mod overview;
-mod problems;
 mod service_list;
-mod snapshot;
-mod status;
 pub(crate) mod store;
 mod unsupported;
 
@@ -38,7 +31,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent::health::ROUTES,
     agent::listeners::ROUTES,
     agent_overview::ROUTES,
-    backup::ROUTES,
+    operator::backup::ROUTES,
     mesh::connect_status::AGENT_ROUTES,
     dns::flush::ROUTES,
     dns::history::ROUTES,
@@ -46,7 +39,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     dns::sources::ROUTES,
     agent::user_events::LIST_ROUTES,
     agent::member::ROUTES,
-    problems::AGENT_ROUTES,
+    operator::problems::AGENT_ROUTES,
     agent::telemetry::ROUTES,
 ];
 
@@ -61,22 +54,22 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     mesh::dataplane::ROUTES,
     agent::user_events::FIRE_ROUTES,
     explain::ROUTES,
-    export::ROUTES,
+    operator::export::ROUTES,
     discovery::health::ROUTES,
     health_history::ROUTES,
     mesh::intention::ROUTES,
-    keyring::ROUTES,
+    operator::keyring::ROUTES,
     store::kv::ROUTES,
     operator::ROUTES,
     overview::ROUTES,
-    problems::ROUTES,
+    operator::problems::ROUTES,
     discovery::query::ROUTES,
     store::session::ROUTES,
-    snapshot::ROUTES,
-    status::ROUTES,
+    operator::snapshot::ROUTES,
+    operator::status::ROUTES,
     mesh::topology::ROUTES,
     store::txn::ROUTES,
-    confirm_failed::ROUTES,
+    operator::confirm_failed::ROUTES,
     mesh::config_entry::ROUTES,
     mesh::discovery_chain::ROUTES,
 ];

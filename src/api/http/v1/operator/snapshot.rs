@@ -5,11 +5,11 @@ use std::io::Read;
 use hyper::StatusCode;
 use tokio::sync::{mpsc, oneshot};
 
-use super::consul_snapshot::{Destination, Omission, Snapshot};
 use crate::http::{
     request::Call,
     response::{Body, HttpError, Outcome, Reply},
     routing::{BodyRule, Enterprise, Requirement::Write, Route},
+    v1::consul_snapshot::{Destination, Omission, Snapshot},
 };
 use lictor_catalog::{Subscribe, acl::Resource, config_entry::to_json};
 use lictor_cluster::Repeat;

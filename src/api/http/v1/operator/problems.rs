@@ -28,7 +28,7 @@ async fn of_datacenter(call: Call) -> Outcome {
 }
 
 /// Returns the name of the node and the text of a problem, without the names that the caller may not read.
-pub(super) fn visible<'a>(call: &Call, problem: &'a Problem) -> (&'a str, &'a str) {
+pub(crate) fn visible<'a>(call: &Call, problem: &'a Problem) -> (&'a str, &'a str) {
     let Problem { node, service, text, full_text, .. } = problem;
     let may_read = |resource, name: &str| name.is_empty() || call.may_list(resource, name);
     let has_node = may_read(Resource::Node, node);

@@ -1,5 +1,13 @@
 //! `/v1/operator`: Raft, Autopilot and usage.
 
+pub(super) mod backup;
+pub(super) mod confirm_failed;
+pub(super) mod export;
+pub(super) mod keyring;
+pub(super) mod problems;
+pub(super) mod snapshot;
+pub(super) mod status;
+
 use hyper::StatusCode;
 
 use crate::http::{
