@@ -2,7 +2,6 @@
 
 mod acl;
 pub(crate) mod agent;
-mod agent_overview;
 pub mod consul_snapshot;
 mod discovery;
 mod dns;
@@ -11,11 +10,9 @@ mod explain_connection;
 mod explain_elsewhere;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-mod health_history;
 pub(crate) mod mesh;
 mod operator;
 mod overview;
-mod service_list;
 pub(crate) mod store;
 mod unsupported;
 
@@ -30,7 +27,7 @@ pub static AGENT_ROUTES: &[&[Route]] = &[
     agent::events::ROUTES,
     agent::health::ROUTES,
     agent::listeners::ROUTES,
-    agent_overview::ROUTES,
+    overview::agent::ROUTES,
     operator::backup::ROUTES,
     mesh::connect_status::AGENT_ROUTES,
     dns::flush::ROUTES,
@@ -56,7 +53,7 @@ pub static DATACENTER_ROUTES: &[&[Route]] = &[
     explain::ROUTES,
     operator::export::ROUTES,
     discovery::health::ROUTES,
-    health_history::ROUTES,
+    overview::health_history::ROUTES,
     mesh::intention::ROUTES,
     operator::keyring::ROUTES,
     store::kv::ROUTES,

@@ -1,9 +1,13 @@
 //! `/v1/catalog/overview`: numbers of services, nodes and failing checks, and a part of each list. The routes below it
 //! have a part of the instances of one service or node. The web page and `lictor status` use them.
 
+pub(super) mod agent;
+pub(super) mod health_history;
+mod service_list;
+
 use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
 
-use super::service_list::{Condition, Order, Selection, ServiceList, sidecar_for};
+use self::service_list::{Condition, Order, Selection, ServiceList, sidecar_for};
 use crate::http::{
     request::{Call, Scope, blocking_query::visible_node},
     response::{HttpError, Json, Outcome, encode},
