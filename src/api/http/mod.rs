@@ -8,7 +8,7 @@
 //! - `audit`: records writes and denied requests
 //! - `forwarding`: decides which agent must answer a request, and sends it there
 //! - `request`: headers, query parameters and blocking queries
-//! - `v1`: handlers, one file per API group
+//! - `v1`: handlers, in folders by subject
 //! - `response`: JSON, its caches, and status codes
 //!
 //! `page` is the web page, and `dns_query` is DNS over HTTPS. The tests in `reference` keep the manual equal to the routes.

@@ -1,4 +1,4 @@
-//! The routes under `/v1/`. Each file contains one API group with its table of paths.
+//! The routes under `/v1/`. Each folder has one subject, and each API group in it has a file with its table of paths.
 
 mod acl;
 pub(crate) mod agent;
@@ -6,8 +6,6 @@ pub mod consul_snapshot;
 mod discovery;
 mod dns;
 mod explain;
-mod explain_connection;
-mod explain_elsewhere;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub(crate) mod mesh;

@@ -1,5 +1,8 @@
 //! `/v1/agent/explain`: the DNS response to a name, and why each instance is in it or not.
 
+mod connection;
+mod elsewhere;
+
 use std::{
     net::{Ipv4Addr, SocketAddr},
     time::Duration,
@@ -12,7 +15,6 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
 
-use super::{explain_connection, explain_elsewhere};
 use crate::http::{
     request::Call,
     response::{Body, HttpError, Outcome, Reply},
@@ -80,7 +82,7 @@ async fn explain(call: Call) -> Outcome {
             }
         }
         if has_server && from.is_none() && call.query.get("response").is_none() {
-            explain_elsewhere::add_notes(&call, &about.dns_domain, &mut explanation).await;
+            elsewhere::add_notes(&call, &about.dns_domain, &mut explanation).await;
         }
     }
     if let Some(from) = from.filter(|_| !explanation.service.is_empty()) {
@@ -156,14 +158,14 @@ async fn explain_connection(call: &Call, from: &str, explanation: &mut Explanati
             Err(error) => explanation.notes.push(format!("no server could explain the connection: {error}")),
         }
     }
-    let examine = || explain_connection::examine(call, from, &explanation.service, &explanation.datacenter);
+    let examine = || connection::examine(call, from, &explanation.service, &explanation.datacenter);
     let mut connection = of_server.unwrap_or_else(examine);
     if *explanation.datacenter != **own && explanation.response.status == "NXDOMAIN" {
         let text = format!("{} has no healthy sidecar in {}", explanation.service, explanation.datacenter);
         connection.add("destination", ConditionStatus::Problem, text);
     }
     if !is_forwarded {
-        explain_connection::add_own_state(call, &mut connection);
+        connection::add_own_state(call, &mut connection);
     }
     connection
 }
