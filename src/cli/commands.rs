@@ -4,7 +4,8 @@ use clap::Subcommand;
 
 use super::{
     acl::{self, login},
-    agent, catalog,
+    agent::{self, reload, validate},
+    catalog,
     client::{WithAgent, WithServers},
     config_entry, connect, dns, dns_flush,
     dns_key::DnsKey,
@@ -15,7 +16,7 @@ use super::{
     lock, maint, members, monitor,
     operator::{autopilot, confirm_failed, raft, recover, usage},
     output::OutputFormat,
-    reload, remove, rtt, services, snapshot, status, tls, validate, version, watch,
+    remove, rtt, services, snapshot, status, tls, version, watch,
 };
 use lictor_agent::config::{self, Flags};
 

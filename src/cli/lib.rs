@@ -32,25 +32,22 @@ mod keygen;
 mod keyring;
 mod kv;
 mod lock;
-pub mod log;
 mod maint;
 mod members;
 mod monitor;
-mod notify;
 mod operator;
 mod output;
 mod problems;
-mod reload;
 mod remove;
 mod rtt;
 mod services;
 mod snapshot;
 mod status;
 mod tls;
-mod validate;
 mod version;
 mod watch;
-mod watches;
+
+pub use agent::log;
 
 use std::process::ExitCode;
 

@@ -5,11 +5,11 @@ use serde_json::Value;
 
 use super::flags::Envoy;
 use crate::{
+    agent::log,
     client::{Client, Request},
     connect::proxy::{Lookup, find_registration, only_match},
     failure::{Failure, ResultExt},
     flags::is_set,
-    log,
 };
 use lictor_agent::config;
 use lictor_catalog::{Proxy, ProxySettings};

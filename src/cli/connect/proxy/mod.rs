@@ -46,11 +46,10 @@ use self::{
     socket::OnFailure,
 };
 use crate::{
-    agent::raise_open_files_limit,
+    agent::{log, raise_open_files_limit},
     child::Interrupt,
     client::Client,
     failure::{Failure, Outcome, ResultExt},
-    log,
 };
 use lictor_agent::config;
 

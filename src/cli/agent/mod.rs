@@ -1,5 +1,11 @@
 //! `lictor agent`: loads the configuration, runs an agent, and handles signals.
 
+pub mod log;
+mod notify;
+pub mod reload;
+pub mod validate;
+mod watches;
+
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddr},
@@ -15,12 +21,11 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
+use self::watches::Watches;
 use super::{
     failure::{Failure, Outcome},
     init::at_start,
-    log, notify,
     output::report,
-    watches::Watches,
 };
 use lictor_agent::{
     Activation, Agent, Configured, DataDir, Reloadable, Resources, Settings,

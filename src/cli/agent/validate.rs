@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::{
+use crate::{
     failure::{Failure, Outcome},
     output::{print, print_error},
 };

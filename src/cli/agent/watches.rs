@@ -6,7 +6,7 @@ use std::{convert::Infallible, future::poll_fn, pin::Pin, task::Poll, time::Dura
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-use super::{
+use crate::{
     client::{Client, ClientError},
     flags::duration_text,
     watch::Changes,

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{
+use crate::{
     client::{Client, Request},
     failure::{Outcome, ResultExt},
     output::{print, print_error},
