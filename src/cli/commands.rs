@@ -5,7 +5,7 @@ use clap::Subcommand;
 use super::{
     acl::{self, login},
     agent::{self, reload, validate},
-    catalog,
+    catalog::{list, maint, services, watch},
     client::{WithAgent, WithServers},
     config_entry, connect, dns, dns_flush,
     dns_key::DnsKey,
@@ -13,10 +13,10 @@ use super::{
     failure::Outcome,
     grpc, help, import, info, init, intention, invite, keygen, keyring,
     kv::{self, transfer},
-    lock, maint, members, monitor,
+    lock, members, monitor,
     operator::{autopilot, confirm_failed, raft, recover, usage},
     output::OutputFormat,
-    remove, rtt, services, snapshot, status, tls, version, watch,
+    remove, rtt, snapshot, status, tls, version,
 };
 use lictor_agent::config::{self, Flags};
 
@@ -150,10 +150,10 @@ pub enum Catalog {
     Datacenters(WithServers<OutputFormat>),
     /// Lists nodes
     #[command(after_help = "Example: lictor catalog nodes -service web -near _agent")]
-    Nodes(WithServers<catalog::Nodes>),
+    Nodes(WithServers<list::Nodes>),
     /// Lists services
     #[command(after_help = "Example: lictor catalog services -tags -node-meta rack=a1")]
-    Services(WithServers<catalog::Services>),
+    Services(WithServers<list::Services>),
 }
 
 #[derive(Subcommand)]
@@ -300,9 +300,9 @@ impl Command {
         match self {
             Command::Acl(command) => command.run(),
             Command::Agent(flags) => agent::run(flags),
-            Command::Catalog(Catalog::Datacenters(command)) => command.run(catalog::datacenters),
-            Command::Catalog(Catalog::Nodes(command)) => command.run(catalog::nodes),
-            Command::Catalog(Catalog::Services(command)) => command.run(catalog::services),
+            Command::Catalog(Catalog::Datacenters(command)) => command.run(list::datacenters),
+            Command::Catalog(Catalog::Nodes(command)) => command.run(list::nodes),
+            Command::Catalog(Catalog::Services(command)) => command.run(list::services),
             Command::Completions(arguments) => help::completions(arguments, command_line()),
             Command::Config(command) => command.run(),
             Command::Connect(command) => command.run(),

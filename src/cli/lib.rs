@@ -32,7 +32,6 @@ mod keygen;
 mod keyring;
 mod kv;
 mod lock;
-mod maint;
 mod members;
 mod monitor;
 mod operator;
@@ -40,12 +39,10 @@ mod output;
 mod problems;
 mod remove;
 mod rtt;
-mod services;
 mod snapshot;
 mod status;
 mod tls;
 mod version;
-mod watch;
 
 pub use agent::log;
 

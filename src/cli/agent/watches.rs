@@ -7,9 +7,9 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    catalog::watch::Changes,
     client::{Client, ClientError},
     flags::duration_text,
-    watch::Changes,
 };
 use lictor_agent::config::{Config, Handler, Watch};
 use lictor_catalog::{Secret, Status};

@@ -11,9 +11,9 @@ use super::{
     socket::Address,
 };
 use crate::{
+    catalog::watch::{agent_service, content_hash},
     client::{Client, ClientError, Request, Response, if_found, variable},
     failure::{Failure, ResultExt},
-    watch::{agent_service, content_hash},
 };
 use lictor_check::{SIDECAR_CHECK, SIDECAR_SUFFIX};
 use lictor_io::net::reachable_address;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use serde::Deserialize;
 
-use super::{
+use crate::{
     client::{Client, ClientError, Request, Response},
     failure::{Outcome, ResultExt},
     flags::{Pair, parse_pair},

@@ -4,7 +4,7 @@
 use clap::Args;
 use serde_json::{Map, Value, json};
 
-use super::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, is_set, parse_pair},

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde::Deserialize;
 
-use super::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     output::{print, print_error, value_text},

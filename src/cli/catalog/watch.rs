@@ -7,7 +7,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{
+use crate::{
     child::{Child, Input, Interrupt},
     client::{Client, ClientError, Request, Response, next_index},
     failure::{Failure, Outcome, ResultExt},
@@ -192,13 +192,13 @@ async fn read_value(client: &Client, target: &WatchTarget, index: u64) -> Result
 }
 
 /// Returns the request for a service of the agent. Unless `hash` is 0, it waits until the service has another one.
-pub(super) fn agent_service(id: &str, hash: u64, wait: Duration) -> Request {
+pub(crate) fn agent_service(id: &str, hash: u64, wait: Duration) -> Request {
     let known = (hash != 0).then(|| format!("{hash:016x}"));
     Request::get(format!("/v1/agent/service/{id}")).newer_than(hash.min(1), wait).with_any("hash", known)
 }
 
 /// Returns the hash in the response to [`agent_service`].
-pub(super) fn content_hash(response: &Response) -> Result<u64, ClientError> {
+pub(crate) fn content_hash(response: &Response) -> Result<u64, ClientError> {
     let service: serde_json::Value = response.read()?;
     let hash = service["ContentHash"].as_str().and_then(|hash| u64::from_str_radix(hash, 16).ok());
     hash.ok_or_else(|| ClientError::Failed("invalid response: the service has no ContentHash".into()))

@@ -1,0 +1,6 @@
+//! Commands that read and change nodes and services.
+
+pub mod list;
+pub mod maint;
+pub mod services;
+pub mod watch;
