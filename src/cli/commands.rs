@@ -7,9 +7,9 @@ use super::{
     agent::{self, reload, validate},
     catalog::{list, maint, services, watch},
     client::{WithAgent, WithServers},
-    config_entry, connect, dns, dns_flush,
-    dns_key::DnsKey,
-    event, events, explain,
+    config_entry, connect,
+    dns::{explain, flush, install, key::DnsKey},
+    event, events,
     failure::Outcome,
     grpc, help, import, info, init, intention, invite, keygen, keyring,
     kv::{self, transfer},
@@ -160,11 +160,11 @@ pub enum Catalog {
 pub enum Dns {
     /// Removes responses of recursors from the cache of an agent
     #[command(after_help = "Example: lictor dns flush www.example.com")]
-    Flush(Box<WithAgent<dns_flush::Flush>>),
+    Flush(Box<WithAgent<flush::Flush>>),
     /// Makes the DNS resolver of this host forward queries for the consul domain to lictor; only prints the changes
     /// without -apply or -undo
     #[command(after_help = "Example: lictor dns install -apply")]
-    Install(Box<WithAgent<dns::Install>>),
+    Install(Box<WithAgent<install::Install>>),
     /// Creates the keys that sign DNS responses (DNSSEC), and prints their DS records
     #[command(subcommand)]
     Key(DnsKey),
@@ -306,8 +306,8 @@ impl Command {
             Command::Completions(arguments) => help::completions(arguments, command_line()),
             Command::Config(command) => command.run(),
             Command::Connect(command) => command.run(),
-            Command::Dns(Dns::Flush(command)) => command.run(dns_flush::flush),
-            Command::Dns(Dns::Install(command)) => command.run(dns::install),
+            Command::Dns(Dns::Flush(command)) => command.run(flush::flush),
+            Command::Dns(Dns::Install(command)) => command.run(install::install),
             Command::Dns(Dns::Key(command)) => command.run(),
             Command::Event(command) => command.run(event::event),
             Command::Events(command) => command.run(events::events),

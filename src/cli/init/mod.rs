@@ -24,7 +24,7 @@ use self::{
 };
 use super::{
     client::{Client, Request, block_on},
-    dns,
+    dns::install,
     failure::{Failure, Outcome},
     output::report,
     problems::Problem,
@@ -126,7 +126,7 @@ async fn run(flags: Init) -> Outcome {
     let is_running = client.is_some();
     if let Some(client) = client.filter(|_| connects_dns) {
         let kept = "The agent runs, but programs of this host do not find it yet. Run the same command again, or `lictor dns install`.";
-        dns::install(client, dns::Install::apply())
+        install::install(client, install::Install::apply())
             .await
             .map_err(|error| failed(format!("{}\n{kept}", error.text)))?;
     }
@@ -161,7 +161,7 @@ fn plan(flags: Init, connects_dns: bool) -> Result<Setup, String> {
         None => Origin::First { datacenter: config.datacenter, snapshot: flags.restore },
     };
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let dns = (connects_dns && dns::needs_port_53()).then(|| SocketAddr::from((loopback, 53)));
+    let dns = (connects_dns && install::needs_port_53()).then(|| SocketAddr::from((loopback, 53)));
     let http_addr = reachable_address((flags.client.unwrap_or(loopback), 8500).into()).to_string();
     let own = Own {
         node: config.node_name,

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, table},

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use clap::{Args, Subcommand};
 
-use super::{
+use crate::{
     failure::{Failure, Outcome, ResultExt},
     output::print,
     tls::create,

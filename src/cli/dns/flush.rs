@@ -3,7 +3,7 @@
 use clap::Args;
 use serde::Deserialize;
 
-use super::{
+use crate::{
     client::{Client, Request},
     failure::{Outcome, ResultExt},
     output::print,

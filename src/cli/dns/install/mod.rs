@@ -1,0 +1,420 @@
+//! `lictor dns install`: makes the resolver of this host forward the domain of the catalog to lictor, and tests it with
+//! a query. `plan` decides which files to change, and this file carries the plan out.
+
+#![expect(clippy::disallowed_methods, reason = "these commands change the real host, and are not simulated")]
+
+mod detect;
+mod plan;
+mod render;
+mod reverse;
+mod system;
+mod verify;
+
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::PathBuf,
+};
+
+use clap::Args;
+
+use crate::{
+    client::Client,
+    failure::{Failure, Outcome},
+    output::{print, print_error, report},
+};
+use lictor_agent::{port_conflict, resolv_conf};
+use lictor_dns::PRIVATE_NETWORKS;
+use lictor_io::net::name_servers;
+use plan::{Change, Files, State};
+use render::{Forwarding, Resolver, Snippet};
+use system::{Host, ToolResult};
+use verify::OutsideName;
+
+#[derive(Args)]
+pub struct Install {
+    /// print the changes without making them; also works with -undo
+    #[arg(long)]
+    dry_run: bool,
+    /// make the changes, reload the resolver and test it with queries
+    #[arg(long)]
+    apply: bool,
+    /// remove all changes of earlier runs, for every resolver
+    #[arg(long)]
+    undo: bool,
+    /// resolver to configure: systemd-resolved, dnsmasq, unbound, bind or resolv.conf (default: the one in use)
+    #[arg(long, value_name = "NAME")]
+    resolver: Option<String>,
+    /// DNS domain to forward (default: that of the agent, or consul)
+    #[arg(long)]
+    domain: Option<String>,
+    /// address of lictor's DNS server (default: that of the agent, or 127.0.0.1:8600; port 53 for resolv.conf)
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_address)]
+    server: Option<SocketAddr>,
+    /// also forward reverse lookups for this network, such as 10.0.0.0/8, or private for all private networks;
+    /// repeatable
+    #[arg(long, value_name = "NETWORK")]
+    reverse: Vec<String>,
+    /// address of the resolver for the test query (default: the one that programs of this host use)
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_address)]
+    ask: Option<SocketAddr>,
+    /// name outside the catalog that must still resolve after the change
+    #[arg(long, value_name = "NAME", default_value = "example.com")]
+    outside: String,
+    /// change files below this directory instead of /, and do not reload the resolver
+    #[arg(long, value_name = "DIRECTORY", default_value = "/")]
+    root: PathBuf,
+}
+
+/// Maximum length of the name in `-outside`. The test adds a label to it.
+const OUTSIDE_BYTES_MAX: usize = 200;
+const KEPT: &str = "The changed files were kept. Revert with `lictor dns install -undo`.";
+
+fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
+    text.parse().map_err(|_| "expected ADDRESS:PORT")
+}
+
+impl Install {
+    /// Returns the flags of `lictor dns install -apply`.
+    pub fn apply() -> Install {
+        let (outside, root) = ("example.com".into(), "/".into());
+        let (resolver, domain, server, ask) = (None, None, None, None);
+        Install {
+            dry_run: false,
+            apply: true,
+            undo: false,
+            resolver,
+            domain,
+            server,
+            reverse: Vec::new(),
+            ask,
+            outside,
+            root,
+        }
+    }
+}
+
+/// Returns whether programs of this host would ask the agent directly, which works only on port 53.
+pub fn needs_port_53() -> bool {
+    detect::detect(&Host::new("/".into()), true).is_ok_and(|found| found.resolver == Resolver::ResolvConf)
+}
+
+pub async fn install(client: Client, flags: Install) -> Outcome {
+    if flags.apply && (flags.undo || flags.dry_run) {
+        return Err(Failure::new("dns install: -apply cannot be combined with -undo or -dry-run"));
+    }
+    let needs_agent = !flags.undo && (flags.domain.is_none() || flags.server.is_none());
+    let agent = if needs_agent { agent_settings(&client).await } else { AgentSettings::default() };
+    change_resolver(flags, agent)
+}
+
+/// Domain and DNS addresses of the running agent.
+type AgentSettings = (Option<String>, Vec<SocketAddr>);
+
+fn change_resolver(flags: Install, agent: AgentSettings) -> Outcome {
+    let host = Host::new(flags.root.clone());
+    if flags.undo {
+        return uninstall(&host, flags.dry_run);
+    }
+    let resolver = resolver(&flags, &host)?;
+    let forwarding = forwarding(&flags, &agent, resolver)?;
+    let snippets = render::render(resolver, &forwarding).map_err(Failure::new)?;
+    let changes = plan::install(resolver, &forwarding, &host).map_err(Failure::new)?;
+    if resolver != Resolver::ResolvConf {
+        check_reverse(&flags, &forwarding)?;
+    }
+    if changes.is_empty() {
+        report(format!("{}: already configured, nothing to change.", resolver.name()));
+    }
+    if !flags.apply {
+        changes.iter().for_each(|change| show(change, &snippets));
+        report("Nothing was changed. Run the command with -apply to make the changes.");
+        return Ok(());
+    }
+    if !host.is_running_system() {
+        write(&host, resolver, &changes, &snippets)?;
+        return match flags.ask {
+            Some(at) => {
+                test_resolver(at, &forwarding, None).map_err(|text| Failure::new(format!("{text}\n{KEPT}")))
+            }
+            None => print("The resolver was not reloaded or tested, because -root is set."),
+        };
+    }
+    let at = flags.ask.unwrap_or(resolver_address(resolver, &forwarding));
+    let unchanged = |text: String| Failure::new(format!("{text}\nNothing was changed."));
+    check_agent(resolver, &forwarding).map_err(unchanged)?;
+    let outside = match resolver {
+        Resolver::ResolvConf => {
+            let mut former = planned_name_servers(&host, &changes).map_err(unchanged)?;
+            former.retain(|server| *server != forwarding.server && !agent.1.contains(server));
+            check_former_servers(&former, &flags.outside).map_err(unchanged)?
+        }
+        // The change cannot break names that do not resolve now.
+        _ => OutsideName::find(&[at], &flags.outside).ok(),
+    };
+    write(&host, resolver, &changes, &snippets)?;
+    let is_reloaded = changes.is_empty() || reload(&host, resolver)?;
+    let Err(text) = test_resolver(at, &forwarding, outside.as_ref()) else { return Ok(()) };
+    let result = if changes.is_empty() {
+        "Nothing was changed.".into()
+    } else if !is_reloaded {
+        KEPT.into()
+    } else {
+        let reverted = revert(&host, &changes);
+        reload(&host, resolver)
+            .map_or_else(|failure| format!("{reverted}\n{}", failure.text), |_| reverted.clone())
+    };
+    Err(Failure::new(format!("{text}\n{result}")))
+}
+
+/// Makes the changes, and reverts them if the resolver rejects its new configuration.
+fn write(host: &Host, resolver: Resolver, changes: &[Change], snippets: &[Snippet]) -> Outcome {
+    host.apply(changes).map_err(Failure::new)?;
+    changes.iter().for_each(|change| report(format!("{}: {}.", change.path, action(change))));
+    match host.check(resolver, snippets) {
+        ToolResult::Failed(text) => Err(Failure::new(format!("{text}\n{}", revert(host, changes)))),
+        ToolResult::Success | ToolResult::NotAvailable => Ok(()),
+    }
+}
+
+/// Reverts changes, and returns a sentence about the result.
+fn revert(host: &Host, changes: &[Change]) -> String {
+    capitalized(&host.revert(changes).err().unwrap_or("all changes were reverted".into()))
+}
+
+/// Checks that the agent answers at the address to which queries will be sent.
+fn check_agent(resolver: Resolver, Forwarding { server, domain, .. }: &Forwarding) -> Result<(), String> {
+    verify::query_soa(*server, domain).map_err(|problem| {
+        let text = format!("lictor does not answer for {domain} at {server} ({problem}).");
+        if resolver != Resolver::ResolvConf {
+            return format!("{text} Start the agent, or set -server and -domain.");
+        }
+        let holders = port_conflict::holders("UDP", *server);
+        let holder =
+            holders.first().map(|holder| format!(" The port is used by {holder}.")).unwrap_or_default();
+        format!("{text}{holder} {}", render::steps_for_port_53(server.ip()))
+    })
+}
+
+/// Returns the name servers that `/etc/resolv.conf` has after the changes.
+fn planned_name_servers(host: &Host, changes: &[Change]) -> Result<Vec<SocketAddr>, String> {
+    Ok(match changes.iter().find(|change| change.path == resolv_conf::PATH) {
+        Some(Change { after: State::File(file), .. }) => name_servers(&file.text),
+        _ => name_servers(&host.read(resolv_conf::PATH)?.unwrap_or_default()),
+    })
+}
+
+/// Checks that the name servers which become the recursors resolve an outside name. `None` if there are none.
+fn check_former_servers(former: &[SocketAddr], name: &str) -> Result<Option<OutsideName>, String> {
+    if former.is_empty() {
+        report(
+            "/etc/resolv.conf has no other name server, so outside names need `recursors`, and fail while the agent is stopped.",
+        );
+        return Ok(None);
+    }
+    OutsideName::find(former, name).map(Some).map_err(|problems| {
+        format!(
+            "No name server in /etc/resolv.conf resolves {name} ({problems}). Correct that file, or set -outside to a name that they know."
+        )
+    })
+}
+
+fn uninstall(host: &Host, dry_run: bool) -> Outcome {
+    let (changes, resolvers) = plan::undo(host).map_err(Failure::new)?;
+    if changes.is_empty() {
+        report("Found no changes of `lictor dns install`.");
+    }
+    if dry_run {
+        changes.iter().for_each(|change| report(format!("{} would be {}.", change.path, action(change))));
+        return Ok(());
+    }
+    host.apply(&changes).map_err(Failure::new)?;
+    changes.iter().for_each(|change| report(format!("{}: {}.", change.path, action(change))));
+    if host.is_running_system() {
+        resolvers.into_iter().try_for_each(|resolver| reload(host, resolver).map(drop))?;
+    }
+    Ok(())
+}
+
+fn forwarding(
+    flags: &Install,
+    (agent_domain, agent_servers): &AgentSettings,
+    resolver: Resolver,
+) -> Result<Forwarding, Failure> {
+    let domain = flags.domain.clone().or(agent_domain.clone()).unwrap_or_else(|| "consul".into());
+    let domain = domain.trim_matches('.').to_ascii_lowercase();
+    let is_label = |label: &str| {
+        let known = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        (1..=63).contains(&label.len()) && label.bytes().all(known)
+    };
+    if domain.len() > 253 || !domain.split('.').all(is_label) {
+        return Err(Failure::new(format!(
+            "-domain: found {domain:?}; expected a domain name such as consul"
+        )));
+    }
+    let outside = flags.outside.trim_end_matches('.').to_ascii_lowercase();
+    if outside.len() > OUTSIDE_BYTES_MAX || !outside.split('.').all(is_label) {
+        let expected =
+            format!("expected a domain name such as example.com, with at most {OUTSIDE_BYTES_MAX} bytes");
+        return Err(Failure::new(format!("-outside: found {outside:?}; {expected}")));
+    }
+    let mut reverse = Vec::new();
+    for network in &flags.reverse {
+        let networks = if network == "private" { PRIVATE_NETWORKS.to_vec() } else { vec![network.as_str()] };
+        for network in networks {
+            let zones = reverse::zones(network).map_err(|text| Failure::new(format!("-reverse: {text}")))?;
+            // Two networks may overlap, and resolvers reject a zone that is configured twice.
+            reverse.extend(zones.into_iter().filter(|zone| !reverse.contains(zone)).collect::<Vec<_>>());
+        }
+    }
+    let is_file = resolver == Resolver::ResolvConf;
+    // Another address, such as that of a bridge, may not always exist.
+    let rank = |server: &&SocketAddr| {
+        is_file.then(|| (server.port() != 53, !reachable(**server).ip().is_loopback()))
+    };
+    let agent_server = agent_servers.iter().min_by_key(rank).copied();
+    let server = flags
+        .server
+        .or(agent_server)
+        .unwrap_or((Ipv4Addr::LOCALHOST, if is_file { 53 } else { 8600 }).into());
+    Ok(Forwarding { domain, server: reachable(server), reverse })
+}
+
+/// Checks that the agent is authoritative for the reverse zones that will be forwarded to it. Otherwise it refuses
+/// unknown names, and resolvers turn that into SERVFAIL.
+fn check_reverse(flags: &Install, forwarding: &Forwarding) -> Outcome {
+    let setting = format!("lictor {{ dns {{ reverse = {:?} }} }}", flags.reverse);
+    for zone in &forwarding.reverse {
+        let server = forwarding.server;
+        let (is_known, problem) = match verify::is_authoritative(server, zone) {
+            Ok(true) => continue,
+            Ok(false) => (true, format!("The agent at {server} is not authoritative for {zone}.")),
+            Err(error) => (false, format!("The agent at {server} cannot be checked ({error}).")),
+        };
+        let text = format!("{problem} Its configuration must contain this line:\n    {setting}");
+        if flags.apply && is_known {
+            return Err(Failure::new(format!("{text}\nNothing was changed.")));
+        }
+        report(text);
+        break;
+    }
+    Ok(())
+}
+
+/// Replaces a wildcard address by the loopback address, because queries cannot be sent to a wildcard.
+fn reachable(server: SocketAddr) -> SocketAddr {
+    match server.ip() {
+        ip if !ip.is_unspecified() => server,
+        IpAddr::V4(_) => (Ipv4Addr::LOCALHOST, server.port()).into(),
+        IpAddr::V6(_) => (Ipv6Addr::LOCALHOST, server.port()).into(),
+    }
+}
+
+/// Returns the settings of the running agent. If it cannot be reached, the defaults apply.
+async fn agent_settings(client: &Client) -> AgentSettings {
+    let agent = match client.agent_info().await {
+        Ok(agent) => agent,
+        Err(error) => {
+            print_error(format_args!("Using the default domain and address: {error}"));
+            return Default::default();
+        }
+    };
+    let settings = &agent["DebugConfig"];
+    let addrs = settings["DNSAddrs"].as_array().into_iter().flatten();
+    let addrs = addrs.filter_map(|addr| addr.as_str()?.strip_prefix("udp://")?.parse().ok());
+    (settings["DNSDomain"].as_str().map(String::from), addrs.collect())
+}
+
+fn resolver(flags: &Install, host: &Host) -> Result<Resolver, Failure> {
+    if let Some(name) = &flags.resolver {
+        return Resolver::from_name(name).ok_or_else(|| {
+            let known = render::RESOLVERS.map(Resolver::name).join(", ");
+            Failure::new(format!("-resolver: found {name:?}; expected one of {known}"))
+        });
+    }
+    let found = detect::detect(host, host.is_running_system()).map_err(Failure::new)?;
+    report(format!("Found {}: {}.", found.resolver.name(), found.why));
+    Ok(found.resolver)
+}
+
+/// Makes the resolver read its files. Returns `false` if the operator must do that.
+fn reload(host: &Host, resolver: Resolver) -> Result<bool, Failure> {
+    let Some(command) = system::reload_command(resolver).map(|words| words.join(" ")) else {
+        return Ok(true);
+    };
+    match host.reload(resolver) {
+        ToolResult::Success => report(format!("{command}: done.")),
+        ToolResult::NotAvailable => {
+            report(format!("Cannot run `{command}` here. Restart {} yourself.", resolver.name()));
+            return Ok(false);
+        }
+        ToolResult::Failed(text) => {
+            return Err(Failure::new(format!(
+                "{text}\nThe changed files were kept. Restart {} yourself and run this command again, or revert with `lictor dns install -undo`.",
+                resolver.name()
+            )));
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the address at which programs of this host reach the resolver.
+fn resolver_address(resolver: Resolver, forwarding: &Forwarding) -> SocketAddr {
+    match resolver {
+        Resolver::SystemdResolved => (Ipv4Addr::new(127, 0, 0, 53), 53).into(),
+        Resolver::ResolvConf => forwarding.server,
+        Resolver::Dnsmasq | Resolver::Unbound | Resolver::Bind => (Ipv4Addr::LOCALHOST, 53).into(),
+    }
+}
+
+/// Checks that a resolver answers for the catalog, and for an outside name.
+fn test_resolver(
+    at: SocketAddr,
+    forwarding: &Forwarding,
+    outside: Option<&OutsideName>,
+) -> Result<(), String> {
+    let (zone, server) = (&forwarding.domain, forwarding.server);
+    if let Err(text) = verify::query_soa(at, zone) {
+        let lictor = match verify::query_soa(server, zone) {
+            Ok(()) => format!("lictor answers at {server}"),
+            Err(text) => format!("lictor does not answer at {server} either ({text}), is an agent running?"),
+        };
+        return Err(format!("Test query for {zone} SOA at {at} failed: {text}; {lictor}"));
+    }
+    report(format!("Test query for {zone} SOA at {at}: succeeded."));
+    let Some(outside) = outside else { return Ok(()) };
+    let name = &outside.name;
+    outside.query(at).map_err(|text| {
+        let cause = match &*text {
+            _ if at != server => "",
+            "REFUSED" => ". The agent does not read this /etc/resolv.conf, or has an older version: put the name servers of that file into its `recursors`, run `lictor reload`, and try again",
+            _ => ". The recursors of the agent fail, or send its queries back to it: set `recursors` to other servers, run `lictor reload`, and try again",
+        };
+        format!("Test query for {name} A at {at} failed: {text}{cause}.")
+    })?;
+    report(format!("Test query for {name} A at {at}: succeeded."));
+    Ok(())
+}
+
+/// Prints a planned change. Of a file that does not belong to lictor, only the new lines are printed.
+fn show(change: &Change, snippets: &[Snippet]) {
+    report(format!("{} would be {}:", change.path, action(change)));
+    let State::File(file) = &change.after else { return };
+    let is_whole = matches!(change.before, State::Missing) || file.text.starts_with('#');
+    let within = snippets.iter().filter(|snippet| file.text.contains(&snippet.text));
+    let text =
+        if is_whole { file.text.clone() } else { within.map(|snippet| snippet.text.clone()).collect() };
+    text.lines().for_each(|line| report(format!("    {line}")));
+}
+
+fn action(change: &Change) -> &'static str {
+    match (&change.before, &change.after) {
+        (_, State::Missing) => "removed",
+        (State::Missing, _) => "created",
+        _ => "changed",
+    }
+}
+
+fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
+}
