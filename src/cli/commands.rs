@@ -7,16 +7,17 @@ use super::{
     agent::{self, reload, validate},
     catalog::{list, maint, services, watch},
     client::{WithAgent, WithServers},
+    cluster::{event, invite, keygen, keyring, members, remove, rtt},
     config_entry, connect,
     dns::{explain, flush, install, key::DnsKey},
-    event, events,
+    events,
     failure::Outcome,
-    grpc, help, import, info, init, intention, invite, keygen, keyring,
+    grpc, help, import, info, init, intention,
     kv::{self, transfer},
-    lock, members, monitor,
+    lock, monitor,
     operator::{autopilot, confirm_failed, raft, recover, usage},
     output::OutputFormat,
-    remove, rtt, snapshot, status, tls, version,
+    snapshot, status, tls, version,
 };
 use lictor_agent::config::{self, Flags};
 

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::{
     client::{Client, Request},
+    cluster::members::Member,
     failure::{Failure, Outcome, ResultExt},
-    members::Member,
     output::{OutputFormat, print, print_json, table},
     problems::{self, Problem},
 };

@@ -13,7 +13,7 @@ use super::{
     layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, HostFile, KEYS, Layout, SECRETS},
     render::{self, Own},
 };
-use crate::keygen::new_key;
+use crate::cluster::keygen::new_key;
 use lictor_agent::{
     DataDir, backup,
     invited::{SEED_FILE, SNAPSHOT_FILE, Seed},

@@ -5,7 +5,7 @@ use clap::Args;
 use regex::Regex;
 use serde_json::Value;
 
-use super::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,

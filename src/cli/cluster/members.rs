@@ -7,7 +7,7 @@ use regex::Regex;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,

@@ -3,7 +3,7 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ring::rand::{SecureRandom, SystemRandom};
 
-use super::{
+use crate::{
     failure::{Failure, Outcome},
     output::print,
 };

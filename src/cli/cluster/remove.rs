@@ -3,10 +3,10 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{
+use super::invite::datacenters;
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    invite::datacenters,
     output::{print, report, value_text},
 };
 use lictor_catalog::check_host_name;

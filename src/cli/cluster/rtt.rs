@@ -3,7 +3,7 @@
 use clap::Args;
 use serde::Deserialize;
 
-use super::{
+use crate::{
     client::{Client, ClientError, Request},
     failure::{Failure, Outcome, ResultExt},
     output::{print, value_text},

@@ -4,7 +4,7 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, count, print, table, value_text},
