@@ -10,14 +10,15 @@ use super::{
     cluster::{event, invite, keygen, keyring, members, remove, rtt},
     config_entry, connect,
     dns::{explain, flush, install, key::DnsKey},
-    events,
     failure::Outcome,
-    grpc, help, import, info, init, intention,
+    grpc, help, import, init,
+    inspect::{events, info, monitor, status, version},
+    intention,
     kv::{self, transfer},
-    lock, monitor,
+    lock,
     operator::{autopilot, confirm_failed, raft, recover, usage},
     output::OutputFormat,
-    snapshot, status, tls, version,
+    snapshot, tls,
 };
 use lictor_agent::config::{self, Flags};
 

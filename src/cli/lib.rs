@@ -15,25 +15,20 @@ mod commands;
 mod config_entry;
 mod connect;
 mod dns;
-mod events;
 mod failure;
 mod flags;
 mod grpc;
 mod help;
 mod import;
-mod info;
 mod init;
+mod inspect;
 mod intention;
 mod kv;
 mod lock;
-mod monitor;
 mod operator;
 mod output;
-mod problems;
 mod snapshot;
-mod status;
 mod tls;
-mod version;
 
 pub use agent::log;
 

@@ -26,8 +26,8 @@ use super::{
     client::{Client, Request, block_on},
     dns::install,
     failure::{Failure, Outcome},
+    inspect::problems::Problem,
     output::report,
-    problems::Problem,
 };
 use lictor_agent::config::{Config, load, parse_flags};
 use lictor_catalog::HostRole;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::{
+use crate::{
     child::Interrupt,
     client::{Client, Request, Stream},
     failure::{Failure, Outcome, ResultExt},

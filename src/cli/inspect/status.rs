@@ -5,12 +5,12 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{
+use super::problems::{self, Problem};
+use crate::{
     client::{Client, Request},
     cluster::members::Member,
     failure::{Failure, Outcome, ResultExt},
     output::{OutputFormat, print, print_json, table},
-    problems::{self, Problem},
 };
 
 #[derive(Deserialize)]

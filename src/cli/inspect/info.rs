@@ -1,6 +1,6 @@
 //! `lictor info`: prints the statistics of an agent.
 
-use super::{
+use crate::{
     client::Client,
     failure::{Outcome, ResultExt},
     output::{OutputFormat, print, print_json, value_text},

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::Value;
 
-use super::{
+use crate::{
     child::Interrupt,
     client::{Client, ClientError, Request},
     failure::{Outcome, ResultExt},

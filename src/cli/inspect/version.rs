@@ -1,6 +1,6 @@
 //! `lictor version`: prints the version of lictor and the compatible version of Consul.
 
-use super::{
+use crate::{
     failure::Outcome,
     output::{OutputFormat, print},
 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::client::{Client, ClientError, Request};
+use crate::client::{Client, ClientError, Request};
 
 /// A fault that no health check shows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,8 @@
+//! Commands that show the state of an agent and of its datacenter, and change nothing.
+
+pub mod events;
+pub mod info;
+pub mod monitor;
+pub mod problems;
+pub mod status;
+pub mod version;
