@@ -8,17 +8,17 @@ use super::{
     catalog::{list, maint, services, watch},
     client::{WithAgent, WithServers},
     cluster::{event, invite, keygen, keyring, members, remove, rtt},
-    config_entry, connect,
+    connect,
     dns::{explain, flush, install, key::DnsKey},
     failure::Outcome,
-    grpc, help, import, init,
+    help, import, init,
     inspect::{events, info, monitor, status, version},
-    intention,
     kv::{self, transfer},
     lock,
     operator::{autopilot, confirm_failed, raft, recover, usage},
     output::OutputFormat,
     snapshot, tls,
+    traffic::{config_entry, grpc, intention},
 };
 use lictor_agent::config::{self, Flags};
 

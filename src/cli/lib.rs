@@ -12,23 +12,21 @@ mod child;
 mod client;
 mod cluster;
 mod commands;
-mod config_entry;
 mod connect;
 mod dns;
 mod failure;
 mod flags;
-mod grpc;
 mod help;
 mod import;
 mod init;
 mod inspect;
-mod intention;
 mod kv;
 mod lock;
 mod operator;
 mod output;
 mod snapshot;
 mod tls;
+mod traffic;
 
 pub use agent::log;
 

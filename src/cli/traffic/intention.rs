@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs::File, io::Read};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{
+use crate::{
     client::{Client, Request, WithServers, if_found},
     failure::{Failure, Outcome, ResultExt},
     flags::{Pair, parse_pair},

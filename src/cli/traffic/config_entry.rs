@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{
+use crate::{
     client::{Client, Request, WithServers},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
