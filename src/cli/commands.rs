@@ -15,9 +15,9 @@ use super::{
     inspect::{events, info, monitor, status, version},
     kv::{self, transfer},
     lock,
-    operator::{autopilot, confirm_failed, raft, recover, usage},
+    operator::{autopilot, confirm_failed, raft, recover, snapshot, usage},
     output::OutputFormat,
-    snapshot, tls,
+    tls,
     traffic::{config_entry, grpc, intention},
 };
 use lictor_agent::config::{self, Flags};

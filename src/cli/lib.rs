@@ -24,7 +24,6 @@ mod kv;
 mod lock;
 mod operator;
 mod output;
-mod snapshot;
 mod tls;
 mod traffic;
 

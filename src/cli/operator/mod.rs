@@ -1,7 +1,8 @@
-//! `lictor operator`: commands that manage the servers.
+//! `lictor operator` and `lictor snapshot`: commands that manage the servers.
 
 pub mod autopilot;
 pub mod confirm_failed;
 pub mod raft;
 pub mod recover;
+pub mod snapshot;
 pub mod usage;

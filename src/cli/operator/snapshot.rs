@@ -14,7 +14,7 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{
+use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
