@@ -17,7 +17,7 @@ pub use counters::Counters;
 pub use definition::{Alias, CheckSpec, Definition, Kind, ServiceDefinition, ServiceSpec, Thresholds, Tls};
 pub use keys::{CheckKeys, ServiceKeys};
 pub use output::cut_output;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub use probe::fuzz;
 pub use probe::{HttpProbe, Trust, run_command};
 pub use runner::{CheckUpdate, Runner, Settings};

@@ -71,7 +71,7 @@ pub use stats::history::{
 pub use stats::{
     Counters, QueryKind, QueryTransport, latest::Recorded as RecordedQuery, query_stats::QueryCount,
 };
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub use transfer::fuzz as transfer_fuzz;
 pub use transfer::{
     key::TsigKey, notify::Notifier, primary::Primary, probe::serial_of_secondaries,
@@ -80,5 +80,5 @@ pub use transfer::{
 pub use zones::{
     LoadEvent as ZoneLoadEvent, StaticZoneStatus, StaticZones, ZoneFiles, display_name, parse_origin,
 };
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub use {recursor::fuzz as recursor_fuzz, sign::fuzz as sign_fuzz, zones::fuzz as zone_fuzz};

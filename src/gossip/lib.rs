@@ -29,7 +29,7 @@ mod broadcast_queue;
 mod coordinates;
 mod counters;
 mod driver;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod identity;
 mod keyring;

@@ -35,7 +35,7 @@ mod entry_cost;
 mod entry_sizes;
 mod format;
 mod freshness;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod handover;
 mod leadership;

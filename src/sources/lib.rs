@@ -9,7 +9,7 @@
 
 pub mod containers;
 mod faults;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod http;
 mod instance;

@@ -9,6 +9,7 @@ mod config;
 mod consul_snapshot;
 mod differential;
 mod dns;
+#[cfg(debug_assertions)]
 #[path = "../fuzz/shared/mod.rs"]
 mod fuzz;
 mod gossip_sockets;

@@ -18,7 +18,7 @@ mod expand;
 mod file_text;
 mod flags;
 mod forward;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod go_flags;
 mod gossip;

@@ -3,7 +3,7 @@
 //! Consul's files are only read. This agent keeps its own in a subdirectory, which Consul ignores.
 
 mod decode;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 #[cfg(test)]
 mod tests;

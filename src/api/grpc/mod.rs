@@ -26,5 +26,5 @@ mod server_lists;
 mod servers;
 
 pub use listen::GrpcServer;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub use resolver::fuzz as resolver_fuzz;

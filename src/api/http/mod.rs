@@ -46,5 +46,5 @@ pub use settings::{Limits, Mode, Rates, Settings, UnixSocket, response_header};
 pub use transport::serve::{BindError, Server, UnixError};
 pub use v1::agent::definition::decode_service;
 pub use v1::consul_snapshot;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub use {filter::fuzz as filter_fuzz, v1::fuzz};

@@ -3,7 +3,7 @@
 
 mod connect;
 mod docker;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod grpc;
 mod h2;

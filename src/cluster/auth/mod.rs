@@ -12,7 +12,7 @@ mod provider;
 mod rights;
 
 pub use claims::LoginClaims;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub use jwt::fuzz;
 pub use login::{Login, LoginError, Providers, check_logins};
 pub use method::MethodConfig;

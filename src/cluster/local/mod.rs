@@ -25,7 +25,7 @@ mod state;
 mod sync_loop;
 mod write_token;
 
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub use persistence::fuzz;
 pub use persistence::{TtlState, import, node_id};
 pub use registrations::{Registrations, StorageThread};

@@ -4,7 +4,7 @@
 //! has that of the service mesh.
 
 mod files;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod hosts;
 mod issuer;

@@ -16,7 +16,7 @@ mod connections;
 mod encrypted;
 mod extended_error;
 mod foreign;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod health;
 mod hedging;

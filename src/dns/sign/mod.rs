@@ -16,7 +16,7 @@
 mod budget;
 mod canonical;
 mod denial;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 pub mod keys;
 mod reuse;

@@ -16,7 +16,7 @@
 //! ```
 
 mod content;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 pub mod key;
 mod layout;

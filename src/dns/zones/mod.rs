@@ -9,7 +9,7 @@ mod answer;
 mod builtin;
 mod display;
 mod files;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod generate;
 mod lex;

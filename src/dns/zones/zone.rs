@@ -192,7 +192,7 @@ impl Zone {
         Found::NoSuchName
     }
 
-    #[cfg(any(test, feature = "fuzz"))]
+    #[cfg(any(test, debug_assertions))]
     pub fn nodes(&self) -> impl Iterator<Item = (&[u8], &Node)> {
         self.nodes.iter().map(|(key, node)| (&**key, node))
     }

@@ -3,7 +3,7 @@
 //! The resolver of the C library is not used, because it loads libraries at run time. This is not safe in a static
 //! program. It also blocks a thread for each name.
 
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 
 use std::{

@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub use client_limit::{ClientLimiter, ClientLimits, LimitReached, Permit};
 pub use datagram::{BoundDatagram, Datagram};
 pub use listen::{Accept, BoundListener, Listener, bind, bind_even_if_absent, serve};
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub use lookup::fuzz;
 pub use lookup::{connect_to_host, lookup, lookup_blocking, name_servers};
 pub use stream::{Stream, close_if_peer_dies, close_if_peer_stalls, connect};

@@ -9,7 +9,7 @@
 
 mod delta;
 mod effort;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod gather;
 mod inputs;

@@ -27,7 +27,7 @@ mod dispatch;
 mod enrollment;
 mod error_kind;
 mod frame;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod host;
 mod joined_frames;

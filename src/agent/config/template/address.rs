@@ -173,7 +173,7 @@ impl Interface {
 }
 
 /// Returns the interfaces of a host for tests. `eth0` has the default route, and `down0` is down.
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub fn examples() -> Vec<Interface> {
     let addresses = [
         ("lo", "127.0.0.1", 8),

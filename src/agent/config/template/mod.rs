@@ -11,7 +11,7 @@ mod select;
 mod tests;
 
 pub(super) use address::Interface;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub(super) use address::examples;
 use functions::{Functions, Value};
 use parse::{Control, Node, Operand, Pipeline};

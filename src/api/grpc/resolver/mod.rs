@@ -8,7 +8,7 @@
 //! The listener and the cluster of a name never change. Health, weights, splits and failover are all in its endpoints, so
 //! a client never has a route to a cluster that it lacks.
 
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod names;
 mod resources;

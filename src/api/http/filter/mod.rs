@@ -1,6 +1,6 @@
 //! The fields that the parameter `filter` can select from the members of a gossip pool.
 
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 
 use std::net::SocketAddr;

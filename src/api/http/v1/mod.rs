@@ -6,7 +6,7 @@ pub mod consul_snapshot;
 mod discovery;
 mod dns;
 mod explain;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 pub(crate) mod mesh;
 mod operator;

@@ -5,7 +5,7 @@
 
 pub mod cache;
 pub mod fetch;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 pub(super) mod keys;
 

@@ -11,7 +11,7 @@
 //! ```
 
 mod file_format;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod import;
 mod node_id;

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use tolerant::Tolerant;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub use tolerant::with_standard_status_line;
 
 /// Reason why no response arrived.

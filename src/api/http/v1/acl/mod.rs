@@ -10,7 +10,7 @@ mod binding_rule;
 mod bootstrap;
 mod encode;
 mod expanded;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod invitation;
 mod login;

@@ -11,7 +11,7 @@ mod acls;
 mod authority;
 mod entries;
 mod fields;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod nodes;
 mod omissions;

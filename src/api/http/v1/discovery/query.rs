@@ -226,7 +226,7 @@ keys! {
 }
 
 /// Decodes and validates a prepared query with this ID.
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(any(test, debug_assertions))]
 pub fn definition(body: Object, id: Uuid) -> Result<Query, HttpError> {
     let query = validate(body.decode()?, id)?;
     check_template(&query).map(|()| query)
