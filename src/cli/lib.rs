@@ -53,7 +53,6 @@ pub fn run_with(arguments: &[String]) -> u8 {
 }
 
 /// Runs `lictor agent` with these flags in a simulated world, and returns its exit code.
-#[cfg(feature = "sim")]
 pub fn simulate_agent(flags: Vec<String>) -> futures_util::future::LocalBoxFuture<'static, u8> {
     let run = async move { agent::simulate(config::parse_flags(&flags).context("Invalid flags")?).await };
     Box::pin(async { exit_code(run.await) })

@@ -51,7 +51,6 @@ impl LevelHandle {
         self.0.as_ref().map_or(Ok(()), |handle| handle.reload(filter).map_err(|error| error.to_string()))
     }
 
-    #[cfg(feature = "sim")]
     pub(crate) fn without_log() -> LevelHandle {
         LevelHandle(None)
     }

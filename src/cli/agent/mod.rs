@@ -67,7 +67,6 @@ pub fn run(mut flags: Flags) -> Outcome {
 }
 
 /// Runs an agent on the runtime of the caller, who also sets up the log.
-#[cfg(feature = "sim")]
 pub async fn simulate(mut flags: Flags) -> Outcome {
     let ((config, tls), level) = (load_files(&mut flags).await?, log::LevelHandle::without_log());
     run_agent(flags, config, (Activation::default(), tls), level, Monitor::default()).await
