@@ -180,7 +180,7 @@ pub mod raft {
 
 /// Requests between agents.
 pub mod rpc {
-    pub use lictor_raft::rpc::{
+    pub use lictor_rpc::{
         Address, AgentTls, BindError, Body, CallError, Client, Connector, Counters, Description, DnsRequest,
         DnsResponse, FailoverQuery, Failure, FollowRequest, FollowResponse, Handler, HttpRequest,
         HttpResponse, Lane, LaneError, Lanes, Limits, Pending, Pieces, ProposeRequest, RaftConnection,

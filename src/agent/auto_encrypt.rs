@@ -31,10 +31,8 @@ use lictor_io::{
     net::tls::{MeshAgents, Tls, provider},
     task::{spawn_blocking, spawn_until},
 };
-use lictor_raft::{
-    Raft,
-    rpc::{CallError, EnrollRequest},
-};
+use lictor_raft::Raft;
+use lictor_rpc::{CallError, EnrollRequest};
 
 /// Keeps the certificate of a client agent valid.
 struct Enrollment {

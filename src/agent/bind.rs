@@ -7,7 +7,7 @@ use lictor_api::{grpc::GrpcServer, http};
 use lictor_cluster::Identity;
 use lictor_dns as dns;
 use lictor_io::net::tls::Tls;
-use lictor_raft::rpc;
+use lictor_rpc as rpc;
 
 /// The bound sockets of an agent. No connection is accepted yet.
 pub struct Listeners {

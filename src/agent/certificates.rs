@@ -12,7 +12,7 @@ use lictor_io::{
     task::spawn_blocking,
     telemetry::Metric,
 };
-use lictor_raft::rpc::AgentTls;
+use lictor_rpc::AgentTls;
 
 /// Interval at which the files are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

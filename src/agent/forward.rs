@@ -7,7 +7,8 @@ use lictor_api::http::Pending;
 use lictor_catalog::Secret;
 use lictor_cluster::{AgentTokens, Cluster, Server};
 use lictor_dns::{self as dns, ForwardError, ForwardedQuery, ForwardedResponse};
-use lictor_raft::rpc::{self, CallError, DnsRequest, DnsResponse, Failure};
+use lictor_rpc as rpc;
+use lictor_rpc::{CallError, DnsRequest, DnsResponse, Failure};
 
 /// Forwards DNS queries from a client agent to a server.
 pub struct DnsForward {

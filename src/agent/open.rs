@@ -11,7 +11,8 @@ use lictor_api::grpc::GrpcServer;
 use lictor_catalog::Subscribe;
 use lictor_cluster::{Cluster, ClusterTasks, Identity, MeshSettings, ServerSettings, Suspicion};
 use lictor_io::net::tls::Tls;
-use lictor_raft::{self as raft, rpc};
+use lictor_raft as raft;
+use lictor_rpc as rpc;
 
 /// Timeout for each step of the shutdown.
 pub const STOP_LIMIT: Duration = Duration::from_secs(10);

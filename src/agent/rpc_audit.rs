@@ -13,7 +13,7 @@ use lictor_catalog::{
     Command, Invitation, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Target, Text, ZoneWrite, fold,
 };
 use lictor_cluster::pki::requested_identity;
-use lictor_raft::rpc::{
+use lictor_rpc::{
     Description, DnsRequest, DnsResponse, ErrorKind, Failure, FollowRequest, FollowResponse, Handler,
     HostAction, HostRequest, HostResponse, HttpRequest, HttpResponse, Pending, Pieces, ProblemReport,
     ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest, Report, ServerIdentity, SignRequest,

@@ -10,10 +10,11 @@ use lictor_catalog::{
 };
 use lictor_cluster::{Cluster, Sender, Server, TokenScope};
 use lictor_dns::{self as dns, ForwardedQuery};
-use lictor_raft::rpc::{
-    self, Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse, HttpRequest,
-    HttpResponse, Pending, Pieces, ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest,
-    ServerIdentity, SignRequest, SignResponse, StreamList, TokenRequest, TokenResponse,
+use lictor_rpc as rpc;
+use lictor_rpc::{
+    Description, DnsRequest, DnsResponse, Failure, FollowRequest, FollowResponse, HttpRequest, HttpResponse,
+    Pending, Pieces, ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest, ServerIdentity,
+    SignRequest, SignResponse, StreamList, TokenRequest, TokenResponse,
 };
 
 pub struct RpcHandler {

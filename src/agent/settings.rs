@@ -17,7 +17,7 @@ use lictor_io::{
     net::tls::{self, Tls},
     telemetry,
 };
-use lictor_raft::rpc;
+use lictor_rpc as rpc;
 use lictor_sources::{containers, kubernetes};
 
 /// Settings that a reload can change.

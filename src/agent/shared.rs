@@ -29,7 +29,7 @@ use lictor_io::{
     telemetry::{Monitor, Telemetry},
 };
 use lictor_mesh::{Mesh, xds::Xds};
-use lictor_raft::rpc;
+use lictor_rpc as rpc;
 use lictor_sources::kubernetes;
 
 /// The parts of a running agent that its tasks share.

@@ -20,7 +20,8 @@ use lictor_io::{
     task::{SpawnBoxed, spawn, spawn_until},
     telemetry::{self, send_statsd},
 };
-use lictor_raft::{self as raft, rpc};
+use lictor_raft as raft;
+use lictor_rpc as rpc;
 use lictor_sources::{containers, kubernetes};
 
 impl Shared {

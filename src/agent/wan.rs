@@ -23,7 +23,7 @@ use lictor_io::{
     backoff::Backoff,
     supervisor::{self, Job, Work},
 };
-use lictor_raft::rpc;
+use lictor_rpc as rpc;
 
 /// This server as a member of the pool.
 pub struct Wan {

@@ -11,10 +11,8 @@ use super::{
 };
 use lictor_catalog::{Command, Key, NodeCoordinate, Reply, RowKey, Secret, Subscribe};
 use lictor_io::telemetry::{Metric, ReadSummary};
-use lictor_raft::{
-    publish::Published,
-    rpc::{CallError, Failure},
-};
+use lictor_raft::publish::Published;
+use lictor_rpc::{CallError, Failure};
 
 impl Cluster {
     /// Returns the catalog that answers the requests of clients: that of a server, or the replica of a client agent.

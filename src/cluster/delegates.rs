@@ -25,11 +25,9 @@ use lictor_catalog::{
     fold,
 };
 use lictor_io::telemetry::Metric;
-use lictor_raft::{
-    ArchiveForm, ProposeError, Raft,
-    publish::Published,
-    rpc::{self, CallError, Failure, ReplicaParts, ReplicaRequest, TokenRequest, TokenResponse},
-};
+use lictor_raft::{ArchiveForm, ProposeError, Raft, publish::Published};
+use lictor_rpc as rpc;
+use lictor_rpc::{CallError, Failure, ReplicaParts, ReplicaRequest, TokenRequest, TokenResponse};
 
 /// Tokens.
 #[rustfmt::skip]

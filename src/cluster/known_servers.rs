@@ -20,7 +20,7 @@ use super::{
 use lictor_catalog::{Subscribe, Text};
 use lictor_gossip::{Member, Members, Status};
 use lictor_io::{atomic_file, task::spawn_blocking};
-use lictor_raft::rpc::Address;
+use lictor_rpc::Address;
 
 /// The datacenter to which this agent belongs.
 pub(super) struct OwnDatacenter {

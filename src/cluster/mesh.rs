@@ -2,7 +2,7 @@
 
 use super::{mesh_settings::MeshSettings, router::Sender, sign_error::SignError, state::Cluster};
 use lictor_catalog::Secret;
-use lictor_raft::rpc::{SignRequest, Signed};
+use lictor_rpc::{SignRequest, Signed};
 
 impl Cluster {
     /// Sets the settings of the service mesh, which is disabled until then. Call this once, before [`Cluster::start`].

@@ -29,7 +29,8 @@ use lictor_io::{
     mutex::lock,
     task::{SpawnBoxed, spawn_until},
 };
-use lictor_raft::{Raft, rpc};
+use lictor_raft::Raft;
+use lictor_rpc as rpc;
 
 /// Settings of the replicas on an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -11,7 +11,8 @@ use tokio_stream::StreamExt;
 
 use super::{datacenters::known::Datacenter, identity::Identity};
 use lictor_catalog::Secret;
-use lictor_raft::rpc::{self, CallError, ErrorKind, HttpRequest, HttpResponse, Pending, Pieces};
+use lictor_rpc as rpc;
+use lictor_rpc::{CallError, ErrorKind, HttpRequest, HttpResponse, Pending, Pieces};
 
 pub struct OwnRequest {
     pub head: HttpRequest,

@@ -16,7 +16,7 @@ use lictor_io::{
     supervisor::{Failure, Kind},
     telemetry::Metric,
 };
-use lictor_raft::rpc::{Problem, ProblemReport};
+use lictor_rpc::{Problem, ProblemReport};
 
 const AWAITED: &str = "agent_awaited";
 const BACKUP: &str = "backup_overdue";

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use crate::departures::Departures;
 use lictor_catalog::fold;
 use lictor_io::{mutex::lock, random};
-use lictor_raft::rpc::StreamList;
+use lictor_rpc::StreamList;
 
 /// The open streams of a server. Clones share them.
 #[derive(Clone, Default)]

@@ -12,10 +12,8 @@ use uuid::Uuid;
 use super::server_member::ServerAddresses;
 use lictor_catalog::Subscribe;
 use lictor_io::backoff::Backoff;
-use lictor_raft::{
-    Leadership, Raft,
-    rpc::{CallError, Failure},
-};
+use lictor_raft::{Leadership, Raft};
+use lictor_rpc::{CallError, Failure};
 
 /// Finds the server for each request that a server receives.
 pub struct Router {

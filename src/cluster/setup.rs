@@ -12,7 +12,7 @@ use super::{
 };
 use lictor_gossip::Members;
 use lictor_io::supervisor::Supervisor;
-use lictor_raft::rpc;
+use lictor_rpc as rpc;
 
 /// Handles that exist before the server or the client agent does. Each part clones those that it needs.
 pub struct Setup {

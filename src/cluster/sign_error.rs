@@ -1,6 +1,6 @@
 //! The reasons why a certificate was not signed.
 
-use lictor_raft::rpc::{CallError, ErrorKind, Failure};
+use lictor_rpc::{CallError, ErrorKind, Failure};
 
 /// Error returned when the authority of the service mesh has not signed a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -17,10 +17,9 @@ use super::{
 };
 use lictor_gossip::Members;
 use lictor_io::supervisor::Supervisor;
-use lictor_raft::{
-    Raft,
-    rpc::{self, Failure},
-};
+use lictor_raft::Raft;
+use lictor_rpc as rpc;
+use lictor_rpc::Failure;
 
 /// The servers of this agent's datacenter. On a server, Raft runs in this process. A client agent sends requests to
 /// servers over RPC.

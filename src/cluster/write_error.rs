@@ -1,10 +1,8 @@
 //! Errors of writes to the catalog, and what they mean for the caller.
 
 use lictor_catalog::{Denied, TokenError};
-use lictor_raft::{
-    ProposeError,
-    rpc::{CallError, ErrorKind, Failure},
-};
+use lictor_raft::ProposeError;
+use lictor_rpc::{CallError, ErrorKind, Failure};
 
 /// Error returned when a command was not written, or when its result is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

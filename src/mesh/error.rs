@@ -1,6 +1,6 @@
 //! The error of a request for a subject.
 
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 /// Reason why an agent cannot respond. The texts are for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

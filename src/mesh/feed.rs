@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{Kind, Known, Leaf, MeshError, Update, Value};
 use lictor_catalog::Text;
 use lictor_io::backoff::Backoff;
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 /// The agent's copy of one subject for one token.
 #[derive(Debug)]

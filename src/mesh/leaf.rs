@@ -10,7 +10,7 @@ use lictor_cluster::{
     Cluster, SignError,
     pki::{self, CertificateInfo, SpiffeId},
 };
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 /// A certificate of a service. Its debug format hides the key.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -14,7 +14,7 @@ use lictor_catalog::{
     },
     fold, fold_key,
 };
-use lictor_raft::rpc::Failure;
+use lictor_rpc::Failure;
 
 /// Everything that a proxy needs and that only a token with `service:write` for its service gets, except the leaf. It
 /// is one value, because each feed of a token costs a task and a blocking query.

@@ -12,7 +12,7 @@ use lictor_cluster::{
     problems::{self, NOT_RENEWED},
 };
 use lictor_io::{mutex::lock, telemetry::Metric};
-use lictor_raft::rpc::Problem;
+use lictor_rpc::Problem;
 
 /// The last leaf of each service whose token was rejected.
 #[derive(Default)]

@@ -24,7 +24,7 @@ use lictor_catalog::{
 };
 use lictor_cluster::{Cluster, Sender, auth::Rights, unix_nanos};
 use lictor_io::task::LongWork;
-use lictor_raft::rpc::Failure;
+use lictor_rpc::Failure;
 
 /// What a request does after it has read the catalog.
 enum Step {

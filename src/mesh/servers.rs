@@ -13,7 +13,7 @@ use lictor_cluster::{
     Cluster,
     own_request::{OwnRequest, RequestError, Routes},
 };
-use lictor_raft::rpc::Pending;
+use lictor_rpc::Pending;
 
 /// The route at which servers respond with an [`Update`].
 pub const UPDATE_PATH: &str = "/v1/internal/mesh/";

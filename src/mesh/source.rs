@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use super::{error::MeshError, leaf::Leaf, subject::Subject, value::Value};
 use lictor_catalog::{Catalog, Secret, Text};
-use lictor_raft::rpc::Pending;
+use lictor_rpc::Pending;
 
 /// The servers. Tests have simulated ones.
 pub trait Source: Send + Sync {

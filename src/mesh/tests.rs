@@ -18,7 +18,7 @@ use super::{
 };
 use lictor_catalog::{CaRoot, CaRoots, Secret, Text, config_entry::IntentionList};
 use lictor_io::{mutex::lock, task::spawn};
-use lictor_raft::rpc::Pending;
+use lictor_rpc::Pending;
 
 const LIFE_SECS: i64 = 3600;
 const MINUTE: Duration = Duration::from_secs(60);
@@ -71,7 +71,7 @@ impl World {
             return Err(MeshError::Unavailable("No known Consul servers".into()));
         }
         if subject.right().is_some() && ["unknown", self.deleted_token].contains(&&*token.0) {
-            return Err(MeshError::Forbidden(lictor_raft::rpc::ErrorKind::Denied, "ACL not found".into()));
+            return Err(MeshError::Forbidden(lictor_rpc::ErrorKind::Denied, "ACL not found".into()));
         }
         let root = CaRoot {
             signing_key_id: self.signing_key.to_string().into(),
@@ -398,7 +398,7 @@ async fn deleted_token_loses_its_data_at_once_and_also_on_disk() {
     };
     assert_eq!(
         tokio::join!(waiting, deletion).0.unwrap_err(),
-        MeshError::Forbidden(lictor_raft::rpc::ErrorKind::Denied, "ACL not found".into())
+        MeshError::Forbidden(lictor_rpc::ErrorKind::Denied, "ACL not found".into())
     );
     assert_eq!(agent.allows("web").await, error("ACL not found"));
     assert!(agent.problems()[0].contains("cannot be renewed: its token was deleted"));

@@ -28,8 +28,8 @@ use super::{
     snapshot_transfer::Receiver,
     stop_reason::StopReason,
 };
-use crate::rpc::{Pending, RaftConnection};
 use lictor_io::threads::Executor;
+use lictor_rpc::{Pending, RaftConnection};
 
 /// A connection that another server has opened. When a connection of the leader is dropped, this server checks whether
 /// the leader is still alive.

@@ -12,8 +12,8 @@ use super::{
     messages::{Request, Response},
     peer::VersionedPeer,
 };
-use crate::rpc::Lane;
 use lictor_catalog::COMMAND_VERSION;
+use lictor_rpc::Lane;
 
 /// A server in the Raft configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]

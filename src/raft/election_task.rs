@@ -20,7 +20,7 @@ use super::{
     network::Network,
     peer::VersionedPeer,
 };
-use crate::rpc::{Lane, LaneError, Pending};
+use lictor_rpc::{Lane, LaneError, Pending};
 
 type ServerMetrics = openraft::metrics::RaftServerMetrics<ServerId, VersionedPeer>;
 

@@ -18,7 +18,7 @@ use openraft::Vote;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Leadership, Raft, Server, ServerId, messages::Request, resignation::end_leadership};
-use crate::rpc::Lane;
+use lictor_rpc::Lane;
 
 /// Time limit for the last write, and for the next leader to receive the end of the log. After that, the transfer of the
 /// leadership fails.

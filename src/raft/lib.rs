@@ -50,7 +50,6 @@ pub mod publish;
 mod recover;
 mod reserve;
 mod resignation;
-pub mod rpc;
 #[cfg(test)]
 mod sim_disk;
 mod snapshot;

@@ -35,11 +35,9 @@ use super::{
     snapshot_transfer::Reader,
     stop_reason::StopReason,
 };
-use crate::{
-    publish::Published,
-    rpc::{Lane, LaneError, Pending},
-};
+use crate::publish::Published;
 use lictor_io::{mutex::lock, task::spawn, threads::Executor};
+use lictor_rpc::{Lane, LaneError, Pending};
 
 /// Carries messages to other servers. Tests simulate it.
 pub trait Transport: Send + Sync + 'static {

@@ -15,8 +15,8 @@ use super::{
     messages::{Request, Response},
     network::Network,
 };
-use crate::rpc::Lane;
 use lictor_io::{mutex::lock, task::spawn};
+use lictor_rpc::Lane;
 
 /// The address at which each Raft ID is in use. Clones share their state.
 #[derive(Clone, Default)]

@@ -19,7 +19,8 @@ use lictor_io::{
     supervisor::{GRACE, Job, Kind, Work},
     task::spawn_blocking,
 };
-use lictor_raft::{ArchiveHead, rpc::REPLICA_LAG_MAX};
+use lictor_raft::ArchiveHead;
+use lictor_rpc::REPLICA_LAG_MAX;
 
 /// What the task needs of its server.
 pub struct Schedule {

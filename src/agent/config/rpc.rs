@@ -8,7 +8,7 @@ use super::{
     unsupported_keys::{PERFORMANCE, take_unsupported},
 };
 use crate as agent;
-use lictor_raft::rpc::{Limits, Settings};
+use lictor_rpc::{Limits, Settings};
 
 /// Reads the RPC keys of the block `limits`. The caller reads the others.
 pub fn read_limits(limits: &mut Fields, rpc: &mut Limits, client: &mut Settings) {

@@ -74,7 +74,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         reloadable: agent::Reloadable {
             dns: read_dns(&mut top, &node_name, &datacenter),
             http: read_http(&mut top, dev),
-            rpc_limits: lictor_raft::rpc::Limits::default(),
+            rpc_limits: lictor_rpc::Limits::default(),
             tls: net::tls::Settings::default(),
             node_meta: read_node_meta(&mut top),
             services: Vec::new(),
@@ -118,7 +118,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
             ..connect::read(&mut top)
         },
         mass_failure: MassFailure::default(),
-        rpc: lictor_raft::rpc::Settings { local_address: bind, ..Default::default() },
+        rpc: lictor_rpc::Settings { local_address: bind, ..Default::default() },
         pool,
         wan_pool: wan_pool.unwrap_or_default(),
         tagged_addresses: addresses::read_tagged(&mut top),

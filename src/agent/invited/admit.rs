@@ -27,7 +27,11 @@ use lictor_io::{
     rate::{Bucket, Rate},
     task::spawn_blocking,
 };
-use lictor_raft::rpc::{HostAction, HostOrigin, HostRequest, HostResponse, HostResponse::Refused, Joined};
+use lictor_rpc::{
+    HostAction, HostOrigin, HostRequest,
+    HostResponse::{self, Refused},
+    Joined,
+};
 
 pub(crate) struct Admissions {
     shared: Arc<Shared>,

@@ -10,7 +10,7 @@ use crate::{auto_encrypt::Own, shared::Shared};
 use lictor_catalog::Subscribe;
 use lictor_cluster::pki::{HOST_CERTIFICATE_SECS, create_host_request};
 use lictor_io::{atomic_file, backoff::Backoff, clock, task::spawn_blocking};
-use lictor_raft::rpc::{HostAction, HostRequest, HostResponse};
+use lictor_rpc::{HostAction, HostRequest, HostResponse};
 
 /// The file in the data directory with the key and the certificate.
 pub const FILE: &str = "agent.pem";

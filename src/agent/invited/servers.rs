@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use crate::shared::Shared;
 use lictor_catalog::Secret;
 use lictor_gossip::Operation;
-use lictor_raft::rpc;
+use lictor_rpc as rpc;
 
 impl Shared {
     pub(super) fn is_in_primary(&self) -> bool {

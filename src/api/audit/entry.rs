@@ -13,7 +13,7 @@ use super::{
 use lictor_catalog::{ANONYMOUS, Authorization, Secret, TokenError};
 use lictor_cluster::{Cluster, Resolution, TokenScope};
 use lictor_io::clock;
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 pub struct Entry {
     pub operation: String,

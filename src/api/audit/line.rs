@@ -10,7 +10,7 @@ use uuid::{Uuid, fmt::Hyphenated};
 
 use lictor_catalog::Text;
 use lictor_io::telemetry::escape_controls;
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 #[derive(Serialize)]
 pub(super) struct Line<'a> {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::http::response::HttpError;
 use lictor_catalog::Secret;
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 pub const LOGIN: &str = "/v1/acl/login";
 pub const LOGOUT: &str = "/v1/acl/logout";

@@ -18,7 +18,7 @@ use lictor_cluster::{
     TokenScope,
     own_request::{OwnRequest, RequestError},
 };
-use lictor_raft::rpc::{ErrorKind, TokenRequest};
+use lictor_rpc::{ErrorKind, TokenRequest};
 
 #[derive(Clone)]
 pub struct Call {

@@ -30,7 +30,7 @@ use crate::http::{
 };
 use lictor_catalog::Secret;
 use lictor_cluster::TokenPurpose;
-use lictor_raft::rpc::Encoded;
+use lictor_rpc::Encoded;
 
 pub struct Router {
     api: Arc<Api>,

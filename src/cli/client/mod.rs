@@ -50,7 +50,7 @@ use lictor_io::{
     },
     task::{self, spawn},
 };
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 pub use request::Request;
 pub use tls::TlsFlags;

@@ -10,7 +10,7 @@ use super::{
     steps::Steps,
 };
 use crate::client::{Client, ClientError, Request};
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 /// Result of writing changes.
 #[derive(Debug, Default, PartialEq)]

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use lictor_cluster::{InvitationLine, pki::certificate_pem};
 use lictor_io::net::tls::{TrustedServers, client_config, provider};
-use lictor_raft::rpc::{HostAction, HostRequest, HostResponse};
+use lictor_rpc::{HostAction, HostRequest, HostResponse};
 
 pub struct JoinError {
     pub text: String,

@@ -7,7 +7,7 @@ use std::{
 
 use super::layout::{AUTHORITY, Layout, SECRETS};
 use lictor_catalog::HostRole;
-use lictor_raft::rpc::Joined;
+use lictor_rpc::Joined;
 
 /// The settings that the host chooses itself.
 pub struct Own {

@@ -21,10 +21,8 @@ use lictor_agent::{
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
 use lictor_cluster::{InvitationLine, pki::create_agents_authority};
 use lictor_io::{atomic_file, random};
-use lictor_raft::{
-    read_archive,
-    rpc::{HostAction, HostResponse, Joined},
-};
+use lictor_raft::read_archive;
+use lictor_rpc::{HostAction, HostResponse, Joined};
 
 pub enum Origin {
     /// The first server. It can restore a snapshot.

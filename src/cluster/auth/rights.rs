@@ -2,7 +2,7 @@
 
 use crate::{Cluster, TokenScope};
 use lictor_catalog::{Authorization, OwnedRight, Secret};
-use lictor_raft::rpc::Failure;
+use lictor_rpc::Failure;
 
 /// The rights of a request that runs for a long time. Its token may lose them in the meantime.
 pub struct Rights {

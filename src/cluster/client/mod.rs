@@ -31,7 +31,8 @@ use lictor_io::{
     supervisor::Supervisor,
     task::{SpawnBoxed, spawn_until},
 };
-use lictor_raft::rpc::{self, CallError};
+use lictor_rpc as rpc;
+use lictor_rpc::CallError;
 use node_cache::NodeCache;
 
 /// An agent that reaches the catalog over RPC.

@@ -18,7 +18,8 @@ use lictor_catalog::{
     COMMAND_VERSION, Catalog, Command, Key, NodeEntry, Register, RowKey, Service, Target, Text, fold,
 };
 use lictor_io::mutex::lock;
-use lictor_raft::rpc::{self, CallError, Rows};
+use lictor_rpc as rpc;
+use lictor_rpc::{CallError, Rows};
 
 /// Handle to the cache. Clones share the same cache.
 #[derive(Clone)]

@@ -27,8 +27,9 @@ use lictor_io::{
     task::spawn,
     telemetry::{Counter, Metric},
 };
-use lictor_raft::rpc::{
-    self, Address, CallError, DnsRequest, DnsResponse, Failure, Pending, ReplicaParts, ReplicaRequest,
+use lictor_rpc as rpc;
+use lictor_rpc::{
+    Address, CallError, DnsRequest, DnsResponse, Failure, Pending, ReplicaParts, ReplicaRequest,
 };
 
 /// The other datacenters that this agent knows.

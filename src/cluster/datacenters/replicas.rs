@@ -29,7 +29,7 @@ use lictor_io::{
     supervisor::Supervisor,
     task::{spawn, spawn_blocking},
 };
-use lictor_raft::rpc;
+use lictor_rpc as rpc;
 
 /// Starts and drops replicas of other datacenters.
 pub struct DatacenterReplicas {

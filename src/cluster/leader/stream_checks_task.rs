@@ -17,10 +17,9 @@ use super::{
 use crate::{clock::now, proxy_streams::ProxyStreams, server_member::server_members};
 use lictor_catalog::{Subscribe, Text, Topic, Watcher};
 use lictor_gossip::Members;
-use lictor_raft::{
-    ProposeError, Raft,
-    rpc::{self, StreamList},
-};
+use lictor_raft::{ProposeError, Raft};
+use lictor_rpc as rpc;
+use lictor_rpc::StreamList;
 
 /// Sets the status of the checks of the type `xds` while this server leads. Without such checks, it sends nothing.
 #[derive(Clone)]

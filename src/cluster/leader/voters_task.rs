@@ -29,7 +29,8 @@ use lictor_io::{
     supervisor::{Cause, Job, Kind, Work},
     task::SpawnBoxed,
 };
-use lictor_raft::{Change, Peer, Raft, rpc};
+use lictor_raft::{Change, Peer, Raft};
+use lictor_rpc as rpc;
 
 /// Manages the Raft configuration. Clones share the health of the servers.
 #[derive(Clone)]

@@ -27,7 +27,7 @@ use lictor_catalog::{
 };
 use lictor_check::CheckUpdate;
 use lictor_io::supervisor::{Kind, Work};
-use lictor_raft::rpc::CallError;
+use lictor_rpc::CallError;
 
 /// Interval at which services that are critical for too long are removed.
 const REAP_EVERY: Duration = Duration::from_secs(30);

@@ -15,7 +15,7 @@ use super::{
 };
 use lictor_catalog::{AgentsAuthority, HostIdentity, Secret};
 use lictor_io::net::tls::HOST_URI;
-use lictor_raft::rpc::ANY_SERVER;
+use lictor_rpc::ANY_SERVER;
 
 /// Time for which the certificate of an invited agent is valid. It is renewed after a third of this time.
 pub const HOST_CERTIFICATE_SECS: i64 = 90 * 24 * 60 * 60;

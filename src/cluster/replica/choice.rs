@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use tokio::time::Instant;
 
-use lictor_raft::rpc::REPLICA_LAG_MAX;
+use lictor_rpc::REPLICA_LAG_MAX;
 
 /// The servers that a replica follows only if no other one accepts it.
 #[derive(Default)]
@@ -77,7 +77,7 @@ impl ServerChoice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lictor_raft::rpc::REPLICA_REPORT_INTERVAL;
+    use lictor_rpc::REPLICA_REPORT_INTERVAL;
 
     /// Simulates a replica for a minute. `lags` says whether a server lags at a time in seconds. Returns the times of
     /// the connections, and the numbers of their servers.

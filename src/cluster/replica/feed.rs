@@ -37,7 +37,7 @@ use lictor_io::{
     task::spawn_blocking,
     telemetry::{Counter, Metric},
 };
-use lictor_raft::rpc::{
+use lictor_rpc::{
     Failure, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL as REPORT_INTERVAL, ReplicaEnd, ReplicaPart,
     ReplicaParts, ReplicaRequest, pack_rows,
 };

@@ -19,7 +19,7 @@ pub struct Label {
     salt: String,
     /// See [`DnsToken::fingerprint`].
     fingerprint: Option<String>,
-    /// See [`ReplicaEnd::scope`](lictor_raft::rpc::ReplicaEnd::scope).
+    /// See [`ReplicaEnd::scope`](lictor_rpc::ReplicaEnd::scope).
     pub scope: ReadScope,
 }
 

@@ -43,8 +43,9 @@ use lictor_io::{
 use lictor_raft::{
     encoded::replica_row_bytes,
     publish::{Published, Publisher, Waiters},
-    rpc::{self, CallError, REPLICA_LAG_MAX, ReplicaRequest},
 };
+use lictor_rpc as rpc;
+use lictor_rpc::{CallError, REPLICA_LAG_MAX, ReplicaRequest};
 
 /// Settings of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,10 +20,8 @@ use lictor_catalog::{
     Node, Policy, Query, QueryWrite, ReadScope, Register, ReplicaRow, Restore, RowKey, Secret, Service,
     Subscribe, Target, TokenWrite, acl::DefaultPolicy,
 };
-use lictor_raft::{
-    NoPeers, Raft, Settings,
-    rpc::{ReplicaPart, ReplicaRequest, pack_rows, unpack_rows},
-};
+use lictor_raft::{NoPeers, Raft, Settings};
+use lictor_rpc::{ReplicaPart, ReplicaRequest, pack_rows, unpack_rows};
 
 const DATACENTER: Uuid = Uuid::from_u128(7);
 const DEADLINE: Duration = Duration::from_secs(60);

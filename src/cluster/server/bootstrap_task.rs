@@ -21,10 +21,9 @@ use crate::{
 };
 use lictor_gossip::Members;
 use lictor_io::{mutex::lock, task::SpawnBoxed};
-use lictor_raft::{
-    Peer, Raft,
-    rpc::{self, FollowRequest, FollowResponse},
-};
+use lictor_raft::{Peer, Raft};
+use lictor_rpc as rpc;
+use lictor_rpc::{FollowRequest, FollowResponse};
 
 /// The creation of a datacenter. Clones share the same state.
 #[derive(Clone)]

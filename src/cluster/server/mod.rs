@@ -68,10 +68,10 @@ use lictor_io::{
     task::{SpawnBoxed, spawn_until},
     telemetry::{Metric, ReadSummary},
 };
-use lictor_raft::{
-    self as raft, ArchiveForm, Raft, read_archive,
-    rpc::{self, Failure, Lanes, ServerIdentity},
-};
+use lictor_raft as raft;
+use lictor_raft::{ArchiveForm, Raft, read_archive};
+use lictor_rpc as rpc;
+use lictor_rpc::{Failure, Lanes, ServerIdentity};
 use metrics::{RowCounter, WriteDurations};
 use signing::Signing;
 use snapshot::{Archive, SnapshotTasks};

@@ -3,7 +3,8 @@
 
 use uuid::Uuid;
 
-use lictor_raft::{Change, Server, ServerId, rpc::Failure};
+use lictor_raft::{Change, Server, ServerId};
+use lictor_rpc::Failure;
 
 /// How an operator names a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -28,10 +28,8 @@ use crate::{
 use lictor_catalog::{
     Authorization, Catalog, Key, Secret, Subscribe, Table, TokenError, Topic, Watcher, fold_key,
 };
-use lictor_raft::{
-    publish::Published,
-    rpc::{Failure, ReplicaPart, ReplicaParts, ReplicaRequest},
-};
+use lictor_raft::publish::Published;
+use lictor_rpc::{Failure, ReplicaPart, ReplicaParts, ReplicaRequest};
 
 /// Maximum time until the token for DNS of this server is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use std::{
 use uuid::Uuid;
 
 use lictor_catalog::Text;
-use lictor_raft::rpc::Problem;
+use lictor_rpc::Problem;
 
 #[derive(Default)]
 pub struct Reports(BTreeMap<Reporter, (Vec<Problem>, Instant)>);

@@ -27,7 +27,7 @@ use lictor_catalog::{
     acl::{Operation, Resource, Right},
 };
 use lictor_io::{mutex::lock, task::spawn_blocking};
-use lictor_raft::rpc::{CallError, ErrorKind, Failure, SignRequest, SignResponse, Signed};
+use lictor_rpc::{CallError, ErrorKind, Failure, SignRequest, SignResponse, Signed};
 
 const NOT_CREATED: &str = "CA has not finished initializing";
 /// Maximum number of attempts to change the authority. An attempt fails if the leader changes it at the same time.

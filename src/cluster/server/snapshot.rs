@@ -21,7 +21,8 @@ use lictor_io::{
     clock,
     task::{SpawnBoxed, channel_from_blocking, channel_to_blocking, spawn_blocking, wait},
 };
-use lictor_raft::{ArchiveForm, ArchiveHead, Raft, rpc::Failure, write_archive_as};
+use lictor_raft::{ArchiveForm, ArchiveHead, Raft, write_archive_as};
+use lictor_rpc::Failure;
 
 /// An archive that is being sent.
 #[derive(Debug)]

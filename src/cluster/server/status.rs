@@ -10,7 +10,9 @@ use super::{
 use crate::{clock::now, identity::COMPATIBLE_VERSION, leader::Health, server_member::server_members};
 use lictor_catalog::{COMMAND_VERSION, fold_key};
 use lictor_io::{clock, mutex::lock};
-use lictor_raft::{self as raft, Leadership, ServerId, rpc};
+use lictor_raft as raft;
+use lictor_raft::{Leadership, ServerId};
+use lictor_rpc as rpc;
 
 /// Interval at which a follower asks the leader for the summary, and the age at which it does not count any more.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);

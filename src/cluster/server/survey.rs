@@ -1,7 +1,7 @@
 //! Compares a server with the others, without I/O: their clocks, whether they have a leader, and their proxies.
 
 use lictor_catalog::Text;
-use lictor_raft::rpc::Report;
+use lictor_rpc::Report;
 
 /// The reports of the servers in the Raft configuration, including this one.
 pub(super) struct Survey(pub Vec<Surveyed>);

@@ -16,7 +16,7 @@ use crate::{
 };
 use lictor_catalog::{Text, fold_key};
 use lictor_io::mutex::lock;
-use lictor_raft::rpc::Report;
+use lictor_rpc::Report;
 
 /// Pause between two surveys.
 const INTERVAL: Duration = Duration::from_secs(2);

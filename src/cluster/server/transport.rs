@@ -6,10 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::server_member::ServerAddresses;
-use lictor_raft::{
-    Peer, Transport,
-    rpc::{Lane, LaneError, Lanes, Pending},
-};
+use lictor_raft::{Peer, Transport};
+use lictor_rpc::{Lane, LaneError, Lanes, Pending};
 
 pub struct RaftTransport {
     pub lanes: Arc<Lanes>,

@@ -14,7 +14,8 @@ use crate::{
 };
 use lictor_catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe};
 use lictor_io::task::{LongWork, spawn};
-use lictor_raft::{ProposeError, rpc::CallError};
+use lictor_raft::ProposeError;
+use lictor_rpc::CallError;
 
 /// Maximum number of attempts to write a command. An attempt fails if another write changes the needed rights after
 /// their check.

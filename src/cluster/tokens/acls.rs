@@ -14,7 +14,8 @@ use lictor_catalog::{
     AclRefusal, Authorization, Authorizers, Catalog, Secret, Text, Token, TokenError, acl::DefaultPolicy,
 };
 use lictor_io::mutex::lock;
-use lictor_raft::rpc::{self, Pending};
+use lictor_rpc as rpc;
+use lictor_rpc::Pending;
 
 /// Settings of access control. Only a restart can change them.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,8 @@ use super::cache::{LookupError, Reuse, Step, TokenCache};
 use crate::{clock::now, datacenters::known::Datacenters, write_error::affects_all_calls};
 use lictor_catalog::{AclRow, Authorization, Authorizers, Secret, Text, TokenError, acl::DefaultPolicy};
 use lictor_io::mutex::lock;
-use lictor_raft::rpc::{self, CallError, Pending, TokenRequest, TokenResponse};
+use lictor_rpc as rpc;
+use lictor_rpc::{CallError, Pending, TokenRequest, TokenResponse};
 
 /// The tokens that other agents have.
 pub struct RemoteTokens {

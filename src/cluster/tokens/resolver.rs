@@ -26,7 +26,8 @@ use crate::{
     write_error::affects_all_calls,
 };
 use lictor_catalog::{AclRefusal, AclRow, Authorization, Secret, Subscribe, Text, TokenError};
-use lictor_raft::rpc::{self, CallError, Failure, TokenRequest, TokenResponse};
+use lictor_rpc as rpc;
+use lictor_rpc::{CallError, Failure, TokenRequest, TokenResponse};
 
 /// The entry point of all protocols for the rights of a token.
 pub struct TokenResolver {

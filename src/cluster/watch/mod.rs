@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Cluster, Consistency, auth::Rights};
 use lictor_catalog::{Catalog, Subscribe, Topic, View, WakeReason};
-use lictor_raft::rpc::Failure;
+use lictor_rpc::Failure;
 
 /// The part of the catalog that a client reads.
 pub trait Topics: Sync {

@@ -8,7 +8,7 @@ use tracing_subscriber::filter::Targets;
 
 /// The parts of lictor that are not a whole crate of the same name, and their Rust modules. Operators see the names in
 /// the log, and can give a part its own level, as in `INFO,lictor::rpc=DEBUG`.
-const PARTS: [(&str, &str); 8] = [
+const PARTS: [(&str, &str); 7] = [
     ("http", "lictor_api"),
     ("config", "lictor_agent::config"),
     ("auth", "lictor_cluster::auth"),
@@ -16,7 +16,6 @@ const PARTS: [(&str, &str); 8] = [
     ("net", "lictor_io::net"),
     ("telemetry", "lictor_io::telemetry"),
     ("xds", "lictor_mesh::xds"),
-    ("rpc", "lictor_raft::rpc"),
 ];
 
 /// Returns the part of lictor, or the library, to which a Rust module belongs.
@@ -86,9 +85,9 @@ mod tests {
         let filter =
             log_filter("warn,lictor::dns=debug,lictor::rpc::listen=debug,lictor::net=debug").unwrap();
         let is_detailed = |module| filter.would_enable(module, &Level::DEBUG);
-        assert!(is_detailed("lictor_dns::server") && is_detailed("lictor_raft::rpc::listen"));
+        assert!(is_detailed("lictor_dns::server") && is_detailed("lictor_rpc::listen"));
         assert!(is_detailed("lictor_io::net::tls"));
-        assert!(!is_detailed("lictor_raft::rpc::call") && filter.would_enable("lictor_raft", &Level::WARN));
+        assert!(!is_detailed("lictor_rpc::call") && filter.would_enable("lictor_raft", &Level::WARN));
     }
 
     #[test]

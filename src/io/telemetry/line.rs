@@ -184,7 +184,7 @@ mod tests {
             ("lictor_api::http::routing::router", "agent.http"),
             ("lictor_api::grpc::listen", "agent.http"),
             ("lictor_raft", "agent.raft"),
-            ("lictor_raft::rpc::listen", "rpc"),
+            ("lictor_rpc::listen", "rpc"),
             ("lictor_cluster::leader", "agent.server"),
             ("lictor_cluster::local::sync_loop", "agent"),
             ("lictor_mesh::feed", "mesh"),

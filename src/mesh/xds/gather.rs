@@ -20,7 +20,7 @@ use lictor_catalog::{
     ProxySettings, Service, Text,
     config_entry::{Chain, ChainBudget, Target},
 };
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 /// One pass over the inputs of a stream.
 pub(super) struct Gathering<'a> {

@@ -10,10 +10,8 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::*;
-use crate::{
-    rpc::{Lane, LaneError, Pending, RaftConnection},
-    sim_disk::SimDisk,
-};
+use crate::sim_disk::SimDisk;
+use lictor_rpc::{Lane, LaneError, Pending, RaftConnection};
 
 /// A network between simulated servers, which are identified by numbers. Clones share the same network.
 #[derive(Clone)]

@@ -7,8 +7,9 @@ use openraft::{
 use tokio::time::sleep;
 
 use super::{cluster::Cluster, *};
-use crate::{commit_delay::COMMIT_DELAY, rpc::Lane};
+use crate::commit_delay::COMMIT_DELAY;
 use lictor_catalog::{KvVerb, KvWrite};
+use lictor_rpc::Lane;
 
 /// Simulated time in which a message arrives, but a delayed one does not.
 const DELIVERY: Duration = Duration::from_millis(6);

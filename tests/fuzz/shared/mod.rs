@@ -107,7 +107,7 @@ pub const TARGETS: &[Target] = &[
         seeds: || [paragraphs("resolver"), vec![file("corpus/replies/chain.bin")]].concat(),
         words: "nameserver|search|domain|options|ndots:255|timeout:0|attempts:0|#|.|..|%|::1|oak",
     },
-    Target { name: "rpc", body: lictor_raft::rpc::fuzz::frames, seeds: seeds::rpc, words: "token" },
+    Target { name: "rpc", body: lictor_rpc::fuzz::frames, seeds: seeds::rpc, words: "token" },
     Target {
         name: "sources",
         body: lictor_sources::fuzz::sources,

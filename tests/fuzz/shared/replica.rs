@@ -4,10 +4,8 @@ use std::{collections::BTreeSet, io::Read, sync::LazyLock};
 
 use flate2::read::DeflateDecoder;
 use lictor_catalog::{Catalog, ReplicaRow};
-use lictor_raft::{
-    read_archive,
-    rpc::{pack_rows, unpack_rows},
-};
+use lictor_raft::read_archive;
+use lictor_rpc::{pack_rows, unpack_rows};
 
 use super::seeds;
 

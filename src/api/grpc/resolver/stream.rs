@@ -19,7 +19,7 @@ use super::{
     names::Names,
     subscriptions::{Effect, Kind, Subscriptions},
 };
-use lictor_raft::rpc::Encoded;
+use lictor_rpc::Encoded;
 
 struct Stream {
     names: Arc<Names>,

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 use lictor_cluster::TokenPurpose;
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 /// A request that gets a line when it is dropped, if it writes or was denied.
 pub struct Audited {

@@ -11,7 +11,7 @@ use crate::http::{
 };
 use lictor_catalog::{Text, Token};
 use lictor_cluster::{Acls, Consistency, DatacenterError, Place, Sender};
-use lictor_raft::rpc::HttpRequest;
+use lictor_rpc::HttpRequest;
 
 /// Returns the name of the other datacenter that must answer a request. Returns `None` if it is this one. A client
 /// agent does not read the body for this, because its server does.

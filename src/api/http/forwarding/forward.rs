@@ -8,7 +8,7 @@ use hyper::{Request, Uri, Version, header::HeaderName};
 use crate::http::request::query;
 use lictor_catalog::Caller;
 use lictor_cluster::own_request::TOKEN_HEADER;
-use lictor_raft::rpc::HttpRequest;
+use lictor_rpc::HttpRequest;
 
 /// Headers that influence the response. `X-Forwarded-For` is not among them, because `HttpRequest::source` contains its
 /// address.

@@ -17,7 +17,7 @@ use crate::http::{
     routing::{Origin, RateLimiter, Router},
     transport::{RequestBody, ResponseBody},
 };
-use lictor_raft::rpc::{ErrorKind, Failure, HttpRequest, HttpResponse, Pieces};
+use lictor_rpc::{ErrorKind, Failure, HttpRequest, HttpResponse, Pieces};
 
 /// Answers requests that other agents forward. Clones share their state.
 #[derive(Clone)]

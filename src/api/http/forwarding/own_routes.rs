@@ -15,7 +15,7 @@ use lictor_cluster::{
     own_request::{RequestError, Routes},
 };
 use lictor_mesh::Servers;
-use lictor_raft::rpc::{HttpRequest, HttpResponse, Pending, Pieces};
+use lictor_rpc::{HttpRequest, HttpResponse, Pending, Pieces};
 
 pub struct OwnRoutes(pub Arc<Api>);
 

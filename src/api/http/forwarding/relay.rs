@@ -28,7 +28,8 @@ use lictor_catalog::Text;
 use lictor_cluster::{
     ClientAgent, Consistency, DatacenterError, Place, Repeat, Rules, Sender, affects_all_calls,
 };
-use lictor_raft::rpc::{self, CallError, HttpRequest};
+use lictor_rpc as rpc;
+use lictor_rpc::{CallError, HttpRequest};
 
 /// A request that another server may have to answer. It is smaller than its [`Call`], because thousands of requests may
 /// wait at the same time.

@@ -23,7 +23,7 @@ use crate::http::{
     response::{Body, Outcome, Reply},
 };
 use lictor_io::{mutex::lock, telemetry::Counter};
-use lictor_raft::rpc::{CallError, HttpRequest};
+use lictor_rpc::{CallError, HttpRequest};
 
 /// The newest call for each read that is in progress. Their number is limited by that of the connections of clients.
 #[derive(Default)]

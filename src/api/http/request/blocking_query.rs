@@ -27,7 +27,7 @@ use lictor_cluster::{
     auth::Rights,
     watch::{Topics, Until, watch},
 };
-use lictor_raft::rpc::Failure;
+use lictor_rpc::Failure;
 
 /// What a read returns. This determines its index and the changes that wake it.
 pub enum Scope {

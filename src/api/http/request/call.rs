@@ -13,13 +13,15 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Query;
-use crate::audit::AuditLog;
-use crate::http::{
-    agent::Agent,
-    forwarding::shared_reads::SharedReads,
-    response::{HttpError, Json},
-    settings::Settings,
-    transport::RequestBody,
+use crate::{
+    audit::AuditLog,
+    http::{
+        agent::Agent,
+        forwarding::shared_reads::SharedReads,
+        response::{HttpError, Json},
+        settings::Settings,
+        transport::RequestBody,
+    },
 };
 use lictor_catalog::{
     Authorization, Caller, OwnedRight, Text, View,
@@ -32,7 +34,7 @@ use lictor_catalog::{
 use lictor_cluster::{Cluster, Consistency, auth::Providers, local::Registrations};
 use lictor_dns::HttpsQueries;
 use lictor_mesh::{Mesh, xds::Xds};
-use lictor_raft::rpc::FailoverQuery;
+use lictor_rpc::FailoverQuery;
 
 /// The state that all handlers share.
 pub struct Api {

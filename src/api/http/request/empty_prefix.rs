@@ -17,7 +17,7 @@ use lictor_cluster::{
     auth::Rights,
     watch::{Topics, Until, watch},
 };
-use lictor_raft::rpc::Failure;
+use lictor_rpc::Failure;
 
 /// Time in which only the keys with the requested prefix end the wait.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use crate::http::{
 };
 use lictor_catalog::{Caller, Secret, Text};
 use lictor_io::net::percent;
-use lictor_raft::rpc::HttpRequest;
+use lictor_rpc::HttpRequest;
 
 /// Returns the call for a request, without its body. `received` is the request if another agent has forwarded it.
 pub fn new_call<B>(

@@ -22,7 +22,7 @@ use lictor_cluster::{
     local::{ChangeError, Unknown},
     own_request::ERROR_PREFIX,
 };
-use lictor_raft::rpc::{CallError, ErrorKind, Failure, HttpResponse, Pieces};
+use lictor_rpc::{CallError, ErrorKind, Failure, HttpResponse, Pieces};
 
 pub struct Reply {
     pub status: StatusCode,

@@ -15,7 +15,7 @@ use lictor_io::{
     mutex::lock,
     rate::{Bucket, Rate},
 };
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 // These texts are Consul's.
 const BLOCKED: &str = "Endpoint is blocked by agent configuration";

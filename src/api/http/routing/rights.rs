@@ -27,7 +27,7 @@ use lictor_cluster::{
     local::{Change, ChangeError, Owner, Unknown},
     own_request::TOKEN_HEADER,
 };
-use lictor_raft::rpc::Failure;
+use lictor_rpc::Failure;
 
 /// Maximum number of attempts to change registrations. An attempt fails if another change affects the needed rights
 /// after their check.

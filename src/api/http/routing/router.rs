@@ -17,29 +17,31 @@ use super::{
     AnsweredBy, RateLimiter, Route, access, rights,
     route_table::{Found, clean, find},
 };
-use crate::audit::Source;
-use crate::http::{
-    agent::Pending,
-    audit::{Audited, BodySlot},
-    counters::{Counters, Refused},
-    forwarding::{datacenter::check_datacenter, forward, relay},
-    page,
-    request::{
-        Api, Call, Query, Stream,
-        new_call::{caller_of, header_list, new_call},
-        query,
+use crate::{
+    audit::Source,
+    http::{
+        agent::Pending,
+        audit::{Audited, BodySlot},
+        counters::{Counters, Refused},
+        forwarding::{datacenter::check_datacenter, forward, relay},
+        page,
+        request::{
+            Api, Call, Query, Stream,
+            new_call::{caller_of, header_list, new_call},
+            query,
+        },
+        response::{
+            Body, HttpError, Outcome, Reply, encode,
+            reply::{header, recycle},
+        },
+        settings::Settings,
+        transport::{RequestBody, ResponseBody, request_body},
     },
-    response::{
-        Body, HttpError, Outcome, Reply, encode,
-        reply::{header, recycle},
-    },
-    settings::Settings,
-    transport::{RequestBody, ResponseBody, request_body},
 };
 use lictor_catalog::{Caller, acl::DefaultPolicy, is_printable};
 use lictor_cluster::{Acls, Sender};
 use lictor_io::net::percent;
-use lictor_raft::rpc::{ErrorKind, HttpRequest};
+use lictor_rpc::{ErrorKind, HttpRequest};
 
 /// The sender of a request.
 pub enum Origin {

@@ -17,7 +17,7 @@ use hyper::{
 
 use super::unread_body::SharedBody;
 use crate::http::response::HttpError;
-use lictor_raft::rpc::Pieces;
+use lictor_rpc::Pieces;
 
 pub enum RequestBody {
     Connected(SharedBody),

@@ -12,7 +12,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::sync::mpsc;
 
 use crate::http::agent::ByteStream;
-use lictor_raft::rpc::Pieces;
+use lictor_rpc::Pieces;
 
 pub enum ResponseBody {
     One(Bytes),

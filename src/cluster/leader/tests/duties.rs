@@ -20,7 +20,7 @@ struct Scene {
 
 /// Manages the only server.
 fn voters_task(shutdown: &CancellationToken) -> VotersTask {
-    let rpc = lictor_raft::rpc::Client::new(lictor_raft::rpc::Settings::default(), shutdown.clone());
+    let rpc = lictor_rpc::Client::new(lictor_rpc::Settings::default(), shutdown.clone());
     VotersTask {
         node_id: uuid::Uuid::nil(),
         datacenter: "dc1".into(),

@@ -17,7 +17,7 @@ use super::{
 use crate::replica::{choice::Followed, coordinates};
 use lictor_catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic};
 use lictor_io::task::spawn_blocking;
-use lictor_raft::rpc::{
+use lictor_rpc::{
     CallError, REPLICA_LAG_MAX, REPLICA_REPORT_INTERVAL, ReplicaEnd, ReplicaStream, unpack_rows,
 };
 

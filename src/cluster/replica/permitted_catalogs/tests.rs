@@ -10,10 +10,8 @@ use lictor_catalog::{
     AclRow, Catalog, Command, Links, Node, Policy, Register, ReplicaRow, RowKey, Service, Token,
     acl::{DefaultPolicy, node_identity_rules},
 };
-use lictor_raft::{
-    NoPeers, Settings,
-    rpc::{ReplicaParts, ReplicaRequest, unpack_rows},
-};
+use lictor_raft::{NoPeers, Settings};
+use lictor_rpc::{ReplicaParts, ReplicaRequest, unpack_rows};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 

@@ -9,7 +9,8 @@ use super::*;
 use crate::{Replica, ReplicaSettings};
 use lictor_catalog::{NodeCoordinate, NodeEntry, Reply, Text};
 use lictor_io::supervisor::{GRACE, Kind, Supervisor};
-use lictor_raft::rpc::{self, Failure, Pending, Pieces, ReplicaEnd, ReplicaParts};
+use lictor_rpc as rpc;
+use lictor_rpc::{Failure, Pending, Pieces, ReplicaEnd, ReplicaParts};
 
 /// A server whose catalog has an instance on a node that does not exist. It answers no other request.
 struct BadRow;

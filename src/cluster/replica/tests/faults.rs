@@ -7,10 +7,8 @@ use tokio::time::Instant;
 
 use super::{super::Source, *};
 use lictor_catalog::{Subscription, Topic};
-use lictor_raft::{
-    publish::Published,
-    rpc::{Failure, ReplicaEnd, ReplicaParts},
-};
+use lictor_raft::publish::Published;
+use lictor_rpc::{Failure, ReplicaEnd, ReplicaParts};
 
 /// The catalog of a server that can lose the contact with its peers.
 struct Isolated {

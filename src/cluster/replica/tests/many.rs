@@ -8,7 +8,7 @@ use tokio_stream::StreamExt;
 
 use super::{Server, register, restore};
 use lictor_catalog::Subscribe;
-use lictor_raft::rpc::{ReplicaPart, ReplicaParts, ReplicaRequest};
+use lictor_rpc::{ReplicaPart, ReplicaParts, ReplicaRequest};
 
 const FOLLOWERS: usize = 2_500;
 

@@ -7,7 +7,7 @@ use lictor_catalog::{
     NamedPort, Ports,
     config_entry::{EntryChange, EntryKind, EntryWrite},
 };
-use lictor_raft::rpc::ReplicaParts;
+use lictor_rpc::ReplicaParts;
 
 /// Returns the command that writes the defaults of a service, with a text in their metadata.
 fn write_entry(service: &str, text: &str) -> Command {

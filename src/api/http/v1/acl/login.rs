@@ -16,7 +16,7 @@ use lictor_catalog::{
     syntax::decode::{Ignored, Pairs, from_body, keys},
 };
 use lictor_cluster::auth::{Login, LoginError};
-use lictor_raft::rpc::{ErrorKind, Failure};
+use lictor_rpc::{ErrorKind, Failure};
 
 keys! {
     struct LoginBody {

@@ -23,7 +23,7 @@ use lictor_catalog::{
     },
 };
 use lictor_cluster::DownPolicy;
-use lictor_raft::rpc::{ErrorKind, Failure};
+use lictor_rpc::{ErrorKind, Failure};
 
 /// The shortest lifetime of a new token. One that expires sooner is rejected.
 const LIFETIME_MIN_NANOS: i64 = 60_000_000_000;

@@ -11,7 +11,8 @@ use crate::http::{
 };
 use lictor_catalog::{Query, Secret, Text};
 use lictor_cluster::{Consistency, DatacenterError, Datacenters};
-use lictor_raft::rpc::{self, FailoverQuery, HttpRequest};
+use lictor_rpc as rpc;
+use lictor_rpc::{FailoverQuery, HttpRequest};
 
 /// Result of a failover in which no datacenter had a matching instance.
 #[derive(Default)]

@@ -31,7 +31,8 @@ use lictor_dns::{
     Subject, Viewpoint,
 };
 use lictor_io::net::reachable_address;
-use lictor_raft::rpc::{self, HttpRequest};
+use lictor_rpc as rpc;
+use lictor_rpc::HttpRequest;
 
 pub const ROUTES: &[Route] = &[Route::get("/v1/agent/explain", Objects, |call| Box::pin(explain(call)))
     .answered_by(AnsweredBy::EachAgent)];

@@ -21,7 +21,7 @@ use lictor_catalog::{
 };
 use lictor_cluster::{Contact, Repeat, pki::SpiffeId};
 use lictor_mesh::{self as mesh, Kind, MeshError, Snapshot, Subject, Wait};
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 #[rustfmt::skip]
 pub const AGENT_ROUTES: &[Route] = &[

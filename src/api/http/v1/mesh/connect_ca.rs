@@ -22,7 +22,7 @@ use lictor_catalog::{
     },
 };
 use lictor_cluster::Repeat;
-use lictor_raft::rpc::Failure;
+use lictor_rpc::Failure;
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[
@@ -50,7 +50,7 @@ impl Call {
     pub(crate) fn require_mesh(&self) -> Result<(), HttpError> {
         match self.api.cluster.is_mesh_enabled() {
             true => Ok(()),
-            false => Err(lictor_raft::rpc::Failure::mesh_disabled().into()),
+            false => Err(lictor_rpc::Failure::mesh_disabled().into()),
         }
     }
 }

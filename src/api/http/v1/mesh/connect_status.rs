@@ -17,7 +17,7 @@ use crate::http::{
 use lictor_catalog::{Access, fold};
 use lictor_cluster::own_request::OwnRequest;
 use lictor_mesh::xds::{ProxyStatus, Selection};
-use lictor_raft::rpc;
+use lictor_rpc as rpc;
 
 pub const AGENT_ROUTES: &[Route] =
     &[Route::get("/v1/agent/connect/proxies", Objects, |call| Box::pin(proxies(call)))];

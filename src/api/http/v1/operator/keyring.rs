@@ -17,7 +17,8 @@ use crate::http::{
 };
 use lictor_catalog::{Text, acl::Resource};
 use lictor_cluster::Repeat;
-use lictor_raft::rpc::{self, HttpRequest};
+use lictor_rpc as rpc;
+use lictor_rpc::HttpRequest;
 
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = &[

@@ -8,7 +8,7 @@ use crate::http::{
 };
 use lictor_catalog::acl::{Operation, Resource};
 use lictor_cluster::problems;
-use lictor_raft::rpc::Problem;
+use lictor_rpc::Problem;
 
 pub const AGENT_ROUTES: &[Route] =
     &[Route::get("/v1/agent/problems", Objects, |call| Box::pin(of_agent(call))).rejects(Enterprise::None)];

@@ -16,7 +16,7 @@ use lictor_catalog::{
     syntax::decode::{Ignored, Malformed, Object, from_body, keys},
 };
 use lictor_cluster::Repeat;
-use lictor_raft::rpc::ErrorKind;
+use lictor_rpc::ErrorKind;
 
 const BATCH: BodyRule = BodyRule {
     bytes_max: |limits| limits.txn_bytes_max.max(limits.kv_value_bytes_max),

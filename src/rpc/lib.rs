@@ -1,5 +1,5 @@
 //! Remote procedure calls between agents: messages, server and client. Raft, gossip and the contents of forwarded
-//! requests are handled by other modules.
+//! requests are handled by other crates.
 //!
 //! ```text
 //! call ─> servers (choice) ─> connection (one per server) ═HTTP/2, gRPC, MessagePack═> listen ─> dispatch ─> Handler
@@ -13,6 +13,8 @@
 //!
 //! Messages change only by new fields. Receivers skip unknown fields and use defaults for missing ones. Any other
 //! change needs a new method.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
 mod accept;
 mod agent_tls;

@@ -110,7 +110,7 @@ mod tests {
     use tonic::Status;
 
     use super::*;
-    use crate::rpc::{CallError, Failure};
+    use crate::{CallError, Failure};
 
     #[test]
     fn text_decides_only_if_the_sender_names_no_kind() {

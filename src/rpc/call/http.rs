@@ -9,7 +9,7 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use super::{Client, Kind, ping, streaming};
-use crate::rpc::{
+use crate::{
     body_parts,
     call_error::CallError,
     dispatch,
