@@ -45,7 +45,7 @@ impl Target {
 /// - `session NAME` creates a session that later commands can use by this name.
 ///
 /// The expected result follows after the command: `  ` starts a line of standard output, `! ` a line of standard error,
-/// and `exit CODE` gives an exit code other than 0.
+/// and `exit CODE` gives an exit code other than 0. `<version>` stands for the version of lictor.
 pub fn run(file: &str) {
     run_with(file, &start(&[]));
 }
@@ -106,7 +106,7 @@ fn step(agent: &Target, line: &str, input: &str, names: &mut Vec<(String, String
                 }
                 None => text,
             };
-            if verb == "$n" { without_numbers(&text) } else { text }
+            if verb == "$n" { without_numbers(&text) } else { without_version(&text) }
         }
         "write" => {
             let (name, text) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -197,6 +197,22 @@ fn plain(text: &str, first_only: bool) -> String {
         !(first_only && again)
     });
     lines.map(|line| format!("{}\n", without_time(&without_index(&without_id(line))))).collect()
+}
+
+/// Replaces the version of lictor, but not the same digits within an address or a longer version.
+fn without_version(text: &str) -> String {
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+    let mut replaced = text.to_string();
+    for (start, _) in text.rmatch_indices(VERSION) {
+        let end = start + VERSION.len();
+        let follows_number = text[..start].ends_with(|letter: char| letter.is_ascii_digit() || letter == '.');
+        let continues =
+            text[end..].trim_start_matches('.').starts_with(|letter: char| letter.is_ascii_digit());
+        if !follows_number && !continues {
+            replaced.replace_range(start..end, "<version>");
+        }
+    }
+    replaced
 }
 
 /// Replaces the serial number in the name of a certificate authority.

@@ -10,6 +10,8 @@
 //! = {"a":1}                       its body, compared as JSON ("<time>", "<number>" and "<text>" match any);   "text\n"   exactly;   empty   no body and no content type
 //! $ session ID                    stores the text at this key of the response as `$session` for later requests
 //! ```
+//!
+//! `$version` is the version of lictor.
 
 use std::net::SocketAddr;
 
@@ -32,7 +34,7 @@ pub async fn run(addr: SocketAddr, script: &str) {
     let mut faults = Vec::new();
     let cases = parse(script);
     assert!(!cases.is_empty());
-    let mut named: Vec<(String, String)> = Vec::new();
+    let mut named: Vec<(String, String)> = vec![("version".into(), env!("CARGO_PKG_VERSION").into())];
     for case in cases {
         let case = &case;
         let fill = |text: &str| {
