@@ -35,4 +35,5 @@ mod restart;
 mod rpc_rights;
 mod rpc_tls;
 mod servers;
+mod versions;
 mod xds;

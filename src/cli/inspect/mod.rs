@@ -1,5 +1,6 @@
 //! Commands that show the state of an agent and of its datacenter, and change nothing.
 
+mod agent_versions;
 pub mod events;
 pub mod info;
 pub mod monitor;

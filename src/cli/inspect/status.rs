@@ -5,7 +5,10 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::problems::{self, Problem};
+use super::{
+    agent_versions::{self, AgentVersions, Pool},
+    problems::{self, Problem},
+};
 use crate::{
     client::{Client, Request},
     cluster::members::Member,
@@ -94,21 +97,33 @@ const UNKNOWN: u8 = 2;
 pub async fn status(client: Client, output: OutputFormat) -> Outcome {
     // A client agent answers from its replica if no server responds.
     let request = Request::get("/v1/catalog/overview").with("stale", "").with("limit", LINES_MAX.to_string());
-    let all =
-        async { Ok(tokio::join!(client.read::<Value>(request), servers(&client), problems::read(&client))) };
+    let read_versions =
+        async { (agent_versions::read_own(&client).await, agent_versions::read_wan_members(&client).await) };
+    let all = async {
+        Ok(tokio::join!(
+            client.read::<Value>(request),
+            members(&client),
+            problems::read(&client),
+            read_versions
+        ))
+    };
     // Without a datacenter, those requests wait for a leader, or are refused because there are no tokens yet.
     let has_datacenter = async { missing_servers(&client).await.map_or(Ok(()), Err) };
-    let ((overview, servers, problems), ()) = match tokio::try_join!(all, has_datacenter) {
-        Ok(results) => results,
-        Err(text) if output.is_json() => return Err(Failure::new(text)),
-        Err(text) => return print(text).and(Err(Failure::silent(FAILING))),
-    };
+    let ((overview, members, mut problems, (own_version, wan_members)), ()) =
+        match tokio::try_join!(all, has_datacenter) {
+            Ok(results) => results,
+            Err(text) if output.is_json() => return Err(Failure::new(text)),
+            Err(text) => return print(text).and(Err(Failure::silent(FAILING))),
+        };
     if overview.is_err() && !output.is_json() && problems.iter().any(Problem::is_fault) {
         // The problems of the agent may be the reason.
         print(describe_problems(&problems))?;
     }
     let mut overview = overview.context("Error reading the status").map_err(Failure::unknown)?;
-    let servers = servers.map_err(Failure::unknown)?;
+    let (pool, servers) = members.map_err(Failure::unknown)?;
+    let datacenter = overview["Datacenter"].as_str().unwrap_or_default();
+    let versions = AgentVersions::new(own_version, datacenter, &pool, &wan_members);
+    problems.extend(versions.notes());
     let is_failing = overview["Checks"]["Failing"] != 0
         || problems.iter().any(Problem::is_fault)
         || servers.leader.is_empty()
@@ -117,6 +132,8 @@ pub async fn status(client: Client, output: OutputFormat) -> Outcome {
         overview["Leader"] = servers.leader.into();
         overview["Servers"] = servers.all.iter().map(Server::to_json).collect();
         overview["Problems"] = json!(problems);
+        overview["LictorVersion"] = versions.own().into();
+        overview["Versions"] = versions.counts_as_json();
         if !servers.reporting.is_empty() {
             overview["ReportingNodes"] = json!(servers.reporting);
         }
@@ -124,7 +141,8 @@ pub async fn status(client: Client, output: OutputFormat) -> Outcome {
     } else {
         let overview: Overview =
             serde_json::from_value(overview).context("Error reading the status").map_err(Failure::unknown)?;
-        print(describe(&overview, &servers, &problems))?;
+        let version = versions.summary(env!("CARGO_PKG_VERSION"));
+        print(describe(&overview, &servers, &version, &problems))?;
     }
     if is_failing {
         return Err(Failure::silent(FAILING));
@@ -142,9 +160,10 @@ async fn missing_servers(client: &Client) -> Option<String> {
     ))
 }
 
-async fn servers(client: &Client) -> Result<Servers, Failure> {
-    let members: Vec<Member> =
-        client.read(Request::get("/v1/agent/members")).await.context("Error reading the members")?;
+/// Returns the members of the datacenter, and the state of the servers among them.
+async fn members(client: &Client) -> Result<(Pool, Servers), Failure> {
+    let response = client.ok(Request::get("/v1/agent/members")).await.context("Error reading the members")?;
+    let members: Vec<Member> = response.read().context("Error reading the members")?;
     let leader = client.read(Request::get("/v1/status/leader").deadline(LEADER_TIMEOUT)).await;
     let leader: String = leader.unwrap_or_default();
     let is_server = |member: &&Member| member.is_server() && member.status() != "left";
@@ -165,7 +184,8 @@ async fn servers(client: &Client) -> Result<Servers, Failure> {
     let name = all.iter().find(|server| server.address == leader).map(|server| server.name.clone());
     let reports = |member: &&Member| leader.is_empty() && !member.tag("lictor_health").is_empty();
     let reporting = members.iter().filter(reports).map(|member| member.name.clone()).collect();
-    Ok(Servers { all, leader: name.unwrap_or(leader), reporting })
+    let servers = Servers { all, leader: name.unwrap_or(leader), reporting };
+    Ok((Pool { members, is_filtered: response.is_filtered }, servers))
 }
 
 impl Server {
@@ -178,7 +198,7 @@ impl Server {
     }
 }
 
-fn describe(overview: &Overview, servers: &Servers, problems: &[Problem]) -> String {
+fn describe(overview: &Overview, servers: &Servers, version: &str, problems: &[Problem]) -> String {
     let Overview { datacenter, services, nodes, checks } = overview;
     let (replicas, others): (Vec<&Server>, Vec<&Server>) =
         servers.all.iter().partition(|it| it.is_read_replica);
@@ -195,6 +215,7 @@ fn describe(overview: &Overview, servers: &Servers, problems: &[Problem]) -> Str
     };
     let mut lines = vec![
         format!("Datacenter\t{datacenter}"),
+        format!("Version\t{version}"),
         format!("Servers\t{count}, {leader}{}", list_failed(&others)),
     ];
     if !replicas.is_empty() {
@@ -279,8 +300,12 @@ mod tests {
         for (leader, expected) in
             [("", "none is known to this agent"), ("a", "none is visible to this token, leader a")]
         {
-            let text =
-                describe(&overview, &Servers { all: vec![], leader: leader.into(), reporting: vec![] }, &[]);
+            let text = describe(
+                &overview,
+                &Servers { all: vec![], leader: leader.into(), reporting: vec![] },
+                "",
+                &[],
+            );
             assert!(text.contains(&format!("Servers     {expected}")), "{text}");
         }
     }
@@ -309,12 +334,14 @@ mod tests {
         let text = describe(
             &serde_json::from_value(overview).unwrap(),
             &servers,
+            "lictor 1.2.3 on all agents",
             &[Problem { kind: "disk_full".into(), node: "ash".into(), text: "is\nfull".into() }],
         );
         assert_eq!(
             text,
             "\
 Datacenter  dc1
+Version     lictor 1.2.3 on all agents
 Servers     1 of 3 alive, NO LEADER: the catalog cannot be changed; FAILED: elm, oak
 Nodes       2 of 3 healthy when there last was a leader
 Services    8 of 9 healthy when there last was a leader

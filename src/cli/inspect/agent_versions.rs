@@ -1,0 +1,302 @@
+//! Compares the versions of lictor that the agents run, for `lictor status`.
+//!
+//! Every agent has its version in the gossip tag `lictor`, so the command also works with an agent of 0.1.0. Agents must not
+//! report mixed versions as a problem themselves, because the command of 0.1.0 takes each unknown kind for a fault.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde_json::{Value, json};
+
+use super::problems::{MIXED_VERSIONS, Problem};
+use crate::{
+    client::{Client, Request},
+    cluster::members::Member,
+};
+
+/// Maximum number of versions that a note names. It counts the others.
+const VERSIONS_MAX: usize = 5;
+/// Maximum number of agents that a note names for each version. It counts the others.
+const NAMES_MAX: usize = 5;
+/// Timeout of each request. The agent may need a server to check the access token.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Stands for a version that an agent does not report.
+const UNKNOWN: &str = "unknown";
+
+/// The versions of the agents, as one agent sees them.
+pub struct AgentVersions {
+    /// Version of the agent that the command uses.
+    own: String,
+    /// The agents of the datacenter.
+    local: Vec<Group>,
+    /// The servers of other datacenters whose version differs from `own`.
+    remote: Vec<Group>,
+    /// Whether the access token does not permit reading some agents of the datacenter.
+    is_filtered: bool,
+}
+
+/// The members of the gossip pool of a datacenter that an access token may read.
+pub struct Pool {
+    pub members: Vec<Member>,
+    /// Whether the agent has said that it leaves members out. It does not say so to a client without a token.
+    pub is_filtered: bool,
+}
+
+/// The agents that run one version.
+struct Group {
+    version: String,
+    /// Servers come first. The name of a failed agent has a mark.
+    names: Vec<String>,
+}
+
+/// Returns the version of the agent. `None` if it cannot be read, for example because the route is blocked.
+pub async fn read_own(client: &Client) -> Option<String> {
+    let response: Value = client.read(Request::get("/v1/agent/version").deadline(TIMEOUT)).await.ok()?;
+    response["LictorVersion"].as_str().map(String::from)
+}
+
+/// Returns the servers of all datacenters. The list is empty at a client agent, and if it cannot be read.
+pub async fn read_wan_members(client: &Client) -> Vec<Member> {
+    let request = Request::get("/v1/agent/members").with("wan", "1").deadline(TIMEOUT);
+    client.read::<Option<Vec<Member>>>(request).await.ok().flatten().unwrap_or_default()
+}
+
+impl AgentVersions {
+    /// Compares the members with `own`, the version of an agent in `datacenter`.
+    pub fn new(own: Option<String>, datacenter: &str, pool: &Pool, wan_members: &[Member]) -> AgentVersions {
+        let local = group_by_version(pool.members.iter().collect());
+        // The agent is a member, so its version is also known if all members have the same.
+        let own = match (own, &local[..]) {
+            (Some(own), _) => own,
+            (None, [only]) if !pool.is_filtered => only.version.clone(),
+            (None, _) => UNKNOWN.into(),
+        };
+        let elsewhere = wan_members.iter().filter(|member| member.tag("dc") != datacenter);
+        let mut remote = group_by_version(elsewhere.collect());
+        remote.retain(|group| differs(&group.version, &own));
+        AgentVersions { own, local, remote, is_filtered: pool.is_filtered }
+    }
+
+    /// Returns the version of the agent that the command uses.
+    pub fn own(&self) -> &str {
+        &self.own
+    }
+
+    /// Returns the text of the line `Version`. The check of an upgrade in `docs/install.md` searches it.
+    pub fn summary(&self, command_version: &str) -> String {
+        let agents = if self.is_mixed() {
+            "this agent, but versions are mixed"
+        } else if self.local.is_empty() {
+            "this agent"
+        } else if self.is_filtered {
+            "the agents that this token may read"
+        } else {
+            "all agents"
+        };
+        let summary = format!("lictor {} on {agents}", self.own);
+        if command_version == self.own {
+            summary
+        } else {
+            format!("{summary}; this command is {command_version}")
+        }
+    }
+
+    /// Returns a note if the agents of the datacenter differ, and one if servers of other datacenters differ from this
+    /// agent.
+    pub fn notes(&self) -> Vec<Problem> {
+        let mut texts = Vec::new();
+        if self.is_mixed() {
+            let groups = describe(&self.local);
+            texts.push(format!("finish the upgrade, servers first; agents run {groups}"));
+        }
+        if !self.remote.is_empty() {
+            texts.push(format!("servers of other datacenters run {}", describe(&self.remote)));
+        }
+        let note = |text| Problem { kind: MIXED_VERSIONS.into(), node: String::new(), text };
+        texts.into_iter().map(note).collect()
+    }
+
+    /// Returns the number of agents of the datacenter for each version, the oldest version first.
+    pub fn counts_as_json(&self) -> Value {
+        let count = |group: &Group| json!({"Version": group.version, "Agents": group.names.len()});
+        self.local.iter().map(count).collect()
+    }
+
+    /// Returns whether the datacenter has several versions. The token may hide this agent from the members.
+    fn is_mixed(&self) -> bool {
+        self.local.len() > 1 || self.local.iter().any(|group| differs(&group.version, &self.own))
+    }
+}
+
+/// Returns whether a version is known to differ from that of this agent.
+fn differs(version: &str, own: &str) -> bool {
+    own != UNKNOWN && version != own
+}
+
+/// Groups members by their version, the oldest first. Members that leave or have left do not count. Failed ones do, because
+/// they can return without a restart.
+fn group_by_version(mut members: Vec<&Member>) -> Vec<Group> {
+    members.sort_by_key(|&member| (!member.is_server(), &member.name));
+    let mut names_by_version = BTreeMap::<&str, Vec<String>>::new();
+    for member in members {
+        let name = match member.status() {
+            "alive" => member.name.clone(),
+            "failed" => format!("{} (failed)", member.name),
+            _ => continue,
+        };
+        let version = Some(member.tag("lictor")).filter(|tag| !tag.is_empty()).unwrap_or(UNKNOWN);
+        names_by_version.entry(version).or_default().push(name);
+    }
+    let groups =
+        names_by_version.into_iter().map(|(version, names)| Group { version: version.into(), names });
+    let mut groups: Vec<Group> = groups.collect();
+    groups.sort_by_key(|group| numbers(&group.version));
+    groups
+}
+
+/// Returns the numbers at the start of a version, so that 0.10.0 sorts after 0.9.0.
+fn numbers(version: &str) -> Vec<u64> {
+    version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
+}
+
+/// Returns a text such as `0.1.0 on ash, elm; 0.2.0 on oak`.
+fn describe(groups: &[Group]) -> String {
+    let mut parts = Vec::new();
+    for Group { version, names } in groups.iter().take(VERSIONS_MAX) {
+        let (named, others) = names.split_at(names.len().min(NAMES_MAX));
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        parts.push(format!("{version} on {}{more}", named.join(", ")));
+    }
+    if groups.len() > VERSIONS_MAX {
+        parts.push(format!("and {} more", groups.len() - VERSIONS_MAX));
+    }
+    parts.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a member from the words `NAME ROLE VERSION STATUS`. The version `-` stands for a missing tag. A name such
+    /// as `oak.dc2` has the datacenter.
+    fn member(words: &str) -> Member {
+        let [name, role, version, status] = words.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("{words}")
+        };
+        let datacenter = name.split_once('.').map_or("dc1", |(_, datacenter)| datacenter);
+        let mut tags = json!({"role": role, "dc": datacenter, "build": "1.16.4:"});
+        if version != "-" {
+            tags["lictor"] = version.into();
+        }
+        let status = ["none", "alive", "leaving", "left", "failed"].iter().position(|known| *known == status);
+        let member = json!({"Name": name, "Addr": "10.0.0.1", "Port": 8301, "Tags": tags, "Status": status});
+        serde_json::from_value(member).unwrap()
+    }
+
+    fn members(lines: &[impl AsRef<str>]) -> Vec<Member> {
+        lines.iter().map(|words| member(words.as_ref())).collect()
+    }
+
+    /// Returns what an agent of 0.2.0 sees in a datacenter with these members.
+    fn versions(lines: &[impl AsRef<str>]) -> AgentVersions {
+        AgentVersions::new(
+            Some("0.2.0".into()),
+            "dc1",
+            &Pool { members: members(lines), is_filtered: false },
+            &[],
+        )
+    }
+
+    fn notes(versions: &AgentVersions) -> Vec<String> {
+        versions.notes().into_iter().map(|note| note.text).collect()
+    }
+
+    #[test]
+    fn equal_versions_cause_no_note() {
+        let versions = versions(&["oak consul 0.2.0 alive", "fir node 0.2.0 failed"]);
+        assert!(versions.notes().is_empty());
+        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on all agents");
+        assert_eq!(versions.summary("0.3.0"), "lictor 0.2.0 on all agents; this command is 0.3.0");
+        assert_eq!(versions.counts_as_json(), json!([{"Version": "0.2.0", "Agents": 2}]));
+    }
+
+    #[test]
+    fn note_names_the_oldest_version_and_the_servers_first() {
+        let versions = versions(&[
+            "yew node 0.10.0 alive",
+            "oak consul 0.2.0 alive",
+            "ash node 0.1.0 failed",
+            "elm consul 0.1.0 alive",
+            "fir node - alive",
+        ]);
+        let groups = "unknown on fir; 0.1.0 on elm, ash (failed); 0.2.0 on oak; 0.10.0 on yew";
+        assert_eq!(notes(&versions), [format!("finish the upgrade, servers first; agents run {groups}")]);
+        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on this agent, but versions are mixed");
+    }
+
+    #[test]
+    fn note_does_not_change_the_exit_code() {
+        let notes = versions(&["oak consul 0.2.0 alive", "fir node 0.1.0 alive"]).notes();
+        assert!(matches!(&notes[..], [note] if !note.is_fault() && !note.is_unknown()), "{notes:?}");
+    }
+
+    #[test]
+    fn members_that_leave_do_not_count() {
+        let versions =
+            versions(&["oak consul 0.2.0 alive", "elm consul 0.1.0 left", "fir node 0.1.0 leaving"]);
+        assert!(versions.notes().is_empty());
+        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on all agents");
+    }
+
+    #[test]
+    fn note_counts_the_agents_and_versions_beyond_its_limits() {
+        let mut lines: Vec<String> =
+            (0..1000).map(|number| format!("n{number:03} node 0.1.0 alive")).collect();
+        lines.extend((2..8).map(|minor| format!("v{minor} node 0.{minor}.0 alive")));
+        let notes = notes(&versions(&lines));
+        let end = "run 0.1.0 on n000, n001, n002, n003, n004 and 995 more; \
+            0.2.0 on v2; 0.3.0 on v3; 0.4.0 on v4; 0.5.0 on v5; and 2 more";
+        assert!(notes[0].ends_with(end), "{notes:?}");
+    }
+
+    #[test]
+    fn summary_claims_nothing_about_hidden_agents() {
+        let filtered = |lines: &[&str]| {
+            AgentVersions::new(
+                Some("0.2.0".into()),
+                "dc1",
+                &Pool { members: members(lines), is_filtered: true },
+                &[],
+            )
+        };
+        for (lines, agents) in [
+            (&[][..], "this agent"),
+            (&["fir node 0.2.0 alive"][..], "the agents that this token may read"),
+            (&["fir node 0.1.0 alive"][..], "this agent, but versions are mixed"),
+        ] {
+            assert_eq!(filtered(lines).summary("0.2.0"), format!("lictor 0.2.0 on {agents}"));
+        }
+    }
+
+    #[test]
+    fn members_tell_the_version_if_the_agent_does_not() {
+        let pool = Pool { members: members(&["oak consul 0.2.0 alive"]), is_filtered: false };
+        let wan_members = members(&["ash.dc2 consul 0.2.0 alive"]);
+        let versions = AgentVersions::new(None, "dc1", &pool, &wan_members);
+        assert!(versions.notes().is_empty());
+        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on all agents");
+    }
+
+    #[test]
+    fn servers_of_other_datacenters_have_their_own_note() {
+        let pool = Pool { members: members(&["oak consul 0.2.0 alive"]), is_filtered: false };
+        let wan_members = members(&[
+            "elm.dc1 consul 0.1.0 failed",
+            "ash.dc2 consul 0.1.0 alive",
+            "fir.dc2 consul 0.2.0 alive",
+            "yew.dc3 consul 0.1.0 left",
+        ]);
+        let versions = AgentVersions::new(Some("0.2.0".into()), "dc1", &pool, &wan_members);
+        assert_eq!(notes(&versions), ["servers of other datacenters run 0.1.0 on ash.dc2"]);
+        assert_eq!(versions.summary("0.2.0"), "lictor 0.2.0 on all agents");
+    }
+}
