@@ -103,6 +103,25 @@ fn agent_view_shows_listeners_certificates_and_backups() {
 }
 
 #[test]
+fn header_and_list_of_servers_show_the_version_of_lictor() {
+    let agent = start(&[]);
+    let Some(page) = open(&agent, "") else { return };
+    let version = env!("CARGO_PKG_VERSION");
+    page.wait_for_text(&format!("server test-1 in dc1, lictor {version}"));
+    page.wait_for_text(&format!("leader\t{version}"));
+
+    // The list has the version of each server, and not that of the agent that serves the page.
+    let members = json!([{"Name": "test-1", "Status": 1, "Tags": {"role": "consul", "lictor": "0.1.0"}}]);
+    page.run(&format!(
+        "await page.route(/agent.members/, (route) => route.fulfill({{ json: {members} }})); await page.reload()"
+    ));
+    let text = page.wait_for_text("leader\t0.1.0");
+    assert!(text.contains(&format!("in dc1, lictor {version}")), "{text}");
+    assert_accessible(&page);
+    assert_no_errors(&page);
+}
+
+#[test]
 fn links_of_consul_open_their_views() {
     let agent = start(&["-ui-content-path=/consul/"]);
     agent.put_ok("/v1/kv/app/a%20b.conf", "value of the key");

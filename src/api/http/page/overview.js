@@ -103,11 +103,12 @@ function Servers() {
   const { datacenter, isOwn } = usePlace();
   // The Raft configuration keeps a dead server, and without a leader the catalog shows it as healthy.
   const parameters = { wan: isOwn ? null : 1, filter: 'Tags.role == "consul"' };
-  /** @type {Loaded<{ Name: string, Status: number }[]>} */
+  /** @type {Loaded<{ Name: string, Status: number, Tags: Record<string, string> }[]>} */
   const { data: members = [] } = useData(`/v1/agent/members${queryOf(parameters)}`);
   /** @param {Server} server @param {number} _ @param {Server[]} all */
   const row = ({ Node, Address, Leader, Voter, ReadReplica }, _, all) => {
-    const status = members.find(({ Name }) => Name === (isOwn ? Node : `${Node}.${datacenter}`))?.Status;
+    const member = members.find(({ Name }) => Name === (isOwn ? Node : `${Node}.${datacenter}`));
+    const status = member?.Status;
     const absence = status && ABSENCES.get(status);
     const voter = all.some(({ Leader }) => Leader) ? "follower" : "voter without a leader";
     const role = Leader ? "leader" : Voter ? voter : ReadReplica ? "read replica" : "has no vote yet";
@@ -116,11 +117,12 @@ function Servers() {
       html`<${NodeLink} name=${Node} />`,
       html`<code>${Address}</code>`,
       absence ? html`<span class="critical">${absence}</span>` : role,
+      member?.Tags.lictor,
     ];
   };
   // Autopilot removes a dead server after some seconds. No check fails then, so the page warns of only two voters.
   const table = (/** @type {{ Servers: Server[] }} */ { Servers }) => html`
-    <${Table} label="Servers" head=${["status", "name", "address", "role"]} rows=${Servers.map(row)} />
+    <${Table} label="Servers" head=${["status", "name", "address", "role", "version"]} rows=${Servers.map(row)} />
     ${Servers.filter(({ Voter }) => Voter).length === 2 && html`<p><${Mark} status="warning" /> Only two servers vote, so writes need both.</p>`}
   `;
   return html`<${Section} title="Servers">

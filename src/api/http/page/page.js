@@ -105,7 +105,7 @@ function Frame({ events, isLost }) {
       <div class="top">
         <${Link} class="brand" to=${{}}>lictor<//>
         <${DatacenterChoice} />
-        <span class="agent">${agent.Server ? "server" : "client agent"} ${agent.Node} in ${agent.Datacenter}</span>
+        <span class="agent">${agent.Server ? "server" : "client agent"} ${agent.Node} in ${agent.Datacenter}, lictor ${agent.LictorVersion}</span>
         ${agent.PageReadOnly && html`<span class="badge">read-only</span>`}
         ${agent.ACLsEnabled && !needsToken && html`<button aria-expanded=${asksForToken} onClick=${askForToken}>Token</button>`}
       </div>

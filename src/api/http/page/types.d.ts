@@ -18,6 +18,7 @@ type AgentOverview = {
   Domain: string;
   ACLsEnabled: boolean;
   PageReadOnly: boolean;
+  LictorVersion: string;
   Catalogs: Record<string, { AgeSeconds: number; Current: boolean } | null>;
 };
 type AgentEvent = { Time: string; Status: string; Text: string };

@@ -39,6 +39,7 @@ async fn overview(call: Call) -> Outcome {
             json.key("Domain").text(&domain);
             json.key("ACLsEnabled").flag(cluster.acls().is_some());
             json.key("PageReadOnly").flag(call.api.settings.load().is_page_read_only);
+            json.key("LictorVersion").text(env!("CARGO_PKG_VERSION"));
             json.key("Catalogs").object(|json| {
                 write(json, &identity.datacenter, own);
                 for other in cluster.known_datacenters().by_distance() {
