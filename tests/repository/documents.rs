@@ -73,6 +73,72 @@ fn paths_in_the_repository_exist() {
     assert!(missing.is_empty(), "these files do not exist:\n{}", missing.join("\n"));
 }
 
+/// Phrases whose meaning changes with each release. Their plurals count, too.
+const VAGUE_PHRASES: &[&str] = &[
+    "this version",
+    "this release",
+    "older version",
+    "older release",
+    "earlier version",
+    "earlier release",
+    "previous version",
+    "previous release",
+    "last release",
+    "released version",
+    "released agent",
+    "older agent",
+    "older client agent",
+    "older server",
+    "version that knows",
+    "version with this feature",
+];
+
+/// Returns the vague phrases of a page. Code does not count, because it quotes the messages of programs.
+fn vague_phrases(text: &str) -> Vec<&'static str> {
+    // Every second part is between backticks.
+    let prose = text.split('`').step_by(2).collect::<Vec<_>>().join(" ` ");
+    let words = prose.to_lowercase().split_whitespace().collect::<Vec<_>>().join(" ");
+    let starts_word = |start: usize| !words[..start].ends_with(char::is_alphabetic);
+    let is_found = |phrase: &&str| words.match_indices(*phrase).any(|(start, _)| starts_word(start));
+    VAGUE_PHRASES.iter().copied().filter(is_found).collect()
+}
+
+#[test]
+fn vague_phrases_are_found_outside_code() {
+    assert_eq!(
+        vague_phrases("It needs this\n  version. Older servers fail."),
+        ["this version", "older server"]
+    );
+    assert!(vague_phrases("Since 0.2.0, the folder version says `an older version`.").is_empty());
+    assert!(vague_phrases("```text\nan older version\n```\n").is_empty());
+}
+
+/// `CONTRIBUTING.md` is left out, because its rules hold for whichever release is the last.
+#[test]
+fn pages_name_versions_by_their_numbers() {
+    let mut found = Vec::new();
+    for (page, text) in pages().into_iter().filter(|(page, _)| !page.ends_with("CONTRIBUTING.md")) {
+        found.extend(vague_phrases(&text).iter().map(|phrase| format!("{}: {phrase}", page.display())));
+    }
+    assert!(
+        found.is_empty(),
+        "write \"since 0.2.0\" or \"builds before 0.1.0\" instead of:\n{}",
+        found.join("\n")
+    );
+}
+
+#[test]
+fn changelog_and_check_of_an_upgrade_have_the_version_of_the_program() {
+    let version = env!("CARGO_PKG_VERSION");
+    let changelog = fs::read_to_string("CHANGELOG.md").unwrap();
+    assert_eq!(changelog.lines().find_map(|line| line.strip_prefix("## ")), Some(version));
+    let install = fs::read_to_string("docs/install.md").unwrap();
+    for command in [format!("grep 'lictor {version} on all agents'"), format!("Tags.lictor != \"{version}\"")]
+    {
+        assert!(install.contains(&command), "docs/install.md lacks {command}");
+    }
+}
+
 /// Returns whether a page has a heading with this anchor.
 fn has_heading(page: &Path, heading: &str) -> bool {
     let text = fs::read_to_string(page).unwrap_or_default();

@@ -138,7 +138,7 @@ const CONNECT_TIMEOUT: Span = Span(5_000_000_000);
 const DEPTH_MAX: usize = 16;
 /// Maximum number of times that a chain visits a service. It limits the work of each write.
 const STEPS_MAX: usize = 8192;
-/// Maximum size of a chain that is read. Only an earlier version can have stored a larger one, and reading it fails.
+/// Maximum size of a chain that is read. Only a build before 0.1.0 can have stored a larger one, and reading it fails.
 pub(crate) const READ_BYTES_MAX: usize = 16 << 20;
 /// Size with which each visit of a service counts, so that redirects are not free.
 const STEP_BYTES: usize = 32;
