@@ -11,7 +11,6 @@ pub mod containers;
 mod faults;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
-mod http;
 mod instance;
 pub mod kubernetes;
 mod plan;

@@ -9,9 +9,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
 use hyper::{Method, Request, Response, body::Incoming, header};
-use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::{
     net::UnixStream,
@@ -24,7 +23,7 @@ use super::{
     script::{ProgramExit, timeout_message},
 };
 use lictor_io::{
-    net::http1::{RequestError, send_request},
+    net::http1::{RequestError, exchange, read_body},
     plain_text::display_io_error,
 };
 
@@ -123,7 +122,7 @@ impl Docker<'_> {
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::from(body.map_or_else(Bytes::new, |body| body.to_string().into())))
             .map_err(|error| format!("docker: {error}"))?;
-        send_request(TokioIo::new(stream), request, self.deadline, async |response| match response {
+        exchange(Box::new(stream), request, self.deadline, async |response| match response {
             Ok(response) if response.status().is_success() => read(response).await,
             Ok(response) => {
                 let status = response.status();
@@ -139,8 +138,8 @@ impl Docker<'_> {
 }
 
 async fn read_json(response: Response<Incoming>) -> Result<Value, String> {
-    let body = Limited::new(response.into_body(), JSON_BYTES_MAX).collect().await;
-    let body = body.map_err(|error| format!("docker: {error}"))?.to_bytes();
+    let body = read_body(response.into_body(), JSON_BYTES_MAX).await;
+    let body = body.map_err(|error| format!("docker: {error}"))?;
     serde_json::from_slice(&body).map_err(|error| format!("docker: {error}"))
 }
 

@@ -14,7 +14,6 @@ use hyper::{
     ext::ReasonPhrase,
     header::{self, HeaderName, HeaderValue},
 };
-use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, timeout_at};
 use url::{Position, Url};
 
@@ -27,7 +26,7 @@ use super::{
 };
 use crate::Tls;
 use lictor_catalog::Status;
-use lictor_io::net::http1::{RequestError, send_request};
+use lictor_io::net::http1::{RequestError, exchange};
 
 /// The request of a check, as defined by the operator.
 pub struct HttpProbe<'a> {
@@ -120,7 +119,7 @@ impl HttpProbe<'_> {
             // Some servers respond with 411 to such a request without a length.
             request.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
-        send_request(TokioIo::new(stream), request, deadline, async |response| {
+        exchange(Box::new(stream), request, deadline, async |response| {
             let response = response.map_err(|error| display_error(&error))?;
             match self.redirect_target(&hop.url, &response)? {
                 Some(to) => Ok(Outcome::Redirect(response.status(), to)),

@@ -20,10 +20,8 @@ use http_body_util::BodyExt;
 use hyper::{
     Uri,
     body::Incoming,
-    client::conn::http1::{SendRequest, handshake},
     header::{HOST, HeaderValue},
 };
-use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::{net::UnixStream, time::timeout};
@@ -31,7 +29,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use self::{
     endpoint::{Endpoint, boolean, parse_address, token},
-    request::{DEADLINE, Upload},
+    request::DEADLINE,
     tls::TlsClient,
 };
 use super::{
@@ -44,11 +42,12 @@ use lictor_io::{
     host,
     net::{
         self, AnyStream,
+        http1::{Connection, ReuseError, read_body},
         percent::encode_path,
         reason,
         tls::{IdentityFiles, explain},
     },
-    task::{self, spawn},
+    task,
 };
 use lictor_rpc::ErrorKind;
 
@@ -128,7 +127,7 @@ pub struct Client {
     /// Query parameters of all reads that need not be consistent.
     read_parameters: Vec<(&'static str, String)>,
     /// Open connections that can be used again.
-    idle: RefCell<Vec<SendRequest<Upload>>>,
+    idle: RefCell<Vec<Connection>>,
     /// Whether to omit the warning about hidden results.
     omits_hidden_warning: Cell<bool>,
     /// What to do if the agent does not respond.
@@ -409,8 +408,8 @@ impl Client {
                     "Some results are hidden, because the access token does not permit reading them.",
                 );
             }
-            let body =
-                response.into_body().collect().await.map_err(|error| failed(error_cause(&error)))?.to_bytes();
+            let body = read_body(response.into_body(), usize::MAX).await;
+            let body = body.map_err(|error| failed(error_cause(&error)))?;
             self.idle.borrow_mut().push(connection);
             Ok(Response { code, index, is_filtered, error_kind, warning, body })
         };
@@ -451,8 +450,8 @@ impl Client {
         if code == 200 {
             return Ok(stream);
         }
-        let text = timeout(DEADLINE, stream.body.collect()).await;
-        let text = text.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
+        let text = timeout(DEADLINE, read_body(stream.body, usize::MAX)).await;
+        let text = text.ok().and_then(Result::ok).unwrap_or_default();
         Err(self.refusal(code, String::from_utf8_lossy(&text).into_owned()))
     }
 
@@ -468,11 +467,11 @@ impl Client {
     async fn exchange(
         &self,
         request: &Request,
-    ) -> Result<(hyper::Response<Incoming>, SendRequest<Upload>), ClientError> {
+    ) -> Result<(hyper::Response<Incoming>, Connection), ClientError> {
         let failed = |error: &hyper::Error| {
             ClientError::Failed(format!("{}: {}", self.display_request(request), error_cause(error)))
         };
-        let mut message = hyper::Request::new(request.upload());
+        let mut message = hyper::Request::new(request.upload().boxed_unsync());
         *message.method_mut() = request.method.clone();
         *message.uri_mut() = self.uri(request)?;
         let headers = message.headers_mut();
@@ -480,24 +479,19 @@ impl Client {
         self.token.iter().for_each(|token| drop(headers.insert("x-consul-token", token.clone())));
         self.authorization.iter().for_each(|value| drop(headers.insert("authorization", value.clone())));
         let idle = self.idle.borrow_mut().pop();
-        if let Some(mut connection) = idle
-            && connection.ready().await.is_ok()
-        {
-            match connection.try_send_request(message).await {
+        if let Some(mut connection) = idle {
+            match connection.reuse(message).await {
                 Ok(response) => return Ok((response, connection)),
-                // The connection was closed before the request was sent, so it is safe to repeat it.
-                Err(mut unsent) => match unsent.take_message() {
-                    Some(again) => message = again,
-                    None => return Err(failed(unsent.error())),
-                },
+                Err(ReuseError::Unsent(unsent)) => message = *unsent,
+                Err(ReuseError::Hyper(error)) => return Err(failed(&error)),
             }
         }
         let mut connection = self.connect().await?;
-        let response = connection.send_request(message).await.map_err(|error| failed(&error))?;
+        let response = connection.send(message).await.map_err(|error| failed(&error))?;
         Ok((response, connection))
     }
 
-    async fn connect(&self) -> Result<SendRequest<Upload>, ClientError> {
+    async fn connect(&self) -> Result<Connection, ClientError> {
         let failed = |error: io::Error| self.connect_error(&reason(&error));
         let connect = async {
             let stream: AnyStream = match &self.endpoint {
@@ -511,7 +505,7 @@ impl Client {
                 }
                 Endpoint::Unix(path) => Box::new(UnixStream::connect(path).await.map_err(failed)?),
             };
-            start_http1(stream).await
+            Connection::open(stream).await.map_err(|error| ClientError::Failed(error_cause(&error)))
         };
         timeout(CONNECT_DEADLINE, connect).await.unwrap_or_else(|_| Err(self.connect_error("timed out")))
     }
@@ -563,7 +557,7 @@ pub struct Stream {
     /// The request, for error messages.
     request: String,
     /// The connection must stay open while the body is read.
-    _connection: SendRequest<Upload>,
+    _connection: Connection,
 }
 
 impl Stream {
@@ -582,14 +576,6 @@ impl Stream {
 /// Returns a host name or an IP address, without the brackets that an IPv6 address has in a URL.
 fn without_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
-}
-
-async fn start_http1(stream: AnyStream) -> Result<SendRequest<Upload>, ClientError> {
-    let (sender, connection) =
-        handshake(TokioIo::new(stream)).await.map_err(|error| ClientError::Failed(error_cause(&error)))?;
-    // The task ends when the sender is dropped.
-    spawn(connection);
-    Ok(sender)
 }
 
 /// Returns the innermost error. The outer ones contain less information.

@@ -3,24 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::{
     Request, Response,
     header::{ACCEPT, HOST, HeaderValue},
 };
-use hyper_util::rt::TokioIo;
 use rustls::{
     DEFAULT_VERSIONS, RootCertStore,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
-use tokio_util::either::Either;
 use url::{Position, Url};
 
 use lictor_io::net::{
-    Stream,
-    http1::{RequestError, send_request},
+    AnyStream, Stream,
+    http1::{self, RequestError, read_body},
     tls::{TrustedServers, client_config, explain, provider},
 };
 
@@ -55,18 +53,18 @@ async fn send(
     let host = url.host_str().ok_or("the URL has no host")?.trim_matches(['[', ']']);
     let port = url.port_or_known_default().ok_or("the URL has no port")?;
     let stream = Stream::connect_to_host(host, port).await.map_err(|error| error.to_string())?;
-    let stream = match url.scheme() {
-        "http" => Either::Left(stream),
+    let stream: AnyStream = match url.scheme() {
+        "http" => Box::new(stream),
         "https" => {
             let config = client_config(trusted(authorities)?, None, provider(), DEFAULT_VERSIONS);
             let config = Arc::new(config.map_err(|error| error.to_string())?);
             let name = ServerName::try_from(host.to_string()).map_err(|error| error.to_string())?;
             let connected = TlsConnector::from(config).connect(name, stream).await;
-            Either::Right(Box::new(connected.map_err(|error| explain(&error))?))
+            Box::new(connected.map_err(|error| explain(&error))?)
         }
         other => return Err(format!("unsupported protocol scheme {other:?}")),
     };
-    send_request(TokioIo::new(stream), request, deadline, async |response| {
+    http1::exchange(stream, request, deadline, async |response| {
         let response = response.map_err(|error| match error {
             RequestError::Timeout => TOO_LATE.to_string(),
             RequestError::Hyper(error) => error.to_string(),
@@ -75,8 +73,8 @@ async fn send(
         if !head.status.is_success() {
             return Ok(Response::from_parts(head, Bytes::new()));
         }
-        let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|error| error.to_string())?;
-        Ok(Response::from_parts(head, body.to_bytes()))
+        let body = read_body(body, BODY_BYTES_MAX).await.map_err(|error| error.to_string())?;
+        Ok(Response::from_parts(head, body))
     })
     .await
 }

@@ -21,10 +21,13 @@ use hyper::{Request, header::HOST};
 use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 
 use super::{container::Container, settings::Socket, tracker::Event};
-use crate::http;
 use lictor_io::{
     clock,
-    net::{AnyStream, Stream, reason},
+    net::{
+        AnyStream, Stream,
+        http1::{self, Connection},
+        reason,
+    },
 };
 
 /// Time limit for a request to a container engine.
@@ -51,7 +54,8 @@ impl Engine {
             let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
             let request = Request::get(path).header(HOST, "docker").body(Default::default());
             async move {
-                let response = http::send(connect(&socket).await?, request?).await?;
+                let mut connection = Connection::open(connect(&socket).await?).await?;
+                let response = connection.send(request?).await?;
                 is_podman.store(response.headers().contains_key("libpod-api-version"), Relaxed);
                 Ok(response)
             }
@@ -128,6 +132,6 @@ fn describe(error: Error) -> String {
         }
         Error::IOError { err } => reason(&err),
         Error::RequestTimeoutError => format!("no response within {TIMEOUT:?}"),
-        error => http::describe(&error),
+        error => http1::describe(&error),
     }
 }

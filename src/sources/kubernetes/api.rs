@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Limited};
 use hyper::{
     Request, StatusCode,
     body::Incoming,
@@ -15,9 +14,12 @@ use tokio_rustls::TlsConnector;
 use url::Position;
 
 use super::{credentials::Credentials, settings::Settings};
-use crate::http::{self, describe};
 use lictor_io::{
-    net::{AnyStream, Stream, tls::explain},
+    net::{
+        AnyStream, Stream,
+        http1::{Connection, describe, read_body},
+        tls::explain,
+    },
     task::spawn_blocking,
 };
 
@@ -79,8 +81,9 @@ async fn exchange(settings: Settings, path: &str) -> Result<Incoming, Failure> {
     }
     let request = request.body(Default::default()).map_err(|error| error.to_string())?;
     let stream = connect(&credentials).await.map_err(|error| format!("{authority}: {error}"))?;
-    let response =
-        http::send(stream, request).await.map_err(|error| format!("{authority}: {}", describe(&error)))?;
+    let failed = |error: hyper::Error| format!("{authority}: {}", describe(&error));
+    let mut connection = Connection::open(stream).await.map_err(failed)?;
+    let response = connection.send(request).await.map_err(failed)?;
     if response.status() == StatusCode::OK {
         return Ok(response.into_body());
     }
@@ -103,7 +106,7 @@ async fn connect(Credentials { server, server_name, tls, .. }: &Credentials) -> 
 }
 
 pub async fn read(body: Incoming, bytes_max: usize) -> Result<bytes::Bytes, String> {
-    let body = Limited::new(body, bytes_max).collect().await;
-    body.map(|body| body.to_bytes())
-        .map_err(|error| format!("failed to read a response: {}", describe(&*error)))
+    read_body(body, bytes_max)
+        .await
+        .map_err(|error| format!("failed to read a response: {}", describe(&error)))
 }

@@ -17,8 +17,7 @@ use super::{
     objects::{Metadata, Object, Resource},
     settings::Settings,
 };
-use crate::http::describe;
-use lictor_io::{backoff::Backoff, supervisor::Job};
+use lictor_io::{backoff::Backoff, net::http1::describe, supervisor::Job};
 
 const RETRIES: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(5));
 /// Number of objects in a page of a list.

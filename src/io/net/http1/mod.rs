@@ -1,19 +1,30 @@
-//! Sends one HTTP/1.1 request on a new connection and closes it after the response.
+//! The HTTP/1.1 client. [`exchange`] sends one request to a server that may be careless. A [`Connection`] is for
+//! further requests, and for responses that outlive their caller.
 
+mod body;
+mod connection;
+#[cfg(test)]
+mod tests;
 mod tolerant;
 
 use std::pin::pin;
 
 use bytes::Bytes;
-use http_body_util::Full;
-use hyper::{Request, Response, body::Incoming, client::conn::http1};
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt, Full};
+use hyper::{Request, Response, body::Incoming, client::conn::http1::Builder};
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::{Instant, timeout_at},
 };
 
+use super::AnyStream;
+use connection::{Handshake, boxed_handshake, handshake};
 use tolerant::Tolerant;
+
+pub use body::{BodyError, read_body};
+pub use connection::{Connection, RequestBody, ReuseError};
 #[cfg(any(test, debug_assertions))]
 pub use tolerant::with_standard_status_line;
 
@@ -28,8 +39,20 @@ const HEADER_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of response headers. The request fails if a server sends more.
 const HEADERS_MAX: usize = 1000;
 
+/// Sends a request, passes the response to `read`, and closes the stream. Only the response headers must arrive before
+/// the deadline; `read` limits the time for the body.
+pub async fn exchange<T>(
+    stream: AnyStream,
+    request: Request<Full<Bytes>>,
+    deadline: Instant,
+    read: impl AsyncFnOnce(Result<Response<Incoming>, RequestError>) -> T,
+) -> T {
+    send_and_read(tolerant_handshake(stream).await, request, deadline, read).await
+}
+
 /// Sends a request and passes the response to `read`. Only the response headers must arrive before the
 /// deadline; `read` limits the time for the body.
+// Each type of stream gets its own copy of hyper's client, so lictor itself uses `exchange`.
 pub async fn send_request<S, T>(
     stream: TokioIo<S>,
     request: Request<Full<Bytes>>,
@@ -39,27 +62,53 @@ pub async fn send_request<S, T>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut builder = http1::Builder::new();
+    let stream = Tolerant::new(stream.into_inner());
+    send_and_read(handshake(tolerant_settings(), stream).await, request, deadline, read).await
+}
+
+/// Returns the text of an error with its causes. The text of hyper's errors alone does not say what has failed.
+pub fn describe(error: &dyn std::error::Error) -> String {
+    match error.source() {
+        Some(cause) => format!("{error}: {}", describe(cause)),
+        None => error.to_string(),
+    }
+}
+
+fn tolerant_settings() -> Builder {
+    let mut builder = Builder::new();
     builder.max_buf_size(HEADER_BYTES_MAX).max_headers(HEADERS_MAX).title_case_headers(true);
     // Go's client accepts such headers. They cannot confuse a later response, because there is none.
     builder
         .allow_spaces_after_header_name_in_responses(true)
         .allow_obsolete_multiline_headers_in_responses(true)
         .ignore_invalid_headers_in_responses(true);
-    let stream = TokioIo::new(Tolerant::new(stream.into_inner()));
-    let (mut sender, connection) = match builder.handshake::<_, Full<Bytes>>(stream).await {
-        Ok(connected) => connected,
+    builder
+}
+
+fn tolerant_handshake(stream: AnyStream) -> BoxFuture<'static, Handshake<BoxFuture<'static, ()>>> {
+    boxed_handshake(tolerant_settings(), Box::new(Tolerant::new(stream)))
+}
+
+/// Drives the connection within the task of the caller, so that the stream is closed as soon as the caller gives up.
+async fn send_and_read<T>(
+    opened: Handshake<impl Future<Output = ()>>,
+    request: Request<Full<Bytes>>,
+    deadline: Instant,
+    read: impl AsyncFnOnce(Result<Response<Incoming>, RequestError>) -> T,
+) -> T {
+    let (mut connection, driver) = match opened {
+        Ok(opened) => opened,
         Err(error) => return read(Err(RequestError::Hyper(error))).await,
     };
-    let mut exchange = pin!(async {
-        let response = timeout_at(deadline, sender.send_request(request)).await;
+    let mut reading = pin!(async {
+        let response = timeout_at(deadline, connection.send(request.map(BodyExt::boxed_unsync))).await;
         read(response.map_or(Err(RequestError::Timeout), |response| response.map_err(RequestError::Hyper)))
             .await
     });
     tokio::select! {
         biased;
-        result = &mut exchange => result,
+        result = &mut reading => result,
         // The connection has ended, but the received part of the response can still be read.
-        _closed = connection => exchange.await,
+        () = driver => reading.await,
     }
 }
