@@ -21,7 +21,7 @@ SECONDS_EACH=${SECONDS_EACH:-2} # of each measurement, after a warm-up of half t
 PORT=${PORT:-15300}        # first of thirteen ports
 CORE=${CORE:-1}            # for the server
 DNSPERF_CORE=${DNSPERF_CORE:-0} # for dnsperf
-BENCH=${BENCH:-}           # the program of benches/dns.rs, if it is already built
+BENCH=${BENCH:-}           # the program of benches/dns, if it is already built
 
 for tool in dnsperf taskset awk; do
     command -v $tool >/dev/null || { echo "benches/dns.sh needs $tool" >&2; exit 1; }

@@ -1,6 +1,6 @@
 //! A minimal handler on hickory-server. It looks up prepared records, so every real handler would cost more.
 
-use std::{collections::HashMap, error::Error, io, net::Ipv4Addr, pin::Pin, thread};
+use std::{collections::HashMap, io, net::Ipv4Addr, pin::Pin, thread};
 
 use hickory_proto::{
     op::{Header, HeaderCounts, Message, Metadata},
@@ -13,13 +13,18 @@ use hickory_server::{
 };
 use lictor::dns::{CatalogState, Responder, Settings, StaticZones, View};
 
-use super::{CASES, CLIENT, catalog};
+use crate::{
+    cases::{CASES, CLIENT, catalog},
+    support::Outcome,
+};
 
 /// The responses of lictor, by the name, the type, and whether the query has EDNS.
 struct Handler(HashMap<(LowerName, RecordType, bool), Message, ahash::RandomState>);
 
 /// Answers all cases on one thread until the process is killed.
-pub fn serve(port: u16) -> Result<(), Box<dyn Error>> {
+pub fn serve(arguments: &[&str]) -> Outcome<()> {
+    let [port] = arguments else { return Err("hickory PORT".into()) };
+    let port: u16 = port.parse()?;
     let (catalog, settings, zones) = (catalog(), Settings::default(), StaticZones::default());
     let view = View::new(Some(&catalog), &settings, &zones, CatalogState::Current);
     let (mut handler, mut responder) = (Handler(HashMap::default()), Responder::new(7));

@@ -8,7 +8,10 @@ use lictor::{
 };
 use nix::sys::resource::{UsageWho, getrusage};
 
-use super::{A, CLIENT, SRV, address, instance, node_name, question};
+use crate::{
+    cases::{A, CLIENT, SRV, address, instance, node_name, question},
+    support::Outcome,
+};
 
 const INSTANCES: usize = 5_000;
 
@@ -29,8 +32,17 @@ const ROWS: [(&str, &str, Option<Level>, usize); 11] = [
 const COLUMNS: [(&str, u16, Option<u16>); 4] =
     [("A", A, None), ("SRV", SRV, None), ("A-1232", A, Some(1232)), ("SRV-1232", SRV, Some(1232))];
 
+pub fn run(arguments: &[&str]) -> Outcome<()> {
+    match arguments {
+        [] => measure_rows(100_000),
+        [calls] => measure_rows(calls.parse()?),
+        _ => return Err("near [CALLS]".into()),
+    }
+    Ok(())
+}
+
 /// Prints the microseconds for each response, and their ratio to those of the first row.
-pub fn run(calls: usize) {
+fn measure_rows(calls: usize) {
     let (mut catalog, mut first_row) = (catalog(), Vec::new());
     println!("{:<20}{}", "us, ratio", COLUMNS.map(|(title, ..)| format!("{title:>16}")).concat());
     for (title, name, level, nodes) in ROWS {

@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    error::Error,
     fs, io,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
     num::NonZeroUsize,
@@ -25,13 +24,10 @@ use lictor::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    A, CLIENT, SMALL_SERVICES, SRV, Target, catalog, instance, question,
-    support::{DEADLINE, Folder, Process, piped, poll},
-    zone,
+use crate::{
+    cases::{A, CLIENT, SMALL_SERVICES, SRV, Target, catalog, instance, question, zone},
+    support::{DEADLINE, Folder, Outcome, Process, piped, poll},
 };
-
-type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// A DNS server, and the start of the names of its threads that answer queries.
 struct Served {

@@ -12,6 +12,7 @@ mod folder;
 pub mod jwt;
 #[path = "../../tests/support/process.rs"]
 mod process;
+mod program;
 #[path = "../../tests/support/system.rs"]
 mod system;
 #[path = "../../tests/support/wait.rs"]
@@ -20,17 +21,13 @@ mod wait;
 pub mod xds;
 
 use std::{
-    env,
-    error::Error,
     io::{BufRead, BufReader, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     process::{Command, Stdio},
     thread,
 };
 
-pub use self::{dns::*, finished::*, folder::*, process::*, wait::*};
-
-pub type Outcome<T> = Result<T, Box<dyn Error>>;
+pub use self::{dns::*, finished::*, folder::*, process::*, program::*, wait::*};
 
 /// A server process, killed when it is dropped.
 pub struct Served {
@@ -97,9 +94,9 @@ impl Served {
         leader.is_ok_and(|leader| leader.starts_with(b"\"") && leader != *b"\"\"")
     }
 
-    /// Starts this program again as a server, which prints its address.
+    /// Starts this measurement again as a server, which prints its address.
     pub fn own(arguments: &[&str]) -> Outcome<Served> {
-        let mut command = Command::new(env::current_exe()?);
+        let mut command = own_measurement()?;
         let process = Process::start(command.args(arguments).stdout(Stdio::piped()));
         process.wait_for_log("\n");
         let http = process.stdout().trim().parse()?;

@@ -1,5 +1,5 @@
 //! Tests that floods of queries use limited resources of an agent, which still answers queries for its own names.
-//! `cargo bench --bench overload` measures the CPU time of floods.
+//! `cargo bench --bench dns -- overload` measures the CPU time of floods.
 
 #![cfg(target_os = "linux")]
 

@@ -189,7 +189,7 @@ const SETTLE_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of rows in the journal of a replica that no other agent follows. After more changes within a second,
 /// events summarize them.
 const OWN_ROWS_MAX: usize = 4096;
-/// How much more memory a row needs than its size before compression, measured with `cargo bench --bench replica`.
+/// How much more memory a row needs than its size before compression, measured with `cargo bench --bench cluster -- replica`.
 const MEMORY_FACTOR: u64 = 2;
 
 const APPLY: Work = Work {

@@ -3,16 +3,11 @@
 //! The last column shows how evenly the check runs are distributed over time.
 //!
 //! ```text
-//! cargo bench --bench checks                 all kinds, about 40 s
-//! cargo bench --bench checks -- http grpc    some of them
+//! cargo bench --bench agent -- checks              all kinds, about 40 s
+//! cargo bench --bench agent -- checks http grpc    some of them
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
-
-mod support;
-
 use std::{
-    env,
     io::{BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpStream, UdpSocket},
     process::{Child, Command, Stdio},
@@ -27,12 +22,13 @@ use lictor::{
     check::{CheckSpec, CheckUpdate, DurationText, Runner, Settings},
     local::{Local, Source},
 };
-use support::{Outcome, own_cpu_time};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::mpsc,
     time::timeout_at,
 };
+
+use crate::support::{Outcome, own_cpu_time, own_measurement};
 
 /// The process with the targets of the checks, and the addresses of the targets.
 struct Targets {
@@ -77,16 +73,15 @@ const SECONDS: usize = 4;
 const UPDATES_MAX: usize = 1024;
 const OUTPUT_BYTES_MAX: usize = 4096;
 
-fn main() -> Outcome<()> {
-    let args: Vec<String> = env::args().skip(1).filter(|arg| arg != "--bench").collect();
+pub fn run(arguments: &[&str]) -> Outcome<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    if args == ["serve"] {
+    if arguments == ["serve"] {
         return runtime.block_on(serve());
     }
     let targets = Targets::start()?;
     println!("us of CPU per run {:>12}{:>12}{:>12}    runs in each 100 ms", "check", "bare", "ratio");
-    for row in ROWS.iter().filter(|row| args.is_empty() || args.iter().any(|name| name == row.name)) {
-        let (runs, each, buckets) = runtime.block_on(run(row, &targets))?;
+    for row in ROWS.iter().filter(|row| arguments.is_empty() || arguments.contains(&row.name)) {
+        let (runs, each, buckets) = runtime.block_on(measure(row, &targets))?;
         let spread =
             format!("{} to {}", buckets.iter().min().unwrap_or(&0), buckets.iter().max().unwrap_or(&0));
         print!("{:<18}{each:>12.1}", row.name);
@@ -104,7 +99,7 @@ fn main() -> Outcome<()> {
 }
 
 /// Returns the number of check runs, the CPU time of each in µs, and how many runs were in each interval of 100 ms.
-async fn run(row: &Row, targets: &Targets) -> Outcome<(usize, f64, Vec<usize>)> {
+async fn measure(row: &Row, targets: &Targets) -> Outcome<(usize, f64, Vec<usize>)> {
     let (sender, mut updates) = mpsc::channel(UPDATES_MAX);
     let settings = Settings { output_bytes_max: OUTPUT_BYTES_MAX, discard_output: false };
     let mut runner = Runner::new(settings, sender, "own".into(), Arc::new(EmptyCatalog));
@@ -314,11 +309,8 @@ async fn answer_h2(stream: tokio::net::TcpStream) {
 
 impl Targets {
     fn start() -> Outcome<Targets> {
-        let mut process = Command::new(env::current_exe()?)
-            .arg("serve")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()?;
+        let mut process =
+            own_measurement()?.arg("serve").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut lines = BufReader::new(process.stdout.take().ok_or("no output")?).lines();
         let mut addrs = || -> Outcome<Vec<SocketAddr>> {
             let line = lines.next().ok_or("the targets did not start")??;

@@ -2,12 +2,8 @@
 //! The API server is a thread with recorded objects, so that only lictor is measured.
 //!
 //! ```text
-//! cargo bench --bench kubernetes
+//! cargo bench --bench agent -- kubernetes
 //! ```
-
-#![allow(clippy::disallowed_methods, reason = "a benchmark measures time and waits for the server")]
-
-mod support;
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -18,12 +14,13 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use support::{Client, DEADLINE, Folder, Outcome, Served, poll};
+
+use crate::support::{Client, DEADLINE, Folder, Outcome, Served, poll};
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 79, 1, 1);
 const PODS_PER_SERVICE: usize = 10;
 
-fn main() -> Outcome<()> {
+pub fn run() -> Outcome<()> {
     let (small, large) = (measure(100)?, measure(1000)?);
     println!(
         "ten times the pods: {:.1} times the CPU, {:.1} times the memory",
@@ -85,14 +82,14 @@ fn measure(services: usize) -> Outcome<[f64; 2]> {
 
 fn service(at: usize) -> Value {
     let mut it: Value =
-        serde_json::from_str(include_str!("../tests/corpus/sources/service.json")).unwrap_or_default();
+        serde_json::from_str(include_str!("../../tests/corpus/sources/service.json")).unwrap_or_default();
     it["metadata"]["name"] = format!("s{at:04}").into();
     it
 }
 
 fn slice(at: usize, is_first_ready: bool) -> Value {
     let mut it: Value =
-        serde_json::from_str(include_str!("../tests/corpus/sources/slice.json")).unwrap_or_default();
+        serde_json::from_str(include_str!("../../tests/corpus/sources/slice.json")).unwrap_or_default();
     let pods = (0..PODS_PER_SERVICE).map(|number| {
         let mut pod = it["endpoints"][0].clone();
         pod["addresses"] = json!([format!("10.{}.{}.{}", at / 256, at % 256, number + 1)]);

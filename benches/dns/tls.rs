@@ -2,14 +2,8 @@
 //! memory for idle connections. The agent runs in a separate process.
 //!
 //! ```text
-//! cargo bench --bench dns_tls
+//! cargo bench --bench dns -- tls
 //! ```
-
-#![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
-
-#[path = "../tests/support/authority.rs"]
-mod authority;
-mod support;
 
 use std::{
     io::{self, Read, Write},
@@ -18,13 +12,16 @@ use std::{
     thread,
 };
 
-use authority::Authority;
 use rustls::{
     ClientConfig, ClientConnection, DEFAULT_VERSIONS, RootCertStore, StreamOwned,
     pki_types::{CertificateDer, pem::PemObject},
 };
 use socket2::{Domain, Socket, Type};
-use support::{Folder, Outcome, Served, framed, query_packet};
+
+use crate::{
+    authority::Authority,
+    support::{Folder, Outcome, Served, framed, query_packet},
+};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 53);
 const UDP_PORT: u16 = 8600;
@@ -37,7 +34,7 @@ const IDLE_CONNECTIONS: usize = 1_000;
 /// Sends a query and returns the size of the response.
 type Exchange = Box<dyn FnMut(&[u8]) -> io::Result<usize> + Send>;
 
-fn main() -> Outcome<()> {
+pub fn run() -> Outcome<()> {
     let (authority, folder) = (Authority::new(), Folder::new());
     let config = format!(
         r#"{} lictor {{ dns {{ tls {{ listen = ["{ADDRESS}:{TLS_PORT}"] }} }} }}"#,

@@ -2,12 +2,8 @@
 //! sends changes and a restored catalog to 2,500 followers.
 //!
 //! ```text
-//! cargo bench --bench large
+//! cargo bench --bench cluster -- large
 //! ```
-
-#![allow(clippy::disallowed_methods, reason = "a benchmark measures time and waits for the server")]
-
-mod support;
 
 use std::{
     net::{Ipv4Addr, UdpSocket},
@@ -23,9 +19,10 @@ use std::{
 
 use lictor::rpc::{self, ReplicaEnd, ReplicaRequest};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use support::{Client, Folder, LICTOR, Outcome, Served, registration};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
+
+use crate::support::{Client, Folder, LICTOR, Outcome, Served, registration};
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 78, 1, 1);
 const CLIENT: Ipv4Addr = Ipv4Addr::new(127, 78, 1, 2);
@@ -47,7 +44,7 @@ struct Received {
     bytes: AtomicU64,
 }
 
-fn main() -> Outcome<()> {
+pub fn run() -> Outcome<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard.min(65_536), hard)?;
     let limits = "-hcl=limits { rpc_max_conns_per_client = 10000 http_max_conns_per_client = 1000 }";

@@ -2,12 +2,8 @@
 //! datacenters by 25 ms in each direction.
 //!
 //! ```text
-//! cargo bench --bench datacenters
+//! cargo bench --bench cluster -- datacenters
 //! ```
-
-#![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
-
-mod support;
 
 use std::{
     io::{Read, Write},
@@ -20,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use support::{Client, Outcome, Served};
+use crate::support::{Client, Outcome, Served};
 
 const NORTH: Ipv4Addr = Ipv4Addr::new(127, 77, 2, 1);
 const SOUTH: Ipv4Addr = Ipv4Addr::new(127, 77, 2, 2);
@@ -43,7 +39,7 @@ const REMOTE: &[u8] =
 /// Whether no packet passes through the proxy.
 static IS_CUT: AtomicBool = AtomicBool::new(false);
 
-fn main() -> Outcome<()> {
+pub fn run() -> Outcome<()> {
     start_proxy()?;
     let (advertised, join) = (format!("-advertise-wan={PROXY}"), format!("-retry-join-wan={NORTH}"));
     let mut first = Vec::new();

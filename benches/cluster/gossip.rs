@@ -3,12 +3,8 @@
 //! encryption, and what one member's change costs each other member in pools of 50 and 500.
 //!
 //! ```text
-//! cargo bench --bench gossip -- [idle | change] [MEMBERS...]
+//! cargo bench --bench cluster -- gossip [idle | change] [MEMBERS...]
 //! ```
-
-#![allow(clippy::disallowed_methods, reason = "the benchmark reads the clock and sleeps")]
-
-mod support;
 
 use std::{
     hint::black_box,
@@ -21,13 +17,14 @@ use lictor::gossip::{
     Settings, Status, Timing,
 };
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use support::{Outcome, own_cpu_time};
 use tokio::{
     net::UdpSocket,
     task::{JoinHandle, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
+
+use crate::support::{Outcome, own_cpu_time};
 
 const IDLE_MEMBERS: [usize; 2] = [100, 1_000];
 const CHANGE_MEMBERS: [usize; 2] = [50, 500];
@@ -43,14 +40,13 @@ const STREAM_HEADS: u64 = 9 * 40;
 /// Average packet size of an idle member.
 const BARE_BYTES: usize = 70;
 
-fn main() -> Outcome<()> {
+pub fn run(arguments: &[&str]) -> Outcome<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard.min(65_536), hard)?;
-    let named: Vec<usize> = std::env::args().filter_map(|word| word.parse().ok()).collect();
+    let named: Vec<usize> = arguments.iter().filter_map(|word| word.parse().ok()).collect();
     let sizes = |usual: [usize; 2]| if named.is_empty() { usual.to_vec() } else { named.clone() };
-    let is_named = |part: &str| std::env::args().any(|word| word == part);
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    if !is_named("change") {
+    if !arguments.contains(&"change") {
         envelopes();
         println!(
             "{:<10}{:>10}{:>10}{:>10}{:>10}{:>12}{:>10}{:>10}",
@@ -60,7 +56,7 @@ fn main() -> Outcome<()> {
             runtime()?.block_on(idle(size))?;
         }
     }
-    if !is_named("idle") {
+    if !arguments.contains(&"idle") {
         println!("{:<10}{:<10}{:>10}{:>10}{:>12}", "members", "change", "packets", "CPU µs", "µs/packet");
         for size in sizes(CHANGE_MEMBERS) {
             runtime()?.block_on(changes(size))?;

@@ -1,14 +1,15 @@
-//! Measures how long it takes to load large configuration files. `cargo bench --bench config` doubles the size of each
-//! input several times, and prints the growth of the time. It must stay near 2, which means linear time.
+//! Measures how long it takes to load large configuration files. It doubles the size of each input several times, and
+//! prints the growth of the time. It must stay near 2, which means linear time.
+//!
+//! ```text
+//! cargo bench --bench agent -- config
+//! ```
 
-#![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
-
-mod support;
-
-use std::{fs, io, time::Instant};
+use std::{fs, time::Instant};
 
 use lictor::config;
-use support::Folder;
+
+use crate::support::{Folder, Outcome};
 
 type Shape = (&'static str, &'static str, fn(usize) -> String);
 
@@ -54,8 +55,8 @@ const SHAPES: &[Shape] = &[
     ("heredocs that never end", "hcl", |n| "a = <<E\n".repeat(n)),
 ];
 
-fn main() -> io::Result<()> {
-    // `cargo test` also runs this, with a small size.
+pub fn run() -> Outcome<()> {
+    // `cargo test --bench agent -- config` runs this with a small size.
     let sizes: &[usize] = if std::env::args().any(|word| word == "--bench") {
         &[2_000, 4_000, 8_000, 16_000, 32_000]
     } else {

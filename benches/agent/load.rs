@@ -5,17 +5,11 @@
 //! because a process rarely returns memory to the system.
 //!
 //! ```text
-//! cargo bench --bench load                 both fleets
-//! cargo bench --bench load -- large|small  one of them
+//! cargo bench --bench agent -- load              both fleets
+//! cargo bench --bench agent -- load large|small  one of them
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark measures time")]
-
-mod support;
-
 use std::{
-    env,
-    error::Error,
     net::{IpAddr, Ipv4Addr},
     process,
     sync::{
@@ -30,9 +24,10 @@ use lictor::{
     dns::{CatalogState, Client, Responder, Settings, StaticZones, Transport, View},
     raft::{self, Raft},
 };
-use support::{own_cpu_time, query_packet, resident_bytes};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+
+use crate::support::{Outcome, own_cpu_time, own_measurement, query_packet, resident_bytes};
 
 /// The instances to register. Each text is allocated separately, as if it had come in a request.
 #[derive(Clone, Copy)]
@@ -58,15 +53,14 @@ const LOG_BYTES_MAX: usize = 1 << 20;
 const A: u16 = 1;
 const SRV: u16 = 33;
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let args: Vec<String> = env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+pub fn run(arguments: &[&str]) -> Outcome<()> {
+    match arguments {
         [] => FLEETS.iter().try_for_each(|fleet| {
-            let status = process::Command::new(env::current_exe()?).arg(fleet.name).status()?;
+            let status = own_measurement()?.arg(fleet.name).status()?;
             status.success().then_some(()).ok_or_else(|| format!("{}: {status}", fleet.name).into())
         }),
         [name] => {
-            let fleet = FLEETS.into_iter().find(|fleet| fleet.name == name).ok_or("load [large | small]")?;
+            let fleet = FLEETS.into_iter().find(|fleet| fleet.name == *name).ok_or("load [large | small]")?;
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
             runtime.block_on(fleet.run())
         }
@@ -75,7 +69,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 impl Fleet {
-    async fn run(self) -> Result<(), Box<dyn Error>> {
+    async fn run(self) -> Outcome<()> {
         let Fleet { name, instances, services, nodes, rich } = self;
         let detail =
             if rich { "3 tags, 2 metadata pairs, 2 tagged addresses, 1 check" } else { "1 tag, no check" };
@@ -85,7 +79,7 @@ impl Fleet {
         let (raft, task) = Raft::open(settings, Arc::new(raft::NoPeers), shutdown.clone()).await?;
         raft.lead().await?;
         let before = resident_bytes(process::id())?;
-        let print_memory = |what: &str| -> Result<(), Box<dyn Error>> {
+        let print_memory = |what: &str| -> Outcome<()> {
             let each = resident_bytes(process::id())?.saturating_sub(before) / instances;
             println!("  {what:<36}{each:>8} resident bytes per instance");
             Ok(())
@@ -103,7 +97,7 @@ impl Fleet {
     }
 
     /// Registers each instance once, with 64 writers that wait for their replies.
-    async fn write_all(self, raft: &Raft, turn: u16) -> Result<(), Box<dyn Error>> {
+    async fn write_all(self, raft: &Raft, turn: u16) -> Outcome<()> {
         let next = Arc::new(AtomicUsize::new(0));
         let (start, cpu) = (Instant::now(), own_cpu_time().as_secs_f64());
         let mut writers = JoinSet::new();
@@ -135,7 +129,7 @@ impl Fleet {
         Ok(())
     }
 
-    fn ask_all(self, raft: &Raft) -> Result<(), Box<dyn Error>> {
+    fn ask_all(self, raft: &Raft) -> Outcome<()> {
         const ANSWERS_AT: usize = 6;
         let client = Client { transport: Transport::Tcp, ip: Ipv4Addr::LOCALHOST.into() };
         let (catalog, settings, mut reply) = (raft.catalog(), Settings::default(), Vec::new());

@@ -3,16 +3,12 @@
 //! HTTP and DNS.
 //!
 //! ```text
-//! cargo bench --bench disk                     all of them
-//! cargo bench --bench disk -- writes|ttl|restart|rewriting
+//! cargo bench --bench agent -- disk                                all of them
+//! cargo bench --bench agent -- disk writes|ttl|restart|rewriting
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark measures time and waits for the agent")]
-
-mod support;
-
 use std::{
-    env, fs,
+    fs,
     net::Ipv4Addr,
     os::unix::fs::FileExt,
     path::Path,
@@ -22,15 +18,15 @@ use std::{
 };
 
 use hickory_proto::rr::RecordType;
-use support::{Client, Folder, Outcome, Served, exchange_udp, query, resident_bytes};
+
+use crate::support::{Client, Folder, Outcome, Served, exchange_udp, query, resident_bytes};
 
 const WRITERS: usize = 64;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 9, 8, 7);
 const START_LIMIT: Duration = Duration::from_secs(60);
 
-fn main() -> Outcome<()> {
-    let args: Vec<String> = env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+pub fn run(arguments: &[&str]) -> Outcome<()> {
+    match arguments {
         [] => [writes, ttl, restart, rewriting].iter().try_for_each(|part| part()),
         ["writes"] => writes(),
         ["ttl"] => ttl(),

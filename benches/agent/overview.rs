@@ -2,12 +2,14 @@
 //! instances. Every hundredth instance fails.
 //!
 //! ```text
-//! cargo bench --bench overview
+//! cargo bench --bench agent -- overview
 //! ```
 
 use std::{fs, hint::black_box, sync::Arc};
 
 use lictor::catalog::{Catalog, Check, Command, ListRange, Node, Register, Service, View};
+
+use crate::support::Outcome;
 
 const INSTANCES: usize = 100_000;
 /// Numbers of services and nodes.
@@ -15,7 +17,7 @@ const LAYOUTS: [(usize, usize); 3] = [(10_000, 10_000), (10_000, 100_000), (1, 1
 const TIMES: usize = 20;
 const WRITES: usize = 100_000;
 
-fn main() {
+pub fn run() -> Outcome<()> {
     println!(
         "{:<10}{:>9}{:>13}{:>13}{:>13}{:>13}",
         "services", "nodes", "first, us", "last, us", "search, us", "write, us"
@@ -39,6 +41,7 @@ fn main() {
         let [first, last, search] = reads;
         println!("{services:<10}{nodes:>9}{first:>13.0}{last:>13.0}{search:>13.0}{write:>13.1}");
     }
+    Ok(())
 }
 
 /// Returns the time for a part of each list.

@@ -3,23 +3,20 @@
 //! time with a bare loop that writes the same bytes to as many sockets.
 //!
 //! ```text
-//! cargo bench --bench watch
+//! cargo bench --bench agent -- watch
 //! ```
-
-#![allow(clippy::disallowed_methods, reason = "a bench reads the clock and waits until the agent is idle")]
-
-mod support;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
-use support::{Client, Outcome, Served, registration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     sync::Semaphore,
     task::JoinSet,
 };
+
+use crate::support::{Client, Outcome, Served, registration};
 
 /// Name of each service, its instances, and the number of blocking queries.
 const CASES: [(&str, usize, usize); 2] = [("small", 3, 10_000), ("middle", 200, 1_000)];
@@ -28,7 +25,7 @@ const BARE_CONNECTIONS_MAX: usize = 4_000;
 /// Maximum number of connections that are being opened. The backlog of the listener is limited.
 const CONNECTING_MAX: usize = 256;
 
-fn main() -> Outcome<()> {
+pub fn run() -> Outcome<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard.min(65_536), hard)?;
     println!(

@@ -1,12 +1,8 @@
 //! Measures replicas: size and time of a complete copy, and what idle followers and a restart cost a server.
 //!
 //! ```text
-//! cargo bench --bench replica
+//! cargo bench --bench cluster -- replica
 //! ```
-
-#![allow(clippy::disallowed_methods, reason = "a benchmark measures time and waits for the server")]
-
-mod support;
 
 use std::{
     net::Ipv4Addr,
@@ -22,9 +18,10 @@ use lictor::{
     catalog::Catalog,
     rpc::{self, ReplicaRequest, ReplicaStream, unpack_rows},
 };
-use support::{Client, Outcome, Served, registration};
 use tokio::{runtime::Runtime, task::JoinSet};
 use tokio_util::sync::CancellationToken;
+
+use crate::support::{Client, Outcome, Served, registration};
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 78, 1, 1);
 const INSTANCES: usize = 20_000;
@@ -32,7 +29,7 @@ const SERVICES: usize = 200;
 const FOLLOWERS: usize = 1_000;
 const WRITERS: usize = 32;
 
-fn main() -> Outcome<()> {
+pub fn run() -> Outcome<()> {
     let limits = "-hcl=limits { rpc_max_conns_per_client = 10000 http_max_conns_per_client = 1000 }";
     let mut server = Served::agent_at(SERVER, &["-server", "-bootstrap", limits])?;
     thread::scope(|scope| {

@@ -2,30 +2,26 @@
 //! in separate processes. There are 64 connections, and each sends its next request after the response.
 //!
 //! ```text
-//! cargo bench --bench http        3, 200 and 10,000 instances
-//! http serve FILE                 the minimal server; prints its address
+//! cargo bench --bench agent -- http   3, 200 and 10,000 instances
+//! agent http serve FILE               the minimal server; prints its address
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
-
-mod support;
-
-use std::{convert::Infallible, env, fs, net::SocketAddr, path::Path, thread, time::Duration};
+use std::{convert::Infallible, fs, net::SocketAddr, path::Path, thread, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Response, header::CONTENT_TYPE, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use support::{Client, Folder, Outcome, Served};
 use tokio::net::TcpListener;
+
+use crate::support::{Client, Folder, Outcome, Served};
 
 const CONNECTIONS: usize = 64;
 /// Name of each service, its instances, and the requests per connection.
 const SERVICES: [(&str, usize, usize); 3] = [("small", 3, 1_000), ("middle", 200, 100), ("large", 10_000, 4)];
 
-fn main() -> Outcome<()> {
-    let args: Vec<String> = env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+pub fn run(arguments: &[&str]) -> Outcome<()> {
+    match arguments {
         [] => measure(),
         ["serve", file] => serve(Path::new(file)),
         _ => Err("http [serve FILE]".into()),

@@ -3,12 +3,8 @@
 //! process.
 //!
 //! ```text
-//! cargo bench --bench acls
+//! cargo bench --bench agent -- acls
 //! ```
-
-#![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
-
-mod support;
 
 use std::{
     io,
@@ -18,7 +14,8 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use support::{Client, Outcome, Served, jwt::Issuer};
+
+use crate::support::{Client, Outcome, Served, jwt::Issuer};
 
 const OPEN: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 61);
 const SECURED: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 62);
@@ -32,7 +29,7 @@ const POLICIES: usize = 1_000;
 /// Number of requests whose median is printed.
 const SAMPLES: usize = 21;
 
-fn main() -> Outcome<()> {
+pub fn run() -> Outcome<()> {
     let acls = format!(
         r#"acl {{ enabled = true, default_policy = "deny", tokens {{ initial_management = "{ROOT}", default = "{ROOT}" }} }}"#
     );

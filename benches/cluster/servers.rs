@@ -2,16 +2,11 @@
 //! server gets the catalog. The servers are processes with their own loopback addresses.
 //!
 //! ```text
-//! cargo bench --bench servers                      both measurements
-//! cargo bench --bench servers -- transfer|join     one of them
+//! cargo bench --bench cluster -- servers                   both measurements
+//! cargo bench --bench cluster -- servers transfer|join     one of them
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "a benchmark measures time and waits for the servers")]
-
-mod support;
-
 use std::{
-    env,
     net::Ipv4Addr,
     sync::{
         OnceLock,
@@ -22,12 +17,13 @@ use std::{
 };
 
 use serde_json::Value;
-use support::{Client, Outcome, Served};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     task::JoinSet,
 };
+
+use crate::support::{Client, Outcome, Served, registration};
 
 /// Longest time that the benchmark waits for the servers.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -36,10 +32,9 @@ const WRITERS: usize = 64;
 const INSTANCES: usize = 100_000;
 const SERVICES: usize = 1_000;
 
-fn main() -> Outcome<()> {
-    let args: Vec<String> = env::args().skip(1).filter(|arg| arg != "--bench").collect();
+pub fn run(arguments: &[&str]) -> Outcome<()> {
     println!("{:<66}{:>12}{:>14}", "three servers and the load on the same cores", "measured", "bound");
-    match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+    match arguments {
         [] => transfer().and_then(|()| join()),
         ["transfer"] => transfer(),
         ["join"] => join(),
@@ -90,7 +85,7 @@ fn join() -> Outcome<()> {
     let leader = cluster.servers[cluster.wait_for_leader()?].address;
     send_all(&cluster.join, INSTANCES, |number| {
         let service = format!("service-{}", number % SERVICES);
-        ("/v1/catalog/register".into(), support::registration(&service, number, 0))
+        ("/v1/catalog/register".into(), registration(&service, number, 0))
     })?;
     let before = percentile_99(latencies_during(leader, || {
         thread::sleep(Duration::from_secs(10));

@@ -3,21 +3,16 @@
 //! its own CPU time can be subtracted. Absolute times depend on the machine; the ratios do not.
 //!
 //! ```text
-//! cargo bench --bench overload                 every flood, half a minute in all
-//! overload serve RECURSOR                      the server; prints its address, and its number of tasks for each line of input
+//! cargo bench --bench dns -- overload   every flood, half a minute in all
+//! dns overload serve RECURSOR           the server; prints its address, and its number of tasks for each line of input
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "a bench reads the clock and keeps a pace")]
-
-mod support;
-
 use std::{
-    env,
     error::Error,
     fs,
     io::{Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket},
-    process::{Command, Stdio},
+    process::Stdio,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -31,8 +26,9 @@ use lictor::{
     catalog::{self, Catalog, Node, Register, Service},
     dns::{Published, Recursion, Server, Settings, TransportSettings},
 };
-use support::{Outcome, Process, cpu_micros, query_packet, resident_bytes, wait_for};
 use tokio_util::sync::CancellationToken;
+
+use crate::support::{Outcome, Process, cpu_micros, own_measurement, query_packet, resident_bytes, wait_for};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Flood {
@@ -63,9 +59,8 @@ const IN_FLIGHT: usize = 32;
 const SLOW: usize = 600;
 const LOCAL: &str = "web.service.consul";
 
-fn main() -> Outcome<()> {
-    let args: Vec<String> = env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+pub fn run(arguments: &[&str]) -> Outcome<()> {
+    match arguments {
         [] => measure(),
         ["serve", recursor] => serve(recursor.parse()?),
         _ => Err("overload [serve RECURSOR]".into()),
@@ -216,7 +211,7 @@ struct Served {
 
 impl Served {
     fn start(recursor: SocketAddr) -> Outcome<Served> {
-        let mut command = Command::new(env::current_exe()?);
+        let mut command = own_measurement()?;
         command.args(["serve", &recursor.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let process = Process::start(&mut command);
         process.wait_for_log("\n");
