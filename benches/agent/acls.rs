@@ -15,7 +15,9 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Outcome, Served, jwt::Issuer};
+use crate::support::{
+    Client, Outcome, Served, jwt::Issuer, least_of_rounds, micros_per_exchange, put_all, query_packet,
+};
 
 const OPEN: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 61);
 const SECURED: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 62);
@@ -49,8 +51,8 @@ pub fn run() -> Outcome<()> {
     compare("HTTP read, may read everything", &open, &secured, |agent| http(agent, ""))?;
     let mut client = Client::connect(secured.http)?;
     let rules = r#"service "web" { policy = "read" } node_prefix "" { policy = "read" }"#;
-    send(&mut client, "PUT", "/v1/acl/policy", &json!({ "Name": "web", "Rules": rules }))?;
-    let token = send(&mut client, "PUT", "/v1/acl/token", &json!({ "Policies": [{ "Name": "web" }] }))?;
+    client.put("/v1/acl/policy", &json!({ "Name": "web", "Rules": rules }))?;
+    let token = client.put("/v1/acl/token", &json!({ "Policies": [{ "Name": "web" }] }))?;
     let secret = token["SecretID"].as_str().ok_or("the response has no secret")?;
     let parameter = format!("&token={secret}");
     compare("HTTP read, may read one service", &open, &secured, |agent| http(agent, &parameter))?;
@@ -72,22 +74,14 @@ fn compare(
     secured: &Served,
     measure: impl Fn(&Served) -> Outcome<f64>,
 ) -> Outcome<()> {
-    // The first round is a warm-up.
-    let (mut without, mut with) = (f64::MAX, f64::MAX);
-    for round in 0..6 {
-        let found = (measure(open)?, measure(secured)?);
-        if round > 0 {
-            (without, with) = (without.min(found.0), with.min(found.1));
-        }
-    }
+    let [without, with] = least_of_rounds(5, || Ok([measure(open)?, measure(secured)?]))?;
     println!("{what:<34}{without:>12.2}{with:>12.2}{:>8.2}", with / without);
     Ok(())
 }
 
 /// Returns the CPU time of an agent for a DNS query.
 fn dns(agent: &Served) -> Outcome<f64> {
-    let head = [0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    let query = [&head[..], b"\x03web\x07service\x06consul\0", &[0, 1, 0, 1]].concat();
+    let query = query_packet(1, "web.service.consul", 1);
     measure(agent, QUERIES, || {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         socket.connect((agent.http.ip(), 8600))?;
@@ -120,41 +114,24 @@ fn measure<E: FnMut() -> io::Result<()> + Send>(
     connect: impl Fn() -> io::Result<E>,
 ) -> Outcome<f64> {
     let clients: Vec<E> = (0..CLIENTS).map(|_| connect()).collect::<io::Result<_>>()?;
-    let before = agent.cpu_micros()?;
-    thread::scope(|scope| {
-        let run = |mut exchange: E| scope.spawn(move || (0..times / CLIENTS).try_for_each(|_| exchange()));
-        let running: Vec<_> = clients.into_iter().map(run).collect();
-        running.into_iter().try_for_each(|client| client.join().expect("the thread does not panic"))
-    })?;
-    Ok((agent.cpu_micros()? - before) / times as f64)
+    micros_per_exchange(&agent.process, clients, times / CLIENTS)
 }
 
 /// Prints the latency of requests to the ACL API with many tokens.
 fn measure_api(agent: &Served, client: &mut Client) -> Outcome<()> {
     for at in 0..POLICIES {
         let rules = format!(r#"service "s{at}" {{ policy = "write" }}"#);
-        send(client, "PUT", "/v1/acl/policy", &json!({ "Name": format!("p{at}"), "Rules": rules }))?;
+        client.put("/v1/acl/policy", &json!({ "Name": format!("p{at}"), "Rules": rules }))?;
     }
-    thread::scope(|scope| {
-        let create = |writer: usize| {
-            scope.spawn(move || -> Result<(), String> {
-                let mut client = Client::connect(agent.http).map_err(|error| error.to_string())?;
-                for at in (writer..TOKENS).step_by(CLIENTS) {
-                    let policy = format!("p{}", at % POLICIES);
-                    let body = json!({ "Policies": [{ "Name": policy }] });
-                    send(&mut client, "PUT", "/v1/acl/token", &body).map_err(|error| error.to_string())?;
-                }
-                Ok(())
-            })
-        };
-        let writers: Vec<_> = (0..CLIENTS).map(create).collect();
-        writers.into_iter().try_for_each(|writer| writer.join().expect("the thread does not panic"))
+    put_all(agent.http, CLIENTS, TOKENS, &|at| {
+        let policy = format!("p{}", at % POLICIES);
+        ("/v1/acl/token".into(), json!({ "Policies": [{ "Name": policy }] }).to_string())
     })?;
     let issuer = Issuer::new();
     let config = json!({ "JWTValidationPubKeys": [issuer.public_key_pem()], "BoundAudiences": ["aud"], "ClaimMappings": { "sub": "user" } });
-    send(client, "PUT", "/v1/acl/auth-method", &json!({ "Name": "ci", "Type": "jwt", "Config": config }))?;
+    client.put("/v1/acl/auth-method", &json!({ "Name": "ci", "Type": "jwt", "Config": config }))?;
     let rule = json!({ "AuthMethod": "ci", "BindType": "service", "BindName": "${value.user}" });
-    send(client, "PUT", "/v1/acl/binding-rule", &rule)?;
+    client.put("/v1/acl/binding-rule", &rule)?;
     let login = json!({ "AuthMethod": "ci", "BearerToken": issuer.sign(&json!({ "sub": "bob" })) });
     println!("\nmedian latency with {TOKENS} tokens and {POLICIES} policies");
     for (what, method, path, body) in [
@@ -175,10 +152,4 @@ fn measure_api(agent: &Served, client: &mut Client) -> Outcome<()> {
         println!("{what:<34}{:>10.1} ms", millis[SAMPLES / 2]);
     }
     Ok(())
-}
-
-fn send(client: &mut Client, method: &str, path: &str, body: &Value) -> Outcome<Value> {
-    let response = client.ask(method, path, &body.to_string())?;
-    let unexpected = || format!("{method} {path}: {}", String::from_utf8_lossy(&response));
-    Ok(serde_json::from_slice(&response).map_err(|_| unexpected())?)
 }

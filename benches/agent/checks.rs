@@ -28,7 +28,7 @@ use tokio::{
     time::timeout_at,
 };
 
-use crate::support::{Outcome, own_cpu_time, own_measurement};
+use crate::support::{Outcome, own_cpu_micros, own_measurement};
 
 /// The process with the targets of the checks, and the addresses of the targets.
 struct Targets {
@@ -87,9 +87,9 @@ pub fn run(arguments: &[&str]) -> Outcome<()> {
         print!("{:<18}{each:>12.1}", row.name);
         match row.bare {
             Some(bare) => {
-                let start = cpu_micros();
+                let start = own_cpu_micros();
                 (0..runs).try_for_each(|at| bare(&targets, at))?;
-                let bare = (cpu_micros() - start) / runs as f64;
+                let bare = (own_cpu_micros() - start) / runs as f64;
                 println!("{bare:>12.1}{:>12.2}    {spread}", each / bare);
             }
             None => println!("{:>12}{:>12}    {spread}", "-", "-"),
@@ -127,7 +127,7 @@ async fn measure(row: &Row, targets: &Targets) -> Outcome<(usize, f64, Vec<usize
     loop {
         let now = start.elapsed();
         if cpu == 0.0 && now >= WARM {
-            (cpu, spoken) = (cpu_micros(), 0);
+            (cpu, spoken) = (own_cpu_micros(), 0);
             buckets.fill(0);
         }
         if now >= WARM + Duration::from_secs(SECONDS as u64) {
@@ -149,7 +149,7 @@ async fn measure(row: &Row, targets: &Targets) -> Outcome<(usize, f64, Vec<usize
         let tenth = start.elapsed().saturating_sub(WARM).as_millis() as usize / 100;
         buckets[tenth.min(SECONDS * 10 - 1)] += 1;
     }
-    let spent = cpu_micros() - cpu;
+    let spent = own_cpu_micros() - cpu;
     runner.stop().await;
     let runs = buckets.iter().sum();
     Ok((runs, spent / runs as f64, buckets))
@@ -343,8 +343,4 @@ impl Subscribe for EmptyCatalog {
     fn subscribe(&self, _: Vec<Topic>) -> Subscription {
         Box::pin(std::future::pending())
     }
-}
-
-fn cpu_micros() -> f64 {
-    own_cpu_time().as_secs_f64() * 1e6
 }

@@ -12,18 +12,17 @@ use std::{
     net::Ipv4Addr,
     os::unix::fs::FileExt,
     path::Path,
-    sync::atomic::{AtomicUsize, Ordering},
-    thread,
     time::{Duration, Instant},
 };
 
 use hickory_proto::rr::RecordType;
 
-use crate::support::{Client, Folder, Outcome, Served, exchange_udp, query, resident_bytes};
+use crate::support::{
+    Folder, Outcome, REGISTER, Served, exchange_udp, put_all, query, resident_bytes, wait_until,
+};
 
 const WRITERS: usize = 64;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 9, 8, 7);
-const START_LIMIT: Duration = Duration::from_secs(60);
 
 pub fn run(arguments: &[&str]) -> Outcome<()> {
     match arguments {
@@ -73,7 +72,7 @@ fn ttl() -> Outcome<()> {
         let agent = start_with(flags)?;
         let measure = |what: &str, writers, count, request: &(dyn Fn(usize) -> (String, String) + Sync)| {
             let (cpu, start) = (agent.cpu_micros()?, Instant::now());
-            send_all(writers, count, request)?;
+            put_all((ADDRESS, 8500).into(), writers, count, request)?;
             let (elapsed, cpu) = (start.elapsed().as_secs_f64(), agent.cpu_micros()? - cpu);
             println!(
                 "  {:<44}{:>10.0} a second, {:.1} us CPU each",
@@ -147,48 +146,14 @@ fn rewriting() -> Outcome<()> {
 /// Sends `count` registrations. `named` returns the node and a number that makes each registration differ
 /// from the previous one on that node.
 fn register(count: usize, named: impl Fn(usize) -> (String, usize) + Sync) -> Outcome<()> {
-    send_all(WRITERS, count, &|at| {
+    put_all((ADDRESS, 8500).into(), WRITERS, count, &|at| {
         let ((node, number), service) = (named(at), format!("service-{}", at % 1_000));
         let body = format!(
             r#"{{"Node":"{node}","Address":"10.0.0.1","Service":{{"ID":"{service}-{}","Service":"{service}","Tags":["v1"],"Port":{}}}}}"#,
             at % 32_000,
             number % 60_000 + 1
         );
-        ("/v1/catalog/register".into(), body)
-    })
-}
-
-/// Sends `count` PUT requests over `writers` connections. `request` returns the path and the body of each.
-fn send_all(
-    writers: usize,
-    count: usize,
-    request: &(dyn Fn(usize) -> (String, String) + Sync),
-) -> Outcome<()> {
-    let next = &AtomicUsize::new(0);
-    thread::scope(|scope| {
-        let writers: Vec<_> = (0..writers)
-            .map(|_| {
-                scope.spawn(move || -> Result<(), String> {
-                    let mut client =
-                        Client::connect((ADDRESS, 8500).into()).map_err(|error| error.to_string())?;
-                    loop {
-                        let at = next.fetch_add(1, Ordering::Relaxed);
-                        if at >= count {
-                            return Ok(());
-                        }
-                        let (path, body) = request(at);
-                        let response = client.exchange("PUT", &path, &body);
-                        if let (false, body) = response.map_err(|error| error.to_string())? {
-                            return Err(format!("PUT {path}: {}", String::from_utf8_lossy(&body)));
-                        }
-                    }
-                })
-            })
-            .collect();
-        for writer in writers {
-            writer.join().map_err(|_| "a writer panicked")??;
-        }
-        Ok(())
+        (REGISTER.into(), body)
     })
 }
 
@@ -210,18 +175,6 @@ fn start_with(flags: &[&str]) -> Outcome<Served> {
     let agent = Served::spawn_without_data(ADDRESS, &[&[limits], flags].concat());
     agent.wait_for_leader()?;
     Ok(agent)
-}
-
-/// Waits for a condition. It is checked each millisecond, because the time until it is true is measured.
-fn wait_until(condition: impl Fn() -> bool) -> Outcome<()> {
-    let start = Instant::now();
-    while !condition() {
-        if start.elapsed() > START_LIMIT {
-            return Err("the agent did not answer correctly in time".into());
-        }
-        thread::sleep(Duration::from_millis(1));
-    }
-    Ok(())
 }
 
 /// Returns how many writes of 4 kB with a sync the disk completes in a second.

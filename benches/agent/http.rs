@@ -6,7 +6,7 @@
 //! agent http serve FILE               the minimal server; prints its address
 //! ```
 
-use std::{convert::Infallible, fs, net::SocketAddr, path::Path, thread, time::Duration};
+use std::{convert::Infallible, fs, path::Path, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -14,7 +14,7 @@ use hyper::{Response, header::CONTENT_TYPE, server::conn::http1, service::servic
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 
-use crate::support::{Client, Folder, Outcome, Served};
+use crate::support::{Client, Folder, Outcome, Served, least_of_rounds, micros_per_exchange};
 
 const CONNECTIONS: usize = 64;
 /// Name of each service, its instances, and the requests per connection.
@@ -40,14 +40,8 @@ fn measure() -> Outcome<()> {
         fs::write(&file, &bytes)?;
         let plain = Served::own(&["serve", &file.display().to_string()])?;
 
-        // The first round is a warm-up.
-        let (mut agent_micros, mut plain_micros) = (f64::MAX, f64::MAX);
-        for round in 0..4 {
-            let found = (ask(&agent, &path, times)?, ask(&plain, &path, times)?);
-            if round > 0 {
-                (agent_micros, plain_micros) = (agent_micros.min(found.0), plain_micros.min(found.1));
-            }
-        }
+        let [agent_micros, plain_micros] =
+            least_of_rounds(3, || Ok([ask(&agent, &path, times)?, ask(&plain, &path, times)?]))?;
         println!(
             "{instances:<10}{:>10}{agent_micros:>14.1}{plain_micros:>14.1}{:>8.2}",
             bytes.len(),
@@ -59,17 +53,12 @@ fn measure() -> Outcome<()> {
 
 /// Returns the CPU time of the server per response in µs.
 fn ask(served: &Served, path: &str, times: usize) -> Outcome<f64> {
-    let before = served.cpu_micros()?;
-    let http: SocketAddr = served.http;
-    thread::scope(|scope| {
-        let client = || -> std::io::Result<()> {
-            let mut client = Client::connect(http)?;
-            (0..times).try_for_each(|_| client.get(path).map(drop))
-        };
-        let clients: Vec<_> = (0..CONNECTIONS).map(|_| scope.spawn(client)).collect();
-        clients.into_iter().try_for_each(|client| client.join().expect("the thread does not panic"))
-    })?;
-    Ok((served.cpu_micros()? - before) / (CONNECTIONS * times) as f64)
+    let mut clients = Vec::new();
+    for _ in 0..CONNECTIONS {
+        let mut client = Client::connect(served.http)?;
+        clients.push(move || client.get(path).map(drop));
+    }
+    micros_per_exchange(&served.process, clients, times)
 }
 
 fn serve(file: &Path) -> Outcome<()> {

@@ -5,11 +5,11 @@
 //! cargo bench --bench agent -- overview
 //! ```
 
-use std::{fs, hint::black_box, sync::Arc};
+use std::{hint::black_box, sync::Arc};
 
 use lictor::catalog::{Catalog, Check, Command, ListRange, Node, Register, Service, View};
 
-use crate::support::Outcome;
+use crate::support::{Outcome, own_cpu_micros};
 
 const INSTANCES: usize = 100_000;
 /// Numbers of services and nodes.
@@ -32,12 +32,12 @@ pub fn run() -> Outcome<()> {
         let last = ListRange { from: usize::MAX, ..first };
         let search = ListRange { search: "99", ..first };
         let reads = [first, last, search].map(|page| read_micros(&catalog, page));
-        let start = cpu_micros();
+        let start = own_cpu_micros();
         for at in 0..WRITES {
             let status = if at % 2 == 0 { "critical" } else { "passing" };
             register(&mut catalog, at / 2 * 7 % INSTANCES, services, nodes, status);
         }
-        let write = (cpu_micros() - start) / WRITES as f64;
+        let write = (own_cpu_micros() - start) / WRITES as f64;
         let [first, last, search] = reads;
         println!("{services:<10}{nodes:>9}{first:>13.0}{last:>13.0}{search:>13.0}{write:>13.1}");
     }
@@ -46,7 +46,7 @@ pub fn run() -> Outcome<()> {
 
 /// Returns the time for a part of each list.
 fn read_micros(catalog: &Catalog, page: ListRange<'_>) -> f64 {
-    let start = cpu_micros();
+    let start = own_cpu_micros();
     for _ in 0..TIMES {
         let view = View::new(Arc::new(catalog.clone()), None);
         let overview = view.overview();
@@ -58,14 +58,7 @@ fn read_micros(catalog: &Catalog, page: ListRange<'_>) -> f64 {
             overview.failing_checks(page).items,
         ));
     }
-    (cpu_micros() - start) / TIMES as f64
-}
-
-/// Returns the CPU time of this thread.
-fn cpu_micros() -> f64 {
-    let text = fs::read_to_string("/proc/thread-self/schedstat").expect("this needs Linux");
-    let nanos = text.split(' ').next().and_then(|nanos| nanos.parse::<f64>().ok());
-    nanos.expect("the first number is the time on a CPU") / 1e3
+    (own_cpu_micros() - start) / TIMES as f64
 }
 
 fn register(catalog: &mut Catalog, at: usize, services: usize, nodes: usize, status: &str) {

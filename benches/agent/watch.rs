@@ -8,7 +8,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
+use nix::sys::resource::{UsageWho, getrusage};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -16,7 +16,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::support::{Client, Outcome, Served, registration};
+use crate::support::{Client, Outcome, Served, raise_open_files_limit, registration};
 
 /// Name of each service, its instances, and the number of blocking queries.
 const CASES: [(&str, usize, usize); 2] = [("small", 3, 10_000), ("middle", 200, 1_000)];
@@ -26,8 +26,7 @@ const BARE_CONNECTIONS_MAX: usize = 4_000;
 const CONNECTING_MAX: usize = 256;
 
 pub fn run() -> Outcome<()> {
-    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, hard.min(65_536), hard)?;
+    raise_open_files_limit()?;
     println!(
         "{:<10}{:>10}{:>10}{:>10}{:>12}{:>10}{:>10}{:>16}{:>12}",
         "watchers",

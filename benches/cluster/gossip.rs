@@ -16,7 +16,6 @@ use lictor::gossip::{
     Encryption, EndReason, Key, Keyring, Kind, Members, Pool, PoolSettings, SavedState, Seal, SealSettings,
     Settings, Status, Timing,
 };
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::{
     net::UdpSocket,
     task::{JoinHandle, JoinSet},
@@ -24,7 +23,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::support::{Outcome, own_cpu_time};
+use crate::support::{Outcome, own_cpu_time, raise_open_files_limit};
 
 const IDLE_MEMBERS: [usize; 2] = [100, 1_000];
 const CHANGE_MEMBERS: [usize; 2] = [50, 500];
@@ -41,8 +40,7 @@ const STREAM_HEADS: u64 = 9 * 40;
 const BARE_BYTES: usize = 70;
 
 pub fn run(arguments: &[&str]) -> Outcome<()> {
-    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, hard.min(65_536), hard)?;
+    raise_open_files_limit()?;
     let named: Vec<usize> = arguments.iter().filter_map(|word| word.parse().ok()).collect();
     let sizes = |usual: [usize; 2]| if named.is_empty() { usual.to_vec() } else { named.clone() };
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

@@ -18,11 +18,13 @@ use std::{
 };
 
 use lictor::rpc::{self, ReplicaEnd, ReplicaRequest};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Client, Folder, LICTOR, Outcome, Served, registration};
+use crate::support::{
+    Client, Folder, LICTOR, Outcome, REGISTER, Served, put_all, query_packet, raise_open_files_limit,
+    registration, wait_until,
+};
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 78, 1, 1);
 const CLIENT: Ipv4Addr = Ipv4Addr::new(127, 78, 1, 2);
@@ -45,8 +47,7 @@ struct Received {
 }
 
 pub fn run() -> Outcome<()> {
-    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, hard.min(65_536), hard)?;
+    raise_open_files_limit()?;
     let limits = "-hcl=limits { rpc_max_conns_per_client = 10000 http_max_conns_per_client = 1000 }";
     let server = Served::agent_at(SERVER, &["-server", "-bootstrap", limits])?;
     let mut writer = Writer { client: Client::connect(server.http)?, turn: 0 };
@@ -81,7 +82,7 @@ impl Writer {
     fn change(&mut self) -> Outcome<()> {
         self.turn = (self.turn + 1) % 50_000;
         let body = registration("service-0", 0, self.turn);
-        let response = self.client.ask("PUT", "/v1/catalog/register", &body)?;
+        let response = self.client.ask("PUT", REGISTER, &body)?;
         (response == b"true").then_some(()).ok_or("a registration failed".into())
     }
 
@@ -181,27 +182,17 @@ async fn follow(stop: CancellationToken, received: Arc<Received>) {
 
 /// Registers instances with a check, two tags and two keys of metadata.
 fn register(numbers: Range<usize>) -> Outcome<()> {
-    let write = |numbers: &mut dyn Iterator<Item = usize>| -> Option<()> {
-        let mut client = Client::connect((SERVER, 8500).into()).ok()?;
-        for number in numbers {
-            let (node, service) =
-                (number / ON_NODE, if number < INSTANCES { number % SERVICES } else { number });
-            let (address, port) = (Ipv4Addr::from(0x0a00_0001 + node as u32), 8000 + number % 997);
-            let body = format!(
-                r#"{{"Node":"node-{node:05}","Address":"{address}","Service":{{"Service":"service-{service}",
+    put_all((SERVER, 8500).into(), WRITERS, numbers.len(), &|at| {
+        let number = numbers.start + at;
+        let (node, service) = (number / ON_NODE, if number < INSTANCES { number % SERVICES } else { number });
+        let (address, port) = (Ipv4Addr::from(0x0a00_0001 + node as u32), 8000 + number % 997);
+        let body = format!(
+            r#"{{"Node":"node-{node:05}","Address":"{address}","Service":{{"Service":"service-{service}",
 "ID":"service-{service}-{number}","Port":{port},"Tags":["v1","http"],"Meta":{{"team":"oak","version":"1.4"}}}},
 "Check":{{"CheckID":"service:{number}","Name":"HTTP","ServiceID":"service-{service}-{number}","Status":"passing"}}}}"#
-            );
-            (client.ask("PUT", "/v1/catalog/register", &body).ok()? == b"true").then_some(())?;
-        }
-        Some(())
-    };
-    let is_done = thread::scope(|scope| {
-        let parts = (0..WRITERS).map(|writer| numbers.clone().skip(writer).step_by(WRITERS));
-        let writers: Vec<_> = parts.map(|mut part| scope.spawn(move || write(&mut part))).collect();
-        writers.into_iter().all(|writer| writer.join().is_ok_and(|written| written.is_some()))
-    });
-    is_done.then_some(()).ok_or("a registration failed".into())
+        );
+        (REGISTER.into(), body)
+    })
 }
 
 /// Starts a client agent, and waits until it has received and stored its replica.
@@ -220,27 +211,11 @@ fn query_services() -> Outcome<()> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.set_read_timeout(Some(Duration::from_secs(5)))?;
     for (service, kind) in (0..SERVICES).flat_map(|service| [(service, 1), (service, 33)]) {
-        let mut query = b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00".to_vec();
-        for label in [&*format!("service-{service}"), "service", "consul"] {
-            query.push(label.len() as u8);
-            query.extend(label.as_bytes());
-        }
-        query.extend([0, 0, kind, 0, 1]);
+        let query = query_packet(1, &format!("service-{service}.service.consul"), kind);
         socket.send_to(&query, (CLIENT, 8600))?;
         let mut response = [0; 1500];
         socket.recv(&mut response)?;
         (response[7] > 0).then_some(()).ok_or("a response has no record")?;
-    }
-    Ok(())
-}
-
-fn wait_until(mut condition: impl FnMut() -> bool) -> Outcome<()> {
-    let start = Instant::now();
-    while !condition() {
-        if start.elapsed() > Duration::from_secs(180) {
-            return Err("timeout".into());
-        }
-        thread::sleep(Duration::from_millis(1));
     }
     Ok(())
 }

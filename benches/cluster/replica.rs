@@ -21,7 +21,7 @@ use lictor::{
 use tokio::{runtime::Runtime, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Client, Outcome, Served, registration};
+use crate::support::{Client, Outcome, REGISTER, Served, put_all, registration, wait_until};
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 78, 1, 1);
 const INSTANCES: usize = 20_000;
@@ -32,11 +32,7 @@ const WRITERS: usize = 32;
 pub fn run() -> Outcome<()> {
     let limits = "-hcl=limits { rpc_max_conns_per_client = 10000 http_max_conns_per_client = 1000 }";
     let mut server = Served::agent_at(SERVER, &["-server", "-bootstrap", limits])?;
-    thread::scope(|scope| {
-        let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || register(writer))).collect();
-        writers.into_iter().all(|writer| writer.join().is_ok_and(|written| written.is_ok())).then_some(())
-    })
-    .ok_or("a registration failed")?;
+    put_all(server.http, WRITERS, INSTANCES, &|number| (REGISTER.into(), instance(number)))?;
     let row = |what: &str, value: f64, unit: &str, bound: f64| {
         println!(
             "{what:<64}{value:>10.2} {unit:<6} <= {bound}  {}",
@@ -88,8 +84,7 @@ pub fn run() -> Outcome<()> {
     let (start, before) = (Instant::now(), batches.load(Ordering::Relaxed));
     wait_until(|| {
         let body = registration("service-0", 0, 0);
-        let response = Client::connect(server.http)
-            .and_then(|mut client| client.ask("PUT", "/v1/catalog/register", &body));
+        let response = Client::connect(server.http).and_then(|mut client| client.ask("PUT", REGISTER, &body));
         response.is_ok_and(|response| response == b"true")
     })?;
     row("time until a restarted server accepts writes", start.elapsed().as_secs_f64(), "s", 1.0);
@@ -99,25 +94,17 @@ pub fn run() -> Outcome<()> {
     Ok(())
 }
 
-/// Registers a part of the instances, five of different services on each node.
-fn register(writer: usize) -> Result<(), String> {
-    let mut client = Client::connect((SERVER, 8500).into()).map_err(|error| error.to_string())?;
-    for number in (writer..INSTANCES).step_by(WRITERS) {
-        let (node, service) = (number / 5, number % SERVICES);
-        let address = Ipv4Addr::from(0x0a00_0001 + node as u32);
-        let body = format!(
-            r#"{{"Node":"node-{node:05}","Address":"{address}","NodeMeta":{{"rack":"r{}"}},"Service":{{
+/// Returns the registration of an instance. Each node has five, of different services.
+fn instance(number: usize) -> String {
+    let (node, service) = (number / 5, number % SERVICES);
+    let address = Ipv4Addr::from(0x0a00_0001 + node as u32);
+    format!(
+        r#"{{"Node":"node-{node:05}","Address":"{address}","NodeMeta":{{"rack":"r{}"}},"Service":{{
 "Service":"service-{service}","ID":"service-{service}-{number}","Port":{},"Tags":["v1","http"],"Meta":{{"team":"oak"}}}},
 "Check":{{"CheckID":"service:{number}","Name":"HTTP","ServiceID":"service-{service}-{number}","Status":"passing"}}}}"#,
-            node / 40,
-            8000 + number % 1000
-        );
-        let response = client.ask("PUT", "/v1/catalog/register", &body).map_err(|error| error.to_string())?;
-        if response != b"true" {
-            return Err(String::from_utf8_lossy(&response).into_owned());
-        }
-    }
-    Ok(())
+        node / 40,
+        8000 + number % 1000
+    )
 }
 
 async fn connect(stop: &CancellationToken) -> Outcome<ReplicaStream> {
@@ -147,15 +134,4 @@ async fn follow(stop: CancellationToken, mut request: ReplicaRequest, batches: A
         pause = (pause * 2).clamp(Duration::from_millis(100), Duration::from_secs(1));
         tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
     }
-}
-
-fn wait_until(mut condition: impl FnMut() -> bool) -> Outcome<()> {
-    let start = Instant::now();
-    while !condition() {
-        if start.elapsed() > Duration::from_secs(60) {
-            return Err("timeout".into());
-        }
-        thread::sleep(Duration::from_millis(1));
-    }
-    Ok(())
 }

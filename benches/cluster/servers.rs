@@ -23,7 +23,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::support::{Client, Outcome, Served, registration};
+use crate::support::{Client, Outcome, REGISTER, Served, registration};
 
 /// Longest time that the benchmark waits for the servers.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -85,7 +85,7 @@ fn join() -> Outcome<()> {
     let leader = cluster.servers[cluster.wait_for_leader()?].address;
     send_all(&cluster.join, INSTANCES, |number| {
         let service = format!("service-{}", number % SERVICES);
-        ("/v1/catalog/register".into(), registration(&service, number, 0))
+        (REGISTER.into(), registration(&service, number, 0))
     })?;
     let before = percentile_99(latencies_during(leader, || {
         thread::sleep(Duration::from_secs(10));

@@ -1,16 +1,15 @@
 //! Compares the CPU time of prepared queries and of `prefer` with that of a service's name, for 5,000 instances.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc};
 
 use lictor::{
     catalog::{Catalog, Command, Coordinate, Locality, NodeCoordinate, Query, QueryWrite, ServiceQuery},
     dns::{CatalogState, Client, Level, Responder, Settings, StaticZones, View},
 };
-use nix::sys::resource::{UsageWho, getrusage};
 
 use crate::{
     cases::{A, CLIENT, SRV, address, instance, node_name, question},
-    support::Outcome,
+    support::{Outcome, own_cpu_time},
 };
 
 const INSTANCES: usize = 5_000;
@@ -75,20 +74,14 @@ fn measure_rows(calls: usize) {
 fn measure(catalog: &Catalog, settings: &Settings, packet: &[u8], nodes: usize, calls: usize) -> f64 {
     let (zones, mut responder, mut response) = (StaticZones::default(), Responder::new(7), Vec::new());
     let view = View::new(Some(catalog), settings, &zones, CatalogState::Current);
-    let start = cpu_time();
+    let start = own_cpu_time();
     for node in (0..nodes).cycle().take(calls) {
         let client = Client { ip: IpAddr::V4(address(node)), ..CLIENT };
         responder.respond(&view, &client, packet, &mut response);
     }
-    let micros = (cpu_time() - start).as_secs_f64() * 1e6 / calls as f64;
+    let micros = (own_cpu_time() - start).as_secs_f64() * 1e6 / calls as f64;
     assert!(response[7] > 0, "the response has no records");
     micros
-}
-
-fn cpu_time() -> Duration {
-    let usage = getrusage(UsageWho::RUSAGE_SELF).expect("the own usage can be read");
-    let times = [usage.user_time(), usage.system_time()];
-    times.iter().map(|time| Duration::new(time.tv_sec() as u64, time.tv_usec() as u32 * 1000)).sum()
 }
 
 fn locality(node: usize) -> Locality {

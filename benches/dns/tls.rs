@@ -9,7 +9,6 @@ use std::{
     io::{self, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket},
     sync::Arc,
-    thread,
 };
 
 use rustls::{
@@ -20,7 +19,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::{
     authority::Authority,
-    support::{Folder, Outcome, Served, framed, query_packet},
+    support::{Folder, Outcome, Served, framed, least_of_rounds, micros_per_exchange, query_packet},
 };
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 8, 53);
@@ -46,15 +45,9 @@ pub fn run() -> Outcome<()> {
     let client = Arc::new(client_config(&authority)?);
     println!("{:<10}{:>14}{:>14}{:>8}", "clients", "us/UDP query", "us/TLS query", "ratio");
     for clients in CLIENTS {
-        // The first round is a warm-up.
-        let (mut udp, mut tls) = (f64::MAX, f64::MAX);
-        for round in 0..4 {
-            let found =
-                (ask(&agent, clients, connect_udp)?, ask(&agent, clients, || connect_tls(&client, 1))?);
-            if round > 0 {
-                (udp, tls) = (udp.min(found.0), tls.min(found.1));
-            }
-        }
+        let [udp, tls] = least_of_rounds(3, || {
+            Ok([ask(&agent, clients, connect_udp)?, ask(&agent, clients, || connect_tls(&client, 1))?])
+        })?;
         println!("{clients:<10}{udp:>14.1}{tls:>14.1}{:>8.2}", tls / udp);
     }
     let before = agent.rss_mb()?;
@@ -72,21 +65,15 @@ pub fn run() -> Outcome<()> {
 
 /// Returns the CPU time of the agent per query in µs.
 fn ask(agent: &Served, clients: usize, connect: impl Fn() -> io::Result<Exchange>) -> Outcome<f64> {
-    let (question, per_client) = (query_packet(1, "web.service.consul", 1), QUERIES / clients);
-    let mut exchanges: Vec<Exchange> = (0..clients).map(|_| connect()).collect::<io::Result<_>>()?;
-    for exchange in &mut exchanges {
-        exchange(&question)?;
+    let question = &query_packet(1, "web.service.consul", 1);
+    let mut connected = Vec::new();
+    for _ in 0..clients {
+        let mut exchange = connect()?;
+        // The handshake is not measured.
+        exchange(question)?;
+        connected.push(move || exchange(question).map(drop));
     }
-    let before = agent.cpu_micros()?;
-    thread::scope(|scope| {
-        let client = |mut exchange: Exchange| {
-            let question = &question;
-            scope.spawn(move || (0..per_client).try_for_each(|_| exchange(question).map(drop)))
-        };
-        let clients: Vec<_> = exchanges.into_iter().map(client).collect();
-        clients.into_iter().try_for_each(|client| client.join().expect("the thread does not panic"))
-    })?;
-    Ok((agent.cpu_micros()? - before) / (clients * per_client) as f64)
+    micros_per_exchange(&agent.process, connected, QUERIES / clients)
 }
 
 fn connect_udp() -> io::Result<Exchange> {

@@ -10,6 +10,7 @@ mod finished;
 mod folder;
 #[path = "../../tests/support/jwt.rs"]
 pub mod jwt;
+mod measure;
 #[path = "../../tests/support/process.rs"]
 mod process;
 mod program;
@@ -24,10 +25,13 @@ use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     process::{Command, Stdio},
+    sync::atomic::{AtomicUsize, Ordering},
     thread,
 };
 
-pub use self::{dns::*, finished::*, folder::*, process::*, program::*, wait::*};
+use serde_json::Value;
+
+pub use self::{dns::*, finished::*, folder::*, measure::*, process::*, program::*, wait::*};
 
 /// A server process, killed when it is dropped.
 pub struct Served {
@@ -114,26 +118,35 @@ impl Served {
 
     /// Registers the instances of a service, each on another node, with several threads.
     pub fn register(&self, service: &str, instances: usize, turn: u16) -> Outcome<()> {
-        const WRITERS: usize = 32;
-        let http = self.http;
-        thread::scope(|scope| {
-            let write = |writer: usize| -> Result<(), String> {
-                let mut client = Client::connect(http).map_err(|error| error.to_string())?;
-                for at in (writer..instances).step_by(WRITERS) {
-                    let body = registration(service, at, turn);
-                    let response = client.ask("PUT", "/v1/catalog/register", &body);
-                    let response = response.map_err(|error| error.to_string())?;
-                    if response != b"true" {
-                        return Err(String::from_utf8_lossy(&response).into_owned());
-                    }
-                }
-                Ok(())
-            };
-            let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();
-            writers.into_iter().try_for_each(|writer| writer.join().expect("the thread does not panic"))?;
-            Ok(())
-        })
+        put_all(self.http, 32, instances, &|at| (REGISTER.into(), registration(service, at, turn)))
     }
+}
+
+pub const REGISTER: &str = "/v1/catalog/register";
+
+/// Sends `count` PUT requests over `writers` connections. `request` returns the path and the body of each.
+pub fn put_all(
+    to: SocketAddr,
+    writers: usize,
+    count: usize,
+    request: &(dyn Fn(usize) -> (String, String) + Sync),
+) -> Outcome<()> {
+    let next = AtomicUsize::new(0);
+    let write = || -> std::io::Result<()> {
+        let mut client = Client::connect(to)?;
+        loop {
+            let at = next.fetch_add(1, Ordering::Relaxed);
+            if at >= count {
+                return Ok(());
+            }
+            let (path, body) = request(at);
+            client.ok("PUT", &path, &body)?;
+        }
+    };
+    thread::scope(|scope| {
+        let running: Vec<_> = (0..writers).map(|_| scope.spawn(write)).collect();
+        Ok(running.into_iter().try_for_each(|writer| writer.join().expect("the thread does not panic"))?)
+    })
 }
 
 /// Returns a registration. In responses, the instance and its check have about 1 kB.
@@ -164,6 +177,21 @@ impl Client {
 
     pub fn ask(&mut self, method: &str, path: &str, body: &str) -> std::io::Result<Vec<u8>> {
         Ok(self.exchange(method, path, body)?.1)
+    }
+
+    /// Writes an object, and returns the response. It is `null` if it is not JSON.
+    pub fn put(&mut self, path: &str, body: &Value) -> Outcome<Value> {
+        Ok(serde_json::from_slice(&self.ok("PUT", path, &body.to_string())?).unwrap_or_default())
+    }
+
+    /// Returns the body of the response. Another status than 200 is an error.
+    fn ok(&mut self, method: &str, path: &str, body: &str) -> std::io::Result<Vec<u8>> {
+        match self.exchange(method, path, body)? {
+            (true, response) => Ok(response),
+            (false, text) => {
+                Err(std::io::Error::other(format!("{method} {path}: {}", String::from_utf8_lossy(&text))))
+            }
+        }
     }
 
     /// Returns whether the status of the response is 200, and its body.

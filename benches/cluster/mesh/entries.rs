@@ -9,12 +9,7 @@ const WRITES: usize = 2_000;
 pub fn run() -> Outcome<()> {
     let served = Served::agent("")?;
     let (mut client, mut stored) = (Client::connect(served.http)?, 0);
-    let mut write = |body: Value| -> Outcome<()> {
-        match client.exchange("PUT", "/v1/config", &body.to_string())? {
-            (true, _) => Ok(()),
-            (false, error) => Err(String::from_utf8_lossy(&error).into()),
-        }
-    };
+    let mut write = |body: Value| client.put("/v1/config", &body).map(drop);
     for count in [100, 10_000] {
         for first in (stored..count).step_by(100) {
             write((first..first + 100).map(|at| resolver(&format!("other-{at}"), "shared")).collect())?;

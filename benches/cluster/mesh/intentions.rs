@@ -35,11 +35,8 @@ pub fn run() -> Outcome<()> {
         let target = format!("db-{count}");
         let sources: Vec<_> =
             (0..count).map(|at| json!({"Name": format!("s{at}"), "Action": "deny"})).collect();
-        write(
-            &mut writer,
-            "/v1/config",
-            &json!({"Kind": "service-intentions", "Name": target, "Sources": sources}),
-        )?;
+        writer
+            .put("/v1/config", &json!({"Kind": "service-intentions", "Name": target, "Sources": sources}))?;
         let body = json!({"Target": target, "ClientCertURI": uri}).to_string();
         is_authorized(&mut reader, &body)?;
         let millis = change_millis(&mut writer, &mut reader, &target, &body)?;
@@ -67,7 +64,7 @@ fn change_millis(writer: &mut Client, reader: &mut Client, target: &str, body: &
         (format!("/v1/connect/intentions/exact?source=s7&destination={target}"), Vec::new());
     for allows in [true, false].into_iter().cycle().take(CHANGES) {
         let start = Instant::now();
-        write(writer, &path, &json!({"Action": if allows { "allow" } else { "deny" }}))?;
+        writer.put(&path, &json!({"Action": if allows { "allow" } else { "deny" }}))?;
         while is_authorized(reader, body)? != allows {
             if start.elapsed() > DEADLINE {
                 return Err("a change has not reached the agent".into());
@@ -77,13 +74,6 @@ fn change_millis(writer: &mut Client, reader: &mut Client, target: &str, body: &
     }
     millis.sort_by(f64::total_cmp);
     Ok(millis)
-}
-
-fn write(client: &mut Client, path: &str, body: &Value) -> Outcome<()> {
-    match client.exchange("PUT", path, &body.to_string())? {
-        (true, _) => Ok(()),
-        (false, text) => Err(String::from_utf8_lossy(&text).into()),
-    }
 }
 
 /// Returns the decision of the agent. It is an error if no intention has decided.

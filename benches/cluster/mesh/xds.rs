@@ -13,14 +13,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nix::{
-    sys::resource::{Resource, getrlimit, setrlimit},
-    time::clock_getcpuclockid,
-    unistd::Pid,
-};
+use nix::{time::clock_getcpuclockid, unistd::Pid};
 use serde_json::{Value, json};
 
-use crate::support::{Client, DEADLINE, LICTOR, Outcome, Process, Served, poll, xds::XdsClient};
+use crate::support::{
+    Client, DEADLINE, LICTOR, Outcome, Process, Served, poll, raise_open_files_limit, xds::XdsClient,
+};
 
 /// What all streams have received, and how they answer.
 #[derive(Default)]
@@ -52,8 +50,7 @@ const UNRELATED_WRITES: usize = 2000;
 const DENIALS: usize = 20;
 
 pub fn run() -> Outcome<()> {
-    let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, files_max.min(65_536), files_max)?;
+    raise_open_files_limit()?;
     let server = Served::agent_at(ADDRESS, &["-server", "-bootstrap", "-grpc-port=8502", CONFIG])?;
     let mut client = Client::connect(server.http)?;
     for path in ["/v1/connect/ca/roots", "/v1/acl/tokens"] {
@@ -143,19 +140,19 @@ fn register_proxy(client: &mut Client, at: usize) -> Outcome<String> {
         json!({"DestinationServiceName": name, "Upstreams": Value::from_iter((0..UPSTREAMS).map(upstream))});
     let service = json!({"Kind": "connect-proxy", "Service": format!("{name}-sidecar-proxy"), "ID": "proxy", "Port": 21000, "Proxy": proxy});
     let address = Ipv4Addr::from(0x0a01_0000 + at as u32);
-    write(
-        client,
+    client.put(
         "/v1/catalog/register",
         &json!({"Node": format!("pod-{at}"), "Address": address, "Service": service}),
     )?;
-    let token = write(client, "/v1/acl/token", &json!({"ServiceIdentities": [{"ServiceName": name}]}))?;
+    let token = client.put("/v1/acl/token", &json!({"ServiceIdentities": [{"ServiceName": name}]}))?;
     Ok(token["SecretID"].as_str().ok_or("a token has no secret")?.into())
 }
 
 fn register_native(client: &mut Client, service: &str, at: usize, port: usize) -> Outcome<()> {
     let (node, address) = (format!("{service}-{at}"), Ipv4Addr::from(0x0a02_0000 + at as u32));
     let service = json!({"Service": service, "Port": port, "Connect": {"Native": true}});
-    write(client, "/v1/catalog/register", &json!({"Node": node, "Address": address, "Service": service}))
+    client
+        .put("/v1/catalog/register", &json!({"Node": node, "Address": address, "Service": service}))
         .map(drop)
 }
 
@@ -164,10 +161,10 @@ fn unrelated_micros(server: &Served, client: &mut Client, first: usize) -> Outco
     let cpu = cpu_micros(server)?;
     for at in (first..first + UNRELATED_WRITES).step_by(4) {
         register_native(client, "unrelated", 0, 1024 + at)?;
-        write(client, "/v1/kv/unrelated", &json!(at))?;
-        write(client, "/v1/acl/token", &json!({}))?;
+        client.put("/v1/kv/unrelated", &json!(at))?;
+        client.put("/v1/acl/token", &json!({}))?;
         let intention = json!({"Action": "allow", "Description": at.to_string()});
-        write(client, "/v1/connect/intentions/exact?source=a&destination=unrelated", &intention)?;
+        client.put("/v1/connect/intentions/exact?source=a&destination=unrelated", &intention)?;
     }
     Ok((cpu_micros(server)? - cpu) / UNRELATED_WRITES as f64)
 }
@@ -187,7 +184,7 @@ fn denial_millis(server: &Served, client: &mut Client) -> Outcome<Option<Vec<f64
         // Envoy forwards to the HTTP API of the server, so that the bench needs no service.
         let proxy = json!({"DestinationServiceName": name, "LocalServiceAddress": ADDRESS, "LocalServicePort": 8500, "Upstreams": upstreams});
         let service = json!({"Kind": "connect-proxy", "Name": name.to_owned() + "-proxy", "Address": ADDRESS, "Port": 21000 + at, "Proxy": proxy});
-        write(client, "/v1/agent/service/register", &service)?;
+        client.put("/v1/agent/service/register", &service)?;
         let mut command = Command::new(LICTOR);
         command.args([
             "connect",
@@ -202,10 +199,10 @@ fn denial_millis(server: &Served, client: &mut Client) -> Outcome<Option<Vec<f64
     let is_allowed = || Client::connect(upstream).and_then(|mut it| it.get("/v1/status/leader")).is_ok();
     let (path, mut millis) = ("/v1/connect/intentions/exact?source=web&destination=db", Vec::new());
     for _ in 0..DENIALS {
-        write(client, path, &json!({"Action": "allow"}))?;
+        client.put(path, &json!({"Action": "allow"}))?;
         wait("an allowed connection", is_allowed)?;
         let start = Instant::now();
-        write(client, path, &json!({"Action": "deny"}))?;
+        client.put(path, &json!({"Action": "deny"}))?;
         while is_allowed() {
             if start.elapsed() > DEADLINE {
                 return Err("Envoy still allows the connections".into());
@@ -233,13 +230,6 @@ fn idle_share(server: &Served) -> Outcome<f64> {
 fn metric(client: &mut Client, name: &str) -> Outcome<f64> {
     let text = String::from_utf8(client.get("/v1/agent/metrics?format=prometheus")?)?;
     Ok(text.lines().find_map(|line| line.strip_prefix(name)).ok_or("a metric is missing")?.trim().parse()?)
-}
-
-fn write(client: &mut Client, path: &str, body: &Value) -> Outcome<Value> {
-    match client.exchange("PUT", path, &body.to_string())? {
-        (true, text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
-        (false, text) => Err(format!("{path}: {}", String::from_utf8_lossy(&text)).into()),
-    }
 }
 
 fn wait(what: &str, mut condition: impl FnMut() -> bool) -> Outcome<()> {
