@@ -9,10 +9,11 @@ use std::{
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
+use uuid::Uuid;
 
 use super::{
-    Fault, MEMORY_FACTOR, OLD_REPORT_INTERVAL, Replica, ReplicaData, ReplicaState, Retry, SERVER_TIMEOUT,
-    memory_of,
+    MEMORY_FACTOR, OLD_REPORT_INTERVAL, Replica, ReplicaData, ReplicaState, SERVER_TIMEOUT, memory_of,
+    retry::Retry,
 };
 use crate::replica::{choice::Followed, coordinates};
 use lictor_catalog::{Catalog, Digester, ReplicaRow, ReplicaUpdate, Secret, Topic};
@@ -24,6 +25,16 @@ use lictor_rpc::{
 const DIFFERS: &str = "the replica differs from the catalog of the servers, for example because their data directory was replaced";
 /// Larger batches are processed outside the runtime's worker threads. This is their size after compression.
 const INLINE_BYTES_MAX: usize = 8 << 10;
+
+/// Why this agent stopped receiving changes from a server.
+pub(super) enum Fault {
+    Disconnected(CallError),
+    /// The servers do not accept the token. They may have sent the ID of their datacenter.
+    Rejected(CallError, Option<Uuid>),
+    /// The rows do not fit, or cannot be decoded.
+    Invalid(String),
+    TooLarge(u64),
+}
 
 impl Replica {
     /// Receives changes until the token of this agent is another one, or until `choice` selects another server.
