@@ -13,7 +13,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 
 use super::{
-    error_cause,
+    text::error_cause,
     tls::{Protocol, Trust},
 };
 use crate::Tls;

@@ -18,9 +18,10 @@ use tokio::{
 };
 
 use super::{
-    ProbeResult, error_cause,
+    ProbeResult,
     output::Tail,
     script::{ProgramExit, timeout_message},
+    text::error_cause,
 };
 use lictor_io::{
     net::http1::{RequestError, exchange, read_body},

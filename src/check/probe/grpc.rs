@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use super::{
     ProbeResult, connect,
     h2::{drive, handshake},
-    percent_decoded,
     target::split,
+    text::percent_decoded,
     tls::{Protocol, Trust},
 };
 use crate::Tls;

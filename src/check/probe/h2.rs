@@ -6,7 +6,7 @@ use bytes::Bytes;
 use h2::client::{Builder, Connection, SendRequest};
 use tokio::time::timeout;
 
-use super::{connect::Stream, error_cause};
+use super::{connect::Stream, text::error_cause};
 
 /// Maximum size of the response headers. The connection fails if a server sends more.
 const HEADER_BYTES_MAX: u32 = 16 << 10;

@@ -18,10 +18,10 @@ use tokio::time::{Instant, timeout_at};
 use url::{Position, Url};
 
 use super::{
-    ProbeResult, connect, error_cause,
+    ProbeResult, connect,
     output::Tail,
-    percent_decoded,
     target::{parse_url, request_target, without_password},
+    text::{error_cause, percent_decoded},
     tls::{Protocol, Trust},
 };
 use crate::Tls;

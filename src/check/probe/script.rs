@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ProbeResult, display_timeout, output};
+use super::{ProbeResult, output, text::display_timeout};
 use lictor_catalog::Status;
 use lictor_io::plain_text::display_io_error;
 

@@ -6,7 +6,7 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use tokio::time::timeout;
 
-use super::{ProbeResult, connect, error_cause, target};
+use super::{ProbeResult, connect, target, text::error_cause};
 use lictor_io::net::{Datagram, unspecified_address};
 
 pub async fn run_probe(address: &str, limit: Duration) -> ProbeResult {
