@@ -3,6 +3,7 @@
 
 mod automatic;
 mod client;
+mod crypto;
 mod files;
 mod handshake;
 mod invited;
@@ -20,7 +21,7 @@ use arc_swap::ArcSwap;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
     client::Resumption,
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     server::{NoServerSessionStorage, WebPkiClientVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
     version::{TLS12, TLS13},
@@ -36,6 +37,7 @@ use crate::{
 pub(crate) use automatic::Automatic;
 pub use automatic::{AutoEncrypt, MeshAgents, mesh_identity};
 pub use client::{RecursorClients, TrustedServers, client_config};
+pub use crypto::provider;
 pub use handshake::{HandshakeLog, explain, explain_unsupported};
 pub use invited::{HOST_URI, InvitedHosts, invited_host};
 pub use names::{certificate_error, check_name};
@@ -368,15 +370,4 @@ fn allowed_suites(settings: &ConnectionSettings) -> CryptoProvider {
         provider.cipher_suites.retain(|suite| suite.tls13().is_some() || allowed.contains(&suite.suite()));
     }
     provider
-}
-
-/// Returns the cryptography that all TLS code uses.
-pub fn provider() -> Arc<CryptoProvider> {
-    // rustls deprecates this provider because it has no post-quantum key exchange. The alternative, aws-lc, is a large
-    // C library that would have to be built, too.
-    #[allow(deprecated)]
-    let mut provider = ring::default_provider();
-    // By default, a rustls client sends a key share for P-384, which costs more than the rest of a handshake.
-    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
-    Arc::new(provider)
 }
