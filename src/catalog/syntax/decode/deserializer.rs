@@ -95,10 +95,6 @@ impl Decoder<'_> {
         let root = Node::new(self, None, Step::Root(path), (path, &object));
         Node::new(self, Some(&root), Step::Rest { members, known }, (path, &object)).decode()
     }
-
-    pub(super) fn is_file(&self) -> bool {
-        matches!(self.source, Source::File(_))
-    }
 }
 
 impl<'a> Node<'a> {

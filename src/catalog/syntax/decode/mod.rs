@@ -24,21 +24,21 @@
 //! | `$enterprise` | In a body, the keys for namespaces and partitions, if they select the default one. |
 //! | `..` | All remaining keys, as one object. It must be the last field. It is `flatten` without its cost. |
 
+mod decoder;
 mod deserializer;
 mod key;
 mod object;
 #[cfg(test)]
 mod tests;
 
-use std::{cell::RefCell, fmt, marker::PhantomData};
+use std::{fmt, marker::PhantomData};
 
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{DeserializeOwned, MapAccess, Visitor},
 };
 
-use super::Diagnostic;
-
+pub use decoder::{Decoder, Malformed, Source};
 pub use deserializer::unknown_key;
 pub use object::{Object, parse as parse_body};
 
@@ -58,34 +58,6 @@ macro_rules! keys {
     )*};
 }
 pub use keys;
-
-/// The options with which a tree is decoded.
-#[derive(Clone, Copy)]
-pub struct Decoder<'a> {
-    pub source: Source<'a>,
-    /// Whether keys may be in Pascal case or in snake case, and numbers and booleans may be texts and the reverse. In a
-    /// file, all lists and maps may then be repeated.
-    pub is_weak: bool,
-}
-
-/// The origin of a tree.
-#[derive(Clone, Copy)]
-pub enum Source<'a> {
-    Body,
-    /// A configuration file, and the list to which errors are added. A wrong value is replaced by the default one, so
-    /// the caller must look at this list even if decoding succeeds.
-    File(&'a RefCell<Vec<Diagnostic>>),
-}
-
-/// Error for an invalid body. The texts that clients compare are the same as in Consul.
-#[derive(Debug, PartialEq, thiserror::Error)]
-pub enum Malformed {
-    /// The body has a field with this name, which its type does not have.
-    #[error("json: unknown field {0:?}")]
-    UnknownField(String),
-    #[error("{0}")]
-    Other(String),
-}
 
 /// The members of an object in their order, including repeated keys.
 #[derive(Debug, Default, PartialEq)]
@@ -110,15 +82,6 @@ pub struct Unsupported;
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename = "$Unknown")]
 pub struct Unknown;
-
-impl Malformed {
-    /// Returns the error for a number that does not fit into its type, such as `uint16`.
-    pub fn out_of_range(number: i64, field: &str, type_name: &str) -> Malformed {
-        Malformed::Other(format!(
-            "json: cannot unmarshal number {number} into field {field} of type {type_name}"
-        ))
-    }
-}
 
 /// Returns the value of a key in [`Settings`] or in one of their blocks, or `null`. As in Consul, the case of keys is
 /// ignored. So are underscores, but the exact spelling comes first.

@@ -1,9 +1,11 @@
 //! Tests of the rules for bodies and for files.
 
+use std::cell::RefCell;
+
 use serde_json::json;
 
 use super::*;
-use crate::syntax::{DurationText, hcl};
+use crate::syntax::{Diagnostic, DurationText, hcl};
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "lowercase")]
