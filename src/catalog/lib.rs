@@ -94,12 +94,13 @@ pub use query::{
     Exclusion, Failover, FailoverTarget, InvalidTemplate, Query, QueryNotFound, QueryResult, QueryWrite,
     ServiceQuery, Source, Template,
 };
+pub use read::caller::Caller;
 pub use read::failed_hosts::FailedHosts;
 pub use read::health_report::{HealthReport, REPORTED_CHECK};
 pub use read::overview::{ListPart, ListRange, Overview};
 pub use read::subscribe::{Subscribe, Subscription, WakeReason, Watcher, wait_until};
 pub use read::topology::{Branch, BranchKind, Neighbour, Topology};
-pub use read::view::{Caller, View};
+pub use read::view::View;
 pub use store::autopilot::{Autopilot, SetAutopilot};
 pub use store::coordinate::{Coordinate, CoordinatesVersion, NodeCoordinate, Position};
 pub use store::kubernetes_names::KubernetesName;

@@ -5,7 +5,7 @@ mod templated;
 
 use super::*;
 use crate::{
-    Answer, Command, Mismatch, Refusal, Restore, Table, Topic,
+    Answer, Command, Mismatch, Refusal, Restore, Table, Text, Topic,
     acl::{Authorizer, Builtin, DefaultPolicy, Operation, Resource, Right},
 };
 

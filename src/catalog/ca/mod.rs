@@ -74,6 +74,39 @@ pub(super) struct Ca {
     pub state: Stored<CaState>,
 }
 
+impl Record for CaRoots {
+    type Key = ();
+    type Lookups = ();
+
+    const NAME: &'static str = "ConnectCA";
+    const VERSION: u32 = 5;
+    const READERS: &'static [Reader] = &[Reader::Everyone];
+    const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
+
+    fn key(&self) {}
+
+    fn right(&self, operation: Operation) -> Option<Right<'_>> {
+        (operation != Operation::Read).then(|| Right::new(Resource::Operator, operation, ""))
+    }
+
+    fn check(&self, _: &Catalog) -> Result<(), Mismatch> {
+        let is_marked = self.roots.iter().all(|root| root.active == (root.id == self.active_root_id));
+        match self.active().is_some() && is_marked && !self.trust_domain.is_empty() {
+            true => Ok(()),
+            false => Err(Mismatch::Record(
+                "the certificate authority needs a trust domain and one active root".into(),
+            )),
+        }
+    }
+
+    /// Each root has indexes of its own.
+    fn indexes(&self) -> [u64; 2] {
+        [0, 0]
+    }
+
+    fn set_indexes(&mut self, _: [u64; 2]) {}
+}
+
 impl Record for CaState {
     type Key = ();
     type Lookups = ();

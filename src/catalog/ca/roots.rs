@@ -2,11 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Catalog, Mismatch, Text,
-    acl::{Operation, Resource, Right},
-    table::{Distribution, Reader, Record},
-};
+use crate::Text;
 
 /// All trusted roots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,39 +65,6 @@ impl CaRoot {
     pub fn chain(&self) -> String {
         self.intermediate_certs.iter().flatten().rev().map(|certificate| &**certificate).collect()
     }
-}
-
-impl Record for CaRoots {
-    type Key = ();
-    type Lookups = ();
-
-    const NAME: &'static str = "ConnectCA";
-    const VERSION: u32 = 5;
-    const READERS: &'static [Reader] = &[Reader::Everyone];
-    const DISTRIBUTION: Distribution<Self> = Distribution::SERVERS_ONLY;
-
-    fn key(&self) {}
-
-    fn right(&self, operation: Operation) -> Option<Right<'_>> {
-        (operation != Operation::Read).then(|| Right::new(Resource::Operator, operation, ""))
-    }
-
-    fn check(&self, _: &Catalog) -> Result<(), Mismatch> {
-        let is_marked = self.roots.iter().all(|root| root.active == (root.id == self.active_root_id));
-        match self.active().is_some() && is_marked && !self.trust_domain.is_empty() {
-            true => Ok(()),
-            false => Err(Mismatch::Record(
-                "the certificate authority needs a trust domain and one active root".into(),
-            )),
-        }
-    }
-
-    /// Each root has indexes of its own.
-    fn indexes(&self) -> [u64; 2] {
-        [0, 0]
-    }
-
-    fn set_indexes(&mut self, _: [u64; 2]) {}
 }
 
 /// Encodes seconds since 1970 as a time in UTC.

@@ -13,6 +13,7 @@ mod codec;
 mod cost;
 mod defaults;
 mod dns_rules;
+mod dns_steps;
 mod fields;
 mod filter_fields;
 mod intentions;

@@ -7,8 +7,7 @@
 
 use std::sync::Arc;
 
-use uuid::Uuid;
-
+use super::digest_fields::Fields;
 use crate::{
     Catalog, Check, HashMap, Key, Map, NodeEntry, PORTS_VERSION, Service, Status, Text, table::replicated,
 };
@@ -62,10 +61,6 @@ fn missing_in<'a>(
     nodes.iter().filter(move |(name, entry)| !is_shared(*name, *entry)).map(|(_, entry)| &**entry)
 }
 
-/// The encoded fields of one node or record.
-#[derive(Default)]
-pub struct Fields(Vec<u8>);
-
 impl Fields {
     fn of_node(&mut self, entry: &NodeEntry) -> u64 {
         let node = &entry.node;
@@ -91,7 +86,7 @@ impl Fields {
                 self.number(port.port.into());
             }
         }
-        if self.0.is_empty() { 0 } else { self.finish() }
+        if self.is_empty() { 0 } else { self.finish() }
     }
 
     fn service(&mut self, service: &Service) {
@@ -103,8 +98,8 @@ impl Fields {
             self.texts([key, &tagged.address]);
             self.number(tagged.port.into());
         }
-        self.0.extend_from_slice(&service.weights.passing.to_le_bytes());
-        self.0.extend_from_slice(&service.weights.warning.to_le_bytes());
+        self.bytes(&service.weights.passing.to_le_bytes());
+        self.bytes(&service.weights.warning.to_le_bytes());
         self.number(service.port.into());
         self.number(service.modified);
     }
@@ -115,39 +110,10 @@ impl Fields {
             self.text(&check.id);
             self.text(check.status.as_str());
         }
-        self.0.push(LIST_END);
+        self.end_list();
     }
 
     fn map(&mut self, map: Option<&Map<Text>>) {
         self.texts(map.into_iter().flat_map(Map::iter).flat_map(|(key, value)| [key, value]));
     }
-
-    pub(crate) fn id(&mut self, id: Uuid) {
-        self.0.extend_from_slice(id.as_bytes());
-    }
-
-    pub(crate) fn texts<'a>(&mut self, texts: impl IntoIterator<Item = &'a Text>) {
-        texts.into_iter().for_each(|text| self.text(text));
-        self.0.push(LIST_END);
-    }
-
-    pub(crate) fn text(&mut self, text: &str) {
-        self.0.extend_from_slice(text.as_bytes());
-        self.0.push(TEXT_END);
-    }
-
-    pub(crate) fn number(&mut self, number: u64) {
-        self.0.extend_from_slice(&number.to_le_bytes());
-    }
-
-    /// Returns the digest of the fields, and removes them.
-    fn finish(&mut self) -> u64 {
-        let digest = ring::digest::digest(&ring::digest::SHA256, &self.0);
-        self.0.clear();
-        u64::from_le_bytes(*digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
-    }
 }
-
-/// Bytes that do not occur in UTF-8.
-const TEXT_END: u8 = 0xff;
-const LIST_END: u8 = 0xfe;

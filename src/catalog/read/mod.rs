@@ -1,5 +1,6 @@
 //! Reads of the catalog on behalf of a caller, and waiting for its changes.
 
+pub(crate) mod caller;
 pub(crate) mod failed_hosts;
 pub(crate) mod health_report;
 pub(crate) mod overview;

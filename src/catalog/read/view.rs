@@ -1,28 +1,13 @@
 //! The catalog as a caller may read it.
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use crate::{
     Access, Authorization, Catalog, Check, Entry, Instance, Node, NodeCoordinate, NodeEntry, Query,
-    QueryResult, Secret, ServiceEntry, Session, Source, Text,
+    QueryResult, ServiceEntry, Session, Source,
     acl::{Operation, Resource, Right},
     fold,
 };
-
-/// The sender of a request.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Caller {
-    /// Node whose agent received the request from the client. That agent may have forwarded it to this one.
-    pub node: Text,
-    /// Address of the client. `None` for a client on a Unix socket.
-    pub address: Option<IpAddr>,
-    /// Address of the connection, which no header of the request can change. `None` for a client on a Unix socket.
-    pub connection: Option<IpAddr>,
-    /// Secret of the token in the request. Empty if there is none, or if access control is disabled.
-    pub token: Secret,
-    /// Whether the request had no token, so that `token` is the default token of the agent.
-    pub has_default_token: bool,
-}
 
 /// A catalog that answers requests of one caller. Its lists contain only what the caller may read.
 ///

@@ -16,7 +16,7 @@ use super::{Answer, Catalog, Mismatch, Refusal};
 use crate::{
     acl::{Operation, Right},
     command::write::Write,
-    copies::digest::Fields,
+    copies::digest_fields::Fields,
 };
 
 pub use export::Export;
