@@ -3,12 +3,17 @@
 
 use std::time::Duration;
 
-use hyper::{Request, Uri, Version, header::HeaderName};
+use http_body_util::BodyDataStream;
+use hyper::{
+    Request, Response, Uri, Version,
+    body::Body as _,
+    header::{HeaderName, HeaderValue},
+};
 
-use crate::http::request::query;
+use crate::http::{request::query, transport::ResponseBody};
 use lictor_catalog::Caller;
 use lictor_cluster::own_request::TOKEN_HEADER;
-use lictor_rpc::HttpRequest;
+use lictor_rpc::{ErrorKind, HttpRequest, HttpResponse, Pieces};
 
 /// Headers that influence the response. `X-Forwarded-For` is not among them, because `HttpRequest::source` contains its
 /// address.
@@ -68,6 +73,22 @@ pub fn head(forwarded: &HttpRequest) -> Result<Request<()>, String> {
         }
     }
     Ok(request)
+}
+
+/// Returns a response in the form in which agents send it to each other.
+pub fn into_parts(response: Response<ResponseBody>) -> (HttpResponse, Pieces) {
+    let (head, frames) = response.into_parts();
+    let text = |(name, value): (&HeaderName, &HeaderValue)| {
+        Some((name.to_string(), value.to_str().ok()?.to_string()))
+    };
+    let response = HttpResponse {
+        status: head.status.as_u16(),
+        headers: head.headers.iter().filter_map(text).collect(),
+        length: frames.size_hint().exact(),
+        no_leader: head.extensions.get() == Some(&ErrorKind::NoLeader),
+        leader: None,
+    };
+    (response, Box::pin(BodyDataStream::new(frames)))
 }
 
 /// Returns a blocking query with another wait, or unchanged if `wait` is `None`. With zero, it does not wait at all.

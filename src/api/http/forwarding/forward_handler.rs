@@ -3,21 +3,15 @@
 use std::{net::IpAddr, sync::Arc};
 
 use futures_util::future::BoxFuture;
-use http_body_util::BodyDataStream;
-use hyper::{
-    Response,
-    body::Body as _,
-    header::{HeaderName, HeaderValue},
-};
 
-use super::forward;
+use super::forward::{self, into_parts};
 use crate::http::{
     counters::Counters,
     request::Api,
     routing::{Origin, RateLimiter, Router},
-    transport::{RequestBody, ResponseBody},
+    transport::RequestBody,
 };
-use lictor_rpc::{ErrorKind, Failure, HttpRequest, HttpResponse, Pieces};
+use lictor_rpc::{Failure, HttpRequest, HttpResponse, Pieces};
 
 /// Answers requests that other agents forward. Clones share their state.
 #[derive(Clone)]
@@ -54,20 +48,4 @@ impl ForwardHandler {
             Ok((HttpResponse { leader: self.0.api().cluster.leader(), ..head }, body))
         })
     }
-}
-
-/// Returns a response in the form in which agents send it to each other.
-pub fn into_parts(response: Response<ResponseBody>) -> (HttpResponse, Pieces) {
-    let (head, frames) = response.into_parts();
-    let text = |(name, value): (&HeaderName, &HeaderValue)| {
-        Some((name.to_string(), value.to_str().ok()?.to_string()))
-    };
-    let response = HttpResponse {
-        status: head.status.as_u16(),
-        headers: head.headers.iter().filter_map(text).collect(),
-        length: frames.size_hint().exact(),
-        no_leader: head.extensions.get() == Some(&ErrorKind::NoLeader),
-        leader: None,
-    };
-    (response, Box::pin(BodyDataStream::new(frames)))
 }

@@ -1,19 +1,15 @@
-//! Handles the requests that this agent sends to its own routes.
+//! Handles the requests that this agent sends to its own routes. It finds each route by its path.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{forward_handler::into_parts, relay};
+use super::own_route::OwnRoute;
 use crate::http::{
-    request::{Api, Call, new_call::call_again},
-    response::HttpError,
+    request::Api,
     routing::route_table::{Found, find},
 };
-use lictor_cluster::{
-    Sender,
-    own_request::{RequestError, Routes},
-};
+use lictor_cluster::own_request::{RequestError, Routes};
 use lictor_mesh::Servers;
 use lictor_rpc::{HttpRequest, HttpResponse, Pending, Pieces};
 
@@ -36,14 +32,6 @@ impl Routes for OwnRoutes {
     ) -> Pending<Result<(HttpResponse, Pieces), RequestError>> {
         let path = head.uri.split('?').next().unwrap_or_default();
         let Found::Route(route, _) = find(path) else { unreachable!("the agent has the route {path}") };
-        let call = call_again(&self.0, route, &head);
-        let work = call.map(|call| relay::handle(route, Call { body, ..call }, Sender::Client, || head));
-        Box::pin(async move { Ok(into_parts(work?.await?.into_response(false).await)) })
-    }
-}
-
-impl From<HttpError> for RequestError {
-    fn from(HttpError { status, text, kind, .. }: HttpError) -> RequestError {
-        RequestError { status, kind, text, is_response: false }
+        OwnRoute { api: &self.0, route }.answer(head, body)
     }
 }

@@ -29,8 +29,7 @@ pub const ROUTES: &[Route] = &[
         .datacenter_in(DatacenterIn::Body),
     Route::put("/v1/catalog/deregister", Objects, Repeat::Always,
         |call| Box::pin(write(call, register::deregistration))).datacenter_in(DatacenterIn::Body),
-    Route::get("/v1/catalog/datacenters", Nothing, |call| Box::pin(datacenters(call)))
-        .rejects(Enterprise::None).answered_by(AnsweredBy::EachServer).datacenter_in(DatacenterIn::Nothing),
+    DATACENTERS_ROUTE,
     Route::get("/v1/catalog/nodes", Objects, |call| Box::pin(nodes(call))).rejects(Enterprise::Partitions).in_replica(),
     Route::get("/v1/catalog/services", Objects, |call| or_error(services(&call))).cached().in_replica(),
     Route::get("/v1/catalog/service/", Objects, |call| instances(call, Access::Direct)).cached().in_replica(),
@@ -40,6 +39,12 @@ pub const ROUTES: &[Route] = &[
     Route::get("/v1/catalog/node/", Objects, |call| Box::pin(node(call))).in_replica(),
     Route::get("/v1/catalog/node-services/", Objects, |call| Box::pin(node_services(call))).in_replica(),
 ];
+
+pub const DATACENTERS_ROUTE: Route =
+    Route::get("/v1/catalog/datacenters", Nothing, |call| Box::pin(datacenters(call)))
+        .rejects(Enterprise::None)
+        .answered_by(AnsweredBy::EachServer)
+        .datacenter_in(DatacenterIn::Nothing);
 
 /// Decodes the body as a command and proposes it.
 async fn write(call: Call, decode: register::Decode) -> Outcome {

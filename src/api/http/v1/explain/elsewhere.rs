@@ -7,7 +7,12 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::http::{forwarding::own_routes::OwnRoutes, request::Call};
+use crate::http::{
+    forwarding::own_route::OwnRoute,
+    request::Call,
+    routing::Route,
+    v1::{discovery::catalog::DATACENTERS_ROUTE, overview::SERVICE_ROUTE},
+};
 use lictor_cluster::own_request::OwnRequest;
 use lictor_dns::Explanation;
 
@@ -22,13 +27,14 @@ pub(super) async fn add_notes(call: &Call, domain: &str, explanation: &mut Expla
     if service.is_empty() || *instances_total > 0 || response.answers_total > 0 {
         return;
     }
-    let all = read(call, "/v1/catalog/datacenters".into()).await.unwrap_or_default();
+    let all = read(call, &DATACENTERS_ROUTE, String::new()).await.unwrap_or_default();
     let names = all.as_array().into_iter().flatten().filter_map(Value::as_str);
     let others: Vec<&str> = names.filter(|name| name != datacenter).take(DATACENTERS_MAX).collect();
     let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-    let path = format!("/v1/catalog/overview/service/{}?stale&limit=0", encode(service));
+    let rest = format!("{}?stale&limit=0", encode(service));
     let overviews =
-        join_all(others.iter().map(|name| read(call, format!("{path}&dc={}", encode(name))))).await;
+        join_all(others.iter().map(|name| read(call, &SERVICE_ROUTE, format!("{rest}&dc={}", encode(name)))))
+            .await;
     for (name, overview) in others.iter().zip(overviews) {
         notes.extend(match overview.and_then(|overview| overview["Health"]["Instances"].as_u64()) {
             Some(0) => None,
@@ -41,9 +47,10 @@ pub(super) async fn add_notes(call: &Call, domain: &str, explanation: &mut Expla
     }
 }
 
-/// Reads a route with the token of the caller. `None` if that fails.
-async fn read(call: &Call, uri: String) -> Option<Value> {
-    let (request, routes) = (OwnRequest::new(uri, &call.caller.token), OwnRoutes(call.api.clone()));
-    let response = timeout(TIME_LIMIT, request.send_here(&routes)).await.ok()?.ok()?;
+/// Reads a route with the token of the caller. `rest` follows the path of the route. `None` if that fails.
+async fn read(call: &Call, route: &'static Route, rest: String) -> Option<Value> {
+    let request = OwnRequest::new(format!("{}{rest}", route.path), &call.caller.token);
+    let own_route = OwnRoute { api: &call.api, route };
+    let response = timeout(TIME_LIMIT, request.send_here(&own_route)).await.ok()?.ok()?;
     serde_json::from_slice(&response.body).ok()
 }

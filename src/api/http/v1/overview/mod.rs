@@ -21,9 +21,12 @@ use lictor_cluster::watch::Topics;
 
 pub const ROUTES: &[Route] = &[
     Route::get("/v1/catalog/overview", Objects, |call| Box::pin(overview(call))).in_replica(),
-    Route::get("/v1/catalog/overview/service/", Objects, |call| Box::pin(service(call))).in_replica(),
+    SERVICE_ROUTE,
     Route::get("/v1/catalog/overview/node/", Objects, |call| Box::pin(node(call))).in_replica(),
 ];
+
+pub const SERVICE_ROUTE: Route =
+    Route::get("/v1/catalog/overview/service/", Objects, |call| Box::pin(service(call))).in_replica();
 
 /// Number of items in each list, by default and at most.
 const ITEMS: usize = 50;
