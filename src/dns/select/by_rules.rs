@@ -12,8 +12,8 @@ use crate::{
     outage::CatalogState,
     protocol::{AA, Ede, Rcode, ResponseWriter, response_writer::put_refusal},
     respond::{
-        CatalogQuery, FailoverQuery, Forwarding, NOT_READY, Responder, ResponseLimits, View, WaitsFor,
-        responder::CatalogLookup,
+        CatalogLookup, CatalogQuery, FailoverQuery, Forwarding, NOT_READY, Responder, ResponseLimits, View,
+        WaitsFor,
     },
 };
 use lictor_catalog::DnsTarget;
