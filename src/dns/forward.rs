@@ -22,8 +22,8 @@ use crate::{
     outage::CatalogState,
     protocol::{Answer, Ede, Rcode},
     respond::{
-        Client, FailoverQuery, Forwarding, INVALID_TOKEN, Outcome, Published, Responder, Rights, Transport,
-        View, WaitsFor,
+        Client, FailoverQuery, Forwarding, INVALID_TOKEN, Outcome, Published, Report, Responder, Rights,
+        Transport, View, WaitsFor,
     },
     select::elsewhere::is_for_prepared_query,
 };
@@ -302,9 +302,8 @@ impl ForwardHandler {
         let transport = if query.tcp { Transport::Tcp } else { Transport::Udp };
         let client = Client { transport, ip: query.from.ok_or("the query has no source address")? };
         let mut reply = Vec::new();
-        let outcome = responder.respond(&view, &client, &query.packet, &mut reply);
-        let reverse_without_ptr = responder.reverse_without_ptr();
-        let name_is_missing = responder.name_is_missing;
+        let Report { outcome, name_is_missing, reverse_without_ptr, .. } =
+            responder.respond_with_report(&view, &client, &query.packet, &mut reply);
         let mut responders = lock(&self.responders);
         if responders.len() < RESPONDERS_MAX {
             responders.push(responder);

@@ -24,7 +24,9 @@ use self::{
 use super::zones::{display_name, type_name};
 use crate::{
     protocol::{Parsed, Query, message::kind, wire},
-    respond::{Addresses, Forwarding, Name, Outcome, Responder, ResponseLimits, View, WaitsFor, address},
+    respond::{
+        Addresses, Forwarding, Name, Outcome, Report, Responder, ResponseLimits, View, WaitsFor, address,
+    },
     stats::QueryKind,
 };
 use lictor_catalog::{Check, Exclusion, Instance, REPORTED_CHECK, View as Reader, output_or_reason};
@@ -71,14 +73,15 @@ pub fn explain(
     let Parsed::Query(query) = wire::parse(packet) else { return Explanation::default() };
     let mut responder =
         Responder::new(0).with_forwarding(forwarding).with_trace(Trace::new(Some(reader.clone()), response));
-    let outcome = responder.respond(view, client, packet, &mut Vec::new());
+    let Report { outcome, kind: query_kind, .. } =
+        responder.respond_with_report(view, client, packet, &mut Vec::new());
     let findings = responder.take_trace().map_or(vec![], |trace| trace.findings);
     let mut explanation = Explanation {
         name: display_name(query.name),
         record_type: type_name(query.qtype),
-        source: source(&outcome, responder.query_kind(), forwarding, &findings),
+        source: source(&outcome, query_kind, forwarding, &findings),
         response: Response::read(response),
-        is_of_catalog: responder.query_kind().is_of_domain(),
+        is_of_catalog: query_kind.is_of_domain(),
         message: response.to_vec(),
         has_reasons: !findings.is_empty() && findings.iter().all(|finding| finding.has_reasons),
         ..Explanation::default()
@@ -99,7 +102,7 @@ pub fn explain(
             }
         }
     }
-    if responder.query_kind() == QueryKind::Recursion
+    if query_kind == QueryKind::Recursion
         && let Some((domain, _)) = view.settings.recursion.forward.find(query.name)
     {
         let domain = display_name(&[domain, &[0]].concat());

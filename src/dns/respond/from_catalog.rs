@@ -3,12 +3,12 @@
 use std::{net::IpAddr, sync::LazyLock};
 
 use super::{
-    AddressKind, AnswerContext, CatalogZones, Forwarding, INVALID_TOKEN, Lookup, NOT_READY, Name, Responder,
-    ResponseLimits, Rights, View, WaitsFor, chase::NO_REPLICA, request::RecursionPolicy,
+    AddressKind, AnswerContext, CatalogZones, Forwarding, INVALID_TOKEN, Lookup, NOT_READY, Name, Progress,
+    Responder, ResponseLimits, Rights, View, WaitsFor, chase::NO_REPLICA, request::RecursionPolicy,
     service_query::ServiceQuery,
 };
 use crate::{
-    CatalogState, Datacenter, QueryKind,
+    CatalogState, Datacenter,
     protocol::{
         AA, Answer, Ede, QUESTION_AT, Query, Rcode, ResponseWriter, message::kind,
         response_writer::put_refusal,
@@ -46,7 +46,7 @@ impl Responder {
         lookup: &Lookup,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
         let CatalogQuery { name, depth, .. } = *catalog_query;
         if view.former.is_some()
             && let Some((view, prepared_query)) = view.for_former_name(name, lookup)
@@ -54,7 +54,6 @@ impl Responder {
             let view = &View { prepared_query: prepared_query.as_deref(), ..view };
             return self.answer_from_catalog(view, other, catalog_query, lookup, limits, out);
         }
-        self.query_kind = query_kind(lookup);
         if let Some(trace) = &mut self.trace {
             trace.add_name(name, lookup, &self.zones.own, other.map(Datacenter::name));
         }
@@ -79,7 +78,7 @@ impl Responder {
         request: &CatalogLookup,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
         let CatalogLookup { view, other, catalog_query, lookup } = *request;
         let (query, zone_at) = (catalog_query.query, catalog_query.zone_at());
         let answers_max = request.answers_max(limits);
@@ -88,17 +87,17 @@ impl Responder {
             // Client agents forward all queries to the servers of their own datacenter.
             let other = other.filter(|_| self.forwarding == Forwarding::OtherDatacenters);
             let datacenter = other.map(|other| other.name().into());
-            Some(WaitsFor::Catalog { datacenter, zone_at, answers_max })
+            Progress::Deferred(WaitsFor::Catalog { datacenter, zone_at, answers_max })
         };
         let Some(catalog) = view.catalog else {
             if forwards {
                 return forwarded();
             }
             if view.state == CatalogState::Incomplete {
-                return Some(WaitsFor::CompleteCatalog { has_alternative: false });
+                return Progress::Deferred(WaitsFor::CompleteCatalog { has_alternative: false });
             }
             put_refusal(out, query, limits, Rcode::ServFail, AA, Some(ede));
-            return None;
+            return Progress::Written;
         };
         let mut context = request.context(catalog, &self.zones, self.forwarding, limits);
         // A gRPC client would give an instance with two SRV records twice its share.
@@ -115,7 +114,7 @@ impl Responder {
                     return forwarded();
                 }
                 put_refusal(out, query, limits, Rcode::ServFail, AA, Some(ede));
-                return None;
+                return Progress::Written;
             }
             if let Some(prepared) = &prepared {
                 if forwards && request.needs_server(prepared, &context) {
@@ -123,7 +122,7 @@ impl Responder {
                 }
                 let is_server = self.forwarding == Forwarding::OtherDatacenters;
                 if is_server && other.is_none() && request.needs_token(prepared) {
-                    return Some(WaitsFor::QueryToken(Secret(prepared.token.clone())));
+                    return Progress::Deferred(WaitsFor::QueryToken(Secret(prepared.token.clone())));
                 }
             }
         }
@@ -132,27 +131,32 @@ impl Responder {
         let service = context.find_service(lookup, &mut self.texts).filter(|_| self.fast);
         let found = (service, prepared.as_deref().filter(|_| self.fast));
         let (texts, writer, random) = (&self.texts, &mut self.writer, &mut self.random);
-        let mut answer = service_query.write_or_answer(lookup, found, texts, writer, random, out)?;
-        self.name_is_missing = answer.rcode == Some(Rcode::NxDomain) && !context.has(lookup, &answer);
+        let Some(mut answer) = service_query.write_or_answer(lookup, found, texts, writer, random, out)
+        else {
+            return Progress::Written;
+        };
+        let name_is_missing = answer.rcode == Some(Rcode::NxDomain) && !context.has(lookup, &answer);
         context.resolve_own_hosts(&mut answer, &mut self.random);
         if forwards && other.is_none() && answer.ede == Some(NO_REPLICA) {
             return forwarded();
         }
         let is_missing = answer.rcode == Some(Rcode::NxDomain) && lookup.is_in_catalog();
         if is_missing && view.state == CatalogState::Incomplete {
-            return Some(WaitsFor::CompleteCatalog { has_alternative: false });
+            return Progress::Deferred(WaitsFor::CompleteCatalog { has_alternative: false });
         }
         if let Some(recording) = &mut self.recording {
             recording.add_answer(&answer);
         }
         if let Some(hosts) = request.write_answer(answer, answers_max, limits, out) {
-            return Some(hosts);
+            return Progress::Deferred(hosts);
         }
-        if !is_missing || other.is_some() {
-            return None;
+        if is_missing
+            && other.is_none()
+            && let Some(failover) = context.failover(view, catalog_query.depth, lookup)
+        {
+            return self.fail_over(request, failover, name_is_missing, limits, out);
         }
-        let failover = context.failover(view, catalog_query.depth, lookup)?;
-        self.fail_over(view, failover, catalog_query, lookup, limits, out)
+        Progress::written(name_is_missing)
     }
 }
 
@@ -301,16 +305,5 @@ pub(super) fn plain_context<'a>(
         source: None,
         zone_bytes: query.name.len(),
         items_max: limits.items_max(),
-    }
-}
-
-fn query_kind(lookup: &Lookup) -> QueryKind {
-    match lookup {
-        Lookup::Service { .. } | Lookup::Connect(_) | Lookup::Virtual(_) => QueryKind::Service,
-        Lookup::Query(_) => QueryKind::Query,
-        Lookup::Node(_) => QueryKind::Node,
-        Lookup::Address(_) => QueryKind::Address,
-        Lookup::Apex | Lookup::NameServer => QueryKind::Zone,
-        Lookup::Parent | Lookup::Unknown | Lookup::UnknownDatacenter => QueryKind::Other,
     }
 }

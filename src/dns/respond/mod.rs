@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod answer;
 pub(crate) mod apex;
+pub(crate) mod attempt;
 pub(crate) mod chase;
 pub(crate) mod context;
 pub(crate) mod from_catalog;
@@ -17,6 +18,7 @@ pub(crate) mod service_query;
 pub(crate) mod signed;
 
 pub use address::{AddressKind, Addresses, SrvTarget};
+pub use attempt::{Attempt, Progress, Report};
 pub use context::AnswerContext;
 pub use from_catalog::{CatalogLookup, CatalogQuery};
 pub use name::{CatalogZones, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart};

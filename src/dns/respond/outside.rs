@@ -1,7 +1,7 @@
 //! Answers queries for names outside the catalog's zones: from reverse zones or static zones, or through recursors.
 
 use super::{
-    Forwarding, NOT_READY, Name, Responder, ResponseLimits, View, WaitsFor,
+    Attempt, Forwarding, NOT_READY, Name, Progress, Responder, ResponseLimits, View, WaitsFor,
     from_catalog::{EMPTY_CATALOG, plain_context},
     from_zone::ZoneQuery,
     request::RecursionPolicy,
@@ -30,11 +30,10 @@ impl Responder {
         name: &Name,
         limits: &ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Attempt {
         let settings = view.settings;
         let forwards = self.forwarding == Forwarding::All
             || (self.forwarding == Forwarding::OtherDatacenters && view.state == CatalogState::Forwarded);
-        self.query_kind = QueryKind::Outside;
         let is_in = matches!(query.qclass, class::IN | class::ANY);
         let is_apex = |zone: &Served| zone.as_ref().is_some_and(|zone| zone.depth_of(name) == 0);
         let served = view.zones.find(name, query.qtype).filter(|zone| {
@@ -49,15 +48,15 @@ impl Responder {
         let is_incomplete = needs_catalog && view.state == CatalogState::Incomplete;
         let has_alternative = served.is_some() || reverse.is_some_and(|reverse| reverse.zone.is_none());
         if needs_catalog && view.catalog.is_none() {
-            self.query_kind = QueryKind::Reverse;
-            if forwards {
-                return Some(WaitsFor::ReverseName);
-            }
-            if is_incomplete {
-                return Some(WaitsFor::CompleteCatalog { has_alternative });
-            }
-            put_refusal(out, query, limits, Rcode::ServFail, 0, Some(NOT_READY));
-            return None;
+            let progress = if forwards {
+                Progress::Deferred(WaitsFor::ReverseName)
+            } else if is_incomplete {
+                Progress::Deferred(WaitsFor::CompleteCatalog { has_alternative })
+            } else {
+                put_refusal(out, query, limits, Rcode::ServFail, 0, Some(NOT_READY));
+                Progress::Written
+            };
+            return Attempt::new(QueryKind::Reverse, progress);
         }
         let catalog = view.catalog.or_else(|| forwards.then_some(&*EMPTY_CATALOG));
         let context = catalog
@@ -67,36 +66,34 @@ impl Responder {
         let exists =
             self.reverse_exists || known.is_some_and(|(reverse, context)| context.reverse_exists(reverse));
         if is_incomplete && !forwards && ptr.is_none() && !exists {
-            self.query_kind = QueryKind::Reverse;
-            return Some(WaitsFor::CompleteCatalog { has_alternative });
+            let waits_for = WaitsFor::CompleteCatalog { has_alternative };
+            return Attempt::new(QueryKind::Reverse, Progress::Deferred(waits_for));
         }
-        self.reverse_without_ptr = (reverse.is_some() && ptr.is_none()).then_some(exists);
+        let reverse_without_ptr = (reverse.is_some() && ptr.is_none()).then_some(exists);
         if let (Some(zone), None) = (served, &ptr) {
-            self.query_kind = QueryKind::StaticZone;
             let zone_query = ZoneQuery { view, query, name, limits, context, exists };
-            return zone_query.write_response(zone.as_deref(), &mut self.random, out);
+            let waits_for = zone_query.write_response(zone.as_deref(), &mut self.random, out);
+            let progress = waits_for.map_or(Progress::Written, Progress::Deferred);
+            return Attempt { kind: QueryKind::StaticZone, progress, reverse_without_ptr };
         }
         // The name of a registered address outside the configured networks is a zone of its own.
         let zone = reverse
             .and_then(|reverse| reverse.zone.or((exists && reverse.is_address()).then_some(0)))
             .filter(|label| *label > 0 || !limits.is_for_parent(query));
         let Some((label, context)) = zone.zip(context) else {
-            let waits_for = forward_or_refuse(settings, query, limits, out);
-            if waits_for.is_some() {
-                self.query_kind = QueryKind::Recursion;
-            }
-            return waits_for;
+            let progress = forward_or_refuse(settings, query, limits, out);
+            let kind = if progress.is_deferred() { QueryKind::Recursion } else { QueryKind::Outside };
+            return Attempt { kind, progress, reverse_without_ptr };
         };
-        self.query_kind = QueryKind::Reverse;
         if kind::TRANSFERS.contains(&query.qtype) {
             put_refusal(out, query, limits, Rcode::NotImp, AA, None);
-            return None;
+        } else {
+            let mut answer = ptr.unwrap_or_else(|| context.reverse_zone_answer(label == 0, exists));
+            view.mark_stale(&mut answer);
+            let zone_at = QUESTION_AT + name.offset(label);
+            ResponseWriter { query, settings, limits, zone_at, answer: &answer }.write(out);
         }
-        let mut answer = ptr.unwrap_or_else(|| context.reverse_zone_answer(label == 0, exists));
-        view.mark_stale(&mut answer);
-        let zone_at = QUESTION_AT + name.offset(label);
-        ResponseWriter { query, settings, limits, zone_at, answer: &answer }.write(out);
-        None
+        Attempt { kind: QueryKind::Reverse, progress: Progress::Written, reverse_without_ptr }
     }
 }
 
@@ -107,16 +104,16 @@ fn forward_or_refuse(
     query: &Query,
     limits: &ResponseLimits,
     out: &mut Vec<u8>,
-) -> Option<WaitsFor> {
+) -> Progress {
     let ede = match limits.recursion {
         RecursionPolicy::Allowed if settings.recursion.recursors_for(query.name).is_empty() => Some(NOT_OURS),
         RecursionPolicy::Allowed if query.is_whole() && !kind::NEVER_FORWARDED.contains(&query.qtype) => {
-            return Some(WaitsFor::Recursors);
+            return Progress::Deferred(WaitsFor::Recursors);
         }
         RecursionPolicy::Allowed => None,
         RecursionPolicy::Denied => Some(RECURSION_DENIED),
         RecursionPolicy::NoRecursors => Some(NOT_OURS),
     };
     put_refusal(out, query, limits, Rcode::Refused, 0, ede);
-    None
+    Progress::Written
 }

@@ -4,8 +4,8 @@
 use std::{mem, net::IpAddr, sync::Arc};
 
 use super::{
-    CatalogLookup, CatalogQuery, CatalogZones, Client, DatacenterPosition, DeferredQuery, Lookup, NOT_READY,
-    Name, Outcome, ResponseLimits, View, WaitsFor,
+    Attempt, CatalogLookup, CatalogQuery, CatalogZones, Client, DatacenterPosition, DeferredQuery, Lookup,
+    NOT_READY, Name, Outcome, Progress, Report, ResponseLimits, View, WaitsFor,
 };
 use crate::{
     QueryKind, QueryTransport, Settings,
@@ -37,12 +37,6 @@ pub struct Responder {
     pub(crate) forwarding: Forwarding,
     /// Whether a server has found that the queried reverse name exists.
     pub(super) reverse_exists: bool,
-    /// Whether the last queried name exists, if it was a reverse name without a PTR record in the catalog.
-    /// `None` for all other names.
-    pub(super) reverse_without_ptr: Option<bool>,
-    /// Whether the last response is NXDOMAIN because the catalog does not have the queried name. A service without
-    /// healthy instances is not missing.
-    pub(crate) name_is_missing: bool,
     /// Whether responses are signed if the zone has keys. Off if the caller signs them.
     pub(crate) signs: bool,
     /// Space in the current response that its signatures need.
@@ -56,8 +50,6 @@ pub struct Responder {
     pub(crate) trace: Option<Box<Trace>>,
     /// Receives all selected instances, for a client that follows the name.
     pub(crate) recording: Option<Box<Recording>>,
-    /// Kind of the current query.
-    pub(crate) query_kind: QueryKind,
     /// Number of queries of each kind since `record_duration` was called.
     untimed: [u32; QueryKind::ALL.len()],
     /// Number of these queries that were deferred.
@@ -94,8 +86,6 @@ impl Responder {
             fast: true,
             forwarding: Forwarding::Failed(NOT_READY),
             reverse_exists: false,
-            reverse_without_ptr: None,
-            name_is_missing: false,
             signs: true,
             reserved_bytes: 0,
             stats,
@@ -103,7 +93,6 @@ impl Responder {
             logs: false,
             trace: None,
             recording: None,
-            query_kind: QueryKind::Invalid,
             untimed: Default::default(),
             untimed_deferred: 0,
         }
@@ -144,41 +133,40 @@ impl Responder {
         self.trace.take()
     }
 
-    /// Returns the kind of the last query.
-    pub(crate) fn query_kind(&self) -> QueryKind {
-        self.query_kind
-    }
-
     /// Records the time that all queries since the last call have taken together.
     pub(crate) fn record_duration(&mut self, nanos: u64) {
         let (counts, deferred) = (mem::take(&mut self.untimed), mem::take(&mut self.untimed_deferred));
         self.stats.record_duration(&counts, deferred, nanos);
     }
 
-    /// Returns whether the last queried name exists, if it was a reverse name for which the catalog has no
-    /// PTR record. Static zones and recursors may have records for it.
-    pub(crate) fn reverse_without_ptr(&self) -> Option<bool> {
-        self.reverse_without_ptr
-    }
-
-    /// Whether the last response came from the catalog's reverse zones.
-    pub(crate) fn is_from_reverse_zone(&self) -> bool {
-        self.query_kind == QueryKind::Reverse
-    }
-
     /// Writes the response to a packet to `out`, which is cleared first. It stays empty if there is no
     /// response yet.
+    #[inline]
     pub fn respond(&mut self, view: &View, client: &Client, packet: &[u8], out: &mut Vec<u8>) -> Outcome {
+        self.respond_with_report(view, client, packet, out).outcome
+    }
+
+    /// Works like [`Responder::respond`], and also returns what is known about the query.
+    pub(crate) fn respond_with_report(
+        &mut self,
+        view: &View,
+        client: &Client,
+        packet: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Report {
         let view = &view.without_unused_catalog();
         out.clear();
-        self.query_kind = QueryKind::Invalid;
-        self.reverse_without_ptr = None;
-        self.name_is_missing = false;
+        let mut report = Report {
+            outcome: Outcome::Answered,
+            kind: QueryKind::Invalid,
+            name_is_missing: false,
+            reverse_without_ptr: None,
+        };
         let mut qtype = 0;
         match wire::parse(packet) {
             Parsed::Ignored => {
                 self.count(|stats| stats.ignored());
-                return Outcome::NoResponse;
+                return Report { outcome: Outcome::NoResponse, ..report };
             }
             Parsed::NotImplemented => put_header_response(out, packet, packet[2] & 0x78, Rcode::NotImp, None),
             Parsed::NoQuestion => put_header_response(out, packet, 0, Rcode::Refused, None),
@@ -188,44 +176,45 @@ impl Responder {
                 // Only a responder that logs has received the packet from the client itself.
                 let is_tsig =
                     view.settings.transfer.is_some() && self.logs && is_wanted(packet, &query, view.settings);
-                let waits_for = match &view.settings.dnssec {
-                    _ if is_tsig => {
-                        self.query_kind = QueryKind::Zone;
-                        Some(WaitsFor::Tsig)
-                    }
+                let attempt = match &view.settings.dnssec {
+                    _ if is_tsig => Attempt::new(QueryKind::Zone, Progress::Deferred(WaitsFor::Tsig)),
                     Some(keys) if query.concerns_keys() => {
                         self.answer_signed(keys, view, client, &query, out)
                     }
                     _ => self.answer_unsigned(view, client, &query, out),
                 };
-                match waits_for {
-                    None => {}
-                    Some(_) if packet.len() > DeferredQuery::PACKET_BYTES_MAX => {
+                report.kind = attempt.kind;
+                report.reverse_without_ptr = attempt.reverse_without_ptr;
+                match attempt.progress {
+                    Progress::Written => {}
+                    Progress::NameIsMissing => report.name_is_missing = true,
+                    Progress::Deferred(_) if packet.len() > DeferredQuery::PACKET_BYTES_MAX => {
                         let limits = ResponseLimits::new(view.settings, client, &query);
                         put_refusal(out, &query, &limits, Rcode::ServFail, 0, Some(TOO_LONG));
                     }
-                    Some(waits_for) => {
-                        self.untimed[self.query_kind as usize] += 1;
+                    Progress::Deferred(waits_for) => {
+                        self.untimed[report.kind as usize] += 1;
                         self.untimed_deferred += 1;
-                        return Outcome::Deferred(Box::new(DeferredQuery {
+                        let deferred = Box::new(DeferredQuery {
                             client: *client,
                             packet: packet.into(),
                             waits_for,
-                            kind: self.query_kind,
+                            kind: report.kind,
                             transport: self.stats.transport(),
-                        }));
+                        });
+                        return Report { outcome: Outcome::Deferred(deferred), ..report };
                     }
                 }
             }
         }
-        self.untimed[self.query_kind as usize] += 1;
-        let kind = self.query_kind;
+        let kind = report.kind;
+        self.untimed[kind as usize] += 1;
         self.count(|stats| stats.counter(kind, qtype, out));
         self.stats.count_name(kind, out);
         if self.logs && query_log::is_on(&self.stats) {
             query_log::log_response(&self.stats, client.ip, packet, kind, out, None);
         }
-        Outcome::Answered
+        report
     }
 
     #[inline]
@@ -242,8 +231,12 @@ impl Responder {
         client: &Client,
         query: &Query,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
-        self.answer(view, client, query, out).or_else(|| self.fall_back(view.settings, out))
+    ) -> Attempt {
+        let mut attempt = self.answer(view, client, query, out);
+        if attempt.progress.name_is_missing() && !view.settings.fallback.is_empty() {
+            attempt.progress = Progress::Deferred(WaitsFor::Fallback { otherwise: mem::take(out) });
+        }
+        attempt
     }
 
     #[inline]
@@ -253,24 +246,18 @@ impl Responder {
         }
     }
 
-    /// Returns what the query waits for if `out` has the response for a missing name, and a fallback is configured.
-    fn fall_back(&self, settings: &Settings, out: &mut Vec<u8>) -> Option<WaitsFor> {
-        (self.name_is_missing && !settings.fallback.is_empty())
-            .then(|| WaitsFor::Fallback { otherwise: mem::take(out) })
-    }
-
     /// Writes the response to a query, or returns what it has to wait for.
-    fn answer(&mut self, view: &View, client: &Client, query: &Query, out: &mut Vec<u8>) -> Option<WaitsFor> {
+    fn answer(&mut self, view: &View, client: &Client, query: &Query, out: &mut Vec<u8>) -> Attempt {
         let settings = view.settings;
         self.update_zones(settings);
         let mut limits = ResponseLimits::new(settings, client, query);
         limits.bytes_max -= self.reserved_bytes;
-        let refuse = |out: &mut Vec<u8>, rcode, flags, ede| {
-            put_refusal(out, query, &limits, rcode, flags, ede);
-            None
+        let refuse = |out: &mut Vec<u8>, kind, rcode, flags| {
+            put_refusal(out, query, &limits, rcode, flags, None);
+            Attempt::new(kind, Progress::Written)
         };
         if query.edns.is_some_and(|edns| edns.version != 0) {
-            return refuse(out, Rcode::BadVers, 0, None);
+            return refuse(out, QueryKind::Invalid, Rcode::BadVers, 0);
         }
         let name = Name::new(query.name);
         let is_ours =
@@ -278,12 +265,11 @@ impl Responder {
         let Some(depth) = self.zones.split(&name).filter(is_ours) else {
             return self.answer_outside(view, query, &name, &limits, out);
         };
-        self.query_kind = QueryKind::Other;
         if !matches!(query.qclass, class::IN | class::ANY) {
-            return refuse(out, Rcode::Refused, 0, None);
+            return refuse(out, QueryKind::Other, Rcode::Refused, 0);
         }
         if kind::TRANSFERS.contains(&query.qtype) {
-            return refuse(out, Rcode::NotImp, AA, None);
+            return refuse(out, QueryKind::Other, Rcode::NotImp, AA);
         }
         let catalog_query = CatalogQuery { query, name: &name, depth, source: source(client, query) };
         let lookup = self.zones.own.parse(&name, depth);
@@ -294,9 +280,15 @@ impl Responder {
         }
         if let (Some(target), Lookup::Service { .. }) = (view.target, &lookup) {
             let query = CatalogLookup { view, other: None, catalog_query: &catalog_query, lookup: &lookup };
-            return self.answer_forwarded_target(&query, target, &mut limits, out);
+            return Attempt::of_lookup(
+                &lookup,
+                self.answer_forwarded_target(&query, target, &mut limits, out),
+            );
         }
-        self.answer_from_catalog(view, None, &catalog_query, &lookup, &mut limits, out)
+        Attempt::of_lookup(
+            &lookup,
+            self.answer_from_catalog(view, None, &catalog_query, &lookup, &mut limits, out),
+        )
     }
 }
 

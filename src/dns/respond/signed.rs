@@ -3,8 +3,8 @@
 use std::mem;
 
 use super::{
-    CatalogZones, Client, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart, Responder,
-    ResponseLimits, Transport, View, WaitsFor, context::NONE_HEALTHY, request::STALE_NXDOMAIN,
+    Attempt, CatalogZones, Client, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart, Progress,
+    Responder, ResponseLimits, Transport, View, WaitsFor, context::NONE_HEALTHY, request::STALE_NXDOMAIN,
 };
 use crate::{
     fast,
@@ -38,7 +38,7 @@ impl Responder {
         client: &Client,
         query: &Query,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Attempt {
         let (settings, name) = (view.settings, &Name::new(query.name));
         self.update_zones(settings);
         let limits = &ResponseLimits::new(settings, client, query);
@@ -55,18 +55,17 @@ impl Responder {
         let sets = usize::from(has_do) * if query.qtype == kind::ANY { 3 } else { 1 };
         let reserved_bytes = sets * sign::rrsig_bytes(settings, name, apex);
         let reserved_bytes = reserved_bytes.min(limits.bytes_max - UNSIGNED_BYTES_MIN);
-        if depth == 0 && query.qtype == kind::DNSKEY {
-            self.query_kind = QueryKind::Zone;
+        let mut attempt = if depth == 0 && query.qtype == kind::DNSKEY {
             put_keys(out, keys, query, settings, limits);
+            Attempt::new(QueryKind::Zone, Progress::Written)
         } else if has_do && has_asterisk(name) {
-            self.query_kind = QueryKind::Other;
             self.put_no_such_name(view, query, name, limits, out);
-        } else if let Some(waits_for) = self.answer_with_draw(view, client, query, draw, reserved_bytes, out)
-        {
-            return Some(waits_for);
-        }
-        if !has_do || !self.signs {
-            return None;
+            Attempt::new(QueryKind::Other, Progress::Written)
+        } else {
+            self.answer_with_draw(view, client, query, draw, reserved_bytes, out)
+        };
+        if attempt.progress.is_deferred() || !has_do || !self.signs {
+            return attempt;
         }
         let records = usize::from(u16::from_be_bytes([out[6], out[7]]));
         let is_full = out.len() + reserved_bytes + FULL_MARGIN_BYTES > limits.bytes_max
@@ -92,15 +91,17 @@ impl Responder {
         self.stats.count_signing(outcome.created());
         match outcome {
             sign::Outcome::Done { created: 1.. }
-                if is_choice && is_full && self.is_in_random_order(view, name) =>
+                if is_choice && is_full && self.is_in_random_order(view, name, attempt.kind) =>
             {
                 sign::with_signer(|signer| signer.reuse.add(key, records, now.instant));
             }
             sign::Outcome::Done { .. } => {}
             sign::Outcome::OverBudget(_) if client.transport == Transport::Udp => request.put_truncated(out),
-            sign::Outcome::OverBudget(_) => return Some(WaitsFor::Signature { unsigned: mem::take(out) }),
+            sign::Outcome::OverBudget(_) => {
+                attempt.progress = Progress::Deferred(WaitsFor::Signature { unsigned: mem::take(out) });
+            }
         }
-        None
+        attempt
     }
 
     /// Answers a query with the seed of `draw`, and leaves space for signatures.
@@ -112,22 +113,22 @@ impl Responder {
         draw: Option<Draw>,
         reserved_bytes: usize,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Attempt {
         let random = draw.map(|draw| mem::replace(&mut self.random, fastrand::Rng::with_seed(draw.seed)));
         self.reserved_bytes = reserved_bytes;
-        let waits_for = self.answer_unsigned(view, client, query, out);
+        let attempt = self.answer_unsigned(view, client, query, out);
         self.reserved_bytes = 0;
         if let Some(random) = random {
             self.random = random;
         }
-        waits_for
+        attempt
     }
 
-    /// Returns whether the last response has instances whose order may be changed. A prepared query may sort them.
-    fn is_in_random_order(&self, view: &View, name: &Name) -> bool {
+    /// Returns whether the response has instances whose order may be changed. A prepared query may sort them.
+    fn is_in_random_order(&self, view: &View, name: &Name, kind: QueryKind) -> bool {
         let lookup = self.zones.split(name).map(|depth| self.zones.own.parse(name, depth));
         let (Some(Lookup::Query(part)), Some(catalog)) = (lookup, view.catalog) else {
-            return self.query_kind == QueryKind::Service;
+            return kind == QueryKind::Service;
         };
         let mut text = String::new();
         name.write_text(&part, &mut text);

@@ -12,8 +12,8 @@ use crate::{
     outage::CatalogState,
     protocol::{AA, Ede, Rcode, ResponseWriter, response_writer::put_refusal},
     respond::{
-        CatalogLookup, CatalogQuery, FailoverQuery, Forwarding, NOT_READY, Responder, ResponseLimits, View,
-        WaitsFor,
+        CatalogLookup, CatalogQuery, FailoverQuery, Forwarding, NOT_READY, Progress, Responder,
+        ResponseLimits, View, WaitsFor,
     },
 };
 use lictor_catalog::DnsTarget;
@@ -42,7 +42,7 @@ impl Responder {
         rules: Rules,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
         if self.trace.is_some() {
             return self.trace_rules(query, rules, limits, out);
         }
@@ -53,15 +53,15 @@ impl Responder {
         };
         let mut first = order.next(&mut self.random);
         if let Some((target, None)) = first {
-            let waits_for = self.answer_for_target(query, target, None, limits, out);
-            if waits_for.is_some() || is_successful(out) {
-                return waits_for;
+            let progress = self.answer_for_target(query, target, None, limits, out);
+            if progress.is_deferred() || is_successful(out) {
+                return progress;
             }
             first = order.next(&mut self.random);
         }
-        let waits_for = self.search_targets(query, (first, order), limits, out);
-        if waits_for.is_some() || is_successful(out) || only.is_some() {
-            return waits_for;
+        let progress = self.search_targets(query, (first, order), limits, out);
+        if progress.is_deferred() || is_successful(out) || only.is_some() {
+            return progress;
         }
         self.fail_over_by_settings(query, rules, limits, out)
     }
@@ -74,7 +74,7 @@ impl Responder {
         target: &DnsTarget,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
         let other = query.view.datacenters.get(&target.datacenter).map(|other| &**other);
         match other.is_some() || *target.datacenter == *self.zones.own.name() {
             true => self.answer_for_target(query, target, other, limits, out),
@@ -91,7 +91,7 @@ impl Responder {
         elsewhere: Option<&Datacenter>,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
         let view = &View { target: Some(target), ..**view };
         out.clear();
         match elsewhere {
@@ -108,7 +108,7 @@ impl Responder {
         (mut next, mut order): (Option<Step<'a>>, Order<'a>),
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
         let (mut postponed, mut found) = (Postponed::default(), None);
         while let Some((target, datacenter)) = next {
             let place = match datacenter {
@@ -116,9 +116,9 @@ impl Responder {
                 Some(name) => self.current_replica(query.view, target, name, &mut postponed).map(Some),
             };
             if let Some(elsewhere) = place {
-                let waits_for = self.answer_for_target(query, target, elsewhere, limits, out);
-                if waits_for.is_some() || is_successful(out) {
-                    found = Some(waits_for);
+                let progress = self.answer_for_target(query, target, elsewhere, limits, out);
+                if progress.is_deferred() || is_successful(out) {
+                    found = Some(progress);
                     break;
                 }
             }
@@ -129,8 +129,8 @@ impl Responder {
             // With this setting, replicas are used even if they are outdated.
             let forwarding = mem::replace(&mut self.forwarding, Forwarding::Failed(NOT_READY));
             let found = stale.into_iter().find_map(|(target, other)| {
-                let waits_for = self.answer_for_target(query, target, Some(other), limits, out);
-                (waits_for.is_some() || is_successful(out)).then_some(waits_for)
+                let progress = self.answer_for_target(query, target, Some(other), limits, out);
+                (progress.is_deferred() || is_successful(out)).then_some(progress)
             });
             self.forwarding = forwarding;
             found
@@ -138,27 +138,28 @@ impl Responder {
         let (message, settings) = (query.catalog_query.query, query.view.settings);
         let mut unreachable = Vec::new();
         match found {
-            Some(waits_for) if remote.is_empty() => return waits_for,
+            Some(progress) if remote.is_empty() => return progress,
             // The query can wait only for one thing, and the earlier targets come first.
-            Some(Some(WaitsFor::Hosts { mut answer, zone_at, .. })) => {
+            Some(Progress::Deferred(WaitsFor::Hosts { mut answer, zone_at, .. })) => {
                 answer.resolve(vec![]);
                 ResponseWriter { query: message, settings, limits, zone_at, answer: &answer }.write(out);
             }
-            Some(None) => {}
-            Some(waits_for) => return waits_for,
+            Some(progress @ Progress::Deferred(_)) => return progress,
+            Some(Progress::Written | Progress::NameIsMissing) => {}
             None => {
                 put_refusal(&mut unreachable, message, limits, Rcode::ServFail, AA, Some(TARGET_UNREACHABLE));
                 if is_unreachable {
                     out.clone_from(&unreachable);
-                } else if let Some(waits_for) =
+                } else if let progress @ Progress::Deferred(_) =
                     self.answer_for_target(query, &DnsTarget::default(), None, limits, out)
                 {
-                    return Some(waits_for);
+                    return progress;
                 }
             }
         }
         if remote.is_empty() {
-            return None;
+            // A name with traffic rules is never missing.
+            return Progress::Written;
         }
         // Client agents forward all queries to the servers of their own datacenter.
         let is_client_agent = self.forwarding == Forwarding::All;
@@ -172,7 +173,7 @@ impl Responder {
             ..FailoverQuery::default()
         };
         let (zone_at, answers_max) = (query.catalog_query.zone_at(), limits.answers_max);
-        Some(WaitsFor::Failover { failover, zone_at, answers_max })
+        Progress::Deferred(WaitsFor::Failover { failover, zone_at, answers_max })
     }
 
     /// Returns the datacenter of a target if this agent has a current replica of it. Otherwise postpones the target.
@@ -217,15 +218,17 @@ impl Responder {
     /// Searches the datacenters of `lictor.dns.failover`, unless the rules name datacenters themselves.
     fn fail_over_by_settings(
         &mut self,
-        CatalogLookup { view, other, catalog_query, lookup }: &CatalogLookup,
+        query: &CatalogLookup,
         rules: Rules,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
-        let CatalogQuery { name, depth, .. } = **catalog_query;
-        let failover = Failover::of_settings(view.settings, name, depth, &self.zones.own)?;
-        let applies = other.is_none() && !rules.route.names_datacenter;
-        applies.then(|| self.fail_over(view, failover, catalog_query, lookup, limits, out))?
+    ) -> Progress {
+        let CatalogQuery { name, depth, .. } = *query.catalog_query;
+        let applies = query.other.is_none() && !rules.route.names_datacenter;
+        match Failover::of_settings(query.view.settings, name, depth, &self.zones.own) {
+            Some(failover) if applies => self.fail_over(query, failover, false, limits, out),
+            _ => Progress::Written,
+        }
     }
 
     /// Records all targets in the trace, because the explained response may come from any of them.
@@ -236,9 +239,10 @@ impl Responder {
         rules: Rules,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
         let (view, mut has_instances) = (query.view, false);
-        let start = self.trace.as_mut()?.add_rules(view.catalog?, rules.route);
+        let (Some(trace), Some(catalog)) = (&mut self.trace, view.catalog) else { return Progress::Written };
+        let start = trace.add_rules(catalog, rules.route);
         let mut seen = Vec::new();
         for step @ (target, datacenter) in rules.steps().take(TRACED_MAX) {
             if seen.contains(&step) {
@@ -248,16 +252,18 @@ impl Responder {
             let elsewhere = datacenter.map(|name| view.datacenters.get(name));
             if elsewhere.is_none_or(|known| known.is_some()) {
                 let elsewhere = elsewhere.flatten().map(|other| &**other);
-                let waits_for = self.answer_for_target(query, target, elsewhere, limits, out);
-                has_instances |= waits_for.is_some() || is_successful(out);
+                let progress = self.answer_for_target(query, target, elsewhere, limits, out);
+                has_instances |= progress.is_deferred() || is_successful(out);
             }
-            self.trace.as_mut()?.end_target(start, target, datacenter);
+            if let Some(trace) = &mut self.trace {
+                trace.end_target(start, target, datacenter);
+            }
         }
-        let mut trace = self.trace.take()?;
+        let Some(mut trace) = self.trace.take() else { return Progress::Written };
         trace.end_rules(start);
         self.answer_for_target(query, &DnsTarget::default(), None, limits, out);
         self.trace = Some(trace);
-        if has_instances { None } else { self.fail_over_by_settings(query, rules, limits, out) }
+        if has_instances { Progress::Written } else { self.fail_over_by_settings(query, rules, limits, out) }
     }
 }
 

@@ -5,11 +5,13 @@ use std::{mem, sync::Arc};
 
 use super::datacenters::{Datacenter, UnknownDatacenters};
 use crate::{
+    QueryKind,
     outage::CatalogState,
     protocol::{AA, Ede, Parsed, Rcode, ResponseWriter, response_writer::put_refusal, wire},
     respond::{
-        AnswerContext, CatalogQuery, CatalogZones, DatacenterLabels, DatacenterPosition, FailoverQuery,
-        Forwarding, Lookup, Name, NamePart, Responder, ResponseLimits, View, WaitsFor,
+        AnswerContext, Attempt, CatalogLookup, CatalogQuery, CatalogZones, DatacenterLabels,
+        DatacenterPosition, FailoverQuery, Forwarding, Lookup, Name, NamePart, Progress, Responder,
+        ResponseLimits, View, WaitsFor,
     },
     settings::Settings,
 };
@@ -64,39 +66,45 @@ impl Responder {
         catalog_query: &CatalogQuery,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Attempt {
         let CatalogQuery { query, name, depth, .. } = *catalog_query;
         if view.prepared_query.is_some() {
             // This is the failover of a prepared query. The name contains the datacenter that has the query.
             let labels = DatacenterLabels::new(&String::from_utf8_lossy(name.label(position.label)));
             if let lookup @ Lookup::Query(_) = labels.parse(name, depth) {
-                return self.answer_from_catalog(view, None, catalog_query, &lookup, limits, out);
+                let progress = self.answer_from_catalog(view, None, catalog_query, &lookup, limits, out);
+                return Attempt::of_lookup(&lookup, progress);
             }
         }
         if let Some(other) = view.datacenters.find(name.label(position.label)) {
             let lookup = other.labels.parse(name, depth);
-            return match (self.answer_from_other(view, other, catalog_query, &lookup, limits, out), &lookup) {
-                (None, Lookup::Query(part)) if has_code(out, Rcode::NxDomain) => {
-                    self.fail_over_from_other(view, other, catalog_query, part, limits, out)
-                }
-                (waits_for, _) => waits_for,
-            };
+            let mut progress = self.answer_from_other(view, other, catalog_query, &lookup, limits, out);
+            if let Lookup::Query(part) = &lookup
+                && !progress.is_deferred()
+                && has_code(out, Rcode::NxDomain)
+            {
+                let request = &CatalogLookup { view, other: Some(other), catalog_query, lookup: &lookup };
+                progress =
+                    self.fail_over_from_other(request, other, part, progress.name_is_missing(), limits, out);
+            }
+            return Attempt::of_lookup(&lookup, progress);
         }
         let lookup = match view.datacenters.unknown() {
             _ if !position.is_certain => Lookup::Unknown,
             UnknownDatacenters::Missing => Lookup::UnknownDatacenter,
             UnknownDatacenters::Forwarded if self.forwarding == Forwarding::All => {
                 let (zone_at, answers_max) = (catalog_query.zone_at(), limits.answers_max);
-                return Some(WaitsFor::Catalog { datacenter: None, zone_at, answers_max });
+                let waits_for = WaitsFor::Catalog { datacenter: None, zone_at, answers_max };
+                return Attempt::new(QueryKind::Other, Progress::Deferred(waits_for));
             }
             // No server responds, and the replica had no such datacenter.
             UnknownDatacenters::Forwarded => Lookup::UnknownDatacenter,
             UnknownDatacenters::Possible => {
                 put_refusal(out, query, limits, Rcode::ServFail, AA, Some(DATACENTERS_NOT_READY));
-                return None;
+                return Attempt::new(QueryKind::Other, Progress::Written);
             }
         };
-        self.answer_from_catalog(view, None, catalog_query, &lookup, limits, out)
+        Attempt::of_lookup(&lookup, self.answer_from_catalog(view, None, catalog_query, &lookup, limits, out))
     }
 
     /// Answers a query from the replica of another datacenter.
@@ -108,7 +116,7 @@ impl Responder {
         lookup: &Lookup,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
         other.queries.add(1);
         let catalog = other.catalog.load();
         let state = match (self.forwarding, other.freshness.get()) {
@@ -124,16 +132,18 @@ impl Responder {
     #[cold]
     fn fail_over_from_other(
         &mut self,
-        view: &View,
+        request: &CatalogLookup,
         other: &Datacenter,
-        catalog_query: &CatalogQuery,
         part: &NamePart,
+        name_is_missing: bool,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
+        let CatalogLookup { view, catalog_query, .. } = *request;
         let mut name = String::new();
         catalog_query.name.write_text(part, &mut name);
-        let mut query = other.catalog.load().as_deref()?.find_query(&name).ok()?;
+        let found = other.catalog.load().as_deref().and_then(|catalog| catalog.find_query(&name).ok());
+        let Some(mut query) = found else { return Progress::written(name_is_missing) };
         let is_reachable = !matches!(self.forwarding, Forwarding::Failed(_))
             && other.freshness.get() == CatalogState::Current;
         // Only its servers know which datacenters are nearest to it. An explanation lists what this agent knows.
@@ -141,32 +151,32 @@ impl Responder {
             out.clear();
             let datacenter = (self.forwarding == Forwarding::OtherDatacenters).then(|| other.name().into());
             let (zone_at, answers_max) = (catalog_query.zone_at(), limits.answers_max);
-            return Some(WaitsFor::Catalog { datacenter, zone_at, answers_max });
+            return Progress::Deferred(WaitsFor::Catalog { datacenter, zone_at, answers_max });
         }
         // A replica does not have the token, so the rights for DNS apply.
         Arc::make_mut(&mut query).token = Text::default();
         let rest = view.datacenters.by_distance().iter().filter(|it| ***it != *other.name()).cloned();
         let others: Vec<Text> = [self.zones.own.name().into()].into_iter().chain(rest).collect();
-        let failover = Failover::of_query(query, &others)?;
-        self.fail_over(view, failover, catalog_query, &Lookup::Query(part.clone()), limits, out)
+        match Failover::of_query(query, &others) {
+            Some(failover) => self.fail_over(request, failover, name_is_missing, limits, out),
+            None => Progress::written(name_is_missing),
+        }
     }
 
     /// Searches other datacenters, because no instance here is healthy. `out` has the response that says so. It stays
-    /// there if they have no healthy instance either.
+    /// there if they have no healthy instance either. `name_is_missing` describes that response.
     pub(crate) fn fail_over(
         &mut self,
-        view: &View,
+        &CatalogLookup { view, catalog_query, lookup, .. }: &CatalogLookup,
         mut failover: Failover,
-        catalog_query: &CatalogQuery,
-        lookup: &Lookup,
+        name_is_missing: bool,
         limits: &mut ResponseLimits,
         out: &mut Vec<u8>,
-    ) -> Option<WaitsFor> {
+    ) -> Progress {
         let (zone_at, answers_max) = (catalog_query.zone_at(), limits.answers_max);
         let (mut otherwise, query) = (mem::take(out), failover.query.clone());
-        let name_is_missing = mem::take(&mut self.name_is_missing);
         let is_client_agent = self.forwarding == Forwarding::All;
-        let ask_server = Some(WaitsFor::Catalog { datacenter: None, zone_at, answers_max });
+        let ask_server = Progress::Deferred(WaitsFor::Catalog { datacenter: None, zone_at, answers_max });
         if is_client_agent && query.is_some() {
             // Only servers know the distances to the other datacenters.
             return ask_server;
@@ -184,21 +194,23 @@ impl Responder {
         let skips_replicas = view.settings.is_client_elsewhere && view.settings.wan_addresses;
         for at in 0..failover.datacenters.len() {
             let name = &failover.datacenters[at];
-            let waits_for = match view.datacenters.get(name) {
+            let progress = match view.datacenters.get(name) {
                 _ if own_at == Some(at) => {
                     self.answer_from_catalog(view, None, catalog_query, lookup, limits, out)
                 }
-                Some(_) if skips_replicas => {
-                    Some(WaitsFor::Catalog { datacenter: Some(name.clone()), zone_at, answers_max })
-                }
+                Some(_) if skips_replicas => Progress::Deferred(WaitsFor::Catalog {
+                    datacenter: Some(name.clone()),
+                    zone_at,
+                    answers_max,
+                }),
                 Some(other) => self.answer_from_other(view, other, catalog_query, lookup, limits, out),
                 None if is_client_agent => return ask_server,
                 None => continue,
             };
-            match waits_for {
-                None if has_code(out, Rcode::NoError) => return None,
-                None => out.clear(),
-                Some(WaitsFor::Catalog { datacenter: Some(_), .. }) => {
+            match progress {
+                Progress::Written if has_code(out, Rcode::NoError) => return Progress::Written,
+                Progress::Written | Progress::NameIsMissing => out.clear(),
+                Progress::Deferred(WaitsFor::Catalog { datacenter: Some(_), .. }) => {
                     let mut datacenters = failover.datacenters.split_off(at);
                     if let Some(own_at) = own_at.and_then(|own_at| own_at.checked_sub(at)) {
                         datacenters.remove(own_at);
@@ -215,14 +227,13 @@ impl Responder {
                         name_is_missing,
                         ..FailoverQuery::default()
                     };
-                    return Some(WaitsFor::Failover { failover, zone_at, answers_max });
+                    return Progress::Deferred(WaitsFor::Failover { failover, zone_at, answers_max });
                 }
-                Some(waits_for) => return Some(waits_for),
+                Progress::Deferred(_) => return progress,
             }
         }
         *out = otherwise;
-        self.name_is_missing = name_is_missing;
-        None
+        Progress::written(name_is_missing)
     }
 
     /// Returns the response from this datacenter, if it has a healthy instance. Recursors are not asked for host names,
@@ -235,7 +246,7 @@ impl Responder {
         limits: &mut ResponseLimits,
     ) -> Option<Vec<u8>> {
         let mut response = Vec::new();
-        if let Some(WaitsFor::Hosts { mut answer, zone_at, .. }) =
+        if let Progress::Deferred(WaitsFor::Hosts { mut answer, zone_at, .. }) =
             self.answer_from_catalog(view, None, catalog_query, lookup, limits, &mut response)
         {
             answer.resolve(vec![]);

@@ -508,9 +508,10 @@ impl Shared {
         let view = View::new(Some(&catalog), settings, &zones, CatalogState::Current);
         let mut responder = Responder::unsigned().with_reverse_exists(server.name_exists);
         let mut response = Vec::new();
-        match responder.respond(&view, client, packet, &mut response) {
+        let report = responder.respond_with_report(&view, client, packet, &mut response);
+        match report.outcome {
             Outcome::Deferred(deferred) => Ok(deferred.waits_for),
-            _ if !responder.is_from_reverse_zone() => Err(response),
+            _ if report.kind != QueryKind::Reverse => Err(response),
             // Only a server knows whether the name exists.
             _ if server.reply.is_empty() => Err(servfail(client, packet, settings, NO_SERVER)),
             _ => Err(server.reply.into()),

@@ -129,12 +129,13 @@ impl Shared {
         let view = snapshot.view();
         let mut responder = RESPONDER.take().unwrap_or_else(|| Box::new(Responder::new(fastrand::u64(..))));
         responder.forwarding = self.forwarding;
-        let answered = match responder.respond(&view, client, &aliases.next_query, &mut response) {
+        let report = responder.respond_with_report(&view, client, &aliases.next_query, &mut response);
+        let answered = match report.outcome {
             Outcome::Deferred(deferred) => Err(deferred),
             Outcome::Answered | Outcome::NoResponse => Ok(response),
         };
         // A client agent knows the kind of a name in another datacenter only if it has a replica of it.
-        let has_instances = match responder.query_kind() {
+        let has_instances = match report.kind {
             QueryKind::Service | QueryKind::Query => true,
             QueryKind::Other => answered.is_err(),
             _ => false,

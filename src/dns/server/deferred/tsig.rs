@@ -75,9 +75,10 @@ impl DeferredQueries {
         });
         let view = View { settings: with_serial.as_ref().unwrap_or(settings), ..view };
         let mut responder = Responder::new(fastrand::u64(..)).with_forwarding(self.shared.forwarding);
-        match responder.respond(&view, client, &unsigned, out) {
+        let report = responder.respond_with_report(&view, client, &unsigned, out);
+        match report.outcome {
             Outcome::NoResponse => {}
-            Outcome::Answered => count(responder.query_kind(), out),
+            Outcome::Answered => count(report.kind, out),
             Outcome::Deferred(mut inner) => {
                 inner.transport = *transport;
                 let sign = sign.clone();
