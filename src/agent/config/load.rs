@@ -169,7 +169,10 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     super::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
     super::kubernetes::check(&mut top, config, flags.validate);
     super::backup::complete(&mut top, config);
-    watches::check_listener(config, &top);
+    let agent = &config.agent;
+    let has_listener =
+        !agent.http_addrs.is_empty() || !agent.http_sockets.is_empty() || !agent.https_addrs.is_empty();
+    watches::check_listener(&config.watches, has_listener, &top);
     let agent = &mut config.agent;
     let keys = "addresses.dns (with ports.dns) and lictor.dns.listen";
     agent.dns_addrs = check_listeners(&agent.dns_addrs, &listen, ("DNS", keys), diagnostics);

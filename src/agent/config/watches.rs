@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use url::Url;
 
-use super::{Config, reader::Fields};
+use super::reader::Fields;
 use lictor_catalog::{
     Secret,
     syntax::{Kind, decode::Pairs},
@@ -167,15 +167,12 @@ pub fn read(top: &mut Fields) -> Vec<Watch> {
 }
 
 /// Reports an error if there are watches but no listener for the HTTP API, with which the agent reads the values.
-pub fn check_listener(config: &Config, top: &Fields) {
-    let agent = &config.agent;
-    let has_listener =
-        !agent.http_addrs.is_empty() || !agent.http_sockets.is_empty() || !agent.https_addrs.is_empty();
-    if config.watches.is_empty() || has_listener {
+pub fn check_listener(watches: &[Watch], has_listener: bool, top: &Fields) {
+    if watches.is_empty() || has_listener {
         return;
     }
     let text = "watches need the HTTP API of this agent; set ports.http or ports.https";
-    match config.watches.iter().all(|watch| watch.target.is_of_mesh()) {
+    match watches.iter().all(|watch| watch.target.is_of_mesh()) {
         true => top.warn("watches", text),
         false => top.error("watches", text),
     }
