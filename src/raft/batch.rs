@@ -12,8 +12,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Counters, Leadership, ProposeError, Raft, disk_space::Space, propose_error::REPLY_TIMEOUT,
-    reserve::may_use_reserve,
+    Leadership, ProposeError, Raft, disk_space::Space, propose_error::REPLY_TIMEOUT, reserve::may_use_reserve,
 };
 use crate::encoded::command_bytes;
 use lictor_catalog::{Command, PORTS_VERSION, Reply, Subscribe};
@@ -37,17 +36,31 @@ const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 /// Interval at which a leader without commands checks its disk space, so that it is replaced before the next write.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
-pub async fn propose(
-    proposals: &mpsc::Sender<Proposal>,
-    command: Command,
-    term: Option<u64>,
-    counters: &Counters,
-) -> Result<Reply, ProposeError> {
-    let result = send(proposals, command, term).await;
-    if let Err(error) = result {
-        counters.refused(error).add(1);
+impl Raft {
+    /// Replicates a command, and returns its result when it has been applied.
+    ///
+    /// # Errors
+    /// If the command was not confirmed; see [`ProposeError`].
+    pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
+        self.enqueue(command, None).await
     }
-    result
+
+    /// Replicates a command only if this server still leads in this term.
+    ///
+    /// # Errors
+    /// If the command was not confirmed; see [`ProposeError`].
+    pub async fn propose_in(&self, term: u64, command: Command) -> Result<Reply, ProposeError> {
+        self.enqueue(command, Some(term)).await
+    }
+
+    /// Adds a command to the next batch, waits for its result, and counts a failure.
+    async fn enqueue(&self, command: Command, term: Option<u64>) -> Result<Reply, ProposeError> {
+        let result = send(&self.proposals, command, term).await;
+        if let Err(error) = result {
+            self.counters.refused(error).add(1);
+        }
+        result
+    }
 }
 
 async fn send(

@@ -83,7 +83,7 @@ use uuid::Uuid;
 
 use self::{stop_reason::StopReason, storage::Storage};
 use crate::publish::{Published, Waiters};
-use lictor_catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic};
+use lictor_catalog::{Catalog, Subscribe, Subscription, Topic};
 use lictor_io::{
     supervisor::Supervisor,
     task::{spawn, spawn_blocking},
@@ -190,9 +190,6 @@ pub struct Status {
 
 /// Maximum number of waiting commands. Further ones fail, because the server is overloaded.
 const PROPOSALS_MAX: usize = 1024;
-/// How long openraft waits for the response to log entries before it sends them again. It calls this the heartbeat
-/// interval. `election` sends our heartbeats, so this can be long, and a slow connection is no problem.
-const APPEND_WAIT: Duration = Duration::from_secs(10);
 /// Maximum time until this server is the leader and has applied its log. It depends only on the disk.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -239,7 +236,7 @@ impl Raft {
         // `Config::validate` is not called, because it expects heartbeats by openraft.
         let config = Arc::new(Config {
             cluster_name: "lictor".into(),
-            heartbeat_interval: APPEND_WAIT.as_millis() as u64,
+            heartbeat_interval: network::APPEND_WAIT.as_millis() as u64,
             election_timeout_min: timing.election_wait().as_millis() as u64,
             // After a heartbeat, openraft refuses to vote for another server for this time.
             election_timeout_max: timing.lease.as_millis() as u64 + 1,
@@ -460,22 +457,6 @@ impl Raft {
     /// Returns the reason if writing the log has failed.
     fn failure(&self) -> Option<String> {
         self.log.failure().and_then(|failure| failure.borrow().clone())
-    }
-
-    /// Replicates a command, and returns its result when it has been applied.
-    ///
-    /// # Errors
-    /// If the command was not confirmed; see [`ProposeError`].
-    pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
-        batch::propose(&self.proposals, command, None, &self.counters).await
-    }
-
-    /// Replicates a command only if this server still leads in this term.
-    ///
-    /// # Errors
-    /// If the command was not confirmed; see [`ProposeError`].
-    pub async fn propose_in(&self, term: u64, command: Command) -> Result<Reply, ProposeError> {
-        batch::propose(&self.proposals, command, Some(term), &self.counters).await
     }
 
     /// Returns whether this server accepts no commands from the leader, because not even the reserve of its disk is left.

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
-    APPEND_WAIT, Peer, ServerId, Types,
+    Peer, ServerId, Types,
     commit_delay::{COMMIT_DELAY, CommitDelay},
     election::Election,
     entry_cost::{INLINE_BYTES_MAX, command_bytes},
@@ -38,6 +38,10 @@ use super::{
 use crate::publish::Published;
 use lictor_io::{mutex::lock, task::spawn, threads::Executor};
 use lictor_rpc::{Lane, LaneError, Pending};
+
+/// How long openraft waits for the response to log entries before it sends them again. It calls this the heartbeat
+/// interval. `election` sends our heartbeats, so this can be long, and a slow connection is no problem.
+pub const APPEND_WAIT: Duration = Duration::from_secs(10);
 
 /// Carries messages to other servers. Tests simulate it.
 pub trait Transport: Send + Sync + 'static {

@@ -23,7 +23,7 @@ use openraft::{
 };
 
 use super::*;
-use lictor_catalog::{Check, Node, Register, Service, Topic, msgpack::bytes_of};
+use lictor_catalog::{Check, Command, Node, Register, Service, Topic, msgpack::bytes_of};
 
 #[tokio::test]
 async fn command_is_applied_and_published() {
