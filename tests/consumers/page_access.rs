@@ -116,7 +116,7 @@ fn policy_role_token_and_invitation_are_created_and_deleted_at_a_client_agent() 
     click(&page, "", "Invitations");
     click(&page, "", "New invitation");
     submit(&page, &[("uses", "3"), ("services", "web, api-*")]);
-    assert!(take_secret(&page).parse::<lictor_cluster::InvitationLine>().is_ok());
+    assert!(take_secret(&page).parse::<lictor_admission::InvitationLine>().is_ok());
     assert_eq!(client.get("/v1/acl/invitations")[0]["Services"].as_array().unwrap().len(), 2);
     click(&page, "3 client agents of dc1", "Revoke");
     submit(&page, &[]);

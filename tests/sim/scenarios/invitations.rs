@@ -17,7 +17,7 @@ use crate::{
         try_ask, try_request, wait_for,
     },
 };
-use lictor_cluster::InvitationLine;
+use lictor_admission::InvitationLine;
 
 scenarios![
     first_start_of_each_role_logs_no_warning,
