@@ -2,6 +2,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
+pub mod authority;
 mod line;
 
 pub use line::InvitationLine;

@@ -14,11 +14,12 @@ use tokio::time::timeout;
 
 use super::servers::addresses;
 use crate::shared::Shared;
+use lictor_admission::authority::sign_host;
 use lictor_catalog::{
     Catalog, Command, HostRole, HostWrite, Invitation, NewHost, RESTORED_SERF_HEALTH, Secret, Subscribe,
     Target, Text, UNKNOWN_INVITATION, acl::DefaultPolicy, check_host_name, fold,
 };
-use lictor_cluster::{Server, now, pki::sign_host, unix_nanos};
+use lictor_cluster::{Server, now, unix_nanos};
 use lictor_gossip::Members;
 use lictor_io::{
     clock,

@@ -7,8 +7,8 @@ use tokio::time::{sleep, timeout};
 
 use super::servers::addresses;
 use crate::{auto_encrypt::Own, shared::Shared};
+use lictor_admission::authority::{HOST_CERTIFICATE_SECS, create_host_request};
 use lictor_catalog::Subscribe;
-use lictor_cluster::pki::{HOST_CERTIFICATE_SECS, create_host_request};
 use lictor_io::{atomic_file, backoff::Backoff, clock, task::spawn_blocking};
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
 

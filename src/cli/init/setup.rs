@@ -14,13 +14,12 @@ use super::{
     render::{self, Own},
 };
 use crate::cluster::keygen::new_key;
-use lictor_admission::InvitationLine;
+use lictor_admission::{InvitationLine, authority::create_agents_authority};
 use lictor_agent::{
     DataDir, backup,
     invited::{SEED_FILE, SNAPSHOT_FILE, Seed},
 };
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
-use lictor_cluster::pki::create_agents_authority;
 use lictor_io::{atomic_file, random};
 use lictor_raft::read_archive;
 use lictor_rpc::{HostAction, HostResponse, Joined};

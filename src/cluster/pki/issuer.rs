@@ -13,7 +13,7 @@ use x509_parser::{
 use super::key::{AuthorityKey, key_id};
 
 /// The name and the key of an authority.
-pub(super) struct Issuer {
+pub struct Issuer {
     /// The subject of its certificate, as DER.
     pub name: Vec<u8>,
     pub key_id: Vec<u8>,

@@ -23,7 +23,7 @@ use lictor_catalog::KeyKind;
 use lictor_io::net::tls::provider;
 
 /// Private key of an authority in any format that rustls can read.
-pub(super) struct AuthorityKey {
+pub struct AuthorityKey {
     key: Arc<dyn SigningKey>,
     public: SubjectPublicKeyInfo,
 }
@@ -119,17 +119,17 @@ impl TryRng for Random {
 
 impl TryCryptoRng for Random {}
 
-pub(super) fn new_key() -> Result<KeyPair, String> {
+pub fn new_key() -> Result<KeyPair, String> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())
 }
 
 /// Returns the subject key identifier for a public key.
-pub(super) fn key_id(key: &impl PublicKeyData) -> Vec<u8> {
+pub fn key_id(key: &impl PublicKeyData) -> Vec<u8> {
     digest::digest(&digest::SHA256, key.der_bytes()).as_ref().to_vec()
 }
 
 /// Returns a key of [`new_key`] in the format of `EC PRIVATE KEY` (RFC 5915), which Consul writes, too.
-pub(super) fn key_pem(key: &KeyPair) -> Result<String, String> {
+pub fn key_pem(key: &KeyPair) -> Result<String, String> {
     const PKCS8_START: usize = 36;
     const SCALAR_BYTES: usize = 32;
     const VERSION_1: [u8; 5] = [0x02, 0x01, 0x01, 0x04, 0x20];
@@ -142,7 +142,7 @@ pub(super) fn key_pem(key: &KeyPair) -> Result<String, String> {
     Ok(pem("EC PRIVATE KEY", &[&[0x30, length], content.as_slice()].concat()))
 }
 
-pub(super) fn pem(label: &str, der: &[u8]) -> String {
+pub fn pem(label: &str, der: &[u8]) -> String {
     let mut pem = format!("-----BEGIN {label}-----\n");
     for line in BASE64_STANDARD.encode(der).as_bytes().chunks(64) {
         let _infallible = writeln!(pem, "{}", String::from_utf8_lossy(line));

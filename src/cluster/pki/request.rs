@@ -54,6 +54,11 @@ pub fn requested_identity(pem: &str) -> Option<SpiffeId> {
     LeafRequest::parse(pem).ok().map(|request| request.id)
 }
 
+/// Returns the public key in a signing request, after it has verified that the sender has the private key.
+pub fn requested_key(pem: &str) -> Result<SubjectPublicKeyInfo, String> {
+    Ok(verified(&request_der(pem)?)?.1)
+}
+
 impl LeafRequest {
     /// Reads a request from PEM, and verifies that its sender has the private key.
     pub fn parse(pem: &str) -> Result<LeafRequest, String> {
@@ -116,7 +121,7 @@ impl IntermediateRequest {
 
     /// Reads a request from PEM, and verifies that its sender has the private key.
     pub fn parse(pem: &str) -> Result<IntermediateRequest, String> {
-        Ok(IntermediateRequest(verified(&request_der(pem)?)?.1))
+        requested_key(pem).map(IntermediateRequest)
     }
 }
 
@@ -133,7 +138,7 @@ pub(super) fn alternative_names(
     Ok(names)
 }
 
-pub(super) fn request_pem(key: &impl rcgen::SigningKey, names: Vec<SanType>) -> Result<String, String> {
+pub fn request_pem(key: &impl rcgen::SigningKey, names: Vec<SanType>) -> Result<String, String> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.subject_alt_names = names;

@@ -64,12 +64,12 @@ impl CertificateInfo {
     }
 }
 
-pub(super) fn first_certificate(pem: &str) -> Result<CertificateDer<'static>, String> {
+pub fn first_certificate(pem: &str) -> Result<CertificateDer<'static>, String> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
     certificate.map_err(|_| "no PEM-encoded data found: expected a certificate".into())
 }
 
-pub(super) fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, String> {
+pub fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, String> {
     let parsed = X509Certificate::from_der(certificate);
     parsed.map(|(_, parsed)| parsed).map_err(|error| format!("failed to parse certificate: {error}"))
 }
@@ -78,10 +78,10 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")
 }
 
-pub(super) fn random_serial() -> u128 {
+pub fn random_serial() -> u128 {
     random::id().as_u128()
 }
 
-pub(super) fn ia5(text: String) -> Result<rcgen::string::Ia5String, String> {
+pub fn ia5(text: String) -> Result<rcgen::string::Ia5String, String> {
     text.clone().try_into().map_err(|_| format!("the name {text:?} is invalid; expected ASCII characters"))
 }

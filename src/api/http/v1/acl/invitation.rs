@@ -13,14 +13,14 @@ use crate::http::{
     request::Call,
     response::{HttpError, Json, Outcome, Reply},
 };
-use lictor_admission::InvitationLine;
+use lictor_admission::{InvitationLine, authority::create_agents_authority};
 use lictor_catalog::{
     Catalog, Command, HostRole, HostWrite, Invitation, Secret, Text,
     acl::Builtin,
     check_host_name, host_services,
     syntax::{decode::keys, parse_duration},
 };
-use lictor_cluster::{own_request::OwnRequest, pki::create_agents_authority};
+use lictor_cluster::own_request::OwnRequest;
 use lictor_io::{random, task::spawn_blocking};
 
 /// Maximum number of uses of an invitation. More are rejected.

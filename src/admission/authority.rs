@@ -7,13 +7,11 @@ use rcgen::{
 use uuid::Uuid;
 use x509_parser::prelude::ASN1Time;
 
-use super::{
-    issuer::Issuer,
-    key::{AuthorityKey, key_id, key_pem, new_key, pem},
-    request::{IntermediateRequest, KeyAndRequest, request_pem},
-    x509::{first_certificate, ia5, parse, random_serial},
-};
 use lictor_catalog::{AgentsAuthority, HostIdentity, Secret};
+use lictor_cluster::pki::{
+    AuthorityKey, Issuer, KeyAndRequest, first_certificate, ia5, key_id, key_pem, new_key, parse_certificate,
+    pem, random_serial, request_pem, requested_key,
+};
 use lictor_io::net::tls::HOST_URI;
 use lictor_rpc::ANY_SERVER;
 
@@ -46,7 +44,7 @@ pub fn sign_host(
     request: &str,
     now_secs: i64,
 ) -> Result<String, String> {
-    let key = IntermediateRequest::parse(request)?.0;
+    let key = requested_key(request)?;
     let mut params = params(&host.node, &key, now_secs + HOST_CERTIFICATE_SECS)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
@@ -62,7 +60,7 @@ pub fn sign_host(
         }
     }
     let certificate = first_certificate(&authority.certificate)?;
-    let issuer = Issuer::new(&parse(&certificate)?, AuthorityKey::parse(&authority.key.0)?);
+    let issuer = Issuer::new(&parse_certificate(&certificate)?, AuthorityKey::parse(&authority.key.0)?);
     Ok(certificate_pem(&issuer.sign(&params, &key, None)?))
 }
 
