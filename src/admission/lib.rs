@@ -3,6 +3,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
 pub mod authority;
+pub mod client;
 mod line;
 
 pub use line::InvitationLine;

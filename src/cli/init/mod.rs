@@ -1,7 +1,6 @@
 //! `lictor init`: makes this host the first server of a secured datacenter, or lets it join one with an invitation.
 
 pub mod at_start;
-mod join;
 pub mod layout;
 mod render;
 mod setup;

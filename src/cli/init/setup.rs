@@ -9,12 +9,11 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    join,
     layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, HostFile, KEYS, Layout, SECRETS},
     render::{self, Own},
 };
 use crate::cluster::keygen::new_key;
-use lictor_admission::{InvitationLine, authority::create_agents_authority};
+use lictor_admission::{InvitationLine, authority::create_agents_authority, client};
 use lictor_agent::{
     DataDir, backup,
     invited::{SEED_FILE, SNAPSHOT_FILE, Seed},
@@ -129,7 +128,7 @@ impl Setup {
             }
             Origin::Invited(line) => {
                 let (node, token) = (self.own.node.as_str().into(), Secret(token.as_str().into()));
-                match join::send(line, HostAction::Join { invitation: line.secret, node, token }).await {
+                match client::send(line, HostAction::Join { invitation: line.secret, node, token }).await {
                     Ok((HostResponse::Joined(joined), authorities)) => (*joined, authorities),
                     Ok(_) => return Err(self.unsure("a server has sent an unexpected response")),
                     Err(error) if error.is_unsure || is_resumed && !error.is_final => {
@@ -151,7 +150,7 @@ impl Setup {
     /// Gives the use of the invitation back, and removes all files. Returns the error with the result.
     pub async fn take_back(&self, before: &Before, error: &str) -> String {
         if let (Origin::Invited(line), Some(token)) = (&self.origin, self.layout.token(HOST_TOKEN))
-            && join::send(line, HostAction::Withdraw { token: Secret(token.into()) }).await.is_err()
+            && client::send(line, HostAction::Withdraw { token: Secret(token.into()) }).await.is_err()
         {
             self.remove_except_token(before);
             return self.unsure(error);

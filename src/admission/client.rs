@@ -6,7 +6,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use rustls::{DEFAULT_VERSIONS, RootCertStore, pki_types::CertificateDer};
 use tokio::time::{Instant, sleep, timeout};
 
-use lictor_admission::{InvitationLine, authority::certificate_pem};
+use crate::{InvitationLine, authority::certificate_pem};
 use lictor_io::net::tls::{TrustedServers, client_config, provider};
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
 
