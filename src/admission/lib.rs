@@ -2,8 +2,19 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
+mod admit;
 pub mod authority;
+mod auto_encrypt;
+mod certificate;
 pub mod client;
+mod context;
+mod first;
 mod line;
+mod seed;
+mod tasks;
 
+pub use admit::Admissions;
+pub use context::{Context, Settings};
 pub use line::InvitationLine;
+pub use seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
+pub use tasks::start;

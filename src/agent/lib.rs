@@ -3,7 +3,6 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
-mod auto_encrypt;
 pub mod backup;
 mod bind;
 mod certificates;
@@ -23,7 +22,6 @@ mod history;
 mod host;
 mod http_api;
 mod interfaces;
-pub mod invited;
 mod join;
 mod join_command;
 mod join_provider;
@@ -192,7 +190,8 @@ impl Agent {
         shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
         shared.follow_sources(settings.containers, &mut tasks, &stop);
         shared.make_backups(settings.free_bytes_min, &mut tasks, &stop);
-        invited::start(&shared, seed, &mut tasks, &stop);
+        let admission = shared.admission_context();
+        lictor_admission::start(&admission, seed, shared.token_stored.clone(), &mut tasks, &stop);
         shared.send_metrics(reloadable.telemetry, &mut tasks, &stop);
         let audit_task = shared.start_audit_log(audit_file);
         let rpc = listeners.rpc.map(|server| server.with_tls(agent_tls));

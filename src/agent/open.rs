@@ -3,10 +3,11 @@
 use std::{mem::take, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use super::{
-    interfaces, invited,
+    interfaces,
     membership::Membership,
     settings::{Reloadable, Settings},
 };
+use lictor_admission::Seed;
 use lictor_api::grpc::GrpcServer;
 use lictor_catalog::Subscribe;
 use lictor_cluster::{Cluster, ClusterTasks, Identity, MeshSettings, ServerSettings, Suspicion};
@@ -57,9 +58,9 @@ pub fn read_seed(
     identity: Arc<Identity>,
     settings: &mut Settings,
     state_dir: Option<&Path>,
-) -> Result<(Arc<Identity>, Option<invited::Seed>), String> {
+) -> Result<(Arc<Identity>, Option<Seed>), String> {
     let state_dir = state_dir.filter(|_| identity.server && settings.reloadable.tls.auto_encrypt.is_invited);
-    let Some(seed) = state_dir.map(invited::Seed::read).transpose()?.flatten() else {
+    let Some(seed) = state_dir.map(Seed::read).transpose()?.flatten() else {
         return Ok((identity, None));
     };
     if let Some(acls) = &mut settings.acls {

@@ -3,6 +3,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use lictor_admission::Admissions;
 use lictor_api::{audit::AuditLog, http::ForwardHandler};
 use lictor_catalog::{
     Command, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Text, View, ZoneWrite,
@@ -22,7 +23,7 @@ pub struct RpcHandler {
     pub server: Arc<Server>,
     pub http: ForwardHandler,
     pub dns: dns::ForwardHandler,
-    pub hosts: crate::invited::Admissions,
+    pub hosts: Admissions,
     pub audit: Arc<AuditLog>,
 }
 

@@ -125,7 +125,29 @@ fn with_interfaces(mut settings: dns::Settings) -> dns::Settings {
     settings
 }
 
+impl lictor_admission::Settings for Shared {
+    fn domain(&self) -> String {
+        self.settings.dns.load().domain.clone()
+    }
+
+    fn archive_bytes_max(&self) -> u64 {
+        self.settings.http.load().limits.archive_bytes_max
+    }
+}
+
 impl Shared {
+    /// Returns the parts that admit hosts and renew the certificate of this agent.
+    pub fn admission_context(self: &Arc<Self>) -> Arc<lictor_admission::Context> {
+        Arc::new(lictor_admission::Context {
+            cluster: self.cluster.clone(),
+            tls: self.tls.clone(),
+            pool: self.membership.pool.clone(),
+            wan_pool: self.wan.as_ref().map(|wan| wan.pool.clone()),
+            data_dir: self.data_dir.clone(),
+            settings: self.clone(),
+        })
+    }
+
     /// Reads the configuration again and applies it. If it has any error, nothing changes.
     pub async fn reload(&self) -> Result<(), String> {
         let result = self.try_reload().await;

@@ -8,10 +8,11 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    auto_encrypt, backup, certificates, datacenters, failed_hosts, forward, freshness, health_reports,
-    history, interfaces, invited, membership, metrics, rpc_audit, rpc_handler, settings::PoolSettings,
-    shared::Shared, transfers, wan, zones,
+    backup, certificates, datacenters, failed_hosts, forward, freshness, health_reports, history, interfaces,
+    membership, metrics, rpc_audit, rpc_handler, settings::PoolSettings, shared::Shared, transfers, wan,
+    zones,
 };
+use lictor_admission::{Admissions, SEED_FILE};
 use lictor_api::{audit::Prepared, grpc::GrpcServer, http};
 use lictor_cluster::{Identity, problems};
 use lictor_dns as dns;
@@ -82,7 +83,6 @@ impl Shared {
         spawn_until(tasks, stop, zones::watch(self.settings.zones.clone(), dns.clone(), supervisor.clone()));
         let server_tls = identity.server.then(|| tls.clone());
         spawn_until(tasks, stop, certificates::watch(self.tls.clone(), server_tls, supervisor.clone()));
-        auto_encrypt::start(self, identity, tasks, stop);
         spawn_until(tasks, stop, interfaces::watch(dns.clone()));
         spawn_until(tasks, stop, self.settings.host_recursors.clone().watch(supervisor.clone()));
     }
@@ -120,7 +120,7 @@ impl Shared {
         let Some(server) = self.cluster.server().cloned() else { return };
         let (backups, cluster) = (self.settings.backups.clone(), self.cluster.clone());
         tasks.spawn_boxed(backup::run_uploads(backups.clone(), cluster.supervisor().clone(), stop.clone()));
-        let seed_file = self.data_dir.as_ref().map(|folder| folder.join(invited::SEED_FILE));
+        let seed_file = self.data_dir.as_ref().map(|folder| folder.join(SEED_FILE));
         spawn_until(
             tasks,
             stop,
@@ -259,7 +259,7 @@ impl Shared {
         }
         if let (Some(rpc), Some(server)) = (rpc, self.cluster.server().cloned()) {
             let (http, cluster) = (http.forward_handler(api.clone()), self.cluster.clone());
-            let hosts = invited::Admissions::new(self.clone(), server.clone());
+            let hosts = Admissions::new(self.admission_context(), server.clone());
             let (dns, audit) = (dns_handler, self.audit.clone());
             let inner = Arc::new(rpc_handler::RpcHandler { cluster, server, http, dns, hosts, audit });
             let handler = Arc::new(rpc_audit::AuditedHandler { inner, peer: None });

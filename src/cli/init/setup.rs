@@ -13,11 +13,10 @@ use super::{
     render::{self, Own},
 };
 use crate::cluster::keygen::new_key;
-use lictor_admission::{InvitationLine, authority::create_agents_authority, client};
-use lictor_agent::{
-    DataDir, backup,
-    invited::{SEED_FILE, SNAPSHOT_FILE, Seed},
+use lictor_admission::{
+    InvitationLine, SEED_FILE, SNAPSHOT_FILE, Seed, authority::create_agents_authority, client,
 };
+use lictor_agent::{DataDir, backup};
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
 use lictor_io::{atomic_file, random};
 use lictor_raft::read_archive;

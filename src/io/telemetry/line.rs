@@ -114,7 +114,7 @@ fn module(target: &str) -> String {
     match part_of(target) {
         name @ ("dns" | "http" | "raft" | "check") => format!("agent.{name}"),
         "cluster" => "agent.server".to_string(),
-        "agent" | "cli" | "config" | "local" | "telemetry" => "agent".to_string(),
+        "admission" | "agent" | "cli" | "config" | "local" | "telemetry" => "agent".to_string(),
         other => other.to_string(),
     }
 }
@@ -192,6 +192,7 @@ mod tests {
             ("lictor_io::net::listen", "net"),
             ("lictor_gossip::driver", "gossip"),
             ("lictor_cli::agent", "agent"),
+            ("lictor_admission::admit", "agent"),
             ("openraft::core", "openraft"),
         ] {
             assert_eq!(module(target), name, "{target}");

@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::shared::Shared;
+use crate::context::Context;
 use lictor_catalog::{Subscribe, Table, Watcher};
 use lictor_cluster::{
     Cluster, Identity,
@@ -62,13 +62,14 @@ const WRONG_CLOCK_PAUSE: Duration = Duration::from_secs(5 * 60);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the task that the settings of this agent need, if any.
-pub fn start(shared: &Shared, identity: &Arc<Identity>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
-    let (cluster, identity, tls) = (shared.cluster.clone(), identity.clone(), shared.tls.clone());
+pub fn start(context: &Context, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+    let (cluster, identity, tls) =
+        (context.cluster.clone(), Arc::new(context.cluster.identity().clone()), context.tls.clone());
     let settings = tls.current().settings().auto_encrypt.clone();
     match cluster.raft().cloned() {
         Some(raft) if settings.allows => spawn_until(tasks, stop, follow_roots(raft, identity, tls)),
         None if settings.requests => {
-            let file = shared.data_dir.as_ref().map(|folder| folder.join("auto-encrypt.pem"));
+            let file = context.data_dir.as_ref().map(|folder| folder.join("auto-encrypt.pem"));
             spawn_until(tasks, stop, Enrollment { cluster, identity, tls, file }.run());
         }
         _ => {}

@@ -5,15 +5,17 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
-use super::servers::addresses;
-use crate::{auto_encrypt::Own, shared::Shared};
-use lictor_admission::authority::{HOST_CERTIFICATE_SECS, create_host_request};
+use crate::authority::{HOST_CERTIFICATE_SECS, create_host_request};
+use crate::{
+    auto_encrypt::Own,
+    context::{Context, addresses},
+};
 use lictor_catalog::Subscribe;
 use lictor_io::{atomic_file, backoff::Backoff, clock, task::spawn_blocking};
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
 
 /// The file in the data directory with the key and the certificate.
-pub const FILE: &str = "agent.pem";
+const FILE: &str = "agent.pem";
 const RETRY: Backoff =
     Backoff::doubling(Duration::from_millis(100), Duration::from_secs(30)).with_jitter(0.5, 1.0);
 /// Time limit for each server.
@@ -25,18 +27,18 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const WRONG_CLOCK_PAUSE: Duration = Duration::from_secs(5 * 60);
 
 /// Loads the stored certificate, and replaces it when it is due or a server rejects it. Never returns.
-pub async fn keep_valid(shared: Arc<Shared>) {
-    let mut end_secs = load(&shared).await;
+pub async fn keep_valid(context: Arc<Context>) {
+    let mut end_secs = load(&context).await;
     loop {
         // The agents that have joined together renew at different times.
         let delay_secs = fastrand::i64(0..HOST_CERTIFICATE_SECS / 10);
         while end_secs.is_some_and(|end| !is_due(end + delay_secs)) {
-            if timeout(CHECK_INTERVAL, shared.tls.rejected.notified()).await.is_ok() {
+            if timeout(CHECK_INTERVAL, context.tls.rejected.notified()).await.is_ok() {
                 tracing::warn!("a server rejects the certificate of this agent; requesting a new one");
                 break;
             }
         }
-        let end = replace(&shared, end_secs).await;
+        let end = replace(&context, end_secs).await;
         end_secs = Some(end);
         sleep(if is_due(end) { WRONG_CLOCK_PAUSE } else { CHECK_INTERVAL }).await;
     }
@@ -49,33 +51,33 @@ fn is_due(end_secs: i64) -> bool {
 }
 
 /// Uses the stored certificate, and returns its end.
-async fn load(shared: &Shared) -> Option<i64> {
-    let file = shared.data_dir.as_ref()?.join(FILE);
+async fn load(context: &Context) -> Option<i64> {
+    let file = context.data_dir.as_ref()?.join(FILE);
     let stored = spawn_blocking(move || atomic_file::read(&file)).await.ok()?.ok()??;
-    let own = Own::parse(str::from_utf8(&stored).ok()?.strip_prefix(&heading(shared))?).ok()?;
-    shared.tls.change_automatic(|automatic| automatic.own = Some(own.key));
+    let own = Own::parse(str::from_utf8(&stored).ok()?.strip_prefix(&heading(context))?).ok()?;
+    context.tls.change_automatic(|automatic| automatic.own = Some(own.key));
     Some(own.info.not_after)
 }
 
 /// Returns the first line of the file. A change of the name or the role needs another certificate.
-fn heading(shared: &Shared) -> String {
-    let identity = shared.cluster.identity();
+fn heading(context: &Context) -> String {
+    let identity = context.cluster.identity();
     format!("# {:?} {:?} {}\n", identity.node_name, identity.datacenter, identity.server)
 }
 
 /// Requests a certificate until a server signs one, and uses it from then on. Returns its end.
-async fn replace(shared: &Shared, former_end: Option<i64>) -> i64 {
-    let (mut servers, mut tokens) = (shared.cluster.server_changes(), shared.cluster.tokens().subscribe());
+async fn replace(context: &Context, former_end: Option<i64>) -> i64 {
+    let (mut servers, mut tokens) = (context.cluster.server_changes(), context.cluster.tokens().subscribe());
     let mut retries = 0;
     let (own, pem) = loop {
-        let problem = match request(shared, former_end).await {
+        let problem = match request(context, former_end).await {
             Ok(signed) => break signed,
             Err(problem) => problem,
         };
         // The first attempts of a new agent fail until it has found the servers.
-        if retries > 3 && shared.tls.automatic().problem.as_ref() != Some(&problem) {
+        if retries > 3 && context.tls.automatic().problem.as_ref() != Some(&problem) {
             tracing::warn!(error = problem, "no server has signed the certificate of this agent");
-            shared.tls.change_automatic(|automatic| automatic.problem = Some(problem));
+            context.tls.change_automatic(|automatic| automatic.problem = Some(problem));
         }
         tokio::select! {
             () = sleep(RETRY.random_pause(retries, fastrand::f64())) => retries = retries.saturating_add(1),
@@ -83,12 +85,12 @@ async fn replace(shared: &Shared, former_end: Option<i64>) -> i64 {
             Ok(()) = tokens.changed() => {}
         }
     };
-    shared.tls.change_automatic(|automatic| (automatic.own, automatic.problem) = (Some(own.key), None));
+    context.tls.change_automatic(|automatic| (automatic.own, automatic.problem) = (Some(own.key), None));
     if former_end.is_none_or(|end| end <= clock::utc().timestamp()) {
-        shared.cluster.servers_changed();
+        context.cluster.servers_changed();
     }
-    if let Some(data_dir) = &shared.data_dir {
-        let (file, text) = (data_dir.join(FILE), heading(shared) + &pem);
+    if let Some(data_dir) = &context.data_dir {
+        let (file, text) = (data_dir.join(FILE), heading(context) + &pem);
         if let Ok(Err(error)) = spawn_blocking(move || atomic_file::write(&file, text.as_bytes())).await {
             tracing::warn!(error, "cannot store the certificate of this agent; a restart needs a server");
         }
@@ -98,10 +100,10 @@ async fn replace(shared: &Shared, former_end: Option<i64>) -> i64 {
 }
 
 /// Asks this server itself, and then each other one. Returns the certificate, and the PEM with its new key.
-async fn request(shared: &Shared, former_end: Option<i64>) -> Result<(Own, String), String> {
-    let (identity, created) = (shared.cluster.identity(), create_host_request()?);
+async fn request(context: &Context, former_end: Option<i64>) -> Result<(Own, String), String> {
+    let (identity, created) = (context.cluster.identity(), create_host_request()?);
     let (token, node, is_server) =
-        (shared.cluster.tokens().own(), identity.node_name.clone(), identity.server);
+        (context.cluster.tokens().own(), identity.node_name.clone(), identity.server);
     let accept = |certificate: String| {
         let pem = created.key.clone() + &certificate;
         let own = Own::parse(&pem)?;
@@ -111,14 +113,17 @@ async fn request(shared: &Shared, former_end: Option<i64>) -> Result<(Own, Strin
         }
     };
     let mut problem = "no server is known".to_string();
-    if let Some(raft) = shared.cluster.raft().filter(|_| shared.is_in_primary()) {
-        match shared.sign_host(&raft.catalog(), &token, &created.request, &node, is_server).and_then(accept) {
+    if let Some(raft) = context.cluster.raft().filter(|_| context.is_in_primary()) {
+        match context.sign_host(&raft.catalog(), &token, &created.request, &node, is_server).and_then(accept)
+        {
             Ok(signed) => return Ok(signed),
             Err(error) => problem = error,
         }
     }
-    let (client, action) =
-        (shared.signers()?, HostAction::Sign { token, request: created.request.clone(), node, is_server });
+    let (client, action) = (
+        context.signers().map_err(|error| error.to_string())?,
+        HostAction::Sign { token, request: created.request.clone(), node, is_server },
+    );
     let request = HostRequest { action, origin: None };
     for server in addresses(&client) {
         problem = match timeout(SERVER_WAIT, request.send(client.connector(), server)).await {

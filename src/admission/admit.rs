@@ -12,9 +12,8 @@ use std::{
 
 use tokio::time::timeout;
 
-use super::servers::addresses;
-use crate::shared::Shared;
-use lictor_admission::authority::sign_host;
+use crate::authority::sign_host;
+use crate::context::{Context, addresses};
 use lictor_catalog::{
     Catalog, Command, HostRole, HostWrite, Invitation, NewHost, RESTORED_SERF_HEALTH, Secret, Subscribe,
     Target, Text, UNKNOWN_INVITATION, acl::DefaultPolicy, check_host_name, fold,
@@ -34,8 +33,8 @@ use lictor_rpc::{
     Joined,
 };
 
-pub(crate) struct Admissions {
-    shared: Arc<Shared>,
+pub struct Admissions {
+    context: Arc<Context>,
     server: Arc<Server>,
     /// The remaining attempts of the addresses whose invitations were refused.
     attempts: Mutex<BTreeMap<IpAddr, Bucket>>,
@@ -52,8 +51,8 @@ const WITHDRAWAL_TIME: Duration = Duration::from_secs(10 * 60);
 const NO_HOST: &str = "the servers do not know the token of this host";
 
 impl Admissions {
-    pub fn new(shared: Arc<Shared>, server: Arc<Server>) -> Admissions {
-        Admissions { shared, server, attempts: Mutex::default() }
+    pub fn new(context: Arc<Context>, server: Arc<Server>) -> Admissions {
+        Admissions { context, server, attempts: Mutex::default() }
     }
 
     /// An error means that another attempt may succeed, and that this one may have had an effect.
@@ -86,12 +85,12 @@ impl Admissions {
             HostResponse::Joined(joined) if is_first => self.complete(joined).await?,
             HostResponse::Withdrawn => {
                 // Remove the node of the host, so that a repeated join can use its name.
-                let own = &self.shared.cluster.identity().datacenter;
+                let own = &self.context.cluster.identity().datacenter;
                 if let Some(host) = withdrawn
                     .and_then(|it| it.host.clone())
                     .filter(|it| it.datacenter == *own && !it.is_removed)
                 {
-                    let _is_known = self.shared.membership.pool.force_leave(&host.node, true).await;
+                    let _is_known = self.context.pool.force_leave(&host.node, true).await;
                     let command = Command::Deregister { node: host.node.clone(), target: Target::Node };
                     let _is_removed = self.server.propose_as_leader(command).await;
                 }
@@ -103,12 +102,12 @@ impl Admissions {
 
     fn origin(&self, action: &HostAction, address: IpAddr) -> HostOrigin {
         let is_name_taken = matches!(action, HostAction::Join { node, .. } if self.has_node(node));
-        HostOrigin { address, datacenter: self.shared.cluster.identity().datacenter.clone(), is_name_taken }
+        HostOrigin { address, datacenter: self.context.cluster.identity().datacenter.clone(), is_name_taken }
     }
 
     /// Returns whether a name is taken. A node from a snapshot of Consul is free until its agent joins.
     fn has_node(&self, name: &str) -> bool {
-        let (name, members) = (fold(name), self.shared.cluster.members());
+        let (name, members) = (fold(name), self.context.cluster.members());
         let is_member = members.borrow().get(&*name).is_some_and(|member| member.status.is_present());
         let catalog = self.server.raft().catalog();
         let node = catalog.node(&name);
@@ -117,8 +116,8 @@ impl Admissions {
     }
 
     async fn execute(&self, action: HostAction, origin: HostOrigin) -> Result<HostResponse, String> {
-        let (cluster, catalog) = (&self.shared.cluster, self.server.raft().catalog());
-        let is_in_primary = self.shared.is_in_primary();
+        let (cluster, catalog) = (&self.context.cluster, self.server.raft().catalog());
+        let is_in_primary = self.context.is_in_primary();
         let leads = is_in_primary && self.server.raft().may_read();
         match action {
             HostAction::Authorities => {
@@ -131,7 +130,7 @@ impl Admissions {
                 if leads || is_in_primary && catalog.token_by_secret(&token.0).is_some() =>
             {
                 Ok(self
-                    .shared
+                    .context
                     .sign_host(&catalog, &token, &request, &node, is_server)
                     .map_or_else(Refused, HostResponse::Signed))
             }
@@ -153,7 +152,10 @@ impl Admissions {
                 Ok(HostResponse::Withdrawn)
             }
             action => {
-                let (client, mut problem) = (self.shared.signers()?, "No cluster leader".to_string());
+                let (client, mut problem) = (
+                    self.context.signers().map_err(|error| error.to_string())?,
+                    "No cluster leader".to_string(),
+                );
                 let own = SocketAddr::from((cluster.identity().advertise, cluster.identity().server_port));
                 let servers = match is_in_primary {
                     true => Vec::from_iter(cluster.leader().filter(|leader| *leader != own)),
@@ -179,7 +181,7 @@ impl Admissions {
         secret: Secret,
         origin: HostOrigin,
     ) -> Result<HostResponse, String> {
-        let own = &self.shared.cluster.identity().datacenter;
+        let own = &self.context.cluster.identity().datacenter;
         let invitation = self.server.raft().catalog().invitation(id).cloned();
         let known =
             self.server.raft().catalog().token_by_secret(&secret.0).and_then(|token| token.host.clone());
@@ -232,21 +234,21 @@ impl Admissions {
 
     /// Adds the gossip key, the settings and the server addresses of this datacenter.
     async fn complete(&self, joined: &mut Joined) -> Result<(), String> {
-        let Shared { cluster, settings, wan, .. } = &*self.shared;
+        let Context { cluster, settings, wan_pool, .. } = &*self.context;
         let servers = |members: &Members, datacenter: &str| -> Vec<SocketAddr> {
             let present = members.values().filter(|it| it.is_server() && it.status.is_present());
             present.filter(|it| it.tag_or_empty("dc") == datacenter).map(|it| it.address).collect()
         };
-        joined.gossip_key = self.shared.gossip_key().await?;
-        joined.domain = settings.dns.load().domain.trim_end_matches('.').into();
+        joined.gossip_key = self.context.gossip_key().await.map_err(|ended| ended.to_string())?;
+        joined.domain = settings.domain().trim_end_matches('.').into();
         joined.allows_by_default =
             cluster.acls().is_some_and(|it| it.settings().default_policy == DefaultPolicy::Allow);
         joined.servers = servers(&cluster.members().borrow(), &joined.datacenter);
         // Every member can claim to be a server.
         let peers = self.server.raft().peers();
         joined.servers.retain(|server| peers.iter().any(|peer| peer.ip() == server.ip()));
-        if let Some(wan) = wan.as_ref().filter(|_| !joined.replication_token.0.is_empty()) {
-            joined.primary_servers = servers(&wan.pool.members().borrow(), &joined.primary_datacenter);
+        if let Some(wan) = wan_pool.as_ref().filter(|_| !joined.replication_token.0.is_empty()) {
+            joined.primary_servers = servers(&wan.members().borrow(), &joined.primary_datacenter);
         }
         Ok(())
     }
@@ -258,7 +260,7 @@ impl Admissions {
     }
 }
 
-impl Shared {
+impl Context {
     /// Signs the certificate of the host with this token. Its name and role must be those with which it has joined.
     pub(super) fn sign_host(
         &self,
@@ -283,7 +285,7 @@ impl Shared {
         sign_host(
             authority,
             (token.accessor, host),
-            &self.settings.dns.load().domain,
+            &self.settings.domain(),
             request,
             clock::utc().timestamp(),
         )

@@ -1,21 +1,11 @@
-//! Hosts that join with an invitation.
-//!
-//! - `admit`: how a server answers them
-//! - `certificate`: how their agents get and renew certificates
-//! - `first`: how the first server creates the datacenter
-
-mod admit;
-mod certificate;
-mod first;
-mod seed;
-mod servers;
+//! Starts the tasks that an agent needs for its own certificate and for those of other agents.
 
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::shared::Shared;
+use crate::{auto_encrypt, certificate, context::Context, first, seed::Seed};
 use lictor_catalog::{Subscribe, Table, Watcher};
 use lictor_io::{
     net::tls::{InvitedHosts, Tls},
@@ -23,28 +13,26 @@ use lictor_io::{
 };
 use lictor_raft::Raft;
 
-pub(crate) use admit::Admissions;
-pub use certificate::FILE as CERTIFICATE_FILE;
-pub use seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
-
-/// Starts the tasks that this agent needs.
-pub(crate) fn start(
-    shared: &Arc<Shared>,
+/// Starts the tasks that this agent needs. Cancels `token_stored` once the servers can know the token of this agent.
+pub fn start(
+    context: &Arc<Context>,
     seed: Option<Seed>,
+    token_stored: CancellationToken,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
 ) {
+    auto_encrypt::start(context, tasks, stop);
     // Only the first server keeps the guard, until it has stored its token.
-    let storing = shared.token_stored.clone().drop_guard();
+    let storing = token_stored.drop_guard();
     let storing = seed.as_ref().is_some_and(|seed| seed.authority.is_some()).then_some(storing);
-    let is_invited = shared.tls.current().settings().auto_encrypt.is_invited;
+    let is_invited = context.tls.current().settings().auto_encrypt.is_invited;
     if is_invited {
-        spawn_until(tasks, stop, certificate::keep_valid(shared.clone()));
+        spawn_until(tasks, stop, certificate::keep_valid(context.clone()));
     }
-    let Some(server) = shared.cluster.server().filter(|_| shared.cluster.acls().is_some()) else { return };
-    spawn_until(tasks, stop, follow_hosts(server.raft().clone(), shared.tls.clone()));
+    let Some(server) = context.cluster.server().filter(|_| context.cluster.acls().is_some()) else { return };
+    spawn_until(tasks, stop, follow_hosts(server.raft().clone(), context.tls.clone()));
     if is_invited {
-        spawn_until(tasks, stop, first::run(shared.clone(), server.clone(), seed, storing));
+        spawn_until(tasks, stop, first::run(context.clone(), server.clone(), seed, storing));
     }
 }
 

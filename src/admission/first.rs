@@ -6,8 +6,8 @@ use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::DropGuard;
 
-use super::seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
-use crate::shared::Shared;
+use crate::context::Context;
+use crate::seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
 use lictor_catalog::{Command, HostWrite, NewHost, Subscribe};
 use lictor_cluster::{Server, unix_nanos};
 use lictor_io::{
@@ -27,12 +27,12 @@ const KEY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Completes a new datacenter if there is a seed, and then stores each new gossip key. Drops `storing` in
 /// between. Never returns.
-pub async fn run(shared: Arc<Shared>, server: Arc<Server>, seed: Option<Seed>, storing: Option<DropGuard>) {
-    if let (Some(seed), Some(data_dir)) = (seed, &shared.data_dir) {
-        let job = shared.cluster.supervisor().job(&CREATE);
+pub async fn run(context: Arc<Context>, server: Arc<Server>, seed: Option<Seed>, storing: Option<DropGuard>) {
+    if let (Some(seed), Some(data_dir)) = (seed, &context.data_dir) {
+        let job = context.cluster.supervisor().job(&CREATE);
         server.wait_for_datacenter_id().await;
         for attempt in 1.. {
-            let Err(error) = create(&shared, &server, &seed, data_dir).await else { break };
+            let Err(error) = create(&context, &server, &seed, data_dir).await else { break };
             job.failed(error);
             sleep(RETRY_PAUSE * attempt.min(100)).await;
         }
@@ -44,7 +44,7 @@ pub async fn run(shared: Arc<Shared>, server: Arc<Server>, seed: Option<Seed>, s
             continue;
         };
         if server.raft().is_leader()
-            && let Ok(key) = shared.gossip_key().await
+            && let Ok(key) = context.gossip_key().await
             && key != stored
         {
             let _is_repeated_later = propose(&server, HostWrite::SetGossipKey(key)).await;
@@ -53,7 +53,7 @@ pub async fn run(shared: Arc<Shared>, server: Arc<Server>, seed: Option<Seed>, s
 }
 
 /// Restores the snapshot, stores the authority and the token, and deletes the seed. Each step can be repeated.
-async fn create(shared: &Shared, server: &Server, seed: &Seed, data_dir: &Path) -> Result<(), String> {
+async fn create(context: &Context, server: &Server, seed: &Seed, data_dir: &Path) -> Result<(), String> {
     let files = [SNAPSHOT_FILE, SEED_FILE].map(|name| data_dir.join(name));
     if let Some(authority) = &seed.authority {
         server.raft().catalog().acl_reset_index().ok_or("there is no management token yet")?;
@@ -65,16 +65,16 @@ async fn create(shared: &Shared, server: &Server, seed: &Seed, data_dir: &Path) 
             let (sender, pieces) = mpsc::channel(1);
             let _has_room = sender.try_send(read.await.map_err(|error| error.to_string())??.into());
             drop(sender);
-            let bytes_max = shared.settings.http.load().limits.archive_bytes_max;
+            let bytes_max = context.settings.archive_bytes_max();
             server.restore(pieces, bytes_max).await.map_err(|error| error.to_string())?;
         }
         propose(server, HostWrite::CreateAuthority(authority.clone())).await?;
-        let (identity, secret) = (shared.cluster.identity(), shared.cluster.tokens().own());
+        let (identity, secret) = (context.cluster.identity(), context.cluster.tokens().own());
         let (node, now) = (identity.node_name.clone(), unix_nanos().unwrap_or(0));
         let host = NewHost { node, accessor: random::id(), secret, replication: None, now };
         propose(server, HostWrite::First { datacenter: identity.datacenter.clone(), host }).await?;
         // The requests of this agent were refused without its token.
-        shared.cluster.tokens().notify();
+        context.cluster.tokens().notify();
     }
     let data_dir = data_dir.to_owned();
     let remove = move || {

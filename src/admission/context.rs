@@ -1,0 +1,76 @@
+//! The parts of a running agent that this crate uses.
+
+use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+
+use lictor_catalog::{Secret, Text};
+use lictor_cluster::{Cluster, DatacenterError};
+use lictor_gossip::{Operation, Pool, PoolEnded};
+use lictor_io::net::tls::Tls;
+use lictor_rpc as rpc;
+
+/// The parts of a running agent.
+pub struct Context {
+    pub cluster: Arc<Cluster>,
+    pub tls: Arc<Tls>,
+    /// The gossip pool of this datacenter.
+    pub pool: Pool,
+    /// The gossip pool of all datacenters. `None` on a client agent, and if this gossip is disabled.
+    pub wan_pool: Option<Pool>,
+    /// `None` if the agent stores nothing.
+    pub data_dir: Option<PathBuf>,
+    pub settings: Arc<dyn Settings>,
+}
+
+/// The settings of the agent that a reload can replace.
+pub trait Settings: Send + Sync {
+    /// Returns the DNS domain of the catalog. It may end with a dot.
+    fn domain(&self) -> String;
+    /// Returns the maximum size of a snapshot that is restored.
+    fn archive_bytes_max(&self) -> u64;
+}
+
+/// Error if a server of another datacenter has no way to the primary one.
+#[derive(Debug, thiserror::Error)]
+#[error("the primary datacenter {name} cannot be reached: {reason}")]
+pub struct PrimaryUnreachable {
+    name: Text,
+    reason: DatacenterError,
+}
+
+impl Context {
+    /// Returns the name of the datacenter of this agent.
+    pub(crate) fn datacenter(&self) -> &Text {
+        &self.cluster.identity().datacenter
+    }
+
+    pub(crate) fn is_in_primary(&self) -> bool {
+        self.cluster.token_resolver().primary_datacenter() == self.datacenter()
+    }
+
+    /// Returns the client for the servers that can sign certificates, or else for those that can ask them.
+    pub(crate) fn signers(&self) -> Result<rpc::Client, PrimaryUnreachable> {
+        let primary = self.cluster.token_resolver().primary_datacenter();
+        match self.cluster.datacenters().filter(|_| !self.is_in_primary()) {
+            Some(others) => match others.get(primary) {
+                Ok(datacenter) => Ok(datacenter.rpc().clone()),
+                Err(reason) => Err(PrimaryUnreachable { name: primary.clone(), reason }),
+            },
+            None => Ok(self.cluster.rpc().clone()),
+        }
+    }
+
+    /// Returns the key with which this agent encrypts gossip. It is empty if there is none.
+    pub(crate) async fn gossip_key(&self) -> Result<Secret, PoolEnded> {
+        let report = self.pool.keyring(Operation::List, true).await?;
+        Ok(Secret(report.primary.into_keys().next().unwrap_or_default().into()))
+    }
+}
+
+/// Returns all servers of a client, with the best one first.
+pub(crate) fn addresses(client: &rpc::Client) -> Vec<SocketAddr> {
+    let mut all = Vec::new();
+    while let Some(server) = client.server_except(&all) {
+        all.push(server);
+    }
+    all
+}
