@@ -4,10 +4,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyIdMethod, KeyUsagePurpose, PublicKeyData, SanType,
 };
-use uuid::Uuid;
 use x509_parser::prelude::ASN1Time;
 
-use lictor_catalog::{AgentsAuthority, HostIdentity, Secret};
+use crate::decide::sign::{self, Claim, Permit, SignError};
+use lictor_catalog::{AgentsAuthority, Catalog, Secret};
 use lictor_cluster::pki::{
     AuthorityKey, Issuer, KeyAndRequest, first_certificate, ia5, key_id, key_pem, new_key, parse_certificate,
     pem, random_serial, request_pem, requested_key,
@@ -16,7 +16,7 @@ use lictor_io::net::tls::HOST_URI;
 use lictor_rpc::ANY_SERVER;
 
 /// Time for which the certificate of an invited agent is valid. It is renewed after a third of this time.
-pub const HOST_CERTIFICATE_SECS: i64 = 90 * 24 * 60 * 60;
+pub(crate) const HOST_CERTIFICATE_SECS: i64 = 90 * 24 * 60 * 60;
 /// All certificates are valid from 2020, so that a signer whose clock is ahead does no harm.
 const START_SECS: i64 = 1_577_836_800;
 /// The authority does not expire: this is the last second of the year 9999.
@@ -31,26 +31,32 @@ pub fn create_agents_authority() -> Result<AgentsAuthority, String> {
     Ok(AgentsAuthority { certificate, key: Secret(key_pem(&key)?.into()), ..AgentsAuthority::default() })
 }
 
-pub fn create_host_request() -> Result<KeyAndRequest, String> {
+pub(crate) fn create_host_request() -> Result<KeyAndRequest, String> {
     let key = new_key()?;
     Ok(KeyAndRequest { key: key_pem(&key)?, request: request_pem(&key, Vec::new())? })
 }
 
-/// Signs the key in a request for the host whose token has the accessor ID `id`. The names in the request are ignored.
-pub fn sign_host(
-    authority: &AgentsAuthority,
-    (id, host): (Uuid, &HostIdentity),
-    domain: &str,
+/// Signs the key in a request, if the catalog confirms what the host claims. The names in the request are ignored.
+pub(crate) fn sign_host(
+    catalog: &Catalog,
+    claim: Claim,
     request: &str,
+    domain: &str,
     now_secs: i64,
-) -> Result<String, String> {
+) -> Result<String, SignError> {
+    let permit = sign::check(catalog, claim)?;
+    issue(permit, request, domain, now_secs).map_err(SignError::Certificate)
+}
+
+fn issue(permit: Permit, request: &str, domain: &str, now_secs: i64) -> Result<String, String> {
+    let Permit { authority, accessor, host } = permit;
     let key = requested_key(request)?;
     let mut params = params(&host.node, &key, now_secs + HOST_CERTIFICATE_SECS)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    params.subject_alt_names = vec![SanType::URI(ia5(format!("{HOST_URI}{id}"))?)];
+    params.subject_alt_names = vec![SanType::URI(ia5(format!("{HOST_URI}{accessor}"))?)];
     if host.is_server {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         for name in
@@ -64,7 +70,7 @@ pub fn sign_host(
     Ok(certificate_pem(&issuer.sign(&params, &key, None)?))
 }
 
-pub fn certificate_pem(der: &[u8]) -> String {
+pub(crate) fn certificate_pem(der: &[u8]) -> String {
     pem("CERTIFICATE", der)
 }
 

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
-use crate::authority::{HOST_CERTIFICATE_SECS, create_host_request};
+use crate::authority::{HOST_CERTIFICATE_SECS, create_host_request, sign_host};
+use crate::decide::sign::Claim;
 use crate::{
     auto_encrypt::Own,
     context::{Context, addresses},
@@ -114,8 +115,15 @@ async fn request(context: &Context, former_end: Option<i64>) -> Result<(Own, Str
     };
     let mut problem = "no server is known".to_string();
     if let Some(raft) = context.cluster.raft().filter(|_| context.is_in_primary()) {
-        match context.sign_host(&raft.catalog(), &token, &created.request, &node, is_server).and_then(accept)
-        {
+        let claim = Claim { token: &token, node: &node, is_server };
+        let signed = sign_host(
+            &raft.catalog(),
+            claim,
+            &created.request,
+            &context.settings.domain(),
+            clock::utc().timestamp(),
+        );
+        match signed.map_err(|error| error.to_string()).and_then(accept) {
             Ok(signed) => return Ok(signed),
             Err(error) => problem = error,
         }

@@ -8,13 +8,14 @@ mod auto_encrypt;
 mod certificate;
 pub mod client;
 mod context;
+pub mod decide;
 mod first;
 mod line;
 mod seed;
 mod tasks;
 
-pub use admit::Admissions;
-pub use context::{Context, Settings};
+pub use admit::{Admissions, AnswerError};
+pub use context::{Context, PrimaryUnreachable, Settings};
 pub use line::InvitationLine;
 pub use seed::{SEED_FILE, SNAPSHOT_FILE, Seed};
 pub use tasks::start;

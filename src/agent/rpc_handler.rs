@@ -115,7 +115,7 @@ impl rpc::Handler for RpcHandler {
         request: rpc::HostRequest,
         from: IpAddr,
     ) -> Pending<Result<rpc::HostResponse, String>> {
-        Box::pin(async move { self.hosts.answer(request, from).await })
+        Box::pin(async move { self.hosts.answer(request, from).await.map_err(|error| error.to_string()) })
     }
 
     fn proxy_streams(&self, known: uuid::Uuid) -> StreamList {

@@ -1,0 +1,10 @@
+//! Decides who gets in, who gets a certificate, and what a removal does.
+//!
+//! These functions do no I/O. They take the catalog, the members and the time, and return a write or an error.
+
+pub(crate) mod attempts;
+pub(crate) mod join;
+pub(crate) mod place;
+pub(crate) mod sign;
+#[cfg(test)]
+mod tests;
