@@ -3,8 +3,11 @@
 //! These functions do no I/O. They take the catalog, the members and the time, and return a write or an error.
 
 pub(crate) mod attempts;
+pub mod invite;
 pub(crate) mod join;
 pub(crate) mod place;
+pub mod remove;
+pub mod rights;
 pub(crate) mod sign;
 #[cfg(test)]
 mod tests;

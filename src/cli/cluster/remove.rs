@@ -9,6 +9,7 @@ use crate::{
     failure::{Failure, Outcome, ResultExt},
     output::{print, report, value_text},
 };
+use lictor_admission::decide::remove::{Peer, RaftStep, Removal, RemoveError, Traces};
 use lictor_catalog::check_host_name;
 
 #[derive(Args)]
@@ -31,55 +32,34 @@ pub async fn remove(client: Client, Remove { node, datacenter }: Remove) -> Outc
     let client = client.for_administrator();
     check_host_name("node", &node).map_err(Failure::new)?;
     let own = datacenters(&client).await?.into_iter().next().unwrap_or_default();
-    let datacenter = datacenter.map_or(own.clone(), |name| name.to_lowercase());
     let agent = client.agent_info().await.unwrap_or_default();
-    if datacenter == own && value_text(&agent["Config"]["NodeName"]).eq_ignore_ascii_case(&node) {
-        return Err(Failure::new("a host cannot remove itself; run this on another one, with -token-file"));
-    }
-    let there = |request: Request| request.with("dc", &datacenter);
-    let entry = client.read::<Value>(there(Request::get(format!("/v1/catalog/node/{node}")))).await;
-    let is_in_catalog = entry.is_ok_and(|entry| !entry.is_null());
-    let raft = client
-        .read::<Value>(there(Request::get("/v1/operator/raft/configuration")))
-        .await
-        .unwrap_or_default();
-    let servers = raft["Servers"].as_array().cloned().unwrap_or_default();
-    let server = servers.iter().find(|it| value_text(&it["Node"]).eq_ignore_ascii_case(&node));
-    if let Some(server) = server {
-        // No host has this name, so this only checks the right, before anything changes.
-        client
-            .ok(Request::delete(format!("/v1/acl/host/{datacenter}/-")))
-            .await
-            .context("Error removing the host")?;
-        if !servers.iter().any(|other| other != server && other["Voter"] == true) {
-            return Err(Failure::new(format!(
-                "{node} is the only voting server of {datacenter}; add another one first"
-            )));
-        }
-        if server["Leader"] == true {
-            let transfer = there(Request::post("/v1/operator/raft/transfer-leader"));
-            client.ok(transfer).await.context("Error choosing another leader")?;
-        }
-        // Without its certificate, it could not help to commit this change.
-        let peer = there(Request::delete("/v1/operator/raft/peer")).with("id", value_text(&server["ID"]));
-        client.ok(peer).await.context("Error removing the server from Raft")?;
+    let own_node = value_text(&agent["Config"]["NodeName"]);
+    let removal = Removal::new(&node, datacenter.as_deref(), &own_node, &own).map_err(refusal)?;
+    let datacenter = &removal.datacenter;
+    let entry = Request::get(format!("/v1/catalog/node/{node}")).with("dc", datacenter);
+    let is_in_catalog = client.read::<Value>(entry).await.is_ok_and(|entry| !entry.is_null());
+
+    // Take a server out of Raft, and then end the tokens of the host.
+    let peers = peers(&client, datacenter).await;
+    let was_peer = peers.iter().any(|peer| removal.is_named(&peer.node));
+    if was_peer {
+        leave_raft(&client, &removal, &peers).await?;
     }
     let request = Request::delete(format!("/v1/acl/host/{datacenter}/{node}"));
     let was_invited = client.ok(request).await.context("Error removing the host")?.is_true();
     let members: Vec<Value> = client.read(Request::get("/v1/agent/members")).await.unwrap_or_default();
-    let is_member =
-        datacenter == own && members.iter().any(|it| value_text(&it["Name"]).eq_ignore_ascii_case(&node));
-    if !was_invited && !is_in_catalog && !is_member && server.is_none() {
-        return Err(Failure::new(format!("{datacenter} has no node {node}; `lictor members` lists them")));
-    }
+    let is_member = members.iter().any(|member| removal.is_named(&value_text(&member["Name"])));
+    let ending =
+        removal.ending(Traces { was_invited, is_in_catalog, is_member, was_peer }).map_err(refusal)?;
     report(match was_invited {
         true => format!("The token and the certificate of {node} have ended."),
         false => {
             format!("{node} has no token from an invitation. If it has another token, delete that yourself.")
         }
     });
-    // It may be no member.
-    let leave = match datacenter == own {
+
+    // Delete its member, if it has one, and its node.
+    let leave = match removal.is_local {
         true => Request::put(format!("/v1/agent/force-leave/{node}")),
         false => Request::put(format!("/v1/agent/force-leave/{node}.{datacenter}")).with("wan", "1"),
     };
@@ -87,11 +67,50 @@ pub async fn remove(client: Client, Remove { node, datacenter }: Remove) -> Outc
     let body = json!({"Datacenter": datacenter, "Node": node}).to_string();
     match client.ok(Request::put("/v1/catalog/deregister").body(body)).await {
         Ok(_) => report(format!("Removed {node} with its services from {datacenter}.")),
-        Err(error) if was_invited && datacenter != own => {
+        Err(error) if !ending.needs_deregistration => {
             report(format!("{datacenter} may still have the node in its catalog: {error}"))
         }
         Err(error) => return Err(Failure::new(format!("Error removing the node: {error}"))),
     }
-    server.inspect(|_| report(SERVER));
-    if was_invited || is_member || server.is_some() || datacenter != own { print(GOSSIP) } else { Ok(()) }
+    if was_peer {
+        report(SERVER);
+    }
+    if ending.knows_gossip_key { print(GOSSIP) } else { Ok(()) }
+}
+
+/// Returns the Raft configuration of a datacenter. It is empty if it cannot be read.
+async fn peers(client: &Client, datacenter: &str) -> Vec<Peer> {
+    let request = Request::get("/v1/operator/raft/configuration").with("dc", datacenter);
+    let configuration = client.read::<Value>(request).await.unwrap_or_default();
+    let peer = |server: &Value| Peer {
+        id: value_text(&server["ID"]),
+        node: value_text(&server["Node"]),
+        is_voter: server["Voter"] == true,
+        is_leader: server["Leader"] == true,
+    };
+    configuration["Servers"].as_array().into_iter().flatten().map(peer).collect()
+}
+
+async fn leave_raft(client: &Client, removal: &Removal, peers: &[Peer]) -> Outcome {
+    let datacenter = &removal.datacenter;
+    // No host has this name, so this only checks the right, before anything changes.
+    let probe = Request::delete(format!("/v1/acl/host/{datacenter}/-"));
+    client.ok(probe).await.context("Error removing the host")?;
+    for step in removal.raft_steps(peers).map_err(refusal)? {
+        match step {
+            RaftStep::TransferLeadership => {
+                let request = Request::post("/v1/operator/raft/transfer-leader").with("dc", datacenter);
+                client.ok(request).await.context("Error choosing another leader")?;
+            }
+            RaftStep::RemovePeer { id } => {
+                let request = Request::delete("/v1/operator/raft/peer").with("dc", datacenter).with("id", id);
+                client.ok(request).await.context("Error removing the server from Raft")?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn refusal(error: RemoveError) -> Failure {
+    Failure::new(error.to_string())
 }

@@ -1,12 +1,15 @@
 //! Tests of the decisions, with a catalog of the primary datacenter `dc1` to which they apply the writes.
 
+mod invite;
 mod join;
+mod remove;
 mod sign;
 
 use uuid::Uuid;
 
 use lictor_catalog::{
-    AgentsAuthority, Catalog, Command, HostRole, HostWrite, Invitation, NewHost, Secret, Text,
+    AgentsAuthority, Catalog, Command, HostRole, HostWrite, Invitation, Links, NewHost, Secret, Text, Token,
+    acl::Builtin,
 };
 
 /// The time at which all hosts have joined, in nanoseconds since 1970.
@@ -71,6 +74,12 @@ fn hosts_with_authority() -> Catalog {
     let mut catalog = hosts();
     apply(&mut catalog, HostWrite::CreateAuthority(AgentsAuthority::default()));
     catalog
+}
+
+/// Returns a token with the policy for global management.
+fn administrator() -> Token {
+    let links = Links { policies: vec![Builtin::GlobalManagement.id()], ..Links::default() };
+    Token { links, ..Token::default() }
 }
 
 fn removal(datacenter: &str, node: &str, returns_use: bool) -> HostWrite {

@@ -1,0 +1,95 @@
+//! Tests of what the removal of a host does.
+
+use super::{administrator, hosts, removal};
+use crate::decide::{
+    remove::{Ending, Peer, RaftStep, Removal, RemoveError, Traces, end_host},
+    rights::NeedsManagement,
+};
+use lictor_catalog::Token;
+
+/// Starts a removal on the host `oak` in `dc1`.
+fn start(node: &str, datacenter: Option<&str>) -> Result<Removal, RemoveError> {
+    Removal::new(node, datacenter, "oak", "dc1")
+}
+
+#[test]
+fn only_management_tokens_end_the_tokens_of_servers() {
+    let catalog = hosts();
+    let admin = administrator();
+    let other = Token::default();
+    for (token, datacenter, node, expected) in [
+        (&other, "DC1", "Ash", Ok(Some(removal("dc1", "ash", false)))),
+        (&other, "dc1", "oak", Err(NeedsManagement)),
+        (&other, "dc2", "fir", Err(NeedsManagement)),
+        (&admin, "dc1", "oak", Ok(Some(removal("dc1", "oak", false)))),
+        (&admin, "dc1", "fir", Ok(None)),
+        (&admin, "dc1", "elm", Ok(None)),
+        (&other, "dc1", "-", Ok(None)),
+    ] {
+        assert_eq!(end_host(&catalog, token, datacenter, node), expected, "{datacenter} {node}");
+    }
+}
+
+#[test]
+fn host_cannot_remove_itself() {
+    for (node, datacenter, expected) in [
+        ("oak", None, Err(RemoveError::OwnHost)),
+        ("OAK", Some("DC1"), Err(RemoveError::OwnHost)),
+        ("oak", Some("DC2"), Ok(("dc2".to_string(), false))),
+        ("ash", None, Ok(("dc1".to_string(), true))),
+    ] {
+        let removal = start(node, datacenter).map(|removal| (removal.datacenter, removal.is_local));
+        assert_eq!(removal, expected, "{node} {datacenter:?}");
+    }
+}
+
+#[test]
+fn server_leaves_raft_after_its_leadership_unless_it_is_the_only_voter() {
+    let peer = |node: &str, is_voter, is_leader| Peer {
+        id: format!("id of {node}"),
+        node: node.into(),
+        is_voter,
+        is_leader,
+    };
+    let only_voter = || Err(RemoveError::OnlyVoter { node: "fir".into(), datacenter: "dc1".into() });
+    let remove = || RaftStep::RemovePeer { id: "id of Fir" };
+    for (peers, expected) in [
+        (vec![], Ok(vec![])),
+        (vec![peer("oak", true, true)], Ok(vec![])),
+        (vec![peer("oak", true, true), peer("Fir", false, false)], Ok(vec![remove()])),
+        (
+            vec![peer("oak", true, false), peer("Fir", true, true)],
+            Ok(vec![RaftStep::TransferLeadership, remove()]),
+        ),
+        (vec![peer("oak", false, false), peer("Fir", true, true)], only_voter()),
+        (vec![peer("Fir", true, true)], only_voter()),
+    ] {
+        assert_eq!(start("fir", None).unwrap().raft_steps(&peers), expected, "{peers:?}");
+    }
+}
+
+#[test]
+fn removal_warns_of_the_gossip_key_unless_the_node_has_no_agent() {
+    let none = Traces::default();
+    let ending =
+        |needs_deregistration, knows_gossip_key| Ok(Ending { needs_deregistration, knows_gossip_key });
+    let unknown = |datacenter: &str| {
+        Err(RemoveError::UnknownNode { node: "ash".into(), datacenter: datacenter.into() })
+    };
+    for (datacenter, traces, expected) in [
+        ("dc1", none, unknown("dc1")),
+        ("dc1", Traces { is_in_catalog: true, ..none }, ending(true, false)),
+        ("dc1", Traces { was_invited: true, ..none }, ending(true, true)),
+        ("dc1", Traces { is_member: true, ..none }, ending(true, true)),
+        ("dc1", Traces { was_peer: true, ..none }, ending(true, true)),
+        ("dc2", Traces { is_member: true, ..none }, unknown("dc2")),
+        ("dc2", Traces { is_in_catalog: true, ..none }, ending(true, true)),
+        ("dc2", Traces { was_invited: true, ..none }, ending(false, true)),
+    ] {
+        assert_eq!(
+            start("ash", Some(datacenter)).unwrap().ending(traces),
+            expected,
+            "{datacenter} {traces:?}"
+        );
+    }
+}
