@@ -1,10 +1,19 @@
 //! Admits hosts with invitations, keeps the certificates of agents valid, and removes hosts.
+//!
+//! ```text
+//! lictor invite ─HTTP─> decide::invite ─> catalog, and an InvitationLine for the host
+//! lictor init ─client─> Admissions ─> decide::join ─> catalog
+//! agent ─certificate──> Admissions ─> decide::sign ─> authority
+//! lictor remove ─HTTP─> decide::remove ─> catalog
+//! ```
+//!
+//! [`decide`] has the rules and does no I/O. `seed` and `first` create a new datacenter. The stored records are in
+//! `lictor-catalog`, and the messages are with the other requests between agents.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
 mod admit;
 pub mod authority;
-mod auto_encrypt;
 mod certificate;
 pub mod client;
 mod context;

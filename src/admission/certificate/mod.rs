@@ -1,0 +1,15 @@
+//! The certificates that agents get from the servers.
+//!
+//! - `renewal`: the loop that loads, requests, stores and renews the certificate of this agent
+//! - `invited`, `auto_encrypt`: how that loop gets a certificate from each authority, and when it is due
+//! - `accepted`: which of these certificates a server accepts
+
+mod accepted;
+mod auto_encrypt;
+mod invited;
+mod renewal;
+
+pub use accepted::{follow_hosts, follow_roots};
+pub use auto_encrypt::AutoEncrypt;
+pub use invited::Invited;
+pub use renewal::keep_valid;
