@@ -3,7 +3,8 @@
 use std::{fs, io::Write};
 
 use flate2::{Compression, write::GzEncoder};
-use lictor_api::http::consul_snapshot::{Snapshot, fuzz::state_of_case};
+use lictor_api::http::DECODERS;
+use lictor_consul::snapshot::{Snapshot, fuzz::state_of_case};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
@@ -115,7 +116,7 @@ Left out:
 }
 
 fn fault(archive: &[u8], bytes_max: u64) -> String {
-    Snapshot::read(&mut &archive[..], bytes_max).map(drop).unwrap_err().to_string()
+    Snapshot::read(&mut &archive[..], bytes_max, &DECODERS).map(drop).unwrap_err().to_string()
 }
 
 #[test]
@@ -153,7 +154,8 @@ fn sizes_and_depths_are_limited() {
 fn many_harmless_omissions_hide_none_that_restricts_access() {
     let peer = "\n0 {\"Node\":\"far\",\"PeerName\":\"partner\"}";
     let archive = archive(&(peer.repeat(1005) + "\n99 1"));
-    let (_, omissions) = Snapshot::read(&mut &archive[..], u64::MAX).unwrap().convert(None).unwrap();
+    let (_, omissions) =
+        Snapshot::read(&mut &archive[..], u64::MAX, &DECODERS).unwrap().convert(None).unwrap();
     assert!(omissions[0].restricts_access);
     assert_eq!(
         omissions[1001..].iter().map(ToString::to_string).collect::<Vec<_>>(),

@@ -20,8 +20,9 @@ use crate::{
     flags::is_set,
     output::{OutputFormat, Progress, print, print_error, print_json, wide_table},
 };
-use lictor_api::http::consul_snapshot::{Omission, Snapshot};
+use lictor_api::http::DECODERS;
 use lictor_cluster::COMPATIBLE_VERSION;
+use lictor_consul::snapshot::{Omission, Snapshot};
 use lictor_io::{atomic_file::create_private, disk, net::reason, plain_text::read_data_file};
 use lictor_raft::{ArchiveHead, ArchiveSummary, detect_consul_archive, inspect_archive, write_archive};
 
@@ -158,7 +159,7 @@ fn summarize(from: &mut dyn Read) -> Result<Contents, Box<dyn Error>> {
     if !is_consul {
         return Ok((inspect_archive(from)?, None));
     }
-    let snapshot = Snapshot::read(&mut from, CONSUL_BYTES_MAX)?;
+    let snapshot = Snapshot::read(&mut from, CONSUL_BYTES_MAX, &DECODERS)?;
     let (head, bytes, mut converted) = (snapshot.head.clone(), snapshot.bytes, Vec::new());
     let (catalog, omissions) = snapshot.convert(None)?;
     write_archive(&mut converted, &head, &catalog)?;

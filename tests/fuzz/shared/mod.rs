@@ -50,7 +50,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "consul_snapshot",
-        body: lictor_api::http::consul_snapshot::fuzz::snapshot,
+        body: |input| lictor_consul::snapshot::fuzz::snapshot(input, &lictor_api::http::DECODERS),
         seeds: seeds::consul_snapshots,
         words: "\x11|\x13|\x16|Namespace|serfHealth|consul|anonymous|Sources|Config|critical",
     },

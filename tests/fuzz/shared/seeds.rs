@@ -45,7 +45,7 @@ pub fn config() -> Vec<Vec<u8>> {
 
 /// Returns a snapshot of Consul 1.7.3, its records, and records of later versions.
 pub fn consul_snapshots() -> Vec<Vec<u8>> {
-    use lictor_api::http::consul_snapshot::fuzz;
+    use lictor_consul::snapshot::fuzz;
     let (archive, mut state) = (file("corpus/consul/1.7.3.snap"), Vec::new());
     let mut copy =
         |from: &mut dyn std::io::Read| from.read_to_end(&mut state).map(drop).map_err(|it| it.to_string());

@@ -2,7 +2,7 @@
 
 mod acl;
 pub(crate) mod agent;
-pub mod consul_snapshot;
+pub(crate) mod decoders;
 mod discovery;
 mod dns;
 mod explain;

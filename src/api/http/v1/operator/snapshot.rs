@@ -9,10 +9,11 @@ use crate::http::{
     request::Call,
     response::{Body, HttpError, Outcome, Reply},
     routing::{BodyRule, Enterprise, Requirement::Write, Route},
-    v1::consul_snapshot::{Destination, Omission, Snapshot},
+    v1::decoders::DECODERS,
 };
 use lictor_catalog::{Subscribe, acl::Resource, config_entry::to_json};
 use lictor_cluster::Repeat;
+use lictor_consul::snapshot::{Destination, Omission, Snapshot};
 use lictor_raft::{ArchiveForm, detect_consul_archive, read_archive};
 
 /// Both methods need the highest right, because an archive contains all secrets.
@@ -63,7 +64,7 @@ async fn restore(mut call: Call) -> Outcome {
         if !is_consul {
             return read_archive(from, bytes_max).map_err(|error| error.to_string());
         }
-        let snapshot = Snapshot::read(&mut from, bytes_max).map_err(|error| error.to_string())?;
+        let snapshot = Snapshot::read(&mut from, bytes_max, &DECODERS).map_err(|error| error.to_string())?;
         let (head, to) = (
             snapshot.head.clone(),
             Destination { datacenter: &datacenter, has_acls, catalog: &raft.catalog() },

@@ -13,7 +13,7 @@ use super::{
     omissions::{Loss, Omissions, named},
     packed::Item,
 };
-use crate::http::response::proxy::settings_text;
+use crate::Decoders;
 use lictor_catalog::{
     ANONYMOUS, AclRow, AuthMethod, BindingRule, Catalog, Key, Links, NodeIdentity, Policy, PolicyTemplate,
     Role, Row, Secret, ServiceIdentity, TemplatedPolicy, Text, Token,
@@ -149,14 +149,14 @@ impl Acls {
     }
 
     /// Adds an auth method also if no login would work, so that the tokens of earlier logins stay valid.
-    pub fn add_method(&mut self, record: &Item, omissions: &mut Omissions) {
+    pub fn add_method(&mut self, record: &Item, decoders: &Decoders, omissions: &mut Omissions) {
         let (object, [created, modified]) = (named("auth method", &record.text("Name")), record.indexes());
         let Some(MethodRecord { name, kind, display_name, description, token_locality, ttl, config }) =
             decode(record, &object, Loss::Access, omissions)
         else {
             return;
         };
-        let (config, token_ttl_nanos) = (settings_text(&config), ttl);
+        let (config, token_ttl_nanos) = ((decoders.settings_text)(&config), ttl);
         let method = AuthMethod {
             name,
             kind,

@@ -11,7 +11,7 @@ use super::{
     omissions::{Loss, Omissions, named},
     packed::Item,
 };
-use crate::http::v1::discovery::query;
+use crate::Decoders;
 use lictor_catalog::{
     Autopilot, Behavior, Blob, Entry, Key, Query, Row, Session, SessionCheck, Text, fold_key,
     syntax::{decode::keys, parse_duration},
@@ -81,10 +81,10 @@ impl Store {
         }
     }
 
-    pub fn add_query(&mut self, record: &Item, omissions: &mut Omissions) {
+    pub fn add_query(&mut self, record: &Item, decoders: &Decoders, omissions: &mut Omissions) {
         let object = format!("{} ({})", named("prepared query", &record.text("Name")), record.text("ID"));
         // Without a query, its name may match a template that returns other instances, with the rights of another token.
-        if let Some(mut query) = decode_with(record, &object, Loss::Access, omissions, query::stored) {
+        if let Some(mut query) = decode_with(record, &object, Loss::Access, omissions, decoders.query) {
             [query.created, query.modified] = record.indexes();
             self.queries.insert(query.id, query);
         }

@@ -29,6 +29,7 @@ use self::{
     omissions::{Loss, Omissions, named},
     packed::{Item, PackedError},
 };
+use crate::Decoders;
 use lictor_catalog::{AclWrite, AnyRecord, Catalog, Command, Indexes, Mismatch, Row, TABLES, Text};
 use lictor_raft::{ArchiveError, ArchiveHead, read_consul_archive};
 
@@ -71,9 +72,9 @@ impl Snapshot {
     ///
     /// # Errors
     /// If it is damaged, or exceeds a limit.
-    pub fn read(from: &mut dyn Read, bytes_max: u64) -> Result<Snapshot, ArchiveError> {
+    pub fn read(from: &mut dyn Read, bytes_max: u64, decoders: &Decoders) -> Result<Snapshot, ArchiveError> {
         let mut records = Records::default();
-        let (head, bytes) = read_consul_archive(from, bytes_max, &mut |state| records.read(state))?;
+        let (head, bytes) = read_consul_archive(from, bytes_max, &mut |state| records.read(state, decoders))?;
         Ok(Snapshot { head, bytes, records })
     }
 
@@ -87,7 +88,7 @@ impl Snapshot {
 }
 
 impl Records {
-    fn read(&mut self, state: &mut dyn Read) -> Result<(), String> {
+    fn read(&mut self, state: &mut dyn Read, decoders: &Decoders) -> Result<(), String> {
         let mut state = BufReader::new(state);
         let header = Item::read(&mut state).map_err(|error| format!("the header of state.bin: {error}"))?;
         self.last_index = header.number("LastIndex");
@@ -96,7 +97,7 @@ impl Records {
             if state.read(&mut kind).map_err(|error| error.to_string())? == 0 {
                 return Ok(());
             }
-            let added = Item::read(&mut state).and_then(|record| self.add(kind[0], record));
+            let added = Item::read(&mut state).and_then(|record| self.add(kind[0], record, decoders));
             added.map_err(|error| {
                 format!("record {number} of state.bin, with the type {}: {error}", kind[0])
             })?;
@@ -104,14 +105,14 @@ impl Records {
         Err(format!("state.bin has more than {RECORDS_MAX} records"))
     }
 
-    fn add(&mut self, kind: u8, record: Item) -> Result<(), PackedError> {
+    fn add(&mut self, kind: u8, record: Item, decoders: &Decoders) -> Result<(), PackedError> {
         let omissions = &mut self.omissions;
         match (kind, &record) {
-            (0, Item::Map(_)) => self.nodes.add(record, omissions),
+            (0, Item::Map(_)) => self.nodes.add(record, decoders, omissions),
             (2, Item::Map(_)) => self.store.add_entry(record, omissions),
             (3, Item::Map(_)) => self.store.add_session(&record, omissions),
             (5, Item::Map(_)) => self.store.add_tombstone(&record),
-            (7, Item::Map(_)) => self.store.add_query(&record, omissions),
+            (7, Item::Map(_)) => self.store.add_query(&record, decoders, omissions),
             (9, Item::Map(_)) => self.store.set_autopilot(&record, omissions),
             (12, Item::Map(_)) => self.entries.add_legacy(record, omissions),
             (13, Item::Map(_)) => self.authority.add_root(&record, omissions),
@@ -125,7 +126,7 @@ impl Records {
             (22, Item::Bytes(_)) => self.entries.add(&record, omissions)?,
             (23, Item::Map(_)) => self.acls.add_role(&record, omissions),
             (25, Item::Map(_)) => self.acls.add_rule(&record, omissions),
-            (27, Item::Map(_)) => self.acls.add_method(&record, omissions),
+            (27, Item::Map(_)) => self.acls.add_method(&record, decoders, omissions),
             (32, Item::Map(_)) => self.nodes.add_virtual_address(&record, omissions),
             // Coordinates, which agents send again, and the bookkeeping of Consul's servers: indexes of tables, unfinished
             // writes, addresses of gateways, flags, and the counter of virtual addresses.

@@ -3,18 +3,19 @@
 use serde_json::Value;
 
 use super::{Records, Snapshot};
+use crate::Decoders;
 use lictor_catalog::{Catalog, Mismatch, Row, msgpack};
 use lictor_raft::{ArchiveHead, detect_consul_archive};
 
 /// Converts an archive, or the content of `state.bin`. The catalog must be consistent, and servers must be able to load
 /// its rows.
-pub fn snapshot(mut input: &[u8]) -> bool {
+pub fn snapshot(mut input: &[u8], decoders: &Decoders) -> bool {
     let mut archive = input;
     let snapshot = match detect_consul_archive(&mut archive) {
-        (true, mut archive) => Snapshot::read(&mut archive, 1 << 20).ok(),
+        (true, mut archive) => Snapshot::read(&mut archive, 1 << 20, decoders).ok(),
         (false, _) => {
             let mut records = Records::default();
-            records.read(&mut input).ok().map(|()| Snapshot {
+            records.read(&mut input, decoders).ok().map(|()| Snapshot {
                 head: ArchiveHead::default(),
                 bytes: 0,
                 records,

@@ -10,11 +10,11 @@ use super::{
     omissions::{Loss, Omissions, named},
     packed::Item,
 };
-use crate::http::v1::discovery::register::{CatalogCheck, CatalogNode, CatalogService};
+use crate::Decoders;
 use lictor_catalog::{
     Check, Key, Node, NodeRow, RESTORED_SERF_HEALTH, Row, SERF_HEALTH, Service, ServiceRow, Status, Text,
     VIRTUAL_TAG, fold, fold_key,
-    syntax::decode::{Ignored, Object, keys},
+    syntax::decode::{Ignored, keys},
 };
 
 /// All keys are in lower case.
@@ -54,7 +54,7 @@ const VIRTUAL_NETWORK: (u32, u32) = (Ipv4Addr::new(240, 0, 0, 0).to_bits(), 1 <<
 
 impl Nodes {
     /// Adds a record, which has a node and at most one instance or check.
-    pub fn add(&mut self, mut record: Item, omissions: &mut Omissions) {
+    pub fn add(&mut self, mut record: Item, decoders: &Decoders, omissions: &mut Omissions) {
         let (service, check) = (record.take("Service"), record.take("Check"));
         let object = named("node", &record.text("Node"));
         if !record.text("PeerName").is_empty() {
@@ -66,19 +66,25 @@ impl Nodes {
         }
         let key = Key::from(fold(&record.text("Node")));
         if !self.hosts.contains_key(&key) {
-            let host = self.new_host(record, &object, omissions);
+            let host = self.new_host(record, &object, decoders, omissions);
             self.hosts.insert(key.clone(), host);
         }
         let Some(Some(host)) = self.hosts.get_mut(&key) else { return };
         if service != Item::Nil {
-            host.add_service(service, &object, omissions);
+            host.add_service(service, &object, decoders, omissions);
         }
         if check != Item::Nil {
-            host.add_check(&check, &object, omissions);
+            host.add_check(&check, &object, decoders, omissions);
         }
     }
 
-    fn new_host(&mut self, mut record: Item, object: &str, omissions: &mut Omissions) -> Option<Host> {
+    fn new_host(
+        &mut self,
+        mut record: Item,
+        object: &str,
+        decoders: &Decoders,
+        omissions: &mut Omissions,
+    ) -> Option<Host> {
         record.rename("NodeMeta", "Meta");
         for key in ["Checks", "SkipNodeUpdate", "Token"] {
             record.take(key);
@@ -86,8 +92,7 @@ impl Nodes {
         if self.datacenter.is_empty() {
             self.datacenter = record.text("Datacenter").into();
         }
-        let build = |body: &Object| body.decode::<CatalogNode>()?.build(&Text::default());
-        let mut node = decode_with(&record, object, Loss::Other, omissions, build)?;
+        let mut node = decode_with(&record, object, Loss::Other, omissions, decoders.node)?;
         [node.created, node.modified] = record.indexes();
         if node.name.is_empty() {
             omissions.add(Loss::Other, object, "it has no name");
@@ -150,7 +155,7 @@ impl Nodes {
 }
 
 impl Host {
-    fn add_service(&mut self, mut record: Item, node: &str, omissions: &mut Omissions) {
+    fn add_service(&mut self, mut record: Item, node: &str, decoders: &Decoders, omissions: &mut Omissions) {
         let object = format!("{} on {node}", named("instance", &record.text("ID")));
         if record.text("ID") == SERVERS {
             self.is_server = true;
@@ -164,8 +169,10 @@ impl Host {
         }
         record.set("TaggedAddresses", addresses);
         record.set("Proxy", proxy);
-        let build = |body: &Object| body.decode::<CatalogService>()?.build();
-        let Some(mut service) = decode_with(&record, &object, Loss::Other, omissions, build) else { return };
+        let Some(mut service) = decode_with(&record, &object, Loss::Other, omissions, decoders.service)
+        else {
+            return;
+        };
         service.id = service.id_or_name().clone();
         [service.created, service.modified] = record.indexes();
         if service.name.is_empty() {
@@ -175,11 +182,11 @@ impl Host {
         }
     }
 
-    fn add_check(&mut self, record: &Item, node: &str, omissions: &mut Omissions) {
+    fn add_check(&mut self, record: &Item, node: &str, decoders: &Decoders, omissions: &mut Omissions) {
         let object = format!("{} on {node}", named("check", &record.text("CheckID")));
-        let Some(body) = decode::<CatalogCheck>(record, &object, Loss::Other, omissions) else { return };
+        let Some(body) = decode_with(record, &object, Loss::Other, omissions, decoders.check) else { return };
         let [created, modified] = record.indexes();
-        let check = Check { node: self.node.name.clone(), created, modified, ..body.into() };
+        let check = Check { node: self.node.name.clone(), created, modified, ..body };
         if self.checks.insert(fold_key(&check.id), check).is_some() {
             omissions.add(Loss::Other, &object, "another check has its ID");
         }

@@ -1,0 +1,10 @@
+//! Moves the data of Consul to lictor. Its code runs only during a move, so it is hardly optimized.
+//!
+//! - [`snapshot`]: converts the file of `consul snapshot save` into a catalog
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
+mod decoders;
+pub mod snapshot;
+
+pub use decoders::Decoders;
