@@ -20,9 +20,10 @@ pub mod acl {
 /// Starts, reloads and stops an agent.
 pub mod agent {
     pub use lictor_agent::{
-        Activation, Agent, Configured, DataDir, IgnoredSecurity, JoinAddress, JoinSettings,
-        ParseJoinAddressError, PoolSettings, ReadConfig, Reloadable, Resources, Settings,
+        Activation, Agent, Configured, IgnoredSecurity, JoinAddress, JoinSettings, ParseJoinAddressError,
+        PoolSettings, ReadConfig, Reloadable, Resources, Settings,
     };
+    pub use lictor_cluster::data_dir::DataDir;
 
     pub mod port_conflict {
         pub use lictor_agent::port_conflict::{Holder, explain, holders};

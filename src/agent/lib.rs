@@ -8,7 +8,6 @@ mod bind;
 mod certificates;
 pub mod config;
 pub mod consul_dir;
-mod data_dir;
 mod datacenters;
 mod debug_config;
 mod events;
@@ -63,6 +62,7 @@ use lictor_catalog::Subscribe;
 use lictor_check::Runner;
 use lictor_cluster::{
     ClusterTasks, Identity,
+    data_dir::DataDir,
     local::{self, Local, Registrations},
 };
 use lictor_io::{clock, task::SpawnBoxed, telemetry::Telemetry};
@@ -70,7 +70,6 @@ use lictor_mesh::{Mesh, xds::Xds};
 use open::{STOP_LIMIT, TOKENS_REFUSED, configure_cluster, open_cluster, read_seed, secure_rpc};
 use shared::{LiveSettings, Metrics, Shared};
 
-pub use data_dir::DataDir;
 pub use join::{JoinAddress, JoinSettings, ParseJoinAddressError};
 pub use settings::{IgnoredSecurity, PoolSettings, ReadConfig, Reloadable, Resources, Settings};
 pub use socket_activation::{Activation, Configured};

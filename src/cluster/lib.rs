@@ -17,6 +17,7 @@ mod any_agent;
 pub mod auth;
 mod client;
 mod clock;
+pub mod data_dir;
 mod datacenters;
 #[cfg(not(test))]
 mod delegates;

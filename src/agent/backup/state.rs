@@ -8,9 +8,6 @@ use super::{folder::Folder, name::Entry};
 use lictor_api::http::{BackupStatus, LastBackup, UploadStatus};
 use lictor_io::{mutex::lock, telemetry::Metric};
 
-/// The default directory for backups, inside the data directory.
-pub const DIRECTORY: &str = "backups";
-
 /// The block `lictor.backup`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {

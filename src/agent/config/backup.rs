@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::{Config, reader::Fields};
-use crate::backup::{DIRECTORY, FILE_PLACEHOLDER, Settings, Upload};
+use crate::backup::{FILE_PLACEHOLDER, Settings, Upload};
+use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
 
 const INTERVAL: Duration = Duration::from_secs(3600);
 const KEEP: usize = 48;
@@ -53,7 +54,7 @@ pub fn complete(top: &mut Fields, config: &mut Config) {
         *backup = None;
     } else if settings.directory.as_os_str().is_empty() {
         match &config.data_dir {
-            Some(data_dir) => settings.directory = data_dir.join(DIRECTORY),
+            Some(data_dir) => settings.directory = data_dir.join(BACKUPS_DIRECTORY),
             None if config.agent.in_memory => {
                 own.error("backup", "lictor.backup.directory is required, because there is no data_dir");
             }

@@ -14,9 +14,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::data_dir::{FORMAT_FILE, LOCK_FILE};
 use decode::{Registrations, node_id};
-use lictor_cluster::local;
+use lictor_cluster::{
+    data_dir::{FORMAT_FILE, LOCK_FILE},
+    local,
+};
 use lictor_io::atomic_file::{self, with_path};
 
 /// The subdirectory with the files of this agent.

@@ -28,12 +28,12 @@ use super::{
     output::report,
 };
 use lictor_agent::{
-    Activation, Agent, Configured, DataDir, Reloadable, Resources, Settings,
+    Activation, Agent, Configured, Reloadable, Resources, Settings,
     config::{Config, Flags, Watch, file_states, load},
     consul_dir,
 };
 use lictor_api::http::PAGE_PATH;
-use lictor_cluster::{COMPATIBLE_VERSION, Identity, local::node_id};
+use lictor_cluster::{COMPATIBLE_VERSION, Identity, data_dir::DataDir, local::node_id};
 use lictor_io::{
     file_watch::{FileStates, FileWatch},
     host::{Signal, Signals},

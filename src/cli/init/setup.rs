@@ -16,8 +16,9 @@ use crate::cluster::keygen::new_key;
 use lictor_admission::{
     InvitationLine, SEED_FILE, SNAPSHOT_FILE, Seed, authority::create_agents_authority, client,
 };
-use lictor_agent::{DataDir, backup};
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
+use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
+use lictor_cluster::data_dir::DataDir;
 use lictor_io::{atomic_file, random};
 use lictor_raft::read_archive;
 use lictor_rpc::{HostAction, HostResponse, Joined};
@@ -97,7 +98,7 @@ impl Setup {
         };
         let is_state = |path: &PathBuf| {
             path != config
-                && !["format", "lock", SEED_FILE, SNAPSHOT_FILE, backup::DIRECTORY]
+                && !["format", "lock", SEED_FILE, SNAPSHOT_FILE, BACKUPS_DIRECTORY]
                     .iter()
                     .any(|name| path.ends_with(name))
         };
@@ -261,7 +262,7 @@ impl Setup {
         let own = [SECRETS, AUTHORITY, ADMIN_TOKEN].map(|name| self.layout.file(name));
         // An agent that uses the data directory keeps it.
         let state: Vec<PathBuf> = DataDir::open(data)
-            .map(|_| entries(data).filter(|it| it != config && !it.ends_with(backup::DIRECTORY)).collect())
+            .map(|_| entries(data).filter(|it| it != config && !it.ends_with(BACKUPS_DIRECTORY)).collect())
             .unwrap_or_default();
         for path in own.into_iter().chain(state) {
             let _is_gone = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };

@@ -9,9 +9,8 @@ use crate::{
     failure::{Failure, Outcome},
     output::print,
 };
-use lictor_agent::DataDir;
 use lictor_catalog::{Catalog, Table};
-use lictor_cluster::local::node_id;
+use lictor_cluster::{data_dir::DataDir, local::node_id};
 use lictor_io::host;
 use lictor_raft::{Peer, Recovery};
 

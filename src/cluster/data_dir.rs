@@ -12,7 +12,6 @@ use nix::{
     fcntl::{Flock, FlockArg},
 };
 
-use super::backup;
 use lictor_io::atomic_file;
 
 /// Data directory, which stays locked until this is dropped.
@@ -25,11 +24,15 @@ pub struct DataDir {
 /// Beginning of the format file. The format version follows.
 const FORMAT_PREFIX: &str = "lictor data ";
 const VERSION: u32 = 1;
-pub(super) const FORMAT_FILE: &str = "format";
+/// The default directory for backups, inside the data directory.
+pub const BACKUPS_DIRECTORY: &str = "backups";
+/// The file with the format version.
+pub const FORMAT_FILE: &str = "format";
 const FORMAT_NEW: &str = "format.tmp";
-pub(super) const LOCK_FILE: &str = "lock";
+/// The file that a running agent locks.
+pub const LOCK_FILE: &str = "lock";
 /// Names of files that an unused directory may contain.
-const UNUSED_FILES: [&str; 4] = ["lost+found", LOCK_FILE, FORMAT_NEW, backup::DIRECTORY];
+const UNUSED_FILES: [&str; 4] = ["lost+found", LOCK_FILE, FORMAT_NEW, BACKUPS_DIRECTORY];
 
 impl DataDir {
     /// Locks the directory. Creates it and its format file if they are missing.
