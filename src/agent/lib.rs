@@ -7,7 +7,6 @@ pub mod backup;
 mod bind;
 mod certificates;
 pub mod config;
-pub mod consul_dir;
 mod datacenters;
 mod debug_config;
 mod events;

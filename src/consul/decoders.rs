@@ -1,9 +1,13 @@
 //! The decoders of the HTTP API, with which Consul's stored objects are read.
 
 use lictor_catalog::{
-    Check, Node, Query, Service, Text,
+    Check, Node, Query, Secret, Service, Text,
     syntax::decode::{Malformed, Object, Settings},
 };
+use lictor_check::ServiceDefinition;
+
+/// Decodes a service that is registered at an agent with this token, as the HTTP API does.
+pub type DecodeService = fn(Object, Secret) -> Result<ServiceDefinition, String>;
 
 /// Functions that decode request bodies. Consul stores its objects in almost the same form, so a move accepts exactly what
 /// a client could have written. The API provides these functions, because it depends on this crate to restore a snapshot.

@@ -54,7 +54,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
     let datacenter = top.datacenter("datacenter").unwrap_or_else(|| "dc1".into());
     let access_control = acl::read(&mut top, &datacenter);
     let data_dir = top.non_empty_text("data_dir").map(PathBuf::from);
-    let (data_dir, consul_dir) = match data_dir.as_deref().and_then(agent::consul_dir::own_directory) {
+    let (data_dir, consul_dir) = match data_dir.as_deref().and_then(lictor_consul::data_dir::own_directory) {
         Some(own) => (Some(own), data_dir),
         None => (data_dir, None),
     };

@@ -30,10 +30,11 @@ use super::{
 use lictor_agent::{
     Activation, Agent, Configured, Reloadable, Resources, Settings,
     config::{Config, Flags, Watch, file_states, load},
-    consul_dir,
 };
 use lictor_api::http::PAGE_PATH;
+use lictor_api::http::decode_service;
 use lictor_cluster::{COMPATIBLE_VERSION, Identity, data_dir::DataDir, local::node_id};
+use lictor_consul::data_dir as consul_dir;
 use lictor_io::{
     file_watch::{FileStates, FileWatch},
     host::{Signal, Signals},
@@ -109,7 +110,7 @@ async fn run_agent(
     let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose().map_err(Failure::new)?;
     if let (Some(consul), Some(own)) = (&config.consul_dir, &data_dir) {
         let is_invited = tls.current().settings().auto_encrypt.is_invited;
-        consul_dir::take_over(consul, own.path(), is_invited).map_err(Failure::new)?;
+        consul_dir::take_over(consul, own.path(), is_invited, decode_service).map_err(Failure::new)?;
     }
     let node_id = node_id(config.data_dir.as_deref(), config.node_id).map_err(Failure::new)?;
     let identity = config.identity(node_id);

@@ -56,7 +56,7 @@ impl Layout {
             None => (SYSTEM_CONFIG.into(), SYSTEM_DATA.into()),
         };
         let directories =
-            [config, data.join(OWN_CONFIG), data.join(lictor_agent::consul_dir::OWN).join(OWN_CONFIG)];
+            [config, data.join(OWN_CONFIG), data.join(lictor_consul::data_dir::OWN).join(OWN_CONFIG)];
         let layouts = directories.into_iter().map(|config| Layout { config, data: PathBuf::new() });
         layouts.into_iter().find_map(|layout| layout.host().map(|host| (layout, host)))
     }

@@ -44,7 +44,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "consul_agent",
-        body: lictor_agent::consul_dir::fuzz::file,
+        body: |input| lictor_consul::data_dir::fuzz::file(input, lictor_api::http::decode_service),
         seeds: || files("corpus/consul-agent"),
         words: r#"null|{}|[]|""|-1|9223372036854775807|_node_maintenance|"TTL":1,|"Connect":{"SidecarService":{}},"#,
     },

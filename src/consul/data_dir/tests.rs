@@ -5,6 +5,7 @@ use std::fs;
 use serde_json::json;
 
 use super::{decode::Registrations, own_directory, take_over};
+use lictor_api::http::decode_service;
 use lictor_check::Kind;
 use lictor_cluster::local::PersistedEntry;
 
@@ -33,10 +34,14 @@ fn files_that_cannot_be_opened_are_taken_over_at_the_next_start() {
     let folder = tempfile::tempdir().unwrap();
     let (services, own) = (folder.path().join("services"), folder.path().join("lictor"));
     fs::write(&services, "").unwrap();
-    assert!(take_over(folder.path(), &own, false).unwrap_err().contains("services: Not a directory"));
+    assert!(
+        take_over(folder.path(), &own, false, decode_service)
+            .unwrap_err()
+            .contains("services: Not a directory")
+    );
     fs::remove_file(&services).and_then(|()| fs::create_dir(&services)).unwrap();
     fs::write(services.join("a"), r#"{"Service": {"Service": "web"}}"#).unwrap();
-    take_over(folder.path(), &own, false).unwrap();
+    take_over(folder.path(), &own, false, decode_service).unwrap();
     assert_eq!(fs::read_dir(own.join("services")).unwrap().count(), 1);
 }
 
@@ -56,7 +61,7 @@ fn keys_of_newer_versions_are_read() {
     for file in [json!({"Service": service, "LocallyRegisteredAsSidecar": true}), json!({"Service": marked})]
     {
         let mut found = Registrations::default();
-        found.add_service(file.to_string().as_bytes()).unwrap();
+        found.add_service(file.to_string().as_bytes(), decode_service).unwrap();
         found.add_check(check.to_string().as_bytes()).unwrap();
         let (entries, _) = found.finish();
         let [PersistedEntry::Service { sidecar_port: Some(21000), checks, .. }] = &entries[..] else {
@@ -72,7 +77,7 @@ fn saved_tokens_do_not_replace_that_of_an_invited_host() {
     for is_invited in [false, true] {
         let (consul, own) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         fs::write(consul.path().join("acl-tokens.json"), r#"{"agent": "secret"}"#).unwrap();
-        take_over(consul.path(), own.path(), is_invited).unwrap();
+        take_over(consul.path(), own.path(), is_invited, decode_service).unwrap();
         assert_eq!(own.path().join("acl-tokens.json").exists(), !is_invited);
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
-use lictor_api::http::decode_service;
+use crate::DecodeService;
 use lictor_catalog::{
     Key, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Secret, Status, Text, fold,
     syntax::{DurationText, decode::Object},
@@ -92,7 +92,7 @@ pub fn node_id(bytes: &[u8]) -> Result<Uuid, String> {
 
 impl Registrations {
     /// Adds a file of `services`, by the rules for a registration over HTTP.
-    pub fn add_service(&mut self, bytes: &[u8]) -> Result<(), String> {
+    pub fn add_service(&mut self, bytes: &[u8], decode_service: DecodeService) -> Result<(), String> {
         let ServiceFile { mut service, token, locally_registered_as_sidecar } = parse(bytes)?;
         let is_sidecar = service.remove("LocallyRegisteredAsSidecar") == Some(true.into());
         let name = service.remove("Service").unwrap_or_default();

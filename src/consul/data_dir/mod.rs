@@ -14,6 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::DecodeService;
 use decode::{Registrations, node_id};
 use lictor_cluster::{
     data_dir::{FORMAT_FILE, LOCK_FILE},
@@ -29,7 +30,7 @@ const DONE_TEXT: &str =
     "This agent has taken over the files of Consul in the directory above, and does not read them again.\n";
 
 /// Returns the directory for the files of this agent, if `data_dir` is or was that of a client agent of Consul.
-pub(crate) fn own_directory(data_dir: &Path) -> Option<PathBuf> {
+pub fn own_directory(data_dir: &Path) -> Option<PathBuf> {
     let (own, has) = (data_dir.join(OWN), |name: &str| data_dir.join(name).exists());
     let is_client = (has("node-id") || has("serf")) && !has("raft");
     let is_consul = !has(FORMAT_FILE) && !has(LOCK_FILE) && (is_client || own.join(DONE_FILE).exists());
@@ -41,11 +42,16 @@ pub(crate) fn own_directory(data_dir: &Path) -> Option<PathBuf> {
 ///
 /// # Errors
 /// If a file cannot be opened or written. The next start tries again.
-pub fn take_over(consul: &Path, own: &Path, is_invited: bool) -> Result<(), String> {
+pub fn take_over(
+    consul: &Path,
+    own: &Path,
+    is_invited: bool,
+    decode_service: DecodeService,
+) -> Result<(), String> {
     if own.join(DONE_FILE).try_exists().map_err(with_path(own))? {
         return Ok(());
     }
-    copy(consul, own, is_invited).map_err(|error| {
+    copy(consul, own, is_invited, decode_service).map_err(|error| {
         format!(
             "failed to take over the data directory of Consul: {error}; expected that this user may read all its files, and write {}",
             own.display()
@@ -53,7 +59,7 @@ pub fn take_over(consul: &Path, own: &Path, is_invited: bool) -> Result<(), Stri
     })
 }
 
-fn copy(consul: &Path, own: &Path, is_invited: bool) -> Result<(), String> {
+fn copy(consul: &Path, own: &Path, is_invited: bool, decode_service: DecodeService) -> Result<(), String> {
     if let Some(id) = read(&consul.join("node-id"), node_id)? {
         atomic_file::write(&own.join("node-id"), id.to_string().as_bytes())?;
     }
@@ -62,7 +68,7 @@ fn copy(consul: &Path, own: &Path, is_invited: bool) -> Result<(), String> {
         atomic_file::write(&own.join("acl-tokens.json"), &tokens)?;
     }
     let mut found = Registrations::default();
-    let services = read_all(&consul.join("services"), |bytes| found.add_service(bytes))?;
+    let services = read_all(&consul.join("services"), |bytes| found.add_service(bytes, decode_service))?;
     let checks = read_all(&consul.join("checks"), |bytes| found.add_check(bytes))?;
     read_all(&consul.join("checks/state"), |bytes| found.add_state(bytes))?;
     let (entries, states) = found.finish();
