@@ -1,20 +1,7 @@
 //! The table with which `lictor import` ends: what Consul has, and how much of it lictor has.
 
 use crate::output::table;
-
-/// Numbers of the objects of one kind.
-#[derive(Debug, Default, PartialEq)]
-pub struct Counts {
-    pub name: &'static str,
-    pub consul: usize,
-    /// All objects in lictor, also those that are no copies.
-    pub lictor: usize,
-    /// Objects of Consul that need no copy, for example because they have moved.
-    pub skipped: usize,
-    pub missing: usize,
-    /// Objects whose copy has other values.
-    pub different: usize,
-}
+use lictor_consul::import::Counts;
 
 pub fn comparison_table(all: &[Counts]) -> String {
     let row = |Counts { name, consul, lictor, skipped, missing, different }: &Counts| {

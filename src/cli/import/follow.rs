@@ -13,13 +13,13 @@ use futures_util::{
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
-use super::{
-    plan::{Catalog, SERVERS},
-    rows::{Instance, Node},
-};
 use crate::{
     client::{Client, ClientError, Request, Response},
     output::count,
+};
+use lictor_consul::import::{
+    plan::{Catalog, SERVERS},
+    rows::{Instance, Node},
 };
 use lictor_io::backoff::Backoff;
 

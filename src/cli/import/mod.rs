@@ -4,12 +4,8 @@
 mod comparison;
 mod follow;
 mod objects;
-mod plan;
 mod progress;
-mod rows;
 mod steps;
-#[cfg(test)]
-mod tests;
 mod write;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -18,9 +14,8 @@ use clap::Args;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::{
-    comparison::{Counts, comparison_table},
+    comparison::comparison_table,
     follow::{Event, Follower},
-    plan::{Catalog, KeptCounts, MissingPolicy, compare, count_copies, remove_copies},
     progress::Progress,
     write::write,
 };
@@ -30,6 +25,10 @@ use super::{
     failure::{Failure, Outcome, ResultExt},
     flags::is_set,
     output::{count, print, print_error},
+};
+use lictor_consul::import::{
+    Counts,
+    plan::{Catalog, KeptCounts, MissingPolicy, compare, count_copies, remove_copies},
 };
 
 #[derive(Args)]

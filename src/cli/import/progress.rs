@@ -6,16 +6,13 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    follow::Event,
-    plan::{KeptCounts, NodeChange, Plan},
-    write::WriteResult,
-};
+use super::{follow::Event, write::WriteResult};
 use crate::{
     client::ClientError,
     failure::{Failure, Outcome},
     output::{count, print_error, report},
 };
+use lictor_consul::import::plan::{KeptCounts, NodeChange, Plan};
 
 pub struct Progress {
     /// Address of Consul, for messages.

@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{
-    plan::{BYTES_MAX, NodeChange, OPERATIONS_MAX},
-    steps::Steps,
-};
+use super::steps::Steps;
 use crate::client::{Client, ClientError, Request};
+use lictor_consul::import::plan::{BYTES_MAX, NodeChange, OPERATIONS_MAX};
 use lictor_rpc::ErrorKind;
 
 /// Result of writing changes.

@@ -5,12 +5,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use chrono::{DateTime, SecondsFormat};
 use serde_json::{Value, json};
 
-use crate::{
-    client::Request,
-    import::{plan::BYTES_MAX, rows::is_empty},
-    kv,
-};
+use crate::{client::Request, kv};
 use lictor_catalog::config_entry::ConfigEntry;
+use lictor_consul::import::{plan::BYTES_MAX, rows::is_empty};
 
 /// A kind of object. Consul and lictor return it in the same form.
 pub struct Kind {
@@ -363,7 +360,7 @@ fn write_intention(intention: &Object, _: Option<&Object>) -> Result<Write, Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::rows::is_equal;
+    use lictor_consul::import::rows::is_equal;
 
     #[test]
     fn words_select_kinds_in_the_order_of_their_references() {

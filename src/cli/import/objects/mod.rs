@@ -11,9 +11,7 @@ use serde_json::Value;
 
 use self::kinds::{Object, Obstacle, Write};
 use super::{
-    comparison::Counts,
     progress::warn,
-    rows::is_equal,
     steps::Steps,
     write::{batch_length, commit},
 };
@@ -22,6 +20,7 @@ use crate::{
     failure::{Failure, ResultExt},
     output::report,
 };
+use lictor_consul::import::{Counts, rows::is_equal};
 
 pub use kinds::{Kind, select};
 

@@ -19,7 +19,7 @@ use std::{
 use serde_json::json;
 
 use super::{
-    comparison::Counts,
+    Counts,
     rows::{Check, Instance, MARKER, Node, Service, Version},
 };
 
