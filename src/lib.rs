@@ -20,10 +20,11 @@ pub mod acl {
 /// Starts, reloads and stops an agent.
 pub mod agent {
     pub use lictor_agent::{
-        Activation, Agent, Configured, IgnoredSecurity, JoinAddress, JoinSettings, ParseJoinAddressError,
-        PoolSettings, ReadConfig, Reloadable, Resources, Settings,
+        Activation, Agent, Configured, IgnoredSecurity, PoolSettings, ReadConfig, Reloadable, Resources,
+        Settings,
     };
     pub use lictor_cluster::data_dir::DataDir;
+    pub use lictor_cluster::join::{JoinAddress, JoinSettings, ParseJoinAddressError};
 
     pub mod port_conflict {
         pub use lictor_agent::port_conflict::{Holder, explain, holders};

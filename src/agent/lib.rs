@@ -20,9 +20,6 @@ mod history;
 mod host;
 mod http_api;
 mod interfaces;
-mod join;
-mod join_command;
-mod join_provider;
 mod keyring;
 mod listeners;
 mod members;
@@ -69,7 +66,6 @@ use lictor_mesh::{Mesh, xds::Xds};
 use open::{STOP_LIMIT, TOKENS_REFUSED, configure_cluster, open_cluster, read_seed, secure_rpc};
 use shared::{LiveSettings, Metrics, Shared};
 
-pub use join::{JoinAddress, JoinSettings, ParseJoinAddressError};
 pub use settings::{IgnoredSecurity, PoolSettings, ReadConfig, Reloadable, Resources, Settings};
 pub use socket_activation::{Activation, Configured};
 

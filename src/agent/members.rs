@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use super::join::{JoinAddress, failure};
 use lictor_api::http;
+use lictor_cluster::join::{JoinAddress, failure};
 use lictor_gossip::{Member, Pool, Status};
 
 /// Joins the member at an address, as `/v1/agent/join` does. `own` is the gossip address of this agent.

@@ -16,14 +16,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    JoinSettings, PoolSettings, Settings, events::Events, history::History, members::http_member,
-    port_conflict,
-};
+use super::{PoolSettings, Settings, events::Events, history::History, members::http_member, port_conflict};
 use lictor_api::http::{self, AgentEvent};
 use lictor_catalog::{Coordinate, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration};
 use lictor_cluster::{
-    COMPATIBLE_VERSION, Cluster, Identity, local::Registrations, now, stored_datacenter_id,
+    COMPATIBLE_VERSION, Cluster, Identity, join::JoinSettings, local::Registrations, now,
+    stored_datacenter_id,
 };
 use lictor_gossip::{
     self as gossip, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, UserEvent,

@@ -6,12 +6,13 @@ use std::{
     time::Duration,
 };
 
-use super::{backup, join::JoinSettings, socket_activation::Activation};
+use super::{backup, socket_activation::Activation};
 use lictor_api::{audit, http};
 use lictor_catalog::{Autopilot, Network};
 use lictor_check::{self as check, Definition, ServiceDefinition};
 use lictor_cluster::{
-    AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits, data_dir::DataDir, local,
+    AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits, data_dir::DataDir,
+    join::JoinSettings, local,
 };
 use lictor_dns as dns;
 use lictor_gossip::{self as gossip, Tags, Timing};

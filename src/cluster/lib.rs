@@ -24,6 +24,7 @@ mod delegates;
 mod departures;
 mod grpc_endpoints;
 mod identity;
+pub mod join;
 mod known_servers;
 mod leader;
 pub mod local;

@@ -6,8 +6,9 @@ use super::{
     addresses,
     reader::{DEFAULT_APPLIES, Fields},
 };
-use crate::{JoinAddress, ParseJoinAddressError, PoolSettings, join_provider::Provider};
+use crate::PoolSettings;
 use lictor_catalog::syntax::Kind;
+use lictor_cluster::join::{JoinAddress, ParseJoinAddressError, Provider};
 use lictor_gossip::Timing;
 
 /// Intervals and timeouts in dev mode, where an agent is alone or shares the host with a few others.

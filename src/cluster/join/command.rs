@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::join_provider::Provider;
+use super::provider::Provider;
 use lictor_io::net;
 
 /// Time after which the command is killed with its child processes.

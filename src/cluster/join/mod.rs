@@ -1,6 +1,9 @@
 //! Finds other members from the addresses in `join` and `retry_join`: at the start, and again when they are lost. Host
 //! names are resolved at each attempt, because their addresses can change.
 
+mod command;
+mod provider;
+
 use std::{
     fmt,
     net::{IpAddr, SocketAddr},
@@ -12,9 +15,10 @@ use futures_util::future::join_all;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-use super::{join_command, join_provider::Provider};
 use lictor_gossip::{JoinOutcome, Pool, Status};
 use lictor_io::{backoff::Backoff, net};
+
+pub use provider::Provider;
 
 /// Address of a member as the operator wrote it: an IP address or host name, with or without a port. In the
 /// configuration, it may also be a command that prints such addresses.
@@ -118,7 +122,7 @@ impl fmt::Display for JoinAddress {
 
 impl JoinAddress {
     /// Parses an address or `exec=COMMAND`. Texts from clients must not get here, because the command will run.
-    pub(crate) fn parse_configured(text: &str) -> Result<JoinAddress, ParseJoinAddressError> {
+    pub fn parse_configured(text: &str) -> Result<JoinAddress, ParseJoinAddressError> {
         match text.strip_prefix("exec=").map(str::trim) {
             Some("") => Err(ParseJoinAddressError::Malformed),
             Some(line) => Ok(JoinAddress { source: Source::Command(line.into()), text: text.into() }),
@@ -126,7 +130,7 @@ impl JoinAddress {
         }
     }
 
-    pub(crate) fn of_provider(provider: Provider) -> JoinAddress {
+    pub fn of_provider(provider: Provider) -> JoinAddress {
         JoinAddress { text: provider.to_string(), source: Source::Provider(provider) }
     }
 
@@ -139,11 +143,11 @@ impl JoinAddress {
             Source::Host(host, port) => lookup(host, port.unwrap_or(default_port)).await?,
             Source::Command(line) => {
                 let program = line.split_whitespace().find(|word| !word.contains('=')).unwrap_or_default();
-                let found = addresses_of_command(join_command::of_line(line), default_port).await;
+                let found = addresses_of_command(command::of_line(line), default_port).await;
                 found.map_err(|error| format!("the command {program} of exec= {error}"))?
             }
             Source::Provider(provider) => {
-                let found = addresses_of_command(join_command::of_provider(provider), default_port).await;
+                let found = addresses_of_command(command::of_provider(provider), default_port).await;
                 found.map_err(|error| format!("the command {} of {provider} {error}", provider.words[0]))?
             }
         };
@@ -165,7 +169,7 @@ async fn lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
 
 /// Returns the addresses that a command prints. Other words are skipped, such as `None` for a host without an address.
 async fn addresses_of_command(command: Command, default_port: u16) -> Result<Vec<SocketAddr>, String> {
-    let output = join_command::run(command).await?;
+    let output = command::run(command).await?;
     let words = output.split(|letter: char| letter.is_whitespace() || letter == ',');
     let lookups = words.filter_map(|word| match word.parse::<JoinAddress>().ok()?.source {
         Source::Host(host, port) => Some(async move { lookup(&host, port.unwrap_or(default_port)).await }),
@@ -241,7 +245,7 @@ impl JoinSettings {
     /// Joins the addresses at which no living member is, whenever `is_needed` returns true, until the pool ends. The
     /// number of attempts has no limit, because an agent that has run must not stop for a fault of others. Calls
     /// `attempted` with the errors of each attempt.
-    pub(super) async fn join_again(
+    pub async fn join_again(
         &self,
         pool: &Pool,
         cluster: &str,
@@ -293,7 +297,7 @@ impl JoinSettings {
 }
 
 /// Returns Consul's text for a join that has failed.
-pub(super) fn failure((address, outcome): JoinOutcome) -> Option<String> {
+pub fn failure((address, outcome): JoinOutcome) -> Option<String> {
     Some(format!("Failed to join {address}: {}", outcome.err()?))
 }
 
