@@ -19,12 +19,10 @@ pub mod acl {
 
 /// Starts, reloads and stops an agent.
 pub mod agent {
-    pub use lictor_agent::{
-        Activation, Agent, Configured, IgnoredSecurity, PoolSettings, ReadConfig, Reloadable, Resources,
-        Settings,
-    };
+    pub use lictor_agent::{Activation, Agent, Configured, ReadConfig, Resources};
     pub use lictor_cluster::data_dir::DataDir;
     pub use lictor_cluster::join::{JoinAddress, JoinSettings, ParseJoinAddressError};
+    pub use lictor_config::agent::{IgnoredSecurity, PoolSettings, Reloadable, Settings};
 
     pub mod port_conflict {
         pub use lictor_agent::port_conflict::{Holder, explain, holders};
@@ -86,7 +84,7 @@ pub mod cluster {
 
 /// Reads files and flags into one validated configuration.
 pub mod config {
-    pub use lictor_agent::config::{
+    pub use lictor_config::{
         Config, ConfigErrors, FlagError, Flags, Format, Handler, Log, Scripts, Watch, WatchParameters,
         WatchTarget, command, file_states, is_switch, load, load_services, parse, parse_bool, parse_flags,
     };

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{port_conflict, settings::Settings, shared::Addresses, socket_activation::Activation};
+use super::{port_conflict, shared::Addresses, socket_activation::Activation};
 use lictor_api::{grpc::GrpcServer, http};
 use lictor_cluster::Identity;
+use lictor_config::agent::Settings;
 use lictor_dns as dns;
 use lictor_io::net::tls::Tls;
 use lictor_rpc as rpc;

@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 
-use super::{port_conflict, settings::Settings};
+use super::port_conflict;
 use lictor_api::{grpc::GrpcServer, http::BindError};
 use lictor_cluster::Identity;
+use lictor_config::agent::Settings;
 
 /// Binds `ports.grpc`, and `ports.grpc_tls` if it has its default. Call this after the other listeners are bound, so
 /// that these ports never take their addresses.

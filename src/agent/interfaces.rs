@@ -1,19 +1,14 @@
 //! Reads the addresses and networks of this host's interfaces. Hosts in these networks may use DNS recursion. The
 //! interfaces can change while the agent runs.
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use ipnet::IpNet;
-use nix::{ifaddrs::InterfaceAddress, sys::socket::SockaddrStorage};
 use tokio::time;
 
 use lictor_catalog::Network;
-use lictor_dns::{Settings, covers, is_private};
+use lictor_config::{ip_of, network_of};
+use lictor_dns::{Settings, is_private};
 use lictor_io::host;
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);
@@ -26,25 +21,6 @@ pub fn networks() -> Vec<Network> {
         Network::try_from((network.network(), network.prefix_len())).ok()
     });
     networks.collect()
-}
-
-/// Returns the address of an interface, with the length of its prefix.
-pub fn network_of(interface: &InterfaceAddress) -> Option<IpNet> {
-    IpNet::with_netmask(ip_of(interface.address?)?, ip_of(interface.netmask?)?).ok()
-}
-
-fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
-    let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
-    v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
-}
-
-/// Returns whether a query to `addr` would arrive at this listener of the agent.
-pub fn is_this_agent(listener: &SocketAddr, addr: &SocketAddr) -> bool {
-    let is_local = |ip: IpAddr| {
-        let mut interfaces = host::interfaces().into_iter();
-        ip.is_loopback() || interfaces.any(|interface| interface.address.and_then(ip_of) == Some(ip))
-    };
-    listener == addr || covers(listener, addr) && is_local(addr.ip())
 }
 
 /// Returns a public address at which a listener can be reached. `bind` is its configured address.

@@ -6,7 +6,6 @@
 pub mod backup;
 mod bind;
 mod certificates;
-pub mod config;
 mod datacenters;
 mod debug_config;
 mod events;
@@ -28,9 +27,9 @@ mod metrics;
 mod open;
 pub mod port_conflict;
 pub mod resolv_conf;
+mod resources;
 mod rpc_audit;
 mod rpc_handler;
-mod settings;
 mod shared;
 mod socket_activation;
 mod stats;
@@ -61,12 +60,13 @@ use lictor_cluster::{
     data_dir::DataDir,
     local::{self, Local, Registrations},
 };
+use lictor_config::agent::Settings;
 use lictor_io::{clock, task::SpawnBoxed, telemetry::Telemetry};
 use lictor_mesh::{Mesh, xds::Xds};
 use open::{STOP_LIMIT, TOKENS_REFUSED, configure_cluster, open_cluster, read_seed, secure_rpc};
 use shared::{LiveSettings, Metrics, Shared};
 
-pub use settings::{IgnoredSecurity, PoolSettings, ReadConfig, Reloadable, Resources, Settings};
+pub use resources::{ReadConfig, Resources};
 pub use socket_activation::{Activation, Configured};
 
 /// A running agent.

@@ -16,13 +16,14 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{PoolSettings, Settings, events::Events, history::History, members::http_member, port_conflict};
+use super::{events::Events, history::History, members::http_member, port_conflict};
 use lictor_api::http::{self, AgentEvent};
 use lictor_catalog::{Coordinate, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration};
 use lictor_cluster::{
     COMPATIBLE_VERSION, Cluster, Identity, join::JoinSettings, local::Registrations, now,
     stored_datacenter_id,
 };
+use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{
     self as gossip, BindError, EndReason, Kind, Members, Pool, StartError, Status, Tags, UserEvent,
 };
@@ -80,8 +81,12 @@ pub fn start(
     data_dir: Option<&Path>,
     stop: CancellationToken,
 ) -> Result<(Arc<Membership>, JoinHandle<EndReason>), String> {
-    let mut settings =
-        settings.pool.of_lan(&identity, settings.reloadable.http.coordinates, settings.encryption.clone());
+    let mut settings = lan_settings(
+        &settings.pool,
+        &identity,
+        settings.reloadable.http.coordinates,
+        settings.encryption.clone(),
+    );
     settings.journal = data_dir.map(|folder| folder.join("serf/local.snapshot"));
     if identity.server {
         // Other agents must not take a restarting server for one without data.
@@ -102,34 +107,32 @@ pub fn start(
     Ok((Arc::new(membership), task))
 }
 
-impl PoolSettings {
-    /// Returns the settings of this agent in the pool of its datacenter, without a journal.
-    pub(super) fn of_lan(
-        &self,
-        identity: &Identity,
-        coordinates: bool,
-        encryption: gossip::Encryption,
-    ) -> gossip::PoolSettings {
-        let mut tags = tags(identity, self.advertise_reconnect_timeout);
-        tags.extend(self.server_tags.clone());
-        let node = gossip::Settings {
-            kind: Kind::Lan,
-            name: identity.node_name.clone(),
-            id: identity.node_id,
-            datacenter: identity.datacenter.clone(),
-            advertise: (identity.advertise, identity.serf_lan_port).into(),
-            tags,
-            timing: self.timing.clone(),
-            generation: 0,
-            saved_state: gossip::SavedState::default(),
-            members_max: MEMBERS_MAX,
-            coordinates,
-            event_bytes_max: EVENT_BYTES_MAX,
-        };
-        let (bind, allowed) = ((self.bind, identity.serf_lan_port).into(), self.allowed.clone());
-        let rejoin_after_leave = self.rejoin_after_leave;
-        gossip::PoolSettings { node, bind, encryption, journal: None, allowed, rejoin_after_leave }
-    }
+/// Returns the settings of this agent in the pool of its datacenter, without a journal.
+pub(super) fn lan_settings(
+    pool: &PoolSettings,
+    identity: &Identity,
+    coordinates: bool,
+    encryption: gossip::Encryption,
+) -> gossip::PoolSettings {
+    let mut tags = tags(identity, pool.advertise_reconnect_timeout);
+    tags.extend(pool.server_tags.clone());
+    let node = gossip::Settings {
+        kind: Kind::Lan,
+        name: identity.node_name.clone(),
+        id: identity.node_id,
+        datacenter: identity.datacenter.clone(),
+        advertise: (identity.advertise, identity.serf_lan_port).into(),
+        tags,
+        timing: pool.timing.clone(),
+        generation: 0,
+        saved_state: gossip::SavedState::default(),
+        members_max: MEMBERS_MAX,
+        coordinates,
+        event_bytes_max: EVENT_BYTES_MAX,
+    };
+    let (bind, allowed) = ((pool.bind, identity.serf_lan_port).into(), pool.allowed.clone());
+    let rejoin_after_leave = pool.rejoin_after_leave;
+    gossip::PoolSettings { node, bind, encryption, journal: None, allowed, rejoin_after_leave }
 }
 
 /// Says why a pool did not start. If its address is in use, the text names `flags`, which choose another one.

@@ -2,15 +2,12 @@
 
 use std::{mem::take, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use super::{
-    interfaces,
-    membership::Membership,
-    settings::{Reloadable, Settings},
-};
+use super::{interfaces, membership::Membership};
 use lictor_admission::Seed;
 use lictor_api::grpc::GrpcServer;
 use lictor_catalog::Subscribe;
 use lictor_cluster::{Cluster, ClusterTasks, Identity, MeshSettings, ServerSettings, Suspicion};
+use lictor_config::agent::{Reloadable, Settings};
 use lictor_io::net::tls::Tls;
 use lictor_raft as raft;
 use lictor_rpc as rpc;

@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 
-use super::interfaces::is_this_agent;
+use lictor_config::is_this_agent;
 use lictor_dns::{Recursor, RecursorProtocol, Settings};
 use lictor_io::{
     mutex::lock,

@@ -12,17 +12,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    backup::Backups,
-    interfaces,
-    membership::Membership,
-    resolv_conf::HostRecursors,
-    settings::{ReadConfig, Reloadable},
-    wan::Wan,
-    zones::Zones,
+    backup::Backups, interfaces, membership::Membership, resolv_conf::HostRecursors, resources::ReadConfig,
+    wan::Wan, zones::Zones,
 };
 use lictor_api::{audit::AuditLog, http};
 use lictor_check as check;
 use lictor_cluster::{Cluster, local::Registrations};
+use lictor_config::agent::Reloadable;
 use lictor_dns as dns;
 use lictor_io::{
     net::tls::{self, Loaded, Tls},

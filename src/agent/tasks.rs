@@ -9,12 +9,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     backup, certificates, datacenters, failed_hosts, forward, freshness, health_reports, history, interfaces,
-    membership, metrics, rpc_audit, rpc_handler, settings::PoolSettings, shared::Shared, transfers, wan,
-    zones,
+    membership, metrics, rpc_audit, rpc_handler, shared::Shared, transfers, wan, zones,
 };
 use lictor_admission::{Admissions, SEED_FILE};
 use lictor_api::{audit::Prepared, grpc::GrpcServer, http};
 use lictor_cluster::{Identity, problems};
+use lictor_config::agent::PoolSettings;
 use lictor_dns as dns;
 use lictor_gossip::EndReason;
 use lictor_io::{

@@ -7,11 +7,11 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::*;
-use crate::config::{load, parse_flags};
 use lictor_catalog::{
     Catalog, Command, Node, Register, Subscribe, Table,
     config_entry::{EntryChange, EntryKind, EntryWrite},
 };
+use lictor_config::{load, parse_flags};
 use lictor_io::{
     net::tls::{Loaded, Tls},
     telemetry::Monitor,

@@ -12,12 +12,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::{
-    membership::{self, MemberCounters},
-    settings::{PoolSettings, Settings},
-};
+use super::membership::{self, MemberCounters};
 use lictor_catalog::{Coordinate, Text, fold};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView};
+use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags};
 use lictor_io::{
     backoff::Backoff,
@@ -67,7 +65,8 @@ pub fn start(
     let name = self::name(&identity.node_name, &identity.datacenter);
     let address = SocketAddr::from((identity.advertise_wan, port));
     let has_joins = !wan_pool.joining.addresses.is_empty();
-    let mut settings = wan_pool.of_lan(&identity, reloadable.http.coordinates, encryption.clone());
+    let mut settings =
+        membership::lan_settings(wan_pool, &identity, reloadable.http.coordinates, encryption.clone());
     let node = &mut settings.node;
     (node.kind, node.name, node.advertise, node.members_max) =
         (Kind::Wan, name.clone(), address, MEMBERS_MAX);

@@ -20,7 +20,8 @@ use super::{
     tls,
     traffic::{config_entry, grpc, intention},
 };
-use lictor_agent::config::{self, Flags};
+use lictor_config as config;
+use lictor_config::Flags;
 
 #[derive(Subcommand)]
 pub enum Command {

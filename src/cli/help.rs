@@ -12,7 +12,7 @@ use super::{
     failure::{Failure, Outcome, ResultExt},
     output::{print, table},
 };
-use lictor_agent::config::is_switch;
+use lictor_config::is_switch;
 
 #[derive(Args)]
 pub struct Completions {

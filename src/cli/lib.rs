@@ -38,8 +38,9 @@ use self::{
     failure::{Failure, Outcome, ResultExt},
     output::{print, print_error},
 };
-use lictor_agent::config::{self, FlagError};
 use lictor_catalog::suggest::nearest;
+use lictor_config as config;
+use lictor_config::FlagError;
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {

@@ -12,5 +12,5 @@ mod state;
 mod upload;
 
 pub use schedule::Schedule;
-pub use state::{Backups, Settings, Upload};
-pub use upload::{FILE_PLACEHOLDER, run as run_uploads};
+pub use state::Backups;
+pub use upload::run as run_uploads;

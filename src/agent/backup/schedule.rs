@@ -8,10 +8,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     folder::Folder,
     name::{Entry, Series},
-    state::{Backups, Last, Settings},
+    state::{Backups, Last},
 };
 use lictor_catalog::Subscribe;
 use lictor_cluster::{Cluster, Server};
+use lictor_config::backup_settings::Settings;
 use lictor_io::{
     backoff::Backoff,
     clock,

@@ -6,25 +6,8 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{folder::Folder, name::Entry};
 use lictor_api::http::{BackupStatus, LastBackup, UploadStatus};
+use lictor_config::backup_settings::Settings;
 use lictor_io::{mutex::lock, telemetry::Metric};
-
-/// The block `lictor.backup`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    pub interval: Duration,
-    pub directory: PathBuf,
-    /// Number of backups that stay, at least 1.
-    pub keep: usize,
-    pub upload: Option<Upload>,
-}
-
-/// The command that copies a backup to another place.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Upload {
-    pub program: String,
-    pub arguments: Vec<String>,
-    pub timeout: Duration,
-}
 
 /// The backups of one agent.
 pub struct Backups {

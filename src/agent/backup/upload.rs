@@ -8,17 +8,15 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::state::{Backups, Last, Upload};
+use super::state::{Backups, Last};
 use lictor_check::run_command;
+use lictor_config::backup_settings::{FILE_PLACEHOLDER, Upload};
 use lictor_io::{
     backoff::Backoff,
     mutex::lock,
     supervisor::{Kind, Supervisor, Work},
     task::spawn_blocking,
 };
-
-/// Text in an argument that is replaced by the path of the backup.
-pub const FILE_PLACEHOLDER: &str = "{file}";
 
 const WORK: Work = Work {
     kind: Kind::BackupNotUploaded,

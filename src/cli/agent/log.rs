@@ -12,7 +12,7 @@ use tracing_subscriber::{
     Layer, Registry, filter::Targets, layer::Context, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
-use lictor_agent::config;
+use lictor_config as config;
 use lictor_io::{
     mutex::lock,
     telemetry::{Line, LogFile, Monitor, SYSLOG_SOCKET, Syslog, log_filter},

@@ -27,13 +27,14 @@ use super::{
     init::at_start,
     output::report,
 };
-use lictor_agent::{
-    Activation, Agent, Configured, Reloadable, Resources, Settings,
-    config::{Config, Flags, Watch, file_states, load},
-};
-use lictor_api::http::PAGE_PATH;
-use lictor_api::http::decode_service;
+use lictor_agent::{Activation, Agent, Configured, Resources};
+use lictor_api::http::{PAGE_PATH, decode_service};
 use lictor_cluster::{COMPATIBLE_VERSION, Identity, data_dir::DataDir, local::node_id};
+use lictor_config::{
+    Config, Flags, Watch,
+    agent::{Reloadable, Settings},
+    file_states, load,
+};
 use lictor_consul::data_dir as consul_dir;
 use lictor_io::{
     file_watch::{FileStates, FileWatch},

@@ -6,7 +6,7 @@ use crate::{
     failure::{Failure, Outcome},
     output::{print, print_error},
 };
-use lictor_agent::config::{Config, Flags, Format, load};
+use lictor_config::{Config, Flags, Format, load};
 use lictor_dns::{ZoneFiles, ZoneLoadEvent};
 
 #[derive(Args)]

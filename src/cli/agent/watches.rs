@@ -11,9 +11,9 @@ use crate::{
     client::{Client, ClientError},
     flags::duration_text,
 };
-use lictor_agent::config::{Config, Handler, Watch};
 use lictor_catalog::{Secret, Status};
 use lictor_check::{HttpProbe, Tls, Trust, run_command};
+use lictor_config::{Config, Handler, Watch};
 use lictor_io::net::{reachable_address, tls::IdentityFiles};
 
 /// Maximum run time of a program. It is then killed, because its watch cannot report changes while it runs.

@@ -10,8 +10,8 @@ use crate::{
     flags::{Pair, is_set, parse_pair},
     output::{print, print_error},
 };
-use lictor_agent::config::{Flags, load_services};
 use lictor_check::{CheckSpec, ServiceDefinition};
+use lictor_config::{Flags, load_services};
 
 #[derive(Args)]
 pub struct Deregister {

@@ -15,7 +15,7 @@ use crate::{
     kv,
     output::{print_error, print_exact, reformat},
 };
-use lictor_agent::config::{WatchParameters, WatchTarget, parse_bool};
+use lictor_config::{WatchParameters, WatchTarget, parse_bool};
 use lictor_io::backoff::Backoff;
 
 #[derive(Args, Default)]
@@ -248,7 +248,7 @@ mod tests {
     use clap::FromArgMatches;
 
     use super::*;
-    use lictor_agent::config;
+    use lictor_config as config;
 
     fn parse(words: &str) -> Result<WatchTarget, String> {
         let words: Vec<String> = words.split(' ').map(String::from).collect();

@@ -5,7 +5,7 @@ use std::{fmt::Display, fs, path::PathBuf};
 use url::Url;
 
 use crate::output::print_error;
-use lictor_agent::config::parse_bool;
+use lictor_config::parse_bool;
 use lictor_io::{net::reason, plain_text::read_small_text};
 
 #[derive(Debug, PartialEq)]

@@ -9,7 +9,7 @@ use crate::{
     output::print,
     tls::create,
 };
-use lictor_agent::config::read_key;
+use lictor_config::read_key;
 use lictor_dns::{PrivateKey, PublicKey};
 use lictor_io::net::reason;
 

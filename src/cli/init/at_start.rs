@@ -7,7 +7,7 @@ use super::{
     setup::{Origin, Setup},
 };
 use crate::output::report;
-use lictor_agent::config::{Config, Flags};
+use lictor_config::{Config, Flags};
 use lictor_io::{host, net::reachable_address, plain_text::read_small_text};
 
 /// Returns the invitation in a file, or else in the environment.

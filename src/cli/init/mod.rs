@@ -28,8 +28,8 @@ use super::{
     inspect::problems::Problem,
     output::report,
 };
-use lictor_agent::config::{Config, load, parse_flags};
 use lictor_catalog::HostRole;
+use lictor_config::{Config, load, parse_flags};
 use lictor_io::{host, net::reachable_address};
 
 #[derive(Args)]

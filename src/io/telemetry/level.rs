@@ -8,9 +8,8 @@ use tracing_subscriber::filter::Targets;
 
 /// The parts of lictor that are not a whole crate of the same name, and their Rust modules. Operators see the names in
 /// the log, and can give a part its own level, as in `INFO,lictor::rpc=DEBUG`.
-const PARTS: [(&str, &str); 7] = [
+const PARTS: [(&str, &str); 6] = [
     ("http", "lictor_api"),
-    ("config", "lictor_agent::config"),
     ("auth", "lictor_cluster::auth"),
     ("local", "lictor_cluster::local"),
     ("net", "lictor_io::net"),

@@ -37,7 +37,7 @@ pub const TARGETS: &[Target] = &[
     },
     Target {
         name: "config",
-        body: lictor_agent::config::fuzz::file,
+        body: lictor_config::fuzz::file,
         seeds: seeds::config,
         words: "{|}|[|]|,|=|:|\\u|\\ud83d|\\udc00|\\x4|/*|*/|//|#|<<E\n|<<-E\n|\nE\n|null|true|0x|-|services|check|\
                 ports {|acl|${|{{ |}}|GetAllInterfaces|range |{{ end }}|\"5s\"|\"9999999h\"|9223372036854775807",

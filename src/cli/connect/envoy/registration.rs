@@ -11,8 +11,8 @@ use crate::{
     failure::{Failure, ResultExt},
     flags::is_set,
 };
-use lictor_agent::config;
 use lictor_catalog::{Proxy, ProxySettings};
+use lictor_config as config;
 
 /// A proxy, with the central defaults merged in.
 pub(super) struct Registered {

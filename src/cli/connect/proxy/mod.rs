@@ -51,7 +51,7 @@ use crate::{
     client::Client,
     failure::{Failure, Outcome, ResultExt},
 };
-use lictor_agent::config;
+use lictor_config as config;
 
 /// How long open connections may continue after a signal. They are then reset.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);

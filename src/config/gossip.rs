@@ -6,7 +6,7 @@ use super::{
     addresses,
     reader::{DEFAULT_APPLIES, Fields},
 };
-use crate::PoolSettings;
+use crate::agent::PoolSettings;
 use lictor_catalog::syntax::Kind;
 use lictor_cluster::join::{JoinAddress, ParseJoinAddressError, Provider};
 use lictor_gossip::Timing;

@@ -310,7 +310,7 @@ fn value_at(flag: &str, kind: Kind) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::load;
+    use crate::load;
 
     #[test]
     fn flags_described_as_ignored_do_not_stop_the_agent() {

@@ -133,7 +133,7 @@ pub fn default_advertised(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::template::examples;
+    use crate::template::examples;
 
     #[test]
     fn host_without_one_private_ipv4_address_advertises_another_one() {

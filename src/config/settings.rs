@@ -20,7 +20,7 @@ use super::{
     },
     watches,
 };
-use crate as agent;
+use crate::agent;
 use lictor_api::http;
 use lictor_catalog::{Network, check_meta, syntax::Member};
 use lictor_check as check;

@@ -12,7 +12,7 @@ use super::{
     reader::{Diagnostics, Fields, LocatedText},
     recursors, settings, sources, tls, watches,
 };
-use crate as agent;
+use crate::agent;
 use lictor_catalog::{
     acl::DefaultPolicy,
     syntax::{Diagnostic, Member, SourceLocation},

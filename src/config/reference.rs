@@ -1,7 +1,7 @@
 //! Generates `docs/reference/configuration.md` from the keys that the readers request and the descriptions in `keys.txt`.
 //! It loads configurations to check each default, and to find out whether a key has an effect and a reload applies it.
 
-#[path = "../../../tests/cases/reference/page.rs"]
+#[path = "../../tests/cases/reference/page.rs"]
 mod page;
 
 use std::{collections::BTreeMap, fs, sync::Arc};
@@ -18,7 +18,7 @@ use lictor_catalog::syntax::{Kind, hcl};
 use lictor_dns::PrivateKey;
 use page::table;
 
-const DESCRIPTIONS: &str = "src/agent/config/keys.txt";
+const DESCRIPTIONS: &str = "src/config/keys.txt";
 
 /// The keys that an agent accepts.
 #[derive(Default)]

@@ -2,24 +2,19 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
     time::Duration,
 };
 
-use super::{backup, socket_activation::Activation};
+use crate::backup_settings;
 use lictor_api::{audit, http};
 use lictor_catalog::{Autopilot, Network};
 use lictor_check::{self as check, Definition, ServiceDefinition};
 use lictor_cluster::{
-    AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits, data_dir::DataDir,
-    join::JoinSettings, local,
+    AclSettings, AgentSecrets, MassFailure, MeshSettings, ReplicaLimits, join::JoinSettings, local,
 };
 use lictor_dns as dns;
 use lictor_gossip::{self as gossip, Tags, Timing};
-use lictor_io::{
-    net::tls::{self, Tls},
-    telemetry,
-};
+use lictor_io::{net::tls, telemetry};
 use lictor_rpc as rpc;
 use lictor_sources::{containers, kubernetes};
 
@@ -44,7 +39,7 @@ pub struct Reloadable {
     /// `None` if the audit log is off.
     pub audit: Option<audit::Settings>,
     /// `None` if this agent makes no backups.
-    pub backup: Option<backup::Settings>,
+    pub backup: Option<backup_settings::Settings>,
 }
 
 /// Settings with which an agent is started.
@@ -141,20 +136,3 @@ pub struct IgnoredSecurity {
     /// Whether one of them would restrict requests without a token.
     pub lacks_acls: bool,
 }
-
-/// Resources of the process that an agent uses.
-pub struct Resources {
-    /// The data directory. `None` if nothing is stored on disk.
-    pub data_dir: Option<DataDir>,
-    pub activation: Activation,
-    /// Certificates for TLS, loaded with `Reloadable::tls`.
-    pub tls: Arc<Tls>,
-    /// Source of log lines for clients that follow the log.
-    pub monitor: telemetry::Monitor,
-}
-
-/// Reads the configuration again for a reload. The error message lists every error in the configuration.
-pub type ReadConfig = Box<dyn Fn() -> Result<(Reloadable, ApplyProcessSettings), String> + Send + Sync>;
-
-/// Applies the settings of the process outside the agent, such as the log level.
-pub type ApplyProcessSettings = Box<dyn FnOnce() -> Result<(), String> + Send>;

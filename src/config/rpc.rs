@@ -7,7 +7,7 @@ use super::{
     reader::Fields,
     unsupported_keys::{PERFORMANCE, take_unsupported},
 };
-use crate as agent;
+use crate::agent;
 use lictor_rpc::{Limits, Settings};
 
 /// Reads the RPC keys of the block `limits`. The caller reads the others.

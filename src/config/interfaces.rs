@@ -1,14 +1,20 @@
 //! Reads the network interfaces of this host, for address templates and for the default of `advertise_addr`.
 
-use std::fs;
+use std::{
+    fs,
+    net::{IpAddr, SocketAddr},
+};
 
+use ipnet::IpNet;
 use nix::{
-    ifaddrs::getifaddrs,
+    ifaddrs::{InterfaceAddress, getifaddrs},
     net::if_::{InterfaceFlags, if_nametoindex},
+    sys::socket::SockaddrStorage,
 };
 
 use super::template::Interface;
-use crate::interfaces::network_of;
+use lictor_dns::covers;
+use lictor_io::host;
 
 const FLAGS: [(InterfaceFlags, &str); 5] = [
     (InterfaceFlags::IFF_UP, "up"),
@@ -51,6 +57,26 @@ fn default_interface<'a>(v4: &'a str, v6: &'a str) -> Option<&'a str> {
         routes.min_by_key(|(metric, _)| *metric).map(|(_, name)| name)
     };
     best(v4, [0, 7, 6], 10).or_else(|| best(v6, [9, 1, 5], 16))
+}
+
+/// Returns the address of an interface, with the length of its prefix.
+pub fn network_of(interface: &InterfaceAddress) -> Option<IpNet> {
+    IpNet::with_netmask(ip_of(interface.address?)?, ip_of(interface.netmask?)?).ok()
+}
+
+/// Returns the IP address in a socket address.
+pub fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
+    v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
+}
+
+/// Returns whether a query to `addr` would arrive at this listener of the agent.
+pub fn is_this_agent(listener: &SocketAddr, addr: &SocketAddr) -> bool {
+    let is_local = |ip: IpAddr| {
+        let mut interfaces = host::interfaces().into_iter();
+        ip.is_loopback() || interfaces.any(|interface| interface.address.and_then(ip_of) == Some(ip))
+    };
+    listener == addr || covers(listener, addr) && is_local(addr.ip())
 }
 
 #[cfg(test)]

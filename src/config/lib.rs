@@ -1,13 +1,17 @@
 //! Configuration of an agent: combines files, flags and defaults into one validated `Config`, or reports all
 //! errors.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
+
 mod acl;
 mod addresses;
+pub mod agent;
 mod audit;
 mod authority;
 mod auto_encrypt;
 mod autopilot;
 mod backup;
+pub mod backup_settings;
 mod config_entries;
 mod connect;
 mod containers;
@@ -49,13 +53,13 @@ use std::{net::IpAddr, path::PathBuf};
 
 use uuid::Uuid;
 
-use crate as agent;
 use lictor_cluster::Identity;
 use lictor_io::file_watch::FileStates;
 
 pub use dnssec::read_key;
 pub use flags::{Flags, Format, parse_flags};
 pub use go_flags::{FlagError, command, is_switch, parse, parse_bool};
+pub use interfaces::{ip_of, is_this_agent, network_of};
 pub use load::{ConfigErrors, load, load_services};
 pub use log::Log;
 pub use sources::file_states;

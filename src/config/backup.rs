@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use super::{Config, reader::Fields};
-use crate::backup::{FILE_PLACEHOLDER, Settings, Upload};
+use super::{
+    Config,
+    backup_settings::{FILE_PLACEHOLDER, Settings, Upload},
+    reader::Fields,
+};
 use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
 
 const INTERVAL: Duration = Duration::from_secs(3600);

@@ -9,7 +9,7 @@ use super::{
     addresses,
     reader::{Diagnostics, Fields},
 };
-use crate as agent;
+use crate::agent;
 use lictor_catalog::{acl::DefaultPolicy, syntax::Member};
 use lictor_io::net;
 
