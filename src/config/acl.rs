@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    reader::Fields,
+    input::reader::Fields,
     unsupported_keys::{ACL, ACL_TOKENS, take_unsupported, warn_of_old_key},
 };
 use lictor_catalog::{Secret, Text, acl::DefaultPolicy};

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
-use super::{reader::Fields, template::Interface};
+use super::{input::reader::Fields, template::Interface};
 use lictor_catalog::Network;
 
 /// Start of the URL of a Unix socket.

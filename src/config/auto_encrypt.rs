@@ -1,6 +1,6 @@
 //! Reads the block `auto_encrypt`, with which client agents get their certificates from the servers.
 
-use super::{reader::Fields, unsupported_keys::warn_of_ignored};
+use super::{input::reader::Fields, unsupported_keys::warn_of_ignored};
 use lictor_io::net::tls::AutoEncrypt;
 
 /// Reads the block, and reports invalid values.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{
     Config,
     backup_settings::{FILE_PLACEHOLDER, Settings, Upload},
-    reader::Fields,
+    input::reader::Fields,
 };
 use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{
+use super::input::{
     reader::{Diagnostics, Fields},
     sources::unwrap_blocks,
 };

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use ahash::{AHashMap, AHashSet};
 
-use super::{
+use super::input::{
     expand::Expander,
     reader::{Diagnostics, Fields},
 };

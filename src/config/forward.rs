@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, slice};
 
 use super::{
-    reader::{Diagnostics, Fields},
+    input::reader::{Diagnostics, Fields},
     recursors::{self, ConfiguredRecursor},
 };
 use lictor_catalog::syntax::{Kind, Member, SourceLocation};

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use super::{
-    Flags, definitions::Definitions, expand::Expander, file_text, reader::Diagnostics, settings, sources,
-    template,
+    Flags,
+    definitions::Definitions,
+    input::{expand::Expander, file_text, reader::Diagnostics, sources},
+    settings, template,
 };
 use lictor_catalog::syntax::{Kind, Member, Value, hcl, json};
 

@@ -4,7 +4,7 @@ use std::{net::IpAddr, time::Duration};
 
 use super::{
     addresses,
-    reader::{DEFAULT_APPLIES, Fields},
+    input::reader::{DEFAULT_APPLIES, Fields},
 };
 use crate::agent::PoolSettings;
 use lictor_catalog::syntax::Kind;

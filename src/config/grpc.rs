@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     addresses,
-    reader::{Diagnostics, Fields},
+    input::reader::{Diagnostics, Fields},
 };
 use crate::agent;
 use lictor_catalog::{acl::DefaultPolicy, syntax::Member};

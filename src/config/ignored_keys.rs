@@ -5,7 +5,7 @@
 
 use super::{
     acl,
-    reader::{Diagnostics, Fields},
+    input::reader::{Diagnostics, Fields},
     tls,
     unsupported_keys::warn_of_ignored,
 };

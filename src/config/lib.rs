@@ -18,29 +18,24 @@ mod containers;
 mod definitions;
 mod dnssec;
 mod encryption;
-mod expand;
-mod file_text;
-mod flags;
 mod forward;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
-mod go_flags;
 mod gossip;
 mod grpc;
 mod ignored_keys;
+mod input;
 mod interfaces;
 mod kubernetes;
 mod load;
 mod locality;
 mod log;
 mod page;
-mod reader;
 mod recursors;
 #[cfg(test)]
 mod reference;
 mod rpc;
 mod settings;
-mod sources;
 mod telemetry;
 mod template;
 mod tls;
@@ -57,12 +52,12 @@ use lictor_cluster::Identity;
 use lictor_io::file_watch::FileStates;
 
 pub use dnssec::read_key;
-pub use flags::{Flags, Format, parse_flags};
-pub use go_flags::{FlagError, command, is_switch, parse, parse_bool};
+pub use input::flags::{Flags, Format, parse_flags};
+pub use input::go_flags::{FlagError, command, is_switch, parse, parse_bool};
+pub use input::sources::file_states;
 pub use interfaces::{ip_of, is_this_agent, network_of};
 pub use load::{ConfigErrors, load, load_services};
 pub use log::Log;
-pub use sources::file_states;
 pub use watches::{Handler, Watch, WatchParameters, WatchTarget};
 
 /// The complete configuration of an agent.

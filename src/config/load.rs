@@ -6,11 +6,14 @@ use std::{fmt, net::SocketAddr};
 use super::{
     Config, Flags, Scripts, addresses, auto_encrypt, config_entries,
     definitions::Definitions,
-    expand::{Expander, remove_templates},
     gossip::WAN_IS_OFF,
-    grpc, ignored_keys, interfaces,
-    reader::{Diagnostics, Fields, LocatedText},
-    recursors, settings, sources, tls, watches,
+    grpc, ignored_keys,
+    input::{
+        expand::{Expander, remove_templates},
+        reader::{Diagnostics, Fields, LocatedText},
+        sources,
+    },
+    interfaces, recursors, settings, tls, watches,
 };
 use crate::agent;
 use lictor_catalog::{

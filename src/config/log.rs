@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use super::reader::{DEFAULT_APPLIES, Fields};
+use super::input::reader::{DEFAULT_APPLIES, Fields};
 use lictor_io::telemetry::{Facility, LogFileSettings, log_filter};
 
 /// Settings of the log.

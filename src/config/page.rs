@@ -1,7 +1,7 @@
 //! The block `ui_config`, which enables the web page.
 
 use super::{
-    reader::{DEFAULT_APPLIES, Fields},
+    input::reader::{DEFAULT_APPLIES, Fields},
     unsupported_keys::{UI_CONFIG, take_unsupported, warn_of_old_key},
 };
 use lictor_api::http::{PageFiles, Settings};

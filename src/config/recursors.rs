@@ -5,8 +5,10 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use rustls::pki_types::ServerName;
 
-use super::interfaces::is_this_agent;
-use super::reader::{Diagnostics, Fields, LocatedText};
+use super::{
+    input::reader::{Diagnostics, Fields, LocatedText},
+    interfaces::is_this_agent,
+};
 use lictor_catalog::syntax::{Kind, SourceLocation};
 use lictor_dns::{Recursor, RecursorProtocol};
 use lictor_io::net;

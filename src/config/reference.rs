@@ -9,9 +9,9 @@ use std::{collections::BTreeMap, fs, sync::Arc};
 use tempfile::TempDir;
 
 use super::{
-    Config, config_entries, connect, load, parse_flags,
-    reader::Diagnostics,
-    settings,
+    Config, config_entries, connect,
+    input::reader::Diagnostics,
+    load, parse_flags, settings,
     unsupported_keys::{TOP_LEVEL, ValueType},
 };
 use lictor_catalog::syntax::{Kind, hcl};

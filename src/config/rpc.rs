@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{
-    reader::Fields,
+    input::reader::Fields,
     unsupported_keys::{PERFORMANCE, take_unsupported},
 };
 use crate::agent;

@@ -11,10 +11,9 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    Config, Flags, Scripts, acl, addresses, autopilot, connect, definitions, encryption, gossip, grpc, log,
-    page,
-    reader::{Diagnostics, Fields, is_datacenter_name},
-    recursors, rpc, telemetry, tls,
+    Config, Flags, Scripts, acl, addresses, autopilot, connect, definitions, encryption, gossip, grpc,
+    input::reader::{Diagnostics, Fields, is_datacenter_name},
+    log, page, recursors, rpc, telemetry, tls,
     unsupported_keys::{
         DNS_CONFIG, LIMITS, TOP_LEVEL, take_unsupported, unsupported_warning, warn_of_old_key,
     },

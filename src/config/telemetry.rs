@@ -1,7 +1,7 @@
 //! Reads the block `telemetry`.
 
 use super::{
-    reader::Fields,
+    input::reader::Fields,
     unsupported_keys::{TELEMETRY, take_unsupported},
 };
 use lictor_io::telemetry::{Dogstatsd, Settings};

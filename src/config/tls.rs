@@ -4,7 +4,7 @@ use rustls::CipherSuite;
 
 use super::{
     auto_encrypt,
-    reader::{DEFAULT_APPLIES, Diagnostics, Fields},
+    input::reader::{DEFAULT_APPLIES, Diagnostics, Fields},
     unsupported_keys::warn_of_ignored,
 };
 use lictor_catalog::syntax::SourceLocation;

@@ -6,7 +6,10 @@ use std::{
     sync::Arc,
 };
 
-use super::{addresses, file_text, reader::Fields};
+use super::{
+    addresses,
+    input::{file_text, reader::Fields},
+};
 use lictor_dns::{Settings, TransferSettings, TsigKey};
 use lictor_io::plain_text::{display_io_error, normalize};
 

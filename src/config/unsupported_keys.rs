@@ -3,7 +3,7 @@
 //! Most of them cause a warning. Security settings prevent the start, because the agent would otherwise run
 //! without the expected protection.
 
-use super::reader::{Diagnostics, Fields};
+use super::input::reader::{Diagnostics, Fields};
 use lictor_catalog::syntax::{Diagnostic, Kind, SourceLocation, Value};
 
 /// Type of a value.

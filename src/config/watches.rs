@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use url::Url;
 
-use super::reader::Fields;
+use super::input::reader::Fields;
 use lictor_catalog::{
     Secret,
     syntax::{Kind, decode::Pairs},

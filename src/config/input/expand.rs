@@ -2,14 +2,12 @@
 
 use std::cell::LazyCell;
 
-use super::{
-    reader::Diagnostics,
-    template::{self, Interface, is_template},
-};
+use super::reader::Diagnostics;
+use crate::template::{self, Interface, is_template};
 use lictor_catalog::syntax::{Kind, Member, Value};
 
 /// Evaluates templates. The interfaces are read at most once, and only if there is a template.
-pub(super) struct Expander {
+pub(crate) struct Expander {
     interfaces: LazyCell<Result<Vec<Interface>, String>>,
     /// Whether the configuration may be for another host, which has other interfaces.
     is_for_any_host: bool,
@@ -44,12 +42,12 @@ const KEYS: &[&str] = &[
 const CHECK_KEYS: [&str; 5] = ["http", "tcp", "udp", "grpc", "h2ping"];
 
 impl Expander {
-    pub(super) fn new(interfaces: fn() -> Result<Vec<Interface>, String>, is_for_any_host: bool) -> Expander {
+    pub(crate) fn new(interfaces: fn() -> Result<Vec<Interface>, String>, is_for_any_host: bool) -> Expander {
         Expander { interfaces: LazyCell::new(interfaces), is_for_any_host }
     }
 
     /// Replaces the templates in the settings of the agent. A key whose template finds no address counts as unset.
-    pub(super) fn expand_settings(&self, tree: &mut [Member], diagnostics: &Diagnostics) {
+    pub(crate) fn expand_settings(&self, tree: &mut [Member], diagnostics: &Diagnostics) {
         for key in KEYS {
             visit(tree, "", key, &mut |path, value| {
                 replace(value, &|text, value| {
@@ -85,7 +83,7 @@ impl Expander {
 
     /// Replaces the templates in definitions of services and checks. Consul does not evaluate them, so one that fails
     /// causes only a warning, and its text stays.
-    pub(super) fn expand_definitions(&self, tree: &mut [Member], diagnostics: &Diagnostics) {
+    pub(crate) fn expand_definitions(&self, tree: &mut [Member], diagnostics: &Diagnostics) {
         let mut expand = |path: &str, value: &mut Value| {
             let Kind::Text(text) = &mut value.kind else { return };
             match is_template(text).then(|| self.evaluate(text)) {
@@ -123,7 +121,7 @@ impl Expander {
 }
 
 /// Removes the templates from the settings of one source. They are evaluated only if no later source overrides them.
-pub(super) fn remove_templates(tree: &mut [Member]) {
+pub(crate) fn remove_templates(tree: &mut [Member]) {
     for key in KEYS {
         visit(tree, "", key, &mut |_, value| replace(value, &|_, _| None));
     }

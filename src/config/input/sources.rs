@@ -9,10 +9,10 @@ use std::{
 use ahash::AHashMap;
 
 use super::{
-    Flags, Format,
     file_text::{self, FILE_BYTES_MAX},
     reader::Diagnostics,
 };
+use crate::{Flags, Format};
 use lictor_catalog::syntax::{Diagnostic, Kind, Member, SourceLocation, Value, hcl, json};
 use lictor_io::{
     file_watch::{self, FileStates},

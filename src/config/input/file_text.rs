@@ -9,10 +9,10 @@ use std::{
 use lictor_io::plain_text::from_utf16;
 
 /// Maximum size of a file. A larger one is an error.
-pub(super) const FILE_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Returns the content of a file, or `None` if it is too large. Pipes and devices are read only up to the limit.
-pub(super) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let (file, mut bytes) = (File::open(path)?, Vec::new());
     if file.metadata()?.len() > FILE_BYTES_MAX {
         return Ok(None);
@@ -22,7 +22,7 @@ pub(super) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Decodes UTF-8 or UTF-16. If lines end with only CR, it becomes LF.
-pub(super) fn decode(bytes: Vec<u8>) -> Result<String, String> {
+pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, String> {
     if let [0xff, 0xfe, 0, 0, ..]
     | [0, 0, 0xfe, 0xff, ..]
     | [1..=0xff, 0, 0, 0, ..]

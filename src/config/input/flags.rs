@@ -231,7 +231,7 @@ impl Format {
         }
     }
 
-    pub(super) fn from_path(path: &Path) -> Option<Format> {
+    pub(crate) fn from_path(path: &Path) -> Option<Format> {
         path.extension().and_then(|extension| Format::parse(extension.to_str()?).ok())
     }
 }
