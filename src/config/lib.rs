@@ -7,7 +7,6 @@ mod acl;
 mod addresses;
 pub mod agent;
 mod audit;
-mod authority;
 mod auto_encrypt;
 mod autopilot;
 mod backup;
@@ -16,9 +15,8 @@ mod config_entries;
 mod connect;
 mod containers;
 mod definitions;
-mod dnssec;
+mod dns;
 mod encryption;
-mod forward;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod gossip;
@@ -28,10 +26,8 @@ mod input;
 mod interfaces;
 mod kubernetes;
 mod load;
-mod locality;
 mod log;
 mod page;
-mod recursors;
 #[cfg(test)]
 mod reference;
 mod rpc;
@@ -39,10 +35,8 @@ mod settings;
 mod telemetry;
 mod template;
 mod tls;
-mod transfer;
 mod unsupported_keys;
 mod watches;
-mod zone_files;
 
 use std::{net::IpAddr, path::PathBuf};
 
@@ -51,7 +45,7 @@ use uuid::Uuid;
 use lictor_cluster::Identity;
 use lictor_io::file_watch::FileStates;
 
-pub use dnssec::read_key;
+pub use dns::dnssec::read_key;
 pub use input::flags::{Flags, Format, parse_flags};
 pub use input::go_flags::{FlagError, command, is_switch, parse, parse_bool};
 pub use input::sources::file_states;

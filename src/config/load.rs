@@ -6,6 +6,7 @@ use std::{fmt, net::SocketAddr};
 use super::{
     Config, Flags, Scripts, addresses, auto_encrypt, config_entries,
     definitions::Definitions,
+    dns::recursors,
     gossip::WAN_IS_OFF,
     grpc, ignored_keys,
     input::{
@@ -13,7 +14,7 @@ use super::{
         reader::{Diagnostics, Fields, LocatedText},
         sources,
     },
-    interfaces, recursors, settings, tls, watches,
+    interfaces, settings, tls, watches,
 };
 use crate::agent;
 use lictor_catalog::{
@@ -149,7 +150,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
         check_data_dir(config, &top, flags);
     }
     check_alt_domain(config, &top);
-    config.agent.reloadable.dns.dnssec = super::dnssec::load(&mut top);
+    config.agent.reloadable.dns.dnssec = super::dns::dnssec::load(&mut top);
     check_wan_port(config, merged, diagnostics);
     warn_about_node_name(&config.node_name, diagnostics);
     let is_open = config.agent.acls.as_ref().is_none_or(|acls| acls.default_policy == DefaultPolicy::Allow);
@@ -160,7 +161,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     let mut dns = top.block("lictor").and_then(|mut block| block.block("dns"));
     let listen = dns.as_mut().and_then(|dns| dns.located_texts("listen")).unwrap_or_default();
     let fallback = dns.as_mut().map(recursors::read_fallback).unwrap_or_default();
-    let forward = dns.as_mut().map(super::forward::read).unwrap_or_default();
+    let forward = dns.as_mut().map(super::dns::forward::read).unwrap_or_default();
     let mut tls = dns.and_then(|mut dns| dns.block("tls"));
     let tls_listen = tls.as_mut().and_then(|tls| tls.located_texts("listen")).unwrap_or_default();
     let recursor_ca_file = tls.and_then(|mut tls| tls.non_empty_text("recursor_ca_file"));
@@ -169,7 +170,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
         ..read_tls(config, merged, diagnostics)
     };
     auto_encrypt::check(&mut top, config);
-    super::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
+    super::dns::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
     super::kubernetes::check(&mut top, config, flags.validate);
     super::backup::complete(&mut top, config);
     let agent = &config.agent;
@@ -204,7 +205,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     config.agent.reloadable.dns.recursion.recursors =
         recursors::resolve("recursors", recursors::read(&mut top), &listeners, diagnostics);
     let dns = &mut config.agent.reloadable.dns;
-    let forward = super::forward::resolve(forward, &dns.domains(), &listeners, diagnostics);
+    let forward = super::dns::forward::resolve(forward, &dns.domains(), &listeners, diagnostics);
     dns.recursion.set_forward(forward);
     recursors::check_fallback(&fallback, &listeners, diagnostics);
     if config.advertise.is_unspecified() && !flags.validate {

@@ -11,9 +11,11 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    Config, Flags, Scripts, acl, addresses, autopilot, connect, definitions, encryption, gossip, grpc,
+    Config, Flags, Scripts, acl, addresses, autopilot, connect, definitions,
+    dns::recursors,
+    encryption, gossip, grpc,
     input::reader::{Diagnostics, Fields, is_datacenter_name},
-    log, page, recursors, rpc, telemetry, tls,
+    log, page, rpc, telemetry, tls,
     unsupported_keys::{
         DNS_CONFIG, LIMITS, TOP_LEVEL, take_unsupported, unsupported_warning, warn_of_old_key,
     },
@@ -323,7 +325,7 @@ fn read_output_max(top: &mut Fields) -> Option<usize> {
 fn read_dns(top: &mut Fields, node_name: &str, datacenter: &str) -> dns::Settings {
     let mut dns =
         dns::Settings { node: node_name.into(), datacenter: datacenter.into(), ..Default::default() };
-    dns.locality = super::locality::read(top);
+    dns.locality = super::dns::locality::read(top);
     dns.domain = top.non_empty_text("domain").map_or(dns.domain, normalized_domain);
     dns.alt_domain = top.non_empty_text("alt_domain").map(normalized_domain);
     let Some(mut block) = top.block("dns_config") else { return dns };
@@ -539,18 +541,18 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
             *setting = block.count(key, u32::MAX).unwrap_or(*setting);
         }
         dns.failover = read_failover(&mut block);
-        dns.prefer = super::locality::read_prefer(&mut block, &dns.locality);
+        dns.prefer = super::dns::locality::read_prefer(&mut block, &dns.locality);
         // `load` checks that the fallback is not this agent itself.
         dns.fallback =
             recursors::read_fallback(&mut block).into_iter().map(|(addr, _)| addr.into()).collect();
-        dns.authority = super::authority::read(&mut block, &dns.datacenter);
-        super::transfer::check(&mut block);
+        dns.authority = super::dns::authority::read(&mut block, &dns.datacenter);
+        super::dns::transfer::check(&mut block);
         // This only validates the domains. `load` resolves the names of their recursors.
-        super::forward::read(&mut block);
+        super::dns::forward::read(&mut block);
         dns.reverse = read_reverse(&mut block);
         dns.zones = read_zones(&mut block);
-        dns.zone_files = super::zone_files::read(&mut block);
-        super::dnssec::check(&mut block);
+        dns.zone_files = super::dns::zone_files::read(&mut block);
+        super::dns::dnssec::check(&mut block);
         block.finish();
     }
     own.finish();

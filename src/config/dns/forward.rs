@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, slice};
 
-use super::{
-    input::reader::{Diagnostics, Fields},
-    recursors::{self, ConfiguredRecursor},
-};
+use super::recursors::{self, ConfiguredRecursor};
+use crate::input::reader::{Diagnostics, Fields};
 use lictor_catalog::syntax::{Kind, Member, SourceLocation};
 use lictor_dns::DomainRecursors;
 

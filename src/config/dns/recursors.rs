@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use rustls::pki_types::ServerName;
 
-use super::{
+use crate::{
     input::reader::{Diagnostics, Fields, LocatedText},
     interfaces::is_this_agent,
 };

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use super::input::{file_text, reader::Fields};
+use crate::input::{file_text, reader::Fields};
 use lictor_dns::{KeyError, PrivateKey, PublicKey, ZoneKeys};
 use lictor_io::plain_text::{display_io_error, normalize};
 

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{
+use crate::{
     addresses,
     input::{file_text, reader::Fields},
 };

@@ -1,6 +1,6 @@
 //! Reads where a node or a service runs (`locality`), and which instances responses prefer (`lictor.dns.prefer`).
 
-use super::input::reader::Fields;
+use crate::input::reader::Fields;
 use lictor_catalog::Locality;
 use lictor_dns::{Level, Prefer};
 

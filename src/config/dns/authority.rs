@@ -1,6 +1,6 @@
 //! Reads `lictor.dns.authority`: the zone that is delegated to this agent, and the names in its NS and SOA records.
 
-use super::input::reader::Fields;
+use crate::input::reader::Fields;
 use lictor_dns::{Authority, is_host_name};
 
 /// Maximum number of name servers. Further ones are an error, because they would not fit into a referral.

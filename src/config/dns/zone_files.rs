@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use super::input::reader::Fields;
+use crate::input::reader::Fields;
 use lictor_dns::parse_origin;
 use lictor_io::plain_text::display_io_error;
 
