@@ -3,11 +3,8 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
-mod acl;
 mod addresses;
 pub mod agent;
-mod audit;
-mod auto_encrypt;
 mod autopilot;
 mod backup;
 pub mod backup_settings;
@@ -16,12 +13,10 @@ mod connect;
 mod containers;
 mod definitions;
 mod dns;
-mod encryption;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod gossip;
 mod grpc;
-mod ignored_keys;
 mod input;
 mod interfaces;
 mod kubernetes;
@@ -31,10 +26,10 @@ mod page;
 #[cfg(test)]
 mod reference;
 mod rpc;
+mod security;
 mod settings;
 mod telemetry;
 mod template;
-mod tls;
 mod unsupported_keys;
 mod watches;
 

@@ -4,17 +4,19 @@
 use std::{fmt, net::SocketAddr};
 
 use super::{
-    Config, Flags, Scripts, addresses, auto_encrypt, config_entries,
+    Config, Flags, Scripts, addresses, config_entries,
     definitions::Definitions,
     dns::recursors,
     gossip::WAN_IS_OFF,
-    grpc, ignored_keys,
+    grpc,
     input::{
         expand::{Expander, remove_templates},
         reader::{Diagnostics, Fields, LocatedText},
         sources,
     },
-    interfaces, settings, tls, watches,
+    interfaces,
+    security::{auto_encrypt, ignored_keys, tls},
+    settings, watches,
 };
 use crate::agent;
 use lictor_catalog::{

@@ -11,11 +11,13 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    Config, Flags, Scripts, acl, addresses, autopilot, connect, definitions,
+    Config, Flags, Scripts, addresses, autopilot, connect, definitions,
     dns::recursors,
-    encryption, gossip, grpc,
+    gossip, grpc,
     input::reader::{Diagnostics, Fields, is_datacenter_name},
-    log, page, rpc, telemetry, tls,
+    log, page, rpc,
+    security::{acl, encryption, tls},
+    telemetry,
     unsupported_keys::{
         DNS_CONFIG, LIMITS, TOP_LEVEL, take_unsupported, unsupported_warning, warn_of_old_key,
     },
@@ -481,7 +483,7 @@ fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     let Some(mut own) = top.block("lictor") else { return };
     agent.reloadable.backup = super::backup::read(&mut own);
     agent.containers = super::containers::read(&mut own);
-    agent.reloadable.audit = super::audit::read(&mut own);
+    agent.reloadable.audit = super::security::audit::read(&mut own);
     let agent::Reloadable { dns, http, kubernetes, .. } = &mut agent.reloadable;
     *kubernetes = super::kubernetes::read(&mut own, &dns.locality.region);
     // `auto_encrypt` reads this key.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::input::reader::Fields;
+use crate::input::reader::Fields;
 use lictor_gossip::{Encryption, Key, ParseKeyError};
 
 /// Reads the encryption settings. The keyring is saved in the data directory, but not in dev mode by default.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{
+use crate::{
     input::reader::Fields,
     unsupported_keys::{ACL, ACL_TOKENS, take_unsupported, warn_of_old_key},
 };

@@ -3,17 +3,16 @@
 //! Earlier versions needed the flag to start with access control or TLS in their files. If these settings took effect
 //! with an upgrade, clients without a token and agents of the old version would be locked out. So they stay ignored.
 
-use super::{
-    acl,
+use super::{acl, tls};
+use crate::{
     input::reader::{Diagnostics, Fields},
-    tls,
     unsupported_keys::warn_of_ignored,
 };
 use lictor_catalog::syntax::{Kind, Member};
 use lictor_io::net::tls::Loaded;
 
 /// Removes the ignored keys from all sources, and reports them. `merged` is the combination of these sources.
-pub(super) fn remove(merged: &mut Vec<Member>, sources: &mut [Vec<Member>], diagnostics: &Diagnostics) {
+pub(crate) fn remove(merged: &mut Vec<Member>, sources: &mut [Vec<Member>], diagnostics: &Diagnostics) {
     if diagnostics.ignored_security.is_empty() {
         return;
     }
@@ -29,7 +28,7 @@ pub(super) fn remove(merged: &mut Vec<Member>, sources: &mut [Vec<Member>], diag
 }
 
 /// Returns whether requests are checked less strictly without this key.
-pub(super) fn restricts_access(path: &str) -> bool {
+pub(crate) fn restricts_access(path: &str) -> bool {
     ["acl", "acl.enabled", "acl.default_policy", "acl_default_policy", "acl_datacenter"].contains(&path)
 }
 

@@ -2,8 +2,8 @@
 
 use rustls::CipherSuite;
 
-use super::{
-    auto_encrypt,
+use super::auto_encrypt;
+use crate::{
     input::reader::{DEFAULT_APPLIES, Diagnostics, Fields},
     unsupported_keys::warn_of_ignored,
 };

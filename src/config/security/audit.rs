@@ -1,6 +1,6 @@
 //! Reads `lictor.audit`: the file of the audit log, and its limits.
 
-use super::{input::reader::Fields, log::read_file};
+use crate::{input::reader::Fields, log::read_file};
 use lictor_api::audit::Settings;
 
 /// Name of the file if `file` is a directory.

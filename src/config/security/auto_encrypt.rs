@@ -1,6 +1,6 @@
 //! Reads the block `auto_encrypt`, with which client agents get their certificates from the servers.
 
-use super::{input::reader::Fields, unsupported_keys::warn_of_ignored};
+use crate::{input::reader::Fields, unsupported_keys::warn_of_ignored};
 use lictor_io::net::tls::AutoEncrypt;
 
 /// Reads the block, and reports invalid values.
@@ -35,7 +35,7 @@ fn read_block(top: &mut Fields) -> AutoEncrypt {
 }
 
 /// Checks the block against the other settings of the agent.
-pub fn check(top: &mut Fields, config: &super::Config) {
+pub fn check(top: &mut Fields, config: &crate::Config) {
     let tls = &config.agent.reloadable.tls;
     let AutoEncrypt { is_invited, requests, .. } = tls.auto_encrypt;
     if is_invited && (requests || tls.internal_rpc.authorities.is_none() || config.agent.acls.is_none()) {

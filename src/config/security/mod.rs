@@ -1,0 +1,8 @@
+//! Reads the keys for encryption, access control and the audit log.
+
+pub(crate) mod acl;
+pub(crate) mod audit;
+pub(crate) mod auto_encrypt;
+pub(crate) mod encryption;
+pub(crate) mod ignored_keys;
+pub(crate) mod tls;
