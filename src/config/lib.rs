@@ -5,9 +5,8 @@
 
 mod addresses;
 pub mod agent;
-mod autopilot;
-mod backup;
 pub mod backup_settings;
+mod cluster;
 mod config_entries;
 mod connect;
 mod containers;
@@ -15,7 +14,6 @@ mod definitions;
 mod dns;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
-mod gossip;
 mod grpc;
 mod input;
 mod interfaces;
@@ -25,7 +23,6 @@ mod log;
 mod page;
 #[cfg(test)]
 mod reference;
-mod rpc;
 mod security;
 mod settings;
 mod telemetry;

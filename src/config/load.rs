@@ -4,10 +4,11 @@
 use std::{fmt, net::SocketAddr};
 
 use super::{
-    Config, Flags, Scripts, addresses, config_entries,
+    Config, Flags, Scripts, addresses,
+    cluster::gossip::WAN_IS_OFF,
+    config_entries,
     definitions::Definitions,
     dns::recursors,
-    gossip::WAN_IS_OFF,
     grpc,
     input::{
         expand::{Expander, remove_templates},
@@ -174,7 +175,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     auto_encrypt::check(&mut top, config);
     super::dns::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
     super::kubernetes::check(&mut top, config, flags.validate);
-    super::backup::complete(&mut top, config);
+    super::cluster::backup::complete(&mut top, config);
     let agent = &config.agent;
     let has_listener =
         !agent.http_addrs.is_empty() || !agent.http_sockets.is_empty() || !agent.https_addrs.is_empty();

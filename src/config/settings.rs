@@ -11,11 +11,13 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    Config, Flags, Scripts, addresses, autopilot, connect, definitions,
+    Config, Flags, Scripts, addresses,
+    cluster::{autopilot, gossip, rpc},
+    connect, definitions,
     dns::recursors,
-    gossip, grpc,
+    grpc,
     input::reader::{Diagnostics, Fields, is_datacenter_name},
-    log, page, rpc,
+    log, page,
     security::{acl, encryption, tls},
     telemetry,
     unsupported_keys::{
@@ -481,7 +483,7 @@ fn read_unix_sockets(top: &mut Fields) -> http::UnixSocket {
 /// Reads the block `lictor`, whose keys do not exist in Consul.
 fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     let Some(mut own) = top.block("lictor") else { return };
-    agent.reloadable.backup = super::backup::read(&mut own);
+    agent.reloadable.backup = super::cluster::backup::read(&mut own);
     agent.containers = super::containers::read(&mut own);
     agent.reloadable.audit = super::security::audit::read(&mut own);
     let agent::Reloadable { dns, http, kubernetes, .. } = &mut agent.reloadable;

@@ -2,11 +2,11 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use super::{
+use crate::{
     addresses,
+    agent::PoolSettings,
     input::reader::{DEFAULT_APPLIES, Fields},
 };
-use crate::agent::PoolSettings;
 use lictor_catalog::syntax::Kind;
 use lictor_cluster::join::{JoinAddress, ParseJoinAddressError, Provider};
 use lictor_gossip::Timing;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use super::{
+use crate::{
+    agent,
     input::reader::Fields,
     unsupported_keys::{PERFORMANCE, take_unsupported},
 };
-use crate::agent;
 use lictor_rpc::{Limits, Settings};
 
 /// Reads the RPC keys of the block `limits`. The caller reads the others.

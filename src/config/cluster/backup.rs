@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{
+use crate::{
     Config,
     backup_settings::{FILE_PLACEHOLDER, Settings, Upload},
     input::reader::Fields,

@@ -1,6 +1,6 @@
 //! Reads the block `autopilot`: the settings for adding and removing servers that a datacenter begins with.
 
-use super::input::reader::Fields;
+use crate::input::reader::Fields;
 use lictor_catalog::Autopilot;
 
 /// Returns the settings, or `None` if there is no such block.
