@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{
     Flags,
-    definitions::Definitions,
     input::{expand::Expander, file_text, reader::Diagnostics, sources},
+    services::definitions::Definitions,
     settings, template,
 };
 use lictor_catalog::syntax::{Kind, Member, Value, hcl, json};

@@ -7,23 +7,18 @@ mod addresses;
 pub mod agent;
 pub mod backup_settings;
 mod cluster;
-mod config_entries;
-mod connect;
-mod containers;
-mod definitions;
 mod dns;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
-mod grpc;
 mod input;
 mod interfaces;
-mod kubernetes;
 mod load;
 mod log;
 mod page;
 #[cfg(test)]
 mod reference;
 mod security;
+mod services;
 mod settings;
 mod telemetry;
 mod template;

@@ -6,10 +6,7 @@ use std::{fmt, net::SocketAddr};
 use super::{
     Config, Flags, Scripts, addresses,
     cluster::gossip::WAN_IS_OFF,
-    config_entries,
-    definitions::Definitions,
     dns::recursors,
-    grpc,
     input::{
         expand::{Expander, remove_templates},
         reader::{Diagnostics, Fields, LocatedText},
@@ -17,6 +14,7 @@ use super::{
     },
     interfaces,
     security::{auto_encrypt, ignored_keys, tls},
+    services::{config_entries, definitions::Definitions, grpc},
     settings, watches,
 };
 use crate::agent;
@@ -174,7 +172,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
     };
     auto_encrypt::check(&mut top, config);
     super::dns::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
-    super::kubernetes::check(&mut top, config, flags.validate);
+    super::services::kubernetes::check(&mut top, config, flags.validate);
     super::cluster::backup::complete(&mut top, config);
     let agent = &config.agent;
     let has_listener =

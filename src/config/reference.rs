@@ -9,9 +9,11 @@ use std::{collections::BTreeMap, fs, sync::Arc};
 use tempfile::TempDir;
 
 use super::{
-    Config, config_entries, connect,
+    Config,
     input::reader::Diagnostics,
-    load, parse_flags, settings,
+    load, parse_flags,
+    services::{config_entries, connect},
+    settings,
     unsupported_keys::{TOP_LEVEL, ValueType},
 };
 use lictor_catalog::syntax::{Kind, hcl};

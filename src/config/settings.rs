@@ -13,12 +13,11 @@ use uuid::Uuid;
 use super::{
     Config, Flags, Scripts, addresses,
     cluster::{autopilot, gossip, rpc},
-    connect, definitions,
     dns::recursors,
-    grpc,
     input::reader::{Diagnostics, Fields, is_datacenter_name},
     log, page,
     security::{acl, encryption, tls},
+    services::{connect, definitions, grpc},
     telemetry,
     unsupported_keys::{
         DNS_CONFIG, LIMITS, TOP_LEVEL, take_unsupported, unsupported_warning, warn_of_old_key,
@@ -484,10 +483,10 @@ fn read_unix_sockets(top: &mut Fields) -> http::UnixSocket {
 fn read_lictor_block(top: &mut Fields, agent: &mut agent::Settings) {
     let Some(mut own) = top.block("lictor") else { return };
     agent.reloadable.backup = super::cluster::backup::read(&mut own);
-    agent.containers = super::containers::read(&mut own);
+    agent.containers = super::services::containers::read(&mut own);
     agent.reloadable.audit = super::security::audit::read(&mut own);
     let agent::Reloadable { dns, http, kubernetes, .. } = &mut agent.reloadable;
-    *kubernetes = super::kubernetes::read(&mut own, &dns.locality.region);
+    *kubernetes = super::services::kubernetes::read(&mut own, &dns.locality.region);
     // `auto_encrypt` reads this key.
     own.take("invited");
     dns.recursion.from = addresses::read_networks(&mut own, "recursion_from");

@@ -5,11 +5,10 @@ use std::{
     path::PathBuf,
 };
 
-use super::{
-    addresses,
+use crate::{
+    addresses, agent,
     input::reader::{Diagnostics, Fields},
 };
-use crate::agent;
 use lictor_catalog::{acl::DefaultPolicy, syntax::Member};
 use lictor_io::net;
 

@@ -1,6 +1,6 @@
 //! Reads `lictor.containers`: the engine whose containers this agent registers.
 
-use super::input::reader::Fields;
+use crate::input::reader::Fields;
 use lictor_sources::containers::Settings;
 
 pub fn read(own: &mut Fields) -> Option<Settings> {

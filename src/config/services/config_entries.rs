@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::input::{
+use crate::input::{
     reader::{Diagnostics, Fields},
     sources::unwrap_blocks,
 };

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use ahash::{AHashMap, AHashSet};
 
-use super::input::{
+use crate::input::{
     expand::Expander,
     reader::{Diagnostics, Fields},
 };
@@ -203,7 +203,7 @@ fn read_service(
     let checks = checks.into_iter().filter_map(read_check).collect();
     let (mut name, token) = (fields.text("name"), read_token(&mut fields));
     let path = fields.path.clone();
-    let locality = super::dns::locality::read(&mut fields);
+    let locality = crate::dns::locality::read(&mut fields);
     let (connect_native, sidecar) = read_connect(&mut fields);
     let mut keys = fields.decode_rest::<ServiceKeys>();
     if let Some(Err(error)) = parent.map(|parent| keys.complete_sidecar(&mut name, sidecar.is_some(), parent))

@@ -3,7 +3,7 @@
 //! Earlier versions accepted any content. So a problem is only a warning, but it leaves the mesh off, because the
 //! operator did not ask for an authority with other settings.
 
-use super::{input::reader::Fields, unsupported_keys::unsupported_warning};
+use crate::{input::reader::Fields, unsupported_keys::unsupported_warning};
 use lictor_catalog::{
     CaSettings, suggest,
     syntax::{Kind, Member, SourceLocation, Value},

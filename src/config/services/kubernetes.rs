@@ -1,6 +1,6 @@
 //! Reads the blocks `lictor.kubernetes`: the clusters whose services the leader copies.
 
-use super::{Config, input::reader::Fields};
+use crate::{Config, input::reader::Fields};
 use lictor_sources::kubernetes::{Clusters, Patterns, Settings};
 
 /// Maximum number of clusters. More are an error.
