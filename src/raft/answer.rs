@@ -15,11 +15,8 @@ use uuid::Uuid;
 
 use super::{
     ServerId, Types,
-    disk_space::{FreeSpace, Space},
     election::{Position, PreVote},
-    format::{self, StoredLogId, StoredVote},
     freshness::Freshness,
-    log::Log,
     messages::{self, Envelope, Request, Response, decode, encode},
     network::Network,
     processes::Processes,
@@ -27,6 +24,11 @@ use super::{
     snapshot_store::Snapshots,
     snapshot_transfer::Receiver,
     stop_reason::StopReason,
+    storage::{
+        disk_space::{FreeSpace, Space},
+        format::{self, StoredLogId, StoredVote},
+        log::Log,
+    },
 };
 use lictor_io::threads::Executor;
 use lictor_rpc::{Pending, RaftConnection};

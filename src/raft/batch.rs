@@ -12,7 +12,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Leadership, ProposeError, Raft, disk_space::Space, propose_error::REPLY_TIMEOUT, reserve::may_use_reserve,
+    Leadership, ProposeError, Raft, propose_error::REPLY_TIMEOUT, reserve::may_use_reserve,
+    storage::disk_space::Space,
 };
 use crate::encoded::command_bytes;
 use lictor_catalog::{Command, PORTS_VERSION, Reply, Subscribe};

@@ -8,9 +8,9 @@ use tokio::time::timeout;
 
 use super::{
     Peer, Raft, ServerId,
-    disk_space::Space,
     messages::{Request, Response},
     peer::VersionedPeer,
+    storage::disk_space::Space,
 };
 use lictor_catalog::COMMAND_VERSION;
 use lictor_rpc::Lane;

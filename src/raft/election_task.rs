@@ -15,10 +15,10 @@ use super::{
     Leadership, Peer, ServerId, Types,
     election::{Action, PreVote, Status, Voters},
     freshness::Freshness,
-    log::Log,
     messages::{Request, Response},
     network::Network,
     peer::VersionedPeer,
+    storage::log::Log,
 };
 use lictor_rpc::{Lane, LaneError, Pending};
 

@@ -3,9 +3,10 @@
 use openraft::EntryPayload;
 
 use super::{
-    format, inspect_archive,
+    inspect_archive,
     messages::{self, Envelope, Response},
-    read_archive, snapshot, wal,
+    read_archive, snapshot,
+    storage::{format, wal},
 };
 use lictor_catalog::{Catalog, Status, fold};
 

@@ -22,24 +22,17 @@ mod archive_tar;
 mod batch;
 mod command_version;
 mod commit_delay;
-mod compaction;
 mod configuration;
 mod counters;
-mod damage;
-mod disk;
-mod disk_space;
 mod election;
 mod election_task;
 pub mod encoded;
 mod entry_cost;
-mod entry_sizes;
-mod format;
 mod freshness;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod handover;
 mod leadership;
-mod log;
 mod messages;
 mod network;
 mod on_workers;
@@ -47,11 +40,8 @@ mod peer;
 mod processes;
 mod propose_error;
 pub mod publish;
-mod recover;
 mod reserve;
 mod resignation;
-#[cfg(test)]
-mod sim_disk;
 mod snapshot;
 mod snapshot_store;
 mod snapshot_transfer;
@@ -59,7 +49,6 @@ mod state_machine;
 mod stop_reason;
 mod storage;
 mod types;
-mod wal;
 
 use std::{
     net::SocketAddr,
@@ -81,7 +70,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use self::{stop_reason::StopReason, storage::Storage};
+use self::stop_reason::StopReason;
 use crate::publish::{Published, Waiters};
 use lictor_catalog::{Catalog, Subscribe, Subscription, Topic};
 use lictor_io::{
@@ -89,6 +78,10 @@ use lictor_io::{
     task::{spawn, spawn_blocking},
     threads::{Executor, ReservedThread},
 };
+use storage::compaction;
+use storage::disk_space;
+use storage::log;
+use storage::open::Storage;
 
 pub use answer::Connection;
 pub use archive::{
@@ -103,8 +96,8 @@ pub use leadership::Leadership;
 pub use network::{NoPeers, Transport};
 pub use peer::{Peer, ServerId};
 pub use propose_error::ProposeError;
-pub use recover::Recovery;
 pub use state_machine::RecentChanges;
+pub use storage::recover::Recovery;
 pub use types::Types;
 
 /// Settings of Raft on this server.

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{
     ServerId,
-    format::{StoredLogId, StoredVote},
+    storage::format::{StoredLogId, StoredVote},
 };
 use lictor_catalog::msgpack;
 

@@ -28,12 +28,12 @@ use super::{
     commit_delay::{COMMIT_DELAY, CommitDelay},
     election::Election,
     entry_cost::{INLINE_BYTES_MAX, command_bytes},
-    format,
     messages::{Envelope, Request, Response, decode, encode},
     peer::VersionedPeer,
     reserve::SpaceReports,
     snapshot_transfer::Reader,
     stop_reason::StopReason,
+    storage::format,
 };
 use crate::publish::Published;
 use lictor_io::{mutex::lock, task::spawn, threads::Executor};

@@ -6,8 +6,8 @@ use std::io::{self, Read, Write};
 use openraft::SnapshotMeta;
 
 use super::{
-    format::{self, FormatError},
     peer::{ServerId, VersionedPeer},
+    storage::format::{self, FormatError},
 };
 use lictor_catalog::{COMMAND_VERSION, Catalog, Mismatch, Row, msgpack};
 

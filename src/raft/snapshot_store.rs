@@ -15,11 +15,10 @@ use std::{
 use openraft::Snapshot;
 
 #[cfg(test)]
-use super::sim_disk;
+use super::storage::sim_disk;
 use super::{
-    damage::Damage,
-    disk_space::FreeSpace,
     snapshot::{self, FRAME_BYTES, Fault, Meta},
+    storage::{damage::Damage, disk_space::FreeSpace},
     types::{SnapshotData, Types},
 };
 use lictor_catalog::Catalog;

@@ -12,10 +12,10 @@ use openraft::{
 use super::{
     Types,
     entry_cost::{INLINE_BYTES_MAX, writes_only_single_keys},
-    log::Log,
     peer::{ServerId, VersionedPeer},
     snapshot::Meta,
     snapshot_store::{SnapshotError, Snapshots},
+    storage::log::Log,
     types::SnapshotData,
 };
 use crate::publish::{Published, Publisher, Waiters};

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::*;
-use crate::sim_disk::SimDisk;
+use crate::storage::sim_disk::SimDisk;
 use lictor_rpc::{Lane, LaneError, Pending, RaftConnection};
 
 /// A network between simulated servers, which are identified by numbers. Clones share the same network.

@@ -16,6 +16,7 @@ use super::{
     simulated::{Image, Simulated},
     *,
 };
+use crate::storage::{disk, wal};
 use lictor_catalog::{Row, Status};
 
 pub(super) fn settings(folder: &Path) -> Settings {
@@ -130,7 +131,7 @@ fn files_that_root_adds_to_the_log_belong_to_the_owner_of_its_folder() {
     if chown(folder.path(), Some(1234), None).is_err() {
         return eprintln!("SKIPPED: only root can give a folder to another user");
     }
-    let _log = crate::disk::Disk::open(folder.path()).unwrap();
+    let _log = crate::storage::disk::Disk::open(folder.path()).unwrap();
     assert_eq!(fs::metadata(folder.path().join("log.wal")).unwrap().uid(), 1234);
 }
 

@@ -6,7 +6,7 @@ use super::{
     cluster::{Cluster, peer, wait_for},
     *,
 };
-use crate::sim_disk::SimDisk;
+use crate::storage::sim_disk::SimDisk;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::sim_disk::SimDisk;
+use crate::storage::sim_disk::SimDisk;
 
 /// Starts a server on this disk.
 async fn start(disk: &SimDisk, log_bytes_max: usize) -> TestServer {

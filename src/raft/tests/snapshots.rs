@@ -14,10 +14,10 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    sim_disk::SimDisk,
     snapshot::Meta,
     snapshot_store::{SnapshotError, Snapshots},
     snapshot_transfer::{Reader, Receiver},
+    storage::sim_disk::SimDisk,
     types::SnapshotData,
 };
 

@@ -7,11 +7,12 @@ use std::{
     sync::Arc,
 };
 
-use super::{
-    damage::Damage, disk::Disk, disk_space::FreeSpace, log::Log, snapshot_store::Snapshots,
+use super::{damage::Damage, disk::Disk, disk_space::FreeSpace, log::Log};
+use crate::{
+    publish::{Published, Waiters},
+    snapshot_store::Snapshots,
     state_machine::StateMachine,
 };
-use crate::publish::{Published, Waiters};
 use lictor_io::{clock, disk::sync_all};
 
 /// The log and the snapshots of this server.

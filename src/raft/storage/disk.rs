@@ -37,12 +37,14 @@ pub use self::writer::{Job, Shared, Work};
 #[cfg(test)]
 use super::sim_disk;
 use super::{
-    Types,
     damage::{Damage, DiskError},
     disk_space::{FreeSpace, Space},
     format,
-    peer::{self, ServerId},
     wal::{Update, Wal},
+};
+use crate::{
+    Types,
+    peer::{self, ServerId},
 };
 use lictor_io::{
     disk::sync_all,

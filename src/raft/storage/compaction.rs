@@ -6,7 +6,8 @@
 use openraft::{LogId, error::Fatal};
 use tokio_util::sync::CancellationToken;
 
-use super::{ServerId, Types, log::Log, snapshot_store::Snapshots};
+use super::log::Log;
+use crate::{ServerId, Types, snapshot_store::Snapshots};
 
 /// Decides when to start a snapshot, and which entries to remove from the log.
 pub struct Compaction {

@@ -16,11 +16,13 @@ use openraft::{
 use tokio::sync::watch;
 
 use super::{
-    Types,
     disk::{Disk, StoredState},
-    entry_cost::{INLINE_BYTES_MAX, command_bytes},
     entry_sizes::EntrySizes,
     format,
+};
+use crate::{
+    Types,
+    entry_cost::{INLINE_BYTES_MAX, command_bytes},
     peer::{self, ServerId},
 };
 use lictor_io::{mutex::lock, task::spawn_blocking, telemetry::Summary};

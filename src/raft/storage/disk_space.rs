@@ -7,7 +7,7 @@ use lictor_io::disk::free_bytes;
 
 /// What a disk has space for, from the least to the most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Space {
+pub(crate) enum Space {
     /// No command can be written.
     Exhausted,
     /// Less than the required minimum is free. Changes of health and removals can be written.
@@ -44,7 +44,7 @@ impl FreeSpace {
         FreeSpace { folder: PathBuf::from("simulated"), free_bytes_min, free: Arc::new(move || Some(free())) }
     }
 
-    pub(super) fn level(&self) -> Space {
+    pub(crate) fn level(&self) -> Space {
         match (self.free)() {
             Some(free) if free < self.floor_bytes() => Space::Exhausted,
             Some(free) if free < self.free_bytes_min => Space::Reserve,
@@ -54,7 +54,7 @@ impl FreeSpace {
 
     /// Returns whether this many bytes can be written if the reserve is used. The limit is below that of
     /// [`Space::Exhausted`], so that the entry fits that a leader sends before it hears of that level.
-    pub(super) fn reserve_suffices_for(&self, bytes: u64) -> bool {
+    pub(crate) fn reserve_suffices_for(&self, bytes: u64) -> bool {
         (self.free)().is_none_or(|free| free >= (self.floor_bytes() / 2).saturating_add(bytes))
     }
 

@@ -11,7 +11,7 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use super::{
+use crate::{
     Types,
     peer::{Peer, ServerId, VersionedPeer},
 };
@@ -185,18 +185,18 @@ pub fn head(bytes: &[u8]) -> Result<SnapshotMeta<ServerId, VersionedPeer>, Forma
     })
 }
 
-pub(super) fn checksum(index: u64, body: &[u8]) -> u32 {
+pub(crate) fn checksum(index: u64, body: &[u8]) -> u32 {
     let mut sum = crc32fast::Hasher::new();
     sum.update(&index.to_le_bytes());
     sum.update(body);
     sum.finalize()
 }
 
-pub(super) fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, FormatError> {
+pub(crate) fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, FormatError> {
     msgpack::encode(&Stored::V1(value)).map_err(FormatError::Decode)
 }
 
-pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
+pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
     let Stored::V1(value) = msgpack::decode(bytes).map_err(FormatError::Decode)?;
     Ok(value)
 }

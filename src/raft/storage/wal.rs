@@ -16,7 +16,7 @@ use super::{
 };
 
 /// The write-ahead file.
-pub(super) struct Wal {
+pub(crate) struct Wal {
     file: Box<dyn StorageBackend>,
     /// Part of each checksum. Clients do not know it, so the remains of a stored value never count as a record.
     salt: u64,
@@ -29,7 +29,7 @@ pub(super) struct Wal {
 /// The changes of one or several transactions. Each value is encoded as in the database.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Update {
+pub(crate) struct Update {
     /// New entries with their indexes.
     pub entries: Vec<(u64, Bytes)>,
     pub vote: Option<Bytes>,
@@ -40,7 +40,7 @@ pub(super) struct Update {
 const FILE_BYTES: usize = 512 << 10;
 /// Entries with commands use only this part of the file. The rest lets elections succeed while the disk is full, because
 /// free space is checked only before commands.
-pub(super) const COMMAND_BYTES_MAX: usize = FILE_BYTES / 2;
+pub(crate) const COMMAND_BYTES_MAX: usize = FILE_BYTES / 2;
 /// Each record begins at a multiple of this size, so that an interrupted write cannot damage an earlier record.
 const BLOCK_BYTES: usize = 4 << 10;
 /// Length of the checksum, of the content's length and of the transaction's number.
@@ -48,7 +48,7 @@ const HEADER_BYTES: usize = 16;
 
 impl Update {
     /// Adds the changes of a later transaction.
-    pub(super) fn add(&mut self, later: Update) {
+    pub(crate) fn add(&mut self, later: Update) {
         self.entries.extend(later.entries);
         self.vote = later.vote.or(self.vote.take());
         self.committed = later.committed.or(self.committed.take());
@@ -61,7 +61,7 @@ impl Wal {
     /// # Errors
     /// If the file cannot be read, or lacks a transaction up to `synced_number` or before one that it has. Then it is not
     /// changed.
-    pub(super) fn open(
+    pub(crate) fn open(
         file: Box<dyn StorageBackend>,
         path: &Path,
         salt: u64,
@@ -103,7 +103,7 @@ impl Wal {
     }
 
     /// Writes and syncs a transaction. Returns `false` if it does not fit.
-    pub(super) fn write(&mut self, number: u64, update: &Update, has_commands: bool) -> io::Result<bool> {
+    pub(crate) fn write(&mut self, number: u64, update: &Update, has_commands: bool) -> io::Result<bool> {
         let record = encode(self.salt, number, update)?;
         let limit = if has_commands { self.capacity.min(COMMAND_BYTES_MAX) } else { self.capacity };
         if self.end + record.len() > limit {
@@ -116,12 +116,12 @@ impl Wal {
     }
 
     /// Returns whether the file has space for transactions. It has none if the disk was full at the start.
-    pub(super) fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         self.capacity > 0
     }
 
     /// Uses the file again from its start, because the database now has all transactions.
-    pub(super) fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.end = 0;
     }
 }
@@ -132,7 +132,7 @@ fn encode(salt: u64, number: u64, update: &Update) -> io::Result<Vec<u8>> {
 }
 
 /// Returns a record with this content, in whole blocks.
-pub(super) fn with_header(salt: u64, number: u64, content: &[u8]) -> io::Result<Vec<u8>> {
+pub(crate) fn with_header(salt: u64, number: u64, content: &[u8]) -> io::Result<Vec<u8>> {
     let length = u32::try_from(content.len()).map_err(io::Error::other)?;
     let record_bytes = (HEADER_BYTES + content.len()).next_multiple_of(BLOCK_BYTES);
     let mut record = Vec::with_capacity(record_bytes);
@@ -157,7 +157,7 @@ fn split_record(bytes: &[u8], salt: u64) -> Option<(u64, &[u8])> {
 }
 
 /// Returns the changes of the transactions after `number` and the offset after their records, and advances `number`.
-pub(super) fn replay(bytes: &[u8], salt: u64, number: &mut u64) -> Result<(Update, usize), String> {
+pub(crate) fn replay(bytes: &[u8], salt: u64, number: &mut u64) -> Result<(Update, usize), String> {
     let (mut update, mut end, saved) = (Update::default(), 0, *number);
     let bytes = &bytes[..bytes.len() - bytes.len() % BLOCK_BYTES];
     for offset in (0..bytes.len()).step_by(BLOCK_BYTES) {

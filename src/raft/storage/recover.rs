@@ -8,8 +8,8 @@ use openraft::{
     storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
 };
 
-use super::{Peer, ServerId, peer::VersionedPeer, storage::Storage};
-use crate::publish::Published;
+use super::open::Storage;
+use crate::{Peer, ServerId, peer::VersionedPeer, publish::Published};
 use lictor_catalog::{Catalog, Command, Indexes, Restore, Row, msgpack::bytes_of};
 use lictor_io::{clock, random};
 

@@ -17,9 +17,11 @@ use super::{
     disk_space::FreeSpace,
     format,
     log::Log,
+    open::Storage,
+};
+use crate::{
     peer::ServerId,
     snapshot_store::{SnapshotError, Snapshots},
-    storage::Storage,
 };
 use lictor_io::mutex::lock;
 

@@ -21,9 +21,11 @@ use tokio::sync::{oneshot, watch};
 
 use crate::{
     Types,
-    damage::DiskError,
-    format,
-    wal::{self, Update, Wal},
+    storage::{
+        damage::DiskError,
+        format,
+        wal::{self, Update, Wal},
+    },
 };
 use lictor_io::{clock, disk, mutex::lock, telemetry::Summary, worker::Receiver};
 
