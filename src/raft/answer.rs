@@ -21,8 +21,7 @@ use super::{
     network::Network,
     processes::Processes,
     resignation::end_leadership,
-    snapshot_store::Snapshots,
-    snapshot_transfer::Receiver,
+    snapshots::{snapshot_store::Snapshots, snapshot_transfer::Receiver},
     stop_reason::StopReason,
     storage::{
         disk_space::{FreeSpace, Space},

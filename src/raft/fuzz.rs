@@ -5,7 +5,8 @@ use openraft::EntryPayload;
 use super::{
     inspect_archive,
     messages::{self, Envelope, Response},
-    read_archive, snapshot,
+    read_archive,
+    snapshots::snapshot,
     storage::{format, wal},
 };
 use lictor_catalog::{Catalog, Status, fold};

@@ -16,9 +16,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
 mod answer;
-mod archive;
-mod archive_consul;
-mod archive_tar;
 mod batch;
 mod command_version;
 mod commit_delay;
@@ -42,9 +39,7 @@ mod propose_error;
 pub mod publish;
 mod reserve;
 mod resignation;
-mod snapshot;
-mod snapshot_store;
-mod snapshot_transfer;
+mod snapshots;
 mod state_machine;
 mod stop_reason;
 mod storage;
@@ -78,17 +73,13 @@ use lictor_io::{
     task::{spawn, spawn_blocking},
     threads::{Executor, ReservedThread},
 };
+use snapshots::snapshot_store;
 use storage::compaction;
 use storage::disk_space;
 use storage::log;
 use storage::open::Storage;
 
 pub use answer::Connection;
-pub use archive::{
-    ArchiveError, ArchiveForm, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive,
-    write_archive, write_archive_as,
-};
-pub use archive_consul::{detect_consul_archive, read_consul_archive};
 pub use configuration::{Change, Server};
 pub use counters::Counters;
 pub use election::Timing;
@@ -96,6 +87,11 @@ pub use leadership::Leadership;
 pub use network::{NoPeers, Transport};
 pub use peer::{Peer, ServerId};
 pub use propose_error::ProposeError;
+pub use snapshots::archive::{
+    ArchiveError, ArchiveForm, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive,
+    write_archive, write_archive_as,
+};
+pub use snapshots::archive_consul::{detect_consul_archive, read_consul_archive};
 pub use state_machine::RecentChanges;
 pub use storage::recover::Recovery;
 pub use types::Types;

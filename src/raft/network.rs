@@ -31,7 +31,7 @@ use super::{
     messages::{Envelope, Request, Response, decode, encode},
     peer::VersionedPeer,
     reserve::SpaceReports,
-    snapshot_transfer::Reader,
+    snapshots::snapshot_transfer::Reader,
     stop_reason::StopReason,
     storage::format,
 };

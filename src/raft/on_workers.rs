@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use super::{
     ServerId, Types,
     peer::VersionedPeer,
-    snapshot::Meta,
+    snapshots::snapshot::Meta,
     state_machine::{CatalogSnapshot, StateMachine},
     types::SnapshotData,
 };

@@ -13,8 +13,10 @@ use super::{
     Types,
     entry_cost::{INLINE_BYTES_MAX, writes_only_single_keys},
     peer::{ServerId, VersionedPeer},
-    snapshot::Meta,
-    snapshot_store::{SnapshotError, Snapshots},
+    snapshots::{
+        snapshot::Meta,
+        snapshot_store::{SnapshotError, Snapshots},
+    },
     storage::log::Log,
     types::SnapshotData,
 };

@@ -20,7 +20,7 @@ openraft::declare_raft_types!(
 #[expect(clippy::large_enum_variant, reason = "openraft always keeps it in a box")]
 pub enum SnapshotData {
     Catalog(Catalog),
-    /// A file in the format of [`snapshot`](crate::snapshot). It remains readable after it was deleted.
+    /// A file in the format of [`snapshot`](crate::snapshots::snapshot). It remains readable after it was deleted.
     File(PathBuf, Arc<File>),
     /// The bytes of such a file on a simulated disk.
     #[cfg(test)]

@@ -27,7 +27,7 @@ fn files_start_with_module_documentation() {
 fn loops_that_retry_report_to_the_supervisor() {
     // The configured addresses may be gone for good, an old snapshot does no harm, and an alias check shows its own errors.
     const HARMLESS: [&str; 3] =
-        ["cluster/join/mod.rs", "raft/snapshot_store.rs", "cluster/client/followed_nodes.rs"];
+        ["cluster/join/mod.rs", "raft/snapshots/snapshot_store.rs", "cluster/client/followed_nodes.rs"];
     let is_unsupervised = |(file, text): &(PathBuf, String)| {
         let is_harmless = HARMLESS.iter().any(|harmless| file.ends_with(harmless));
         text.contains("will retry")

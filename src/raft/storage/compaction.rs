@@ -7,7 +7,7 @@ use openraft::{LogId, error::Fatal};
 use tokio_util::sync::CancellationToken;
 
 use super::log::Log;
-use crate::{ServerId, Types, snapshot_store::Snapshots};
+use crate::{ServerId, Types, snapshots::snapshot_store::Snapshots};
 
 /// Decides when to start a snapshot, and which entries to remove from the log.
 pub struct Compaction {

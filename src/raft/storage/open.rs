@@ -10,7 +10,7 @@ use std::{
 use super::{damage::Damage, disk::Disk, disk_space::FreeSpace, log::Log};
 use crate::{
     publish::{Published, Waiters},
-    snapshot_store::Snapshots,
+    snapshots::snapshot_store::Snapshots,
     state_machine::StateMachine,
 };
 use lictor_io::{clock, disk::sync_all};

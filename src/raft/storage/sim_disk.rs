@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     peer::ServerId,
-    snapshot_store::{SnapshotError, Snapshots},
+    snapshots::snapshot_store::{SnapshotError, Snapshots},
 };
 use lictor_io::mutex::lock;
 

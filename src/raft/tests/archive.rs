@@ -9,7 +9,7 @@ use std::{
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 
 use super::*;
-use crate::storage::format;
+use crate::{snapshots::snapshot, storage::format};
 use lictor_catalog::{
     AclWrite, Autopilot, COMMAND_VERSION, Coordinate, EntryWrite, Indexes, KvVerb, KvWrite, NodeCoordinate,
     Query, QueryWrite, Row, ServiceQuery, Session, SessionWrite, SetAutopilot, Template,

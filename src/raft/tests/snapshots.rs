@@ -14,9 +14,11 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    snapshot::Meta,
-    snapshot_store::{SnapshotError, Snapshots},
-    snapshot_transfer::{Reader, Receiver},
+    snapshots::{
+        snapshot::Meta,
+        snapshot_store::{SnapshotError, Snapshots},
+        snapshot_transfer::{Reader, Receiver},
+    },
     storage::sim_disk::SimDisk,
     types::SnapshotData,
 };

@@ -1,6 +1,7 @@
 //! Tests that damaged and missing files are detected.
 
 use super::*;
+use crate::snapshots::snapshot;
 
 /// Flips random bits in the log. Each log is either rejected, or gives the same catalog because the bit was
 /// unused.

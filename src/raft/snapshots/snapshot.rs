@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 
 use openraft::SnapshotMeta;
 
-use super::{
+use crate::{
     peer::{ServerId, VersionedPeer},
     storage::format::{self, FormatError},
 };
@@ -175,7 +175,7 @@ fn read_u32(from: &mut impl Read) -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-pub(super) fn checksum(number: u32, bytes: &[u8]) -> u32 {
+pub(crate) fn checksum(number: u32, bytes: &[u8]) -> u32 {
     let mut sum = crc32fast::Hasher::new();
     sum.update(&number.to_le_bytes());
     sum.update(bytes);

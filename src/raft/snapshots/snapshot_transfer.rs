@@ -20,11 +20,10 @@ use std::{
 use openraft::Snapshot;
 
 use super::{
-    Types,
     snapshot::{self, FRAME_BYTES, Fault, Meta},
     snapshot_store::{SYNCED_BYTES, SnapshotError, Snapshots, encode, run_blocking, run_in_background},
-    types::SnapshotData,
 };
+use crate::{Types, types::SnapshotData};
 use lictor_catalog::Catalog;
 use lictor_io::disk;
 

@@ -14,10 +14,10 @@ use std::{
 
 use openraft::Snapshot;
 
+use super::snapshot::{self, FRAME_BYTES, Fault, Meta};
 #[cfg(test)]
-use super::storage::sim_disk;
-use super::{
-    snapshot::{self, FRAME_BYTES, Fault, Meta},
+use crate::storage::sim_disk;
+use crate::{
     storage::{damage::Damage, disk_space::FreeSpace},
     types::{SnapshotData, Types},
 };
@@ -180,7 +180,7 @@ impl Snapshots {
     }
 
     /// Returns whether this many bytes fit if the reserve of the disk is used.
-    pub(super) fn reserve_suffices_for(&self, bytes: u64) -> bool {
+    pub(crate) fn reserve_suffices_for(&self, bytes: u64) -> bool {
         self.space.reserve_suffices_for(bytes)
     }
 

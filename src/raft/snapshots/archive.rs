@@ -10,9 +10,9 @@ use serde_json::json;
 
 use super::{
     archive_tar::{SnapshotReader, write_tar},
-    peer::{ServerId, VersionedPeer},
     snapshot::{self, Fault},
 };
+use crate::peer::{ServerId, VersionedPeer};
 use lictor_catalog::{
     ACLS, Blob, Catalog, NodeRow, RELEASED_VERSION, Row, ServiceRow, TABLES, msgpack::bytes_of,
 };
