@@ -15,12 +15,14 @@ use uuid::Uuid;
 
 use super::{
     ServerId, Types,
-    election::{Position, PreVote},
+    elections::{
+        election::{Position, PreVote},
+        processes::Processes,
+        resignation::end_leadership,
+    },
     freshness::Freshness,
     messages::{self, Envelope, Request, Response, decode, encode},
     network::Network,
-    processes::Processes,
-    resignation::end_leadership,
     snapshots::{snapshot_store::Snapshots, snapshot_transfer::Receiver},
     stop_reason::StopReason,
     storage::{

@@ -21,24 +21,19 @@ mod command_version;
 mod commit_delay;
 mod configuration;
 mod counters;
-mod election;
-mod election_task;
+mod elections;
 pub mod encoded;
 mod entry_cost;
 mod freshness;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
-mod handover;
-mod leadership;
 mod messages;
 mod network;
 mod on_workers;
 mod peer;
-mod processes;
 mod propose_error;
 pub mod publish;
 mod reserve;
-mod resignation;
 mod snapshots;
 mod state_machine;
 mod stop_reason;
@@ -67,6 +62,9 @@ use uuid::Uuid;
 
 use self::stop_reason::StopReason;
 use crate::publish::{Published, Waiters};
+use elections::election;
+use elections::election_task;
+use elections::processes;
 use lictor_catalog::{Catalog, Subscribe, Subscription, Topic};
 use lictor_io::{
     supervisor::Supervisor,
@@ -82,8 +80,8 @@ use storage::open::Storage;
 pub use answer::Connection;
 pub use configuration::{Change, Server};
 pub use counters::Counters;
-pub use election::Timing;
-pub use leadership::Leadership;
+pub use elections::election::Timing;
+pub use elections::leadership::Leadership;
 pub use network::{NoPeers, Transport};
 pub use peer::{Peer, ServerId};
 pub use propose_error::ProposeError;

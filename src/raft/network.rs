@@ -26,7 +26,7 @@ use uuid::Uuid;
 use super::{
     Peer, ServerId, Types,
     commit_delay::{COMMIT_DELAY, CommitDelay},
-    election::Election,
+    elections::election::Election,
     entry_cost::{INLINE_BYTES_MAX, command_bytes},
     messages::{Envelope, Request, Response, decode, encode},
     peer::VersionedPeer,

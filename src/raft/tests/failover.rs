@@ -252,7 +252,7 @@ async fn late_resignation_does_not_end_the_lease_of_the_next_leader() {
     sleep(SECOND).await;
     let next = vote(old);
     for raft in cluster.servers.values() {
-        crate::resignation::end_leadership(&raft.consensus, raft.id(), resigned).await.unwrap();
+        crate::elections::resignation::end_leadership(&raft.consensus, raft.id(), resigned).await.unwrap();
     }
     sleep(SECOND).await;
     assert!(next.committed && cluster.servers.values().all(|raft| vote(raft) == next));

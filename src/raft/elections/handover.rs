@@ -17,7 +17,8 @@ use futures_util::future::BoxFuture;
 use openraft::Vote;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Leadership, Raft, Server, ServerId, messages::Request, resignation::end_leadership};
+use super::resignation::end_leadership;
+use crate::{Leadership, Raft, Server, ServerId, messages::Request};
 use lictor_rpc::Lane;
 
 /// Time limit for the last write, and for the next leader to receive the end of the log. After that, the transfer of the

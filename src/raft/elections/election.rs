@@ -24,7 +24,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::ServerId;
+use crate::ServerId;
 use lictor_io::backoff::Backoff;
 
 /// Times of heartbeats and elections. All of them are multiplied by `raft_multiplier`.

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::time::timeout;
 
-use super::{
+use crate::{
     Peer, ServerId,
     messages::{Request, Response},
     network::Network,

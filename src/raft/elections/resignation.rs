@@ -2,7 +2,7 @@
 
 use openraft::{LogId, Vote, raft::AppendEntriesRequest};
 
-use super::{ServerId, Types};
+use crate::{ServerId, Types};
 
 /// Ends the leadership with the vote `leader` on the server `own`, and saves that. The leader itself then never leads in
 /// this term again, and a follower may vote before its lease has ended. Does nothing if the server has a later vote, so

@@ -11,9 +11,9 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
+use super::election::{Action, PreVote, Status, Voters};
+use crate::{
     Leadership, Peer, ServerId, Types,
-    election::{Action, PreVote, Status, Voters},
     freshness::Freshness,
     messages::{Request, Response},
     network::Network,
