@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::{
     Peer, Raft, ServerId,
-    messages::{Request, Response},
+    messaging::messages::{Request, Response},
     peer::VersionedPeer,
     storage::disk_space::Space,
 };

@@ -4,7 +4,7 @@ use openraft::EntryPayload;
 
 use super::{
     inspect_archive,
-    messages::{self, Envelope, Response},
+    messaging::messages::{self, Envelope, Response},
     read_archive,
     snapshots::snapshot,
     storage::{format, wal},

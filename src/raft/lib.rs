@@ -15,7 +15,6 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
-mod answer;
 mod batch;
 mod command_version;
 mod commit_delay;
@@ -27,8 +26,7 @@ mod entry_cost;
 mod freshness;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
-mod messages;
-mod network;
+mod messaging;
 mod on_workers;
 mod peer;
 mod propose_error;
@@ -71,18 +69,20 @@ use lictor_io::{
     task::{spawn, spawn_blocking},
     threads::{Executor, ReservedThread},
 };
+use messaging::answer;
+use messaging::network;
 use snapshots::snapshot_store;
 use storage::compaction;
 use storage::disk_space;
 use storage::log;
 use storage::open::Storage;
 
-pub use answer::Connection;
 pub use configuration::{Change, Server};
 pub use counters::Counters;
 pub use elections::election::Timing;
 pub use elections::leadership::Leadership;
-pub use network::{NoPeers, Transport};
+pub use messaging::answer::Connection;
+pub use messaging::network::{NoPeers, Transport};
 pub use peer::{Peer, ServerId};
 pub use propose_error::ProposeError;
 pub use snapshots::archive::{

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{ServerId, messages::Receiver, storage::disk_space::Space};
+use super::{ServerId, messaging::messages::Receiver, storage::disk_space::Space};
 use lictor_catalog::{
     AclWrite, Catalog, Check, Command, HostWrite, KvVerb, Node, Op, QueryWrite, Register, Restore, RowVerb,
     SERF_HEALTH, Service, SessionWrite, Status, fold,

@@ -15,8 +15,10 @@ use super::election::{Action, PreVote, Status, Voters};
 use crate::{
     Leadership, Peer, ServerId, Types,
     freshness::Freshness,
-    messages::{Request, Response},
-    network::Network,
+    messaging::{
+        messages::{Request, Response},
+        network::Network,
+    },
     peer::VersionedPeer,
     storage::log::Log,
 };

@@ -18,7 +18,7 @@ use openraft::Vote;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::resignation::end_leadership;
-use crate::{Leadership, Raft, Server, ServerId, messages::Request};
+use crate::{Leadership, Raft, Server, ServerId, messaging::messages::Request};
 use lictor_rpc::Lane;
 
 /// Time limit for the last write, and for the next leader to receive the end of the log. After that, the transfer of the

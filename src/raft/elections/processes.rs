@@ -12,8 +12,10 @@ use tokio::time::timeout;
 
 use crate::{
     Peer, ServerId,
-    messages::{Request, Response},
-    network::Network,
+    messaging::{
+        messages::{Request, Response},
+        network::Network,
+    },
 };
 use lictor_io::{mutex::lock, task::spawn};
 use lictor_rpc::Lane;

@@ -23,19 +23,19 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::{
+use super::messages::{Envelope, Request, Response, decode, encode};
+use crate::{
     Peer, ServerId, Types,
     commit_delay::{COMMIT_DELAY, CommitDelay},
     elections::election::Election,
     entry_cost::{INLINE_BYTES_MAX, command_bytes},
-    messages::{Envelope, Request, Response, decode, encode},
     peer::VersionedPeer,
+    publish::Published,
     reserve::SpaceReports,
     snapshots::snapshot_transfer::Reader,
     stop_reason::StopReason,
     storage::format,
 };
-use crate::publish::Published;
 use lictor_io::{mutex::lock, task::spawn, threads::Executor};
 use lictor_rpc::{Lane, LaneError, Pending};
 
@@ -137,7 +137,7 @@ impl Network {
         self.0.id
     }
 
-    pub(super) fn executors(&self) -> &Executors {
+    pub(crate) fn executors(&self) -> &Executors {
         &self.0.executors
     }
 
@@ -213,7 +213,7 @@ impl Network {
         })
     }
 
-    pub(super) fn space_reports(&self) -> MutexGuard<'_, SpaceReports> {
+    pub(crate) fn space_reports(&self) -> MutexGuard<'_, SpaceReports> {
         lock(&self.0.space_reports)
     }
 

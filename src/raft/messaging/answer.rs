@@ -14,6 +14,10 @@ use tokio::{sync::Mutex, time::Instant};
 use uuid::Uuid;
 
 use super::{
+    messages::{self, Envelope, Request, Response, decode, encode},
+    network::Network,
+};
+use crate::{
     ServerId, Types,
     elections::{
         election::{Position, PreVote},
@@ -21,8 +25,6 @@ use super::{
         resignation::end_leadership,
     },
     freshness::Freshness,
-    messages::{self, Envelope, Request, Response, decode, encode},
-    network::Network,
     snapshots::{snapshot_store::Snapshots, snapshot_transfer::Receiver},
     stop_reason::StopReason,
     storage::{

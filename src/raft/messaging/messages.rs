@@ -7,7 +7,7 @@ use openraft::{LogId, Vote};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use super::{
+use crate::{
     ServerId,
     storage::format::{StoredLogId, StoredVote},
 };

@@ -1,0 +1,5 @@
+//! The messages of Raft between servers.
+
+pub(crate) mod answer;
+pub(crate) mod messages;
+pub(crate) mod network;
