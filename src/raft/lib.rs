@@ -15,28 +15,23 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
-mod batch;
-mod command_version;
-mod commit_delay;
 mod configuration;
 mod counters;
 mod elections;
 pub mod encoded;
-mod entry_cost;
 mod freshness;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzz;
 mod messaging;
 mod on_workers;
 mod peer;
-mod propose_error;
 pub mod publish;
-mod reserve;
 mod snapshots;
 mod state_machine;
 mod stop_reason;
 mod storage;
 mod types;
+mod writes;
 
 use std::{
     net::SocketAddr,
@@ -76,6 +71,7 @@ use storage::compaction;
 use storage::disk_space;
 use storage::log;
 use storage::open::Storage;
+use writes::batch;
 
 pub use configuration::{Change, Server};
 pub use counters::Counters;
@@ -84,7 +80,6 @@ pub use elections::leadership::Leadership;
 pub use messaging::answer::Connection;
 pub use messaging::network::{NoPeers, Transport};
 pub use peer::{Peer, ServerId};
-pub use propose_error::ProposeError;
 pub use snapshots::archive::{
     ArchiveError, ArchiveForm, ArchiveHead, ArchiveSummary, ArchiveTable, inspect_archive, read_archive,
     write_archive, write_archive_as,
@@ -93,6 +88,7 @@ pub use snapshots::archive_consul::{detect_consul_archive, read_consul_archive};
 pub use state_machine::RecentChanges;
 pub use storage::recover::Recovery;
 pub use types::Types;
+pub use writes::propose_error::ProposeError;
 
 /// Settings of Raft on this server.
 #[derive(Clone, Debug, PartialEq)]

@@ -11,7 +11,6 @@ use openraft::{
 
 use super::{
     Types,
-    entry_cost::{INLINE_BYTES_MAX, writes_only_single_keys},
     peer::{ServerId, VersionedPeer},
     snapshots::{
         snapshot::Meta,
@@ -19,6 +18,7 @@ use super::{
     },
     storage::log::Log,
     types::SnapshotData,
+    writes::entry_cost::{INLINE_BYTES_MAX, writes_only_single_keys},
 };
 use crate::publish::{Published, Publisher, Waiters};
 use lictor_catalog::{Catalog, Command, Journal, Reply, Restore, Topic};

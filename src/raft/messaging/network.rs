@@ -26,15 +26,17 @@ use uuid::Uuid;
 use super::messages::{Envelope, Request, Response, decode, encode};
 use crate::{
     Peer, ServerId, Types,
-    commit_delay::{COMMIT_DELAY, CommitDelay},
     elections::election::Election,
-    entry_cost::{INLINE_BYTES_MAX, command_bytes},
     peer::VersionedPeer,
     publish::Published,
-    reserve::SpaceReports,
     snapshots::snapshot_transfer::Reader,
     stop_reason::StopReason,
     storage::format,
+    writes::{
+        commit_delay::{COMMIT_DELAY, CommitDelay},
+        entry_cost::{INLINE_BYTES_MAX, command_bytes},
+        reserve::SpaceReports,
+    },
 };
 use lictor_io::{mutex::lock, task::spawn, threads::Executor};
 use lictor_rpc::{Lane, LaneError, Pending};

@@ -22,8 +22,8 @@ use super::{
 };
 use crate::{
     Types,
-    entry_cost::{INLINE_BYTES_MAX, command_bytes},
     peer::{self, ServerId},
+    writes::entry_cost::{INLINE_BYTES_MAX, command_bytes},
 };
 use lictor_io::{mutex::lock, task::spawn_blocking, telemetry::Summary};
 

@@ -7,7 +7,7 @@ use openraft::{
 use tokio::time::sleep;
 
 use super::{cluster::Cluster, *};
-use crate::commit_delay::COMMIT_DELAY;
+use crate::writes::commit_delay::COMMIT_DELAY;
 use lictor_catalog::{KvVerb, KvWrite};
 use lictor_rpc::Lane;
 

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{ServerId, messaging::messages::Receiver, storage::disk_space::Space};
+use crate::{ServerId, messaging::messages::Receiver, storage::disk_space::Space};
 use lictor_catalog::{
     AclWrite, Catalog, Check, Command, HostWrite, KvVerb, Node, Op, QueryWrite, Register, Restore, RowVerb,
     SERF_HEALTH, Service, SessionWrite, Status, fold,
@@ -21,13 +21,13 @@ use lictor_catalog::{
 
 /// The disk space that other servers have reported in their responses.
 #[derive(Default)]
-pub(super) struct SpaceReports(BTreeMap<ServerId, (Space, Instant)>);
+pub(crate) struct SpaceReports(BTreeMap<ServerId, (Space, Instant)>);
 
 /// Time after which a server without a further response no longer counts towards a majority.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 impl Receiver {
-    pub(super) fn space(&self) -> Space {
+    pub(crate) fn space(&self) -> Space {
         match (self.is_disk_full, self.has_reserve) {
             (false, _) => Space::Enough,
             (true, true) => Space::Reserve,
@@ -37,14 +37,14 @@ impl Receiver {
 }
 
 impl SpaceReports {
-    pub(super) fn add(&mut self, server: ServerId, space: Space, now: Instant) {
+    pub(crate) fn add(&mut self, server: ServerId, space: Space, now: Instant) {
         self.0.retain(|_, (_, reported)| now - *reported < REPORT_AGE_MAX);
         self.0.insert(server, (space, now));
     }
 
     /// Returns the space that a majority of the voters has. `others` are the voters except this server. If no majority
     /// responds, the result is `own`, because space is not the problem then.
-    pub(super) fn of_majority(&self, own: Space, others: &[ServerId], now: Instant) -> Space {
+    pub(crate) fn of_majority(&self, own: Space, others: &[ServerId], now: Instant) -> Space {
         let reports = others.iter().filter_map(|id| self.0.get(id));
         let recent = reports.filter(|(_, reported)| now - *reported < REPORT_AGE_MAX);
         let mut spaces: Vec<Space> = recent.map(|(space, _)| *space).chain([own]).collect();
@@ -54,7 +54,7 @@ impl SpaceReports {
 }
 
 /// Returns whether a command may use the reserve, because it only changes health or removes something.
-pub(super) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
+pub(crate) fn may_use_reserve(command: &Command, catalog: &Catalog) -> bool {
     match command {
         Command::Permitted { command, .. } => may_use_reserve(command, catalog),
         Command::Register(register) => changes_only_health(register, catalog),

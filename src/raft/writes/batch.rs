@@ -11,11 +11,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    Leadership, ProposeError, Raft, propose_error::REPLY_TIMEOUT, reserve::may_use_reserve,
-    storage::disk_space::Space,
-};
-use crate::encoded::command_bytes;
+use super::{propose_error::REPLY_TIMEOUT, reserve::may_use_reserve};
+use crate::{Leadership, ProposeError, Raft, encoded::command_bytes, storage::disk_space::Space};
 use lictor_catalog::{Command, PORTS_VERSION, Reply, Subscribe};
 
 pub struct Proposal {

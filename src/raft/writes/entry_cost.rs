@@ -3,14 +3,14 @@
 
 use openraft::{Entry, EntryPayload};
 
-use super::Types;
+use crate::Types;
 use lictor_catalog::{Command, KvVerb, msgpack::count_bytes};
 
 /// Entries above this size are encoded, copied, sent, applied and freed on another thread.
-pub(super) const INLINE_BYTES_MAX: usize = 32 << 10;
+pub(crate) const INLINE_BYTES_MAX: usize = 32 << 10;
 
 /// Returns the size of the commands in these entries, but stops counting above `bytes_max`.
-pub(super) fn command_bytes(entries: &[Entry<Types>], bytes_max: usize) -> usize {
+pub(crate) fn command_bytes(entries: &[Entry<Types>], bytes_max: usize) -> usize {
     entries.iter().fold(0, |bytes, entry| match &entry.payload {
         EntryPayload::Normal(commands) => bytes + count_bytes(commands, bytes_max.saturating_sub(bytes)),
         EntryPayload::Blank | EntryPayload::Membership(_) => bytes,
@@ -18,7 +18,7 @@ pub(super) fn command_bytes(entries: &[Entry<Types>], bytes_max: usize) -> usize
 }
 
 /// Returns whether each command writes or deletes one key. Other commands can be small and still change many records.
-pub(super) fn writes_only_single_keys(entries: &[Entry<Types>]) -> bool {
+pub(crate) fn writes_only_single_keys(entries: &[Entry<Types>]) -> bool {
     let writes_key =
         |command: &Command| matches!(command, Command::Kv(write) if write.verb != KvVerb::DeleteTree);
     entries.iter().all(|entry| match &entry.payload {

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
-use super::{Raft, ServerId};
+use crate::{Raft, ServerId};
 use lictor_catalog::{COMMAND_VERSION, COMMAND_VERSION_MIN, Subscribe};
 
 impl Raft {

@@ -9,14 +9,15 @@ use std::time::Duration;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
-use super::{Types, entry_cost::writes_only_single_keys};
+use super::entry_cost::writes_only_single_keys;
+use crate::Types;
 
 /// Maximum time for which a commit waits for the next entry. After that, it is reported in a message of its own.
-pub(super) const COMMIT_DELAY: Duration = Duration::from_millis(10);
+pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(10);
 
 /// What a leader has reported to one follower.
 #[derive(Clone, Copy, Default)]
-pub(super) struct CommitDelay {
+pub(crate) struct CommitDelay {
     /// Whether the follower knows the commit of all its entries, except of those that only write keys.
     lacks_only_keys: bool,
     /// When openraft last wanted to send a message without entries.
@@ -25,13 +26,13 @@ pub(super) struct CommitDelay {
 
 impl CommitDelay {
     /// Returns whether a message without entries may wait for the next entry.
-    pub(super) fn may_wait(&mut self, now: Instant) -> bool {
+    pub(crate) fn may_wait(&mut self, now: Instant) -> bool {
         let is_busy = self.last_report.replace(now).is_some_and(|last| now - last < COMMIT_DELAY);
         is_busy && self.lacks_only_keys
     }
 
     /// Returns the state after the follower has accepted this message.
-    pub(super) fn after(self, request: &AppendEntriesRequest<Types>) -> CommitDelay {
+    pub(crate) fn after(self, request: &AppendEntriesRequest<Types>) -> CommitDelay {
         let knows_earlier = self.lacks_only_keys || request.leader_commit >= request.prev_log_id;
         CommitDelay { lacks_only_keys: knows_earlier && writes_only_single_keys(&request.entries), ..self }
     }
