@@ -1,4 +1,4 @@
-//! Ends `cargo test` with the number of tests that were skipped, and with the command that installs what they need.
+//! Ends each tier of the tests with the number of tests that were skipped, and with the command that installs what they need.
 
 #[path = "support/skipped.rs"]
 mod skipped;

@@ -31,7 +31,7 @@ pub struct Scenario {
     /// Its path, which begins with the name of the crate.
     pub path: &'static str,
     pub run: fn(),
-    /// The seeds of `cargo test`.
+    /// The seeds of `cargo second-tier`.
     pub seeds: Range<u64>,
 }
 
@@ -152,7 +152,7 @@ fn run_and_report(scenario: &Scenario, seed: u64, job: usize, shows_story: bool)
     }
     let panic_at = lines.iter().position(|line| line.contains(" panicked at ")).unwrap_or(lines.len());
     let end = &lines[panic_at.saturating_sub(STORY_LINES_MAX / 2)..];
-    let command = format!("LICTOR_SEEDS={seed} cargo test --test sim -- --exact {name}");
+    let command = format!("LICTOR_SEEDS={seed} cargo second-tier -- --exact {name}");
     println!(
         "test {name} (seed {seed}) ... FAILED with {}\n{}\nThe log of all agents is {}/log. Repeat it with:\n  {command}",
         output.status,
