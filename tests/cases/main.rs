@@ -1,5 +1,5 @@
-//! Runs the text cases in `tests/dns`, `tests/http`, `tests/cli`, `tests/config` and `tests/xds`, and other tests of
-//! single modules over real sockets.
+//! Runs the text cases in `tests/dns`, `tests/http`, `tests/cli`, `tests/config` and `tests/xds`, other tests of
+//! single modules over real sockets, and a few real agents.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -7,6 +7,7 @@ mod support;
 mod cli;
 mod config;
 mod consul_snapshot;
+mod datacenter;
 mod differential;
 mod dns;
 #[cfg(debug_assertions)]
