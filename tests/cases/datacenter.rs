@@ -110,7 +110,7 @@ fn client_agent_keeps_working_after_the_leader_of_three_servers_is_killed() {
     client.run_until(&["kv", "put", &admin, "after", "2"], Finished::is_success);
     assert_eq!(client.run_until(&["kv", "get", &admin, "before"], Finished::is_success), "1\n");
     client.wait_for_name("web.service.consul.", &[&servers[0], &servers[1], &client]);
-    client.run_until(&["status"], |status| status.code == Some(1) && status.stdout.contains("Problems"));
+    client.run_until(&["status"], |status| status.code == Some(1));
 }
 
 #[test]

@@ -297,6 +297,7 @@ fn secondary_datacenter_follows_a_rotation_and_no_key_leaves_the_servers() {
 }
 
 #[test]
+#[ignore = "needs .ci/build-release --older"]
 fn authority_is_created_when_the_last_server_is_upgraded_and_outlives_its_leader() {
     let Some(previous) = program_without_mesh() else { return };
     let mut hosts = NAMES.map(Host::new);

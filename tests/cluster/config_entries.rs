@@ -101,6 +101,7 @@ fn unsupported_entry_in_the_configuration_leaves_the_mesh_off() {
 }
 
 #[test]
+#[ignore = "needs .ci/build-release --older"]
 fn older_client_agent_keeps_its_replica_while_entries_change() {
     let Some(previous) = program_without_mesh() else { return };
     let (mut server, mut old, mut new) =

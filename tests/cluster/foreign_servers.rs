@@ -3,7 +3,7 @@
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
-use crate::support::{host::Host, released_program, run_cli, wait_for};
+use crate::support::{host::Host, program_without_named_ports, run_cli, wait_for};
 
 /// Starts a server that creates a datacenter and has a key with its name, and a client agent.
 fn datacenter(names: [&'static str; 2]) -> [Host; 2] {
@@ -21,10 +21,10 @@ fn wait_for_members(host: &Host, count: usize) {
     wait_for("the members", || (alive() == count).then_some(()), || host.log());
 }
 
-#[test]
-fn join_is_refused_and_client_agents_stay_with_their_servers() {
-    let [ash, mut fir] = datacenter(["ash", "fir"]);
-    let [elm, mut yew] = datacenter(["elm", "yew"]);
+/// Starts two datacenters with the same name, and checks that no agent of one can join the other.
+fn separate_datacenters() -> [Host; 4] {
+    let [ash, fir] = datacenter(["ash", "fir"]);
+    let [elm, yew] = datacenter(["elm", "yew"]);
     for (client, server) in [(&fir, &ash), (&yew, &elm)] {
         client.wait_for_write(server.name);
         let has_id = || client.data.join("datacenter.json").exists().then_some(());
@@ -35,9 +35,20 @@ fn join_is_refused_and_client_agents_stay_with_their_servers() {
         assert!(code == 1 && errors.contains("have different catalogs for the datacenter 'dc1'"), "{errors}");
     }
     [&ash, &fir, &elm, &yew].iter().for_each(|host| wait_for_members(host, 2));
+    [ash, fir, elm, yew]
+}
 
-    // A released agent does not know the IDs, so it connects the pools.
-    let Some(released) = released_program() else { return };
+#[test]
+fn join_is_refused() {
+    separate_datacenters();
+}
+
+/// A build before 0.1.0 does not know the IDs of datacenters, so it connects the pools.
+#[test]
+#[ignore = "needs .ci/build-release --older"]
+fn client_agents_stay_with_their_servers_when_an_older_agent_connects_the_pools() {
+    let Some(released) = program_without_named_ports() else { return };
+    let [ash, mut fir, elm, mut yew] = separate_datacenters();
     let mut oak = Host::with_program("oak", &released);
     oak.start(&[ash.address], &[]);
     oak.wait_for_keys(&["ash".into()]);

@@ -350,6 +350,7 @@ fn sidecar_from_a_file_keeps_its_port_and_leaves_with_a_reload() {
 }
 
 #[test]
+#[ignore = "needs .ci/build-release --older"]
 fn services_get_virtual_addresses_after_an_upgrade() {
     let Some(released) = program_without_mesh() else { return };
     let [mut server, mut old] = ["oak", "ash"].map(|name| Host::with_program(name, &released));

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::{
     Agent, LICTOR,
     host::{Host, NAMES, ONE_OF_THREE, addresses, create_datacenter, leader},
-    released_program, wait_for,
+    program_without_named_ports, wait_for,
 };
 
 const DEFAULT_PORT: &[&str] = &["SRV 1 1 80 fir.node.dc1.consul."];
@@ -49,8 +49,9 @@ fn stored_ports(server: &Host) -> Value {
 }
 
 #[test]
+#[ignore = "needs .ci/build-release --older"]
 fn instance_has_its_default_port_during_an_upgrade_and_its_named_ports_after_it() {
-    let Some(released) = released_program() else { return };
+    let Some(released) = program_without_named_ports() else { return };
     let mut servers = NAMES.map(Host::new);
     servers[2].program.clone_from(&released);
     create_datacenter(&mut servers);

@@ -143,6 +143,7 @@ fn each_agent_answers_with_the_instances_near_itself() {
 }
 
 #[test]
+#[ignore = "needs .ci/build-release --older"]
 fn older_client_agent_keeps_its_replica_when_nodes_have_a_locality() {
     let Some(previous) = program_without_mesh() else { return };
     let (mut server, mut old) = (Host::new("oak"), Host::with_program("elm", &previous));

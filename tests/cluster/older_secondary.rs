@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{LICTOR, host::Host, released_program, try_request, wait_for};
+use crate::support::{LICTOR, host::Host, program_without_named_ports, try_request, wait_for};
 
 const SECRET: &str = "00000000-0000-4000-8000-100000099997";
 
@@ -20,8 +20,9 @@ fn register(host: &Host, node: &str, service: &str) -> u16 {
 }
 
 #[test]
+#[ignore = "needs .ci/build-release --older"]
 fn templated_policies_limit_a_token_before_and_after_the_upgrade_of_a_secondary() {
-    let Some(released) = released_program() else { return };
+    let Some(released) = program_without_named_ports() else { return };
     let (mut primary, mut secondary) = (Host::new("ash"), Host::with_program("elm", &released));
     let server = ["-server", "-bootstrap", r#"-hcl=acl { default_policy = "allow" }"#];
     primary.start(&[], &server);

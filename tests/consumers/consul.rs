@@ -3,7 +3,6 @@
 
 use std::{
     ffi::OsStr,
-    fs,
     net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
@@ -94,35 +93,51 @@ pub fn datacenter(hcl: &str) -> (Host, Host) {
 
 #[test]
 fn consul_and_lictor_save_and_restore_snapshots_of_lictor() {
-    let (Some(consul), Some(older)) = (program(), program_without_mesh()) else { return };
-    // The older program cannot read a snapshot that has the authority of the mesh.
-    let ((server, client), folder) = (datacenter("connect { enabled = false }"), Folder::new());
-    let snapshot = |program: &Path, agent: &Agent, verb: &str, file: &str| {
-        run(command(program, agent.http()).current_dir(&folder).args(["snapshot", verb, file])).success()
-    };
-    let (consul, current, older) = (&*consul, Path::new(LICTOR), &*older);
-    for (agent, saver, inspector, restorer) in [
-        (&client, consul, consul, consul),
-        (&server, consul, current, current),
-        (&client, older, older, older),
-        (&server, current, older, consul),
-    ] {
-        agent.put_ok("/v1/kv/a", "saved");
-        assert!(snapshot(saver, agent, "save", "file").starts_with("Saved and verified snapshot to index "));
-        assert!(snapshot(inspector, agent, "inspect", "file").contains("Term"));
-        agent.put_ok("/v1/kv/a", "changed");
-        assert_eq!(snapshot(restorer, agent, "restore", "file"), "Restored snapshot\n");
-        assert_eq!(agent.request("GET", "/v1/kv/a?raw", ""), (200, "saved".into()));
-        fs::remove_file(folder.join("file")).unwrap();
-    }
+    let Some(consul) = program() else { return };
+    let (consul, current) = (&*consul, Path::new(LICTOR));
+    let (server, client) = datacenter("connect { enabled = false }");
+    check_snapshot(&client, [consul, consul, consul]);
+    check_snapshot(&server, [consul, current, current]);
+    check_snapshot(&server, [current, current, consul]);
 
-    let (server, _client) = datacenter(WITH_MESH);
+    let (server, _client) = datacenter_with_authority();
+    check_snapshot(&server, [consul, current, consul]);
+}
+
+#[test]
+#[ignore = "needs .ci/build-release --older"]
+fn older_program_handles_snapshots_without_the_mesh() {
+    let (Some(consul), Some(older)) = (program(), program_without_mesh()) else { return };
+    let (server, client) = datacenter("connect { enabled = false }");
+    check_snapshot(&client, [&older, &older, &older]);
+    check_snapshot(&server, [Path::new(LICTOR), &older, &consul]);
+
+    let (server, _client) = datacenter_with_authority();
+    let folder = Folder::new();
+    let refused = run(command(&older, server.http()).current_dir(&folder).args(["snapshot", "save", "file"]));
+    assert!(!refused.is_success() && refused.text().contains("format version is 5"), "{}", refused.text());
+}
+
+/// Saves, inspects and restores a snapshot, each with its own program.
+fn check_snapshot(agent: &Agent, [saver, inspector, restorer]: [&Path; 3]) {
+    let folder = Folder::new();
+    let snapshot = |program: &Path, verb: &str| {
+        run(command(program, agent.http()).current_dir(&folder).args(["snapshot", verb, "file"])).success()
+    };
+    agent.put_ok("/v1/kv/a", "saved");
+    assert!(snapshot(saver, "save").starts_with("Saved and verified snapshot to index "));
+    assert!(snapshot(inspector, "inspect").contains("Term"));
+    agent.put_ok("/v1/kv/a", "changed");
+    assert_eq!(snapshot(restorer, "restore"), "Restored snapshot\n");
+    assert_eq!(agent.request("GET", "/v1/kv/a?raw", ""), (200, "saved".into()));
+}
+
+/// Returns a server and a client agent, once the mesh has its authority.
+fn datacenter_with_authority() -> (Host, Host) {
+    let (server, client) = datacenter(WITH_MESH);
     let has_root = || (server.request("GET", "/v1/connect/ca/roots", "").0 == 200).then_some(());
     wait_for("the authority", has_root, || server.log());
-    let refused = run(command(older, server.http()).current_dir(&folder).args(["snapshot", "save", "file"]));
-    assert!(!refused.is_success() && refused.text().contains("format version is 5"), "{}", refused.text());
-    snapshot(consul, &server, "save", "file");
-    assert_eq!(snapshot(consul, &server, "restore", "file"), "Restored snapshot\n");
+    (server, client)
 }
 
 /// Returns the numbers of a row in the comparison that `lictor import` prints.

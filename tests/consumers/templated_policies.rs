@@ -2,13 +2,14 @@
 
 use serde_json::json;
 
-use crate::support::{host::Host, released_program, wait_for};
+use crate::support::{host::Host, program_without_named_ports, wait_for};
 
 const SECRET: &str = "00000001-1111-4000-8000-000000000000";
 
 #[test]
-fn released_client_agent_gives_a_templated_token_its_rights() {
-    let Some(released) = released_program() else { return };
+#[ignore = "needs .ci/build-release --older"]
+fn older_client_agent_gives_a_templated_token_its_rights() {
+    let Some(released) = program_without_named_ports() else { return };
     let (mut server, mut client) = (Host::new("ash"), Host::with_program("elm", &released));
     server.start(&[], &["-server", "-bootstrap"]);
     client.start(&[server.address], &[]);

@@ -1,7 +1,7 @@
 //! A client agent of the released version in a datacenter of the current one. The simulator cannot run it.
 
 use crate::{
-    support::{LICTOR, released_program},
+    support::{LICTOR, program_without_named_ports, released_program},
     world::{Host, World},
     writes,
 };
@@ -14,7 +14,7 @@ fn every_kind_of_write_works_through_a_released_client_agent() {
         let client = 1;
         world.wipe(client);
         for (program, scopes) in
-            [(released, &["datacenter", "agent", "primary"][..]), (LICTOR.into(), &["agent", "mesh"])]
+            [(released, &["datacenter", "agent", "primary", "mesh"][..]), (LICTOR.into(), &["agent", "mesh"])]
         {
             world.hosts[client].program = program;
             world.start(client);
@@ -26,10 +26,11 @@ fn every_kind_of_write_works_through_a_released_client_agent() {
     });
 }
 
-/// The released agent keeps the report as a tag of the member, and answers from its replica as before.
+/// A build before 0.1.0 keeps the report as a tag of the member, and answers from its replica as before.
 #[test]
-fn released_client_agent_ignores_reports_of_health() {
-    let Some(released) = released_program() else { return };
+#[ignore = "needs .ci/build-release --older"]
+fn older_client_agent_ignores_reports_of_health() {
+    let Some(released) = program_without_named_ports() else { return };
     let prepare = |host: &mut Host| {
         if host.name == "dc1-c3" {
             host.program.clone_from(&released);

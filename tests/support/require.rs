@@ -75,7 +75,11 @@ pub fn repository() -> &'static Path {
 /// Returns the path of a file that `.ci/install` creates in `target`, and calls [`skip`] if it is missing.
 /// `LICTOR_INSTALLED` can name another directory, so that several clones share one installation.
 pub fn installed(file: &str) -> Option<PathBuf> {
-    existing(repository().join(env::var("LICTOR_INSTALLED").unwrap_or("target".into())).join(file), "install")
+    existing(installation().join(file), "install")
+}
+
+fn installation() -> PathBuf {
+    repository().join(env::var("LICTOR_INSTALLED").unwrap_or("target".into()))
 }
 
 fn existing(path: PathBuf, script: &str) -> Option<PathBuf> {
@@ -87,11 +91,23 @@ fn existing(path: PathBuf, script: &str) -> Option<PathBuf> {
 
 /// Returns the program of the released commit, which `.ci/build-release` builds. Calls [`skip`] if it is missing.
 pub fn released_program() -> Option<PathBuf> {
-    let path = env::var("LICTOR_PREVIOUS").unwrap_or("target/previous/lictor".into());
-    existing(repository().join(path), "build-release")
+    existing(released_path(), "build-release")
 }
 
-/// Works like [`released_program`] for the release before it, which has no mesh and no localities.
+fn released_path() -> PathBuf {
+    match env::var("LICTOR_PREVIOUS") {
+        Ok(path) => repository().join(path),
+        Err(_) => installation().join("previous/lictor"),
+    }
+}
+
+/// Returns a build before 0.1.0 that has no named ports, templated policies, IDs of datacenters or reports of health.
+/// Its tests run only on request, so they have `#[ignore]`.
+pub fn program_without_named_ports() -> Option<PathBuf> {
+    existing(released_path().with_file_name("without-named-ports/lictor"), "build-release --older")
+}
+
+/// Works like [`program_without_named_ports`] for the build before it, which also has no mesh and no localities.
 pub fn program_without_mesh() -> Option<PathBuf> {
-    existing(released_program()?.with_file_name("without-mesh/lictor"), "build-release")
+    existing(released_path().with_file_name("without-mesh/lictor"), "build-release --older")
 }
