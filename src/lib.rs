@@ -25,7 +25,7 @@ pub mod agent {
     pub use lictor_config::agent::{IgnoredSecurity, PoolSettings, Reloadable, Settings};
 
     pub mod port_conflict {
-        pub use lictor_agent::port_conflict::{Holder, explain, holders};
+        pub use lictor_agent::sockets::port_conflict::{Holder, explain, holders};
     }
 }
 

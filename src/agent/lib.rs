@@ -4,7 +4,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
 pub mod backup;
-mod bind;
 mod certificates;
 mod datacenters;
 mod debug_config;
@@ -13,7 +12,6 @@ mod failed_hosts;
 mod forward;
 mod freshness;
 mod gossip_metrics;
-mod grpc_ports;
 mod health_reports;
 mod history;
 mod host;
@@ -25,13 +23,12 @@ mod members;
 mod membership;
 mod metrics;
 mod open;
-pub mod port_conflict;
 pub mod resolv_conf;
 mod resources;
 mod rpc_audit;
 mod rpc_handler;
 mod shared;
-mod socket_activation;
+pub mod sockets;
 mod stats;
 mod tasks;
 mod transfers;
@@ -51,7 +48,6 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use bind::Listeners;
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
@@ -65,9 +61,10 @@ use lictor_io::{clock, task::SpawnBoxed, telemetry::Telemetry};
 use lictor_mesh::{Mesh, xds::Xds};
 use open::{STOP_LIMIT, TOKENS_REFUSED, configure_cluster, open_cluster, read_seed, secure_rpc};
 use shared::{LiveSettings, Metrics, Shared};
+use sockets::{bind::Listeners, grpc_ports};
 
 pub use resources::{ReadConfig, Resources};
-pub use socket_activation::{Activation, Configured};
+pub use sockets::activation::{Activation, Configured};
 
 /// A running agent.
 pub struct Agent {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::socket_activation::Activation;
+use super::sockets::activation::Activation;
 use lictor_cluster::data_dir::DataDir;
 use lictor_config::agent::Reloadable;
 use lictor_io::{net::tls::Tls, telemetry};

@@ -1,7 +1,7 @@
 //! Detects which DNS resolver this host uses.
 
 use super::{plan::Files, render::Resolver};
-use lictor_agent::port_conflict;
+use lictor_agent::sockets::port_conflict;
 
 /// The detected resolver, and the reason for the decision.
 #[derive(Debug, PartialEq, Eq)]

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{port_conflict, shared::Addresses, socket_activation::Activation};
+use super::{activation::Activation, port_conflict};
+use crate::shared::Addresses;
 use lictor_api::{grpc::GrpcServer, http};
 use lictor_cluster::Identity;
 use lictor_config::agent::Settings;

@@ -1,0 +1,6 @@
+//! Binds the sockets of an agent or takes them from systemd, and explains why that fails.
+
+pub(crate) mod activation;
+pub(crate) mod bind;
+pub(crate) mod grpc_ports;
+pub mod port_conflict;
