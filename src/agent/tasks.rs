@@ -9,7 +9,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     backup, certificates, datacenters, failed_hosts, forward, freshness, health_reports, history, interfaces,
-    membership, metrics, rpc_audit, rpc_handler, shared::Shared, transfers, wan, zones,
+    membership, metrics,
+    rpc::{audit::AuditedHandler, handler::RpcHandler},
+    shared::Shared,
+    transfers, wan, zones,
 };
 use lictor_admission::{Admissions, SEED_FILE};
 use lictor_api::{audit::Prepared, grpc::GrpcServer, http};
@@ -261,8 +264,8 @@ impl Shared {
             let (http, cluster) = (http.forward_handler(api.clone()), self.cluster.clone());
             let hosts = Admissions::new(self.admission_context(), server.clone());
             let (dns, audit) = (dns_handler, self.audit.clone());
-            let inner = Arc::new(rpc_handler::RpcHandler { cluster, server, http, dns, hosts, audit });
-            let handler = Arc::new(rpc_audit::AuditedHandler { inner, peer: None });
+            let inner = Arc::new(RpcHandler { cluster, server, http, dns, hosts, audit });
+            let handler = Arc::new(AuditedHandler { inner, peer: None });
             let (limits, stop) = (self.settings.rpc_limits.clone(), stop.clone());
             tasks.spawn_boxed(async move {
                 if let Err(error) = rpc.run(handler, limits, stop).await {

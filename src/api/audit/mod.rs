@@ -5,7 +5,7 @@
 //! - `queue`: decides which lines wait for the disk, and counts the others
 //! - `log`: the file, and the loop that writes it
 //!
-//! Each protocol describes its own requests: `http/audit`, `grpc/audit.rs`, and `rpc_audit.rs` of the agent.
+//! Each protocol describes its own requests: `http/audit`, `grpc/audit.rs`, and `rpc/audit.rs` of the agent.
 
 mod entry;
 mod line;

@@ -7,7 +7,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use futures_util::future::join;
 
-use crate::rpc_handler::RpcHandler;
+use super::handler::RpcHandler;
 use lictor_api::audit::{Entry, Object, Outcome, Source, Verdict};
 use lictor_catalog::{
     Command, Invitation, NodeCoordinate, NodeEntry, Reply, Secret, Subscribe, Target, Text, ZoneWrite, fold,
