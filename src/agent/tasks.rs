@@ -8,8 +8,9 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    backup, certificates, datacenters, failed_hosts, forward, freshness, health_reports, history, interfaces,
-    membership, metrics,
+    backup, certificates, datacenters, failed_hosts, forward, freshness, health_reports, history,
+    http::metrics,
+    interfaces, membership,
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
     transfers, wan, zones,

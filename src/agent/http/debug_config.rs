@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
 
-use super::shared::Shared;
+use crate::shared::Shared;
 use lictor_catalog::syntax::format_duration;
 use lictor_cluster::{Acls, Identity};
 
@@ -14,7 +14,7 @@ const DISABLED: i32 = -1;
 const HIDDEN: &str = "hidden";
 
 impl Shared {
-    pub(super) fn debug_config(&self) -> Value {
+    pub(crate) fn debug_config(&self) -> Value {
         let identity = self.cluster.identity();
         let Identity { advertise, advertise_wan, server_port, serf_lan_port, serf_wan_port, .. } = identity;
         let tcp = |address: &IpAddr, port: u16| format!("tcp://{}", SocketAddr::from((*address, port)));

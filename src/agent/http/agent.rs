@@ -4,7 +4,8 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use tracing::Level;
 
-use super::{host, members, metrics, shared::Shared, wan};
+use super::{host, metrics};
+use crate::{members, shared::Shared, wan};
 use lictor_api::http::{
     About, Agent, AgentEvent, BackupStatus, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Listeners,
     Member, Pending,

@@ -1,12 +1,12 @@
 //! Lists and changes the gossip keys of both pools. They start with the same key.
 
-use super::shared::Shared;
+use crate::shared::Shared;
 use lictor_api::http::{KeyOperation, KeyReport, KeyScope};
 use lictor_gossip::{Key, Operation, Pool};
 
 impl Shared {
     /// Runs an operation on the members in `scope`.
-    pub(super) async fn change_keyring(&self, requested: KeyOperation, scope: KeyScope) -> Vec<KeyReport> {
+    pub(crate) async fn change_keyring(&self, requested: KeyOperation, scope: KeyScope) -> Vec<KeyReport> {
         let wan = self.wan.as_ref().map(|wan| (true, &wan.pool)).filter(|_| scope == KeyScope::BothPools);
         let pools = wan.into_iter().chain([(false, &self.membership.pool)]);
         let operation = operation(&requested);

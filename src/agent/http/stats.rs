@@ -1,7 +1,7 @@
 //! Statistics of this agent for `lictor info`, with the names that Consul prints. Values that do not exist in
 //! lictor are 0.
 
-use super::{members::status_counts, shared::Shared};
+use crate::{members::status_counts, shared::Shared};
 use lictor_catalog::{Subscribe, Text};
 use lictor_check::Kind;
 use lictor_cluster::{COMPATIBLE_VERSION, Replica};
@@ -12,7 +12,7 @@ use lictor_raft::{ProposeError, Raft};
 type Stats = Vec<(Text, Vec<(Text, Text)>)>;
 
 impl Shared {
-    pub(super) fn stats(&self) -> Stats {
+    pub(crate) fn stats(&self) -> Stats {
         let mut stats = vec![
             section("agent", self.registration_stats()),
             section(

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use chrono::{DateTime, SecondsFormat};
 
-use super::shared::Shared;
+use crate::shared::Shared;
 use lictor_api::http::{CertificateStatus, Listener, Listeners, Protection};
 use lictor_cluster::pki::CertificateInfo;
 use lictor_io::{
@@ -14,7 +14,7 @@ use lictor_io::{
 };
 
 impl Shared {
-    pub(super) async fn describe_listeners(&self) -> Listeners {
+    pub(crate) async fn describe_listeners(&self) -> Listeners {
         let (tls, loaded) = (self.tls.clone(), self.tls.current());
         let rpc = &loaded.settings().internal_rpc;
         Listeners {

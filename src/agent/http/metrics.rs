@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{certificates, shared::Shared};
+use crate::{certificates, shared::Shared};
 use lictor_api::http::ByteStream;
 use lictor_catalog::View;
 use lictor_cluster::COMPATIBLE_VERSION;
@@ -40,7 +40,7 @@ impl Shared {
 
     /// Returns the metrics of the last complete interval. Before the first interval ends, returns the current
     /// values.
-    pub(super) async fn newest_interval(self: &Arc<Self>) -> Arc<Interval> {
+    pub(crate) async fn newest_interval(self: &Arc<Self>) -> Arc<Interval> {
         if let Some(newest) = self.metrics.telemetry.newest() {
             return newest;
         }
@@ -49,7 +49,7 @@ impl Shared {
     }
 
     /// Returns the metrics in Prometheus' text format, or `None` if it is disabled. Call it on a blocking thread.
-    pub(super) fn prometheus_text(&self, catalog: &View) -> Option<String> {
+    pub(crate) fn prometheus_text(&self, catalog: &View) -> Option<String> {
         let metrics = || {
             let mut metrics = self.read_metrics(Summary::read);
             metrics
