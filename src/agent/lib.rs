@@ -5,11 +5,8 @@
 
 pub mod backup;
 mod certificates;
-mod datacenters;
+mod dns;
 mod events;
-mod failed_hosts;
-mod forward;
-mod freshness;
 mod gossip_metrics;
 mod health_reports;
 mod history;
@@ -24,9 +21,7 @@ mod rpc;
 mod shared;
 pub mod sockets;
 mod tasks;
-mod transfers;
 mod wan;
-mod zones;
 
 use std::{
     mem::take,

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    backup::Backups, interfaces, membership::Membership, resolv_conf::HostRecursors, resources::ReadConfig,
-    wan::Wan, zones::Zones,
+    backup::Backups, dns::zones::Zones, interfaces, membership::Membership, resolv_conf::HostRecursors,
+    resources::ReadConfig, wan::Wan,
 };
 use lictor_api::{audit::AuditLog, http};
 use lictor_check as check;

@@ -8,12 +8,14 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    backup, certificates, datacenters, failed_hosts, forward, freshness, health_reports, history,
+    backup, certificates,
+    dns::{datacenters, failed_hosts, forward, freshness, transfers, zones},
+    health_reports, history,
     http::metrics,
     interfaces, membership,
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
-    transfers, wan, zones,
+    wan,
 };
 use lictor_admission::{Admissions, SEED_FILE};
 use lictor_api::{audit::Prepared, grpc::GrpcServer, http};
