@@ -4,18 +4,16 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
 pub mod backup;
-mod certificates;
 mod dns;
 mod events;
 mod gossip_metrics;
 mod health_reports;
 mod history;
+pub mod host;
 mod http;
-mod interfaces;
 mod members;
 mod membership;
 mod open;
-pub mod resolv_conf;
 mod resources;
 mod rpc;
 mod shared;

@@ -12,8 +12,12 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    backup::Backups, dns::zones::Zones, interfaces, membership::Membership, resolv_conf::HostRecursors,
-    resources::ReadConfig, wan::Wan,
+    backup::Backups,
+    dns::zones::Zones,
+    host::{interfaces, resolv_conf::HostRecursors},
+    membership::Membership,
+    resources::ReadConfig,
+    wan::Wan,
 };
 use lictor_api::{audit::AuditLog, http};
 use lictor_check as check;

@@ -8,11 +8,12 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    backup, certificates,
+    backup,
     dns::{datacenters, failed_hosts, forward, freshness, transfers, zones},
     health_reports, history,
+    host::{certificates, interfaces},
     http::metrics,
-    interfaces, membership,
+    membership,
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
     wan,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::{certificates, shared::Shared};
+use crate::{host::certificates, shared::Shared};
 use lictor_api::http::ByteStream;
 use lictor_catalog::View;
 use lictor_cluster::COMPATIBLE_VERSION;

@@ -22,7 +22,7 @@ use crate::{
     failure::{Failure, Outcome},
     output::{print, print_error, report},
 };
-use lictor_agent::{resolv_conf, sockets::port_conflict};
+use lictor_agent::{host::resolv_conf, sockets::port_conflict};
 use lictor_dns::PRIVATE_NETWORKS;
 use lictor_io::net::name_servers;
 use plan::{Change, Files, State};

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 
 use super::render::{Forwarding, Location, RESOLVERS, Resolver, Snippet, render};
-use lictor_agent::resolv_conf::MARKER;
+use lictor_agent::host::resolv_conf::MARKER;
 use lictor_io::net::name_servers;
 
 /// What is at a path.

@@ -1,0 +1,5 @@
+//! Follows what can change on this host while the agent runs: certificate files, interfaces and name servers.
+
+pub(crate) mod certificates;
+pub(crate) mod interfaces;
+pub mod resolv_conf;
