@@ -5,21 +5,16 @@
 
 pub mod backup;
 mod dns;
-mod events;
-mod gossip_metrics;
-mod health_reports;
+mod gossip;
 mod history;
 pub mod host;
 mod http;
-mod members;
-mod membership;
 mod open;
 mod resources;
 mod rpc;
 mod shared;
 pub mod sockets;
 mod tasks;
-mod wan;
 
 use std::{
     mem::take,
@@ -34,6 +29,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use gossip::{membership, wan};
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;

@@ -2,7 +2,7 @@
 
 use std::{mem::take, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use super::{host::interfaces, membership::Membership};
+use super::{gossip::membership::Membership, host::interfaces};
 use lictor_admission::Seed;
 use lictor_api::grpc::GrpcServer;
 use lictor_catalog::Subscribe;

@@ -14,10 +14,9 @@ use tokio_util::sync::CancellationToken;
 use super::{
     backup::Backups,
     dns::zones::Zones,
+    gossip::{membership::Membership, wan::Wan},
     host::{interfaces, resolv_conf::HostRecursors},
-    membership::Membership,
     resources::ReadConfig,
-    wan::Wan,
 };
 use lictor_api::{audit::AuditLog, http};
 use lictor_check as check;

@@ -10,13 +10,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{
     backup,
     dns::{datacenters, failed_hosts, forward, freshness, transfers, zones},
-    health_reports, history,
+    gossip::{health_reports, membership, wan},
+    history,
     host::{certificates, interfaces},
     http::metrics,
-    membership,
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
-    wan,
 };
 use lictor_admission::{Admissions, SEED_FILE};
 use lictor_api::{audit::Prepared, grpc::GrpcServer, http};

@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::sleep;
 
-use crate::health_reports::{Receiver, is_cut_off};
+use crate::gossip::health_reports::{Receiver, is_cut_off};
 use lictor_cluster::{Cluster, local::Registrations, now};
 use lictor_dns::{CatalogState, Published};
 use lictor_raft::Raft;

@@ -5,7 +5,10 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use tracing::Level;
 
 use super::{host, metrics};
-use crate::{members, shared::Shared, wan};
+use crate::{
+    gossip::{members, wan},
+    shared::Shared,
+};
 use lictor_api::http::{
     About, Agent, AgentEvent, BackupStatus, ByteStream, Event, KeyOperation, KeyReport, KeyScope, Listeners,
     Member, Pending,

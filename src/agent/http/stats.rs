@@ -1,7 +1,7 @@
 //! Statistics of this agent for `lictor info`, with the names that Consul prints. Values that do not exist in
 //! lictor are 0.
 
-use crate::{members::status_counts, shared::Shared};
+use crate::{gossip::members::status_counts, shared::Shared};
 use lictor_catalog::{Subscribe, Text};
 use lictor_check::Kind;
 use lictor_cluster::{COMPATIBLE_VERSION, Replica};

@@ -5,7 +5,7 @@ use lictor_gossip::{OpenError, Status};
 use lictor_io::telemetry::Metric;
 
 impl Membership {
-    pub(super) fn metrics(&self) -> Vec<Metric> {
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
         let mut metrics = self.member_metrics();
         let (traffic, counters, changes) = (self.pool.traffic(), self.pool.counters(), &self.counters);
         let counts = [

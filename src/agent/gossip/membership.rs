@@ -16,7 +16,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{events::Events, history::History, members::http_member, sockets::port_conflict};
+use super::{events::Events, members::http_member};
+use crate::{history::History, sockets::port_conflict};
 use lictor_api::http::{self, AgentEvent};
 use lictor_catalog::{Coordinate, NodeCoordinate, Text, Topic, Watcher, fold, syntax::format_duration};
 use lictor_cluster::{
@@ -32,16 +33,16 @@ use lictor_raft::Leadership;
 
 /// This agent as a member of the gossip pool, with the user events that it received.
 pub struct Membership {
-    pub(super) identity: Arc<Identity>,
-    pub(super) pool: Pool,
-    pub(super) events: watch::Sender<Events>,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) pool: Pool,
+    pub(crate) events: watch::Sender<Events>,
     /// Recent events of the datacenter and of this agent.
-    pub(super) history: History,
-    pub(super) counters: MemberCounters,
+    pub(crate) history: History,
+    pub(crate) counters: MemberCounters,
     /// Cancelled when the agent begins to leave. It registers nothing from then on.
-    pub(super) leave_started: CancellationToken,
+    pub(crate) leave_started: CancellationToken,
     /// Cancelled when the agent found no member to join and gave up.
-    pub(super) join_failed: CancellationToken,
+    pub(crate) join_failed: CancellationToken,
 }
 
 /// Counts of changes and events that this agent received from the pool.
@@ -108,7 +109,7 @@ pub fn start(
 }
 
 /// Returns the settings of this agent in the pool of its datacenter, without a journal.
-pub(super) fn lan_settings(
+pub(crate) fn lan_settings(
     pool: &PoolSettings,
     identity: &Identity,
     coordinates: bool,

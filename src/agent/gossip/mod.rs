@@ -1,0 +1,8 @@
+//! Membership of this agent in the gossip pools of its datacenter and of all datacenters, and what it sends through them.
+
+pub(crate) mod events;
+pub(crate) mod health_reports;
+pub(crate) mod members;
+pub(crate) mod membership;
+pub(crate) mod metrics;
+pub(crate) mod wan;
