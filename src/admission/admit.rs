@@ -127,13 +127,13 @@ impl Admissions {
     ) -> Result<HostResponse, AnswerError> {
         // The request is not held while there is no leader, because the host repeats it with each server.
         let cluster = &self.context.cluster;
-        let in_primary =
-            self.context.is_in_primary().then(|| cluster.place(Consistency::Leader, Sender::Client));
-        let (position, leader) = match in_primary {
-            None => (Position::Secondary, None),
-            Some(Some(Place::Here)) => (Position::Leader, None),
-            Some(Some(Place::Leader { address, .. })) => (Position::Follower, Some(address)),
-            Some(Some(Place::AnyServer) | None) => (Position::Follower, None),
+        let (position, leader) = match self.context.is_in_primary() {
+            false => (Position::Secondary, None),
+            true => match cluster.place(Consistency::Leader, Sender::Client) {
+                Some(Place::Here) => (Position::Leader, None),
+                Some(Place::Leader { address, .. }) => (Position::Follower, Some(address)),
+                Some(Place::AnyServer) | None => (Position::Follower, None),
+            },
         };
         if position.executes(&action, &self.server.raft().catalog()) {
             return self.execute(action, origin).await;
