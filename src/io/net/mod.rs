@@ -9,6 +9,7 @@ pub mod http2;
 mod listen;
 mod lookup;
 pub mod percent;
+pub mod relay;
 mod stream;
 pub mod tls;
 

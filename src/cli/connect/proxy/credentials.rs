@@ -13,26 +13,20 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::{
-    follow::{self, WAIT},
-    socket::Stream,
-};
+use super::follow::{self, WAIT};
 use crate::client::{Client, ClientError, Request, Response};
 use lictor_catalog::CaRoots;
 use lictor_cluster::pki::{CertificateInfo, SpiffeId};
-use lictor_io::net::tls::{TrustedServers, client_config, provider};
+use lictor_io::net::{
+    relay::{Secured, Stream},
+    tls::{TrustedServers, client_config, provider},
+};
 
 /// Sessions are never resumed, so that each connection is verified with the current roots and the current time.
 pub struct Credentials {
     trust_domain: String,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-}
-
-/// A connection whose handshake has ended.
-pub struct Secured {
-    pub stream: Stream,
-    pub tls: Connection,
 }
 
 /// The response of `/v1/agent/connect/ca/leaf`.

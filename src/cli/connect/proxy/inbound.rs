@@ -6,17 +6,20 @@ use tokio::{sync::watch, time::timeout};
 
 use super::{
     follow::{WAIT, follow},
-    relay::relay,
     settings::Inbound,
     shared::{Latest, Limit, Shared},
-    socket::{OnFailure, Stream},
+    socket::OnFailure,
 };
 use crate::{
     client::{Client, ClientError, Request, Response},
     failure::Failure,
 };
 use lictor_catalog::config_entry::IntentionList;
-use lictor_io::net::{ClientLimiter, ClientLimits, Permit, reason, tls::HandshakeLog};
+use lictor_io::net::{
+    ClientLimiter, ClientLimits, Permit, reason,
+    relay::{Stream, relay},
+    tls::HandshakeLog,
+};
 
 struct Listener {
     settings: Inbound,

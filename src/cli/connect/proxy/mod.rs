@@ -19,7 +19,6 @@ mod follow;
 mod inbound;
 mod outbound;
 mod registration;
-mod relay;
 mod settings;
 mod shared;
 mod socket;

@@ -13,12 +13,11 @@ use tokio::{
 
 use super::{
     balance::{Failures, attempts},
-    credentials::{Credentials, Secured},
+    credentials::Credentials,
     follow::{WAIT, follow},
-    relay::relay,
     settings::Outbound,
     shared::{Latest, Limit, Shared},
-    socket::{Address, OnFailure, Stream},
+    socket::{Address, OnFailure},
 };
 use crate::{
     client::{Client, ClientError, Request, Response},
@@ -26,7 +25,11 @@ use crate::{
 };
 use lictor_io::{
     mutex::lock,
-    net::{Permit, reason, tls::HandshakeLog},
+    net::{
+        Permit, reason,
+        relay::{Secured, Stream, relay},
+        tls::HandshakeLog,
+    },
 };
 use lictor_mesh::{Upstream, UpstreamTarget};
 

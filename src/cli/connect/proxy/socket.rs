@@ -6,24 +6,23 @@ use std::{
     future::poll_fn,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    os::{
-        fd::AsFd,
-        unix::fs::{FileTypeExt, PermissionsExt},
-    },
+    os::unix::fs::{FileTypeExt, PermissionsExt},
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     runtime::Handle,
     time::sleep,
 };
 
 use crate::failure::Failure;
-use lictor_io::net::{self, reason};
+use lictor_io::net::{
+    self, reason,
+    relay::{Stream, reset_on_close},
+};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Address {
@@ -34,13 +33,6 @@ pub enum Address {
     /// A path, and the mode that a listener gives it.
     Unix(PathBuf, Option<u32>),
 }
-
-/// A connection of either kind.
-pub type Stream = Box<dyn Connected>;
-
-pub trait Connected: AsyncRead + AsyncWrite + AsFd + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + AsFd + Send + Unpin> Connected for T {}
 
 pub enum Acceptor {
     Tcp(TcpListener),
@@ -152,12 +144,6 @@ impl Acceptor {
             }
         }
     }
-}
-
-/// Sets whether closing a TCP connection resets it, so that the other side does not take a failure for the end of the data.
-pub fn reset_on_close(stream: &Stream, resets: bool) {
-    // This fails only if the connection has already ended.
-    let _ignored = SockRef::from(stream).set_linger(resets.then_some(Duration::ZERO));
 }
 
 fn prepare(stream: TcpStream) -> Stream {

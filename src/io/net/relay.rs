@@ -7,21 +7,32 @@ use std::{
     cell::RefCell,
     future::poll_fn,
     io::{self, BufRead, IoSlice, Write},
+    os::fd::AsFd,
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use rustls::Connection;
+use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::timeout,
 };
 
-use super::{
-    credentials::Secured,
-    socket::{Stream, reset_on_close},
-};
+/// A connection over TCP or a Unix socket.
+pub type Stream = Box<dyn Connected>;
+
+pub trait Connected: AsyncRead + AsyncWrite + AsFd + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + AsFd + Send + Unpin> Connected for T {}
+
+/// A connection whose handshake has ended.
+pub struct Secured {
+    pub stream: Stream,
+    pub tls: Connection,
+}
 
 /// Maximum size of one read.
 const READ_BYTES: usize = 128 << 10;
@@ -63,7 +74,18 @@ enum Direction {
 ///
 /// # Errors
 /// If the peer violates TLS, or sends an alert. Connections are often reset, so that is no error.
-pub async fn relay(plain: Stream, Secured { stream, mut tls }: Secured) -> io::Result<()> {
+pub fn relay(plain: Stream, secured: Secured) -> BoxFuture<'static, io::Result<()>> {
+    // The box keeps this code in this crate, which is optimized.
+    Box::pin(copy(plain, secured))
+}
+
+/// Sets whether closing a TCP connection resets it, so that the other side does not take a failure for the end of the data.
+pub fn reset_on_close(stream: &Stream, resets: bool) {
+    // This fails only if the connection has already ended.
+    let _ignored = SockRef::from(stream).set_linger(resets.then_some(Duration::ZERO));
+}
+
+async fn copy(plain: Stream, Secured { stream, mut tls }: Secured) -> io::Result<()> {
     tls.set_buffer_limit(None);
     let (sending, receiving, unwritten) = (Direction::Open, Direction::Open, Default::default());
     let mut relay = Relay { plain, secure: stream, tls, sending, receiving, unwritten, is_active: false };
