@@ -17,6 +17,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
+pub mod balance;
 mod error;
 mod feed;
 mod follow;

@@ -12,7 +12,6 @@
     reason = "the proxy has threads and sockets of its own, and is not simulated"
 )]
 
-mod balance;
 mod credentials;
 mod flags;
 mod follow;

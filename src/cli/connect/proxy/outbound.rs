@@ -12,7 +12,6 @@ use tokio::{
 };
 
 use super::{
-    balance::{Failures, attempts},
     credentials::Credentials,
     follow::{WAIT, follow},
     settings::Outbound,
@@ -31,7 +30,10 @@ use lictor_io::{
         tls::HandshakeLog,
     },
 };
-use lictor_mesh::{Upstream, UpstreamTarget};
+use lictor_mesh::{
+    Upstream, UpstreamTarget,
+    balance::{Failures, attempts},
+};
 
 struct Listener {
     settings: Outbound,

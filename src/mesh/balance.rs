@@ -1,12 +1,12 @@
-//! Chooses the endpoints that a connection tries, without I/O.
+//! Chooses the endpoints that a connection of the built-in proxy tries, without I/O.
 
 use std::time::Duration;
 
 use ahash::AHashMap;
 use tokio::time::Instant;
 
+use crate::{Endpoint, Upstream, UpstreamTarget};
 use lictor_catalog::Text;
-use lictor_mesh::{Endpoint, Upstream, UpstreamTarget};
 
 /// The time of the last attempt at each endpoint, if it failed.
 #[derive(Default)]
