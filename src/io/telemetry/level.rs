@@ -6,9 +6,13 @@ use std::str::FromStr;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 
-/// The parts of lictor that are not a whole crate of the same name, and their Rust modules. Operators see the names in
-/// the log, and can give a part its own level, as in `INFO,lictor::rpc=DEBUG`.
-const PARTS: [(&str, &str); 6] = [
+/// The Rust modules that belong to a part of lictor other than their crate. Operators see the names of the parts in the
+/// log, and can give a part its own level, as in `INFO,lictor::rpc=DEBUG`.
+const PARTS: [(&str, &str); 10] = [
+    ("agent", "lictor_admission"),
+    ("agent", "lictor_cluster::join"),
+    ("agent", "lictor_consul"),
+    ("cli", "lictor_io::net::relay"),
     ("http", "lictor_api"),
     ("auth", "lictor_cluster::auth"),
     ("local", "lictor_cluster::local"),
@@ -24,11 +28,11 @@ pub(super) fn part_of(module: &str) -> &str {
     listed.map(|(part, _)| *part).or(own.split("::").next()).unwrap_or(own)
 }
 
-/// Returns the Rust module for a name such as `lictor::rpc`. The names of libraries do not change.
-fn module_of(name: &str) -> String {
-    let Some(path) = name.strip_prefix("lictor::") else { return name.into() };
-    let listed = PARTS.iter().find_map(|(part, module)| Some([module, path.strip_prefix(part)?].concat()));
-    listed.unwrap_or_else(|| format!("lictor_{path}"))
+/// Returns the Rust modules for a name such as `lictor::rpc`. The names of libraries do not change.
+fn modules_of(name: &str) -> Vec<String> {
+    let Some(path) = name.strip_prefix("lictor::") else { return vec![name.into()] };
+    let listed = PARTS.iter().filter_map(|(part, module)| Some([module, path.strip_prefix(part)?].concat()));
+    listed.chain([format!("lictor_{path}")]).collect()
 }
 
 /// Parses a log level such as `INFO` or `DEBUG,openraft=WARN`. Libraries that are not named log nothing.
@@ -47,10 +51,13 @@ pub fn log_filter(text: &str) -> Result<Targets, String> {
     let libraries = libraries.into_iter().flat_map(|libraries| libraries.split(','));
     let named = libraries.map(|named| {
         let (library, name) = named.split_once('=')?;
-        Some((module_of(library.trim()), level(name)?))
+        let level = level(name)?;
+        Some(modules_of(library.trim()).into_iter().map(move |module| (module, level)))
     });
     let filter = level(own).zip(named.collect::<Option<Vec<_>>>());
-    let filter = filter.map(|(own, named)| Targets::new().with_target("lictor", own).with_targets(named));
+    let filter = filter.map(|(own, named)| {
+        Targets::new().with_target("lictor", own).with_targets(named.into_iter().flatten())
+    });
     filter.ok_or_else(|| {
         let form = "; expected LEVEL,LIBRARY=LEVEL, as in INFO,openraft=WARN";
         let form = if text.contains(',') { form } else { "" };
@@ -63,6 +70,21 @@ mod tests {
     use tracing::Level;
 
     use super::*;
+
+    #[test]
+    fn level_of_a_part_covers_its_modules_in_all_crates() {
+        let filter = log_filter("warn,lictor::agent=debug").unwrap();
+        for module in [
+            "lictor_agent::tasks",
+            "lictor_admission::admit",
+            "lictor_cluster::join",
+            "lictor_consul::data_dir",
+        ] {
+            assert!(filter.would_enable(module, &Level::DEBUG), "{module}");
+            assert_eq!(part_of(module), "agent");
+        }
+        assert!(!filter.would_enable("lictor_cluster::leader", &Level::DEBUG));
+    }
 
     #[test]
     fn libraries_log_only_if_they_are_named() {

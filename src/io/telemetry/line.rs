@@ -114,7 +114,7 @@ fn module(target: &str) -> String {
     match part_of(target) {
         name @ ("dns" | "http" | "raft" | "check") => format!("agent.{name}"),
         "cluster" => "agent.server".to_string(),
-        "admission" | "agent" | "cli" | "config" | "local" | "telemetry" => "agent".to_string(),
+        "agent" | "cli" | "config" | "local" | "telemetry" => "agent".to_string(),
         other => other.to_string(),
     }
 }
