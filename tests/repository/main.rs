@@ -4,5 +4,6 @@
 mod support;
 
 mod documents;
+mod features;
 mod released;
 mod tidy;
