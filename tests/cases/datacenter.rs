@@ -6,7 +6,7 @@ use std::{fs, net::Ipv4Addr, process::Command};
 use hickory_proto::rr::RecordType;
 use serde_json::Value;
 
-use crate::support::{Finished, Folder, LICTOR, Process, fresh_address, piped, run, try_ask, wait_for};
+use crate::support::{Finished, Folder, LICTOR, Process, ask_tcp, fresh_address, piped, run, wait_for};
 
 /// A host with its own loopback address, and one directory for all files of lictor.
 struct Site {
@@ -72,14 +72,19 @@ impl Site {
         let mut expected: Vec<String> = hosts.iter().map(|host| host.address.to_string()).collect();
         expected.sort();
         let found = || {
-            let response = try_ask((self.address, 8600).into(), name, RecordType::A).ok()?;
+            // A response over UDP has at most three addresses.
+            let response = ask_tcp((self.address, 8600).into(), name, RecordType::A);
             let mut found: Vec<String> =
                 response.answers.iter().map(|record| record.data.to_string()).collect();
             found.sort();
-            Some(found)
+            found
         };
         let state = || format!("{:?}\n{}", found(), self.log());
-        wait_for(&format!("{name} at {}", self.name), || found().filter(|found| *found == expected), state);
+        wait_for(
+            &format!("{name} at {}", self.name),
+            || Some(found()).filter(|found| *found == expected),
+            state,
+        );
     }
 }
 

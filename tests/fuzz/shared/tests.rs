@@ -80,7 +80,8 @@ fn each_target_has_a_test_and_a_fuzzer() {
     assert_eq!(TESTED, names);
     let manifest = fs::read_to_string(seeds::path("fuzz/Cargo.toml")).unwrap();
     for name in &names {
-        let entry = format!("{{ name = \"{name}\", path = \"targets/{name}.rs\" }}");
+        let entry =
+            format!("{{ name = \"{name}\", path = \"targets/{name}.rs\", test = false, bench = false }}");
         assert!(manifest.contains(&entry), "tests/fuzz/Cargo.toml lacks {entry}");
         let source = fs::read_to_string(seeds::path(&format!("fuzz/targets/{name}.rs"))).unwrap();
         assert!(source.contains(&format!("fuzzer!(\"{name}\")")), "{source}");
