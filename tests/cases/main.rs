@@ -13,7 +13,6 @@ mod dns;
 #[cfg(debug_assertions)]
 #[path = "../fuzz/shared/mod.rs"]
 mod fuzz;
-mod gossip_sockets;
 mod http;
 mod leaks;
 mod recursion;

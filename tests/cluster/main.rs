@@ -18,6 +18,7 @@ mod encryption;
 mod existing_files;
 mod explain;
 mod foreign_servers;
+mod gossip_sockets;
 mod grpc;
 mod import;
 mod members;

@@ -23,7 +23,10 @@ impl Driver {
     pub(super) fn send(&mut self, to: SocketAddr, plain: &[u8]) {
         self.packet.clear();
         lock(&self.seal).seal_packet(plain, &mut self.packet);
-        debug_assert!(self.packet.len() <= PACKET_BYTES_MAX, "a packet of {} bytes", self.packet.len());
+        // The second tier of tests has no debug assertions, but it has this feature.
+        if cfg!(any(debug_assertions, feature = "sim")) {
+            assert!(self.packet.len() <= PACKET_BYTES_MAX, "a packet of {} bytes", self.packet.len());
+        }
         let traffic = &self.shared.traffic;
         match self.sockets.udp.try_send_to(&self.packet, socket::reachable(self.sockets.local, to)) {
             Ok(length) => {

@@ -29,6 +29,7 @@ fn new_member_and_pool_learn_about_each_other() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn many_members_can_join_within_a_second() {
     for (count, max) in [(100, 2.5), (nodes(500), 5.0)] {
         let mut sim = Sim::new(2, Timing::lan());
@@ -108,6 +109,7 @@ fn coordinates_estimate_the_round_trips() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn information_reaches_a_thousand_members_as_fast() {
     let count = nodes(1000);
     let mut sim = Sim::pool(count, 12, Timing::lan());

@@ -92,6 +92,7 @@ fn invalid_packets_change_nothing() {
 /// Packets with some changed bytes may be valid, but must not stop a member. With encryption, such packets
 /// are rejected earlier.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn damaged_packets_do_not_stop_a_member() {
     let mut sim = Sim::pool(8, 73, Timing::lan());
     let (packets, requests) = sent_messages(&mut sim);

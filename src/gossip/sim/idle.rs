@@ -35,6 +35,7 @@ fn idle_bytes_per_sec(sim: &mut Sim) -> f64 {
 
 /// Ten datacenters, and a hundred, with five servers each.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn servers_of_a_hundred_datacenters_form_one_pool() {
     for count in [50, 500] {
         let mut sim = Sim::pool(count, 13, Timing::wan());

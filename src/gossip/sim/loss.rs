@@ -47,6 +47,7 @@ fn run_with_loss(count: usize, seed: u64, loss: f64, time: u64) -> Sim {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn packet_loss_causes_no_false_failures() {
     for (count, loss, time) in [(100, 0.01, 120), (100, 0.05, 120), (100, 0.2, 200), (nodes(200), 0.2, 60)] {
         let sim = run_with_loss(count, 7, loss, time);
@@ -97,6 +98,7 @@ fn disturb(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn paused_members_cause_no_false_failures() {
     for (count, time) in [(100, 150), (nodes(200), 60)] {
         let sim = disturb(count, 100, 5, 10, time, Sim::pause);
@@ -109,6 +111,7 @@ fn paused_members_cause_no_false_failures() {
 /// The problem that the Lifeguard paper describes: a member that receives nothing considers all others
 /// failed.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn members_with_delayed_packets_cause_no_false_failures() {
     for (count, share, delayed, free, time) in
         [(100, 100, 20, 2, 600), (100, 10, 16, 4, 200), (nodes(200), 100, 20, 2, 88)]

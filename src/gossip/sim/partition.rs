@@ -10,6 +10,7 @@ fn all_alive(count: usize) -> impl Fn(&Members) -> bool {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn pool_merges_after_a_partition() {
     for (count, timing, apart, within) in [
         (100, Timing::lan(), 60, 4.0),
@@ -42,6 +43,7 @@ fn one_way_packet_loss_causes_no_false_failures() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn loss_of_a_third_of_the_hosts_is_detected() {
     let count = nodes(200);
     let mut sim = Sim::pool(count, 23, Timing::lan());

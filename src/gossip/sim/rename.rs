@@ -12,6 +12,7 @@ fn has_stopped(sim: &Sim, at: usize) -> bool {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn renamed_agent_is_admitted_once_its_old_name_has_failed() {
     for (count, moves, down_secs) in
         [(2, false, 0), (6, false, 0), (6, true, 0), (6, false, 60), (40, true, 0)]

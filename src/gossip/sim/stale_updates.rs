@@ -35,6 +35,7 @@ fn member_reported_down_before_it_is_known_is_still_probed() {
 
 /// New members learn about failures in any order, from many members, and despite packet loss.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn new_members_learn_about_simultaneous_failures() {
     for seed in 0..3 {
         let mut sim = Sim::pool(60, 8200 + seed, Timing::lan());

@@ -32,6 +32,7 @@ fn work_after(sim: &mut Sim, action: impl FnOnce(&mut Sim)) -> Work {
 
 /// A member repeats each change 8 times among 50 members and 12 times among 500, so that it reaches all of them.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn change_of_one_member_costs_another_only_its_repetitions() {
     let changes: [(&str, Change); 3] = [
         ("tag", |sim| {

@@ -50,6 +50,7 @@ const RECOVERY_WAIT: Duration = Duration::from_secs(5);
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the clock only limits the duration of the test")]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn clusters_survive_random_faults() {
     let number = |name: &str| env::var(name).ok().and_then(|number| number.parse::<u64>().ok());
     let (first, secs) = (number("LICTOR_FUZZ_SEED"), number("LICTOR_FUZZ_SECS"));

@@ -152,6 +152,7 @@ async fn server_keeps_its_id_as_long_as_its_log() {
 
 /// openraft's own tests for implementations of its storage traits, with a log on disk.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn disk_storage_passes_the_openraft_tests() {
     struct OnDisk;
     impl StoreBuilder<Types, log::Log, state_machine::StateMachine, TempDir> for OnDisk {
@@ -168,6 +169,7 @@ fn disk_storage_passes_the_openraft_tests() {
 
 /// The log is truncated after snapshots, and the catalog is restored from both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 async fn disk_usage_is_bounded() {
     const BYTES_MAX: usize = 64 << 10;
     let folder = TempDir::new().unwrap();
@@ -208,6 +210,7 @@ fn bytes_of_folder(folder: &Path) -> u64 {
 /// Cuts the power at a random moment while clients write, and restarts on the same disk, for several rounds.
 /// No confirmed write is lost, and none is applied in part.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 async fn confirmed_writes_survive_a_power_cut() {
     for seed in 0..4 {
         let mut random = fastrand::Rng::with_seed(seed);
@@ -465,6 +468,7 @@ async fn last_committed_entry_is_saved_when_the_log_is_closed() {
 
 /// There is no limit on the size of a node, so snapshots must work with any size.
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 async fn snapshot_can_contain_a_very_large_node() {
     let folder = TempDir::new().unwrap();
     let mut catalog = Catalog::default();

@@ -22,6 +22,7 @@ fn ports(catalog: &Catalog) -> BTreeMap<String, u16> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 fn simulated_disk_passes_the_openraft_tests() {
     struct Simulated;
     impl StoreBuilder<Types, log::Log, state_machine::StateMachine> for Simulated {

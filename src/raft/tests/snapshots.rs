@@ -100,6 +100,7 @@ async fn has_new_state(raft: &Raft, end: u64) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]
 async fn crash_while_a_snapshot_arrives_leaves_the_old_or_the_new_state() {
     let (mut old_states, mut new_states) = (0, 0);
     for seed in 0..50 {
