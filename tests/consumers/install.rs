@@ -12,8 +12,7 @@ use std::{
 use hickory_proto::rr::RecordType;
 
 use crate::support::{
-    self, Agent, DEADLINE, Folder, LICTOR, MOUNTS, Process, fresh_address, piped, repository, require,
-    wait_for,
+    self, Agent, DEADLINE, Folder, MOUNTS, Process, fresh_address, piped, repository, require, wait_for,
 };
 
 /// Directory for the results of this test.
@@ -31,8 +30,9 @@ fn program() -> &'static Path {
         let path = Path::new(FOLDER).join("lictor");
         fs::create_dir_all(FOLDER).unwrap();
         // Cargo would compile the library again, because a program does not get the features of the dev-dependencies.
-        let crates = Path::new(LICTOR).with_file_name("deps");
-        let files = fs::read_dir(&crates).unwrap().map(|entry| entry.unwrap());
+        let this_program = std::env::current_exe().unwrap();
+        let crates = this_program.parent().unwrap();
+        let files = fs::read_dir(crates).unwrap().map(|entry| entry.unwrap());
         let is_library = |name: &str| name.starts_with("liblictor-") && name.ends_with(".rlib");
         let libraries = files.filter(|file| is_library(&file.file_name().to_string_lossy()));
         let newest = libraries.max_by_key(|file| file.metadata().unwrap().modified().unwrap()).unwrap();
