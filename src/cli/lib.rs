@@ -1,5 +1,5 @@
-//! The command line, with one file per command. Commands other than `agent`, `validate` and `dns` use an agent only
-//! through its HTTP API. Exit codes and the texts that scripts parse are the same as Consul's.
+//! The command line, in folders by subject. Most commands use an agent through its HTTP API; `init` joins over RPC, and
+//! a few work only on files. Exit codes and the texts that scripts parse are the same as Consul's.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 // These macros panic if the output is closed. The functions of `output` do not.
