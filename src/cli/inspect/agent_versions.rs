@@ -19,7 +19,7 @@ const VERSIONS_MAX: usize = 5;
 const NAMES_MAX: usize = 5;
 /// Timeout of each request. The agent may need a server to check the access token.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Stands for a version that an agent does not report.
+/// Text that is shown for an agent that reports no version.
 const UNKNOWN: &str = "unknown";
 
 /// The versions of the agents, as one agent sees them.
@@ -176,7 +176,7 @@ fn describe(groups: &[Group]) -> String {
 mod tests {
     use super::*;
 
-    /// Returns a member from the words `NAME ROLE VERSION STATUS`. The version `-` stands for a missing tag. A name such
+    /// Returns a member from the words `NAME ROLE VERSION STATUS`. The version `-` means a missing tag. A name such
     /// as `oak.dc2` has the datacenter.
     fn member(words: &str) -> Member {
         let [name, role, version, status] = words.split(' ').collect::<Vec<_>>()[..] else {

@@ -1,4 +1,4 @@
-//! The way of a command into the log.
+//! Combines commands into log entries, and decides which of them the leader may write.
 
 pub(crate) mod batch;
 pub(crate) mod command_version;

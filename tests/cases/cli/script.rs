@@ -45,7 +45,7 @@ impl Target {
 /// - `session NAME` creates a session that later commands can use by this name.
 ///
 /// The expected result follows after the command: `  ` starts a line of standard output, `! ` a line of standard error,
-/// and `exit CODE` gives an exit code other than 0. `<version>` stands for the version of lictor.
+/// and `exit CODE` gives an exit code other than 0. `<version>` means the version of lictor.
 pub fn run(file: &str) {
     run_with(file, &start(&[]));
 }
