@@ -67,7 +67,7 @@ impl Child {
                 command
             }
         };
-        command.env(variable.0, variable.1).stdin(match input {
+        command.env_remove("LICTOR_INVITATION").env(variable.0, variable.1).stdin(match input {
             Input::Nothing => Stdio::null(),
             Input::Ours => Stdio::inherit(),
             Input::Text(_) => Stdio::piped(),

@@ -79,7 +79,6 @@ async fn upload_once(
 async fn execute(upload: &Upload, file: &str, stop: &CancellationToken) -> Result<(), String> {
     let mut command = Command::new(&upload.program);
     command.args(upload.arguments.iter().map(|argument| argument.replace(FILE_PLACEHOLDER, file)));
-    command.env_remove("LICTOR_INVITATION");
     let (error, output) = match run_command(command, &[], stop, upload.timeout, OUTPUT_BYTES_MAX).await {
         Ok(Some(exit)) => match exit.code {
             Some(0) => {

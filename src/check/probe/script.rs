@@ -54,7 +54,7 @@ pub async fn run(
     output_bytes_max: usize,
 ) -> Result<ProgramExit, String> {
     let mut command = Command::new(program);
-    command.args(args).env_remove("LICTOR_INVITATION");
+    command.args(args);
     run_command(command, &[], cancel, limit, output_bytes_max).await?.ok_or_else(|| timeout_message(limit))
 }
 
@@ -72,6 +72,7 @@ pub async fn run_command(
 ) -> Result<Option<ProgramExit>, String> {
     let program = command.as_std().get_program().to_os_string();
     let spawned = command
+        .env_remove("LICTOR_INVITATION")
         .stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() })
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

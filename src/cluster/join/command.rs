@@ -36,6 +36,7 @@ impl Drop for Group {
 /// Returns the standard output of a command. Errors do not contain its arguments, because they may be secret.
 pub(super) async fn run(mut command: Command) -> Result<String, String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+    command.env_remove("LICTOR_INVITATION");
     let mut child = command.spawn().map_err(|error| format!("cannot be started: {}", net::reason(&error)))?;
     let mut group = Group(child.id().and_then(|id| id.try_into().ok()).map(Pid::from_raw));
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
