@@ -4,6 +4,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read, Write},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
@@ -26,6 +27,8 @@ const FORMAT_PREFIX: &str = "lictor data ";
 const VERSION: u32 = 1;
 /// The default directory for backups, inside the data directory.
 pub const BACKUPS_DIRECTORY: &str = "backups";
+/// The key and the certificate of an invited agent.
+pub const INVITED_CERTIFICATE_FILE: &str = "agent.pem";
 /// The file with the format version.
 pub const FORMAT_FILE: &str = "format";
 const FORMAT_NEW: &str = "format.tmp";
@@ -109,7 +112,13 @@ fn check_unused(path: &Path) -> io::Result<Result<(), String>> {
 fn lock(path: &Path) -> Result<Flock<File>, String> {
     let file_path = path.join(LOCK_FILE);
     let at = |error: io::Error| format!("data_dir {}: {error}", file_path.display());
-    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&file_path);
+    // Root also locks the directory of the agent's user, who must not redirect the write with a link.
+    if file_path.is_symlink() {
+        return Err(format!("data_dir {}: found a link; expected a file or nothing", file_path.display()));
+    }
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false).custom_flags(nix::libc::O_NOFOLLOW);
+    let file = options.open(&file_path);
     let mut lock = match Flock::lock(file.map_err(at)?, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => lock,
         Err((mut file, Errno::EWOULDBLOCK)) => {

@@ -40,8 +40,13 @@ pub fn write(path: &Path, bytes: &[u8]) -> Result<(), String> {
 pub fn prepare(path: &Path, bytes: &[u8]) -> Result<(), String> {
     let temporary = with_suffix(path, "tmp");
     let written = || {
+        // Root also writes into directories of the agent's user, who must not redirect that with a link.
+        if temporary.is_symlink() {
+            fs::remove_file(&temporary)?;
+        }
         let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+        options.write(true).create(true).truncate(true).mode(0o600).custom_flags(nix::libc::O_NOFOLLOW);
+        let file = options.open(&temporary)?;
         disk::append(&file, bytes)?;
         disk::sync_all(&file)
     };
@@ -115,6 +120,18 @@ mod tests {
     use nix::{sys::stat::Mode, unistd::mkfifo};
 
     use super::*;
+
+    #[test]
+    fn link_in_place_of_the_file_or_its_temporary_file_is_not_followed() {
+        let folder = tempfile::tempdir().unwrap();
+        let [file, temporary, target] = ["file", "file.tmp", "target"].map(|name| folder.path().join(name));
+        fs::write(&target, "kept").unwrap();
+        for link in [&file, &temporary] {
+            std::os::unix::fs::symlink(&target, link).unwrap();
+        }
+        write(&file, b"new").unwrap();
+        assert_eq!([file, target].map(|path| fs::read_to_string(path).unwrap()), ["new", "kept"]);
+    }
 
     #[test]
     fn private_output_changes_the_mode_only_of_a_regular_file() {
