@@ -21,6 +21,8 @@ const PREFIX: &str = "lictor1-";
 const CHECK_BYTES: usize = 3;
 /// Maximum length of an invitation. A longer one is rejected.
 const LINE_BYTES_MAX: usize = 4096;
+/// Maximum number of places in a text at which an invitation is looked for. Further ones are ignored.
+const MENTIONS_MAX: usize = 16;
 
 impl InvitationLine {
     /// Returns the digest of the certificates of authorities, which are DER.
@@ -40,6 +42,22 @@ impl InvitationLine {
         format!("{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
     }
 
+    /// Joins the first words of a text until the checksum fits. So the invitation may have any separators inside.
+    fn decode_start(text: &str) -> Option<InvitationLine> {
+        let mut joined = String::new();
+        for word in text.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty())
+        {
+            joined.push_str(word);
+            if joined.len() > LINE_BYTES_MAX {
+                break;
+            }
+            if let Some(line) = InvitationLine::decode(&joined) {
+                return Some(line);
+            }
+        }
+        None
+    }
+
     fn decode(text: &str) -> Option<InvitationLine> {
         let bytes = BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes()).ok()?;
         let (bytes, check) = bytes.split_last_chunk::<CHECK_BYTES>()?;
@@ -56,13 +74,13 @@ impl InvitationLine {
 impl FromStr for InvitationLine {
     type Err = &'static str;
 
-    /// Also reads the whole output of `lictor invite`. Errors contain no part of the text.
+    /// Also reads the whole output of `lictor invite`, and a line that mail or chat has wrapped or quoted. Errors contain
+    /// no part of the text.
     fn from_str(text: &str) -> Result<InvitationLine, &'static str> {
-        let (_, rest) = text
-            .split_once(PREFIX)
-            .ok_or("found no invitation; expected a line that starts with lictor1-")?;
-        let word = rest.split(|letter: char| !letter.is_ascii_alphanumeric()).next();
-        let line = word.filter(|word| word.len() <= LINE_BYTES_MAX).and_then(InvitationLine::decode);
+        let text = text.to_ascii_lowercase();
+        let mut starts = text.match_indices(PREFIX).take(MENTIONS_MAX).peekable();
+        starts.peek().ok_or("found no invitation; expected a line that starts with lictor1-")?;
+        let line = starts.find_map(|(at, _)| InvitationLine::decode_start(&text[at + PREFIX.len()..]));
         line.ok_or("the invitation is incomplete or altered; copy the whole line again")
     }
 }
@@ -77,10 +95,17 @@ mod tests {
         let (secret, digest) = (Uuid::from_u128(7), Uuid::max());
         let invitation = InvitationLine { secret, digest, server_name: "server.dc1.consul".into(), servers };
         let line = invitation.reveal();
-        for text in
-            [line.clone(), format!("\u{feff}{line}\r\n"), format!("Run:\n  sudo lictor init '{line}'\n")]
-        {
-            assert!(text.parse() == Ok(invitation.clone()));
+        let (start, rest) = line.split_at(8);
+        let (middle, end) = rest.split_at(50);
+        for text in [
+            line.clone(),
+            format!("\u{feff}{line}\r\n"),
+            format!("Run:\n  sudo lictor init '{line}'\n"),
+            format!("> > {start}\r\n> > {middle}\r\n> > {end}\r\n> > and then tell me"),
+            format!("It starts with lictor1-, so use L{}{middle} \\\n{end}. Thanks", &start[1..]),
+            format!("`{start}{middle}\u{200b}{end}`"),
+        ] {
+            assert!(text.parse() == Ok(invitation.clone()), "{text}");
         }
         for at in 0..line.len() {
             let other = if &line[at..=at] == "q" { "a" } else { "q" };
