@@ -59,8 +59,8 @@ pub use access::{
     Policy, ReadScope, Role, RoleWrite, Secret, ServiceIdentity, Token, TokenError, TokenWrite,
 };
 pub use access::{
-    AgentsAuthority, HostIdentity, HostRole, HostWrite, Invitation, NewHost, UNKNOWN_INVITATION,
-    check_host_name, host_services,
+    AgentsAuthority, HOSTS_POLICY, HostIdentity, HostRole, HostWrite, Invitation, NewHost,
+    UNKNOWN_INVITATION, check_host_name, host_services,
 };
 pub use access::{PolicyTemplate, TemplatedPolicy};
 pub use ca::{CaRoot, CaRoots, CaSettings, CaState, Intermediate, KeyKind, SetCa};

@@ -100,8 +100,8 @@ pub struct NewHost {
     pub now: u64,
 }
 
-/// ID of the policy with what all hosts may read. Operators can change it.
-const HOSTS_POLICY: Uuid = Uuid::from_u128(0x6c69_6374_6f72_4000_8000_686f_7374_7300);
+/// ID of the policy with what all hosts may read. Operators can change it, but not delete it.
+pub const HOSTS_POLICY: Uuid = Uuid::from_u128(0x6c69_6374_6f72_4000_8000_686f_7374_7300);
 const HOSTS_RULES: &str = r#"node_prefix "" { policy = "read" }
 service_prefix "" { policy = "read" }
 query_prefix "" { policy = "read" }

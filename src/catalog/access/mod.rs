@@ -45,7 +45,9 @@ pub use authorization::{Authorization, Denied, ReadScope, TokenError};
 pub use authorize::Authorizers;
 pub use export::{AclDifference, AclExport, AclId};
 pub use host::{HostIdentity, check_host_name, host_services};
-pub use invitation::{AgentsAuthority, HostRole, HostWrite, Invitation, NewHost, UNKNOWN_INVITATION};
+pub use invitation::{
+    AgentsAuthority, HOSTS_POLICY, HostRole, HostWrite, Invitation, NewHost, UNKNOWN_INVITATION,
+};
 pub use needs::{Need, OwnedRight};
 pub use records::{
     AuthMethod, BindingRule, Links, NodeIdentity, Policy, Role, Secret, ServiceIdentity, Token,

@@ -12,8 +12,11 @@ const PAUSE = 15_000;
 /** Loads a list of access control. @param {string} name @param {Query} [parameters] */
 export const useList = (name, parameters) => useData(pathOf(`/v1/acl/${name}`, parameters), { pause: PAUSE });
 
+/** ID of the policy `invited-hosts`. */
+const HOSTS_POLICY = "6c696374-6f72-4000-8000-686f73747300";
+
 /** Returns whether a policy or token is built in. These cannot be deleted. @param {string} id */
-export const isBuiltIn = (id) => /^00000000-0000-0000-0000-00000000000[12]$/.test(id);
+export const isBuiltIn = (id) => /^00000000-0000-0000-0000-00000000000[12]$/.test(id) || id === HOSTS_POLICY;
 
 /** Returns the words of a field, which commas or spaces separate. @param {string} text */
 export const wordsOf = (text) => text.split(/[\s,]+/).filter(Boolean);

@@ -12,8 +12,8 @@ use crate::http::{
     response::{HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
-    AclRefusal, AclWrite, Answer, Catalog, CloneToken, Link, NodeIdentity, Policy, PolicyTemplate, Refusal,
-    RoleWrite, Secret, ServiceIdentity, TemplatedPolicy, Text, TokenWrite,
+    AclRefusal, AclWrite, Answer, Catalog, CloneToken, HOSTS_POLICY, Link, NodeIdentity, Policy,
+    PolicyTemplate, Refusal, RoleWrite, Secret, ServiceIdentity, TemplatedPolicy, Text, TokenWrite,
     acl::{DefaultPolicy, Rules},
     fold,
     syntax::{
@@ -249,6 +249,12 @@ impl Request<'_> {
         if *self.method == Method::DELETE {
             let id = self.id(self.rest)?;
             let write = match kind {
+                // The catalog cannot refuse this, because stored logs may have such a deletion.
+                Kind::Policy if id == HOSTS_POLICY => {
+                    return Err(HttpError::bad(
+                        "Delete operation not permitted on the policy of the invited hosts, because DNS needs it; change its rules instead",
+                    ));
+                }
                 Kind::Policy => AclWrite::DeletePolicy(id),
                 Kind::Role => AclWrite::DeleteRole(id),
                 Kind::Token => AclWrite::DeleteToken { accessor: id, caller: Some(self.caller) },
