@@ -113,17 +113,35 @@ impl Authorization {
     /// Returns what the owner of an agent's recovery token may do: administer the agent on this node, and list all
     /// nodes.
     pub fn of_recovery_token(node: &str) -> Authorization {
-        let rule = |resource, matches, name: &str, level| Rule {
+        Authorization::of_own_agent(node, &[])
+    }
+
+    /// Returns what the token of a host may do at its own agent while no server describes it. Beyond the rights of the
+    /// recovery token, it may change its node and read services. The replica has only those that it may read anyway.
+    pub fn of_own_host(node: &str) -> Authorization {
+        let further = [
+            (Resource::Node, Match::Exact, node, Level::Write),
+            (Resource::Service, Match::Prefix, "", Level::Read),
+            (Resource::Query, Match::Prefix, "", Level::Read),
+        ];
+        let host = HostIdentity { node: node.into(), ..HostIdentity::default() };
+        let token = Token { host: Some(host.into()), ..Token::default() };
+        Authorization { token: token.into(), ..Authorization::of_own_agent(node, &further) }
+    }
+
+    fn of_own_agent(node: &str, further: &[(Resource, Match, &str, Level)]) -> Authorization {
+        let rule = |&(resource, matches, name, level): &(Resource, Match, &str, Level)| Rule {
             resource,
             matches,
             name: name.into(),
             level,
             intentions: None,
         };
-        let rules = Rules(vec![
-            rule(Resource::Agent, Match::Exact, node, Level::Write),
-            rule(Resource::Node, Match::Prefix, "", Level::Read),
-        ]);
+        let basic = [
+            (Resource::Agent, Match::Exact, node, Level::Write),
+            (Resource::Node, Match::Prefix, "", Level::Read),
+        ];
+        let rules = Rules(basic.iter().chain(further).map(rule).collect());
         let name = Text::from(format!("agent-recovery:{node}"));
         let rules = NamedRules { policy: name.clone(), rules: rules.into() };
         let authorizer = Arc::new(Authorizer::new(&[rules], DefaultPolicy::Deny));
@@ -169,6 +187,13 @@ impl Authorization {
     /// Returns whether the caller may read all nodes and services.
     pub fn may_read_services(&self) -> bool {
         [Resource::Node, Resource::Service].iter().all(|resource| self.may_all(*resource, Operation::Read))
+    }
+
+    /// Returns whether the caller may read no service, or no node. Each instance needs both rights.
+    pub fn may_read_no_instance(&self) -> bool {
+        [Resource::Node, Resource::Service]
+            .iter()
+            .any(|resource| self.allowing_rules(*resource).next().is_none())
     }
 
     /// Returns which nodes, services and prepared queries the caller may read.

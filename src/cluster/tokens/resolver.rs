@@ -126,7 +126,7 @@ impl TokenResolver {
             Resolution::Remote(rights) if scope == TokenScope::Agent && self.is_of_own_host(secret) => {
                 let node = self.identity.node_name.clone();
                 let or_own = move |it: Authorization| {
-                    if it.is_unchecked() { Authorization::of_recovery_token(&node) } else { it }
+                    if it.is_unchecked() { Authorization::of_own_host(&node) } else { it }
                 };
                 Resolution::Remote(Box::pin(async { rights.await.map(or_own) }))
             }
