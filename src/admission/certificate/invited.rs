@@ -1,7 +1,7 @@
 //! The certificates of an invited agent. It proves its identity with the token of its host, so it also gets a new
 //! certificate after the old one has expired.
 
-use std::time::Duration;
+use std::{iter::repeat, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
@@ -12,7 +12,7 @@ use crate::{
     decide::sign::Claim,
 };
 use lictor_catalog::Subscribe;
-use lictor_cluster::pki::CertificateInfo;
+use lictor_cluster::{data_dir::INVITED_CERTIFICATE_FILE, pki::CertificateInfo};
 use lictor_io::{backoff::Backoff, clock};
 use lictor_rpc::{HostAction, HostRequest, HostResponse};
 
@@ -24,7 +24,7 @@ pub struct Invited;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Source for Invited {
-    const FILE: &'static str = "agent.pem";
+    const FILE: &'static str = INVITED_CERTIFICATE_FILE;
     const RETRIES: Retries = Retries {
         backoff: Backoff::doubling(Duration::from_millis(100), Duration::from_secs(30)).with_jitter(0.5, 1.0),
         restart_after_change: false,
@@ -68,7 +68,15 @@ impl Source for Invited {
             }
         }
 
-        let client = context.signers().map_err(|error| error.to_string())?;
+        // A new server of another datacenter reaches the primary one only through the other servers of its own.
+        let mut clients = Vec::new();
+        match context.signers() {
+            Ok(client) => clients.push(client),
+            Err(error) => problem = error.to_string(),
+        }
+        if identity.server && !context.is_in_primary() {
+            clients.push(context.cluster.rpc().clone());
+        }
         let action = HostAction::Sign {
             token,
             request: created.request.clone(),
@@ -76,7 +84,8 @@ impl Source for Invited {
             is_server: identity.server,
         };
         let request = HostRequest { action, origin: None };
-        for server in addresses(&client) {
+        let servers = clients.iter().flat_map(|client| addresses(client).into_iter().zip(repeat(client)));
+        for (server, client) in servers.collect::<Vec<_>>() {
             problem = match timeout(SERVER_WAIT, request.send(client.connector(), server)).await {
                 Ok(Ok(HostResponse::Signed(signed))) => match accept(signed) {
                     Ok(certificate) => return Ok(certificate),
