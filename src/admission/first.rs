@@ -3,7 +3,10 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::DropGuard;
 
 use crate::context::Context;
@@ -22,6 +25,8 @@ const CREATE: Work = Work {
     advice: "look at its log",
 };
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Time for which the tasks of the agent wait for its token. After that, they report its absence.
+const TOKEN_WAIT: Duration = Duration::from_secs(10);
 /// Interval at which the leader compares its gossip key with the stored one.
 const KEY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -36,6 +41,13 @@ pub async fn run(context: Arc<Context>, server: Arc<Server>, seed: Option<Seed>,
             job.failed(error);
             sleep(RETRY_PAUSE * attempt.min(100)).await;
         }
+        // Another datacenter copies the token from the primary one.
+        let has_token = async {
+            while server.raft().catalog().token_by_secret(&context.cluster.tokens().own().0).is_none() {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        let _is_reported_later = timeout(TOKEN_WAIT, has_token).await;
     }
     drop(storing);
     loop {

@@ -34,9 +34,9 @@ pub fn start(
         _ => {}
     }
 
-    // Only the first server keeps the guard, until it has stored its token.
+    // Only the first server of a datacenter keeps the guard, until its catalog has its token.
     let storing = token_stored.drop_guard();
-    let storing = seed.as_ref().is_some_and(|seed| seed.authority.is_some()).then_some(storing);
+    let storing = seed.is_some().then_some(storing);
     if settings.is_invited {
         spawn_until(tasks, stop, keep_valid::<Invited>(context.clone()));
     }

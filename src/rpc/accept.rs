@@ -99,8 +99,11 @@ impl Acceptor {
 
     async fn accept_tls(&self, stream: net::Stream, from: IpAddr, deadline: Instant) -> Option<Accepted> {
         let Some((tls, config)) = self.tls.as_ref().and_then(|tls| Some((tls, tls.incoming()?))) else {
-            let advice = "set ca_file, cert_file and key_file in tls.internal_rpc";
-            self.log.add("RPC", Some(from), &format!("this server has no certificate; {advice}"));
+            // An invited server requests its certificate after its start, and reports it if that fails.
+            if !self.tls.as_ref().is_some_and(AgentTls::is_invited) {
+                let advice = "set ca_file, cert_file and key_file in tls.internal_rpc";
+                self.log.add("RPC", Some(from), &format!("this server has no certificate; {advice}"));
+            }
             drop(timeout_at(deadline, send_alert(stream)).await);
             return None;
         };

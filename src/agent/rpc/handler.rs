@@ -35,7 +35,8 @@ impl rpc::Handler for RpcHandler {
                 return Err(Failure::NoLeader);
             }
             let catalog = self.server.raft().catalog();
-            let authorization = self.cluster.token_resolver().authorize(&token, TokenScope::Catalog).await?;
+            let authorization = self.cluster.token_resolver().authorize(&token, TokenScope::Catalog).await;
+            let authorization = authorization.map_err(|error| self.server.token_failure(error))?;
             Ok(View::new(catalog, authorization).node_with_permitted_services(&name))
         })
     }

@@ -295,7 +295,9 @@ impl FromPrimary {
         let text =
             format!("failed to copy the {} of the primary datacenter {}: {error}", self.name, self.source);
         let mut status = lock(&self.status);
-        if status.last_error.as_ref().is_none_or(|(_, last)| *last != text) {
+        // The first join of another datacenter reports its own failures.
+        if status.last_error.as_ref().is_none_or(|(_, last)| *last != text) && !self.datacenters.is_joining()
+        {
             tracing::warn!("{text}");
         }
         status.last_error = Some((now(), text));

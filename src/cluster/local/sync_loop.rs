@@ -42,6 +42,10 @@ const WORK: Work = Work {
     advice: "look at the servers, and at acl.tokens.agent if access is denied",
 };
 
+/// Time after the start of an invited agent in which failed reads are not logged. It may have no certificate yet, and a
+/// server may not have received its token.
+const INVITED_START_TIME: Duration = Duration::from_secs(10);
+
 /// What anti-entropy remembers from one comparison to the next.
 #[derive(Default)]
 struct SyncState {
@@ -51,6 +55,8 @@ struct SyncState {
     /// Whether the last comparison has reached no server. The next one is then a full one, because a changed check may
     /// belong to a service that was not written.
     was_cut_off: bool,
+    /// Time of the first comparison.
+    started: Option<Instant>,
     /// Why the last request has failed or was rejected.
     error: String,
 }
@@ -74,6 +80,8 @@ impl Registrations {
     async fn sync(&self, mut scope: Scope, sync: &mut SyncState) -> Outcome {
         let (mut outcome, mut servers_reachable) = (Outcome::Written, true);
         let (raft, client) = (self.cluster.raft(), self.cluster.client());
+        let is_starting = now() < *sync.started.get_or_insert_with(now) + INVITED_START_TIME
+            && self.cluster.rpc().connector().tls.as_ref().is_some_and(|tls| tls.is_invited());
         if sync.was_cut_off {
             scope = Scope::Everything;
         }
@@ -83,7 +91,7 @@ impl Registrations {
         {
             let is_forbidden = matches!(error, CallError::Forbidden(_));
             let token = is_forbidden.then(|| WriteToken::own(self.cluster.tokens()).origin.to_string());
-            if is_forbidden || sync.must_log(now()) {
+            if !is_starting && (is_forbidden || sync.must_log(now())) {
                 tracing::warn!(
                     token,
                     %error,

@@ -74,7 +74,7 @@ impl Server {
 
     /// Returns the error for a token that cannot be used. If this server may lack changes, the error for an unknown
     /// token is `NoLeader`, because another server may have the token.
-    fn token_failure(&self, error: TokenError) -> Failure {
+    pub fn token_failure(&self, error: TokenError) -> Failure {
         let is_current = self.raft.is_complete() && self.raft.fresh().load(Ordering::Acquire);
         if error.is_unknown_token() && !is_current { Failure::NoLeader } else { error.into() }
     }

@@ -258,7 +258,9 @@ impl AuthorityTask {
             (*last, *failures) = (None, 0);
             return None;
         };
-        if last.as_ref().is_none_or(|last| last.text != error) {
+        // The first join of another datacenter reports its own failures.
+        let is_joining = self.primary.as_ref().is_some_and(|primary| primary.datacenters.is_joining());
+        if last.as_ref().is_none_or(|last| last.text != error) && !is_joining {
             tracing::warn!(
                 error,
                 "failed to maintain the certificate authority of the service mesh, will retry"
