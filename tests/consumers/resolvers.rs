@@ -40,7 +40,7 @@ const BEFORE: &[(&str, &str)] = &[
     ("etc/bind/named.conf.options", "options {\n};\n"),
     ("etc/bind/named.conf.local", ""),
     ("etc/systemd/resolved.conf", "[Resolve]\n#DNS=\n"),
-    ("run/resolv.conf", "nameserver 192.0.2.53\nsearch example.com\n"),
+    ("etc/resolv.conf", "nameserver 192.0.2.53\nsearch example.com\n"),
 ];
 
 #[test]
@@ -126,7 +126,7 @@ fn resolver_in_use_is_detected() {
     let arguments = ["-domain=consul", "-server=127.0.0.1:53"];
     let found = |root: &Root| String::from_utf8(root.try_install(&arguments).stdout).unwrap();
     assert!(found(&root).starts_with("Found unbound: /etc/unbound/unbound.conf exists."), "{}", found(&root));
-    fs::write(root.at("run/resolv.conf"), "nameserver 127.0.0.53\n").unwrap();
+    fs::write(root.at("etc/resolv.conf"), "nameserver 127.0.0.53\n").unwrap();
     assert!(found(&root).starts_with("Found systemd-resolved: /etc/resolv.conf names 127.0.0.53."));
 }
 
@@ -268,7 +268,7 @@ fn resolv_conf_that_is_a_mount_is_written_in_place() {
     fs::remove_file(&path).unwrap();
     fs::write(&path, "").unwrap();
     let original = "nameserver 10.0.0.2\noptions ndots:5\n";
-    fs::write(&mounted, original).unwrap();
+    root.write("run/mounted", original);
     fs::set_permissions(&mounted, fs::Permissions::from_mode(0o640)).unwrap();
     let before = root.tree();
     let install = |arguments: &[&str]| {
@@ -437,7 +437,6 @@ impl Root {
     fn new() -> Root {
         let root = Root(Folder::new());
         BEFORE.iter().for_each(|(path, text)| root.write(path, text));
-        symlink("../run/resolv.conf", root.at("etc/resolv.conf")).unwrap();
         root
     }
 

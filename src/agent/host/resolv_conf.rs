@@ -1,9 +1,9 @@
-//! Uses the other name servers in `/etc/resolv.conf` as recursors, while `lictor dns install` points that file at this
-//! agent and the configuration has no `recursors`.
+//! Follows `/etc/resolv.conf` on a host that `lictor dns install` has connected to this agent. Its other name servers
+//! become the recursors, unless the configuration has some. It is a problem if the file no longer leads to the agent.
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     path::Path,
     sync::{Arc, Mutex},
     time::Duration,
@@ -33,19 +33,77 @@ struct State {
     of_file: Vec<Recursor>,
 }
 
+/// How `lictor dns install` has connected the programs of this host to an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Connection {
+    /// The DNS listener of the agent.
+    pub agent: SocketAddr,
+    /// The name server that must come first: the agent, or a resolver that forwards to it.
+    pub first: SocketAddr,
+}
+
 /// Text in each file that `lictor dns install` has written.
 pub const MARKER: &str = "Written by `lictor dns install`";
 pub const PATH: &str = "/etc/resolv.conf";
+/// The file with the [`Connection`] of this host.
+pub const CONNECTION_PATH: &str = "/etc/resolv.conf.lictor";
+/// The original of a file that `lictor dns install` has replaced. It is all that 0.1.0 leaves of a connection.
+pub const BACKUP_PATH: &str = "/etc/resolv.conf.before-lictor";
 /// Maximum size of the file. A larger one is not read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of name servers of `/etc/resolv.conf` that become recursors. Further ones are ignored.
 const RECURSORS_MAX: usize = 8;
 const READ_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval for an agent without port 53, whose recursors never come from the file.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const READ: Work = Work {
     kind: Kind::Other,
     failure: "/etc/resolv.conf cannot be read, so the recursors of this agent may be outdated",
     advice: "let the agent read that file, or set `recursors`",
 };
+
+const CONNECTED: Work = Work {
+    kind: Kind::Other,
+    failure: "programs of this host no longer ask lictor, so they do not find services",
+    advice: "run `sudo lictor dns install -apply`, or -undo if that is intended",
+};
+
+impl Connection {
+    pub fn parse(text: &str) -> Option<Connection> {
+        let agent = text.lines().find_map(|line| line.strip_prefix("agent ")?.trim().parse().ok())?;
+        Some(Connection { agent, first: *name_servers(text).first()? })
+    }
+
+    /// Returns the lines of its file.
+    pub fn text(&self) -> String {
+        let Connection { agent, first } = self;
+        format!(
+            "# The agent reports a problem unless this name server comes first in {PATH}.\nagent {agent}\nnameserver {}\n",
+            first.ip()
+        )
+    }
+
+    /// Checks that the queries of programs arrive at the agent if `resolv.conf` has this text.
+    ///
+    /// # Errors
+    /// Returns what was found instead.
+    pub fn check(&self, resolv_conf: &str) -> Result<(), String> {
+        let servers = name_servers(resolv_conf);
+        let options = resolv_conf.lines().filter_map(|line| line.strip_prefix("options"));
+        let rotates = options.flat_map(str::split_whitespace).any(|option| option == "rotate");
+        let expected = self.first.ip();
+        match servers.first() {
+            None => Err(format!("{PATH} has no name server; expected {expected}")),
+            Some(first) if first.ip() != expected => {
+                Err(format!("the first name server in {PATH} is {}; expected {expected}", first.ip()))
+            }
+            Some(_) if rotates && servers.iter().any(|server| !server.ip().is_loopback()) => Err(format!(
+                "{PATH} has the option rotate, so programs also ask servers that do not know the catalog"
+            )),
+            Some(_) => Ok(()),
+        }
+    }
+}
 
 impl HostRecursors {
     /// Reads the file, and adds its recursors to the published settings.
@@ -53,9 +111,7 @@ impl HostRecursors {
         let has_configured = !settings.load().recursion.recursors.is_empty();
         let state = Mutex::new(State { has_configured, of_file: Vec::new() });
         let recursors = HostRecursors { listeners, settings, state };
-        if recursors.has_port_53() {
-            let _reported_by_watch = recursors.read();
-        }
+        let _reported_by_watch = recursors.read();
         recursors
     }
 
@@ -71,29 +127,52 @@ impl HostRecursors {
 
     /// Follows the changes of the file, and never returns.
     pub async fn watch(self: Arc<Self>, supervisor: Supervisor) {
-        let job = supervisor.job(&READ);
-        while self.has_port_53() {
-            tokio::time::sleep(READ_INTERVAL).await;
+        let reads = supervisor.job(&READ);
+        let connected = supervisor.job(&CONNECTED);
+        loop {
+            tokio::time::sleep(if self.port_53().is_some() { READ_INTERVAL } else { CHECK_INTERVAL }).await;
             let recursors = self.clone();
             // The task fails only if the agent stops.
-            job.report(&spawn_blocking(move || recursors.read()).await.unwrap_or(Ok(())));
+            let fault = spawn_blocking(move || recursors.read()).await.unwrap_or(Ok(None));
+            reads.report(&fault);
+            if let Ok(fault) = fault {
+                connected.report(&fault.map_or(Ok(()), Err));
+            }
         }
-        std::future::pending().await
     }
 
-    /// Returns whether the file can name this agent. It has no ports.
-    fn has_port_53(&self) -> bool {
-        self.listeners.iter().any(|listener| listener.port() == 53)
+    /// Returns a listener that the file can name. It has no ports.
+    fn port_53(&self) -> Option<SocketAddr> {
+        self.listeners.iter().copied().find(|listener| listener.port() == 53)
     }
 
-    fn read(&self) -> io::Result<()> {
-        let found = match plain_text::read(Path::new(PATH), FILE_BYTES_MAX) {
-            Ok(bytes) => recursors(&String::from_utf8_lossy(&bytes), &self.listeners),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(_) if lock(&self.state).has_configured => return Ok(()),
-            // The recursors stay, for example while this process has too many open files.
-            Err(error) => return Err(error),
+    /// Reads the files, and updates the recursors. Returns why the programs of a connected host do not reach this agent.
+    fn read(&self) -> io::Result<Option<String>> {
+        // The recursors stay after an error, for example while this process has too many open files.
+        let (text, connection) = match self.read_files() {
+            Err(_) if lock(&self.state).has_configured || self.port_53().is_none() => return Ok(None),
+            files => files?,
         };
+        let is_connected = connection.is_some() || text.contains(MARKER);
+        self.use_recursors(if is_connected { recursors(&text, &self.listeners) } else { Vec::new() });
+        Ok(connection.and_then(|connection| connection.check(&text).err()))
+    }
+
+    /// Returns the text of the file, and the connection of the host if it is one to this agent.
+    fn read_files(&self) -> io::Result<(String, Option<Connection>)> {
+        let is_own = |addr: &SocketAddr| self.listeners.iter().any(|listener| is_this_agent(listener, addr));
+        let former = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
+        let connection = match Connection::parse(&read_text(CONNECTION_PATH)?) {
+            None if is_own(&former) && Path::new(BACKUP_PATH).symlink_metadata().is_ok() => {
+                Some(Connection { agent: former, first: former })
+            }
+            connection => connection.filter(|connection| is_own(&connection.agent)),
+        };
+        let is_needed = connection.is_some() || self.port_53().is_some();
+        Ok((if is_needed { read_text(PATH)? } else { String::new() }, connection))
+    }
+
+    fn use_recursors(&self, found: Vec<Recursor>) {
         let mut state = lock(&self.state);
         if state.of_file != found && !state.has_configured {
             tracing::info!(recursors = ?Vec::from_iter(found.iter().map(|it| it.addr)), "the recursors follow {PATH}");
@@ -104,14 +183,21 @@ impl HostRecursors {
             });
         }
         state.of_file = found;
-        Ok(())
+    }
+}
+
+/// Returns the text of a file. One that does not exist is empty.
+fn read_text(path: &str) -> io::Result<String> {
+    match plain_text::read(Path::new(path), FILE_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        bytes => Ok(String::from_utf8_lossy(&bytes?).into_owned()),
     }
 }
 
 /// Returns the recursors in the text of the file. The addresses of this agent are left out, because they would be a loop.
 fn recursors(text: &str, listeners: &[SocketAddr]) -> Vec<Recursor> {
     let is_own = |addr: &SocketAddr| listeners.iter().any(|listener| is_this_agent(listener, addr));
-    let servers = if text.contains(MARKER) { name_servers(text) } else { Vec::new() };
+    let servers = name_servers(text);
     let mut found = Vec::new();
     if servers.first().is_some_and(is_own) {
         for addr in servers.into_iter().filter(|addr| !is_own(addr) && !addr.ip().is_unspecified()) {
@@ -129,16 +215,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_name_servers_are_recursors_only_if_the_file_was_pointed_at_this_agent() {
-        for (mark, servers, listener, expected) in [
-            (MARKER, "127.0.0.1 10.0.0.2 ::2 10.0.0.2 0.0.0.0 x", "127.0.0.1:53", "[10.0.0.2:53, [::2]:53]"),
-            (MARKER, "127.0.0.1 127.0.0.11", "127.0.0.1:53", "[127.0.0.11:53]"),
-            (MARKER, "127.0.0.1 127.0.0.11 10.255.0.2", "0.0.0.0:53", "[10.255.0.2:53]"),
-            (MARKER, "127.0.0.1 10.0.0.2", "127.0.0.2:53", "[]"),
-            (MARKER, "127.0.0.1 10.0.0.2", "127.0.0.1:8600", "[]"),
-            ("Written by DHCP", "127.0.0.1 10.0.0.2", "127.0.0.1:53", "[]"),
+    fn host_is_connected_only_while_every_query_starts_at_its_first_name_server() {
+        let agent = "127.0.0.1:8600".parse().unwrap();
+        let connection = Connection { agent, first: "127.0.0.53:53".parse().unwrap() };
+        assert_eq!(Connection::parse(&connection.text()), Some(connection));
+        for (text, fault) in [
+            ("nameserver 127.0.0.53\nnameserver 10.0.0.1", ""),
+            ("nameserver 127.0.0.53\noptions rotate", ""),
+            ("nameserver 127.0.0.53\nnameserver 10.0.0.1\noptions ndots:2 rotate", "the option rotate"),
+            ("nameserver 10.0.0.1\nnameserver 127.0.0.53", "is 10.0.0.1; expected 127.0.0.53"),
+            ("", "has no name server"),
         ] {
-            let text = format!("# {mark}\nnameserver {}", servers.replace(' ', "\nnameserver "));
+            let found = connection.check(text).err().unwrap_or_default();
+            assert!(found.contains(fault) && found.is_empty() == fault.is_empty(), "{text}: {found}");
+        }
+    }
+
+    #[test]
+    fn other_name_servers_are_recursors_only_if_this_agent_comes_first() {
+        for (servers, listener, expected) in [
+            ("127.0.0.1 10.0.0.2 ::2 10.0.0.2 0.0.0.0 x", "127.0.0.1:53", "[10.0.0.2:53, [::2]:53]"),
+            ("127.0.0.1 127.0.0.11", "127.0.0.1:53", "[127.0.0.11:53]"),
+            ("127.0.0.1 127.0.0.11 10.255.0.2", "0.0.0.0:53", "[10.255.0.2:53]"),
+            ("127.0.0.1 10.0.0.2", "127.0.0.2:53", "[]"),
+            ("127.0.0.1 10.0.0.2", "127.0.0.1:8600", "[]"),
+            ("10.0.0.2 127.0.0.1", "127.0.0.1:53", "[]"),
+        ] {
+            let text = format!("nameserver {}", servers.replace(' ', "\nnameserver "));
             let found = recursors(&text, &[listener.parse().unwrap()]);
             assert_eq!(format!("{:?}", Vec::from_iter(found.iter().map(|it| it.addr))), expected, "{text}");
         }

@@ -1,6 +1,6 @@
 //! Detects which DNS resolver this host uses.
 
-use super::{plan::Files, render::Resolver};
+use super::{files::Files, owner::Owner, render::Resolver};
 use lictor_agent::sockets::port_conflict;
 
 /// The detected resolver, and the reason for the decision.
@@ -11,10 +11,11 @@ pub struct Found {
 }
 
 /// Facts about this host.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Evidence {
     /// Content of `/etc/resolv.conf`.
     resolv_conf: Option<String>,
+    owner: Owner,
     /// Names of the processes that listen on UDP port 53.
     on_port_53: Vec<String>,
     /// Resolvers whose main configuration file exists.
@@ -34,7 +35,12 @@ const CONFIGURATIONS: [(Resolver, &str); 4] = [
 /// # Errors
 /// Several resolvers are possible. The message asks the user to choose one.
 pub fn detect(files: &dyn Files, is_running_system: bool) -> Result<Found, String> {
-    let mut evidence = Evidence { resolv_conf: files.read("/etc/resolv.conf")?, ..Evidence::default() };
+    let mut evidence = Evidence {
+        resolv_conf: files.read("/etc/resolv.conf")?,
+        owner: Owner::detect(files)?,
+        on_port_53: Vec::new(),
+        configured: Vec::new(),
+    };
     for (resolver, path) in CONFIGURATIONS {
         if files.read(path)?.is_some() {
             evidence.configured.push((resolver, path));
@@ -55,6 +61,13 @@ fn choose(evidence: &Evidence) -> Result<Found, String> {
     }
     for process in &evidence.on_port_53 {
         let resolver = match process.as_str() {
+            "dnsmasq"
+                if evidence.owner == Owner::NetworkManager
+                    && asked == ["127.0.0.1"]
+                    && evidence.configured.is_empty() =>
+            {
+                Resolver::NetworkManager
+            }
             "dnsmasq" => Resolver::Dnsmasq,
             "unbound" => Resolver::Unbound,
             "named" => Resolver::Bind,
@@ -63,11 +76,11 @@ fn choose(evidence: &Evidence) -> Result<Found, String> {
         return found(resolver, format!("{process} listens on port 53"));
     }
     if evidence.on_port_53.iter().any(|process| process == "lictor") {
-        return found(Resolver::ResolvConf, "lictor itself listens on port 53".into());
+        return found(Resolver::ResolvConf(evidence.owner), "lictor itself listens on port 53".into());
     }
     match evidence.configured.as_slice() {
         [] => found(
-            Resolver::ResolvConf,
+            Resolver::ResolvConf(evidence.owner),
             format!("no local resolver is installed, /etc/resolv.conf names {}", asked.join(", ")),
         ),
         [(resolver, path)] => found(*resolver, format!("{path} exists")),
@@ -100,12 +113,17 @@ mod tests {
             ("nameserver 127.0.0.53", vec!["unbound"], vec![unbound], Some(Resolver::SystemdResolved)),
             ("nameserver 127.0.0.1", vec!["lictor", "named"], vec![unbound, bind], Some(Resolver::Bind)),
             ("nameserver 10.0.0.1", vec![], vec![unbound], Some(Resolver::Unbound)),
-            ("nameserver 10.0.0.1", vec!["lictor"], vec![unbound], Some(Resolver::ResolvConf)),
-            ("#nameserver 127.0.0.53", vec![], vec![], Some(Resolver::ResolvConf)),
+            ("nameserver 10.0.0.1", vec!["lictor"], vec![unbound], Some(Resolver::ResolvConf(Owner::Nobody))),
+            ("#nameserver 127.0.0.53", vec![], vec![], Some(Resolver::ResolvConf(Owner::Nobody))),
             ("nameserver 10.0.0.1", vec![], vec![unbound, bind], None),
         ] {
             let on_port_53 = on_port_53.into_iter().map(String::from).collect();
-            let evidence = Evidence { resolv_conf: Some(resolv_conf.into()), on_port_53, configured };
+            let evidence = Evidence {
+                resolv_conf: Some(resolv_conf.into()),
+                owner: Owner::Nobody,
+                on_port_53,
+                configured,
+            };
             let chosen = choose(&evidence);
             assert_eq!(chosen.as_ref().ok().map(|found| found.resolver), expected, "{chosen:?}");
             if let Err(text) = chosen {

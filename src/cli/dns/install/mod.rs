@@ -4,6 +4,8 @@
 #![expect(clippy::disallowed_methods, reason = "these commands change the real host, and are not simulated")]
 
 mod detect;
+mod files;
+mod owner;
 mod plan;
 mod render;
 mod reverse;
@@ -22,10 +24,11 @@ use crate::{
     failure::{Failure, Outcome},
     output::{print, print_error, report},
 };
+use files::{Change, Files, State};
 use lictor_agent::{host::resolv_conf, sockets::port_conflict};
 use lictor_dns::PRIVATE_NETWORKS;
 use lictor_io::net::name_servers;
-use plan::{Change, Files, State};
+use owner::Owner;
 use render::{Forwarding, Resolver, Snippet};
 use system::{Host, ToolResult};
 use verify::OutsideName;
@@ -41,7 +44,7 @@ pub struct Install {
     /// remove all changes of earlier runs, for every resolver
     #[arg(long)]
     undo: bool,
-    /// resolver to configure: systemd-resolved, dnsmasq, unbound, bind or resolv.conf (default: the one in use)
+    /// resolver to configure: systemd-resolved, dnsmasq, unbound, bind, NetworkManager (its dnsmasq) or resolv.conf (default: the one in use)
     #[arg(long, value_name = "NAME")]
     resolver: Option<String>,
     /// DNS domain to forward (default: that of the agent, or consul)
@@ -95,7 +98,12 @@ impl Install {
 
 /// Returns whether programs of this host would ask the agent directly, which works only on port 53.
 pub fn needs_port_53() -> bool {
-    detect::detect(&Host::new("/".into()), true).is_ok_and(|found| found.resolver == Resolver::ResolvConf)
+    detect::detect(&Host::new("/".into()), true).is_ok_and(|found| found.resolver.is_direct())
+}
+
+/// Does the same as `lictor dns install -undo`.
+pub fn undo() -> Outcome {
+    uninstall(&Host::new("/".into()), false)
 }
 
 pub async fn install(client: Client, flags: Install) -> Outcome {
@@ -119,7 +127,7 @@ fn change_resolver(flags: Install, agent: AgentSettings) -> Outcome {
     let forwarding = forwarding(&flags, &agent, resolver)?;
     let snippets = render::render(resolver, &forwarding).map_err(Failure::new)?;
     let changes = plan::install(resolver, &forwarding, &host).map_err(Failure::new)?;
-    if resolver != Resolver::ResolvConf {
+    if !resolver.is_direct() {
         check_reverse(&flags, &forwarding)?;
     }
     if changes.is_empty() {
@@ -143,7 +151,7 @@ fn change_resolver(flags: Install, agent: AgentSettings) -> Outcome {
     let unchanged = |text: String| Failure::new(format!("{text}\nNothing was changed."));
     check_agent(resolver, &forwarding).map_err(unchanged)?;
     let outside = match resolver {
-        Resolver::ResolvConf => {
+        Resolver::ResolvConf(_) => {
             let mut former = planned_name_servers(&host, &changes).map_err(unchanged)?;
             former.retain(|server| *server != forwarding.server && !agent.1.contains(server));
             check_former_servers(&former, &flags.outside).map_err(unchanged)?
@@ -152,18 +160,31 @@ fn change_resolver(flags: Install, agent: AgentSettings) -> Outcome {
         _ => OutsideName::find(&[at], &flags.outside).ok(),
     };
     write(&host, resolver, &changes, &snippets)?;
-    let is_reloaded = changes.is_empty() || reload(&host, resolver)?;
-    let Err(text) = test_resolver(at, &forwarding, outside.as_ref()) else { return Ok(()) };
+    // Another program may have overwritten the file since an earlier run.
+    let is_current = changes.is_empty() && first_server(&host, resolver, &forwarding).is_ok();
+    let is_reloaded = is_current || reload(&host, resolver, true)?;
+    let tested = verify::eventually(|| first_server(&host, resolver, &forwarding))
+        .and_then(|()| test_resolver(at, &forwarding, outside.as_ref()));
+    let Err(text) = tested else { return Ok(()) };
     let result = if changes.is_empty() {
         "Nothing was changed.".into()
     } else if !is_reloaded {
         KEPT.into()
     } else {
         let reverted = revert(&host, &changes);
-        reload(&host, resolver)
+        reload(&host, resolver, false)
             .map_or_else(|failure| format!("{reverted}\n{}", failure.text), |_| reverted.clone())
     };
     Err(Failure::new(format!("{text}\n{result}")))
+}
+
+/// Checks that `/etc/resolv.conf` leads to the agent, if programs are to ask it directly.
+fn first_server(host: &Host, resolver: Resolver, forwarding: &Forwarding) -> Result<(), String> {
+    if !resolver.is_direct() {
+        return Ok(());
+    }
+    let connection = resolv_conf::Connection { agent: forwarding.server, first: forwarding.server };
+    connection.check(&host.read(resolv_conf::PATH)?.unwrap_or_default())
 }
 
 /// Makes the changes, and reverts them if the resolver rejects its new configuration.
@@ -185,7 +206,7 @@ fn revert(host: &Host, changes: &[Change]) -> String {
 fn check_agent(resolver: Resolver, Forwarding { server, domain, .. }: &Forwarding) -> Result<(), String> {
     verify::query_soa(*server, domain).map_err(|problem| {
         let text = format!("lictor does not answer for {domain} at {server} ({problem}).");
-        if resolver != Resolver::ResolvConf {
+        if !resolver.is_direct() {
             return format!("{text} Start the agent, or set -server and -domain.");
         }
         let holders = port_conflict::holders("UDP", *server);
@@ -230,7 +251,7 @@ fn uninstall(host: &Host, dry_run: bool) -> Outcome {
     host.apply(&changes).map_err(Failure::new)?;
     changes.iter().for_each(|change| report(format!("{}: {}.", change.path, action(change))));
     if host.is_running_system() {
-        resolvers.into_iter().try_for_each(|resolver| reload(host, resolver).map(drop))?;
+        resolvers.into_iter().try_for_each(|resolver| reload(host, resolver, false).map(drop))?;
     }
     Ok(())
 }
@@ -266,7 +287,7 @@ fn forwarding(
             reverse.extend(zones.into_iter().filter(|zone| !reverse.contains(zone)).collect::<Vec<_>>());
         }
     }
-    let is_file = resolver == Resolver::ResolvConf;
+    let is_file = resolver.is_direct();
     // Another address, such as that of a bridge, may not always exist.
     let rank = |server: &&SocketAddr| {
         is_file.then(|| (server.port() != 53, !reachable(**server).ip().is_loopback()))
@@ -325,33 +346,42 @@ async fn agent_settings(client: &Client) -> AgentSettings {
 }
 
 fn resolver(flags: &Install, host: &Host) -> Result<Resolver, Failure> {
-    if let Some(name) = &flags.resolver {
-        return Resolver::from_name(name).ok_or_else(|| {
+    let resolver = match &flags.resolver {
+        Some(name) => Resolver::from_name(name).ok_or_else(|| {
             let known = render::RESOLVERS.map(Resolver::name).join(", ");
             Failure::new(format!("-resolver: found {name:?}; expected one of {known}"))
-        });
+        })?,
+        None => {
+            let found = detect::detect(host, host.is_running_system()).map_err(Failure::new)?;
+            report(format!("Found {}: {}.", found.resolver.name(), found.why));
+            found.resolver
+        }
+    };
+    if !resolver.is_direct() {
+        return Ok(resolver);
     }
-    let found = detect::detect(host, host.is_running_system()).map_err(Failure::new)?;
-    report(format!("Found {}: {}.", found.resolver.name(), found.why));
-    Ok(found.resolver)
+    let owner = Owner::detect(host).map_err(Failure::new)?;
+    owner.name().into_iter().for_each(|name| report(format!("{name} writes {}.", resolv_conf::PATH)));
+    Ok(Resolver::ResolvConf(owner))
 }
 
 /// Makes the resolver read its files. Returns `false` if the operator must do that.
-fn reload(host: &Host, resolver: Resolver) -> Result<bool, Failure> {
-    let Some(command) = system::reload_command(resolver).map(|words| words.join(" ")) else {
-        return Ok(true);
-    };
-    match host.reload(resolver) {
-        ToolResult::Success => report(format!("{command}: done.")),
-        ToolResult::NotAvailable => {
-            report(format!("Cannot run `{command}` here. Restart {} yourself.", resolver.name()));
-            return Ok(false);
-        }
-        ToolResult::Failed(text) => {
-            return Err(Failure::new(format!(
-                "{text}\nThe changed files were kept. Restart {} yourself and run this command again, or revert with `lictor dns install -undo`.",
-                resolver.name()
-            )));
+fn reload(host: &Host, resolver: Resolver, is_installed: bool) -> Result<bool, Failure> {
+    let owner = if let Resolver::ResolvConf(owner) = resolver { owner.name() } else { None };
+    let program = owner.unwrap_or(resolver.name());
+    for words in system::reload_commands(resolver, is_installed) {
+        let command = words.join(" ");
+        match host.reload(words) {
+            ToolResult::Success => report(format!("{command}: done.")),
+            ToolResult::NotAvailable => {
+                report(format!("Cannot run `{command}` here. Restart {program} yourself."));
+                return Ok(false);
+            }
+            ToolResult::Failed(text) => {
+                return Err(Failure::new(format!(
+                    "{text}\nThe changed files were kept. Restart {program} yourself and run this command again, or revert with `lictor dns install -undo`."
+                )));
+            }
         }
     }
     Ok(true)
@@ -361,8 +391,10 @@ fn reload(host: &Host, resolver: Resolver) -> Result<bool, Failure> {
 fn resolver_address(resolver: Resolver, forwarding: &Forwarding) -> SocketAddr {
     match resolver {
         Resolver::SystemdResolved => (Ipv4Addr::new(127, 0, 0, 53), 53).into(),
-        Resolver::ResolvConf => forwarding.server,
-        Resolver::Dnsmasq | Resolver::Unbound | Resolver::Bind => (Ipv4Addr::LOCALHOST, 53).into(),
+        Resolver::ResolvConf(_) => forwarding.server,
+        Resolver::NetworkManager | Resolver::Dnsmasq | Resolver::Unbound | Resolver::Bind => {
+            (Ipv4Addr::LOCALHOST, 53).into()
+        }
     }
 }
 

@@ -4,70 +4,19 @@
 //! Everything that lictor writes contains a marker. Therefore a second run changes nothing, and `undo` finds
 //! all earlier changes.
 
-use std::path::PathBuf;
+use std::net::SocketAddr;
 
-use super::render::{Forwarding, Location, RESOLVERS, Resolver, Snippet, render};
-use lictor_agent::host::resolv_conf::MARKER;
+use super::{
+    files::{Change, File, Files, State, is_copy},
+    owner::{OWNERS, Owner},
+    render::{DHCLIENT_HOOK, Forwarding, Location, RESOLVERS, Resolver, Snippet, render},
+};
+use lictor_agent::host::resolv_conf::{BACKUP_PATH, CONNECTION_PATH, Connection, MARKER, PATH};
 use lictor_io::net::name_servers;
-
-/// What is at a path.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum State {
-    Missing,
-    Folder,
-    File(File),
-    Link(PathBuf),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct File {
-    pub text: String,
-    /// Whether the file is not UTF-8. Each character of `text` is one of its bytes then, so that all are preserved.
-    pub is_latin1: bool,
-    pub mode: u32,
-    /// IDs of the user and the group. `None` means those of this process.
-    pub owner: Option<(u32, u32)>,
-}
-
-impl File {
-    pub fn from_bytes(bytes: Vec<u8>, mode: u32, owner: Option<(u32, u32)>) -> File {
-        let (text, is_latin1) = match String::from_utf8(bytes) {
-            Ok(text) => (text, false),
-            Err(error) => (error.as_bytes().iter().map(|byte| char::from(*byte)).collect(), true),
-        };
-        File { text, is_latin1, mode, owner }
-    }
-
-    pub fn bytes(&self) -> Vec<u8> {
-        match self.is_latin1 {
-            true => self.text.chars().map(|it| u8::try_from(it).unwrap_or(b'?')).collect(),
-            false => self.text.clone().into_bytes(),
-        }
-    }
-}
-
-/// A path with its states before and after the change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
-    pub path: String,
-    pub before: State,
-    pub after: State,
-}
-
-/// Read access to the files of a host.
-pub trait Files {
-    fn state(&self, path: &str) -> Result<State, String>;
-    /// Returns the content of a file and follows links. Returns `None` if the file does not exist.
-    fn read(&self, path: &str) -> Result<Option<String>, String>;
-    /// Returns the names in a directory, sorted. Returns none if the directory does not exist.
-    fn list(&self, folder: &str) -> Result<Vec<String>, String>;
-}
 
 const FOLDER_MARKER: &str = "Written by `lictor dns install`, with its folder";
 const UNDO: &str = "remove it with `lictor dns install -undo`.";
 const BLOCK: &str = "lictor dns install";
-/// Suffix of the backup of a replaced file.
-const BACKUP_SUFFIX: &str = ".before-lictor";
 /// The file in which systemd-resolved lists the servers to which it forwards.
 const RESOLVED_SERVERS: &str = "/run/systemd/resolve/resolv.conf";
 const MODE: u32 = 0o644;
@@ -83,14 +32,31 @@ pub fn install(
 ) -> Result<Vec<Change>, String> {
     let mut plan = Plan { files, changes: Vec::new() };
     let snippets = render(resolver, forwarding)?;
-    check_config(resolver, files)?;
+    check_config(resolver, forwarding, files)?;
+    if !matches!(resolver, Resolver::ResolvConf(Owner::Nobody | Owner::Dhclient)) && resolver.is_direct() {
+        // 0.1.0 has replaced the file or the link of any owner.
+        plan.restore_name_servers()?;
+    }
     for Snippet { location, text } in snippets {
         match location {
-            Location::Own(path, comment) => plan.write_own(path, comment, &text)?,
+            Location::Own(path, comment) => plan.write_own(path, comment, &text, MODE)?,
+            Location::Private(path) => plan.write_own(path, "#", &text, 0o600)?,
+            Location::FirstServer(path) => plan.write_first_server(path, &text)?,
             Location::Options(paths) => plan.write_options(paths, &text)?,
             Location::End(paths) => plan.write_end(paths, &text)?,
-            Location::NameServers(path) => plan.write_name_servers(path, &text)?,
+            Location::NameServers => plan.write_name_servers(&text)?,
         }
+    }
+
+    // A resolver that this host does not ask serves others, so `resolv.conf` does not matter then.
+    let asked = name_servers(&files.read(PATH)?.unwrap_or_default()).into_iter().next();
+    let first = if resolver.is_direct() {
+        Some(forwarding.server)
+    } else {
+        asked.filter(|first| first.ip().is_loopback())
+    };
+    if let Some(first) = first {
+        plan.write_own(CONNECTION_PATH, "#", &Connection { agent: forwarding.server, first }.text(), MODE)?;
     }
     Ok(plan.effective_changes())
 }
@@ -105,27 +71,32 @@ pub fn undo(files: &dyn Files) -> Result<(Vec<Change>, Vec<Resolver>), String> {
         Forwarding { domain: "consul".into(), server: ([127, 0, 0, 1], 53).into(), reverse: Vec::new() };
     let mut plan = Plan { files, changes: Vec::new() };
     let mut resolvers = Vec::new();
-    for resolver in RESOLVERS {
+    plan.remove_lease_server()?;
+    let forwarders = RESOLVERS.into_iter().filter(|resolver| !resolver.is_direct());
+    for resolver in forwarders.chain(OWNERS.map(Resolver::ResolvConf)) {
         let before = plan.effective_changes().len();
         for snippet in render(resolver, &placeholder)? {
             match snippet.location {
-                Location::Own(path, _) => plan.remove_own(path)?,
+                Location::Own(path, _) | Location::Private(path) => plan.remove_own(path)?,
+                Location::FirstServer(path) => plan.remove_first_server(path)?,
                 Location::Options(paths) => plan.remove_block(paths, "options")?,
                 Location::End(paths) => plan.remove_block(paths, "zones")?,
-                Location::NameServers(path) => plan.restore_name_servers(path)?,
+                Location::NameServers => plan.restore_name_servers()?,
             }
         }
         if plan.effective_changes().len() > before {
             resolvers.push(resolver);
         }
     }
+    plan.remove_own(CONNECTION_PATH)?;
     Ok((plan.effective_changes(), resolvers))
 }
 
 /// Checks that the resolver reads our files, and that no other setting prevents the forwarding.
-fn check_config(resolver: Resolver, files: &dyn Files) -> Result<(), String> {
+fn check_config(resolver: Resolver, forwarding: &Forwarding, files: &dyn Files) -> Result<(), String> {
     match resolver {
-        Resolver::SystemdResolved => check_other_servers(files),
+        Resolver::ResolvConf(Owner::Unknown) => check_unknown_link(forwarding, files),
+        Resolver::SystemdResolved | Resolver::ResolvConf(Owner::Resolved) => check_other_servers(files),
         Resolver::Dnsmasq => check_included(
             files,
             &["/etc/dnsmasq.conf", "/etc/default/dnsmasq"],
@@ -138,8 +109,27 @@ fn check_config(resolver: Resolver, files: &dyn Files) -> Result<(), String> {
             "/etc/unbound/unbound.conf.d",
             "include-toplevel: \"/etc/unbound/unbound.conf.d/*.conf\"",
         ),
-        Resolver::Bind | Resolver::ResolvConf => Ok(()),
+        Resolver::Bind | Resolver::NetworkManager | Resolver::ResolvConf(_) => Ok(()),
     }
+}
+
+/// Checks that an operator has made the owner of a link put lictor first.
+fn check_unknown_link(forwarding: &Forwarding, files: &dyn Files) -> Result<(), String> {
+    let current = files.state(PATH)?;
+    let path = if is_copy(&current) { BACKUP_PATH } else { PATH };
+    let State::Link(target) = files.state(path)? else { return Ok(()) };
+    let advice = match name_servers(&files.read(path)?.unwrap_or_default()).first() {
+        Some(first) if *first == forwarding.server => return Ok(()),
+        Some(first) if is_stub(first) => "Use -resolver=systemd-resolved".into(),
+        _ => format!(
+            "Make the program that writes it put `nameserver {}` first, and run this command again",
+            forwarding.server.ip()
+        ),
+    };
+    Err(format!(
+        "{path}: found a link to {}; expected a file, or the link of resolvconf, NetworkManager or systemd-resolved without its stub. A copy would miss new name servers. {advice}",
+        target.display()
+    ))
 }
 
 /// Checks that no other file sets DNS servers. Otherwise systemd-resolved would use those servers and lictor
@@ -198,11 +188,11 @@ impl Plan<'_> {
         Ok(())
     }
 
-    fn write_own(&mut self, path: &str, comment: &str, text: &str) -> Result<(), String> {
+    fn write_own(&mut self, path: &str, comment: &str, text: &str, mode: u32) -> Result<(), String> {
         let folder = path.rsplit_once('/').map_or("/", |(folder, _)| folder);
         let is_new = self.state(folder)? == State::Missing;
         let (mut file, with_folder) = match self.state(path)? {
-            State::Missing => (File::from_bytes(Vec::new(), MODE, None), is_new),
+            State::Missing => (File::from_bytes(Vec::new(), mode, None), is_new),
             State::File(file) if file.text.contains(MARKER) => {
                 let with_folder = file.text.contains(FOLDER_MARKER);
                 (file, with_folder)
@@ -272,42 +262,87 @@ impl Plan<'_> {
         Ok(())
     }
 
-    fn write_name_servers(&mut self, path: &str, text: &str) -> Result<(), String> {
-        let backup = format!("{path}{BACKUP_SUFFIX}");
-        let current = self.files.read(path)?;
-        let current = current
-            .ok_or_else(|| format!("{path}: found none; expected one with the name servers in use"))?;
-        let original = if current.contains(MARKER) {
-            let backup_text = self.files.read(&backup)?;
-            backup_text.ok_or_else(|| format!("{backup}: found none; expected the original of {path}"))?
-        } else {
-            self.set(&backup, self.state(path)?)?;
-            current
-        };
+    /// Adds a name server before the others of a file, and leaves the rest as it is.
+    fn write_first_server(&mut self, path: &str, text: &str) -> Result<(), String> {
         let mut file = match self.state(path)? {
-            State::File(file) if file.text.contains(MARKER) => file,
-            _ => File::from_bytes(Vec::new(), MODE, None),
+            State::File(file) => file,
+            State::Missing => File::from_bytes(Vec::new(), MODE, None),
+            _ => return Err(format!("{path}: found a link or a directory; expected a file or nothing")),
         };
-        let rest = remaining_lines(&original, text, self.files.read(RESOLVED_SERVERS)?.as_deref());
-        file.text = format!("# {MARKER}; {UNDO}\n{text}{rest}");
+        let rest = without_first_server(&file.text);
+        // A last line without its end stays the last one.
+        let lines = rest.split_inclusive('\n');
+        let at: usize = lines
+            .take_while(|line| line.ends_with('\n') && name_servers(line).is_empty())
+            .map(str::len)
+            .sum();
+        file.text = format!("{}# {MARKER}; {UNDO}\n{text}{}", &rest[..at], &rest[at..]);
         self.set(path, State::File(file))
     }
 
-    /// Restores the original file. If the file no longer contains our marker, it was replaced and stays as it
-    /// is.
-    fn restore_name_servers(&mut self, path: &str) -> Result<(), String> {
-        let backup = format!("{path}{BACKUP_SUFFIX}");
-        if !self.files.read(path)?.is_some_and(|text| text.contains(MARKER)) {
+    fn remove_first_server(&mut self, path: &str) -> Result<(), String> {
+        let state = self.state(path)?;
+        let is_whole = path == PATH && is_copy(&state);
+        let State::File(mut file) = state else { return Ok(()) };
+        if is_whole || !file.text.contains(MARKER) {
             return Ok(());
         }
-        match self.state(&backup)? {
-            State::Missing => Err(format!("{backup}: found none; expected the original of {path}")),
-            original => {
-                self.set(path, original)?;
-                self.set(&backup, State::Missing)
-            }
-        }
+        file.text = without_first_server(&file.text);
+        self.set(path, if file.text.is_empty() { State::Missing } else { State::File(file) })
     }
+
+    fn write_name_servers(&mut self, text: &str) -> Result<(), String> {
+        let state = self.state(PATH)?;
+        let current = self.files.read(PATH)?;
+        let current = current
+            .ok_or_else(|| format!("{PATH}: found none; expected one with the name servers in use"))?;
+        let (original, mut file) = match state.clone() {
+            State::File(file) if is_copy(&state) => {
+                let original = self.files.read(BACKUP_PATH)?;
+                (original.ok_or_else(missing_backup)?, file)
+            }
+            _ if self.lease_with_lictor()?.is_some() => return Ok(()),
+            _ => {
+                self.set(BACKUP_PATH, state)?;
+                (current, File::from_bytes(Vec::new(), MODE, None))
+            }
+        };
+        let rest = remaining_lines(&original, text, self.files.read(RESOLVED_SERVERS)?.as_deref());
+        file.text = format!("# {MARKER}; {UNDO}\n{text}{rest}");
+        self.set(PATH, State::File(file))
+    }
+
+    /// Restores the original file. If another program has replaced ours, the original is outdated, and only removed.
+    fn restore_name_servers(&mut self) -> Result<(), String> {
+        match self.state(BACKUP_PATH)? {
+            _ if !is_copy(&self.state(PATH)?) => {}
+            State::Missing => return Err(missing_backup()),
+            original => self.set(PATH, original)?,
+        }
+        self.set(BACKUP_PATH, State::Missing)
+    }
+
+    /// Returns `resolv.conf` and the line of lictor in it, if dhclient has written that with our hook.
+    fn lease_with_lictor(&self) -> Result<Option<(File, String)>, String> {
+        let connection = Connection::parse(&self.files.read(CONNECTION_PATH)?.unwrap_or_default());
+        let state = self.files.state(PATH)?;
+        let is_of_hook = !is_copy(&state) && self.files.state(DHCLIENT_HOOK)? != State::Missing;
+        let (Some(connection), State::File(file), true) = (connection, state, is_of_hook) else {
+            return Ok(None);
+        };
+        let is_first = name_servers(&file.text).first() == Some(&connection.first);
+        Ok(is_first.then(|| (file, format!("nameserver {}\n", connection.first.ip()))))
+    }
+
+    fn remove_lease_server(&mut self) -> Result<(), String> {
+        let Some((mut file, line)) = self.lease_with_lictor()? else { return Ok(()) };
+        file.text = file.text.replacen(&line, "", 1);
+        self.set(PATH, State::File(file))
+    }
+}
+
+fn missing_backup() -> String {
+    format!("{BACKUP_PATH}: found none; expected the original of {PATH}")
 }
 
 fn block(name: &str, indent: &str, text: &str) -> String {
@@ -348,6 +383,21 @@ fn after_options(text: &str) -> Option<usize> {
     })
 }
 
+/// Returns whether systemd-resolved has this address.
+fn is_stub(server: &SocketAddr) -> bool {
+    matches!(&*server.ip().to_string(), "127.0.0.53" | "127.0.0.54")
+}
+
+/// Returns the text without the two lines of [`Location::FirstServer`].
+fn without_first_server(text: &str) -> String {
+    let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
+    if let Some(at) = lines.iter().position(|line| line.contains(MARKER)) {
+        let has_server = lines.get(at + 1).is_some_and(|line| !name_servers(line).is_empty());
+        lines.drain(at..=at + usize::from(has_server));
+    }
+    lines.concat()
+}
+
 fn is_comment(line: &str) -> bool {
     let line = line.trim_start();
     line.starts_with("//") || line.starts_with('#')
@@ -359,12 +409,11 @@ fn is_comment(line: &str) -> bool {
 /// replaced by its servers, which are in `of_resolved`, because it would read the new file and send queries back.
 fn remaining_lines(original: &str, ours: &str, of_resolved: Option<&str>) -> String {
     let mut servers = name_servers(ours);
-    let is_stub = |line: &str| {
-        name_servers(line).iter().any(|it| matches!(&*it.ip().to_string(), "127.0.0.53" | "127.0.0.54"))
-    };
-    let lines = original.lines().flat_map(|line| match of_resolved.filter(|_| is_stub(line)) {
-        Some(text) => text.lines().filter(|line| !name_servers(line).is_empty()).collect(),
-        None => vec![line],
+    let lines = original.lines().flat_map(|line| {
+        match of_resolved.filter(|_| name_servers(line).iter().any(is_stub)) {
+            Some(text) => text.lines().filter(|line| !name_servers(line).is_empty()).collect(),
+            None => vec![line],
+        }
     });
     let remaining = lines.filter_map(|line| {
         if let Some(server) = name_servers(line).pop() {
@@ -383,187 +432,4 @@ fn remaining_lines(original: &str, ours: &str, of_resolved: Option<&str>) -> Str
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use super::*;
-
-    struct Host(BTreeMap<String, State>);
-
-    impl Host {
-        fn with(files: &[(&str, &str)]) -> Host {
-            let file = |text: &str| State::File(File::from_bytes(text.into(), 0o640, Some((0, 7))));
-            Host(files.iter().map(|(path, text)| (path.to_string(), file(text))).collect())
-        }
-
-        fn change(&mut self, changes: &[Change]) {
-            for change in changes {
-                assert_eq!(self.state(&change.path).unwrap(), change.before);
-                let mut after = change.after.clone();
-                if let State::File(File { owner: owner @ None, .. }) = &mut after {
-                    *owner = Some((0, 0)); // the owner is the user who writes the file
-                }
-                self.0.insert(change.path.clone(), after);
-            }
-            self.0.retain(|_, state| *state != State::Missing);
-        }
-    }
-
-    impl Files for Host {
-        fn state(&self, path: &str) -> Result<State, String> {
-            Ok(self.0.get(path).cloned().unwrap_or(State::Missing))
-        }
-
-        fn read(&self, path: &str) -> Result<Option<String>, String> {
-            Ok(match self.0.get(path) {
-                Some(State::File(file)) => Some(file.text.clone()),
-                Some(State::Link(to)) => self.read(&to.display().to_string())?,
-                _ => None,
-            })
-        }
-
-        fn list(&self, folder: &str) -> Result<Vec<String>, String> {
-            let names = self.0.keys().filter_map(|path| path.strip_prefix(folder)?.strip_prefix('/'));
-            Ok(names.map(String::from).collect())
-        }
-    }
-
-    fn forwarding() -> Forwarding {
-        Forwarding {
-            domain: "consul".into(),
-            server: ([127, 0, 0, 1], 53).into(),
-            reverse: vec!["10.in-addr.arpa".into()],
-        }
-    }
-
-    /// Returns a host with all resolvers.
-    fn host() -> Host {
-        let mut host = Host::with(&[
-            ("/etc/dnsmasq.conf", "# conf-dir=/etc/dnsmasq.d\n"),
-            ("/etc/default/dnsmasq", "CONFIG_DIR=/etc/dnsmasq.d,.dpkg-dist"),
-            ("/etc/unbound/unbound.conf", "include-toplevel: \"/etc/unbound/unbound.conf.d/*.conf\"\n"),
-            ("/etc/bind/named.conf.options", "// options {\noptions {\n\tdirectory \"/var\";\n};\n"),
-            ("/etc/bind/named.conf.local", "// no end of line"),
-            ("/run/stub", "nameserver 127.0.0.53\nsearch lan\nnameserver 10.0.0.1\nnameserver 10.0.0.2\n"),
-        ]);
-        host.0.insert("/etc/resolv.conf".into(), State::Link("/run/stub".into()));
-        host
-    }
-
-    #[test]
-    fn second_install_changes_nothing_and_undo_restores_all_files() {
-        for resolver in RESOLVERS {
-            let mut host = host();
-            let before = host.0.clone();
-            let changes = install(resolver, &forwarding(), &host).unwrap();
-            assert!(!changes.is_empty());
-            host.change(&changes);
-            assert_eq!(install(resolver, &forwarding(), &host), Ok(vec![]), "{resolver:?}");
-            let other = Forwarding { domain: "lan".into(), ..forwarding() };
-            host.change(&install(resolver, &other, &host).unwrap());
-            assert_eq!(install(resolver, &other, &host), Ok(vec![]), "{resolver:?}");
-            let (changes, of) = undo(&host).unwrap();
-            assert_eq!(of, [resolver]);
-            host.change(&changes);
-            assert_eq!(host.0, before, "{resolver:?}");
-            assert_eq!(undo(&host), Ok((vec![], vec![])));
-        }
-    }
-
-    #[test]
-    fn bind_can_be_configured_in_a_single_file() {
-        let mut host = Host::with(&[("/etc/named.conf", "options {\n};\nzone \"x\" { };\n")]);
-        let before = host.0.clone();
-        host.change(&install(Resolver::Bind, &forwarding(), &host).unwrap());
-        let text = host.read("/etc/named.conf").unwrap().unwrap();
-        assert!(text.starts_with("options {\n\t// BEGIN lictor dns install, options\n"), "{text}");
-        assert!(text.contains("zone \"x\" { };\n// BEGIN lictor dns install, zones\n"), "{text}");
-        host.change(&undo(&host).unwrap().0);
-        assert_eq!(host.0, before);
-    }
-
-    #[test]
-    fn previous_name_servers_follow_lictor() {
-        let mut host = host();
-        host.change(&install(Resolver::ResolvConf, &forwarding(), &host).unwrap());
-        let text = host.read("/etc/resolv.conf").unwrap().unwrap();
-        let (_, text) = text.split_once('\n').unwrap();
-        assert_eq!(
-            text,
-            "nameserver 127.0.0.1\nnameserver 127.0.0.53\nsearch lan\nnameserver 10.0.0.1\nnameserver 10.0.0.2\n"
-        );
-        let mut rewritten = Host(host.0.clone());
-        rewritten.change(&[Change {
-            path: "/etc/resolv.conf".into(),
-            before: host.state("/etc/resolv.conf").unwrap(),
-            after: State::File(File::from_bytes("nameserver 9.9.9.9\n".into(), 0o644, None)),
-        }]);
-        assert_eq!(undo(&rewritten), Ok((vec![], vec![])), "not ours any more");
-    }
-
-    #[test]
-    fn lines_that_would_bypass_lictor_or_cause_a_loop_are_removed() {
-        let of_resolved = Some("# servers\nnameserver 10.0.0.9\nnameserver 127.0.0.1\nsearch x\n");
-        for (original, expected) in [
-            (
-                "options rotate\noptions\ttimeout:1 rotate ndots:2\n# rotate",
-                "options timeout:1 ndots:2\n# rotate\n",
-            ),
-            ("nameserver\t127.0.0.1 # own\r\nnameserver 10.0.0.1\r\n", "nameserver 10.0.0.1\n"),
-            ("nameserver 127.0.0.53\nsearch lan\n", "nameserver 10.0.0.9\nsearch lan\n"),
-        ] {
-            assert_eq!(remaining_lines(original, "nameserver 127.0.0.1\n", of_resolved), expected);
-        }
-    }
-
-    #[test]
-    fn unexpected_file_contents_are_reported() {
-        for (resolver, path, text, fault) in [
-            (
-                Resolver::Unbound,
-                "/etc/unbound/unbound.conf.d/lictor.conf",
-                "server:\n",
-                "not written by lictor",
-            ),
-            (
-                Resolver::Unbound,
-                "/etc/unbound/unbound.conf",
-                "#include\n",
-                "found no line that includes /etc/unb",
-            ),
-            (Resolver::Dnsmasq, "/etc/default/dnsmasq", "\n", "found no line that includes /etc/dnsmasq.d"),
-            (
-                Resolver::SystemdResolved,
-                "/etc/systemd/resolved.conf",
-                "[Resolve]\nDNS=9.9.9.9\n",
-                "found DNS=9.9.9.9",
-            ),
-            (
-                Resolver::SystemdResolved,
-                "/etc/systemd/resolved.conf.d/a.conf",
-                "DNS=9.9.9.9\n",
-                "found DNS=9.9.9.9",
-            ),
-            (Resolver::Bind, "/etc/bind/named.conf.options", "options { };", "expected a line `options {`"),
-            (
-                Resolver::Bind,
-                "/etc/bind/named.conf.options",
-                "options {\n validate-except { \"lan\"; };\n};\n",
-                "found validate-except",
-            ),
-            (
-                Resolver::Bind,
-                "/etc/bind/named.conf.local",
-                "// BEGIN lictor dns install, zones\n",
-                "without \"// END lictor dns install, zones\"",
-            ),
-        ] {
-            let mut host = host();
-            host.0.extend(Host::with(&[(path, text)]).0);
-            let found = install(resolver, &forwarding(), &host).unwrap_err();
-            assert!(found.contains(fault) && found.contains(path), "{found}");
-        }
-        let high = Forwarding { server: ([127, 0, 0, 1], 8600).into(), ..forwarding() };
-        assert!(install(Resolver::ResolvConf, &high, &host()).unwrap_err().contains("expected port 53"));
-    }
-}
+mod tests;

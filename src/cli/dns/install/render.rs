@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use super::owner::Owner;
+
 /// The requested forwarding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarding {
@@ -19,7 +21,10 @@ pub enum Resolver {
     Dnsmasq,
     Unbound,
     Bind,
-    ResolvConf,
+    /// The dnsmasq that NetworkManager runs.
+    NetworkManager,
+    /// Programs ask lictor directly.
+    ResolvConf(Owner),
 }
 
 /// Lines of configuration, and where they belong.
@@ -38,12 +43,23 @@ pub enum Location {
     End(&'static [&'static str]),
     /// The `options { … }` block in an existing file.
     Options(&'static [&'static str]),
-    /// Before the name servers in this file.
-    NameServers(&'static str),
+    /// A file that belongs to lictor, and that only root may read.
+    Private(&'static str),
+    /// Before the name servers in a file of another program.
+    FirstServer(&'static str),
+    /// Before the name servers in a copy of `/etc/resolv.conf`, which replaces that file.
+    NameServers,
 }
 
-pub const RESOLVERS: [Resolver; 5] =
-    [Resolver::SystemdResolved, Resolver::Dnsmasq, Resolver::Unbound, Resolver::Bind, Resolver::ResolvConf];
+pub const RESOLVERS: [Resolver; 6] = [
+    Resolver::SystemdResolved,
+    Resolver::Dnsmasq,
+    Resolver::Unbound,
+    Resolver::Bind,
+    Resolver::NetworkManager,
+    Resolver::ResolvConf(Owner::Nobody),
+];
+pub const DHCLIENT_HOOK: &str = "/etc/dhcp/dhclient-enter-hooks.d/lictor";
 
 impl Resolver {
     pub fn name(self) -> &'static str {
@@ -52,8 +68,14 @@ impl Resolver {
             Resolver::Dnsmasq => "dnsmasq",
             Resolver::Unbound => "unbound",
             Resolver::Bind => "bind",
-            Resolver::ResolvConf => "resolv.conf",
+            Resolver::NetworkManager => "NetworkManager",
+            Resolver::ResolvConf(_) => "resolv.conf",
         }
+    }
+
+    /// Returns whether programs ask lictor without a resolver in between.
+    pub fn is_direct(self) -> bool {
+        matches!(self, Resolver::ResolvConf(_))
     }
 
     pub fn from_name(name: &str) -> Option<Resolver> {
@@ -68,10 +90,11 @@ impl Resolver {
 pub fn render(resolver: Resolver, forwarding: &Forwarding) -> Result<Vec<Snippet>, String> {
     match resolver {
         Resolver::SystemdResolved => Ok(systemd_resolved(forwarding)),
-        Resolver::Dnsmasq => Ok(dnsmasq(forwarding)),
+        Resolver::Dnsmasq => Ok(dnsmasq(forwarding, "/etc/dnsmasq.d/lictor.conf")),
+        Resolver::NetworkManager => Ok(dnsmasq(forwarding, "/etc/NetworkManager/dnsmasq.d/lictor.conf")),
         Resolver::Unbound => Ok(unbound(forwarding)),
         Resolver::Bind => Ok(bind(forwarding)),
-        Resolver::ResolvConf => resolv_conf(forwarding),
+        Resolver::ResolvConf(owner) => resolv_conf(forwarding, owner),
     }
 }
 
@@ -115,12 +138,12 @@ fn systemd_resolved(forwarding: &Forwarding) -> Vec<Snippet> {
 }
 
 /// dnsmasq does not validate DNSSEC for a zone that has its own server.
-fn dnsmasq(forwarding: &Forwarding) -> Vec<Snippet> {
+fn dnsmasq(forwarding: &Forwarding, path: &'static str) -> Vec<Snippet> {
     let server = forwarding.server_address("#");
     let mut text: Vec<String> = forwarding.zones().map(|zone| format!("server=/{zone}/{server}")).collect();
     text.push("# Allow private addresses of services if stop-dns-rebind is set.".into());
     text.push(format!("rebind-domain-ok=/{}/", forwarding.domain));
-    vec![Snippet { location: Location::Own("/etc/dnsmasq.d/lictor.conf", "#"), text: lines(text) }]
+    vec![Snippet { location: Location::Own(path, "#"), text: lines(text) }]
 }
 
 fn unbound(forwarding: &Forwarding) -> Vec<Snippet> {
@@ -182,7 +205,7 @@ fn bind(forwarding: &Forwarding) -> Vec<Snippet> {
 }
 
 /// Makes lictor the first name server. The agent then uses the other ones as its recursors.
-fn resolv_conf(forwarding: &Forwarding) -> Result<Vec<Snippet>, String> {
+fn resolv_conf(forwarding: &Forwarding, owner: Owner) -> Result<Vec<Snippet>, String> {
     let server = forwarding.server;
     if server.port() != 53 {
         let steps = steps_for_port_53(server.ip());
@@ -190,8 +213,54 @@ fn resolv_conf(forwarding: &Forwarding) -> Result<Vec<Snippet>, String> {
             "/etc/resolv.conf names servers without a port: found {server}, expected port 53. {steps}"
         ));
     }
-    let text = format!("nameserver {}\n", server.ip());
-    Ok(vec![Snippet { location: Location::NameServers("/etc/resolv.conf"), text }])
+    let line = |location| Snippet { location, text: format!("nameserver {}\n", server.ip()) };
+    let head = line(Location::FirstServer("/etc/resolv.conf.head"));
+    Ok(match owner {
+        Owner::Nobody => vec![line(Location::NameServers)],
+        Owner::Dhclient => vec![dhclient_hook(server.ip()), line(Location::NameServers)],
+        // dhcpcd reads its head only with the next lease.
+        Owner::Dhcpcd => vec![head, line(Location::FirstServer("/etc/resolv.conf"))],
+        Owner::NetworkManager => vec![loopback_profile(server.ip())],
+        Owner::Openresolv => vec![head],
+        // `resolvconf -a` would not survive a reboot, and would hide the servers after a loopback address.
+        Owner::Resolvconf => vec![line(Location::FirstServer("/etc/resolvconf/resolv.conf.d/head"))],
+        // It lists its global servers before those of the links.
+        Owner::Resolved => systemd_resolved(forwarding),
+        Owner::Unknown => Vec::new(),
+    })
+}
+
+/// A running dhclient reads its hooks with each lease, but `dhclient.conf` only at its start.
+fn dhclient_hook(ip: IpAddr) -> Snippet {
+    let prepend = |name: &str| format!("{name}=${{{name}:+{ip} ${name}}}");
+    let text = lines([
+        "# Puts lictor before the name servers of each lease.".into(),
+        prepend("new_domain_name_servers"),
+        prepend("new_dhcp6_name_servers"),
+    ]);
+    Snippet { location: Location::Own(DHCLIENT_HOOK, "#"), text }
+}
+
+/// NetworkManager merges the name servers of its connections by their priority. A global one would hide all others.
+fn loopback_profile(ip: IpAddr) -> Snippet {
+    let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
+    let text = format!(
+        "[connection]
+id=lictor
+uuid=6c696374-6f72-4000-8000-6c6f6f706261
+type=loopback
+interface-name=lo
+
+[{family}]
+method=auto
+dns={ip}
+dns-priority=1
+"
+    );
+    Snippet {
+        location: Location::Private("/etc/NetworkManager/system-connections/lictor.nmconnection"),
+        text,
+    }
 }
 
 /// Says how to make the agent listen on port 53 of an address.
@@ -216,7 +285,7 @@ mod tests {
     fn resolv_conf_needs_port_53() {
         let server = "127.0.9.1:8600".parse().unwrap();
         let forwarding = Forwarding { domain: "consul".into(), server, reverse: vec![] };
-        let error = resolv_conf(&forwarding).map(drop).unwrap_err();
+        let error = resolv_conf(&forwarding, Owner::Nobody).map(drop).unwrap_err();
         assert!(error.contains("\n    lictor { dns { listen = [\"127.0.9.1:53\"] } }\n"), "{error}");
         assert!(error.ends_with("with -server=127.0.9.1:53."), "{error}");
     }

@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{self, Write},
     os::unix::{
-        fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink},
+        fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink},
         process::CommandExt,
     },
     path::{Path, PathBuf},
@@ -20,9 +20,11 @@ use nix::{
 };
 
 use super::{
-    plan::{Change, File, Files, State},
+    files::{Change, File, Files, State},
+    owner::Owner,
     render::{Resolver, Snippet},
 };
+use lictor_agent::host::resolv_conf;
 use lictor_io::plain_text;
 
 /// Timeout for programs that check or restart a resolver. systemd waits equally long for a service to start.
@@ -85,7 +87,9 @@ impl Host {
     pub fn check(&self, resolver: Resolver, snippets: &[Snippet]) -> ToolResult {
         let path = |path: &str| self.full_path(path).display().to_string();
         match resolver {
-            Resolver::SystemdResolved | Resolver::ResolvConf => ToolResult::NotAvailable,
+            Resolver::SystemdResolved | Resolver::NetworkManager | Resolver::ResolvConf(_) => {
+                ToolResult::NotAvailable
+            }
             Resolver::Dnsmasq => run(
                 "dnsmasq",
                 &["--test", &format!("--conf-file={}", path("/etc/dnsmasq.d/lictor.conf"))],
@@ -105,10 +109,8 @@ impl Host {
         }
     }
 
-    /// Makes a resolver read its configuration again. Returns [`ToolResult::NotAvailable`] if the necessary
-    /// program is missing.
-    pub fn reload(&self, resolver: Resolver) -> ToolResult {
-        let Some(words) = reload_command(resolver) else { return ToolResult::Success };
+    /// Runs one of the [`reload_commands`]. Returns [`ToolResult::NotAvailable`] if its program is missing.
+    pub fn reload(&self, words: &[&str]) -> ToolResult {
         if words[0] == "systemctl" && !Path::new("/run/systemd/system").is_dir() {
             return ToolResult::NotAvailable; // systemctl is installed, but systemd does not run
         }
@@ -120,7 +122,7 @@ impl Host {
     }
 
     /// Brings a path into a state. Replaces files in one step, so that readers see the old or the new
-    /// content. Only a file that is a mount point is overwritten in place.
+    /// content. Only `resolv.conf`, and a file that is a mount point, are overwritten in place.
     fn write_state(&self, path: &str, state: &State) -> io::Result<()> {
         let full_path = self.full_path(path);
         let temporary_path = temporary_path(&full_path);
@@ -131,7 +133,17 @@ impl Host {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 Err(error) => Err(error),
             },
-            State::Folder => fs::create_dir_all(&full_path),
+            State::Folder => {
+                // The resolver must be able to read it, whatever the umask is.
+                fs::DirBuilder::new().recursive(true).mode(0o755).create(&full_path)?;
+                fs::set_permissions(&full_path, fs::Permissions::from_mode(0o755))
+            }
+            // The unit of dhcpcd may write only the file that it has found at its start.
+            State::File(file)
+                if path == resolv_conf::PATH && full_path.is_file() && !full_path.is_symlink() =>
+            {
+                overwrite(&full_path, file)
+            }
             State::File(file) => put_file(&full_path, &temporary_path, file)
                 .inspect_err(|_| drop(fs::remove_file(&temporary_path))),
             State::Link(to) => {
@@ -187,15 +199,24 @@ impl Files for Host {
     }
 }
 
-/// Returns the command that makes a resolver read its configuration again. Returns `None` for `resolv.conf`,
-/// because programs read it by themselves.
-pub fn reload_command(resolver: Resolver) -> Option<&'static [&'static str]> {
+/// Returns the commands that make a resolver, or the owner of `resolv.conf`, read its configuration again. `is_installed`
+/// says whether that has the lines of lictor now.
+pub fn reload_commands(resolver: Resolver, is_installed: bool) -> &'static [&'static [&'static str]] {
+    const RELOAD_PROFILES: &[&str] = &["nmcli", "connection", "reload"];
     match resolver {
-        Resolver::SystemdResolved => Some(&["systemctl", "restart", "systemd-resolved"]),
-        Resolver::Dnsmasq => Some(&["systemctl", "restart", "dnsmasq"]),
-        Resolver::Unbound => Some(&["unbound-control", "reload"]),
-        Resolver::Bind => Some(&["rndc", "reconfig"]),
-        Resolver::ResolvConf => None,
+        Resolver::SystemdResolved | Resolver::ResolvConf(Owner::Resolved) => {
+            &[&["systemctl", "restart", "systemd-resolved"]]
+        }
+        Resolver::Dnsmasq => &[&["systemctl", "restart", "dnsmasq"]],
+        Resolver::Unbound => &[&["unbound-control", "reload"]],
+        Resolver::Bind => &[&["rndc", "reconfig"]],
+        Resolver::NetworkManager => &[&["nmcli", "general", "reload", "dns-full"]],
+        Resolver::ResolvConf(Owner::NetworkManager) if is_installed => {
+            &[RELOAD_PROFILES, &["nmcli", "connection", "up", "lictor"]]
+        }
+        Resolver::ResolvConf(Owner::NetworkManager) => &[RELOAD_PROFILES],
+        Resolver::ResolvConf(Owner::Resolvconf | Owner::Openresolv) => &[&["resolvconf", "-u"]],
+        Resolver::ResolvConf(Owner::Nobody | Owner::Dhclient | Owner::Dhcpcd | Owner::Unknown) => &[],
     }
 }
 
@@ -209,7 +230,7 @@ fn put_file(full_path: &Path, temporary_path: &Path, file: &File) -> io::Result<
     }
     written.sync_all()?;
     match fs::rename(temporary_path, full_path) {
-        // In a container /etc/resolv.conf is usually a mount point, which cannot be replaced, only overwritten.
+        // In a container, a file may be a mount point, which cannot be replaced, only overwritten.
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
             overwrite(full_path, file)?;
             fs::remove_file(temporary_path)

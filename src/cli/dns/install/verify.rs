@@ -72,6 +72,11 @@ pub fn query_soa(server: SocketAddr, zone: &str) -> Result<(), String> {
     repeat(TRIES, || query(server, zone, SOA, false))
 }
 
+/// Repeats a check, because a reloaded program may need a moment.
+pub fn eventually(check: impl Fn() -> Result<(), String>) -> Result<(), String> {
+    repeat(TRIES, check)
+}
+
 fn repeat(tries: usize, attempt: impl Fn() -> Result<(), String>) -> Result<(), String> {
     let (mut failed, mut timeouts) = (0, 0);
     while let Err(problem) = attempt() {
