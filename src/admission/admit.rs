@@ -18,16 +18,18 @@ use crate::{
         attempts::Attempts,
         join::{self, Candidate, JoinError, Situation},
         place::Position,
-        sign::Claim,
+        sign::{Claim, SignError},
+        standing::Finding,
     },
 };
 use lictor_catalog::{
-    Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Target, Text, acl::DefaultPolicy,
+    Command, HostWrite, Invitation, Refusal, Secret, Subscribe, Table, Target, Text, Watcher,
+    acl::DefaultPolicy,
 };
 use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_nanos};
 use lictor_gossip::PoolEnded;
 use lictor_io::{clock, mutex::lock, random, task::spawn_blocking};
-use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, Joined};
+use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, Joined, Standing};
 
 /// Answers the requests of invited hosts.
 pub struct Admissions {
@@ -78,12 +80,13 @@ impl Admissions {
         let address = origin.address;
 
         // Each server on the way to the leader limits the refused joins of an address.
-        let is_join = matches!(action, HostAction::Join { .. });
+        let new_token = if let HostAction::Join { token, .. } = &action { Some(token.clone()) } else { None };
+        let is_join = new_token.is_some();
         if is_join && let Err(error) = lock(&self.attempts).check(address, now()) {
             return Ok(HostResponse::Deferred(error.to_string()));
         }
         let withdrawn_node = match &action {
-            HostAction::Withdraw { token } => {
+            HostAction::Withdraw { token } | HostAction::Leave { token } => {
                 join::withdrawn_node(&self.server.raft().catalog(), self.context.datacenter(), token)
             }
             _ => None,
@@ -97,7 +100,10 @@ impl Admissions {
                 tracing::warn!(%address, reason, "refused an invitation");
                 lock(&self.attempts).count_refusal(address, now());
             }
-            (HostResponse::Joined(joined), _) if is_from_host => self.complete(joined).await?,
+            (HostResponse::Joined(joined), _) if is_from_host => {
+                self.wait_for_token(&new_token.unwrap_or_default()).await;
+                self.complete(joined).await?;
+            }
             (HostResponse::Withdrawn, Some(node)) => self.remove_node(node).await,
             _ => {}
         }
@@ -174,6 +180,33 @@ impl Admissions {
                 .await
             }
             HostAction::Withdraw { token } => self.withdraw(&token).await,
+            HostAction::Standing { token, node_id, address, is_copy } => {
+                let examine =
+                    || self.decide(|situation| situation.examine(&token, &node_id.to_string(), address));
+                let (node, standing) = match examine() {
+                    Finding::Unknown => {
+                        return Ok(HostResponse::Deferred(SignError::UnknownHost.to_string()));
+                    }
+                    Finding::Removed => return Ok(HostResponse::Standing(Standing::Removed)),
+                    // The ping reaches the asking agent itself if the pool has accepted its address meanwhile.
+                    Finding::Twin { node, address: original }
+                        if self.responds(&node).await && matches!(examine(), Finding::Twin { .. }) =>
+                    {
+                        (node, Standing::Copy { original })
+                    }
+                    Finding::Twin { node, .. } | Finding::Alone { node } => (node, Standing::Good),
+                };
+                if (is_copy || standing != Standing::Good) && !address.is_unspecified() {
+                    self.server.report_copy(&node, address, origin.address);
+                }
+                Ok(HostResponse::Standing(standing))
+            }
+            HostAction::Leave { token } => {
+                if let Some(write) = join::leave(&self.server.raft().catalog(), &token) {
+                    propose(&self.server, write).await?;
+                }
+                Ok(HostResponse::Withdrawn)
+            }
         }
     }
 
@@ -220,11 +253,29 @@ impl Admissions {
         Ok(HostResponse::Withdrawn)
     }
 
+    /// Returns whether a member is this server, or responds to a ping.
+    async fn responds(&self, node: &Text) -> bool {
+        node.eq_ignore_ascii_case(&self.context.cluster.identity().node_name)
+            || self.context.pool.ping(node.clone()).await
+    }
+
     /// Removes the member of a host, and on the leader also its node.
     async fn remove_node(&self, node: Text) {
         let _is_known = self.context.pool.force_leave(&node, true).await;
         let _is_removed =
             self.server.propose_as_leader(Command::Deregister { node, target: Target::Node }).await;
+    }
+
+    /// Waits a moment until this server has a token. Another datacenter must copy it before the new agent can use it.
+    async fn wait_for_token(&self, token: &Secret) {
+        let raft = self.server.raft();
+        let mut watcher = Watcher::new(raft, vec![Table::AclTokens.topic()]);
+        let arrived = async {
+            while raft.catalog().token_by_secret(&token.0).is_none() {
+                watcher.changed().await;
+            }
+        };
+        let _is_repeated_by_the_agent = timeout(RELAY_WAIT, arrived).await;
     }
 
     /// Adds the gossip key, the settings and the server addresses of this datacenter.

@@ -4,6 +4,7 @@
 //! lictor invite ─HTTP─> decide::invite ─> catalog, and an InvitationLine for the host
 //! lictor init ─client─> Admissions ─> decide::join ─> catalog
 //! agent ─certificate──> Admissions ─> decide::sign ─> authority
+//! agent ─standing─────> Admissions ─> decide::standing
 //! lictor remove ─HTTP─> decide::remove ─> catalog
 //! ```
 //!
@@ -21,6 +22,7 @@ pub mod decide;
 mod first;
 mod line;
 mod seed;
+pub mod standing;
 mod tasks;
 
 pub use admit::{Admissions, AnswerError};

@@ -30,6 +30,7 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use gossip::{membership, wan};
+use lictor_admission::standing::Objection;
 use lictor_api::audit::AuditLog;
 use lictor_catalog::Subscribe;
 use lictor_check::Runner;
@@ -39,10 +40,10 @@ use lictor_cluster::{
     local::{self, Local, Registrations},
 };
 use lictor_config::agent::Settings;
-use lictor_io::{clock, task::SpawnBoxed, telemetry::Telemetry};
+use lictor_io::{clock, supervisor::Supervisor, task::SpawnBoxed, telemetry::Telemetry};
 use lictor_mesh::{Mesh, xds::Xds};
 use open::{STOP_LIMIT, TOKENS_REFUSED, configure_cluster, open_cluster, read_seed, secure_rpc};
-use shared::{LiveSettings, Metrics, Shared};
+use shared::{LiveSettings, Metrics, RELOAD, Shared};
 use sockets::{bind::Listeners, grpc_ports};
 
 pub use resources::{ReadConfig, Resources};
@@ -133,6 +134,8 @@ impl Agent {
             addresses,
             xds: Arc::new(Xds::new(cluster.clone(), registrations.clone(), mesh.clone(), stop.clone())),
             mesh,
+            objection: watch::Sender::new(None),
+            reloads: cluster.supervisor().job(&RELOAD),
             cluster,
             registrations,
             membership,
@@ -158,6 +161,7 @@ impl Agent {
         tasks.spawn_boxed(local::process_check_results(registrations.clone(), results_queue, stop.clone()));
         let sync = local::run(registrations.clone(), membership.leave_started.clone(), stop.clone());
         shared.spawn_with_token(sync, &mut tasks, &stop);
+        shared.follow_standing(&pool, &mut tasks, &stop);
         shared.run_pools((pool, pool_task), (wan_pool, wan_task), &agent_tls, &mut tasks, &stop);
         shared.report_problems(&mut tasks, &stop);
         shared.watch_host(&identity, &agent_tls, &mut tasks, &stop);
@@ -197,6 +201,23 @@ impl Agent {
     /// Returns a token that is cancelled when a client asks over HTTP that this agent leaves.
     pub fn leave_requested(&self) -> CancellationToken {
         self.shared.leave_requested.clone()
+    }
+
+    /// Returns a future that ends when the servers object to this invited agent. It must be stopped then.
+    pub fn objection(&self) -> impl Future<Output = Objection> + use<> {
+        let mut objection = self.shared.objection.subscribe();
+        async move {
+            let found = objection.wait_for(Option::is_some).await.ok().and_then(|found| found.clone());
+            match found {
+                Some(objection) => objection,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Returns the supervisor, with which the process reports further problems of this agent.
+    pub fn supervisor(&self) -> &Supervisor {
+        self.shared.cluster.supervisor()
     }
 
     /// Returns a future that ends once the agent can answer all requests. A server needs a leader for that. Without

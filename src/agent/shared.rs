@@ -18,6 +18,7 @@ use super::{
     host::{interfaces, resolv_conf::HostRecursors},
     resources::ReadConfig,
 };
+use lictor_admission::standing::Objection;
 use lictor_api::{audit::AuditLog, http};
 use lictor_check as check;
 use lictor_cluster::{Cluster, local::Registrations};
@@ -25,6 +26,7 @@ use lictor_config::agent::Reloadable;
 use lictor_dns as dns;
 use lictor_io::{
     net::tls::{self, Loaded, Tls},
+    supervisor::{Job, Kind, Work},
     telemetry::{Monitor, Telemetry},
 };
 use lictor_mesh::{Mesh, xds::Xds};
@@ -49,12 +51,22 @@ pub struct Shared {
     pub token_stored: CancellationToken,
     /// Cancelled when a client asks this agent to leave.
     pub leave_requested: CancellationToken,
+    /// Why the servers do not let this agent go on.
+    pub objection: watch::Sender<Option<Objection>>,
+    /// The results of the reloads.
+    pub reloads: Job,
     /// `None` if the agent stores nothing.
     pub data_dir: Option<PathBuf>,
     pub read_config: ReadConfig,
     /// The warnings of the last call of `read_config`.
     pub reload_warnings: OnceLock<watch::Receiver<Vec<String>>>,
 }
+
+pub const RELOAD: Work = Work {
+    kind: Kind::Other,
+    failure: "the last reload has failed, so the agent runs with its former configuration, and may not start again",
+    advice: "`sudo lictor reload` shows the error; correct it, and reload again",
+};
 
 /// Published metrics, and the counters of modules that run as tasks.
 pub struct Metrics {
@@ -150,6 +162,9 @@ impl Shared {
     /// Reads the configuration again and applies it. If it has any error, nothing changes.
     pub async fn reload(&self) -> Result<(), String> {
         let result = self.try_reload().await;
+        // Every token may read problems, and the rest of an error can have values of the configuration.
+        self.reloads.report(&result.as_ref().map_err(|error| error.split(": ").next().unwrap_or_default()));
+        self.reloads.escalate();
         let (status, text) = match &result {
             Ok(()) => ("passing", "the configuration was reloaded".into()),
             Err(error) => ("critical", format!("the configuration was not reloaded: {error}")),

@@ -9,10 +9,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     backup,
-    dns::{datacenters, failed_hosts, forward, freshness, transfers, zones},
-    gossip::{health_reports, membership, wan},
+    dns::{datacenters, failed_hosts, forward, freshness, rights, transfers, zones},
+    gossip::{blocked_packets, health_reports, membership, wan},
     history,
-    host::{certificates, interfaces},
+    host::{certificates, interfaces, standing},
     http::metrics,
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
@@ -63,10 +63,25 @@ impl Shared {
             let (tls, failed) = (tls.clone(), membership.join_failed.clone());
             tasks.spawn_boxed(wan::run(wan, cluster.clone(), wan_pool, tls, failed, task, stop.clone()));
         }
+        for pool in [&membership.pool].into_iter().chain(self.wan.as_ref().map(|wan| &wan.pool)) {
+            spawn_until(tasks, stop, blocked_packets::watch(pool.clone(), cluster.supervisor().clone()));
+        }
         let (pool, data_dir) = (membership.pool.clone(), self.data_dir.clone());
         spawn_until(tasks, stop, health_reports::run(cluster.clone(), registrations.clone(), pool, data_dir));
         let record = history::record(membership.history.clone(), cluster.clone(), registrations.clone());
         spawn_until(tasks, stop, record);
+    }
+
+    /// Starts the task with which an invited agent learns that it was removed, or is a copy.
+    pub(super) fn follow_standing(
+        self: &Arc<Self>,
+        pool: &PoolSettings,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) {
+        if self.tls.current().settings().auto_encrypt.is_invited {
+            spawn_until(tasks, stop, standing::follow(self.clone(), pool.joining.addresses.clone()));
+        }
     }
 
     /// Starts the task that reports the problems of this agent to the servers.
@@ -180,6 +195,9 @@ impl Shared {
             spawn_until(tasks, stop, freshness::follow_replica(state, settings, freshness.clone()));
         }
         let has_acls = self.cluster.acls().is_some();
+        if has_acls && !self.addresses.dns.is_empty() {
+            spawn_until(tasks, stop, rights::watch(self.cluster.clone()));
+        }
         let (catalog, token_catalogs) = match self.cluster.server().filter(|_| has_acls) {
             Some(server) => {
                 let permitted = raft::publish::Published::default();

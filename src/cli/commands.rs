@@ -122,6 +122,9 @@ pub enum Command {
     /// Removes a host, and ends its token and its certificate
     #[command(after_help = "Example: lictor remove ash")]
     Remove(WithAgent<remove::Remove>),
+    /// Undoes lictor init: leaves the datacenter, and removes the unit, the secrets and the data of this host
+    #[command(after_help = "Example: lictor reset -yes")]
+    Reset(init::reset::Reset),
     /// Estimates the round-trip time between two nodes
     #[command(after_help = "Example: lictor rtt oak elm")]
     Rtt(WithAgent<rtt::Rtt>),
@@ -322,6 +325,7 @@ impl Command {
             Command::Intention(command) => command.run(),
             Command::Init(flags) => init::init(flags),
             Command::Invite(command) => command.run(invite::invite),
+            Command::Reset(flags) => init::reset::reset(flags),
             Command::Remove(command) => command.run(remove::remove),
             Command::Join(command) => command.run(members::join),
             Command::Keygen => keygen::keygen(),

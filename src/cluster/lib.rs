@@ -62,6 +62,7 @@ pub use server::{
     Server, ServerSettings,
     health::{HealthSummary, ServerStatus},
     operator::PeerName,
+    reports::{HOST_COPIED, REPORT_INTERVAL},
     snapshot::Archive,
 };
 pub use server_view::ServerView;

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     leader::Fault,
-    server::reports::{REPORT_INTERVAL, shorten},
+    server::reports::{HOST_COPIED, REPORT_INTERVAL, shorten},
     state::Cluster,
 };
 use lictor_catalog::{Catalog, Check, RESTORED_SERF_HEALTH, Subscribe, Text};
@@ -48,6 +48,7 @@ const KINDS: &[&str] = &[
     DISK,
     DNS_TOKEN,
     FOREIGN,
+    HOST_COPIED,
     MASS_FAILURE,
     NEAR_LIMIT,
     NOT_SAVED,
@@ -175,7 +176,8 @@ fn of_awaited_agents(catalog: &Catalog) -> Option<Problem> {
 /// Adds what other agents have reported, if this is a server.
 fn add_reported(cluster: &Cluster, problems: &mut Vec<Problem>) {
     for problem in cluster.server().map(|server| server.reported_problems()).unwrap_or_default() {
-        if problem.node != cluster.identity.node_name && !problems.contains(&problem) {
+        let is_own = problem.node == cluster.identity.node_name && problem.kind != HOST_COPIED;
+        if !is_own && !problems.contains(&problem) {
             problems.push(problem);
         }
     }

@@ -14,6 +14,7 @@ mod input;
 mod interfaces;
 mod load;
 mod log;
+mod own_address;
 mod page;
 #[cfg(test)]
 mod reference;
@@ -39,6 +40,8 @@ pub use input::sources::file_states;
 pub use interfaces::{ip_of, is_this_agent, network_of};
 pub use load::{ConfigErrors, load, load_services};
 pub use log::Log;
+pub use own_address::AddressSource;
+pub use security::secured_data::UNPROTECTED_KEY;
 pub use watches::{Handler, Watch, WatchParameters, WatchTarget};
 
 /// The complete configuration of an agent.
@@ -59,6 +62,7 @@ pub struct Config {
     pub data_dir: Option<PathBuf>,
     /// The value of the key `data_dir`, if it names the directory of a client agent of Consul.
     pub consul_dir: Option<PathBuf>,
+    pub address_source: AddressSource,
     /// Address at which other agents reach this one.
     pub advertise: IpAddr,
     pub advertise_wan: IpAddr,

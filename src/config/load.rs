@@ -13,7 +13,7 @@ use super::{
         sources,
     },
     interfaces,
-    security::{auto_encrypt, ignored_keys, tls},
+    security::{auto_encrypt, ignored_keys, secured_data, tls},
     services::{config_entries, definitions::Definitions, grpc},
     settings, watches,
 };
@@ -171,6 +171,7 @@ fn complete(config: &mut Config, merged: &[Member], flags: &Flags, diagnostics: 
         ..read_tls(config, merged, diagnostics)
     };
     auto_encrypt::check(&mut top, config);
+    secured_data::check(&top, config);
     super::dns::transfer::apply(&mut top, config.server, &mut config.agent.reloadable.dns);
     super::services::kubernetes::check(&mut top, config, flags.validate);
     super::cluster::backup::complete(&mut top, config);

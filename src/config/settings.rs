@@ -15,7 +15,9 @@ use super::{
     cluster::{autopilot, gossip, rpc},
     dns::recursors,
     input::reader::{Diagnostics, Fields, is_datacenter_name},
-    log, page,
+    log,
+    own_address::{self, OwnAddresses},
+    page,
     security::{acl, encryption, tls},
     services::{connect, definitions, grpc},
     telemetry,
@@ -62,10 +64,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         Some(own) => (Some(own), data_dir),
         None => (data_dir, None),
     };
-    let default_bind = if dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
-    let bind = top.text("bind_addr").and_then(|text| addresses::parse_one(&top, "bind_addr", &text));
-    let bind = bind.unwrap_or(default_bind.into());
-    let advertise = addresses::read_advertised(&mut top, "advertise_addr").unwrap_or(bind);
+    let OwnAddresses { source, bind, advertise } = own_address::read(&mut top, flags);
     let ports = read_ports(&mut top, grpc::Port::defaults(dev, server));
     let scripts = read_scripts(&mut top);
     // This only validates the recursors. `load` resolves their names.
@@ -145,6 +144,7 @@ pub fn read(members: &[Member], flags: &Flags, diagnostics: &Diagnostics) -> Con
         read_replica,
         data_dir,
         consul_dir,
+        address_source: source,
         advertise,
         advertise_wan: addresses::read_advertised(&mut top, "advertise_addr_wan").unwrap_or(advertise),
         server_port: ports.server,

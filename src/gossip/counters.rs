@@ -18,6 +18,8 @@ pub struct Counters {
     pub rejected_members: Counter,
     pub probes: Counter,
     pub probes_failed: Counter,
+    /// Probes that got a response over a stream, after their packets had got none.
+    pub probes_by_stream: Counter,
     /// Suspicions that this member raised about others.
     pub suspected: Counter,
     /// Suspicions about other members that were refuted.

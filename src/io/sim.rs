@@ -22,6 +22,8 @@ use crate::host::{Output, Signal};
 pub trait World: Sync {
     fn wall_clock(&self) -> SystemTime;
 
+    /// Returns the address of the host, unless it has none now.
+    fn address(&self) -> Option<IpAddr>;
     fn connect(&self, from: IpAddr, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>>;
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Datagram>>;

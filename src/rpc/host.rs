@@ -25,6 +25,24 @@ pub enum HostAction {
     Withdraw { token: Secret },
     /// Asks for a certificate for the key in a signing request.
     Sign { token: Secret, request: String, node: Text, is_server: bool },
+    /// Asks a server of the host's datacenter for the [`Standing`] of the agent at `address`. An agent that is known to
+    /// be a copy sets `is_copy`, and repeats the request so that the servers keep reporting it. The address is
+    /// unspecified if no agent runs. Since 0.2.0.
+    Standing { token: Secret, node_id: Uuid, address: IpAddr, is_copy: bool },
+    /// Removes the host that has this token. Since 0.2.0.
+    Leave { token: Secret },
+}
+
+/// Whether an agent may act as the host whose token it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// The server knows no objection.
+    Good,
+    /// An agent at this other address runs with the same identity, and the pool has accepted that one.
+    Copy {
+        original: IpAddr,
+    },
+    Removed,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -42,7 +60,9 @@ pub enum HostResponse {
     /// Certificates as DER.
     Authorities(Vec<Vec<u8>>),
     Joined(Box<Joined>),
+    /// The host is removed, after `Withdraw` or `Leave`.
     Withdrawn,
+    Standing(Standing),
     /// A certificate as PEM.
     Signed(String),
     /// The request has had no effect, and other servers would refuse it, too.

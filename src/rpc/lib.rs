@@ -55,7 +55,7 @@ pub use connect::Connector;
 pub use counters::Counters;
 pub use enrollment::{EnrollRequest, request_rights};
 pub use error_kind::ErrorKind;
-pub use host::{HostAction, HostOrigin, HostRequest, HostResponse, Joined};
+pub use host::{HostAction, HostOrigin, HostRequest, HostResponse, Joined, Standing};
 pub use lanes::{Lane, LaneError, Lanes};
 pub use listen::{BindError, Limits, Server};
 pub use message::{

@@ -6,6 +6,7 @@ mod runner;
 mod grpc_client;
 mod network;
 mod simulator;
+mod site;
 mod support;
 
 // The tests with real processes use these, too.

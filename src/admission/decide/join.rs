@@ -106,10 +106,15 @@ impl Situation<'_> {
         Ok(Terms { role: invitation.role, datacenter: invitation.datacenter.clone(), is_name_taken })
     }
 
-    /// Returns whether a name is taken. A node from a snapshot of Consul is free until its agent joins.
+    /// Returns whether a name is taken. A node from a snapshot of Consul is free until its agent joins. The member of a
+    /// removed host does not count, because gossip needs some seconds to notice its end.
     pub fn has_node(&self, name: &str) -> bool {
         let name = fold(name);
-        let is_member = self.members.get(&*name).is_some_and(|member| member.status.is_present());
+        let mut removed =
+            self.catalog.removed_hosts().iter().filter_map(|id| self.catalog.token(*id)?.host.as_ref());
+        let is_member = self.members.get(&*name).is_some_and(|member| member.status.is_present())
+            && !removed
+                .any(|host| host.datacenter == *self.datacenter && host.node.eq_ignore_ascii_case(&name));
         let node = self.catalog.node(&name);
         is_member
             || node.is_some_and(|node| !node.checks().iter().any(|check| *check.id == *RESTORED_SERF_HEALTH))
@@ -198,9 +203,20 @@ pub fn withdraw(catalog: &Catalog, secret: &Secret, now: u64) -> Result<Option<H
     }))
 }
 
-/// Returns the node that a server of `datacenter` removes once the leader has confirmed a withdrawal, so that a repeated
-/// join can use its name. `catalog` is from before the withdrawal.
+/// Returns the write with which the host with this token removes itself. `None` if there is no such host.
+pub fn leave(catalog: &Catalog, secret: &Secret) -> Option<HostWrite> {
+    let host = catalog.token_by_secret(&secret.0)?.host.as_deref()?;
+    (!host.is_removed && !host.is_for_replication).then_some(HostWrite::Remove {
+        datacenter: host.datacenter.clone(),
+        node: host.node.clone(),
+        returns_use: false,
+    })
+}
+
+/// Returns the node that a server of `datacenter` removes once the leader has confirmed a withdrawal or a leave, so that
+/// another join can use its name. `catalog` is from before that.
 pub fn withdrawn_node(catalog: &Catalog, datacenter: &Text, secret: &Secret) -> Option<Text> {
     let host = catalog.token_by_secret(&secret.0)?.host.as_deref()?;
-    (host.datacenter == *datacenter && !host.is_removed).then(|| host.node.clone())
+    (host.datacenter == *datacenter && !host.is_removed && !host.is_for_replication)
+        .then(|| host.node.clone())
 }

@@ -2,6 +2,7 @@
 //!
 //! These functions do no I/O. They take the catalog, the members and the time, and return a write or an error.
 
+pub mod address;
 pub(crate) mod attempts;
 pub mod invite;
 pub(crate) mod join;
@@ -9,5 +10,6 @@ pub(crate) mod place;
 pub mod remove;
 pub mod rights;
 pub(crate) mod sign;
+pub(crate) mod standing;
 #[cfg(test)]
 mod tests;

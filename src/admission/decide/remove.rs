@@ -62,6 +62,40 @@ pub enum RemoveError {
     UnknownNode { node: String, datacenter: String },
 }
 
+/// A voting server, as another one sees it that wants to leave.
+#[derive(Clone, Copy, Debug)]
+pub struct Voter {
+    pub is_own: bool,
+    pub is_alive: bool,
+}
+
+/// Why a server does not leave by itself.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum LeaveError {
+    #[error(
+        "the agent does not respond, so this server cannot leave; start it, or run `lictor remove` on another host"
+    )]
+    NoAgent,
+    #[error("this server reaches no leader, so it cannot leave")]
+    NoLeader,
+    #[error("this is the only voting server, so its datacenter would end with it; add another one first")]
+    OnlyVoter,
+    #[error("only {alive} of the {others} other voting servers are alive, so there would be no quorum")]
+    NoQuorum { alive: usize, others: usize },
+}
+
+/// Checks that a server can leave, and that the others have a quorum afterwards.
+pub fn check_leave(voters: &[Voter], has_leader: bool) -> Result<(), LeaveError> {
+    let others = voters.iter().filter(|voter| !voter.is_own).count();
+    let alive = voters.iter().filter(|voter| !voter.is_own && voter.is_alive).count();
+    match others {
+        _ if !has_leader => Err(LeaveError::NoLeader),
+        0 => Err(LeaveError::OnlyVoter),
+        _ if 2 * alive <= others => Err(LeaveError::NoQuorum { alive, others }),
+        _ => Ok(()),
+    }
+}
+
 impl Removal {
     /// Starts the removal of a node. The command uses the agent `own_node` in `own_datacenter`, which is also the default.
     pub fn new(

@@ -4,5 +4,6 @@ pub(crate) mod datacenters;
 pub(crate) mod failed_hosts;
 pub(crate) mod forward;
 pub(crate) mod freshness;
+pub(crate) mod rights;
 pub(crate) mod transfers;
 pub(crate) mod zones;

@@ -1,5 +1,6 @@
 //! Membership of this agent in the gossip pools of its datacenter and of all datacenters, and what it sends through them.
 
+pub(crate) mod blocked_packets;
 pub(crate) mod events;
 pub(crate) mod health_reports;
 pub(crate) mod members;

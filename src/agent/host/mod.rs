@@ -3,3 +3,4 @@
 pub(crate) mod certificates;
 pub(crate) mod interfaces;
 pub mod resolv_conf;
+pub(crate) mod standing;

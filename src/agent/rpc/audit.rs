@@ -91,14 +91,15 @@ impl AuditedHandler {
         let node = |name: &str| Object::default().with("node", name);
         let (method, token, object) = match action {
             _ if !self.inner.audit.is_on() => return None,
-            HostAction::Authorities => return None,
+            HostAction::Authorities | HostAction::Standing { .. } => return None,
             HostAction::Join { invitation, node: name, .. } => {
                 ("Join", None, node(name).with("invitation", &Invitation::id_of(*invitation).to_string()))
             }
-            HostAction::Withdraw { token } => {
+            HostAction::Withdraw { token } | HostAction::Leave { token } => {
+                let method = if matches!(action, HostAction::Leave { .. }) { "Leave" } else { "Withdraw" };
                 let catalog = self.inner.server.raft().catalog();
                 let host = catalog.token_by_secret(&token.0).and_then(|token| token.host.as_ref());
-                ("Withdraw", Some(token), host.map(|host| node(&host.node)).unwrap_or_default())
+                (method, Some(token), host.map(|host| node(&host.node)).unwrap_or_default())
             }
             HostAction::Sign { token, node: name, .. } => ("SignHost", Some(token), node(name)),
         };

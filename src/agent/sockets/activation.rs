@@ -70,6 +70,18 @@ impl Activation {
         activation
     }
 
+    /// Returns copies of the sockets, so that the process can start another agent after this one.
+    pub fn try_clone(&self) -> io::Result<Activation> {
+        let copy = |all: &[TcpListener]| all.iter().map(TcpListener::try_clone).collect::<io::Result<_>>();
+        let udp = self.dns.udp.iter().map(UdpSocket::try_clone).collect::<io::Result<_>>()?;
+        Ok(Activation {
+            dns: dns::InheritedSockets { udp, tcp: copy(&self.dns.tcp)? },
+            http: copy(&self.http)?,
+            https: copy(&self.https)?,
+            unused: self.unused.clone(),
+        })
+    }
+
     /// Returns the addresses of all DNS listeners: those in `given`, and those of inherited sockets.
     pub fn dns_addrs(&self, given: &[SocketAddr]) -> Vec<SocketAddr> {
         let udp = self.dns.udp.iter().filter_map(|socket| socket.local_addr().ok());

@@ -1,19 +1,15 @@
 //! `lictor agent`: loads the configuration, runs an agent, and handles signals.
 
+pub mod address;
+mod banner;
 pub mod log;
 mod notify;
 pub mod reload;
+mod standby;
 pub mod validate;
 mod watches;
 
-use std::{
-    fs,
-    net::{Ipv4Addr, SocketAddr},
-    path::PathBuf,
-    pin::pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, net::Ipv4Addr, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::{
@@ -21,28 +17,26 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-use self::watches::Watches;
+use self::{
+    address::AddressWatch,
+    banner::{banner, first_steps},
+    watches::Watches,
+};
 use super::{
-    failure::{Failure, Outcome},
+    failure::{Failure, Outcome, ResultExt},
     init::at_start,
     output::report,
 };
+use lictor_admission::standing::Objection;
 use lictor_agent::{Activation, Agent, Configured, Resources};
-use lictor_api::http::{PAGE_PATH, decode_service};
-use lictor_cluster::{COMPATIBLE_VERSION, Identity, data_dir::DataDir, local::node_id};
-use lictor_config::{
-    Config, Flags, Watch,
-    agent::{Reloadable, Settings},
-    file_states, load,
-};
+use lictor_api::http::decode_service;
+use lictor_cluster::{data_dir::DataDir, local::node_id};
+use lictor_config::{Config, Flags, UNPROTECTED_KEY, Watch, agent::Reloadable, file_states, load};
 use lictor_consul::data_dir as consul_dir;
 use lictor_io::{
     file_watch::{FileStates, FileWatch},
     host::{Signal, Signals},
-    net::{
-        reachable_address,
-        tls::{self, ConnectionSettings, Loaded, Tls},
-    },
+    net::tls::{Loaded, Tls},
     task::{block_on, spawn_blocking},
     telemetry::Monitor,
 };
@@ -61,7 +55,7 @@ pub fn run(mut flags: Flags) -> Outcome {
     });
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(error.to_string()))?;
-    let outcome = runtime.block_on(run_agent(flags, config, (activation, tls), level, monitor));
+    let outcome = runtime.block_on(run_process(flags, config, (activation, tls), level, monitor));
     // All tasks have stopped or exceeded their time limit. Do not wait for threads that still block on disk
     // I/O.
     runtime.shutdown_background();
@@ -71,18 +65,34 @@ pub fn run(mut flags: Flags) -> Outcome {
 /// Runs an agent on the runtime of the caller, who also sets up the log.
 pub async fn simulate(mut flags: Flags) -> Outcome {
     let ((config, tls), level) = (load_files(&mut flags).await?, log::LevelHandle::without_log());
-    run_agent(flags, config, (Activation::default(), tls), level, Monitor::default()).await
+    run_process(flags, config, (Activation::default(), tls), level, Monitor::default()).await
 }
 
 async fn load_files(flags: &mut Flags) -> Result<(Config, Arc<Tls>), Failure> {
-    let read = |flags: &Flags| load(flags).map_err(|errors| Failure::new(format!("==> {errors}")));
-    let mut config = read(flags)?;
-    if at_start::join(flags, &config).await.map_err(|error| Failure::new(format!("==> {error}")))? {
-        config = read(flags)?;
+    let mut config = read(flags);
+    // The files of a join are not among the sources yet. They decide about the address and the protection of the data.
+    let before_join = config.as_ref().ok().cloned().or_else(|| {
+        let ignored_security = [&flags.ignored_security[..], &[UNPROTECTED_KEY.into()]].concat();
+        load(&Flags { ignored_security, own_address: Some(Ipv4Addr::LOCALHOST.into()), ..flags.clone() }).ok()
+    });
+    if let Some(before_join) = before_join
+        && at_start::join(flags, &before_join).await.map_err(|error| Failure::new(format!("==> {error}")))?
+    {
+        config = read(flags);
     }
+    let config = config?;
+    let tls = load_tls(&config)?;
+    Ok((config, tls))
+}
+
+fn read(flags: &Flags) -> Result<Config, Failure> {
+    load(flags).map_err(|errors| Failure::new(format!("==> {errors}")))
+}
+
+fn load_tls(config: &Config) -> Result<Arc<Tls>, Failure> {
     let tls =
         Loaded::load(&config.agent.reloadable.tls).map_err(|error| Failure::new(format!("==> {error}")))?;
-    Ok((config, Arc::new(Tls::from(tls))))
+    Ok(Arc::new(Tls::from(tls)))
 }
 
 /// Raises the soft limit of open files, because each client connection and each query to a recursor needs
@@ -100,55 +110,111 @@ pub(super) fn raise_open_files_limit() {
     }
 }
 
-/// Runs the agent until it stops, and returns the exit code of the process.
-async fn run_agent(
-    flags: Flags,
-    config: Config,
-    (activation, tls): (Activation, Arc<Tls>),
+/// What the agents of a process share. An invited one is started again when its address changes.
+struct Process {
+    activation: Activation,
+    level: log::LevelHandle,
+    monitor: Monitor,
+    signals: Signals,
+}
+
+/// How an agent has ended.
+enum Ending {
+    Exit(Outcome),
+    StartAgain,
+}
+
+/// Runs the agent until the process ends, and returns its exit code.
+async fn run_process(
+    mut flags: Flags,
+    mut config: Config,
+    (activation, mut tls): (Activation, Arc<Tls>),
     level: log::LevelHandle,
     monitor: Monitor,
 ) -> Outcome {
-    let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose().map_err(Failure::new)?;
+    let open =
+        |config: &Config| config.data_dir.as_deref().map(DataDir::open).transpose().map_err(Failure::new);
+    let mut data_dir = open(&config)?;
+    let is_invited = tls.current().settings().auto_encrypt.is_invited;
     if let (Some(consul), Some(own)) = (&config.consul_dir, &data_dir) {
-        let is_invited = tls.current().settings().auto_encrypt.is_invited;
         consul_dir::take_over(consul, own.path(), is_invited, decode_service).map_err(Failure::new)?;
     }
+    let _pid_file = PidFile::write(config.pid_file.clone())?;
+    let signals = Signals::listen().map_err(|error| Failure::new(error.to_string()))?;
+    let mut process = Process { activation, level, monitor, signals };
+    loop {
+        if let Some(own) = data_dir.as_ref().filter(|_| is_invited) {
+            let Some(ready) = standby::wait(&mut flags, config, own.path(), &mut process.signals).await?
+            else {
+                return end(0);
+            };
+            config = ready;
+            tls = load_tls(&config)?;
+        }
+        match run_agent(flags.clone(), &config, data_dir, tls.clone(), &mut process).await? {
+            Ending::Exit(outcome) => return outcome,
+            Ending::StartAgain => data_dir = open(&config)?,
+        }
+    }
+}
+
+/// Runs one agent until it has stopped.
+async fn run_agent(
+    flags: Flags,
+    config: &Config,
+    data_dir: Option<DataDir>,
+    tls: Arc<Tls>,
+    Process { activation, level, monitor, signals }: &mut Process,
+) -> Result<Ending, Failure> {
     let node_id = node_id(config.data_dir.as_deref(), config.node_id).map_err(Failure::new)?;
     let identity = config.identity(node_id);
     if !config.log.json {
-        banner(&config, &identity, &activation);
+        banner(config, &identity, activation);
     }
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     activation.unused.iter().for_each(|unused| tracing::warn!("{unused}"));
-    let _pid_file = PidFile::write(config.pid_file.clone())?;
-    let mut signals = Signals::listen().map_err(|error| Failure::new(error.to_string()))?;
+    let activation = activation.try_clone().context("Error copying the inherited sockets")?;
+    let own_dir = config.data_dir.clone().unwrap_or_default();
+    let mut address = AddressWatch::new(config, &own_dir);
     let mut config_files = config.auto_reload.then(|| ConfigFiles::new(flags.clone(), config.files.clone()));
-    let mut watches = Watches::new(&config);
+    let mut watches = Watches::new(config);
     let (new_watches, mut reloaded_watches) = watch::channel(config.watches.clone());
     let (new_warnings, warnings) = watch::channel(Vec::new());
-    let config_reader = config_reader(flags, config.clone(), level, new_watches, new_warnings);
-    let resources = Resources { data_dir, activation, tls, monitor };
+    let config_reader = config_reader(flags, config.clone(), level.clone(), new_watches, new_warnings);
+    let resources = Resources { data_dir, activation, tls, monitor: monitor.clone() };
     let mut agent = match Agent::start(identity.into(), config.agent.clone(), resources, config_reader).await
     {
         Ok(agent) => agent,
         Err(error) => {
             tracing::error!(error, "Error starting agent");
-            return end(1);
+            return Ok(Ending::Exit(end(1)));
         }
     };
     agent.set_reload_warnings(warnings);
     let mut watchdog = notify::watchdog_interval().map(tokio::time::interval);
     let leaving = agent.leave_requested();
     let (mut ready, mut is_ready) = (pin!(agent.ready()), false);
+    let mut moved = pin!(address.changed(config.advertise, agent.supervisor().clone()));
+    let mut objection = pin!(agent.objection());
     let event = loop {
         tokio::select! {
+            ip = &mut moved => {
+                tracing::info!(former = %config.advertise, address = %ip, "the agent starts again with another address");
+                agent.stop().await;
+                return Ok(Ending::StartAgain);
+            }
+            objection = &mut objection => {
+                let stored = if let Objection::Copy(copy) = objection { copy.write(&own_dir) } else { Ok(()) };
+                agent.stop().await;
+                return stored.map(|()| Ending::StartAgain).map_err(Failure::new);
+            }
             () = agent.failed() => break None,
             () = leaving.cancelled() => break Some(LifecycleEvent::Leave),
             () = &mut ready, if !is_ready => {
                 is_ready = true;
                 tracing::info!("Consul agent running!");
                 if let (true, false, Some(http)) = (config.agent.in_memory, config.log.json, agent.http_addrs().first()) {
-                    report(first_steps(&config, *http));
+                    report(first_steps(config, *http));
                 }
                 notify::ready();
             }
@@ -184,10 +250,11 @@ async fn run_agent(
         agent.stop().await;
         left
     };
-    tokio::select! {
-        left = stop => end(if left { 0 } else { 1 }),
-        _ = signals.next() => end(1),
-    }
+    let has_left = tokio::select! {
+        left = stop => left,
+        _ = signals.next() => false,
+    };
+    Ok(Ending::Exit(end(if has_left { 0 } else { 1 })))
 }
 
 /// Reloads the configuration, and reports this to systemd if the agent is ready.
@@ -269,99 +336,6 @@ fn config_reader(
         };
         Ok((Reloadable { dns, tls, ..reloadable }, Box::new(apply)))
     })
-}
-
-fn banner(config: &Config, identity: &Identity, activation: &Activation) {
-    let addresses = |port: Option<u16>| port.map_or(-1, i32::from);
-    let first_port = |addrs: &[SocketAddr]| addresses(addrs.first().map(|addr| addr.port()));
-    let mut clients: Vec<String> = Vec::new();
-    let (http_addrs, dns_addrs) = (&config.agent.http_addrs, &config.agent.dns_addrs);
-    for address in http_addrs.iter().chain(dns_addrs) {
-        if !clients.contains(&address.ip().to_string()) {
-            clients.push(address.ip().to_string());
-        }
-    }
-    let (http, dns) = (first_port(http_addrs), first_port(dns_addrs));
-    let (https_addrs, tls) =
-        (activation.https_addrs(&config.agent.https_addrs), &config.agent.reloadable.tls);
-    let https = first_port(&https_addrs);
-    let acls = config.agent.acls.as_ref();
-    let acls = acls.map(|acls| format!("enabled (Default Policy: {})", acls.default_policy.as_str()));
-    let encryption = &config.agent.encryption;
-    let keyring = encryption.keyring.as_ref();
-    let encrypted = encryption.key.is_some() || keyring.is_some_and(|file| file.exists());
-    let wan = identity.serf_wan_port.filter(|_| identity.server);
-    let wan = wan.map(|port| format!(", WAN: {port}")).unwrap_or_default();
-    let rows = [
-        ("Version", format!("'{COMPATIBLE_VERSION}' (lictor {})", env!("CARGO_PKG_VERSION"))),
-        ("Node ID", format!("'{}'", identity.node_id)),
-        ("Node name", format!("'{}'", identity.node_name)),
-        ("Datacenter", format!("'{}' (Segment: '<all>')", identity.datacenter)),
-        ("Server", format!("{} (Bootstrap: {})", config.server, config.may_bootstrap)),
-        ("Client Addr", format!("[{}] (HTTP: {http}, HTTPS: {https}, DNS: {dns})", clients.join(" "))),
-        ("Cluster Addr", format!("{} (LAN: {}{wan})", identity.advertise, identity.serf_lan_port)),
-        ("DNS Listeners", dns_listeners(&config.agent, activation)),
-        ("Access Control", acls.unwrap_or_else(|| "disabled".into())),
-        ("Gossip Encryption", encrypted.to_string()),
-        ("Internal RPC TLS", rpc_tls(&config.agent.reloadable.tls)),
-        ("HTTPS", tls_listener(!https_addrs.is_empty(), &tls.https)),
-        ("gRPC TLS", tls_listener(!config.agent.grpc_tls_addrs.is_empty(), &tls.grpc)),
-    ];
-    report("==> Starting Consul agent...");
-    for (label, value) in rows {
-        report(format!("{label:>22}: {value}"));
-    }
-    report("\n==> Log data will now stream in as it occurs:\n");
-}
-
-/// Lists all addresses at which the agent answers DNS queries.
-fn dns_listeners(settings: &Settings, activation: &Activation) -> String {
-    let plain = activation.dns_addrs(&settings.dns_addrs).into_iter().map(|addr| addr.to_string());
-    let tls = settings.dns_tls_addrs.iter().map(|addr| format!("tls://{addr}"));
-    let https = activation.https_addrs(&settings.https_addrs).into_iter();
-    let all: Vec<String> =
-        plain.chain(tls).chain(https.map(|addr| format!("https://{addr}/dns-query"))).collect();
-    if all.is_empty() { "none".into() } else { all.join(" ") }
-}
-
-/// Describes how the requests between agents are secured.
-fn rpc_tls(settings: &tls::Settings) -> String {
-    let ConnectionSettings { verify_incoming, verify_outgoing, verify_server_hostname, identity, .. } =
-        &settings.internal_rpc;
-    let certificate = match identity {
-        _ if settings.auto_encrypt.requests => "auto_encrypt".into(),
-        Some(files) => files.certificate.display().to_string(),
-        None if *verify_outgoing => "none".into(),
-        None => return "disabled".into(),
-    };
-    format!(
-        "Verify Incoming: {verify_incoming}, Verify Outgoing: {verify_outgoing}, Verify Server Hostname: {verify_server_hostname}, Certificate: {certificate}"
-    )
-}
-
-fn tls_listener(is_open: bool, settings: &ConnectionSettings) -> String {
-    if is_open {
-        format!("enabled (Verify Incoming: {})", settings.verify_incoming)
-    } else {
-        "disabled".into()
-    }
-}
-
-/// Returns the first commands to try with an agent in dev mode, and the URL of its page.
-fn first_steps(config: &Config, http: SocketAddr) -> String {
-    let http = reachable_address(http);
-    let is_default = http == SocketAddr::from((Ipv4Addr::LOCALHOST, 8500));
-    let option = if is_default { String::new() } else { format!(" -http-addr={http}") };
-    let Reloadable { dns, services, http: settings, .. } = &config.agent.reloadable;
-    let service = services.first().map_or("consul", |definition| &definition.service.name);
-    let page = match settings.page {
-        Some(_) => format!("\n    http://{http}{}", settings.page_path.as_deref().unwrap_or(PAGE_PATH)),
-        None => String::new(),
-    };
-    format!(
-        "\n==> Try this in a second terminal, or open the page:\n\n    lictor status{option}\n    lictor explain{option} {service}.service.{}{page}\n",
-        dns.domain.trim_end_matches('.')
-    )
 }
 
 /// Notices changed configuration files.

@@ -28,6 +28,11 @@ pub fn reloading() {
     }
 }
 
+/// Reports what the agent waits for, which `systemctl status` shows. It counts as started, so that the boot goes on.
+pub fn waiting(reason: &str) {
+    notify(&[NotifyState::Ready, NotifyState::Status(&reason.replace('\n', " "))]);
+}
+
 pub fn stopping() {
     notify(&[NotifyState::Stopping]);
 }

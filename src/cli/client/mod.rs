@@ -2,12 +2,14 @@
 //! begins.
 
 mod endpoint;
+mod hint;
 mod request;
 mod tls;
 
 use std::{
     cell::{Cell, RefCell},
     io,
+    rc::Rc,
     str::FromStr,
     time::Duration,
 };
@@ -29,6 +31,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use self::{
     endpoint::{Endpoint, boolean, parse_address, token},
+    hint::{Hint, TokenOrigin},
     request::DEADLINE,
     tls::TlsClient,
 };
@@ -132,6 +135,9 @@ pub struct Client {
     omits_hidden_warning: Cell<bool>,
     /// What to do if the agent does not respond.
     advice: &'static str,
+    /// What the agent of this host waits for, if it has said so.
+    standby: Option<String>,
+    hint: Rc<Hint>,
 }
 
 /// Access token for another agent, or the file with it.
@@ -180,7 +186,8 @@ impl<T: Args> WithServers<T> {
     /// Runs the command with a client for the agent.
     pub fn run(self, command: impl AsyncFnOnce(Client, T) -> Outcome) -> Outcome {
         let client = Client::new(self.agent, self.servers).context("Error connecting to Consul agent")?;
-        block_on(Box::pin(command(client, self.arguments)))
+        let hint = client.hint.clone();
+        hint.follow(block_on(Box::pin(command(client, self.arguments))))
     }
 }
 
@@ -251,15 +258,23 @@ impl Client {
         };
         let mut client = Client::with_variables(agent, servers, variable)?;
         // The tokens of this host go only to its own agent.
-        if let Some((layout, host)) = &own
-            && client.token.is_none()
-            && client.base.strip_prefix("http://") == Some(&host.http_addr)
-        {
+        let own = own.filter(|(_, host)| client.base.strip_prefix("http://") == Some(&host.http_addr));
+        client.standby = own.as_ref().and_then(|(layout, _)| layout.standby());
+        if let Some((layout, _)) = own.filter(|_| client.token.is_none()) {
             let read = |name| HeaderValue::from_str(&layout.token(name)?).ok();
             (client.token, client.administrator) = (read(HOST_TOKEN), read(ADMIN_TOKEN));
             client.has_host_token = client.token.is_some();
             client.advice = "start it with `systemctl start lictor`, or with `lictor agent -config-dir=…`";
         }
+        let origin = match &client.token {
+            Some(_) if client.has_host_token => {
+                TokenOrigin::Host { is_sudo: host::variable("SUDO_USER").is_some() }
+            }
+            Some(_) => TokenOrigin::User(client.token()),
+            None if Layout::is_hidden() => TokenOrigin::Hidden,
+            None => TokenOrigin::None,
+        };
+        client.hint = Rc::new(Hint::new(&origin));
         Ok(client)
     }
 
@@ -332,6 +347,8 @@ impl Client {
             idle: RefCell::default(),
             omits_hidden_warning: Cell::new(false),
             advice: "start one with `lictor agent -dev`, or set the address of another with -http-addr",
+            standby: None,
+            hint: Rc::default(),
         })
     }
 
@@ -368,12 +385,19 @@ impl Client {
             // The warning would be on the standard error of the agent.
             omits_hidden_warning: Cell::new(true),
             advice: "check its listeners",
+            standby: None,
+            hint: Rc::default(),
         })
     }
 
     /// Prints no warning about hidden results from now on.
     pub fn omit_hidden_warning(&self) {
         self.omits_hidden_warning.set(true);
+    }
+
+    /// Returns what the agent of this host waits for. This counts only if it does not respond.
+    pub fn standby(&self) -> Option<&str> {
+        self.standby.as_deref()
     }
 
     /// Returns the URL of the agent, for messages.
@@ -408,8 +432,11 @@ impl Client {
                     "Some results are hidden, because the access token does not permit reading them.",
                 );
             }
+            // With the token of the host, the agent says whether it hides results.
+            let may_hide = self.token.is_none() && header("x-consul-default-acl-policy") == Some("deny");
             let body = read_body(response.into_body(), usize::MAX).await;
             let body = body.map_err(|error| failed(error_cause(&error)))?;
+            self.hint.observe(code, &body, may_hide || is_filtered);
             self.idle.borrow_mut().push(connection);
             Ok(Response { code, index, is_filtered, error_kind, warning, body })
         };
@@ -452,6 +479,7 @@ impl Client {
         }
         let text = timeout(DEADLINE, read_body(stream.body, usize::MAX)).await;
         let text = text.ok().and_then(Result::ok).unwrap_or_default();
+        self.hint.observe(code, &text, false);
         Err(self.refusal(code, String::from_utf8_lossy(&text).into_owned()))
     }
 
@@ -527,7 +555,10 @@ impl Client {
             Endpoint::Tcp(host, port) | Endpoint::Tls(host, port) => format!("{host}:{port}"),
             Endpoint::Unix(path) => path.display().to_string(),
         };
-        ClientError::Failed(format!("no agent answers at {at} ({reason}); {}", self.advice))
+        ClientError::Failed(format!(
+            "no agent answers at {at} ({reason}); {}",
+            self.standby().unwrap_or(self.advice)
+        ))
     }
 
     fn uri(&self, request: &Request) -> Result<Uri, ClientError> {

@@ -100,7 +100,7 @@ fn describe(created: &Invitation) -> String {
         names => format!("the services {}", names.join(", ")),
     };
     format!(
-        "This invites {hosts}, until {expiration_time}.\nEach host may register {services}.\nRun this there, and keep it secret:\n\n  sudo lictor init {invitation}\n\n`lictor invite -revoke {id}` ends it."
+        "This invites {hosts}, until {expiration_time}.\nEach host may register {services}.\nRun this there, and keep it secret:\n\n  sudo lictor init {invitation}\n\nOther users of a host can read arguments. To avoid that, run `sudo lictor init -`, and paste the line.\n`lictor invite -revoke {id}` ends it."
     )
 }
 

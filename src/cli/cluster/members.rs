@@ -13,6 +13,7 @@ use crate::{
     flags::is_set,
     output::{OutputFormat, print, print_error, print_json, table},
 };
+use lictor_admission::InvitationLine;
 
 #[derive(Args)]
 pub struct Members {
@@ -152,6 +153,11 @@ fn status_name(status: Option<u64>) -> &'static str {
 pub async fn join(client: Client, Join { wan, addresses }: Join) -> Outcome {
     if addresses.is_empty() {
         return Err(Failure::usage("At least one address to join must be specified."));
+    }
+    if addresses.concat().parse::<InvitationLine>().is_ok() {
+        return Err(Failure::new(
+            "Found an invitation; expected the address of an agent. To join with it, run `sudo lictor init -`, and paste it.",
+        ));
     }
     let mut joined = 0;
     for address in &addresses {

@@ -39,10 +39,18 @@ pub async fn join(flags: &mut Flags, config: &Config) -> Result<bool, String> {
             .clone()
             .filter(|_| !flags.dev)
             .ok_or("an invitation needs -data-dir, and excludes -dev")?;
-        let own = Own { node: config.node_name.clone(), bind: None, client: None, dns: None };
+        let own =
+            Own { node: config.node_name.clone(), has_data_dir: false, bind: None, client: None, dns: None };
         let http_addr =
             config.agent.http_addrs.first().map(|it| reachable_address(*it).to_string()).unwrap_or_default();
-        let setup = Setup { layout, origin: Origin::Invited(text.parse()?), own, http_addr, owner: None };
+        let setup = Setup {
+            layout,
+            origin: Origin::Invited(text.parse()?),
+            own,
+            http_addr,
+            address: None,
+            owner: None,
+        };
         if let Some(before) = setup.check()? {
             let joined = setup.create(&before).await?;
             if !config.log.json {

@@ -1,10 +1,17 @@
 //! Where `lictor init` puts the files of a host, and how commands find its token there.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs::{self, File, OpenOptions},
+    io,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
 
+use nix::libc;
 use serde::{Deserialize, Serialize};
 
-use lictor_io::host;
+use lictor_config::{Config, Flags, load};
+use lictor_io::{host, plain_text::read_small_text};
 
 /// The directories of a host.
 #[derive(Clone)]
@@ -35,8 +42,35 @@ pub const AUTHORITY: &str = "keys/ca.pem";
 pub const HOST: &str = "keys/host.json";
 pub const HOST_TOKEN: &str = "keys/host.token";
 pub const ADMIN_TOKEN: &str = "keys/admin.token";
+/// The file in the data directory in which an agent says what it waits for.
+pub const STANDBY_FILE: &str = "standby";
 
 impl Layout {
+    /// Returns the directories of the system, or those of the flag `-dir`.
+    pub fn of_flag(directory: Option<PathBuf>) -> Result<Layout, String> {
+        match directory.map(std::path::absolute).transpose().map_err(|error| format!("-dir: {error}"))? {
+            Some(config) => Ok(Layout { data: config.join("data"), config }),
+            None if rustix::process::geteuid().is_root() => {
+                Ok(Layout { config: SYSTEM_CONFIG.into(), data: SYSTEM_DATA.into() })
+            }
+            None => Err(format!("only root can write {SYSTEM_CONFIG}; use sudo, or -dir DIRECTORY")),
+        }
+    }
+
+    /// Returns the configuration in this directory.
+    pub fn load(&self) -> Result<Config, String> {
+        let flags = Flags { paths: vec![self.config.display().to_string()], ..Flags::default() };
+        load(&flags).map_err(|errors| errors.to_string())
+    }
+
+    /// Returns what the agent waits for, if it has said so.
+    pub fn standby(&self) -> Option<String> {
+        let path = self.data.join(STANDBY_FILE);
+        // The agent's user owns the directory, and root must not show the target of a link.
+        let mut file = open_without_link(&path).ok()??;
+        read_small_text(&mut file).ok()
+    }
+
     pub fn file(&self, name: &str) -> PathBuf {
         self.config.join(name)
     }
@@ -51,13 +85,37 @@ impl Layout {
 
     /// Returns the files of this host, if the user may read them.
     pub fn find() -> Option<(Layout, HostFile)> {
-        let (config, data) = match host::variable("LICTOR_DIR").filter(|name| !name.is_empty()) {
-            Some(name) => (PathBuf::from(&name), PathBuf::from(name)),
-            None => (SYSTEM_CONFIG.into(), SYSTEM_DATA.into()),
+        Layout::candidates().into_iter().find_map(|layout| layout.host().map(|host| (layout, host)))
+    }
+
+    /// Returns whether this host may be set up, although the user cannot read its files.
+    pub fn is_hidden() -> bool {
+        let opened = File::open(Layout::candidates()[0].file(HOST));
+        opened.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    }
+
+    /// Returns the places of the files: those of `lictor init`, and those of an agent that has joined by itself.
+    fn candidates() -> [Layout; 3] {
+        let (of_init, data) = match host::variable("LICTOR_DIR")
+            .filter(|name| !name.is_empty())
+            .map(PathBuf::from)
+        {
+            Some(directory) => {
+                (Layout { data: directory.join("data"), config: directory.clone() }, directory)
+            }
+            None => (Layout { config: SYSTEM_CONFIG.into(), data: SYSTEM_DATA.into() }, SYSTEM_DATA.into()),
         };
-        let directories =
-            [config, data.join(OWN_CONFIG), data.join(lictor_consul::data_dir::OWN).join(OWN_CONFIG)];
-        let layouts = directories.into_iter().map(|config| Layout { config, data: PathBuf::new() });
-        layouts.into_iter().find_map(|layout| layout.host().map(|host| (layout, host)))
+        let of_agent = |data: PathBuf| Layout { config: data.join(OWN_CONFIG), data };
+        [of_init, of_agent(data.clone()), of_agent(data.join(lictor_consul::data_dir::OWN))]
+    }
+}
+
+/// Opens a file or a directory for reading. Returns `None` if it is missing, a link, or a socket.
+pub fn open_without_link(path: &Path) -> io::Result<Option<File>> {
+    match OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path) {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ELOOP | libc::ENXIO)) => {
+            Ok(None)
+        }
+        opened => opened.map(Some),
     }
 }

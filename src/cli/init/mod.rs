@@ -2,11 +2,17 @@
 
 pub mod at_start;
 pub mod layout;
+mod permissions;
+mod reach;
 mod render;
+pub mod reset;
+pub mod servers;
 mod setup;
 mod unit;
+pub mod user;
 
 use std::{
+    io::IsTerminal,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     time::Duration,
@@ -14,32 +20,35 @@ use std::{
 
 use clap::Args;
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::{
-    layout::{ADMIN_TOKEN, CONFIG, HOST_TOKEN, Layout, SECRETS, SYSTEM_CONFIG, SYSTEM_DATA},
+    layout::{ADMIN_TOKEN, CONFIG, Layout, SECRETS},
     render::Own,
-    setup::{Origin, Setup},
+    servers::own_client,
+    setup::{Before, Origin, Setup},
+    user::User,
 };
 use super::{
     client::{Client, Request, block_on},
     dns::install,
     failure::{Failure, Outcome},
     inspect::problems::Problem,
-    output::report,
+    output::{print_error, report},
 };
+use lictor_admission::InvitationLine;
 use lictor_catalog::HostRole;
-use lictor_config::{Config, load, parse_flags};
+use lictor_config::{Config, Flags, UNPROTECTED_KEY, load, parse_flags};
 use lictor_io::{host, net::reachable_address};
 
 #[derive(Args)]
 pub struct Init {
     /// invitation from `lictor invite`, or - to read it from standard input; without one, this host is the first server
-    invitation: Option<String>,
+    invitation: Vec<String>,
     /// file with the invitation (default: that in $LICTOR_INVITATION)
     #[arg(long, value_name = "FILE")]
     invitation_file: Option<String>,
-    /// address at which other agents reach this one (default: the only private address of the host)
+    /// address at which other agents reach this one (default: the agent chooses one, and follows changes)
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
     /// address to listen on for DNS and HTTP (default 127.0.0.1)
@@ -64,6 +73,10 @@ pub struct Init {
 
 /// Time limit for the agent to become a healthy member.
 const HEALTH_WAIT: Duration = Duration::from_secs(90);
+/// Time after which the command says what it waits for.
+const QUIET_TIME: Duration = Duration::from_secs(6);
+/// Maximum number of lines on standard input. Further ones are not read.
+const INPUT_LINES_MAX: usize = 500;
 const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
 
 pub fn init(flags: Init) -> Outcome {
@@ -73,52 +86,32 @@ pub fn init(flags: Init) -> Outcome {
 async fn run(flags: Init) -> Outcome {
     let failed = |text: String| Failure::new(format!("Error: {text}"));
     let is_system = flags.dir.is_none();
-    if is_system && !rustix::process::geteuid().is_root() {
-        return Err(failed(format!("only root can write {SYSTEM_CONFIG}; use sudo, or -dir DIRECTORY")));
-    }
+    let has_unit = is_system && unit::has_systemd();
     let connects_dns = is_system && !flags.no_dns;
-    let mut setup = plan(flags, connects_dns).map_err(failed)?;
+    let mut setup = plan(&flags, connects_dns).map_err(failed)?;
     let before = setup.check().map_err(failed)?;
-    let (layout, has_unit) = (setup.layout.clone(), is_system && unit::exists().await);
-    match &before {
-        Some(before) => {
-            setup.owner = if is_system { unit::user(has_unit).await.map_err(failed)? } else { None };
-            let joined = setup.create(before).await.map_err(failed)?;
-            let role = match (joined.role, &setup.origin) {
-                (HostRole::Client, _) => "a client agent",
-                (HostRole::Server, Origin::Invited(_)) => "a server",
-                _ => "the first server",
-            };
-            let address = setup.own.bind.map(|bind| format!(", at {bind}")).unwrap_or_default();
-            report(format!("{} is {role} of {}{address}.", setup.own.node, joined.datacenter));
-            report(format!("Wrote {} and {SECRETS}.", layout.file(CONFIG).display()));
-        }
-        None => {
-            report(format!("This host is set up already; {} stays as it is.", layout.file(CONFIG).display()))
-        }
+
+    // Write the files, or repair those of an earlier run.
+    if before.is_some() {
+        find_address(&mut setup).await.map_err(failed)?;
     }
-    let started = async {
-        let config = load_with(&[format!("-config-dir={}", layout.config.display())])?;
-        let address = config.agent.http_addrs.first().ok_or("the configuration has no HTTP port")?;
-        let token = layout.token(HOST_TOKEN);
-        let client =
-            Client::of_own_agent(&reachable_address(*address).to_string(), None, None, token.as_deref())?;
-        if has_unit {
-            unit::start().await?;
-            report("Started lictor.service.");
-        } else if client.send(Request::get("/v1/status/leader")).await.is_err() {
-            return Ok(None);
-        }
-        wait_until_healthy(&client, &config.node_name).await?;
-        report(format!("{} is a healthy member of {}.", config.node_name, config.datacenter));
-        Ok::<_, String>(Some(client))
-    };
-    let client = match (started.await, &before) {
+    if has_unit {
+        unit::create_user().await.map_err(failed)?;
+    }
+    setup.owner = User::find().filter(|_| is_system);
+    match &before {
+        Some(before) => create(&setup, before).await.map_err(failed)?,
+        None => repair(&setup, &flags).map_err(failed)?,
+    }
+
+    let client = match (start(&setup.layout, has_unit).await, &before) {
         (Ok(client), _) => client,
         (Err(error), None) => return Err(failed(error)),
         (Err(error), Some(before)) => {
-            let log =
-                if has_unit && unit::stop().await.is_ok() { "; see `journalctl -u lictor`" } else { "" };
+            let log = match has_unit && unit::stop().await.and(unit::remove().await).is_ok() {
+                true => "\n`journalctl -u lictor` has the whole log.",
+                false => "",
+            };
             return Err(failed(setup.take_back(before, &format!("{error}{log}")).await));
         }
     };
@@ -133,81 +126,174 @@ async fn run(flags: Init) -> Outcome {
     Ok(())
 }
 
-fn plan(flags: Init, connects_dns: bool) -> Result<Setup, String> {
-    let invitation = match flags.invitation.as_deref() {
-        Some("-") => Some(read_input()?),
-        Some(text) => Some(text.into()),
-        None => at_start::given(flags.invitation_file.as_deref())?,
+fn plan(flags: &Init, connects_dns: bool) -> Result<Setup, String> {
+    let layout = Layout::of_flag(flags.dir.clone())?;
+    let invitation = match &flags.invitation[..] {
+        [] => at_start::given(flags.invitation_file.as_deref())?,
+        [word] if word == "-" => Some(read_input()),
+        [word] if !word.contains("lictor1-") && std::path::Path::new(word).is_file() => {
+            return Err(format!("{word} is a file; pass it with -invitation-file"));
+        }
+        words => Some(words.join(" ")),
     };
-    let layout =
-        match flags.dir.map(std::path::absolute).transpose().map_err(|error| format!("-dir: {error}"))? {
-            Some(config) => Layout { data: config.join("data"), config },
-            None => Layout { config: SYSTEM_CONFIG.into(), data: SYSTEM_DATA.into() },
-        };
     // The defaults and the checks are those of the agent.
     let mut arguments = vec![format!("-data-dir={}", layout.data.display())];
-    arguments.extend(flags.bind.map(|address| format!("-bind={address}")));
-    arguments.extend(flags.node.map(|name| format!("-node={name}")));
-    arguments.extend(flags.datacenter.map(|name| format!("-datacenter={name}")));
-    let config = load_with(&arguments).map_err(|error| match flags.bind {
-        None if error.contains("address") => {
-            format!("{error}\nChoose the address of this host with -bind ADDRESS.")
-        }
-        _ => error,
-    })?;
+    arguments.extend(flags.node.as_ref().map(|name| format!("-node={name}")));
+    arguments.extend(flags.datacenter.as_ref().map(|name| format!("-datacenter={name}")));
+    let config = load_defaults(&arguments)?;
     let origin = match invitation {
         Some(text) => Origin::Invited(text.parse()?),
-        None => Origin::First { datacenter: config.datacenter, snapshot: flags.restore },
+        None => Origin::First { datacenter: config.datacenter, snapshot: flags.restore.clone() },
     };
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
     let dns = (connects_dns && install::needs_port_53()).then(|| SocketAddr::from((loopback, 53)));
     let http_addr = reachable_address((flags.client.unwrap_or(loopback), 8500).into()).to_string();
-    let own = Own {
-        node: config.node_name,
-        bind: Some(flags.bind.unwrap_or(config.advertise)),
-        client: flags.client,
-        dns,
+    let own = Own { node: config.node_name, has_data_dir: true, bind: flags.bind, client: flags.client, dns };
+    Ok(Setup { layout, origin, own, http_addr, address: None, owner: None })
+}
+
+/// Reads standard input up to the end of an invitation. On a terminal, an empty line after its start also ends it.
+fn read_input() -> String {
+    let is_terminal = std::io::stdin().is_terminal();
+    if is_terminal {
+        print_error("Paste the invitation, and press Enter:");
+    }
+    let mut text = String::new();
+    for _ in 0..INPUT_LINES_MAX {
+        let line = host::read_line().unwrap_or_default();
+        text += &line;
+        let is_over = line.is_empty() || is_terminal && line.trim().is_empty() && text.contains("lictor1-");
+        if is_over || text.parse::<InvitationLine>().is_ok() {
+            break;
+        }
+    }
+    text
+}
+
+/// Returns the configuration of an agent with only these flags. Its address and its protection are decided later.
+fn load_defaults(arguments: &[String]) -> Result<Config, String> {
+    let flags = Flags {
+        own_address: Some(Ipv4Addr::LOCALHOST.into()),
+        ignored_security: vec![UNPROTECTED_KEY.into()],
+        ..parse_flags(arguments).map_err(|error| error.to_string())?
     };
-    Ok(Setup { layout, origin, own, http_addr, owner: None })
+    load(&flags).map_err(|errors| errors.to_string())
 }
 
-/// Reads standard input up to the line with the invitation.
-fn read_input() -> Result<String, String> {
-    let lines = std::iter::repeat_with(|| host::read_line().unwrap_or_default()).take(100);
-    let line = lines.take_while(|line| !line.is_empty()).find(|line| line.contains("lictor1-"));
-    line.ok_or_else(|| "standard input has no invitation; expected a line that starts with lictor1-".into())
+/// Checks the address in `-bind`, or chooses one, before an invitation is spent.
+async fn find_address(setup: &mut Setup) -> Result<(), String> {
+    let bind = setup.own.bind;
+    bind.map(reach::check_bind).transpose()?;
+    let server = match &setup.origin {
+        Origin::Invited(line) => Some(reach::connect_to_any(&line.servers, bind).await?),
+        Origin::First { .. } => None,
+    };
+    setup.address = bind.is_none().then(|| reach::choose_address(server)).transpose()?;
+    Ok(())
 }
 
-fn load_with(arguments: &[String]) -> Result<Config, String> {
-    load(&parse_flags(arguments).map_err(|error| error.to_string())?).map_err(|errors| errors.to_string())
+/// Writes the files of a new host, and checks that it reaches the gossip of its servers.
+async fn create(setup: &Setup, before: &Before) -> Result<(), String> {
+    let joined = setup.create(before).await?;
+    let members = if joined.role == HostRole::Datacenter { &joined.primary_servers } else { &joined.servers };
+    if !members.is_empty()
+        && let Err(error) = reach::connect_to_any(members, setup.own.bind).await
+    {
+        return Err(setup.take_back(before, &format!("{error} Gossip also needs it for UDP.")).await);
+    }
+    let role = match (joined.role, &setup.origin) {
+        (HostRole::Client, _) => "a client agent",
+        (HostRole::Server, Origin::Invited(_)) => "a server",
+        _ => "the first server",
+    };
+    let address = setup.own.bind.or(setup.address.as_ref().map(|choice| choice.ip));
+    let address = address.map(|ip| format!(", at {ip}")).unwrap_or_default();
+    report(format!("{} is {role} of {}{address}.", setup.own.node, joined.datacenter));
+    report(format!("Wrote {} and {SECRETS}.", setup.layout.file(CONFIG).display()));
+    Ok(())
+}
+
+/// Sets the owners and modes of a host that is set up, and names the flags that come too late.
+fn repair(setup: &Setup, flags: &Init) -> Result<(), String> {
+    let path = setup.layout.file(CONFIG);
+    report(format!("This host is set up already; {} stays as it is.", path.display()));
+    let given = [
+        ("-bind", flags.bind.is_some()),
+        ("-client", flags.client.is_some()),
+        ("-node", flags.node.is_some()),
+        ("-datacenter", flags.datacenter.is_some()),
+        ("-restore", flags.restore.is_some()),
+    ];
+    let ignored: Vec<&str> =
+        given.into_iter().filter_map(|(flag, is_given)| is_given.then_some(flag)).collect();
+    if !ignored.is_empty() {
+        print_error(format_args!(
+            "Ignored {}. Change that file, or run `lictor reset` to start again.",
+            ignored.join(", ")
+        ));
+    }
+    permissions::apply(&setup.layout, setup.owner)
+}
+
+/// Starts the unit, and waits until the agent is healthy. Returns `None` if there is no unit, and no agent runs.
+async fn start(layout: &Layout, has_unit: bool) -> Result<Option<Client>, String> {
+    let config = layout.load()?;
+    let client = own_client(layout, &config)?;
+    if has_unit {
+        unit::write().await?;
+        unit::start().await?;
+        report("Started lictor.service.");
+    } else if client.send(Request::get("/v1/status/leader")).await.is_err() {
+        return Ok(None);
+    }
+    wait_until_healthy(&client, layout, &config).await?;
+    report(format!("{} is a healthy member of {}.", config.node_name, config.datacenter));
+    Ok(Some(client))
 }
 
 /// Waits until the leader has registered the node as alive, and the agent has no fault.
-async fn wait_until_healthy(client: &Client, node: &str) -> Result<(), String> {
-    let deadline = Instant::now() + HEALTH_WAIT;
+async fn wait_until_healthy(client: &Client, layout: &Layout, config: &Config) -> Result<(), String> {
+    let start = Instant::now();
+    let mut shown = String::new();
     loop {
-        let check = async {
-            let problems: Vec<Problem> =
-                client.read(Request::get("/v1/agent/problems")).await.map_err(|error| error.to_string())?;
-            problems.into_iter().find(Problem::is_fault).map_or(Ok(()), |problem| Err(problem.text))?;
-            let checks = client.read(Request::get(format!("/v1/health/node/{node}"))).await;
-            let checks: Vec<Value> = checks.map_err(|error| error.to_string())?;
-            let is_alive =
-                checks.iter().any(|check| check["CheckID"] == "serfHealth" && check["Status"] == "passing");
-            if is_alive {
-                Ok(())
-            } else {
-                Err("the servers do not see it; check port 8301 for TCP and UDP".to_string())
-            }
+        let checked = timeout(QUIET_TIME, check_health(client, &config.node_name)).await;
+        let reason = match checked.unwrap_or(Ok(false)) {
+            Ok(true) => return Ok(()),
+            Ok(false) => format!(
+                "the servers do not see it; they must reach this host on port {} with TCP and UDP{}",
+                config.serf_lan_port,
+                if config.server {
+                    format!(", and on TCP port {}", config.server_port)
+                } else {
+                    String::new()
+                }
+            ),
+            Err(reason) => layout.standby().unwrap_or(reason),
         };
-        match check.await {
-            Err(_) if Instant::now() < deadline => sleep(HEALTH_INTERVAL).await,
-            result => {
-                return result
-                    .map_err(|reason| format!("the agent has not become a healthy member: {reason}"));
-            }
+        if Instant::now() >= start + HEALTH_WAIT {
+            return Err(format!("the agent has not become a healthy member: {reason}"));
         }
+        // A text with a time changes again and again.
+        let has_changed = reason.split(char::is_numeric).next() != shown.split(char::is_numeric).next();
+        if Instant::now() >= start + QUIET_TIME && has_changed {
+            print_error(format_args!("Waiting for the agent: {reason}"));
+            shown = reason;
+        }
+        sleep(HEALTH_INTERVAL).await;
     }
+}
+
+/// Returns whether the node is alive in the catalog.
+///
+/// # Errors
+/// Returns the first fault of the agent.
+async fn check_health(client: &Client, node: &str) -> Result<bool, String> {
+    let problems: Vec<Problem> =
+        client.read(Request::get("/v1/agent/problems")).await.map_err(|error| error.to_string())?;
+    problems.into_iter().find(Problem::is_fault).map_or(Ok(()), |problem| Err(problem.text))?;
+    let checks = client.read(Request::get(format!("/v1/health/node/{node}"))).await;
+    let checks: Vec<Value> = checks.unwrap_or_default();
+    Ok(checks.iter().any(|check| check["CheckID"] == "serfHealth" && check["Status"] == "passing"))
 }
 
 fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bool) -> String {

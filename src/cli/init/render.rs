@@ -12,7 +12,9 @@ use lictor_rpc::Joined;
 /// The settings that the host chooses itself.
 pub struct Own {
     pub node: String,
-    /// `None` if the flags of the agent have the addresses and the data directory.
+    /// False if the flags of the agent have the data directory.
+    pub has_data_dir: bool,
+    /// `None` if the agent chooses its address, or its flags have one.
     pub bind: Option<IpAddr>,
     pub client: Option<IpAddr>,
     /// A further address for DNS.
@@ -41,9 +43,9 @@ fn list(addresses: &[SocketAddr]) -> String {
 pub fn config(own: &Own, joined: &Joined, layout: &Layout) -> String {
     let is_server = joined.role != HostRole::Client;
     let only = |is_wanted: bool, text: String| if is_wanted { text } else { String::new() };
-    let place = own.bind.map(|bind| {
-        let data = quoted(layout.data.display());
-        format!("\ndata_dir = {data}\n# The address at which other agents reach this one.\nbind_addr = \"{bind}\"\n")
+    let data = only(own.has_data_dir, format!("\ndata_dir = {}\n", quoted(layout.data.display())));
+    let bind = own.bind.map(|bind| {
+        format!("# The address at which other agents reach this one. Without this key, the agent chooses one.\nbind_addr = \"{bind}\"\n")
     });
     let client = own
         .client
@@ -70,7 +72,7 @@ server     = {is_server}
 
 primary_datacenter = {primary}
 domain             = {domain}
-{place}{client}
+{data}{bind}{client}
 # The servers at the time of the setup. The agent also remembers all members that it has seen.
 retry_join         = {servers}
 rejoin_after_leave = true
@@ -100,7 +102,7 @@ lictor {{
         datacenter = quoted(&joined.datacenter),
         primary = quoted(&joined.primary_datacenter),
         domain = quoted(&joined.domain),
-        place = place.unwrap_or_default(),
+        bind = bind.unwrap_or_default(),
         client = client.unwrap_or_default(),
         servers = list(&joined.servers),
         policy = if joined.allows_by_default { "allow" } else { "deny" },

@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
 };
 
@@ -10,11 +9,18 @@ use uuid::Uuid;
 
 use super::{
     layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, HostFile, KEYS, Layout, SECRETS},
+    permissions::{self, set_mode},
     render::{self, Own},
+    user::User,
 };
-use crate::cluster::keygen::new_key;
+use crate::{
+    agent::address::{self, ADDRESS_FILE},
+    cluster::keygen::new_key,
+    output::report,
+};
 use lictor_admission::{
     InvitationLine, SEED_FILE, SNAPSHOT_FILE, Seed, authority::create_agents_authority, client,
+    decide::address::Choice,
 };
 use lictor_catalog::{HostRole, Invitation, Secret, check_host_name};
 use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
@@ -38,8 +44,10 @@ pub struct Setup {
     pub origin: Origin,
     pub own: Own,
     pub http_addr: String,
-    /// The user and the group of the agent, unless they are those of this process.
-    pub owner: Option<(u32, u32)>,
+    /// The first address of an agent that chooses its own.
+    pub address: Option<Choice>,
+    /// The user of the agent, unless it is that of this process.
+    pub owner: Option<User>,
 }
 
 /// What existed before a setup, so that it can be taken back.
@@ -47,6 +55,8 @@ pub struct Before {
     packaged: Option<Vec<u8>>,
     /// The directories that did not exist, from the innermost one.
     missing: Vec<PathBuf>,
+    /// The new name of an `admin.token` that `lictor reset` has kept, if this setup writes another one.
+    former_token: Option<PathBuf>,
 }
 
 /// Maximum size of a snapshot after decompression. A larger one is rejected.
@@ -63,7 +73,8 @@ fn is_packaged(text: &[u8]) -> bool {
     PACKAGED.contains(&&*lines.flat_map(str::split_whitespace).collect::<String>())
 }
 
-fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
+/// Returns the paths in a directory, except that of the file system itself.
+pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let all = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     all.filter(|path| !path.ends_with("lost+found"))
 }
@@ -73,7 +84,12 @@ impl Setup {
         if let Origin::Invited(line) = &self.origin { Invitation::id_of(line.secret) } else { Uuid::nil() }
     }
 
-    /// Checks that the setup overwrites nothing. Returns `None` if the same setup has been completed before.
+    fn writes_admin_token(&self) -> bool {
+        matches!(self.origin, Origin::First { snapshot: None, .. })
+    }
+
+    /// Checks that the setup overwrites nothing. Returns `None` if a setup has been completed before, and this one
+    /// has the same invitation or none.
     ///
     /// # Errors
     /// If the host is set up in another way.
@@ -86,7 +102,7 @@ impl Setup {
         let (host, existing) = (self.layout.host(), atomic_file::read(&self.layout.file(CONFIG))?);
         let is_repeated = host.as_ref().is_some_and(|host| host.invitation == self.invitation());
         let is_set_up = existing.as_ref().is_some_and(|text| !is_packaged(text));
-        if is_set_up && is_repeated {
+        if is_set_up && (is_repeated || host.is_some() && self.invitation().is_nil()) {
             return Ok(None);
         }
         // An interrupted setup leaves only its own files, and no agent has run with them.
@@ -94,11 +110,11 @@ impl Setup {
         let own: &[&str] = match host {
             Some(_) if may_resume => &[],
             Some(_) => &[SECRETS],
-            None => &[SECRETS, AUTHORITY, HOST_TOKEN, ADMIN_TOKEN],
+            None => &[SECRETS, AUTHORITY, HOST_TOKEN],
         };
         let is_state = |path: &PathBuf| {
             path != config
-                && !["format", "lock", SEED_FILE, SNAPSHOT_FILE, BACKUPS_DIRECTORY]
+                && !["format", "lock", ADDRESS_FILE, SEED_FILE, SNAPSHOT_FILE, BACKUPS_DIRECTORY]
                     .iter()
                     .any(|name| path.ends_with(name))
         };
@@ -106,22 +122,37 @@ impl Setup {
         let obstacle =
             is_set_up.then(|| self.layout.file(CONFIG)).or(obstacle).or_else(|| entries(data).find(is_state));
         if let Some(path) = obstacle {
-            let (path, config, data) = (path.display(), config.display(), data.display());
+            let advice = match host {
+                Some(_) if is_set_up => "run `lictor reset`".into(),
+                _ => format!(
+                    "stop its agent, and empty {} and {}; backups may stay",
+                    config.display(),
+                    data.display()
+                ),
+            };
             return Err(format!(
-                "this host is set up already: {path} exists. To start again, stop its agent, and empty {config} and {data}; backups may stay"
+                "this host is set up already: {} exists. To start again, {advice}",
+                path.display()
             ));
         }
         let keys = self.layout.file(KEYS);
+        if keys.is_symlink() {
+            return Err(format!("{}: found a link; expected a directory or nothing", keys.display()));
+        }
+        let is_token_replaced =
+            self.writes_admin_token() && host.is_none() && self.layout.file(ADMIN_TOKEN).exists();
+        let mut names = (1..).map(|number| self.layout.file(&format!("{ADMIN_TOKEN}.{number}")));
+        let former_token = names.find(|path| !path.exists()).filter(|_| is_token_replaced);
         let mut missing: Vec<PathBuf> =
             keys.ancestors().chain(data.ancestors()).filter(|it| !it.exists()).map(Into::into).collect();
         missing.sort_by(|a, b| b.cmp(a));
-        Ok(Some(Before { packaged: existing, missing }))
+        Ok(Some(Before { packaged: existing, missing, former_token }))
     }
 
     /// Writes all files. After an error, nothing is left, unless the error says so.
     pub async fn create(&self, before: &Before) -> Result<Joined, String> {
         let is_resumed = self.layout.host().is_some_and(|host| host.invitation == self.invitation());
-        let token = self.prepare(is_resumed).inspect_err(|_| self.remove_files(before))?;
+        let token = self.prepare(before, is_resumed).inspect_err(|_| self.remove_files(before))?;
         let (joined, authorities) = match &self.origin {
             Origin::First { datacenter, snapshot } => {
                 self.first(datacenter, snapshot.as_deref()).inspect_err(|_| self.remove_files(before))?
@@ -168,13 +199,24 @@ impl Setup {
     }
 
     /// Stores the secret of this host, before any server knows it.
-    fn prepare(&self, is_resumed: bool) -> Result<String, String> {
-        DataDir::open(&self.layout.data)?;
+    fn prepare(&self, before: &Before, is_resumed: bool) -> Result<String, String> {
+        if let Some(former) = &before.former_token {
+            fs::rename(self.layout.file(ADMIN_TOKEN), former).map_err(atomic_file::with_path(former))?;
+            report(format!("The former admin.token is now {}.", former.display()));
+        }
+        // Each directory is private at first, so that the umask never lets others write. The data directory may contain
+        // that of the configuration, but not before it has its format.
+        let data = &self.layout.data;
+        atomic_file::create_directory(data)?;
+        DataDir::open(data)?;
+        for directory in before.missing.iter().rev() {
+            atomic_file::create_directory(directory)?;
+            set_mode(directory, if directory == data { 0o700 } else { 0o755 })?;
+        }
         // An interrupted setup may have had another role.
         [SEED_FILE, SNAPSHOT_FILE]
             .iter()
             .try_for_each(|name| atomic_file::remove(&self.layout.data.join(name)))?;
-        fs::create_dir_all(&self.layout.config).map_err(atomic_file::with_path(&self.layout.config))?;
         let token =
             self.layout.token(HOST_TOKEN).filter(|_| is_resumed).unwrap_or_else(|| random::id().to_string());
         let host = HostFile { invitation: self.invitation(), http_addr: self.http_addr.clone() };
@@ -228,20 +270,10 @@ impl Setup {
         }
         self.write(AUTHORITY, authorities)?;
         self.write(SECRETS, &render::secrets(joined, token))?;
-        let public = |path: PathBuf, mode| {
-            fs::set_permissions(&path, fs::Permissions::from_mode(mode))
-                .map_err(atomic_file::with_path(&path))
-        };
-        public(self.layout.file(KEYS), 0o755)?;
-        public(self.layout.file(AUTHORITY), 0o644)?;
-        if let Some((user, group)) = self.owner {
-            let data = self.layout.data.clone();
-            for path in entries(&data).chain([data.clone(), self.layout.file(SECRETS)]) {
-                chown(&path, Some(user), Some(group)).map_err(atomic_file::with_path(&path))?;
-            }
-        }
+        self.address.iter().try_for_each(|choice| address::store(choice, &self.layout.data))?;
         self.write(CONFIG, &render::config(&self.own, joined, &self.layout))?;
-        public(self.layout.file(CONFIG), 0o644)
+        set_mode(&self.layout.file(CONFIG), 0o644)?;
+        permissions::apply(&self.layout, self.owner)
     }
 
     fn write(&self, name: &str, text: &str) -> Result<(), String> {
@@ -259,7 +291,13 @@ impl Setup {
 
     fn remove_except_token(&self, before: &Before) {
         let Layout { config, data } = &self.layout;
-        let own = [SECRETS, AUTHORITY, ADMIN_TOKEN].map(|name| self.layout.file(name));
+        let own = [SECRETS, AUTHORITY].map(|name| self.layout.file(name));
+        let admin_token = self.layout.file(ADMIN_TOKEN);
+        let _is_restored = match &before.former_token {
+            Some(former) => fs::rename(former, admin_token),
+            None if self.writes_admin_token() => fs::remove_file(admin_token),
+            None => Ok(()),
+        };
         // An agent that uses the data directory keeps it.
         let state: Vec<PathBuf> = DataDir::open(data)
             .map(|_| entries(data).filter(|it| it != config && !it.ends_with(BACKUPS_DIRECTORY)).collect())
@@ -268,8 +306,11 @@ impl Setup {
             let _is_gone = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
         }
         let _is_restored = match &before.packaged {
-            Some(text) => fs::write(self.layout.file(CONFIG), text),
-            None => fs::remove_file(self.layout.file(CONFIG)),
+            Some(text) => {
+                let path = self.layout.file(CONFIG);
+                atomic_file::write(&path, text).and_then(|()| set_mode(&path, 0o644))
+            }
+            None => atomic_file::remove(&self.layout.file(CONFIG)),
         };
     }
 }

@@ -1,48 +1,171 @@
-//! Runs the agent of this host with systemd.
+//! Runs the agent of this host with systemd, and writes its unit if the host has none.
 
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use tokio::{process::Command, time::timeout};
 
+use super::{permissions::set_mode, user::User};
+use crate::output::report;
+use lictor_io::{
+    atomic_file::{self, with_path},
+    clock,
+};
+
+const NAME: &str = "lictor.service";
+const PATH: &str = "/etc/systemd/system/lictor.service";
+/// Completes a unit that was copied from the examples of 0.1.0, or that an operator has written.
+const ADDITION_PATH: &str = "/etc/systemd/system/lictor.service.d/init.conf";
+const HEADING: &str =
+    "# Written by `lictor init`, which also replaces it. Make changes with `systemctl edit lictor`.\n";
+const EXAMPLE: &str = include_str!("lictor.service");
+/// The program of the example. One that the unit could not run is copied there.
+const PROGRAM: &str = "/usr/local/bin/lictor";
 /// Time limit for each command of systemd. It is longer than the unit needs to start or to stop.
 const TIME_LIMIT: Duration = Duration::from_secs(120);
 
-/// Returns whether systemd runs, and has a unit for lictor.
-pub async fn exists() -> bool {
-    Path::new("/run/systemd/system").is_dir() && run("systemctl", &["cat", "lictor.service"]).await.is_ok()
+pub fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
 }
 
-/// Returns the IDs of the user `lictor`, and creates it if it is missing. A unit with `DynamicUser=yes` also runs as this
-/// user once it exists, so that the user can own the secrets.
-pub async fn user(may_create: bool) -> Result<Option<(u32, u32)>, String> {
-    let find = || {
-        let users = fs::read_to_string("/etc/passwd").ok()?;
-        let mut fields = users.lines().find(|line| line.starts_with("lictor:"))?.split(':').skip(2);
-        Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
-    };
-    if find().is_none() && may_create {
+/// Creates the user `lictor` if it is missing. A unit with `DynamicUser=yes` also runs as this user once it exists, so
+/// that the user can own the secrets.
+pub async fn create_user() -> Result<(), String> {
+    if User::find().is_none() {
         run("systemd-sysusers", &["--inline", r#"u lictor - "lictor service discovery" /var/lib/lictor"#])
             .await?;
     }
-    Ok(find())
+    Ok(())
 }
 
+/// Writes the unit, unless the package has one. A unit of an operator stays, and gets the settings that it lacks.
+pub async fn write() -> Result<(), String> {
+    systemctl(&["daemon-reload"]).await?;
+    // This fails if there is no unit.
+    let current = systemctl(&["cat", NAME]).await.unwrap_or_default();
+    if current.is_empty() || is_own(PATH) {
+        let lines = EXAMPLE.lines().skip_while(|line| line.starts_with('#'));
+        let lines = lines.filter(|line| {
+            !line.starts_with("# If the user") && !line.starts_with("ConfigurationDirectory=")
+        });
+        let text: String = lines.map(|line| format!("{line}\n")).collect();
+        return write_file(
+            PATH,
+            &text.replace("DynamicUser=yes", "User=lictor").replace(PROGRAM, &program()?),
+        );
+    }
+    let mut addition = String::new();
+    if !current.contains("StartLimitIntervalSec=0") {
+        addition += "[Unit]\nStartLimitIntervalSec=0\n";
+    }
+    let start = current.lines().rev().find_map(|line| line.strip_prefix("ExecStart="));
+    if let Some(program) = start.and_then(|line| line.strip_suffix(" agent -config-dir=/etc/lictor.d"))
+        && !current.contains(" validate ")
+    {
+        addition += &format!("[Service]\nExecReload={program} validate -quiet -for-unit /etc/lictor.d\n");
+    }
+    if addition.is_empty() || is_own(ADDITION_PATH) { Ok(()) } else { write_file(ADDITION_PATH, &addition) }
+}
+
+/// Starts the unit now and at each boot. The error has the last lines of the agent.
 pub async fn start() -> Result<(), String> {
-    run("systemctl", &["daemon-reload"]).await?;
-    run("systemctl", &["enable", "--now", "lictor.service"]).await
+    systemctl(&["daemon-reload"]).await?;
+    // This fails if the unit has never run.
+    let _is_reset = systemctl(&["reset-failed", NAME]).await;
+    let since_secs = clock::utc().timestamp();
+    let Err(error) = systemctl(&["enable", "--now", NAME]).await else { return Ok(()) };
+    match log_since(since_secs).await {
+        lines if lines.is_empty() => Err(error),
+        lines => Err(format!("{NAME} has failed:\n{lines}")),
+    }
 }
 
+/// Stops the agent, also for later boots.
 pub async fn stop() -> Result<(), String> {
-    run("systemctl", &["disable", "--now", "lictor.service"]).await
+    // The socket would start it again. Most hosts do not have that unit.
+    let _is_stopped = systemctl(&["disable", "--now", "lictor.socket"]).await;
+    if systemctl(&["cat", NAME]).await.is_err() {
+        return Ok(());
+    }
+    systemctl(&["disable", "--now", NAME]).await.map(drop)
 }
 
-async fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
+/// Removes the files that [`write`] has created.
+pub async fn remove() -> Result<(), String> {
+    for path in [PATH, ADDITION_PATH].into_iter().filter(|path| is_own(path)) {
+        atomic_file::remove(Path::new(path))?;
+    }
+    // The directory stays if it has other files.
+    let _is_gone = Path::new(ADDITION_PATH).parent().map(fs::remove_dir);
+    systemctl(&["daemon-reload"]).await.map(drop)
+}
+
+/// Returns the errors that the agent has logged since a time, each of them once.
+async fn log_since(since_secs: i64) -> String {
+    let _is_synced = run("journalctl", &["--sync"]).await;
+    let since = format!("--since=@{since_secs}");
+    let log =
+        run("journalctl", &["--quiet", "--output=cat", "--lines=50", &since, "SYSLOG_IDENTIFIER=lictor"])
+            .await;
+    let log = log.unwrap_or_default();
+    // The banner is indented, and says nothing about the cause.
+    let is_routine = |line: &str| {
+        line.starts_with(' ')
+            || ["[INFO]", "==> Starting", "==> Log data"].iter().any(|text| line.contains(text))
+    };
+    let mut lines: Vec<&str> = log.lines().filter(|line| !line.is_empty() && !is_routine(line)).collect();
+    lines.dedup();
+    lines.iter().map(|line| format!("  {line}\n")).collect::<String>().trim_end().into()
+}
+
+/// Returns the path of the program for the unit. It can see neither home directories nor `/tmp`.
+fn program() -> Result<String, String> {
+    let own =
+        std::env::current_exe().map_err(|error| format!("cannot find the path of this program: {error}"))?;
+    let is_plain =
+        |path: &&str| path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte));
+    if let Some(path) =
+        own.to_str().filter(is_plain).filter(|_| own.starts_with("/usr") || own.starts_with("/opt"))
+    {
+        return Ok(path.into());
+    }
+    let path = PathBuf::from(PROGRAM);
+    atomic_file::write(&path, &fs::read(&own).map_err(with_path(&own))?)?;
+    set_mode(&path, 0o755)?;
+    report(format!("Copied this program to {PROGRAM}, because the unit cannot run {}.", own.display()));
+    Ok(PROGRAM.into())
+}
+
+fn is_own(path: &str) -> bool {
+    fs::read_to_string(path).is_ok_and(|text| text.starts_with(HEADING))
+}
+
+fn write_file(path: &str, text: &str) -> Result<(), String> {
+    let text = format!("{HEADING}{text}");
+    let path = Path::new(path);
+    if atomic_file::read(path)?.as_deref() != Some(text.as_bytes()) {
+        atomic_file::write(path, text.as_bytes())?;
+        report(format!("Wrote {}.", path.display()));
+    }
+    path.parent().map(|directory| set_mode(directory, 0o755)).transpose()?;
+    set_mode(path, 0o644)
+}
+
+async fn systemctl(arguments: &[&str]) -> Result<String, String> {
+    run("systemctl", arguments).await
+}
+
+/// Returns the standard output of a program.
+async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let failed =
         |reason: &dyn std::fmt::Display| format!("`{program} {}` failed: {reason}", arguments.join(" "));
     let output = timeout(TIME_LIMIT, Command::new(program).args(arguments).kill_on_drop(true).output()).await;
     let output = output.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
     if output.status.success() {
-        Ok(())
+        Ok(String::from_utf8_lossy(&output.stdout).into())
     } else {
         Err(failed(&String::from_utf8_lossy(&output.stderr).trim()))
     }

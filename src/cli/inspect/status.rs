@@ -69,6 +69,8 @@ struct Servers {
     /// Name of the leader, or its address if the access token does not permit reading the name. Empty if there is no
     /// leader.
     leader: String,
+    /// Whether the agent reaches no other server, so that it cannot know whether they have a leader.
+    is_cut_off: bool,
     /// The members that report the health of their instances by gossip, while there is no leader.
     reporting: Vec<String>,
 }
@@ -115,6 +117,14 @@ pub async fn status(client: Client, output: OutputFormat) -> Outcome {
             Err(text) if output.is_json() => return Err(Failure::new(text)),
             Err(text) => return print(text).and(Err(Failure::silent(FAILING))),
         };
+    if let Some(text) = client.standby().filter(|_| overview.is_err() && members.is_err()) {
+        let problem = Problem { kind: "agent_waits".into(), node: String::new(), text: text.into() };
+        return match output.is_json() {
+            true => print_json(json!({"Problems": [problem]}).to_string().as_bytes()),
+            false => print(describe_problems(&[problem])),
+        }
+        .and(Err(Failure::silent(FAILING)));
+    }
     if overview.is_err() && !output.is_json() && problems.iter().any(Problem::is_fault) {
         // The problems of the agent may be the reason.
         print(describe_problems(&problems))?;
@@ -165,7 +175,11 @@ async fn members(client: &Client) -> Result<(Pool, Servers), Failure> {
     let response = client.ok(Request::get("/v1/agent/members")).await.context("Error reading the members")?;
     let members: Vec<Member> = response.read().context("Error reading the members")?;
     let leader = client.read(Request::get("/v1/status/leader").deadline(LEADER_TIMEOUT)).await;
-    let leader: String = leader.unwrap_or_default();
+    // A client agent fails without a server. A server that is cut off sees no living member but itself.
+    let others_fail = members.iter().any(|member| member.status() == "failed")
+        && members.iter().filter(|member| member.status() == "alive").count() <= 1;
+    let is_cut_off = leader.as_ref().map_or(true, |leader: &String| leader.is_empty() && others_fail);
+    let leader = leader.unwrap_or_default();
     let is_server = |member: &&Member| member.is_server() && member.status() != "left";
     let has_setting = |member: &Member| member.tag("read_replica") == "1";
     // A server with the setting keeps a vote that it has. If no server responds, only the setting is known.
@@ -184,7 +198,7 @@ async fn members(client: &Client) -> Result<(Pool, Servers), Failure> {
     let name = all.iter().find(|server| server.address == leader).map(|server| server.name.clone());
     let reports = |member: &&Member| leader.is_empty() && !member.tag("lictor_health").is_empty();
     let reporting = members.iter().filter(reports).map(|member| member.name.clone()).collect();
-    let servers = Servers { all, leader: name.unwrap_or(leader), reporting };
+    let servers = Servers { all, leader: name.unwrap_or(leader), is_cut_off, reporting };
     Ok((Pool { members, is_filtered: response.is_filtered }, servers))
 }
 
@@ -203,10 +217,17 @@ fn describe(overview: &Overview, servers: &Servers, version: &str, problems: &[P
     let (replicas, others): (Vec<&Server>, Vec<&Server>) =
         servers.all.iter().partition(|it| it.is_read_replica);
     let leader = match &*servers.leader {
+        "" if servers.is_cut_off => {
+            "NO CONTACT: no server responds to this agent, so it knows of no leader".into()
+        }
         "" => "NO LEADER: the catalog cannot be changed".into(),
         leader => format!("leader {leader}"),
     };
-    let age = if servers.leader.is_empty() { " when there last was a leader" } else { "" };
+    let age = match &*servers.leader {
+        "" if servers.is_cut_off => " when this agent last knew a leader",
+        "" => " when there last was a leader",
+        _ => "",
+    };
     let healthy = |failing: usize, total: usize| format!("{} of {total} healthy{age}", total - failing);
     let count = match (servers.all.len(), servers.leader.is_empty()) {
         (0, true) => "none is known to this agent, or visible to this token (see retry_join)".into(),
@@ -302,7 +323,7 @@ mod tests {
         {
             let text = describe(
                 &overview,
-                &Servers { all: vec![], leader: leader.into(), reporting: vec![] },
+                &Servers { all: vec![], leader: leader.into(), is_cut_off: false, reporting: vec![] },
                 "",
                 &[],
             );
@@ -330,7 +351,8 @@ mod tests {
             is_read_replica: false,
         };
         let all = vec![server("ash", true), server("elm", false), server("oak", false)];
-        let servers = Servers { all, leader: String::new(), reporting: vec!["fir".into()] };
+        let servers =
+            Servers { all, leader: String::new(), is_cut_off: false, reporting: vec!["fir".into()] };
         let text = describe(
             &serde_json::from_value(overview).unwrap(),
             &servers,

@@ -134,6 +134,11 @@ impl JoinAddress {
         JoinAddress { text: provider.to_string(), source: Source::Provider(provider) }
     }
 
+    /// Returns the IP address, unless this is a host name or a command.
+    pub fn ip(&self) -> Option<IpAddr> {
+        if let Source::Host(host, _) = &self.source { host.parse().ok() } else { None }
+    }
+
     /// Returns the current socket addresses. Host names are resolved, and commands run.
     ///
     /// # Errors

@@ -6,6 +6,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::IpAddr,
     time::{Duration, Instant},
 };
 
@@ -21,10 +22,14 @@ pub struct Reports(BTreeMap<Reporter, (Vec<Problem>, Instant)>);
 pub enum Reporter {
     /// This server or a client agent, by its name.
     Agent(Text),
+    /// The copy of a host, by the name of that host and its own address.
+    Copy(Text, IpAddr),
     /// Another server, which passes on what it has received.
     Server(Uuid),
 }
 
+/// Kind of the problem that two agents have the identity of one host.
+pub const HOST_COPIED: &str = "host_copied";
 /// Interval at which an agent repeats its report while it has problems.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Age at which the report of an agent is forgotten.
@@ -41,7 +46,7 @@ const TEXT_CHARS_MAX: usize = 1000;
 impl Reports {
     /// Replaces the problems of a reporter.
     pub fn put(&mut self, reporter: Reporter, problems: Vec<Problem>, now: Instant) {
-        let age_max = if matches!(reporter, Reporter::Agent(_)) { AGENT_AGE_MAX } else { SERVER_AGE_MAX };
+        let age_max = if matches!(reporter, Reporter::Server(_)) { SERVER_AGE_MAX } else { AGENT_AGE_MAX };
         match problems.is_empty() {
             true => self.0.remove(&reporter),
             false => self.0.insert(reporter, (shorten(&problems), now + age_max)),
@@ -52,7 +57,7 @@ impl Reports {
     /// circulates after its end.
     pub fn list(&mut self, with_servers: bool, now: Instant) -> Vec<Problem> {
         self.0.retain(|_, (_, until)| now < *until);
-        let lists = self.0.iter().filter(|(from, _)| with_servers || matches!(from, Reporter::Agent(_)));
+        let lists = self.0.iter().filter(|(from, _)| with_servers || !matches!(from, Reporter::Server(_)));
         shorten(lists.flat_map(|(_, (problems, _))| problems))
     }
 }

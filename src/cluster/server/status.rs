@@ -1,14 +1,14 @@
 //! The status of all servers, as operators and other servers see it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use super::{
     Server,
     health::{HealthSummary, ReportedHealth, ServerStatus},
-    reports::Reporter,
+    reports::{HOST_COPIED, Reporter},
 };
 use crate::{clock::now, identity::COMPATIBLE_VERSION, leader::Health, server_member::server_members};
-use lictor_catalog::{COMMAND_VERSION, fold_key};
+use lictor_catalog::{COMMAND_VERSION, Text, fold_key};
 use lictor_io::{clock, mutex::lock};
 use lictor_raft as raft;
 use lictor_raft::{Leadership, ServerId};
@@ -68,6 +68,15 @@ impl Server {
         }
         lock(&self.duties.voters.reports).put(Reporter::Agent(fold_key(&node)), problems, now());
         Ok(())
+    }
+
+    /// Stores the problem that the agent at `address` is a copy of a host. `sender` is the source of its connection.
+    pub fn report_copy(&self, node: &Text, address: IpAddr, sender: IpAddr) {
+        let text = format!(
+            "the agent at {address} is refused, because it runs on a copy of this host's disk; run `sudo lictor reset` there, and invite it as a new host"
+        );
+        let problems = vec![rpc::Problem::new(HOST_COPIED, node, text)];
+        lock(&self.duties.voters.reports).put(Reporter::Copy(fold_key(node), sender), problems, now());
     }
 
     /// Returns the problems that agents of the datacenter have reported.

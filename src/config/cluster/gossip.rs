@@ -7,6 +7,7 @@ use crate::{
     agent::PoolSettings,
     input::reader::{DEFAULT_APPLIES, Fields},
 };
+use lictor_admission::InvitationLine;
 use lictor_catalog::syntax::Kind;
 use lictor_cluster::join::{JoinAddress, ParseJoinAddressError, Provider};
 use lictor_gossip::Timing;
@@ -154,6 +155,11 @@ fn read_join_addresses(top: &mut Fields, keys: &Keys) -> Vec<JoinAddress> {
         for (at, (text, location)) in top.located_texts(key).unwrap_or_default().into_iter().enumerate() {
             let place = format!("{key}[{at}]");
             let report = |text: String| top.diagnostics.error(location.clone(), format!("{place}: {text}"));
+            if text.parse::<InvitationLine>().is_ok() {
+                let text = "found an invitation, which is ignored here; pass it to `sudo lictor init`, or in $LICTOR_INVITATION";
+                top.diagnostics.warn(location, format!("{place}: {text}"));
+                continue;
+            }
             match JoinAddress::parse_configured(text.trim()) {
                 Ok(address) => join_addresses.push(address),
                 // Generated files have empty entries.

@@ -1,6 +1,6 @@
 //! Flags of `lictor agent`. Most of them set a key, so they are read into the same tree as configuration files.
 
-use std::{path::Path, sync::Arc};
+use std::{net::IpAddr, path::Path, sync::Arc};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 
@@ -37,6 +37,9 @@ pub struct Flags {
     /// Whether to check only the files, for `lictor validate`. Required keys may then be missing.
     #[arg(skip)]
     pub validate: bool,
+    /// The address that an invited agent has chosen. It counts only if no key has one.
+    #[arg(skip)]
+    pub own_address: Option<IpAddr>,
 }
 
 /// Values of the flags in `FLAGS`.

@@ -5,8 +5,11 @@ use lictor_io::net::tls::AutoEncrypt;
 
 /// Reads the block, and reports invalid values.
 pub fn read(top: &mut Fields) -> AutoEncrypt {
-    let is_invited = top.block("lictor").and_then(|mut block| block.bool("invited")) == Some(true);
-    AutoEncrypt { is_invited, ..read_block(top) }
+    AutoEncrypt { is_invited: is_invited(top), ..read_block(top) }
+}
+
+pub fn is_invited(top: &mut Fields) -> bool {
+    top.block("lictor").and_then(|mut block| block.bool("invited")) == Some(true)
 }
 
 fn read_block(top: &mut Fields) -> AutoEncrypt {

@@ -5,4 +5,5 @@ pub(crate) mod audit;
 pub(crate) mod auto_encrypt;
 pub(crate) mod encryption;
 pub(crate) mod ignored_keys;
+pub(crate) mod secured_data;
 pub(crate) mod tls;

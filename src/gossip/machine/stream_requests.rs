@@ -143,7 +143,11 @@ impl Machine {
                     }
                 }
                 Purpose::Ping { of } => match reply {
-                    Ok(Reply::Ack(bytes)) => drop(self.process_packet(&bytes, now)),
+                    Ok(Reply::Ack(bytes)) => {
+                        let is_overdue = self.probe.as_ref().is_some_and(|probe| probe.is_overdue());
+                        self.counters.probes_by_stream.add(is_overdue.into());
+                        self.process_packet(&bytes, now);
+                    }
                     Err(RequestError::Refused) => self.on_connection_refused(of, now),
                     _ => {}
                 },

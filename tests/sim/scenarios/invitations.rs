@@ -1,9 +1,6 @@
 //! Datacenters whose hosts are set up with `lictor init` and invitations.
 
-use std::{
-    fs, net::Ipv4Addr, os::unix::fs::PermissionsExt, process::Command, sync::atomic::Ordering::Relaxed,
-    time::Duration,
-};
+use std::{fs, os::unix::fs::PermissionsExt, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
@@ -11,10 +8,10 @@ use serde_json::{Value, json};
 use crate::{
     recorded::{self, Recorded},
     simulator::links::{Quality, links},
+    site::{Site, servers, sleep},
     support::{
-        DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, audit::AuditFiles, exchange_bytes,
-        fresh_address, host::Host, machine, piped, run, run_with_input, security::ROOT, system::thread,
-        try_ask, try_request, wait_for,
+        DEADLINE, Finished, Folder, Process, audit::AuditFiles, exchange_bytes, host::Host, machine, run,
+        run_with_input, security::ROOT, system::thread, wait_for,
     },
 };
 use lictor_admission::InvitationLine;
@@ -40,138 +37,13 @@ scenarios![
 
 const DAY_SECS: i64 = 24 * 60 * 60;
 
-struct Site {
-    name: &'static str,
-    address: Ipv4Addr,
-    folder: Folder,
-    agent: Option<Process>,
-}
-
-impl Site {
-    fn new(name: &'static str) -> Site {
-        Site { name, address: fresh_address(), folder: Folder::new(), agent: None }
-    }
-
-    /// Sets a host up, and waits until it is a healthy member with the service `web`.
-    fn joined(name: &'static str, arguments: &[&str]) -> Site {
-        let mut site = Site::new(name);
-        run(&mut site.init(arguments)).success();
-        site.complete(arguments);
-        site
-    }
-
-    fn complete(&mut self, arguments: &[&str]) {
-        self.folder.write("web.hcl", r#"service { name = "web" port = 80 }"#);
-        self.start();
-        self.agent.as_ref().unwrap().wait_for_log("Log data will now stream");
-        let is_healthy =
-            || run(&mut self.init(arguments)).success().contains("is a healthy member").then_some(());
-        wait_for("a healthy member", is_healthy, || self.log());
-    }
-
-    fn command(&self, words: &[&str]) -> Command {
-        let mut command = piped(LICTOR);
-        command.args(words).env(MACHINE, self.address.to_string()).env("LICTOR_DIR", &self.folder);
-        command
-    }
-
-    fn init(&self, arguments: &[&str]) -> Command {
-        let mut command = self.command(&["init", &format!("-node={}", self.name)]);
-        command.args([format!("-bind={}", self.address), format!("-client={}", self.address)]);
-        command.arg(format!("-dir={}", self.folder.display())).args(arguments);
-        command
-    }
-
-    fn start(&mut self) {
-        self.agent = None;
-        let mut command = self.command(&["agent", &format!("-config-dir={}", self.folder.display())]);
-        self.agent = Some(Process::start(&mut command));
-    }
-
-    fn run(&self, words: &[&str]) -> Finished {
-        run(&mut self.command(words))
-    }
-
-    fn log(&self) -> String {
-        self.agent.as_ref().map(Process::log).unwrap_or_default()
-    }
-
-    fn token(&self, name: &str) -> String {
-        fs::read_to_string(self.folder.join(format!("keys/{name}.token"))).unwrap().trim().into()
-    }
-
-    /// Creates a token with these rules, on the first server.
-    fn token_with(&self, rules: &str) -> String {
-        let create = |path, body: Value| self.request(&self.token("admin"), "PUT", path, &body.to_string()).1;
-        create("/v1/acl/policy", json!({"Name": "own", "Rules": rules}));
-        let token = create("/v1/acl/token", json!({"Policies": [{"Name": "own"}]}));
-        serde_json::from_str::<Value>(&token).unwrap()["SecretID"].as_str().unwrap().into()
-    }
-
-    fn invite(&self, flags: &[&str]) -> String {
-        let created: Value =
-            serde_json::from_str(&self.run(&[&["invite", "-format=json"], flags].concat()).success())
-                .unwrap();
-        created["Invitation"].as_str().unwrap().into()
-    }
-
-    fn request(&self, token: &str, method: &str, path: &str, body: &str) -> (u16, String) {
-        try_request((self.address, 8500).into(), method, &format!("{path}?token={token}"), body).unwrap()
-    }
-
-    /// Waits until a name has exactly the addresses of these hosts.
-    fn wait_for_name(&self, name: &str, hosts: &[&Site]) {
-        let mut expected: Vec<String> = hosts.iter().map(|host| host.address.to_string()).collect();
-        expected.sort();
-        let found = || {
-            let response = try_ask((self.address, 8600).into(), name, RecordType::A).ok()?;
-            let mut found: Vec<String> = response.answers.iter().map(|it| it.data.to_string()).collect();
-            found.sort();
-            Some(found)
-        };
-        wait_for(
-            name,
-            || found().filter(|found| *found == expected),
-            || format!("{:?}\n{}", found(), self.log()),
-        );
-    }
-
-    fn wait_for_status(&self, expected: impl Fn(&Finished) -> bool) {
-        let status = || self.run(&["status"]);
-        wait_for("the status", || expected(&status()).then_some(()), || status().text() + &self.log());
-    }
-
-    #[track_caller]
-    fn is_refused(&self, invitation: &str, reason: &str) {
-        let refused = run(&mut self.init(&[invitation]));
-        assert!(!refused.is_success() && refused.stderr.contains(reason), "{}", refused.text());
-        assert_eq!(fs::read_dir(&self.folder).unwrap().count(), 0, "{}", refused.text());
-    }
-}
-
-fn sleep(secs: u64) {
-    thread::park_timeout(Duration::from_secs(secs));
-}
-
-/// Returns three voting servers.
-fn servers() -> [Site; 3] {
-    let oak = Site::joined("oak", &[]);
-    let invitation = oak.invite(&["-server", "-uses=2"]);
-    let [elm, yew] = ["elm", "yew"].map(|name| Site::joined(name, &[&invitation]));
-    let peers = || oak.run(&["operator", "raft", "list-peers", "-token", &oak.token("admin")]).text();
-    wait_for("three voters", || (peers().matches("true").count() == 3).then_some(()), peers);
-    [oak, elm, yew]
-}
-
 fn first_start_of_each_role_logs_no_warning() {
     let oak = Site::joined("oak", &[]);
     let (elm, ash) =
         (Site::joined("elm", &[&oak.invite(&["-server"])]), Site::joined("ash", &[&oak.invite(&[])]));
     for site in [&oak, &elm, &ash] {
         site.wait_for_name("web.service.consul.", &[&oak, &elm, &ash]);
-        let log = site.log();
-        let warnings = Vec::from_iter(log.lines().filter(|it| it.contains("WARN") || it.contains("ERROR")));
-        assert!(log.contains("INFO") && warnings.is_empty(), "{}: {warnings:#?}", site.name);
+        site.assert_no_warning();
     }
 }
 

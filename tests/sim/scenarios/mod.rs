@@ -14,6 +14,7 @@ mod grpc_clients;
 mod handover;
 mod health_reports;
 mod invitations;
+mod invited_hosts;
 mod latest_queries;
 mod long_runs;
 mod members;
@@ -50,6 +51,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     health_reports::SCENARIOS,
     grpc_clients::SCENARIOS,
     invitations::SCENARIOS,
+    invited_hosts::SCENARIOS,
     latest_queries::SCENARIOS,
     long_runs::SCENARIOS,
     members::SCENARIOS,

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Mutex, MutexGuard,
         atomic::{AtomicU16, Ordering::Relaxed},
@@ -16,6 +16,8 @@ pub struct Links {
     pub cuts: BTreeSet<(IpAddr, IpAddr)>,
     /// Addresses that no host has any more.
     pub absent: BTreeSet<IpAddr>,
+    /// UDP packets to these addresses and ports are dropped.
+    pub closed_for_udp: BTreeSet<SocketAddr>,
     /// The addresses whose packets have this quality. Other links are perfect.
     pub poor: Vec<(IpAddr, Quality)>,
 }
@@ -28,8 +30,12 @@ pub struct Quality {
 }
 
 pub fn links() -> MutexGuard<'static, Links> {
-    static LINKS: Mutex<Links> =
-        Mutex::new(Links { cuts: BTreeSet::new(), absent: BTreeSet::new(), poor: Vec::new() });
+    static LINKS: Mutex<Links> = Mutex::new(Links {
+        cuts: BTreeSet::new(),
+        absent: BTreeSet::new(),
+        closed_for_udp: BTreeSet::new(),
+        poor: Vec::new(),
+    });
     LINKS.lock().unwrap()
 }
 

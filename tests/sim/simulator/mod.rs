@@ -102,6 +102,10 @@ impl sim::World for World {
         current().wall_clock()
     }
 
+    fn address(&self) -> Option<IpAddr> {
+        *current().host_address.lock().unwrap()
+    }
+
     fn connect(&self, from: IpAddr, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn sim::Stream>>> {
         let from = current().source(from);
         Box::pin(async move {

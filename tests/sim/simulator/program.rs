@@ -37,6 +37,8 @@ pub struct Program {
     pub disk: Arc<Disk>,
     /// The seconds by which its wall clock is ahead.
     pub clock: Arc<AtomicI64>,
+    /// The address of its host, while that has one.
+    pub host_address: Arc<Mutex<Option<IpAddr>>>,
     /// Standard output, standard error, and both together.
     pub output: Mutex<[String; 3]>,
     /// Is set when it has ended. There is no code if it was killed.

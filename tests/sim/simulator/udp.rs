@@ -47,6 +47,9 @@ pub(super) fn deliver() {
 
 fn arrive(packet: Packet) {
     trace("UDP", (packet.from, packet.to));
+    if links().closed_for_udp.contains(&packet.to) {
+        return;
+    }
     if let Some(inbox) = INBOXES.lock().unwrap().get_mut(&packet.to)
         && inbox.peer.is_none_or(|peer| peer == packet.from)
         && inbox.packets.len() < PACKETS_MAX

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     ffi::OsStr,
+    net::IpAddr,
     process::Command,
     sync::{Arc, Mutex, atomic::AtomicI64},
     time::Duration,
@@ -28,6 +29,8 @@ pub struct Machine {
     pub disk: Arc<Disk>,
     /// The seconds by which its wall clock is ahead.
     pub clock: Arc<AtomicI64>,
+    /// The address of its only interface. At first, that is its name.
+    pub address: Arc<Mutex<Option<IpAddr>>>,
 }
 
 /// A running agent or command. It is killed when this is dropped.
@@ -38,7 +41,8 @@ pub struct Process {
 
 pub fn machine(name: &str) -> Machine {
     static MACHINES: Mutex<BTreeMap<String, Machine>> = Mutex::new(BTreeMap::new());
-    MACHINES.lock().unwrap().entry(name.into()).or_default().clone()
+    let new = || Machine { address: Arc::new(name.parse().ok().into()), ..Machine::default() };
+    MACHINES.lock().unwrap().entry(name.into()).or_insert_with(new).clone()
 }
 
 pub fn piped(program: impl AsRef<OsStr>) -> Command {
@@ -67,7 +71,8 @@ impl Process {
             command.get_envs().filter_map(|(name, value)| Some((text(name), text(value?)))).collect();
         let flag = |name: &str| arguments.iter().rev().find_map(|argument| argument.strip_prefix(name));
         let place = variables.get(MACHINE).map(String::as_str).or(flag("-bind=")).unwrap_or_default();
-        let (Machine { disk, clock }, name) = (machine(place), flag("-node=").unwrap_or(place).to_string());
+        let (Machine { disk, clock, address }, name) =
+            (machine(place), flag("-node=").unwrap_or(place).to_string());
         let level = flag("-log-level=").map(log::enable);
         let program = Arc::new(Program {
             level,
@@ -76,6 +81,7 @@ impl Process {
             input: input.into(),
             disk,
             clock,
+            host_address: address,
             ..Program::default()
         });
         let is_agent = arguments[0] == "agent";

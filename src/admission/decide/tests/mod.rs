@@ -1,5 +1,6 @@
 //! Tests of the decisions, with a catalog of the primary datacenter `dc1` to which they apply the writes.
 
+mod address;
 mod invite;
 mod join;
 mod remove;

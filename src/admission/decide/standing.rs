@@ -1,0 +1,51 @@
+//! Decides whether an agent may act as the host whose token it has. It may not if that host was removed, or if it runs on
+//! a copy of the host's disk.
+
+use std::net::IpAddr;
+
+use super::join::Situation;
+use lictor_catalog::{HostIdentity, Secret, Text, fold};
+use lictor_gossip::Status;
+
+/// What a server finds in its catalog and its members.
+#[derive(Debug, PartialEq)]
+pub enum Finding {
+    /// The token is not that of a host in this datacenter.
+    Unknown,
+    Removed,
+    /// No living member has the name of the host at another address.
+    Alone {
+        node: Text,
+    },
+    /// A member with the name and the node ID of the agent counts as alive at this address. If it does not respond, the
+    /// host has only moved.
+    Twin {
+        node: Text,
+        address: IpAddr,
+    },
+}
+
+impl Situation<'_> {
+    /// Examines the agent at `address`, which has the token `secret` and the node ID `node_id`.
+    pub fn examine(&self, secret: &Secret, node_id: &str, address: IpAddr) -> Finding {
+        let is_own = |host: &&HostIdentity| !host.is_for_replication && host.datacenter == *self.datacenter;
+        let token = self.catalog.token_by_secret(&secret.0);
+        let Some(host) = token.and_then(|token| token.host.as_deref()).filter(is_own) else {
+            return Finding::Unknown;
+        };
+        if host.is_removed {
+            return Finding::Removed;
+        }
+        let node = host.node.clone();
+        match self.members.get(&*fold(&node)) {
+            Some(member)
+                if member.status == Status::Alive
+                    && member.address.ip() != address
+                    && member.tag_or_empty("id") == node_id =>
+            {
+                Finding::Twin { node, address: member.address.ip() }
+            }
+            _ => Finding::Alone { node },
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Reports a firewall that drops the UDP packets of gossip. Members then respond only to the pings over TCP, so nothing
+//! fails at once, but news spreads slowly.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use lictor_gossip::Pool;
+use lictor_io::supervisor::{Kind, Supervisor, Work};
+
+const WORK: Work = Work {
+    kind: Kind::Other,
+    failure: "gossip reaches other agents only over TCP, so changes of members spread slowly",
+    advice: "open that port for UDP in the firewalls of this host and of the others",
+};
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of probes that are judged together.
+const PROBES_MIN: u64 = 6;
+
+/// Follows the probes of a pool. Never returns.
+pub async fn watch(pool: Pool, supervisor: Supervisor) {
+    let job = supervisor.job(&WORK);
+    let port = pool.local().port();
+    let count = || [&pool.counters().probes, &pool.counters().probes_by_stream].map(|counter| counter.get());
+    let mut before = count();
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let after = count();
+        let [probes, by_stream] = [0, 1].map(|at| after[at] - before[at]);
+        if pool.members().borrow().values().filter(|member| member.status.is_present()).nth(1).is_none() {
+            job.succeeded();
+        } else if probes < PROBES_MIN {
+            continue;
+        } else if by_stream + 1 >= probes {
+            // The last probe may still be running.
+            job.failed(format!("no member responds over UDP on port {port}"));
+            job.escalate();
+        } else if by_stream * 3 >= probes {
+            job.failed(format!("some members do not respond over UDP on port {port}"));
+        } else {
+            job.succeeded();
+        }
+        before = after;
+    }
+}

@@ -1,0 +1,134 @@
+//! Finds the address of an invited agent, and notices when its host has lost it.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+
+use lictor_admission::decide::address::{Choice, Network};
+use lictor_config::{AddressSource, Config};
+use lictor_io::{
+    atomic_file,
+    net::{has_address, own_addresses, source_for},
+    supervisor::{Kind, Supervisor, Work},
+};
+
+/// Follows the address of one agent.
+pub struct AddressWatch {
+    source: AddressSource,
+    servers: Vec<IpAddr>,
+    data_dir: PathBuf,
+    choice: Option<Choice>,
+    /// When the interface of the choice was first found without an address.
+    lost: Option<Instant>,
+}
+
+/// Name of the file in the data directory with the last [`Choice`].
+pub const ADDRESS_FILE: &str = "address.json";
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which an agent waits for an address of its interface. After that, it takes one of another interface.
+const INTERFACE_WAIT: Duration = Duration::from_secs(60);
+/// Addresses for documentation, which only a default route covers. Nothing is sent to them.
+const INTERNET: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+const LOST: Work = Work {
+    kind: Kind::Other,
+    failure: "the host has lost the address of this agent, so other agents cannot reach it",
+    advice: "check the network of this host",
+};
+
+impl AddressWatch {
+    pub fn new(config: &Config, data_dir: &Path) -> AddressWatch {
+        // The choice is made again if its file is damaged.
+        let stored = atomic_file::read(&data_dir.join(ADDRESS_FILE)).ok().flatten();
+        AddressWatch {
+            source: config.address_source.clone(),
+            servers: config.agent.pool.joining.addresses.iter().filter_map(|join| join.ip()).collect(),
+            data_dir: data_dir.into(),
+            choice: stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()),
+            lost: None,
+        }
+    }
+
+    /// Returns the address that the agent chooses now. `None` if its configuration has one.
+    ///
+    /// # Errors
+    /// Returns what the agent has to wait for.
+    pub fn find(&mut self) -> Result<Option<IpAddr>, String> {
+        match &self.source {
+            AddressSource::Chosen => self.choose().map(Some),
+            AddressSource::Awaited(ip, place) if !has_address(*ip) => Err(format!(
+                "this host does not have the address {ip} now; to let the agent choose one, delete bind_addr at {place}, and restart it"
+            )),
+            AddressSource::Awaited(..) | AddressSource::Configured => Ok(None),
+        }
+    }
+
+    /// Returns the new address once the agent must change it. Meanwhile it runs on, because its address may return.
+    pub async fn changed(&mut self, current: IpAddr, supervisor: Supervisor) -> IpAddr {
+        if self.source == AddressSource::Configured {
+            return std::future::pending().await;
+        }
+        let job = supervisor.job(&LOST);
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            match self.find() {
+                Ok(Some(ip)) if ip != current => return ip,
+                found => job.report(&found),
+            }
+            job.escalate();
+        }
+    }
+
+    fn choose(&mut self) -> Result<IpAddr, String> {
+        let first = || network(&self.servers).choose();
+        let choice = match &self.choice {
+            None => first().ok_or_else(|| format!("no address of this host fits ({})", list_addresses()))?,
+            Some(former) => {
+                let renewed = former.renewed(&own_addresses());
+                self.lost = renewed.is_none().then(|| self.lost.unwrap_or_else(Instant::now));
+                let is_overdue = self.lost.is_some_and(|lost| Instant::now() >= lost + INTERFACE_WAIT);
+                let elsewhere = || Some(Choice { ip: is_overdue.then(first)??.ip, ..former.clone() });
+                renewed
+                    .or_else(elsewhere)
+                    .ok_or_else(|| format!("the interface {} has no address", former.interface))?
+            }
+        };
+        if self.choice.as_ref() != Some(&choice)
+            && let Err(error) = store(&choice, &self.data_dir)
+        {
+            tracing::warn!(
+                error,
+                "cannot store the address of this agent; the next start may choose another one"
+            );
+        }
+        Ok(self.choice.insert(choice).ip)
+    }
+}
+
+/// Reads the addresses of this host, and its routes to these servers.
+pub fn network(servers: &[IpAddr]) -> Network {
+    let sources = |targets: &[IpAddr]| targets.iter().copied().filter_map(source_for).collect();
+    Network {
+        own: own_addresses(),
+        to_servers: (!servers.is_empty()).then(|| sources(servers)),
+        to_internet: sources(&INTERNET),
+    }
+}
+
+pub fn store(choice: &Choice, data_dir: &Path) -> Result<(), String> {
+    let bytes = serde_json::to_vec(choice).map_err(|error| error.to_string())?;
+    atomic_file::write(&data_dir.join(ADDRESS_FILE), &bytes)
+}
+
+/// Describes the addresses of this host for a message.
+pub fn list_addresses() -> String {
+    let all = own_addresses().into_iter().map(|address| format!("{} on {}", address.ip, address.interface));
+    match all.collect::<Vec<_>>().join(", ") {
+        list if list.is_empty() => "it has none except loopback".into(),
+        list => format!("it has {list}"),
+    }
+}

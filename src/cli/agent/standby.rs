@@ -1,0 +1,87 @@
+//! Holds an invited agent back while its host has no address for it, or while it is a refused copy. It has no HTTP API
+//! then, so commands read the reason from a file.
+
+use std::{net::IpAddr, path::Path, time::Duration};
+
+use tokio::time::{Instant, sleep};
+
+use super::{address::AddressWatch, notify};
+use crate::{
+    failure::Failure,
+    init::{layout::STANDBY_FILE, servers::Servers},
+};
+use lictor_admission::standing::{COPY_FILE, RefusedCopy};
+use lictor_cluster::REPORT_INTERVAL;
+use lictor_config::{Config, Flags, file_states, load};
+use lictor_io::{
+    atomic_file,
+    host::{Signal, Signals},
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Waits until the agent may start, and puts the address that it has chosen into the flags. Returns the configuration
+/// to start with, or `None` if a signal ends the process.
+pub async fn wait(
+    flags: &mut Flags,
+    mut config: Config,
+    data_dir: &Path,
+    signals: &mut Signals,
+) -> Result<Option<Config>, Failure> {
+    let mut address = AddressWatch::new(&config, data_dir);
+    let mut shown = String::new();
+    let mut next_report = Instant::now();
+    let ready = loop {
+        let reason = match (address.find(), RefusedCopy::read(data_dir).map_err(Failure::new)?) {
+            (Ok(chosen), None) => break Some(chosen),
+            (Err(reason), _) => format!("the agent waits for an address: {reason}"),
+            (Ok(chosen), Some(copy)) => {
+                let own = chosen.unwrap_or(config.advertise);
+                if Instant::now() >= next_report {
+                    let servers =
+                        Servers::new(&config, data_dir, copy.servers.clone()).map_err(Failure::new)?;
+                    servers.standing(own, true).await;
+                    next_report = Instant::now() + REPORT_INTERVAL;
+                }
+                describe_copy(&config.node_name, own, &copy, data_dir)
+            }
+        };
+        if reason != shown {
+            tracing::warn!("{reason}");
+            // The log has the reason, too.
+            let _is_shown = atomic_file::write(&data_dir.join(STANDBY_FILE), reason.as_bytes());
+            notify::waiting(&reason);
+            shown = reason;
+        }
+
+        notify::alive();
+        tokio::select! {
+            () = sleep(CHECK_INTERVAL) => {}
+            signal = signals.next() => if signal != Signal::Hangup { break None },
+        }
+        // An operator may have deleted `bind_addr`.
+        if file_states(flags) != config.files
+            && let Ok(changed) = load(flags)
+        {
+            address = AddressWatch::new(&changed, data_dir);
+            config = changed;
+        }
+    };
+
+    // Commands read the file only while no agent responds.
+    let _is_gone = atomic_file::remove(&data_dir.join(STANDBY_FILE));
+    let Some(chosen) = ready else { return Ok(None) };
+    if !shown.is_empty() {
+        notify::waiting("");
+    }
+    flags.own_address = chosen;
+    load(flags).map(Some).map_err(|errors| Failure::new(format!("==> {errors}")))
+}
+
+fn describe_copy(node: &str, own: IpAddr, copy: &RefusedCopy, data_dir: &Path) -> String {
+    format!(
+        "the servers refuse this agent at {own}, because it runs on a copy of the disk of {node} at {}; run `sudo lictor reset`, and invite this host with another name. If the other one is gone for good, delete {} instead",
+        copy.original,
+        data_dir.join(COPY_FILE).display()
+    )
+}

@@ -1,0 +1,69 @@
+//! Explains why a command had another token than its user probably meant. The hint follows the output of the command, and
+//! only if the agent has refused or hidden something.
+
+use std::{cell::Cell, path::Path};
+
+use crate::{
+    failure::{Failure, Outcome},
+    output::print_error,
+};
+
+/// The hint of one command.
+#[derive(Default)]
+pub struct Hint {
+    text: Option<&'static str>,
+    is_needed: Cell<bool>,
+}
+
+/// How a command has got its token.
+pub enum TokenOrigin<'a> {
+    /// From a flag or the environment.
+    User(&'a str),
+    /// It is that of the host. `is_sudo` says whether sudo has started the command.
+    Host {
+        is_sudo: bool,
+    },
+    /// It has none, because the user may not read that of the host.
+    Hidden,
+    None,
+}
+
+impl Hint {
+    pub fn new(origin: &TokenOrigin) -> Hint {
+        let text = match origin {
+            TokenOrigin::User(token) if Path::new(token).is_file() || token.starts_with('/') => Some(
+                "The token looks like the name of a file. Use -token-file or CONSUL_HTTP_TOKEN_FILE for that.",
+            ),
+            TokenOrigin::Host { is_sudo: true } => Some(
+                "sudo does not pass CONSUL_HTTP_TOKEN on. To use yours, run this without sudo, or with `sudo --preserve-env=CONSUL_HTTP_TOKEN`.",
+            ),
+            TokenOrigin::Hidden => Some(
+                "This command had no token, because only root can read that of this host. Run it with sudo, or pass -token-file.",
+            ),
+            TokenOrigin::User(_) | TokenOrigin::Host { is_sudo: false } | TokenOrigin::None => None,
+        };
+        Hint { text, is_needed: Cell::new(false) }
+    }
+
+    /// Notes a response. A request without a token does not learn that results are hidden, so an empty one counts, too.
+    pub fn observe(&self, code: u16, body: &[u8], may_hide: bool) {
+        let is_empty = code == 404 || matches!(body.trim_ascii(), b"[]" | b"{}" | b"null");
+        if code == 403 || is_empty && may_hide {
+            self.is_needed.set(true);
+        }
+    }
+
+    /// Adds the hint to the outcome of its command.
+    pub fn follow(&self, outcome: Outcome) -> Outcome {
+        let Some(hint) = self.text.filter(|_| self.is_needed.get()) else { return outcome };
+        match outcome {
+            Err(failure) if !failure.text.is_empty() => {
+                Err(Failure { text: format!("{}\n{hint}", failure.text), ..failure })
+            }
+            outcome => {
+                print_error(hint);
+                outcome
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Finds the address of a new host, and checks that it reaches the ports of its servers.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::agent::address::{list_addresses, network};
+use lictor_admission::decide::address::Choice;
+use lictor_io::net::{Stream, has_address, reason, source_for};
+
+/// Time after which a port counts as blocked.
+const CONNECT_TIME: Duration = Duration::from_secs(7);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Checks that the host has the address in `-bind`.
+pub fn check_bind(ip: IpAddr) -> Result<(), String> {
+    match has_address(ip) {
+        true => Ok(()),
+        false => Err(format!("-bind: this host does not have the address {ip}; {}", list_addresses())),
+    }
+}
+
+/// Returns the address that reaches a server, or without one that of the first server.
+pub fn choose_address(server: Option<SocketAddr>) -> Result<Choice, String> {
+    let choice = network(&Vec::from_iter(server.map(|server| server.ip()))).choose();
+    choice.ok_or_else(|| {
+        format!(
+            "cannot tell at which address others reach this host; {}. Choose one with -bind ADDRESS",
+            list_addresses()
+        )
+    })
+}
+
+/// Returns a server that accepts a connection from `bind`.
+///
+/// # Errors
+/// Names the port, and the result for each server.
+pub async fn connect_to_any(servers: &[SocketAddr], bind: Option<IpAddr>) -> Result<SocketAddr, String> {
+    let deadline = Instant::now() + CONNECT_TIME;
+    let attempts = servers.iter().map(|server| connect(*server, bind, deadline));
+    let mut attempts: FuturesUnordered<_> = attempts.collect();
+    let mut failures = Vec::new();
+    while let Some(attempt) = attempts.next().await {
+        match attempt {
+            Ok(server) => return Ok(server),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    failures.sort();
+    let port = servers.first().map_or(0, SocketAddr::port);
+    let source = servers.iter().find_map(|server| source_for(server.ip()));
+    let advice = match bind.zip(source).filter(|(bind, source)| bind != source) {
+        Some((bind, source)) => format!("The route to them uses {source}, and not {bind}; leave -bind out."),
+        None => format!("Check that their agents run, and open TCP port {port} in the firewalls."),
+    };
+    Err(format!("this host reaches no server on TCP port {port}:{}\n{advice}", failures.concat()))
+}
+
+async fn connect(server: SocketAddr, bind: Option<IpAddr>, deadline: Instant) -> Result<SocketAddr, String> {
+    let from = bind.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    let mut failure = "no response".to_string();
+    while let Ok(connected) = timeout_at(deadline, Stream::connect_from(from, server)).await {
+        match connected {
+            Ok(_) => return Ok(server),
+            Err(error) => failure = reason(&error),
+        }
+        if Instant::now() + RETRY_PAUSE >= deadline {
+            break;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    Err(format!("\n  {server}: {failure}"))
+}

@@ -1,0 +1,248 @@
+//! `lictor reset`: undoes `lictor init`. The host leaves its datacenter, and loses its unit, its secrets and its data.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::Args;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, KEYS, Layout, SECRETS},
+    servers::{Servers, own_client},
+    setup::entries,
+    unit,
+};
+use crate::{
+    client::{Client, Request, block_on},
+    cluster::members::Member,
+    dns::install,
+    failure::{Failure, Outcome},
+    output::{print_error, report},
+};
+use lictor_admission::{
+    decide::remove::{LeaveError, Voter, check_leave},
+    standing::COPY_FILE,
+};
+use lictor_cluster::data_dir::{BACKUPS_DIRECTORY, DataDir};
+use lictor_config::Config;
+use lictor_io::{
+    atomic_file::{self, with_path},
+    host,
+};
+use lictor_rpc::Standing;
+
+#[derive(Args)]
+pub struct Reset {
+    /// do not ask for a confirmation
+    #[arg(long)]
+    yes: bool,
+    /// also reset a server that cannot leave, or without which there is no quorum
+    #[arg(long)]
+    force: bool,
+    /// change only the files of this host, for example on a copy of a disk that has not met its original
+    #[arg(long)]
+    local: bool,
+    /// the directory of `lictor init -dir`
+    #[arg(long, value_name = "DIRECTORY")]
+    dir: Option<PathBuf>,
+}
+
+/// What a reset does in the datacenter.
+enum Departure {
+    /// Nothing, for this reason.
+    Skipped(String),
+    /// The agent leaves if it runs, and these servers end the token of the host.
+    Planned { agent: Option<Box<Client>>, servers: Servers },
+}
+
+/// Time limit for the agent to free its data directory.
+const STOP_WAIT: Duration = Duration::from_secs(40);
+const STOP_INTERVAL: Duration = Duration::from_millis(100);
+/// Time limit for each question to the agent.
+const AGENT_WAIT: Duration = Duration::from_secs(10);
+
+pub fn reset(flags: Reset) -> Outcome {
+    block_on(Box::pin(async { run(flags).await.map_err(|text| Failure::new(format!("Error: {text}"))) }))
+}
+
+async fn run(flags: Reset) -> Result<(), String> {
+    let is_system = flags.dir.is_none();
+    let has_unit = is_system && unit::has_systemd();
+    let mut layout = Layout::of_flag(flags.dir.clone())?;
+    if layout.host().is_none() {
+        let path = layout.file(HOST);
+        return Err(format!("`lictor init` has not set this host up: found no {}", path.display()));
+    }
+
+    // Nothing changes before the checks and the confirmation.
+    let config = match layout.load() {
+        Err(error) if !flags.force && !flags.local => {
+            return Err(format!("{error}\nCorrect that, or change only the files of this host with -local."));
+        }
+        config => config.ok(),
+    };
+    layout.data = config.as_ref().and_then(|config| config.data_dir.clone()).unwrap_or(layout.data);
+    let departure = match &config {
+        Some(config) if !flags.local => plan_departure(&layout, config, flags.force).await?,
+        _ => Departure::Skipped("the datacenter is not informed".into()),
+    };
+    if !flags.yes {
+        confirm(&layout, &departure)?;
+    }
+
+    if is_system {
+        install::undo().map_err(|failure| failure.text)?;
+    }
+    if let Departure::Planned { agent: Some(agent), .. } = &departure
+        && let Err(error) = agent.ok(Request::put("/v1/agent/leave")).await
+    {
+        print_error(format_args!("The agent has not confirmed that it left: {error}"));
+    }
+    if has_unit {
+        unit::stop().await?;
+    }
+    let data_dir = wait_for_stop(&layout.data).await?;
+    match (&departure, &config) {
+        (Departure::Planned { servers, .. }, Some(config)) => free_name(servers, config).await,
+        (Departure::Skipped(reason), _) => report(format!("Only this host changes: {reason}.")),
+        (Departure::Planned { .. }, None) => {}
+    }
+    let backups = config.and_then(|config| config.agent.reloadable.backup).map(|backup| backup.directory);
+    remove_data(data_dir, &layout, backups.as_deref())?;
+    if has_unit {
+        unit::remove().await?;
+    }
+    remove_config(&layout)
+}
+
+/// Finds out whether the host can leave.
+///
+/// # Errors
+/// If it is a server that must stay, unless `is_forced`.
+async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -> Result<Departure, String> {
+    let is_copy =
+        || Departure::Skipped(format!("it is a copy of {}, which stays a member", config.node_name));
+    if layout.data.join(COPY_FILE).exists() {
+        return Ok(is_copy());
+    }
+    let client = own_client(layout, config)?;
+    client.omit_hidden_warning();
+    let members =
+        client.read::<Vec<Member>>(Request::get("/v1/agent/members").deadline(AGENT_WAIT)).await.ok();
+    let is_own = |member: &&Member| member.name.eq_ignore_ascii_case(&config.node_name);
+    let rpc_address = |member: &Member| member.address(member.tag("port")).parse::<SocketAddr>().ok();
+    let all_servers = || members.iter().flatten().filter(|member| member.is_server());
+    let others = all_servers().filter(|member| !is_own(member) && member.status() == "alive");
+    let servers = Servers::new(config, &layout.data, others.filter_map(rpc_address).collect())?;
+
+    // While no agent runs here, any that responds under this name is another one.
+    let own =
+        members.iter().flatten().find(is_own).and_then(|own| own.address("0").parse::<SocketAddr>().ok());
+    let standing = servers.standing(own.map_or(Ipv4Addr::UNSPECIFIED.into(), |own| own.ip()), false).await;
+    if let Some(Standing::Copy { .. }) = standing {
+        return Ok(is_copy());
+    }
+    if config.server && !is_forced && standing != Some(Standing::Removed) {
+        let read = |path| Request::get(path).deadline(AGENT_WAIT);
+        let leader: String = client.read(read("/v1/status/leader")).await.unwrap_or_default();
+        let peers: Vec<SocketAddr> = client.read(read("/v1/status/peers")).await.unwrap_or_default();
+        let voters = peers.iter().map(|peer| {
+            let member = all_servers().find(|member| rpc_address(member) == Some(*peer));
+            let is_alive = member.is_some_and(|member| member.status() == "alive");
+            Voter { is_own: member.as_ref().is_some_and(is_own), is_alive }
+        });
+        let checked = match members {
+            None => Err(LeaveError::NoAgent),
+            Some(_) => check_leave(&voters.collect::<Vec<_>>(), !leader.is_empty()),
+        };
+        checked.map_err(|error| format!("{error}. -force resets this server anyway"))?;
+    }
+    Ok(Departure::Planned { agent: members.is_some().then(|| client.into()), servers })
+}
+
+fn confirm(layout: &Layout, departure: &Departure) -> Result<(), String> {
+    let start = match departure {
+        Departure::Skipped(reason) => format!("Only this host changes: {reason}. It"),
+        Departure::Planned { .. } => "This host leaves its datacenter. It".into(),
+    };
+    print_error(format_args!(
+        "{start} loses its agent, the files of `lictor init` in {}, and all data in {}.\nBackups and admin.token stay. Type yes to go on:",
+        layout.config.display(),
+        layout.data.display()
+    ));
+    match host::read_line().unwrap_or_default().trim().eq_ignore_ascii_case("yes") {
+        true => Ok(()),
+        false => Err("nothing was changed, because the answer was not yes; -yes skips the question".into()),
+    }
+}
+
+/// Locks the data directory once the agent has freed it.
+async fn wait_for_stop(path: &Path) -> Result<DataDir, String> {
+    let deadline = Instant::now() + STOP_WAIT;
+    loop {
+        match DataDir::open(path) {
+            Err(error) if Instant::now() >= deadline => {
+                return Err(format!("{error}\nStop the agent, and run this command again."));
+            }
+            Err(_) => sleep(STOP_INTERVAL).await,
+            locked => return locked,
+        }
+    }
+}
+
+async fn free_name(servers: &Servers, config: &Config) {
+    let Config { node_name, datacenter, .. } = config;
+    match servers.leave().await {
+        Ok(()) => report(format!("{node_name} has left {datacenter}, and its name is free.")),
+        Err(error) => print_error(format_args!(
+            "No server has ended the token of this host ({error}). If the datacenter lives on, run `sudo lictor remove -datacenter {datacenter} {node_name}` on its first server."
+        )),
+    }
+}
+
+/// Empties the data directory, except for backups. Snapshots that an operator has saved there move to them.
+fn remove_data(data_dir: DataDir, layout: &Layout, configured_backups: Option<&Path>) -> Result<(), String> {
+    let backups = data_dir.path().join(BACKUPS_DIRECTORY);
+    let kept = [Some(&*backups), configured_backups, Some(&layout.config)];
+    let is_kept = |path: &PathBuf| kept.iter().flatten().any(|kept| kept.starts_with(path));
+    // Without its format file, the directory must have no other data, so that goes last.
+    let mut paths: Vec<PathBuf> = entries(data_dir.path()).filter(|path| !is_kept(path)).collect();
+    paths.sort_by_key(|path| path.ends_with(lictor_cluster::data_dir::FORMAT_FILE));
+    for path in paths {
+        let is_snapshot = path.extension().is_some_and(|extension| extension == "snap");
+        let removed = match path.file_name().filter(|_| is_snapshot && !backups.is_symlink()) {
+            Some(name) if !backups.join(name).exists() => {
+                atomic_file::create_directory(&backups)?;
+                fs::rename(&path, backups.join(name))
+            }
+            _ if path.is_dir() => fs::remove_dir_all(&path),
+            _ => fs::remove_file(&path),
+        };
+        removed.map_err(with_path(&path))?;
+    }
+    // The directory stays if it has backups, or is a mount point.
+    let _is_gone = fs::remove_dir(data_dir.path());
+    report(format!("Removed the data in {}.", data_dir.path().display()));
+    if backups.exists() {
+        report(format!("Kept {}. Its snapshots have all secrets of the datacenter.", backups.display()));
+    }
+    Ok(())
+}
+
+/// Removes the files of `lictor init`. The file that marks the host as set up goes last, so that a reset can be repeated.
+fn remove_config(layout: &Layout) -> Result<(), String> {
+    for name in [SECRETS, HOST_TOKEN, AUTHORITY, CONFIG, HOST] {
+        atomic_file::remove(&layout.file(name))?;
+    }
+    // The directory stays if it has `admin.token`.
+    let _is_gone = fs::remove_dir(layout.file(KEYS));
+    report(format!("Removed the files of `lictor init` in {}.", layout.config.display()));
+    if layout.file(ADMIN_TOKEN).exists() {
+        report(format!("Kept {}.", layout.file(ADMIN_TOKEN).display()));
+    }
+    Ok(())
+}

@@ -1,0 +1,191 @@
+//! A host that is set up with `lictor init`.
+
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr},
+    process::Command,
+    time::Duration,
+};
+
+use hickory_proto::rr::RecordType;
+use serde_json::{Value, json};
+
+use crate::{
+    simulator::links::links,
+    support::{
+        DEADLINE, Finished, Folder, LICTOR, MACHINE, Process, exchange_tcp, fresh_address, machine, piped,
+        query, run, system::thread, try_request, wait_for,
+    },
+};
+
+pub struct Site {
+    pub name: &'static str,
+    /// The name of its machine, and the address of its DNS and its HTTP API. At first, it is also that of the host.
+    pub address: Ipv4Addr,
+    pub folder: Folder,
+    pub agent: Option<Process>,
+    /// Whether `lictor init` gets `-bind`.
+    pub is_bound: bool,
+}
+
+impl Site {
+    pub fn new(name: &'static str) -> Site {
+        Site { name, address: fresh_address(), folder: Folder::new(), agent: None, is_bound: true }
+    }
+
+    /// Sets a host up, and waits until it is a healthy member with the service `web`.
+    pub fn joined(name: &'static str, arguments: &[&str]) -> Site {
+        Site::new(name).join(arguments)
+    }
+
+    /// Returns a host whose agent chooses its address.
+    pub fn roaming(name: &'static str) -> Site {
+        let site = Site { is_bound: false, ..Site::new(name) };
+        site.set_host_address(Some(fresh_address()));
+        site
+    }
+
+    pub fn join(mut self, arguments: &[&str]) -> Site {
+        run(&mut self.init(arguments)).success();
+        self.complete(arguments);
+        self
+    }
+
+    pub fn host_address(&self) -> Option<IpAddr> {
+        *machine(&self.address.to_string()).address.lock().unwrap()
+    }
+
+    /// Replaces the address of the host. No packet passes through the former one any more.
+    pub fn set_host_address(&self, address: Option<Ipv4Addr>) {
+        links().absent.extend(self.host_address().filter(|former| *former != self.address));
+        let address = address.map(IpAddr::from);
+        links().absent.retain(|absent| Some(*absent) != address);
+        *machine(&self.address.to_string()).address.lock().unwrap() = address;
+    }
+
+    pub fn complete(&mut self, arguments: &[&str]) {
+        self.folder.write("web.hcl", r#"service { name = "web" port = 80 }"#);
+        self.start();
+        self.agent.as_ref().unwrap().wait_for_log("Log data will now stream");
+        let is_healthy =
+            || run(&mut self.init(arguments)).success().contains("is a healthy member").then_some(());
+        wait_for("a healthy member", is_healthy, || self.log());
+    }
+
+    pub fn command(&self, words: &[&str]) -> Command {
+        let mut command = piped(LICTOR);
+        command.args(words).env(MACHINE, self.address.to_string()).env("LICTOR_DIR", &self.folder);
+        command
+    }
+
+    pub fn init(&self, arguments: &[&str]) -> Command {
+        let mut command = self.command(&["init", &format!("-node={}", self.name)]);
+        command.args(self.is_bound.then(|| format!("-bind={}", self.host_address().unwrap())));
+        command.arg(format!("-client={}", self.address));
+        command.arg(format!("-dir={}", self.folder.display())).args(arguments);
+        command
+    }
+
+    pub fn start(&mut self) {
+        self.agent = None;
+        let mut command = self.command(&["agent", &format!("-config-dir={}", self.folder.display())]);
+        self.agent = Some(Process::start(&mut command));
+    }
+
+    pub fn run(&self, words: &[&str]) -> Finished {
+        run(&mut self.command(words))
+    }
+
+    pub fn log(&self) -> String {
+        self.agent.as_ref().map(Process::log).unwrap_or_default()
+    }
+
+    pub fn token(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.join(format!("keys/{name}.token"))).unwrap().trim().into()
+    }
+
+    /// Creates a token with these rules, on the first server.
+    pub fn token_with(&self, rules: &str) -> String {
+        let create = |path, body: Value| self.request(&self.token("admin"), "PUT", path, &body.to_string()).1;
+        create("/v1/acl/policy", json!({"Name": "own", "Rules": rules}));
+        let token = create("/v1/acl/token", json!({"Policies": [{"Name": "own"}]}));
+        serde_json::from_str::<Value>(&token).unwrap()["SecretID"].as_str().unwrap().into()
+    }
+
+    pub fn invite(&self, flags: &[&str]) -> String {
+        let created: Value =
+            serde_json::from_str(&self.run(&[&["invite", "-format=json"], flags].concat()).success())
+                .unwrap();
+        created["Invitation"].as_str().unwrap().into()
+    }
+
+    pub fn request(&self, token: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+        try_request((self.address, 8500).into(), method, &format!("{path}?token={token}"), body).unwrap()
+    }
+
+    /// Waits until a name has exactly the addresses of these hosts.
+    pub fn wait_for_name(&self, name: &str, hosts: &[&Site]) {
+        let mut expected: Vec<String> =
+            hosts.iter().map(|host| host.host_address().unwrap().to_string()).collect();
+        expected.sort();
+        let packet = query(name, RecordType::A).to_vec().unwrap();
+        let found = || {
+            let response = exchange_tcp((self.address, 8600).into(), &packet, DEADLINE).ok()?;
+            let mut found: Vec<String> = response.answers.iter().map(|it| it.data.to_string()).collect();
+            found.sort();
+            Some(found)
+        };
+        wait_for(
+            name,
+            || found().filter(|found| *found == expected),
+            || format!("{:?}\n{}", found(), self.log()),
+        );
+    }
+
+    pub fn wait_for_status(&self, expected: impl Fn(&Finished) -> bool) {
+        let status = || self.run(&["status"]);
+        wait_for("the status", || expected(&status()).then_some(()), || status().text() + &self.log());
+    }
+
+    /// Waits until `lictor status` exits with 1, and has all these texts.
+    pub fn wait_for_problem(&self, texts: &[&str]) {
+        self.wait_for_status(|status| {
+            status.code == Some(1) && texts.iter().all(|text| status.stdout.contains(text))
+        });
+    }
+
+    /// Returns the number of voters that this agent knows.
+    pub fn voters(&self) -> usize {
+        let peers = try_request((self.address, 8500).into(), "GET", "/v1/status/peers", "");
+        peers.map_or(0, |(_, body)| body.matches(":8300").count())
+    }
+
+    #[track_caller]
+    pub fn assert_no_warning(&self) {
+        let log = self.log();
+        let warnings =
+            Vec::from_iter(log.lines().filter(|line| line.contains("WARN") || line.contains("ERROR")));
+        assert!(log.contains("INFO") && warnings.is_empty(), "{}: {warnings:#?}", self.name);
+    }
+
+    #[track_caller]
+    pub fn is_refused(&self, invitation: &str, reason: &str) {
+        let refused = run(&mut self.init(&[invitation]));
+        assert!(!refused.is_success() && refused.stderr.contains(reason), "{}", refused.text());
+        assert_eq!(fs::read_dir(&self.folder).unwrap().count(), 0, "{}", refused.text());
+    }
+}
+
+pub fn sleep(secs: u64) {
+    thread::park_timeout(Duration::from_secs(secs));
+}
+
+/// Returns three voting servers.
+pub fn servers() -> [Site; 3] {
+    let oak = Site::joined("oak", &[]);
+    let invitation = oak.invite(&["-server", "-uses=2"]);
+    let [elm, yew] = ["elm", "yew"].map(|name| Site::joined(name, &[&invitation]));
+    let peers = || oak.run(&["operator", "raft", "list-peers", "-token", &oak.token("admin")]).text();
+    wait_for("three voters", || (peers().matches("true").count() == 3).then_some(()), peers);
+    [oak, elm, yew]
+}
