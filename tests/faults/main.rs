@@ -15,7 +15,7 @@ mod writes;
 mod containers;
 mod crash_recovery;
 mod full_disk;
-mod init;
+mod hosts;
 mod linearizable;
 mod lock;
 mod netns;

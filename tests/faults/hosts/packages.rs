@@ -1,0 +1,49 @@
+//! The programs and the Debian packages that the hosts find in `/packages`.
+
+use std::{
+    fs,
+    path::Path,
+    process::Command,
+    sync::{Once, OnceLock},
+};
+
+use crate::support::{Folder, LICTOR, released_program, repository, run};
+
+const FOLDER: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/hosts");
+const RELEASED_COMMIT: &str = "4276c13d";
+
+/// Returns the folder with `lictor` and `lictor.deb`.
+pub fn folder() -> &'static Path {
+    static BUILT: Once = Once::new();
+    BUILT.call_once(|| {
+        fs::create_dir_all(FOLDER).unwrap();
+        build(repository(), Path::new(LICTOR), "lictor");
+    });
+    Path::new(FOLDER)
+}
+
+/// Adds `released` and `released.deb`, with the scripts of that commit. Returns `false` if its program is missing.
+pub fn add_released() -> bool {
+    static IS_BUILT: OnceLock<bool> = OnceLock::new();
+    let Some(program) = released_program() else { return false };
+    *IS_BUILT.get_or_init(|| {
+        let source = Folder::new();
+        let script = r#"git archive "$1" packaging examples/systemd Cargo.toml LICENSE-MIT | tar -x -C "$2""#;
+        run(Command::new("sh")
+            .args(["-ec", script, "sh", RELEASED_COMMIT])
+            .arg(&source)
+            .current_dir(repository()))
+        .success();
+        fs::copy(source.join("examples/systemd/lictor.service"), folder().join("released.service")).unwrap();
+        build(&source, &program, "released");
+        true
+    })
+}
+
+/// The package is not compressed, because that would take most of the time.
+fn build(source: &Path, program: &Path, name: &str) {
+    let copy = Path::new(FOLDER).join(name);
+    run(Command::new("strip").arg(program).arg("-o").arg(&copy)).success();
+    run(Command::new(source.join("packaging/deb")).args([&copy, &copy.with_extension("deb")]).arg("-Znone"))
+        .success();
+}
