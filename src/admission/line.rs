@@ -42,22 +42,6 @@ impl InvitationLine {
         format!("{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
     }
 
-    /// Joins the first words of a text until the checksum fits. So the invitation may have any separators inside.
-    fn decode_start(text: &str) -> Option<InvitationLine> {
-        let mut joined = String::new();
-        for word in text.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty())
-        {
-            joined.push_str(word);
-            if joined.len() > LINE_BYTES_MAX {
-                break;
-            }
-            if let Some(line) = InvitationLine::decode(&joined) {
-                return Some(line);
-            }
-        }
-        None
-    }
-
     fn decode(text: &str) -> Option<InvitationLine> {
         let bytes = BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes()).ok()?;
         let (bytes, check) = bytes.split_last_chunk::<CHECK_BYTES>()?;
@@ -77,10 +61,22 @@ impl FromStr for InvitationLine {
     /// Also reads the whole output of `lictor invite`, and a line that mail or chat has wrapped or quoted. Errors contain
     /// no part of the text.
     fn from_str(text: &str) -> Result<InvitationLine, &'static str> {
-        let text = text.to_ascii_lowercase();
-        let mut starts = text.match_indices(PREFIX).take(MENTIONS_MAX).peekable();
+        // Join all words, and try each of their ends until the checksum fits.
+        let mut joined = String::new();
+        let mut ends = Vec::new();
+        for word in text.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty())
+        {
+            joined.push_str(&word.to_ascii_lowercase());
+            ends.push(joined.len());
+        }
+        let prefixes = joined.match_indices(PREFIX.trim_end_matches('-')).take(MENTIONS_MAX);
+        let mut starts = prefixes.map(|(at, prefix)| at + prefix.len()).peekable();
         starts.peek().ok_or("found no invitation; expected a line that starts with lictor1-")?;
-        let line = starts.find_map(|(at, _)| InvitationLine::decode_start(&text[at + PREFIX.len()..]));
+        let line = starts.find_map(|start| {
+            let later = ends.iter().skip_while(|end| **end <= start);
+            let mut near = later.take_while(|end| **end <= start + LINE_BYTES_MAX);
+            near.find_map(|end| InvitationLine::decode(&joined[start..*end]))
+        });
         line.ok_or("the invitation is incomplete or altered; copy the whole line again")
     }
 }
@@ -103,6 +99,7 @@ mod tests {
             format!("Run:\n  sudo lictor init '{line}'\n"),
             format!("> > {start}\r\n> > {middle}\r\n> > {end}\r\n> > and then tell me"),
             format!("It starts with lictor1-, so use L{}{middle} \\\n{end}. Thanks", &start[1..]),
+            format!("lic\n> {}", &line[3..]),
             format!("`{start}{middle}\u{200b}{end}`"),
         ] {
             assert!(text.parse() == Ok(invitation.clone()), "{text}");
