@@ -261,6 +261,10 @@ impl Agent {
             }
             () = self.shared.membership.join_failed.cancelled() => return,
             reason = self.shared.cluster.failed() => {
+                if let Some(copy) = self.shared.refusal_by_raft() {
+                    self.shared.objection.send_replace(Some(Objection::Copy(copy)));
+                    return std::future::pending().await;
+                }
                 tracing::error!(reason, "Raft has stopped: this agent stops, too");
                 return;
             }

@@ -18,7 +18,7 @@ use super::{
     host::{interfaces, resolv_conf::HostRecursors},
     resources::ReadConfig,
 };
-use lictor_admission::standing::Objection;
+use lictor_admission::standing::{Objection, RefusedCopy};
 use lictor_api::{audit::AuditLog, http};
 use lictor_check as check;
 use lictor_cluster::{Cluster, local::Registrations};
@@ -157,6 +157,12 @@ impl Shared {
             data_dir: self.data_dir.clone(),
             settings: self.clone(),
         })
+    }
+
+    /// Returns what this invited server must remember if Raft has stopped, because another server has the same data.
+    pub fn refusal_by_raft(&self) -> Option<RefusedCopy> {
+        let raft = self.cluster.raft().filter(|_| self.tls.current().settings().auto_encrypt.is_invited)?;
+        Some(RefusedCopy { original: raft.twin()?.ip(), servers: raft.peers() })
     }
 
     /// Reads the configuration again and applies it. If it has any error, nothing changes.

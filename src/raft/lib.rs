@@ -482,6 +482,11 @@ impl Raft {
         voters.map(|server| server.peer.address).collect()
     }
 
+    /// Returns the address of another server with the same data, if Raft has stopped because of that one.
+    pub fn twin(&self) -> Option<SocketAddr> {
+        if let Some(StopReason::IdInUse(address)) = self.network.stop_reason() { Some(address) } else { None }
+    }
+
     /// Returns the ID of this server in Raft.
     pub fn id(&self) -> ServerId {
         self.log.id()

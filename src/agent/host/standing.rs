@@ -10,7 +10,7 @@ use lictor_io::supervisor::{Kind, Work};
 const REMOVED: Work = Work {
     kind: Kind::Other,
     failure: "this host was removed from its datacenter",
-    advice: "run `sudo lictor reset`; to return, it then needs a new invitation",
+    advice: "run `sudo lictor reset`, or in a container empty its data directory; to return, it then needs a new invitation",
 };
 
 /// Lets a removed host leave, so that its name is free. It keeps running, because it may be the name server of its host.
