@@ -85,7 +85,7 @@ fn reason_for_each_missing_instance_is_named() {
 
     server.kill();
     check_reason(&client, "web.service.consul", "Note: no server with a leader has responded for ", true);
-    let text = page_text(&format!("http://{}/ui/", client.http()), "There has been no leader for ");
+    let text = page_text(&format!("http://{}/ui/", client.http()), "This agent has reached no leader for ");
     // The client's replica of the catalog lacks the output of checks.
     assert!(text.is_none_or(|text| text.contains("Failing now") && !text.contains("no output")));
     // The agent runs this check itself, so it has the output without a server.

@@ -145,7 +145,7 @@ function Age() {
   if (hasLeader && age < AGE_MIN) return null;
   const source = headers?.has("Age") && " It comes from a replica, which lacks passing checks and all output.";
   return html`<p class="alert">
-    There has been no leader for ${Math.round(age / 1_000)} s, so this data may be outdated.${source}
+    This agent has reached no leader for ${Math.round(age / 1_000)} s, so this data may be outdated.${source}
   </p>`;
 }
 
