@@ -2,7 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{Flags, addresses, input::reader::Fields, security::auto_encrypt};
+use super::{
+    addresses,
+    input::{flags::Flags, reader::Fields},
+};
 use lictor_catalog::syntax::SourceLocation;
 
 /// Where an agent gets the address at which others reach it.
@@ -26,8 +29,12 @@ pub struct OwnAddresses {
 /// Keys that can replace the choice of an address.
 const ADVERTISED: [&str; 3] = ["advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6"];
 
+pub fn is_invited(top: &mut Fields) -> bool {
+    top.block("lictor").and_then(|mut block| block.bool("invited")) == Some(true)
+}
+
 pub fn read(top: &mut Fields, flags: &Flags) -> OwnAddresses {
-    let is_invited = auto_encrypt::is_invited(top) || flags.own_address.is_some();
+    let is_invited = is_invited(top) || flags.own_address.is_some();
     let configured = top.text("bind_addr").and_then(|text| addresses::parse_one(top, "bind_addr", &text));
     let advertised = addresses::read_advertised(top, "advertise_addr");
     if is_invited && configured.is_none() && ADVERTISED.iter().all(|key| top.peek(key).is_none()) {

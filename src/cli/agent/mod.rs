@@ -9,7 +9,7 @@ mod standby;
 pub mod validate;
 mod watches;
 
-use std::{fs, net::Ipv4Addr, path::PathBuf, pin::pin, sync::Arc, time::Duration};
+use std::{fs, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::{
@@ -31,7 +31,7 @@ use lictor_admission::standing::Objection;
 use lictor_agent::{Activation, Agent, Configured, Resources};
 use lictor_api::http::decode_service;
 use lictor_cluster::{data_dir::DataDir, local::node_id};
-use lictor_config::{Config, Flags, UNPROTECTED_KEY, Watch, agent::Reloadable, file_states, load};
+use lictor_config::{Config, Flags, Watch, agent::Reloadable, file_states, load};
 use lictor_consul::data_dir as consul_dir;
 use lictor_io::{
     file_watch::{FileStates, FileWatch},
@@ -70,11 +70,7 @@ pub async fn simulate(mut flags: Flags) -> Outcome {
 
 async fn load_files(flags: &mut Flags) -> Result<(Config, Arc<Tls>), Failure> {
     let mut config = read(flags);
-    // The files of a join are not among the sources yet. They decide about the address and the protection of the data.
-    let before_join = config.as_ref().ok().cloned().or_else(|| {
-        let ignored_security = [&flags.ignored_security[..], &[UNPROTECTED_KEY.into()]].concat();
-        load(&Flags { ignored_security, own_address: Some(Ipv4Addr::LOCALHOST.into()), ..flags.clone() }).ok()
-    });
+    let before_join = config.as_ref().ok().cloned().or_else(|| at_start::load_before_join(flags));
     if let Some(before_join) = before_join
         && at_start::join(flags, &before_join).await.map_err(|error| Failure::new(format!("==> {error}")))?
     {

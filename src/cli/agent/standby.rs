@@ -80,7 +80,7 @@ pub async fn wait(
 
 fn describe_copy(node: &str, own: IpAddr, copy: &RefusedCopy, data_dir: &Path) -> String {
     format!(
-        "the servers refuse this agent at {own}, because it runs on a copy of the disk of {node} at {}; run `sudo lictor reset`, and invite this host with another name. If the other one is gone for good, delete {} instead",
+        "the servers refuse this agent at {own}, because it runs on a copy of the disk of {node} at {}; run `sudo lictor reset`, or in a container empty its data directory, and invite this host with another name. If the other one is gone for good, delete {} instead",
         copy.original,
         data_dir.join(COPY_FILE).display()
     )

@@ -8,6 +8,7 @@ use rustix::process::geteuid;
 use crate::{
     failure::{Failure, Outcome},
     init::{
+        at_start,
         layout::{Layout, SYSTEM_CONFIG},
         user::{self, User},
     },
@@ -50,10 +51,17 @@ fn check(arguments: Validate) -> Outcome {
         return Err(Failure::new("Must specify at least one config file or directory"));
     }
     let format = config_format.as_deref().map(Format::parse).transpose().map_err(Failure::new)?;
-    let flags =
+    let mut flags =
         Flags { paths, format, ignored_security: ignore_security_key, validate: true, ..Flags::default() };
     let failed = |reason: String| Failure::new(format!("Config validation failed: {reason}"));
-    let config = load(&flags).map_err(|errors| failed(errors.to_string()))?;
+    let mut config = load(&flags);
+    if config.is_err()
+        && let Some(joined) = at_start::load_before_join(&flags).as_ref().and_then(at_start::joined_directory)
+    {
+        flags.paths.insert(0, joined.display().to_string());
+        config = load(&flags);
+    }
+    let config = config.map_err(|errors| failed(errors.to_string()))?;
     config.warnings.iter().for_each(|warning| print_error(format_args!("Warning: {warning}")));
     check_zones(&config, true)?;
     let has_certificates = match Loaded::load(&config.agent.reloadable.tls) {

@@ -1,13 +1,15 @@
 //! Lets `lictor agent` use an invitation at its first start. It keeps the configuration in its data directory, because a
 //! container may have no other place to write.
 
+use std::{net::Ipv4Addr, path::PathBuf};
+
 use super::{
     layout::{CONFIG, Layout, OWN_CONFIG},
     render::Own,
     setup::{Origin, Setup},
 };
 use crate::output::report;
-use lictor_config::{Config, Flags};
+use lictor_config::{Config, Flags, UNPROTECTED_KEY, load};
 use lictor_io::{host, net::reachable_address, plain_text::read_small_text};
 
 /// Returns the invitation in a file, or else in the environment.
@@ -22,15 +24,26 @@ pub fn given(file: Option<&str>) -> Result<Option<String>, String> {
     text.map(Some).map_err(|error| format!("-invitation-file: {path}: {error}"))
 }
 
+/// Loads a configuration that lacks the files of a join. Those decide about the address and the protection of the data.
+pub fn load_before_join(flags: &Flags) -> Option<Config> {
+    let ignored_security = [&flags.ignored_security[..], &[UNPROTECTED_KEY.into()]].concat();
+    load(&Flags { ignored_security, own_address: Some(Ipv4Addr::LOCALHOST.into()), ..flags.clone() }).ok()
+}
+
+/// Returns the directory with the configuration of an agent's join, if it has joined by itself.
+pub fn joined_directory(config: &Config) -> Option<PathBuf> {
+    let data = config.data_dir.clone()?;
+    let layout = Layout { config: data.join(OWN_CONFIG), data };
+    (layout.host().is_some() && layout.file(CONFIG).exists()).then_some(layout.config)
+}
+
 /// Joins if there is an invitation and the agent has not done that. Returns whether it has added the configuration of
 /// that join to the flags, before their own files.
 pub async fn join(flags: &mut Flags, config: &Config) -> Result<bool, String> {
     let directory =
         config.data_dir.as_deref().map(std::path::absolute).transpose().map_err(|error| error.to_string())?;
     let layout = directory.map(|data| Layout { config: data.join(OWN_CONFIG), data });
-    let has_joined =
-        layout.as_ref().is_some_and(|layout| layout.host().is_some() && layout.file(CONFIG).exists());
-    if !has_joined {
+    if joined_directory(config).is_none() {
         if config.agent.reloadable.tls.auto_encrypt.is_invited {
             return Ok(false);
         }

@@ -15,10 +15,11 @@ use super::{
     layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, KEYS, Layout, SECRETS, open_without_link},
     user::User,
 };
-use lictor_io::atomic_file::with_path;
+use lictor_io::atomic_file::{self, with_path};
 
 /// Maximum depth of the directories in the data directory. Deeper ones keep their owner.
 const DEPTH_MAX: u32 = 16;
+const STICKY: u32 = 0o1000;
 
 /// Gives the files their modes. If the agent has a user of its own, that gets its secrets and its data, and root gets
 /// the rest.
@@ -34,21 +35,27 @@ pub fn apply(layout: &Layout, agent: Option<User>) -> Result<(), String> {
     ] {
         change(&layout.file(name), |_| mode, owner)?;
     }
-    let Some(agent) = agent else { return Ok(()) };
 
     // An operator may have hidden these from other users, which is right while the agent can read them.
     for (path, access) in [(layout.config.clone(), 0o5), (layout.file(CONFIG), 0o4)] {
         let mode = |found: &Metadata| {
-            let needed = if found.gid() == agent.group { access << 3 } else { (access << 3) | access };
+            let needed = match agent {
+                // A directory such as `/tmp` is shared on purpose.
+                None if found.mode() & STICKY != 0 => return found.mode(),
+                None => 0,
+                Some(agent) if found.gid() == agent.group => access << 3,
+                Some(_) => (access << 3) | access,
+            };
             (found.mode() & 0o755) | needed
         };
         change(&path, mode, None)?;
     }
 
     // Only root can replace the data directory itself. It is a link if the unit has `DynamicUser=yes`.
+    atomic_file::create_directory(&layout.data)?;
     let data = fs::canonicalize(&layout.data).map_err(with_path(&layout.data))?;
     change(&data, |_| 0o700, None)?;
-    give(&data, agent, DEPTH_MAX).map_err(with_path(&data))
+    agent.map_or(Ok(()), |agent| give(&data, agent, DEPTH_MAX).map_err(with_path(&data)))
 }
 
 /// Sets the mode of a file or a directory, unless it is missing or a link.

@@ -11,7 +11,7 @@ use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, KEYS, Layout, SECRETS},
+    layout::{ADMIN_TOKEN, AUTHORITY, CONFIG, HOST, HOST_TOKEN, KEYS, Layout, OWN_CONFIG, SECRETS},
     servers::{Servers, own_client},
     setup::entries,
     unit,
@@ -24,6 +24,7 @@ use crate::{
     output::{print_error, report},
 };
 use lictor_admission::{
+    SNAPSHOT_FILE,
     decide::remove::{LeaveError, Voter, check_leave},
     standing::COPY_FILE,
 };
@@ -32,6 +33,7 @@ use lictor_config::Config;
 use lictor_io::{
     atomic_file::{self, with_path},
     host,
+    net::has_address,
 };
 use lictor_rpc::Standing;
 
@@ -59,6 +61,32 @@ enum Departure {
     Planned { agent: Option<Box<Client>>, servers: Servers },
 }
 
+/// The names of everything that an agent stores in its data directory, without their extensions. The format comes last,
+/// because a directory without it must have no other data.
+const AGENT_FILES: [&str; 22] = [
+    "acl-tokens",
+    "address",
+    "agent",
+    "auto-encrypt",
+    "checks",
+    "datacenter",
+    "datacenters",
+    "first-server",
+    "from-consul",
+    "health-report",
+    "mesh",
+    "node-id",
+    "quarantine",
+    "raft",
+    "refused-copy",
+    "replica",
+    "serf",
+    "servers",
+    "services",
+    "standby",
+    "lock",
+    "format",
+];
 /// Time limit for the agent to free its data directory.
 const STOP_WAIT: Duration = Duration::from_secs(40);
 const STOP_INTERVAL: Duration = Duration::from_millis(100);
@@ -73,23 +101,34 @@ async fn run(flags: Reset) -> Result<(), String> {
     let is_system = flags.dir.is_none();
     let has_unit = is_system && unit::has_systemd();
     let mut layout = Layout::of_flag(flags.dir.clone())?;
+    if layout.config.ends_with(OWN_CONFIG) && layout.file("../format").exists()
+        || layout.file(OWN_CONFIG).join(HOST).exists()
+    {
+        return Err("this agent has joined by itself; stop it, empty its data directory, and run `lictor remove` on another host".into());
+    }
     if layout.host().is_none() {
         let path = layout.file(HOST);
         return Err(format!("`lictor init` has not set this host up: found no {}", path.display()));
     }
 
-    // Nothing changes before the checks and the confirmation.
-    let config = match layout.load() {
-        Err(error) if !flags.force && !flags.local => {
-            return Err(format!("{error}\nCorrect that, or change only the files of this host with -local."));
-        }
-        config => config.ok(),
-    };
+    // Nothing changes before the checks and the confirmation. Only the configuration says where data and backups are.
+    let config = layout.file(CONFIG).exists().then(|| layout.load()).transpose();
+    let config =
+        config.map_err(|error| format!("{error}\nCorrect that file or move it away, and try again."))?;
     layout.data = config.as_ref().and_then(|config| config.data_dir.clone()).unwrap_or(layout.data);
     let departure = match &config {
-        Some(config) if !flags.local => plan_departure(&layout, config, flags.force).await?,
-        _ => Departure::Skipped("the datacenter is not informed".into()),
+        None => Departure::Skipped(format!("it has no {CONFIG}")),
+        Some(config) if !flags.local || layout.data.join(COPY_FILE).exists() => {
+            plan_departure(&layout, config, flags.force).await?
+        }
+        Some(config) if config.server && !flags.force => {
+            return Err("with -local, this server cannot leave. -force resets it anyway".into());
+        }
+        Some(_) => Departure::Skipped("the datacenter is not informed".into()),
     };
+    if config.is_none() && layout.data.join("raft").exists() && !flags.force {
+        return Err(format!("without {CONFIG}, this server cannot leave. -force resets it anyway"));
+    }
     if !flags.yes {
         confirm(&layout, &departure)?;
     }
@@ -143,7 +182,8 @@ async fn plan_departure(layout: &Layout, config: &Config, is_forced: bool) -> Re
     let own =
         members.iter().flatten().find(is_own).and_then(|own| own.address("0").parse::<SocketAddr>().ok());
     let standing = servers.standing(own.map_or(Ipv4Addr::UNSPECIFIED.into(), |own| own.ip()), false).await;
-    if let Some(Standing::Copy { .. }) = standing {
+    // The other agent is the own one if this command cannot reach its API.
+    if matches!(standing, Some(Standing::Copy { original }) if !has_address(original)) {
         return Ok(is_copy());
     }
     if config.server && !is_forced && standing != Some(Standing::Removed) {
@@ -170,7 +210,7 @@ fn confirm(layout: &Layout, departure: &Departure) -> Result<(), String> {
         Departure::Planned { .. } => "This host leaves its datacenter. It".into(),
     };
     print_error(format_args!(
-        "{start} loses its agent, the files of `lictor init` in {}, and all data in {}.\nBackups and admin.token stay. Type yes to go on:",
+        "{start} loses its agent, the files of `lictor init` in {}, and its data in {}.\nBackups, admin.token and your own files stay. Type yes to go on:",
         layout.config.display(),
         layout.data.display()
     ));
@@ -204,23 +244,28 @@ async fn free_name(servers: &Servers, config: &Config) {
     }
 }
 
-/// Empties the data directory, except for backups. Snapshots that an operator has saved there move to them.
+/// Removes the files of the agent. Those of an operator move to the backups, because `lictor init` needs the rest of the
+/// directory empty.
 fn remove_data(data_dir: DataDir, layout: &Layout, configured_backups: Option<&Path>) -> Result<(), String> {
     let backups = data_dir.path().join(BACKUPS_DIRECTORY);
     let kept = [Some(&*backups), configured_backups, Some(&layout.config)];
     let is_kept = |path: &PathBuf| kept.iter().flatten().any(|kept| kept.starts_with(path));
-    // Without its format file, the directory must have no other data, so that goes last.
     let mut paths: Vec<PathBuf> = entries(data_dir.path()).filter(|path| !is_kept(path)).collect();
-    paths.sort_by_key(|path| path.ends_with(lictor_cluster::data_dir::FORMAT_FILE));
+    paths.sort_by_key(|path| agent_file(path));
     for path in paths {
-        let is_snapshot = path.extension().is_some_and(|extension| extension == "snap");
-        let removed = match path.file_name().filter(|_| is_snapshot && !backups.is_symlink()) {
-            Some(name) if !backups.join(name).exists() => {
+        let removed = match agent_file(&path) {
+            Some(_) if path.is_dir() => fs::remove_dir_all(&path),
+            Some(_) => fs::remove_file(&path),
+            None if backups.is_symlink() => Ok(()),
+            None => {
                 atomic_file::create_directory(&backups)?;
-                fs::rename(&path, backups.join(name))
+                let mut target = backups.join(path.file_name().unwrap_or_default());
+                while target.symlink_metadata().is_ok() {
+                    target.as_mut_os_string().push(".kept");
+                }
+                report(format!("Moved {} to {}.", path.display(), target.display()));
+                fs::rename(&path, target)
             }
-            _ if path.is_dir() => fs::remove_dir_all(&path),
-            _ => fs::remove_file(&path),
         };
         removed.map_err(with_path(&path))?;
     }
@@ -231,6 +276,15 @@ fn remove_data(data_dir: DataDir, layout: &Layout, configured_backups: Option<&P
         report(format!("Kept {}. Its snapshots have all secrets of the datacenter.", backups.display()));
     }
     Ok(())
+}
+
+/// Returns the position of a path in [`AGENT_FILES`]. `None` if no agent has written it.
+fn agent_file(path: &Path) -> Option<usize> {
+    let mut parts = path.file_name()?.to_str()?.split('.');
+    let name = parts.next()?;
+    let extensions = ["json", "pem", "snapshot", "tmp", "unreadable"];
+    let is_own = parts.all(|part| extensions.contains(&part)) || path.ends_with(SNAPSHOT_FILE);
+    AGENT_FILES.iter().position(|known| *known == name).filter(|_| is_own)
 }
 
 /// Removes the files of `lictor init`. The file that marks the host as set up goes last, so that a reset can be repeated.

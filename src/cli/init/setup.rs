@@ -55,7 +55,7 @@ pub struct Before {
     packaged: Option<Vec<u8>>,
     /// The directories that did not exist, from the innermost one.
     missing: Vec<PathBuf>,
-    /// The new name of an `admin.token` that `lictor reset` has kept, if this setup writes another one.
+    /// The new name of an `admin.token` that `lictor reset` has kept, unless this setup restores its datacenter.
     former_token: Option<PathBuf>,
 }
 
@@ -139,8 +139,9 @@ impl Setup {
         if keys.is_symlink() {
             return Err(format!("{}: found a link; expected a directory or nothing", keys.display()));
         }
-        let is_token_replaced =
-            self.writes_admin_token() && host.is_none() && self.layout.file(ADMIN_TOKEN).exists();
+        let is_token_replaced = !matches!(self.origin, Origin::First { snapshot: Some(_), .. })
+            && host.is_none()
+            && self.layout.file(ADMIN_TOKEN).exists();
         let mut names = (1..).map(|number| self.layout.file(&format!("{ADMIN_TOKEN}.{number}")));
         let former_token = names.find(|path| !path.exists()).filter(|_| is_token_replaced);
         let mut missing: Vec<PathBuf> =

@@ -1,15 +1,11 @@
 //! Reads the block `auto_encrypt`, with which client agents get their certificates from the servers.
 
-use crate::{input::reader::Fields, unsupported_keys::warn_of_ignored};
+use crate::{input::reader::Fields, own_address::is_invited, unsupported_keys::warn_of_ignored};
 use lictor_io::net::tls::AutoEncrypt;
 
 /// Reads the block, and reports invalid values.
 pub fn read(top: &mut Fields) -> AutoEncrypt {
     AutoEncrypt { is_invited: is_invited(top), ..read_block(top) }
-}
-
-pub fn is_invited(top: &mut Fields) -> bool {
-    top.block("lictor").and_then(|mut block| block.bool("invited")) == Some(true)
 }
 
 fn read_block(top: &mut Fields) -> AutoEncrypt {

@@ -1,6 +1,8 @@
 //! Refuses a configuration that would serve the data of `lictor init` without its protection. That happens if another
 //! file replaces `lictor.hcl`, for example that of a package.
 
+use std::{fs::File, io::Read, path::Path};
+
 use crate::{Config, input::reader::Fields, unsupported_keys::warn_of_ignored};
 use lictor_cluster::data_dir::INVITED_CERTIFICATE_FILE;
 
@@ -16,8 +18,7 @@ pub fn check(top: &Fields, config: &Config) {
     } else {
         return;
     };
-    let Some(data_dir) = config.data_dir.as_ref().filter(|path| path.join(INVITED_CERTIFICATE_FILE).exists())
-    else {
+    let Some(data_dir) = config.data_dir.as_ref().filter(|path| is_of_invited_agent(path)) else {
         return;
     };
     if top.diagnostics.ignores_security(UNPROTECTED_KEY) {
@@ -28,4 +29,12 @@ pub fn check(top: &Fields, config: &Config) {
         data_dir.display()
     );
     top.error("data_dir", text);
+}
+
+/// An operator may have given another certificate the same name. That of an invited agent starts with its quoted name.
+fn is_of_invited_agent(data_dir: &Path) -> bool {
+    let mut start = [0; 3];
+    let read =
+        File::open(data_dir.join(INVITED_CERTIFICATE_FILE)).and_then(|mut file| file.read_exact(&mut start));
+    read.is_ok() && start == *b"# \""
 }

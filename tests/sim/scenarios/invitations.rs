@@ -477,6 +477,11 @@ fn agent_joins_at_its_first_start() {
         ash.wait_for_name("web.service.consul.", &[&oak]);
         ash.wait_for_status(Finished::is_success);
     }
+    let files = Folder::new();
+    files.write("agent.hcl", &format!("data_dir = {:?}", &*ash.folder));
+    ash.run(&["validate", files.to_str().unwrap()]).success();
+    let reset = ash.run(&["reset", "-yes", &format!("-dir={}", ash.folder.display())]);
+    assert!(reset.stderr.contains("has joined by itself"), "{}", reset.text());
 }
 
 fn status_reports_a_certificate_that_no_server_renews() {

@@ -18,6 +18,7 @@ scenarios![
     init_names_a_wrong_address_and_a_blocked_port,
     copy_of_a_client_stays_refused_while_its_original_is_down,
     copy_of_the_only_server_is_refused,
+    copy_of_one_of_several_servers_is_refused,
     policy_of_the_hosts_stays_and_must_permit_something,
     root_explains_and_maintains_without_servers,
     dropped_udp_is_a_problem,
@@ -301,6 +302,24 @@ fn copy_of_the_only_server_is_refused() {
     ash.wait_for_name(WEB, &[&oak, &ash]);
 }
 
+fn copy_of_one_of_several_servers_is_refused() {
+    let mut all = roaming_servers();
+    // The first one leads.
+    for at in [0, 1] {
+        let mut copy = boot_copy(&all[at]);
+        let address = copy.host_address().unwrap().to_string();
+        copy.wait_for_problem(&["copy of the disk", &address]);
+        all[at].agent = None;
+        copy.start();
+        sleep(40);
+        all[2].wait_for_problem(&["host_copied", &address]);
+        assert!(!all[2].run(&["members"]).success().contains(&format!("{address}:")));
+        all[at].start();
+        drop(copy);
+        all[2].wait_for_status(Finished::is_success);
+    }
+}
+
 fn policy_of_the_hosts_stays_and_must_permit_something() {
     let oak = Site::joined("oak", &[]);
     let ash = Site::joined("ash", &[&oak.invite(&[])]);
@@ -392,6 +411,8 @@ fn secured_data_is_not_served_without_protection() {
     let mut command = oak.command(&["agent", &format!("-config-dir={}", oak.folder.display()), flag]);
     oak.agent = Some(Process::start(&mut command));
     oak.wait_for_status(|status| status.is_success() && status.stdout.contains("security_ignored"));
+    oak.folder.write("data/agent.pem", "-----BEGIN CERTIFICATE-----");
+    oak.run(&["validate"]).success();
 }
 
 fn removed_host_says_so_and_frees_its_name() {
@@ -437,11 +458,16 @@ fn reset_leaves_and_keeps_what_init_has_not_written() {
     // The leader leaves, and becomes the first server of another datacenter.
     wait_for("a backup", || fs::read_dir(oak.folder.join("data/backups")).ok()?.next(), || oak.log())
         .unwrap();
-    oak.folder.write("data/before.snap", "saved");
-    reset(&oak, &["-yes"]).success();
+    for file in ["data/before.snap", "data/backups/before.snap", "data/own/notes", "data/agent.tgz"] {
+        oak.folder.write(file, "saved");
+    }
+    let printed = reset(&oak, &["-yes"]).success();
     elm.wait_for_name(WEB, &[&elm, &yew, &ash]);
     assert_eq!((elm.voters(), oak.token("admin")), (2, admin.clone()));
-    assert!(fs::read_dir(oak.folder.join("data/backups")).unwrap().count() >= 2);
+    for file in ["before.snap", "before.snap.kept", "own/notes", "agent.tgz"] {
+        assert_eq!(fs::read_to_string(oak.folder.join("data/backups").join(file)).unwrap(), "saved");
+    }
+    assert_eq!(printed.matches("Moved").count(), 3, "no file of the agent is left: {printed}");
     assert_eq!(fs::read_dir(oak.folder.join("data")).unwrap().count(), 1);
     let oak = oak.join(&[]);
     assert_ne!(oak.token("admin"), admin);
@@ -455,6 +481,12 @@ fn reset_refuses_a_server_that_the_others_need() {
         assert!(refused.stderr.contains(reason) && refused.stderr.contains("-force"), "{}", refused.text());
         assert!(site.folder.join("data/raft").exists());
     };
+    for (text, reason) in [("ports { http = 8555 }", "does not respond"), ("ports {", "Correct that file")] {
+        elm.folder.write("z.hcl", text);
+        assert!(reset(&elm, &["-yes"]).stderr.contains(reason));
+    }
+    elm.folder.write("z.hcl", "");
+    assert!(reset(&elm, &["-yes", "-local"]).stderr.contains("-force"));
     let admin = oak.token("admin");
     oak.run(&["operator", "autopilot", "set-config", "-token", &admin, "-cleanup-dead-servers=false"])
         .success();

@@ -113,14 +113,19 @@ mod tests {
             ("nameserver 127.0.0.53", vec!["unbound"], vec![unbound], Some(Resolver::SystemdResolved)),
             ("nameserver 127.0.0.1", vec!["lictor", "named"], vec![unbound, bind], Some(Resolver::Bind)),
             ("nameserver 10.0.0.1", vec![], vec![unbound], Some(Resolver::Unbound)),
-            ("nameserver 10.0.0.1", vec!["lictor"], vec![unbound], Some(Resolver::ResolvConf(Owner::Nobody))),
-            ("#nameserver 127.0.0.53", vec![], vec![], Some(Resolver::ResolvConf(Owner::Nobody))),
+            (
+                "nameserver 10.0.0.1",
+                vec!["lictor"],
+                vec![unbound],
+                Some(Resolver::ResolvConf(Owner::Operator)),
+            ),
+            ("#nameserver 127.0.0.53", vec![], vec![], Some(Resolver::ResolvConf(Owner::Operator))),
             ("nameserver 10.0.0.1", vec![], vec![unbound, bind], None),
         ] {
             let on_port_53 = on_port_53.into_iter().map(String::from).collect();
             let evidence = Evidence {
                 resolv_conf: Some(resolv_conf.into()),
-                owner: Owner::Nobody,
+                owner: Owner::Operator,
                 on_port_53,
                 configured,
             };

@@ -7,7 +7,8 @@ use lictor_agent::host::resolv_conf::{BACKUP_PATH, PATH};
 /// Who writes `/etc/resolv.conf`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    Nobody,
+    /// No program writes it.
+    Operator,
     /// It marks no file as its own, so it counts whenever it is installed.
     Dhclient,
     Dhcpcd,
@@ -21,13 +22,13 @@ pub enum Owner {
 }
 
 pub const OWNERS: [Owner; 8] = [
+    Owner::Operator,
     Owner::Dhclient,
     Owner::Dhcpcd,
     Owner::NetworkManager,
     Owner::Openresolv,
     Owner::Resolvconf,
     Owner::Resolved,
-    Owner::Nobody,
     Owner::Unknown,
 ];
 
@@ -63,7 +64,7 @@ impl Owner {
             }
         }
         let has_dhclient = exists("/etc/dhcp/dhclient-enter-hooks.d")? && exists("/sbin/dhclient-script")?;
-        Ok(if has_dhclient { Owner::Dhclient } else { Owner::Nobody })
+        Ok(if has_dhclient { Owner::Dhclient } else { Owner::Operator })
     }
 
     /// Returns the name of the program, if it is known.
@@ -75,7 +76,7 @@ impl Owner {
             Owner::Openresolv => Some("openresolv"),
             Owner::Resolvconf => Some("resolvconf"),
             Owner::Resolved => Some("systemd-resolved"),
-            Owner::Nobody | Owner::Unknown => None,
+            Owner::Operator | Owner::Unknown => None,
         }
     }
 }

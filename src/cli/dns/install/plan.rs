@@ -33,7 +33,7 @@ pub fn install(
     let mut plan = Plan { files, changes: Vec::new() };
     let snippets = render(resolver, forwarding)?;
     check_config(resolver, forwarding, files)?;
-    if !matches!(resolver, Resolver::ResolvConf(Owner::Nobody | Owner::Dhclient)) && resolver.is_direct() {
+    if !matches!(resolver, Resolver::ResolvConf(Owner::Operator | Owner::Dhclient)) && resolver.is_direct() {
         // 0.1.0 has replaced the file or the link of any owner.
         plan.restore_name_servers()?;
     }

@@ -57,7 +57,7 @@ pub const RESOLVERS: [Resolver; 6] = [
     Resolver::Unbound,
     Resolver::Bind,
     Resolver::NetworkManager,
-    Resolver::ResolvConf(Owner::Nobody),
+    Resolver::ResolvConf(Owner::Operator),
 ];
 pub const DHCLIENT_HOOK: &str = "/etc/dhcp/dhclient-enter-hooks.d/lictor";
 
@@ -216,7 +216,7 @@ fn resolv_conf(forwarding: &Forwarding, owner: Owner) -> Result<Vec<Snippet>, St
     let line = |location| Snippet { location, text: format!("nameserver {}\n", server.ip()) };
     let head = line(Location::FirstServer("/etc/resolv.conf.head"));
     Ok(match owner {
-        Owner::Nobody => vec![line(Location::NameServers)],
+        Owner::Operator => vec![line(Location::NameServers)],
         Owner::Dhclient => vec![dhclient_hook(server.ip()), line(Location::NameServers)],
         // dhcpcd reads its head only with the next lease.
         Owner::Dhcpcd => vec![head, line(Location::FirstServer("/etc/resolv.conf"))],
@@ -285,7 +285,7 @@ mod tests {
     fn resolv_conf_needs_port_53() {
         let server = "127.0.9.1:8600".parse().unwrap();
         let forwarding = Forwarding { domain: "consul".into(), server, reverse: vec![] };
-        let error = resolv_conf(&forwarding, Owner::Nobody).map(drop).unwrap_err();
+        let error = resolv_conf(&forwarding, Owner::Operator).map(drop).unwrap_err();
         assert!(error.contains("\n    lictor { dns { listen = [\"127.0.9.1:53\"] } }\n"), "{error}");
         assert!(error.ends_with("with -server=127.0.9.1:53."), "{error}");
     }

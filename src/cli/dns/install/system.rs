@@ -216,7 +216,7 @@ pub fn reload_commands(resolver: Resolver, is_installed: bool) -> &'static [&'st
         }
         Resolver::ResolvConf(Owner::NetworkManager) => &[RELOAD_PROFILES],
         Resolver::ResolvConf(Owner::Resolvconf | Owner::Openresolv) => &[&["resolvconf", "-u"]],
-        Resolver::ResolvConf(Owner::Nobody | Owner::Dhclient | Owner::Dhcpcd | Owner::Unknown) => &[],
+        Resolver::ResolvConf(Owner::Operator | Owner::Dhclient | Owner::Dhcpcd | Owner::Unknown) => &[],
     }
 }
 
