@@ -9,7 +9,9 @@ use std::{
     os::unix::net::UnixDatagram,
 };
 
-use crate::support::{Agent, DEADLINE, Folder, LICTOR, MOUNTS, fresh_address, piped, require, wait_for};
+use crate::support::{
+    Agent, DEADLINE, Folder, LICTOR, MOUNTS, Process, fresh_address, piped, require, run, wait_for,
+};
 
 /// The handler appends each value and index to a file. A reload must not run it again.
 #[test]
@@ -40,6 +42,26 @@ fn watch_runs_its_program_once_for_each_change() {
     let value: serde_json::Value = serde_json::from_str(value).unwrap();
     assert_eq!(value["Value"], "Ymx1ZQ==", "blue in base64");
     assert_eq!(value["ModifyIndex"].to_string(), index);
+}
+
+#[test]
+fn watch_does_not_inherit_the_invitation() {
+    let folder = Folder::new();
+    let address = fresh_address();
+    let mut init = piped(LICTOR);
+    init.args(["init", "-node=oak", &format!("-bind={address}"), &format!("-client={address}")]);
+    run(init.arg(format!("-dir={}", folder.display()))).success();
+    let output = folder.join("output");
+    let script = format!("env >{}", output.display());
+    folder.write(
+        "watch.hcl",
+        &format!("watches = [{{ type = \"services\", args = [\"sh\", \"-c\", {script:?}] }}]"),
+    );
+    let mut command = piped(LICTOR);
+    command.args(["agent", &format!("-config-dir={}", folder.display())]);
+    let agent = Process::start(command.env("LICTOR_INVITATION", "secret").env("OTHER", "kept"));
+    let read = || fs::read_to_string(&output).ok().filter(|text| text.contains("OTHER=kept"));
+    assert!(!wait_for("the handler", read, || agent.log()).contains("LICTOR_INVITATION"));
 }
 
 #[test]

@@ -177,29 +177,35 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
     }
     Lab::run(|lab| {
         let first_server = lab.name_server(FIRST_NAME_SERVER, "192.0.2.1");
-        let _second_server = lab.name_server(SECOND_NAME_SERVER, "192.0.2.2");
+        let _others =
+            [lab.name_server(SECOND_NAME_SERVER, "192.0.2.2"), lab.name_server("10.98.0.254", "192.0.2.9")];
         let mut hosts = [
             lab.add("oak", Kind::Dhclient, 1),
             lab.add("elm", Kind::Resolvconf, 2),
             lab.add("ash", Kind::NetworkManager, 3),
             lab.add("fir", Kind::ResolvedWithoutStub, 4),
+            lab.add("box", Kind::Resolved, 5),
+            lab.add("bay", Kind::Static, 6),
         ];
         let leases = hosts.each_ref().map(|host| (host.number, host.number));
         lab.offer(FIRST_NAME_SERVER, &leases);
         boot(&mut hosts);
-        let [oak, elm, ash, fir] = &hosts;
+        let [oak, elm, ash, fir, ..] = &hosts;
         on_all(&hosts, |host| drop(host.sh(&format!("({RESOLV_CONF}) >/root/before")).success()));
 
-        // Two hosts have the package, one has the unit of the examples, and one has no unit.
-        on_all([oak, elm], |host| drop(host.sh("apt-get -qq install /packages/released.deb").success()));
+        // One host has the unit of the examples, one has no unit, and the others have the package.
+        let has_package = |host: &&Host| !["ash", "fir"].contains(&host.name);
+        on_all(hosts.iter().filter(has_package), |host| {
+            drop(host.sh("apt-get -qq install /packages/released.deb").success())
+        });
         on_all([ash, fir], |host| {
             drop(host.sh("install /packages/released /usr/local/bin/lictor").success())
         });
         ash.sh("cp /packages/released.service /etc/systemd/system/lictor.service; systemctl daemon-reload")
             .success();
         oak.sh("lictor init").success();
-        let invitation = invite(oak, "-uses 3");
-        on_all([elm, ash, fir], |host| drop(host.type_line("sudo lictor init -", &invitation).success()));
+        let invitation = invite(oak, "-uses 5");
+        on_all(&hosts[1..], |host| drop(host.type_line("sudo lictor init -", &invitation).success()));
         elm.sh(&format!("{WEB}; cp /run/web.hcl /etc/lictor.d; lictor reload")).success();
 
         // The steps of "Upgrade", with the answer that would replace a configuration file.
@@ -209,7 +215,7 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
         for host in &hosts {
             let before = files_of_init(host);
             for line in steps.lines().filter_map(|line| line.strip_prefix("$ ")) {
-                if line.contains("apt install") && host.number > 2 {
+                if line.contains("apt install") && !has_package(&host) {
                     host.sh(BARE).success();
                 } else if line.contains("apt install") {
                     host.type_line(
