@@ -170,6 +170,15 @@ fn files_of_init(host: &Host) -> String {
     host.sh("find /etc/lictor.d -printf '%p %u %g %m\\n' | sort; find /etc/lictor.d -type f | sort | xargs md5sum").success()
 }
 
+/// The last step of 0.1.0 fails if a lease replaces `resolv.conf` meanwhile. Then this does what its error says.
+fn init_with_release(host: &Host, line: &str, invitation: &str) {
+    let finished = host.type_line(line, invitation);
+    if !finished.is_success() {
+        assert_fails(&finished, &["Run the same command again, or `lictor dns install`"]);
+        host.wait_for("lictor dns install", "succeeded");
+    }
+}
+
 #[test]
 fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
     if !packages::add_released() {
@@ -203,9 +212,9 @@ fn hosts_of_the_release_are_upgraded_repaired_and_purged() {
         });
         ash.sh("cp /packages/released.service /etc/systemd/system/lictor.service; systemctl daemon-reload")
             .success();
-        oak.sh("lictor init").success();
+        init_with_release(oak, "sudo lictor init", "");
         let invitation = invite(oak, "-uses 5");
-        on_all(&hosts[1..], |host| drop(host.type_line("sudo lictor init -", &invitation).success()));
+        on_all(&hosts[1..], |host| init_with_release(host, "sudo lictor init -", &invitation));
         elm.sh(&format!("{WEB}; cp /run/web.hcl /etc/lictor.d; lictor reload")).success();
 
         // The steps of "Upgrade", with the answer that would replace a configuration file.
@@ -357,7 +366,7 @@ fn mistakes_are_named_and_repaired() {
         copy.wait_for("! lictor status", "because it runs on a copy");
         hosts[0].wait_for("! lictor status", "the agent at 10.98.0.3 is refused");
         assert_fails(&hosts[0].sh("getent hosts web.service.consul"), &[]);
-        copy.sh("lictor reset -yes; mkdir /var/lib/lictor; ln -s /root/target /var/lib/lictor/lock")
+        copy.sh("lictor reset -yes; mkdir -p /var/lib/lictor; ln -s /root/target /var/lib/lictor/lock")
             .success();
         assert_fails(&copy.sh("lictor init"), &["lock: found a link"]);
         assert_eq!(copy.sh("cat /root/target").success(), "kept\n");
