@@ -182,6 +182,9 @@ async fn disk_usage_is_bounded() {
         raft.propose(command).await.unwrap().unwrap();
         if turn % 100 == 0 {
             most = most.max(bytes_of_folder(folder.path()));
+            // Writes do not wait for a snapshot, so on a busy disk the log would grow for as long as one takes.
+            let (last, wait) = (last_log_index(&raft), raft.consensus.wait(Some(START_TIMEOUT)));
+            wait.metrics(|it| last < it.purged.map_or(0, |at| at.index) + 100, "a short log").await.unwrap();
         }
     }
     assert!(written > 3 << 20 && most < 2 << 20, "{most} bytes on disk for {written} written");
