@@ -4,7 +4,10 @@ use serde_json::{Value, json};
 
 use crate::{
     page::{assert_accessible, assert_no_errors, open, start},
-    support::{Agent, browser::Page, host::Host, run_cli, security::ROOT},
+    support::{
+        Agent, Folder, LICTOR, Process, browser::Page, fresh_address, host::Host, piped, run, run_cli,
+        security::ROOT, wait_for,
+    },
 };
 
 /// Text of a user, which must not become an element.
@@ -157,6 +160,26 @@ fn policy_role_token_and_invitation_are_created_and_deleted_at_a_client_agent() 
         assert_eq!(length(), before - 1, "{list}");
     }
     assert_no_errors(&page);
+}
+
+#[test]
+fn policy_of_invited_hosts_is_not_offered_for_deletion() {
+    let (folder, address) = (Folder::new(), fresh_address());
+    let mut init = piped(LICTOR);
+    init.args(["init", "-node=oak", &format!("-bind={address}"), &format!("-client={address}")]);
+    run(init.arg(format!("-dir={}", folder.display()))).success();
+    let config = format!("-config-dir={}", folder.display());
+    let agent = Process::start(piped(LICTOR).args(["agent", "-ui", &config]));
+    let token = std::fs::read_to_string(folder.join("keys/admin.token")).unwrap();
+    let flags = [format!("-http-addr={address}:8500"), format!("-token={}", token.trim())];
+    let read = ["acl", "policy", "read", "-name=invited-hosts"];
+    let has_policy = || run(piped(LICTOR).args(read).args(&flags)).is_success().then_some(());
+    wait_for("the policy", has_policy, || agent.log());
+
+    let Some(page) = Page::open(&format!("http://{address}:8500/ui/dc1/acls/policies")) else { return };
+    use_token(&page, token.trim());
+    let row = page.run("return await page.innerText('tbody tr:has-text(\"invited-hosts\")')").to_string();
+    assert!(row.contains("built in") && !row.contains("Delete"), "{row}");
 }
 
 #[test]
