@@ -18,9 +18,9 @@ pub struct Choice {
 #[derive(Default)]
 pub struct Network {
     pub own: Vec<OwnAddress>,
-    /// The addresses from which it would send to its servers. `None` if it knows no server.
+    /// The source addresses of the routes to the servers. `None` if no server is known.
     pub to_servers: Option<Vec<IpAddr>>,
-    /// The addresses from which it would send to the internet.
+    /// The source addresses of the default routes.
     pub to_internet: Vec<IpAddr>,
 }
 

@@ -62,7 +62,7 @@ pub enum RemoveError {
     UnknownNode { node: String, datacenter: String },
 }
 
-/// A voting server, as another one sees it that wants to leave.
+/// A voting server, as seen by a server that wants to leave.
 #[derive(Clone, Copy, Debug)]
 pub struct Voter {
     pub is_own: bool,

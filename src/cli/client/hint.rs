@@ -19,11 +19,11 @@ pub struct Hint {
 pub enum TokenOrigin<'a> {
     /// From a flag or the environment.
     User(&'a str),
-    /// It is that of the host. `is_sudo` says whether sudo has started the command.
+    /// The command uses the token of the host. `is_sudo` says whether sudo has started the command.
     Host {
         is_sudo: bool,
     },
-    /// It has none, because the user may not read that of the host.
+    /// The command has no token, because the user may not read the token of the host.
     Hidden,
     None,
 }

@@ -66,7 +66,7 @@ impl Servers {
         })
     }
 
-    /// Returns the standing of the agent at `address`. `None` if no server responds.
+    /// Asks whether the agent at `address` may act as this host. `None` if no server responds.
     pub async fn standing(&self, address: IpAddr, is_copy: bool) -> Option<Standing> {
         let action =
             HostAction::Standing { token: self.token.clone(), node_id: self.node_id, address, is_copy };

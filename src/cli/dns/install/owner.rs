@@ -9,7 +9,7 @@ use lictor_agent::host::resolv_conf::{BACKUP_PATH, PATH};
 pub enum Owner {
     /// No program writes it.
     Operator,
-    /// It marks no file as its own, so it counts whenever it is installed.
+    /// dhclient writes no heading into the file, so it counts whenever it is installed.
     Dhclient,
     Dhcpcd,
     NetworkManager,
