@@ -32,6 +32,8 @@ pub trait World: Sync {
     fn poll_running(&self, cx: &mut Context) -> Poll<()>;
     /// Returns how long the next piece of blocking work takes.
     fn blocking_time(&self) -> Duration;
+    /// Wraps work that may wait in [`sync`](Self::sync). The other tasks of its process continue meanwhile.
+    fn allow_blocking(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
     /// Runs the main future of a command, and lets the other processes run meanwhile.
     fn block_on(&self, future: LocalBoxFuture<()>);
 
@@ -60,7 +62,7 @@ pub trait Stream: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Sync + U
 /// A TCP listener.
 pub trait Listener: Send + Sync {
     fn local_addr(&self) -> io::Result<SocketAddr>;
-    fn poll_accept(&self, cx: &mut Context) -> Poll<(Box<dyn Stream>, SocketAddr)>;
+    fn poll_accept(&self, cx: &mut Context) -> Poll<io::Result<(Box<dyn Stream>, SocketAddr)>>;
 }
 
 /// A UDP socket. The methods work like those of tokio's socket.

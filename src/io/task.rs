@@ -66,9 +66,11 @@ pub fn spawn_blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
 fn start_blocking(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHandle<Box<dyn Any + Send>> {
     if_simulated!(|world| {
         let time = world.blocking_time();
+        let (sender, result) = tokio::sync::oneshot::channel();
         spawn(async move {
             tokio::time::sleep(time).await;
-            work()
+            world.allow_blocking(Box::pin(async { drop(sender.send(work())) })).await;
+            result.await.expect("the work has ended")
         })
     });
     tokio::task::spawn_blocking(work)

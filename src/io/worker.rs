@@ -65,7 +65,7 @@ pub fn queue<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
 
 /// Starts a worker on a thread of the async runtime.
 pub fn spawn(work: BoxFuture<'static, ()>) -> JoinHandle<()> {
-    if_simulated!(|_world| crate::task::spawn(work));
+    if_simulated!(|world| crate::task::spawn(world.allow_blocking(work)));
     tokio::task::spawn_blocking(|| run(work))
 }
 
@@ -79,7 +79,7 @@ impl Worker {
     /// # Errors
     /// If the system has no resources for another thread.
     pub fn start(name: &str, work: BoxFuture<'static, ()>) -> io::Result<Worker> {
-        if_simulated!(|_world| Ok(Worker(Running::Task(crate::task::spawn(work)))));
+        if_simulated!(|_world| Ok(Worker(Running::Task(spawn(work)))));
         Ok(Worker(Running::Thread(thread::Builder::new().name(name.into()).spawn(|| run(work))?)))
     }
 

@@ -18,6 +18,9 @@ pub struct Network {
     /// Packets from the first host to the second one are dropped.
     cuts: BTreeSet<(usize, usize)>,
     poor: BTreeMap<usize, Quality>,
+    blocked_ports: BTreeSet<(usize, u16)>,
+    /// The hosts whose large packets are lost.
+    narrow: BTreeSet<usize>,
     addresses: BTreeMap<usize, IpAddr>,
     names: Vec<String>,
 }
@@ -82,9 +85,21 @@ impl Network {
         self.apply();
     }
 
+    /// Drops the packets between a host and the others that have this port at either end.
+    pub fn block_port(&mut self, host: usize, port: u16) {
+        self.blocked_ports.insert((host, port));
+        self.apply();
+    }
+
+    /// Drops the packets above 1,200 bytes from and to a host.
+    pub fn lose_large_packets(&mut self, host: usize) {
+        self.narrow.insert(host);
+        self.apply();
+    }
+
     /// Ends all cuts, losses and delays.
     pub fn heal(&mut self) {
-        (self.cuts, self.poor) = Default::default();
+        (self.cuts, self.poor, self.blocked_ports, self.narrow) = Default::default();
         self.apply();
     }
 
@@ -96,6 +111,9 @@ impl Network {
     fn apply(&self) {
         let mut links = links();
         links.cuts = self.cuts.iter().map(|(from, to)| (self.addresses[from], self.addresses[to])).collect();
+        links.blocked_ports =
+            self.blocked_ports.iter().map(|(host, port)| (self.addresses[host], *port)).collect();
+        links.narrow = self.narrow.iter().map(|host| self.addresses[host]).collect();
         links.poor = self.poor.iter().map(|(host, quality)| (self.addresses[host], *quality)).collect();
     }
 }

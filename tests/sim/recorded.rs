@@ -188,7 +188,7 @@ impl State {
     /// Accepts, reads and writes what it can. Returns whether the server continues.
     fn step(&mut self) -> bool {
         let cx = &mut Context::from_waker(Waker::noop());
-        while let Some(Poll::Ready((stream, _))) = self.listener.as_ref().map(|it| it.poll_accept(cx)) {
+        while let Some(Poll::Ready(Ok((stream, _)))) = self.listener.as_ref().map(|it| it.poll_accept(cx)) {
             self.connections.push(Connection {
                 stream,
                 request: vec![],

@@ -111,7 +111,7 @@ impl Accept for Listener {
             Kind::System(listener) => listener.accept().await.map(|(stream, from)| (stream.into(), from)),
             #[cfg(feature = "sim")]
             Kind::Simulated(listener) => {
-                let (stream, from) = std::future::poll_fn(|cx| listener.poll_accept(cx)).await;
+                let (stream, from) = std::future::poll_fn(|cx| listener.poll_accept(cx)).await?;
                 Ok((Stream(super::stream::Kind::Simulated(stream)), from))
             }
         }

@@ -1,4 +1,5 @@
-//! The disk of a host. Its files are real, but it can be full or slow, and a power failure undoes writes that are not synced.
+//! The disk of a host. Its files are real, but it can be full or slow, and its syncs can fail or hang. A power failure
+//! undoes or tears the writes that are not synced.
 //!
 //! Creating, renaming and removing a file is durable at once.
 
@@ -7,15 +8,35 @@ use std::{
     io,
     ops::Range,
     os::unix::fs::{FileExt, MetadataExt},
-    sync::Mutex,
+    sync::{Mutex, atomic::Ordering::Relaxed},
+    task::Waker,
     time::Duration,
 };
+
+use super::{now, program::Program, threads};
 
 #[derive(Default)]
 pub struct Disk(Mutex<State>);
 
+/// What happens when a program syncs a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Syncs {
+    #[default]
+    Work,
+    /// Each one takes this many milliseconds.
+    Take(u64),
+    /// They return once the disk has another state.
+    Hang,
+    Fail,
+    /// This many work. Before the next one, the power fails.
+    LosePowerAfter(u32),
+}
+
 #[derive(Default)]
 struct State {
+    syncs: Syncs,
+    /// The threads that wait in a sync.
+    waiting: Vec<Waker>,
     /// `None` if there is much space.
     free_bytes: Option<u64>,
     /// Blocking work takes up to this many milliseconds longer than usual.
@@ -33,9 +54,12 @@ struct Unsynced {
 /// What a write has replaced.
 struct Write {
     length: u64,
-    offset: u64,
+    range: Range<u64>,
     bytes: Vec<u8>,
 }
+
+/// A disk overwrites this many bytes at once.
+const SECTOR_BYTES: u64 = 512;
 
 impl Disk {
     pub fn free_bytes(&self) -> u64 {
@@ -51,6 +75,23 @@ impl Disk {
         self.0.lock().unwrap().slowness = millis;
     }
 
+    pub fn syncs(&self) -> Syncs {
+        self.0.lock().unwrap().syncs
+    }
+
+    pub fn set_syncs(&self, syncs: Syncs) {
+        self.0.lock().unwrap().syncs = syncs;
+        self.wake_syncs();
+    }
+
+    pub(super) fn has_slow_syncs(&self) -> bool {
+        matches!(self.syncs(), Syncs::Take(_) | Syncs::Hang)
+    }
+
+    pub(super) fn wake_syncs(&self) {
+        self.0.lock().unwrap().waiting.drain(..).for_each(Waker::wake);
+    }
+
     /// Returns how long the next piece of blocking work takes. Some of it lasts until the next step.
     pub(super) fn delay(&self) -> Duration {
         let usual = if fastrand::u8(..8) == 0 { fastrand::u64(..=super::STEP) } else { 0 };
@@ -64,7 +105,7 @@ impl Disk {
         }
         let mut bytes = vec![0; range.end.min(metadata.len()).saturating_sub(range.start) as usize];
         file.read_exact_at(&mut bytes, range.start)?;
-        let write = Write { length: metadata.len(), offset: range.start, bytes };
+        let write = Write { length: metadata.len(), range, bytes };
         match state.unsynced.iter_mut().find(|unsynced| unsynced.inode == metadata.ino()) {
             Some(unsynced) => unsynced.writes.push(write),
             None => {
@@ -77,19 +118,74 @@ impl Disk {
         Ok(())
     }
 
-    pub(super) fn sync(&self, file: &File) -> io::Result<()> {
+    pub(super) fn sync(&self, file: &File, program: &Program) -> io::Result<()> {
+        self.wait_for_sync(program)?;
+        let mut state = self.0.lock().unwrap();
+        match &mut state.syncs {
+            Syncs::Fail => return Err(io::Error::from_raw_os_error(nix::libc::EIO)),
+            Syncs::LosePowerAfter(0) => {
+                program.has_lost_power.store(true, Relaxed);
+                program.exit_code.get_or_init(|| None);
+                return Err(io::Error::other("the power has failed"));
+            }
+            Syncs::LosePowerAfter(count) => *count -= 1,
+            Syncs::Work | Syncs::Take(_) | Syncs::Hang => {}
+        }
         let inode = file.metadata()?.ino();
-        self.0.lock().unwrap().unsynced.retain(|unsynced| unsynced.inode != inode);
+        state.unsynced.retain(|unsynced| unsynced.inode != inode);
         Ok(())
     }
 
-    /// Undoes the last writes of each file that are not synced: all of them, or a random number.
+    /// Waits while a sync takes its time. One outside blocking work cannot wait, because that would stop all agents.
+    fn wait_for_sync(&self, program: &Program) -> io::Result<()> {
+        let start = now();
+        loop {
+            program.living_disk()?;
+            let end = match self.syncs() {
+                Syncs::Take(millis) => start + millis,
+                Syncs::Hang => u64::MAX,
+                _ => start,
+            };
+            if end <= now() || threads::is_first() {
+                return Ok(());
+            }
+            self.0.lock().unwrap().waiting.push(threads::waker());
+            threads::block_until(end);
+        }
+    }
+
+    /// Undoes the last writes of each file that are not synced: all of them, or a random number. Then a part of the
+    /// first undone write may stay.
     pub fn lose_power(&self) {
         for Unsynced { file, writes, .. } in self.0.lock().unwrap().unsynced.drain(..) {
-            let kept = if fastrand::bool() { 0 } else { fastrand::usize(..=writes.len()) };
-            for Write { length, offset, bytes } in writes[kept..].iter().rev() {
-                file.write_all_at(bytes, *offset).and_then(|()| file.set_len(*length)).unwrap();
+            let kept = if fastrand::u8(..3) == 0 { 0 } else { fastrand::usize(..=writes.len()) };
+            for (at, write) in writes.iter().enumerate().skip(kept).rev() {
+                let is_torn = at == kept && fastrand::bool();
+                if is_torn { write.tear(&file) } else { write.undo(&file) }.unwrap();
             }
         }
+    }
+}
+
+impl Write {
+    fn undo(&self, file: &File) -> io::Result<()> {
+        file.write_all_at(&self.bytes, self.range.start)?;
+        file.set_len(self.length)
+    }
+
+    /// Keeps the start of this write. A file that has grown ends there, or continues with zeros.
+    fn tear(&self, file: &File) -> io::Result<()> {
+        let written_length = file.metadata()?.len();
+        if written_length < self.length {
+            return self.undo(file);
+        }
+        let mut end = fastrand::u64(self.range.start..=self.range.end).min(written_length);
+        if end < self.length {
+            end = (end - end % SECTOR_BYTES).max(self.range.start);
+        }
+        let replaced = self.bytes.get(end.saturating_sub(self.range.start) as usize..).unwrap_or_default();
+        file.write_all_at(replaced, end)?;
+        file.set_len(self.length.max(end))?;
+        if fastrand::bool() { file.set_len(written_length) } else { Ok(()) }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    STEP,
+    STEP, blocking,
     program::{self, Program},
 };
 
@@ -88,6 +88,7 @@ impl Hosts {
         for (at, slot) in self.slots.iter().enumerate() {
             let ended = slot.borrow_mut().take_if(|(program, _)| program.exit_code.get().is_some());
             if let Some((program, _)) = ended {
+                blocking::end(&program);
                 // Destructors may start tasks. These never run.
                 let unused = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
                 program.enter(|| {

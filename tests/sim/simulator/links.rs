@@ -18,6 +18,10 @@ pub struct Links {
     pub absent: BTreeSet<IpAddr>,
     /// UDP packets to these addresses and ports are dropped.
     pub closed_for_udp: BTreeSet<SocketAddr>,
+    /// Packets between one of these hosts and another one are dropped, if either end has that port.
+    pub blocked_ports: BTreeSet<(IpAddr, u16)>,
+    /// Packets above [`SMALL_BYTES_MAX`] from and to these addresses are dropped.
+    pub narrow: BTreeSet<IpAddr>,
     /// The addresses whose packets have this quality. Other links are perfect.
     pub poor: Vec<(IpAddr, Quality)>,
 }
@@ -29,11 +33,19 @@ pub struct Quality {
     pub delay_millis_max: u64,
 }
 
+const SMALL_BYTES_MAX: usize = 1200;
+
+fn is_local(from: IpAddr, to: IpAddr) -> bool {
+    from == to || from == OPERATOR || to == OPERATOR
+}
+
 pub fn links() -> MutexGuard<'static, Links> {
     static LINKS: Mutex<Links> = Mutex::new(Links {
         cuts: BTreeSet::new(),
         absent: BTreeSet::new(),
         closed_for_udp: BTreeSet::new(),
+        blocked_ports: BTreeSet::new(),
+        narrow: BTreeSet::new(),
         poor: Vec::new(),
     });
     LINKS.lock().unwrap()
@@ -62,9 +74,18 @@ impl Links {
         self.cuts.contains(&(from, to)) || self.absent.contains(&from) || self.absent.contains(&to)
     }
 
+    /// Returns whether a packet is dropped for its ports or its size.
+    pub(super) fn filters(&self, from: SocketAddr, to: SocketAddr, bytes: usize) -> bool {
+        let drops = |host: IpAddr| {
+            [from.port(), to.port()].iter().any(|port| self.blocked_ports.contains(&(host, *port)))
+                || bytes > SMALL_BYTES_MAX && self.narrow.contains(&host)
+        };
+        !is_local(from.ip(), to.ip()) && (drops(from.ip()) || drops(to.ip()))
+    }
+
     /// Returns the milliseconds that the next packet takes, or `None` if it is lost.
     pub(super) fn send(&self, from: IpAddr, to: IpAddr) -> Option<u64> {
-        let is_local = from == to || from == OPERATOR || to == OPERATOR;
+        let is_local = is_local(from, to);
         match self.poor.iter().find(|(address, _)| !is_local && [from, to].contains(address)) {
             _ if self.is_cut(from, to) => None,
             Some((_, quality)) if fastrand::u8(..100) < quality.loss_percent => None,

@@ -3,6 +3,7 @@
 //! turmoil gives each agent a runtime of its own, and advances all of them in steps. The network is our own, because
 //! turmoil's TCP never repeats a lost segment, and its hosts cannot change their addresses.
 
+mod blocking;
 pub mod disk;
 pub mod hosts;
 pub mod links;
@@ -109,6 +110,7 @@ impl sim::World for World {
     fn connect(&self, from: IpAddr, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn sim::Stream>>> {
         let from = current().source(from);
         Box::pin(async move {
+            current().take_descriptor()?;
             for pause in tcp::connection_pauses(from, to.ip()) {
                 tokio::time::sleep(pause).await;
                 if let Some(stream) = tcp::try_connect(from, to)? {
@@ -120,10 +122,12 @@ impl sim::World for World {
     }
 
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn sim::Listener>> {
+        current().take_descriptor()?;
         Ok(Box::new(tcp::Listener::bind(address)?))
     }
 
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn sim::Datagram>> {
+        current().take_descriptor()?;
         Ok(Box::new(udp::Socket::bind(address)?))
     }
 
@@ -135,16 +139,28 @@ impl sim::World for World {
         current().disk.delay()
     }
 
+    fn allow_blocking(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(blocking::run(work))
+    }
+
     fn block_on(&self, future: LocalBoxFuture<()>) {
         program::block_on(future);
     }
 
     fn before_write(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
-        current().living_disk()?.before_write(file, bytes)
+        let program = current();
+        // The simulator does not see a file being opened, so the first write to a new file fails instead.
+        if let Err(error) = program.take_descriptor()
+            && file.metadata()?.len() == 0
+        {
+            return Err(error);
+        }
+        program.living_disk()?.before_write(file, bytes)
     }
 
     fn sync(&self, file: &File) -> io::Result<()> {
-        current().living_disk()?.sync(file)?;
+        let program = current();
+        program.disk.sync(file, &program)?;
         file.set_modified(self.wall_clock())
     }
 

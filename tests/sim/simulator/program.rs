@@ -47,6 +47,10 @@ pub struct Program {
     pub has_lost_power: AtomicBool,
     /// The number of its open sockets.
     pub sockets: AtomicUsize,
+    /// Whether it has no free file descriptors.
+    pub lacks_descriptors: Arc<AtomicBool>,
+    /// The number of its threads that may wait for the disk.
+    pub blocking_threads: AtomicUsize,
     /// The runtime of an agent, while it runs.
     pub runtime: Mutex<Option<Handle>>,
     /// The address of its last listener, from which it sends unless it chooses another one.
@@ -148,6 +152,14 @@ impl Program {
             Err(io::Error::other("the process has ended"))
         } else {
             Ok(&self.disk)
+        }
+    }
+
+    /// Fails if the program cannot open another socket or file.
+    pub fn take_descriptor(&self) -> io::Result<()> {
+        match self.lacks_descriptors.load(Relaxed) {
+            true => Err(io::Error::from_raw_os_error(nix::libc::EMFILE)),
+            false => Ok(()),
         }
     }
 

@@ -112,6 +112,9 @@ pub fn try_connect(from: IpAddr, to: SocketAddr) -> io::Result<Option<Stream>> {
     if [(from, to.ip()), (to.ip(), from)].iter().any(|(from, to)| links().send(*from, *to).is_none()) {
         return Ok(None);
     }
+    if links().filters((from, 0).into(), to, 0) {
+        return Ok(None);
+    }
     let mut listeners = LISTENERS.lock().unwrap();
     let backlog = listeners.get_mut(&to).ok_or(io::Error::from_raw_os_error(ECONNREFUSED))?;
     let ends = [End::new((from, free_port()).into(), current()), End::new(to, backlog.owner.clone())];
@@ -120,6 +123,12 @@ pub fn try_connect(from: IpAddr, to: SocketAddr) -> io::Result<Option<Stream>> {
     backlog.streams.push_back(Stream { connection: connection.clone(), side: 1 });
     backlog.acceptor.take().into_iter().for_each(Waker::wake);
     Ok(Some(Stream { connection, side: 0 }))
+}
+
+impl Segment {
+    fn len(&self) -> usize {
+        if let Segment::Data(bytes) = self { bytes.len() } else { 0 }
+    }
 }
 
 impl End {
@@ -187,12 +196,16 @@ impl Connection {
 
     fn deliver_first(&mut self, side: usize) -> bool {
         let ((from, to), links) = (self.sides(side), links());
-        let Some(&(written_at, _)) = from.outbox.front().filter(|_| from.due <= now()) else { return false };
+        let Some((written_at, segment)) = from.outbox.front().filter(|_| from.due <= now()) else {
+            return false;
+        };
+        let written_at = *written_at;
+        let is_filtered = links.filters(from.address, to.address, segment.len());
         if !std::mem::take(&mut from.is_on_its_way) {
             // While no acknowledgement arrives, only the first segment is sent again.
             let is_unheard = links.is_cut(to.address.ip(), from.address.ip())
                 && from.stalled_since.is_some_and(|since| since + REPEAT_AFTER <= now());
-            match links.send(from.address.ip(), to.address.ip()).filter(|_| !is_unheard) {
+            match links.send(from.address.ip(), to.address.ip()).filter(|_| !is_unheard && !is_filtered) {
                 None => {
                     let since = *from.stalled_since.get_or_insert(now());
                     from.due = now() + REPEAT_AFTER + (now() - since).min(120_000);
@@ -228,7 +241,9 @@ impl Connection {
         for side in [0, 1] {
             let (own, other) = self.sides(side);
             let (from, to) = (own.address.ip(), other.address.ip());
-            let is_linked = !links.is_cut(from, to) && !links.is_cut(to, from);
+            let is_linked = !links.is_cut(from, to)
+                && !links.is_cut(to, from)
+                && !links.filters(own.address, other.address, 0);
             if is_linked && own.outbox.is_empty() && own.writer.is_none() {
                 own.stalled_since = None;
             }
@@ -294,9 +309,9 @@ impl Stream {
         if let Some(error) = own.error.or(own.has_sent_end.then_some(nix::libc::EPIPE)) {
             return Poll::Ready(Err(io::Error::from_raw_os_error(error)));
         }
-        let size =
-            |(_, segment): &(u64, Segment)| if let Segment::Data(bytes) = segment { bytes.len() } else { 0 };
-        if other.inbox.len() + own.outbox.iter().map(size).sum::<usize>() >= WINDOW_BYTES {
+        if other.inbox.len() + own.outbox.iter().map(|(_, segment)| segment.len()).sum::<usize>()
+            >= WINDOW_BYTES
+        {
             own.writer = Some(cx.waker().clone());
             own.stalled_since.get_or_insert(now());
             return Poll::Pending;
@@ -401,15 +416,18 @@ impl sim::Listener for Listener {
         Ok(self.address)
     }
 
-    fn poll_accept(&self, cx: &mut Context) -> Poll<(Box<dyn sim::Stream>, SocketAddr)> {
+    fn poll_accept(&self, cx: &mut Context) -> Poll<io::Result<(Box<dyn sim::Stream>, SocketAddr)>> {
         let mut listeners = LISTENERS.lock().unwrap();
         let backlog = listeners.get_mut(&self.address).unwrap();
+        if !backlog.streams.is_empty() {
+            self.owner.take_descriptor()?;
+        }
         let Some(stream) = backlog.streams.pop_front() else {
             backlog.acceptor = Some(cx.waker().clone());
             return Poll::Pending;
         };
         let from = stream.lock().ends[0].address;
-        Poll::Ready((Box::new(stream), from))
+        Poll::Ready(Ok((Box::new(stream), from)))
     }
 }
 

@@ -50,6 +50,11 @@ fn own() -> Arc<Turn> {
     OWN.with(|own| own.get_or_init(Arc::default).clone())
 }
 
+/// Returns whether the caller is the thread that runs the agents.
+pub(super) fn is_first() -> bool {
+    FIRST.get().is_some_and(|(first, _)| Arc::ptr_eq(first, &own()))
+}
+
 /// Returns the waker that ends [`block_until`] for the calling thread.
 pub fn waker() -> Waker {
     own().into()
@@ -86,7 +91,7 @@ pub fn block_until(deadline: u64) {
 }
 
 /// Runs the other threads until all of them wait for a later time.
-fn run_others() {
+pub(super) fn run_others() {
     let next = || OTHERS.lock().unwrap().iter().find(|(turn, _)| turn.take_reason_to_run()).cloned();
     while let Some((turn, thread)) = next() {
         turn.is_due.store(true, SeqCst);

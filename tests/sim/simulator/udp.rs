@@ -91,7 +91,8 @@ impl lictor_io::sim::Datagram for Socket {
             Packet { from: self.address, to, bytes: bytes.into() },
             links().send(self.address.ip(), to.ip()),
         );
-        match delay.filter(|_| self.owner.exit_code.get().is_none()) {
+        let is_filtered = links().filters(self.address, to, bytes.len());
+        match delay.filter(|_| !is_filtered && self.owner.exit_code.get().is_none()) {
             None => {}
             Some(0) => arrive(packet),
             Some(delay) => DELAYED.lock().unwrap().push((now() + delay, packet)),

@@ -5,7 +5,10 @@ use std::{
     ffi::OsStr,
     net::IpAddr,
     process::Command,
-    sync::{Arc, Mutex, atomic::AtomicI64},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -31,6 +34,14 @@ pub struct Machine {
     pub clock: Arc<AtomicI64>,
     /// The address of its only interface. At first, that is its name.
     pub address: Arc<Mutex<Option<IpAddr>>>,
+    /// Whether its agent has no free file descriptors.
+    pub lacks_descriptors: Arc<AtomicBool>,
+}
+
+impl Machine {
+    pub fn set_descriptors_free(&self, are_free: bool) {
+        self.lacks_descriptors.store(!are_free, Relaxed);
+    }
 }
 
 /// A running agent or command. It is killed when this is dropped.
@@ -71,10 +82,12 @@ impl Process {
             command.get_envs().filter_map(|(name, value)| Some((text(name), text(value?)))).collect();
         let flag = |name: &str| arguments.iter().rev().find_map(|argument| argument.strip_prefix(name));
         let place = variables.get(MACHINE).map(String::as_str).or(flag("-bind=")).unwrap_or_default();
-        let (Machine { disk, clock, address }, name) =
+        let (Machine { disk, clock, address, lacks_descriptors }, name) =
             (machine(place), flag("-node=").unwrap_or(place).to_string());
         let level = flag("-log-level=").map(log::enable);
+        let is_agent = arguments[0] == "agent";
         let program = Arc::new(Program {
+            lacks_descriptors: if is_agent { lacks_descriptors } else { Arc::default() },
             level,
             name,
             variables,
@@ -84,7 +97,6 @@ impl Process {
             host_address: address,
             ..Program::default()
         });
-        let is_agent = arguments[0] == "agent";
         if is_agent {
             note(&program.name, "starts");
             hosts::start(&program, arguments[1..].into());
