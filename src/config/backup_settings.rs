@@ -1,6 +1,10 @@
 //! Settings of scheduled backups.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// Text in an argument of the upload command that is replaced by the path of the backup.
 pub const FILE_PLACEHOLDER: &str = "{file}";
@@ -21,4 +25,46 @@ pub struct Upload {
     pub program: String,
     pub arguments: Vec<String>,
     pub timeout: Duration,
+}
+
+/// Syntax of another program in `directory`, which the agent takes as part of a local path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DirectoryMistake {
+    /// Such as `s3://bucket/x`, `remote:x` or `user@host:/x`.
+    Remote,
+    /// Such as `~/x` or `~lictor/x`.
+    Home,
+    /// Such as `$HOME/x`, `/mnt/${HOST}`, `/mnt/$(hostname)` or systemd's `%h/x`.
+    Variable,
+}
+
+impl DirectoryMistake {
+    /// Returns `None` for an ordinary path.
+    pub fn find(directory: &Path) -> Option<DirectoryMistake> {
+        let text = directory.to_string_lossy();
+        let first_part = text.split('/').next().unwrap_or_default();
+        let starts_variable =
+            |rest: &str| rest.starts_with(|next: char| next.is_alphabetic() || "_{(".contains(next));
+        if text.starts_with('~') {
+            Some(DirectoryMistake::Home)
+        } else if text.starts_with('%') || text.contains('`') || text.split('$').skip(1).any(starts_variable)
+        {
+            Some(DirectoryMistake::Variable)
+        } else if first_part.contains(':') || text.contains("://") || text.starts_with(r"\\") {
+            Some(DirectoryMistake::Remote)
+        } else {
+            None
+        }
+    }
+}
+
+/// The text lacks the value, because a URL can have a password.
+impl fmt::Display for DirectoryMistake {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.write_str(match self {
+            DirectoryMistake::Remote => "it looks like a remote address, but names a local directory",
+            DirectoryMistake::Home => "its ~ is not expanded, but names a local directory",
+            DirectoryMistake::Variable => "its variable is not expanded, but names a local directory",
+        })
+    }
 }

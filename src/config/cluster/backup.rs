@@ -1,10 +1,10 @@
 //! Reads `lictor.backup`: the snapshots that a server saves by itself.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use crate::{
     Config,
-    backup_settings::{FILE_PLACEHOLDER, Settings, Upload},
+    backup_settings::{DirectoryMistake, FILE_PLACEHOLDER, Settings, Upload},
     input::reader::Fields,
 };
 use lictor_cluster::data_dir::BACKUPS_DIRECTORY;
@@ -17,10 +17,18 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 pub fn read(own: &mut Fields) -> Option<Settings> {
     let mut block = own.block("backup")?;
     let interval = read_duration(&mut block, "interval").unwrap_or(INTERVAL);
-    let directory = block.non_empty_text("directory").unwrap_or_default().into();
+    let directory: PathBuf = block.non_empty_text("directory").unwrap_or_default().into();
     let keep = block.between("keep", 1..=100_000).unwrap_or(KEEP);
     let upload = read_upload(&mut block);
     let is_enabled = block.bool("enabled").unwrap_or(true);
+    if let Some(mistake) = DirectoryMistake::find(&directory).filter(|_| is_enabled) {
+        let text = format!(
+            "{}: {mistake}; write a full local path, and copy backups to other hosts with {}",
+            block.path("directory"),
+            block.path("upload")
+        );
+        block.warn("directory", text);
+    }
     block.finish();
     is_enabled.then_some(Settings { interval, directory, keep, upload })
 }
