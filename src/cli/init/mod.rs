@@ -327,6 +327,10 @@ fn next_steps(setup: &Setup, is_system: bool, is_running: bool, connects_dns: bo
         lines.push(format!("  {sudo}lictor remove NAME             # each lost server with another name"));
         lines.push(format!("  {sudo}lictor invite -server -uses 2"));
         lines.push("Other datacenters need `lictor force-leave -wan` for the lost servers, and `lictor join -wan` with this address.".into());
+        lines.push(format!(
+            "\nA snapshot has no configuration, so new backups stay on this host. Set `upload` again in {}, also on each further server, and run `{sudo}lictor reload`.",
+            setup.layout.file(CONFIG).display()
+        ));
     }
     lines.join("\n")
 }
