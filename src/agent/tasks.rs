@@ -17,7 +17,7 @@ use super::{
     rpc::{audit::AuditedHandler, handler::RpcHandler},
     shared::Shared,
 };
-use lictor_admission::{Admissions, SEED_FILE};
+use lictor_admission::{Admissions, SEED_FILE, SNAPSHOT_FILE};
 use lictor_api::{audit::Prepared, grpc::GrpcServer, http};
 use lictor_cluster::{Identity, problems};
 use lictor_config::agent::PoolSettings;
@@ -142,10 +142,20 @@ impl Shared {
         let (backups, cluster) = (self.settings.backups.clone(), self.cluster.clone());
         tasks.spawn_boxed(backup::run_uploads(backups.clone(), cluster.supervisor().clone(), stop.clone()));
         let seed_file = self.data_dir.as_ref().map(|folder| folder.join(SEED_FILE));
+        let is_restoring = self.data_dir.as_ref().is_some_and(|folder| folder.join(SNAPSHOT_FILE).exists());
+        if is_restoring
+            && backups.settings.borrow().as_ref().is_some_and(|settings| settings.upload.is_none())
+        {
+            tracing::warn!(
+                "the backups of this restored server stay on its host, because a snapshot has no configuration; set lictor.backup.upload again"
+            );
+        }
+        let numbers = Arc::new(backup::Numbers::open(&server, cluster.members(), self.data_dir.as_deref()));
+        spawn_until(tasks, stop, numbers.clone().run(backups.clone(), self.membership.pool.clone()));
         spawn_until(
             tasks,
             stop,
-            backup::Schedule { backups, cluster, server, free_bytes_min, seed_file }.run(),
+            backup::Schedule { backups, numbers, cluster, server, free_bytes_min, seed_file }.run(),
         );
     }
 

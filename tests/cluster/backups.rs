@@ -46,6 +46,59 @@ fn backup_is_private_and_uploaded_once_although_commands_fail_or_hang() {
     wait_for_upload(&start("exit 4"), true, "");
 }
 
+#[test]
+fn hanging_upload_is_a_problem_before_its_timeout_and_until_a_reload_replaces_it() {
+    let (data, remote) = (Folder::new(), Folder::new());
+    let files = [("a.json", &*settings(&remote, "sleep 600", "10m"))];
+    let flags = ["-server", "-bootstrap", &data.data_flag(), r#"-hcl=lictor { backup { interval = "5s" } }"#];
+    let agent = Agent::start_with(&flags, &files);
+    let error = "the command has run for more than 20s, and upload_timeout is 600s";
+    wait_for_upload(&agent, false, error);
+    let (text, _, code) = run_cli(&agent, &["status"]);
+    assert!(code == 1 && text.contains("backup_not_uploaded") && text.contains(error), "{text}");
+
+    agent.folder.write("a.json", &settings(&remote, r#"cp "$0" ."#, "10m"));
+    agent.put_ok("/v1/agent/reload", "");
+    wait_for_upload(&agent, true, "");
+    assert!(!agent.get("/v1/agent/problems").to_string().contains("backup"));
+}
+
+#[test]
+fn backup_is_made_again_after_a_deletion_but_not_after_its_upload_has_moved_it() {
+    let (data, remote) = (Folder::new(), Folder::new());
+    let start = |script| {
+        let files = [("a.json", &*settings(&remote, script, "10m"))];
+        Agent::start_with(&["-server", "-bootstrap", &data.data_flag()], &files)
+    };
+    let uploaded = |agent: &Agent| wait_for_upload(agent, true, "")["Last"].clone();
+    let agent = start(r#"cp "$0" ."#);
+    let copied = uploaded(&agent);
+    // This command ends only when the test lets it.
+    agent.folder.write("a.json", &settings(&remote, r#"mv "$0" .; until rm go; do sleep 0.1; done"#, "10m"));
+    agent.put_ok("/v1/agent/reload", "");
+    fs::remove_file(data.join("backups").join(copied["File"].as_str().unwrap())).unwrap();
+
+    // The server checks its newest backup every 10 s.
+    let is_checked = |last: &Value| last["File"] != copied["File"] && last["AgeSeconds"].as_u64() > Some(11);
+    let last = || agent.get("/v1/agent/backup")["Last"].clone();
+    wait_for("a new backup", || (last()["File"] != copied["File"]).then_some(()), || agent.log());
+    let moved = wait_for("a check during the upload", || Some(last()).filter(is_checked), || agent.log());
+    remote.write("go", "");
+    assert_eq!(uploaded(&agent)["File"], moved["File"]);
+
+    drop(agent);
+    let agent = start("exit 4");
+    let continued = uploaded(&agent);
+    assert_eq!((&continued["File"], &continued["Bytes"]), (&moved["File"], &moved["Bytes"]));
+    let age = || agent.get("/v1/agent/backup")["Last"]["AgeSeconds"].as_u64();
+    wait_for(
+        "an older backup",
+        || (age() > continued["AgeSeconds"].as_u64().map(|age| age + 2)).then_some(()),
+        || agent.log(),
+    );
+    assert!(!agent.log().contains("saved and verified"), "{}", agent.log());
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn stopping_agent_kills_the_upload_with_its_child_processes() {

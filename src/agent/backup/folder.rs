@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::name::{Entry, Series, surplus};
+use super::name::{Entry, NUMBER_MAX, Series, parse_any, surplus};
 use lictor_catalog::Catalog;
 use lictor_io::{
     atomic_file::{self, with_path},
@@ -29,11 +29,26 @@ impl Folder {
         self.directory.join(self.series.name(entry))
     }
 
-    /// Returns the newest backup with its size in bytes.
+    /// Returns the newest backup with its size in bytes, also if the upload command has moved it.
     pub fn newest(&self) -> Result<Option<(Entry, u64)>, String> {
-        let Some(entry) = self.entries()?.into_iter().max() else { return Ok(None) };
+        let Some(entry) = self.entries()?.into_iter().max() else { return Ok(self.moved()) };
         let path = self.path(entry);
-        Ok(Some((entry, fs::metadata(&path).map_err(with_path(&path))?.len())))
+        Ok(Some((entry, fs::metadata(&path).map_err(with_path(&path))?.len())).max(self.moved()))
+    }
+
+    /// Returns the highest number in the directory, also of other servers and of former datacenter IDs.
+    pub fn highest_number(&self) -> Result<u64, String> {
+        let mut names = self.names()?;
+        names.extend(self.read_hidden("uploaded"));
+        // Each number of this series counts, because a new backup with a lower one would be deleted first.
+        let counts =
+            |name: &str, entry: &Entry| entry.number <= NUMBER_MAX || self.series.parse(name).is_some();
+        let entries = names.iter().filter_map(|name| parse_any(name).filter(|entry| counts(name, entry)));
+        Ok(entries.map(|entry| entry.number).max().unwrap_or(0))
+    }
+
+    pub fn has(&self, entry: Entry) -> bool {
+        self.path(entry).is_file()
     }
 
     /// Writes a backup and reads it back. Only then does it get its name. Returns its size in bytes.
@@ -74,11 +89,32 @@ impl Folder {
 
     /// Returns whether this backup is the last one that was uploaded.
     pub fn is_uploaded(&self, entry: Entry) -> bool {
-        atomic_file::read(&self.hidden("uploaded")) == Ok(Some(self.series.name(entry).into_bytes()))
+        self.read_hidden("uploaded") == Some(self.series.name(entry)) || self.is_moved(entry)
     }
 
-    pub fn set_uploaded(&self, entry: Entry) -> Result<(), String> {
-        atomic_file::write(&self.hidden("uploaded"), self.series.name(entry).as_bytes())
+    /// Returns whether this backup is the last one that the upload command has moved away.
+    pub fn is_moved(&self, entry: Entry) -> bool {
+        self.moved().is_some_and(|(moved, _)| moved == entry)
+    }
+
+    /// Records that the upload command has succeeded, and whether it has moved the file, which has this size.
+    pub fn set_uploaded(&self, entry: Entry, bytes: u64) -> Result<(), String> {
+        let name = self.series.name(entry);
+        if !self.has(entry) {
+            atomic_file::write(&self.hidden("moved"), format!("{name} {bytes}").as_bytes())?;
+        }
+        atomic_file::write(&self.hidden("uploaded"), name.as_bytes())
+    }
+
+    fn moved(&self) -> Option<(Entry, u64)> {
+        let text = self.read_hidden("moved")?;
+        let (name, bytes) = text.rsplit_once(' ')?;
+        self.series.parse(name).zip(bytes.parse().ok())
+    }
+
+    /// Returns `None` if the file is missing or cannot be read.
+    fn read_hidden(&self, purpose: &str) -> Option<String> {
+        String::from_utf8(atomic_file::read(&self.hidden(purpose)).ok()??).ok()
     }
 
     fn hidden(&self, purpose: &str) -> PathBuf {
@@ -86,13 +122,18 @@ impl Folder {
     }
 
     fn entries(&self) -> Result<Vec<Entry>, String> {
+        Ok(self.names()?.iter().filter_map(|name| self.series.parse(name)).collect())
+    }
+
+    /// Returns the names of all regular files in the directory.
+    fn names(&self) -> Result<Vec<String>, String> {
         let files = match fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             files => files.and_then(Iterator::collect::<io::Result<Vec<_>>>),
         };
         let files = files.map_err(with_path(&self.directory))?.into_iter();
         let regular = files.filter(|file| file.file_type().is_ok_and(|kind| kind.is_file()));
-        Ok(regular.filter_map(|file| self.series.parse(file.file_name().to_str()?)).collect())
+        Ok(regular.filter_map(|file| file.file_name().into_string().ok()).collect())
     }
 }
 

@@ -22,6 +22,9 @@ pub struct Entry {
     pub time: DateTime<Utc>,
 }
 
+/// Highest number that is taken over from a clock, another server or a foreign file. A higher one is ignored, so that numbers
+/// can always grow.
+pub const NUMBER_MAX: u64 = 1 << 52;
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 impl Series {
@@ -30,23 +33,28 @@ impl Series {
         Series { owner: format!("{datacenter}-{}", encode_segment(node)), id }
     }
 
-    /// Returns a name such as `dc1-oak-20260301T021407Z-5f3a9c1e-42.snap`.
+    /// Returns a name such as `dc1-oak-20260301T021407Z-5f3a9c1e-1772331247512.snap`.
     pub fn name(&self, entry: Entry) -> String {
         format!("{}-{}-{}-{}.snap", self.owner, entry.time.format(TIME_FORMAT), self.id, entry.number)
     }
 
     /// Returns `None` unless [`Series::name`] gives exactly this name.
     pub fn parse(&self, name: &str) -> Option<Entry> {
-        let mut parts = name.strip_suffix(".snap")?.rsplit('-');
-        let number = parts.next()?.parse().ok()?;
-        let time = NaiveDateTime::parse_from_str(parts.nth(1)?, TIME_FORMAT).ok()?.and_utc();
-        Some(Entry { number, time }).filter(|entry| self.name(*entry) == name)
+        parse_any(name).filter(|entry| self.name(*entry) == name)
     }
 
     /// Returns the name of a further file of this server. It is hidden, so that `*` does not match it.
     pub fn hidden_name(&self, purpose: &str) -> String {
         format!(".{}.{purpose}", self.owner)
     }
+}
+
+/// Parses the name of a backup of any series.
+pub fn parse_any(name: &str) -> Option<Entry> {
+    let mut parts = name.strip_suffix(".snap")?.rsplit('-');
+    let number = parts.next()?.parse().ok()?;
+    let time = NaiveDateTime::parse_from_str(parts.nth(1)?, TIME_FORMAT).ok()?.and_utc();
+    Some(Entry { number, time })
 }
 
 /// Returns all entries except the `keep` newest ones.

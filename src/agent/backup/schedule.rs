@@ -1,6 +1,11 @@
-//! The task that makes a backup whenever the newest one is as old as the interval.
+//! The task that makes a backup whenever the newest one is as old as the interval, or was deleted.
 
-use std::{path::PathBuf, pin::pin, sync::Arc, time::Duration};
+use std::{
+    path::{self, PathBuf},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use chrono::SubsecRound;
 use tokio::time::{Instant, sleep, timeout};
@@ -8,11 +13,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     folder::Folder,
     name::{Entry, Series},
+    number::{self, Numbers},
     state::{Backups, Last},
 };
 use lictor_catalog::Subscribe;
 use lictor_cluster::{Cluster, Server};
-use lictor_config::backup_settings::Settings;
+use lictor_config::backup_settings::{DirectoryMistake, Settings};
 use lictor_io::{
     backoff::Backoff,
     clock,
@@ -26,6 +32,7 @@ use lictor_rpc::REPLICA_LAG_MAX;
 /// What the task needs of its server.
 pub struct Schedule {
     pub backups: Arc<Backups>,
+    pub numbers: Arc<Numbers>,
     pub cluster: Arc<Cluster>,
     pub server: Arc<Server>,
     /// The value of `lictor.free_bytes_min`.
@@ -39,6 +46,8 @@ pub struct Schedule {
 enum Obstacle {
     /// The catalog is incomplete or outdated.
     NotCurrent,
+    /// Several backups in a row were deleted, so the next one waits for this time.
+    Postponed(Duration),
     Failed(String),
 }
 
@@ -47,11 +56,22 @@ const WORK: Work = Work {
     failure: "the backup of this server is overdue",
     advice: "a reload tries again at once",
 };
+const DIRECTORY: Work = Work {
+    kind: Kind::BackupNotUploaded,
+    failure: "the backups of this server do not go where lictor.backup.directory seems to point",
+    advice: "write the full path of a local directory there, and copy backups to other hosts with lictor.backup.upload",
+};
+const POSTPONED: &str = "backups keep disappearing, and only lictor.backup.upload may move them";
 const NOT_CURRENT: &str =
     "this server has no complete and current catalog, for example because it has no leader";
 /// Interval at which a server with a due backup checks whether its catalog is current.
 const CURRENT_INTERVAL: Duration = Duration::from_secs(1);
 const RETRIES: Backoff = Backoff::doubling(Duration::from_secs(5), Duration::from_secs(300));
+/// Interval at which a server checks that its newest backup still exists.
+const PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
+/// Age from which a deleted backup is made again. It grows while they keep disappearing, so that a program that takes each
+/// file away is not flooded.
+const REMAKES: Backoff = Backoff::doubling(Duration::from_secs(5), Duration::from_secs(86_400));
 /// Time after which a backup that is still being written is reported as overdue.
 const DISK_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -60,19 +80,28 @@ impl Schedule {
     pub async fn run(self) {
         let job = self.cluster.supervisor().job(&WORK);
         let (mut settings, mut failures) = (self.backups.settings.subscribe(), 0_u32);
+        let directory_job = self.cluster.supervisor().job(&DIRECTORY);
+        let mut remakes = 0;
         loop {
             let current = settings.borrow_and_update().clone();
+            let mistake = current.as_ref().and_then(|current| DirectoryMistake::find(&current.directory));
+            directory_job.report(&mistake.map_or(Ok(()), Err));
+            directory_job.escalate();
             let Some(current) = current else {
                 self.backups.last.send_replace(None);
                 self.report(&job, None);
                 let _sender_lives_longer = settings.changed().await;
                 continue;
             };
-            let pause = match self.make_if_due(&job, &current).await {
+            let pause = match self.make_if_due(&job, &current, &mut remakes).await {
                 Ok(pause) => {
                     failures = 0;
                     self.report(&job, None);
-                    pause
+                    pause.min(PRESENCE_INTERVAL)
+                }
+                Err(Obstacle::Postponed(pause)) => {
+                    self.report(&job, Some(POSTPONED.into()));
+                    pause.min(PRESENCE_INTERVAL)
                 }
                 Err(Obstacle::NotCurrent) => {
                     self.report(&job, Some(NOT_CURRENT.into()));
@@ -96,8 +125,13 @@ impl Schedule {
         }
     }
 
-    /// Returns the time until the next backup is due.
-    async fn make_if_due(&self, job: &Job, settings: &Settings) -> Result<Duration, Obstacle> {
+    /// Returns the time until the next backup is due. `remakes` counts the backups in a row that have replaced a deleted one.
+    async fn make_if_due(
+        &self,
+        job: &Job,
+        settings: &Settings,
+        remakes: &mut u32,
+    ) -> Result<Duration, Obstacle> {
         let (raft, identity) = (self.server.raft(), self.cluster.identity());
         let id = raft.catalog().datacenter_id().ok_or(Obstacle::NotCurrent)?;
         let series = Series::new(&identity.datacenter, &identity.node_name, id);
@@ -107,17 +141,46 @@ impl Schedule {
             let own = folder.clone();
             let newest = self.on_disk(job, move || own.newest()).await?;
             self.backups.last.send_replace(newest.map(|(entry, bytes)| {
+                self.numbers.record(entry.number);
                 // A time in the future says nothing about the age, so a backup is due.
                 let age = (clock::utc() - entry.time).to_std().unwrap_or(settings.interval);
-                Last { folder: folder.clone(), entry, bytes, age: (age, Instant::now()) }
+                Last { folder: folder.clone(), entry, bytes, age: (age, Instant::now()), is_deleted: false }
             }));
         }
-        let remaining =
-            || self.last().map_or(Duration::ZERO, |it| settings.interval.saturating_sub(it.age()));
-        if remaining().is_zero() {
-            self.make(job, folder, settings.keep).await?;
+        let is_deleted = self.check_presence(job).await?;
+        let age_max =
+            if is_deleted { REMAKES.pause(*remakes).min(settings.interval) } else { settings.interval };
+        let time_until =
+            |age: Duration| self.last().map_or(Duration::ZERO, |last| age.saturating_sub(last.age()));
+        let pause = time_until(age_max);
+        if !pause.is_zero() {
+            return if is_deleted { Err(Obstacle::Postponed(pause)) } else { Ok(pause) };
         }
-        Ok(remaining())
+        self.make(job, folder, settings.keep).await?;
+        if is_deleted {
+            tracing::warn!("made a new backup, because the last one was deleted");
+        }
+        *remakes = if is_deleted { remakes.saturating_add(1) } else { 0 };
+        Ok(time_until(settings.interval))
+    }
+
+    /// Records and returns whether the newest backup was deleted.
+    async fn check_presence(&self, job: &Job) -> Result<bool, Obstacle> {
+        let Some(last) = self.last() else { return Ok(false) };
+        let backups = self.backups.clone();
+        let check = move || {
+            // The order matters: an upload moves the file, records that, and only then ends.
+            let is_safe = last.folder.has(last.entry)
+                || *lock(&backups.uploading) == Some(last.path())
+                || last.folder.is_moved(last.entry);
+            Ok(!is_safe)
+        };
+        let is_deleted = self.on_disk(job, check).await?;
+        self.backups.last.send_if_modified(|last| {
+            last.as_mut()
+                .is_some_and(|last| std::mem::replace(&mut last.is_deleted, is_deleted) != is_deleted)
+        });
+        Ok(is_deleted)
     }
 
     async fn make(&self, job: &Job, folder: Folder, keep: usize) -> Result<(), Obstacle> {
@@ -131,25 +194,27 @@ impl Schedule {
         let (status, catalog) = (raft.status(), raft.catalog());
         let (term, index, time, start) =
             (status.last_term, status.applied_index, clock::utc(), Instant::now());
-        let head = ArchiveHead { id: format!("{term}-{index}-{}", time.timestamp_millis()), term, index };
         // A backup must leave more than Raft's reserve, or the server would soon reject writes.
         let reserve = self.free_bytes_min.saturating_mul(2);
-        // An upload command may have moved the last backup away.
-        let last_number = self.last().map_or(0, |last| last.entry.number);
+        let highest = self.numbers.highest();
         let write = move || {
             // Lowering `keep` must help on a full disk.
             folder.delete_surplus(keep)?;
-            let number = folder.newest()?.map_or(0, |(entry, _)| entry.number).max(last_number);
-            let entry = Entry { number: number.saturating_add(1), time: time.trunc_subsecs(0) };
+            let number = number::next(folder.highest_number()?.max(highest), time);
+            let entry = Entry { number, time: time.trunc_subsecs(0) };
+            // Servers that restore the backup read its number from this ID.
+            let head = ArchiveHead { id: format!("{term}-{index}-{number}"), term, index };
             let bytes = folder.write(entry, (&head, &catalog), reserve)?;
             // If this keeps failing, the next backup reports it.
             if let Err(error) = folder.delete_surplus(keep) {
                 tracing::warn!(error, "failed to delete an old backup");
             }
-            Ok(Last { folder, entry, bytes, age: (Duration::ZERO, start) })
+            Ok(Last { folder, entry, bytes, age: (Duration::ZERO, start), is_deleted: false })
         };
         let last = self.on_disk(job, write).await?;
-        tracing::info!(file = %last.path().display(), bytes = last.bytes, "saved and verified a backup");
+        self.numbers.record(last.entry.number);
+        let file = path::absolute(last.path()).unwrap_or_else(|_| last.path());
+        tracing::info!(file = %file.display(), bytes = last.bytes, "saved and verified a backup");
         self.backups.last.send_replace(Some(last));
         Ok(())
     }
@@ -179,6 +244,9 @@ impl Schedule {
         match (&error, self.last()) {
             (None, _) => job.succeeded(),
             (Some(error), None) => job.failed(format_args!("{error}; there is no earlier one")),
+            (Some(error), Some(last)) if last.is_deleted => {
+                job.failed(format_args!("{error}; the last one, from {}, was deleted", last.entry.time));
+            }
             (Some(error), Some(last)) => {
                 job.failed(format_args!("{error}; the last one is from {}", last.entry.time));
             }

@@ -18,6 +18,8 @@ pub struct Backups {
     pub(super) error: Mutex<Option<String>>,
     /// Path of the last backup that was uploaded.
     pub(super) uploaded: Mutex<Option<PathBuf>>,
+    /// Path of the backup for which the upload command runs, and which it may have moved already.
+    pub(super) uploading: Mutex<Option<PathBuf>>,
     pub(super) upload_error: Mutex<Option<String>>,
 }
 
@@ -29,6 +31,8 @@ pub(super) struct Last {
     pub bytes: u64,
     /// Its age at an instant. From there on, only the monotonic clock counts.
     pub age: (Duration, Instant),
+    /// Whether the file is gone, although the upload command has not moved it.
+    pub is_deleted: bool,
 }
 
 impl Last {
@@ -48,6 +52,7 @@ impl Backups {
             last: watch::Sender::new(None),
             error: Mutex::default(),
             uploaded: Mutex::default(),
+            uploading: Mutex::default(),
             upload_error: Mutex::default(),
         }
     }

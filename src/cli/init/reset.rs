@@ -63,11 +63,12 @@ enum Departure {
 
 /// The names of everything that an agent stores in its data directory, without their extensions. The format comes last,
 /// because a directory without it must have no other data.
-const AGENT_FILES: [&str; 22] = [
+const AGENT_FILES: [&str; 23] = [
     "acl-tokens",
     "address",
     "agent",
     "auto-encrypt",
+    "backup-number",
     "checks",
     "datacenter",
     "datacenters",

@@ -337,6 +337,12 @@ impl Server {
         self.snapshots.restore(&self.raft, pieces, read).await
     }
 
+    /// Returns the number of the last snapshot that this process has restored, or 0. That is the number of a scheduled backup, or
+    /// else the time of the snapshot in milliseconds since 1970.
+    pub fn restored_number(&self) -> watch::Receiver<u64> {
+        self.snapshots.restored_number.subscribe()
+    }
+
     /// Stops accepting snapshots, and waits for those that are being saved or restored.
     pub async fn finish_snapshots(&self) {
         self.snapshots.finish().await;

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{
     OwnedSemaphorePermit, Semaphore,
     mpsc::{self, error::SendTimeoutError},
+    watch,
 };
 use tokio_util::task::TaskTracker;
 
@@ -44,6 +45,8 @@ pub struct SnapshotTasks {
     /// Tasks that the agent waits for when it stops.
     tasks: TaskTracker,
     permits: Arc<Semaphore>,
+    /// The number at the end of the ID of the last snapshot that was restored.
+    pub(super) restored_number: watch::Sender<u64>,
 }
 
 /// Maximum number of snapshots that are saved or restored at the same time. Further requests fail.
@@ -56,7 +59,11 @@ const SEND_WAIT: Duration = Duration::from_secs(30);
 
 impl Default for SnapshotTasks {
     fn default() -> Self {
-        SnapshotTasks { tasks: TaskTracker::new(), permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)) }
+        SnapshotTasks {
+            restored_number: watch::Sender::new(0),
+            tasks: TaskTracker::new(),
+            permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+        }
     }
 }
 
@@ -111,6 +118,10 @@ impl SnapshotTasks {
             let read = self.tasks.spawn_boxed(spawn_blocking(move || read(&mut received)));
             let (head, catalog) = read.await.flatten().map_err(broken)?.map_err(Failure::Other)?;
             let term = Term::current(raft).ok_or(Failure::NoLeader)?;
+            // A backup of the restored catalog may follow at once, and needs a higher number.
+            if let Some(number) = head.id.rsplit('-').next().and_then(|number| number.parse().ok()) {
+                self.restored_number.send_replace(number);
+            }
             let restored = self.tasks.spawn_boxed(async move {
                 let _turn = permit;
                 let restored = restore(&term, &catalog).await;

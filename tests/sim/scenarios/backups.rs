@@ -17,6 +17,12 @@ scenarios![
     failing_backups_and_uploads_are_problems_at_a_client_agent,
     wiped_server_keeps_the_former_backups_and_restores_one,
     each_server_makes_backups_while_it_has_a_leader,
+    numbers_grow_across_servers_with_wrong_clocks_and_replacements,
+    numbers_grow_across_restores_into_new_servers,
+    numbers_grow_after_a_restart_without_files_and_with_an_earlier_clock,
+    backups_with_counted_numbers_are_deleted_first,
+    deleted_backup_is_made_again_without_a_flood,
+    directory_with_a_variable_is_a_problem_until_a_reload,
 ];
 
 const YEAR_SECS: i64 = 365 * 24 * 60 * 60;
@@ -40,17 +46,36 @@ fn files(directory: &Path) -> Vec<String> {
 
 /// Returns the numbers of the backups in a directory. It must have no other files.
 fn numbers(directory: &Path) -> Vec<u64> {
-    let number = |name: &String| name.rsplit('-').next()?.strip_suffix(".snap")?.parse().ok();
-    let mut numbers: Vec<u64> = files(directory).iter().map(|name| number(name).expect(name)).collect();
+    let mut numbers: Vec<u64> = files(directory).iter().map(|name| number(name)).collect();
     numbers.sort_unstable();
     numbers
 }
 
-/// Waits for the backup with this number, and returns its name.
-fn wait_for_backup(agent: &Agent, number: u64) -> String {
-    let last = || agent.get("/v1/agent/backup")["Last"]["File"].as_str().map(String::from);
-    let found = || last().filter(|name| name.ends_with(&format!("-{number}.snap")));
-    wait_for(&format!("backup {number}"), found, || format!("{:?}\n{}", last(), agent.log()))
+fn number(name: &str) -> u64 {
+    name.rsplit('-').next().and_then(|end| end.strip_suffix(".snap")?.parse().ok()).expect(name)
+}
+
+fn last_backup(agent: &Agent) -> Option<String> {
+    agent.get("/v1/agent/backup")["Last"]["File"].as_str().map(String::from)
+}
+
+/// Waits until the agent has a backup, and returns its name.
+fn wait_for_backup(agent: &Agent) -> String {
+    wait_for("a backup", || last_backup(agent), || agent.log())
+}
+
+/// Waits for this number of further backups, and returns the name of the last one.
+fn wait_for_further(agent: &Agent, count: usize) -> String {
+    let mut last = last_backup(agent);
+    for _ in 0..count {
+        let further = || last_backup(agent).filter(|name| Some(name) != last.as_ref());
+        last = Some(wait_for("a further backup", further, || agent.log()));
+    }
+    last.unwrap()
+}
+
+fn set_clock(host: &Host, years: i64) {
+    machine(&host.address.to_string()).clock.store(years * YEAR_SECS, Relaxed);
 }
 
 /// Waits until `lictor status` fails with a problem that has all these words. Without words, it must succeed.
@@ -77,23 +102,30 @@ fn restarts_and_wrong_clocks_neither_flood_nor_postpone_backups() {
     let clock = machine(&oak.address.to_string()).clock;
     for _ in 0..3 {
         start(&mut oak, &directory, SETTINGS);
-        wait_for_backup(&oak, 1);
+        wait_for_backup(&oak);
         sleep(10);
     }
-    assert_eq!(numbers(&directory), [1]);
+    let last = |oak: &Host| number(&wait_for_backup(oak));
+    let first = last(&oak);
+    assert_eq!(numbers(&directory), [first]);
     assert!((29.0..45.0).contains(&oak.metric("lictor_backup_age")), "a restart keeps the age");
     clock.store(10 * YEAR_SECS, Relaxed);
     sleep(5);
-    assert_eq!(numbers(&directory), [1], "a step of the clock makes no backup");
+    assert_eq!(numbers(&directory), [first], "a step of the clock makes no backup");
     sleep(30);
-    assert_eq!(numbers(&directory), [1, 2], "a restart does not postpone the next one");
+    let second = last(&oak);
+    assert_eq!(numbers(&directory), [first, second], "a restart does not postpone the next one");
     clock.store(0, Relaxed);
     start(&mut oak, &directory, SETTINGS);
     sleep(5);
-    assert_eq!(numbers(&directory), [2, 3], "a backup from the future does not count");
+    assert_eq!(numbers(&directory), [second, second + 1], "a backup from the future does not count");
     clock.store(-10 * YEAR_SECS, Relaxed);
     sleep(60);
-    assert_eq!(numbers(&directory), [3, 4], "the backup with the latest date is the oldest one");
+    assert_eq!(
+        numbers(&directory),
+        [second + 1, second + 2],
+        "the backup with the latest date is the oldest one"
+    );
 }
 
 fn failing_backups_and_uploads_are_problems_at_a_client_agent() {
@@ -102,7 +134,7 @@ fn failing_backups_and_uploads_are_problems_at_a_client_agent() {
     start(&mut oak, &directory, SETTINGS);
     ash.start(&[oak.address], &["-hcl=lictor { backup {} }"]);
     ash.wait_for_log("agent running!");
-    wait_for_backup(&oak, 2);
+    wait_for_further(&oak, 2);
     wait_for_status(&ash, &[]);
     assert_eq!(ash.get("/v1/agent/backup"), Value::Null);
 
@@ -145,13 +177,13 @@ fn wiped_server_keeps_the_former_backups_and_restores_one() {
     let (mut oak, directory) = (Host::new("oak"), Folder::new());
     start(&mut oak, &directory, SETTINGS);
     oak.wait_for_write("precious");
-    let good = wait_for_backup(&oak, 3);
+    let good = wait_for_further(&oak, 2);
     oak.kill();
-    let foreign = ["notes.txt".into(), good.replace("-3.", "-1.") + ".gpg", good.replace("oak", "oak-2")];
+    let foreign = ["notes.txt".into(), format!("{good}.gpg"), good.replace("oak", "oak-2")];
     foreign.iter().for_each(|name| directory.write(name, ""));
     oak.data = Folder::new();
     start(&mut oak, &directory, SETTINGS);
-    let mut expected = [&foreign[..], &[good.clone(), wait_for_backup(&oak, 5)]].concat();
+    let mut expected = [&foreign[..], &[good.clone(), wait_for_further(&oak, 3)]].concat();
     let mut found = files(&directory);
     [&mut expected, &mut found].into_iter().for_each(|names| names.sort());
     assert_eq!(found, expected);
@@ -172,16 +204,151 @@ fn each_server_makes_backups_while_it_has_a_leader() {
     let count = |host: &Host| numbers(&host.data.join("backups")).len();
     hosts.iter_mut().for_each(start);
     hosts[0].wait_for_voters(&["ash", "elm", "oak"]);
-    hosts.iter().for_each(|host| drop(wait_for_backup(host, 3)));
+    hosts.iter().for_each(|host| drop(wait_for_further(host, 1)));
     let first = leader(&hosts, &hosts[0]);
     let [second, third] = [(first + 1) % 3, (first + 2) % 3];
     hosts[first].kill();
-    [second, third].into_iter().for_each(|at| drop(wait_for_backup(&hosts[at], 4)));
+    [second, third].into_iter().for_each(|at| drop(wait_for_further(&hosts[at], 2)));
     hosts[second].kill();
     wait_for_status(&hosts[third], &["backup_overdue", "no leader"]);
     let before = count(&hosts[third]);
     sleep(20);
     assert_eq!(count(&hosts[third]), before, "an outdated catalog replaces no backup");
     start(&mut hosts[second]);
-    wait_for_backup(&hosts[third], before as u64 + 1);
+    wait_for("a further backup", || (count(&hosts[third]) > before).then_some(()), || hosts[third].log());
+}
+
+fn numbers_grow_across_servers_with_wrong_clocks_and_replacements() {
+    let mut hosts = ["ash", "elm", "oak"].map(Host::unsecured);
+    let all = addresses(&hosts);
+    let start = |host: &mut Host| {
+        host.start(
+            &all,
+            &["-server", "-bootstrap-expect=3", r#"-hcl=lictor { backup { interval = "20s" } }"#],
+        );
+        host.wait_for_log("agent running!");
+    };
+    hosts.iter_mut().for_each(start);
+    hosts[0].wait_for_voters(&["ash", "elm", "oak"]);
+    hosts.iter().for_each(|host| drop(wait_for_backup(host)));
+
+    // The only server that has made a backup with the wrong clock loses all its files.
+    set_clock(&hosts[0], 10);
+    let from_the_future = number(&wait_for_further(&hosts[0], 1));
+    sleep(2);
+    hosts[0].kill();
+    hosts[0].data = Folder::new();
+    set_clock(&hosts[0], -10);
+    let of_another_server = number(&wait_for_further(&hosts[1], 1));
+    assert!(of_another_server > from_the_future, "{of_another_server} after {from_the_future}");
+    start(&mut hosts[0]);
+    let of_the_replacement = number(&wait_for_backup(&hosts[0]));
+    assert!(of_the_replacement > of_another_server, "{of_the_replacement} after {of_another_server}");
+}
+
+fn numbers_grow_across_restores_into_new_servers() {
+    const SETTINGS: &str = r#"interval = "10s""#;
+    let mut hosts = ["ash", "elm", "oak", "yew"].map(Host::unsecured);
+    let directories = [(); 3].map(|()| Folder::new());
+    let restore = |host: &Host, file: &Path| {
+        wait_for_backup(host);
+        host.run(&["snapshot", "restore", file.to_str().unwrap()]);
+        wait_for_further(host, 1)
+    };
+    start(&mut hosts[0], &directories[0], SETTINGS);
+    let old = directories[0].join(wait_for_backup(&hosts[0]));
+    let lost = wait_for_further(&hosts[0], 4);
+    hosts[0].kill();
+
+    start(&mut hosts[1], &directories[1], SETTINGS);
+    let second = restore(&hosts[1], &old);
+    assert!(number(&second) > number(&lost), "the restored backup is not the newest: {second} after {lost}");
+    hosts[1].kill();
+
+    set_clock(&hosts[2], -10);
+    start(&mut hosts[2], &directories[2], SETTINGS);
+    let third = restore(&hosts[2], &directories[1].join(&second));
+    assert!(number(&third) > number(&second), "the clock is behind: {third} after {second}");
+    hosts[2].kill();
+
+    set_clock(&hosts[3], -10);
+    start(&mut hosts[3], &directories[2], SETTINGS);
+    let fourth = wait_for_backup(&hosts[3]);
+    assert!(number(&fourth) > number(&third), "the directory is shared: {fourth} after {third}");
+}
+
+fn numbers_grow_after_a_restart_without_files_and_with_an_earlier_clock() {
+    let mut oak = Host::unsecured("oak");
+    let directories = [Folder::new(), Folder::new()];
+    start(&mut oak, &directories[0], "");
+    let first = number(&wait_for_backup(&oak));
+    sleep(1);
+    set_clock(&oak, -10);
+    start(&mut oak, &directories[1], "");
+    assert_eq!(number(&wait_for_backup(&oak)), first + 1);
+}
+
+/// 0.1.0 counts the backups of each server from 1.
+fn backups_with_counted_numbers_are_deleted_first() {
+    const SETTINGS: &str = r#"interval = "20s", keep = 2"#;
+    let (mut oak, directory) = (Host::unsecured("oak"), Folder::new());
+    start(&mut oak, &directory, SETTINGS);
+    let name = wait_for_backup(&oak);
+    oak.kill();
+    let with_number = |new: u64| name.replace(&format!("-{}.snap", number(&name)), &format!("-{new}.snap"));
+    fs::copy(directory.join(&name), directory.join(with_number(9))).unwrap();
+    fs::rename(directory.join(&name), directory.join(with_number(10))).unwrap();
+    directory.write(&with_number(u64::MAX).replace("oak", "elm"), "");
+    start(&mut oak, &directory, SETTINGS);
+    assert_eq!(wait_for_backup(&oak), with_number(10), "the schedule continues");
+    let new = number(&wait_for_further(&oak, 1));
+    assert_eq!(numbers(&directory), [10, new, u64::MAX]);
+    assert!(new < u64::MAX, "a foreign file does not use up the numbers");
+}
+
+fn deleted_backup_is_made_again_without_a_flood() {
+    let (mut oak, folder) = (Host::unsecured("oak"), Folder::new());
+    let directory = folder.join("backups");
+    start(&mut oak, &directory, "");
+    let first = number(&wait_for_backup(&oak));
+    fs::remove_dir_all(&directory).unwrap();
+    sleep(11);
+    assert!(matches!(numbers(&directory)[..], [second] if second > first), "{}", oak.log());
+    oak.wait_for_log("the last one was deleted");
+    wait_for_status(&oak, &[]);
+
+    // Another program takes each file away.
+    let mut taken = 0;
+    for _ in 0..200 {
+        for name in files(&directory).iter().filter(|name| name.ends_with(".snap")) {
+            fs::remove_file(directory.join(name)).unwrap();
+            taken += 1;
+        }
+        sleep(1);
+    }
+    assert_eq!(taken, 5, "the pauses are 10, 20, 40 and 80 s");
+    wait_for_status(&oak, &["backup_overdue", "lictor.backup.upload", "was deleted"]);
+    sleep(120);
+    wait_for_status(&oak, &[]);
+    assert_eq!(numbers(&directory).len(), 1);
+}
+
+fn directory_with_a_variable_is_a_problem_until_a_reload() {
+    let (mut oak, folder) = (Host::new("oak"), Folder::new());
+    oak.start(&[], &["-server", "-bootstrap-expect=1"]);
+    oak.wait_for_write("a");
+    let reload = |directory: &Path| {
+        oak.folder.write("backup.hcl", &format!("lictor {{ backup {{ directory = {directory:?} }} }}"));
+        oak.run(&["reload"]);
+    };
+    let directory = folder.join("$HOME/x");
+    reload(&directory);
+    oak.wait_for_log("its variable is not expanded");
+    wait_for_status(&oak, &["backup_not_uploaded", "not expanded", "lictor.backup.upload"]);
+    assert!(
+        directory.join(wait_for_backup(&oak)).exists(),
+        "a backup in the wrong place is better than none"
+    );
+    reload(&folder.join("x"));
+    wait_for_status(&oak, &[]);
 }

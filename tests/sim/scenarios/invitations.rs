@@ -445,7 +445,7 @@ fn first_backup_of_each_server_restores_the_datacenter() {
         (Site::joined("elm", &[&oak.invite(&["-server"])]), Site::joined("ash", &[&oak.invite(&[])]));
     let backup = |site: &Site| {
         let paths = fs::read_dir(site.folder.join("data/backups")).ok()?.map(|it| it.unwrap().path());
-        paths.map(|path| path.display().to_string()).find(|path| path.ends_with("-1.snap"))
+        paths.map(|path| path.display().to_string()).find(|path| path.ends_with(".snap"))
     };
     let [own, other] = [&oak, &elm].map(|site| wait_for("a backup", || backup(site), || site.log()));
     assert!(!ash.log().contains("backup"), "{}", ash.log());
@@ -459,8 +459,10 @@ fn first_backup_of_each_server_restores_the_datacenter() {
     fs::rename(oak.folder.join("data/backups"), kept.join("backups")).unwrap();
     fs::remove_dir_all(&oak.folder).and_then(|()| fs::create_dir_all(oak.folder.join("data"))).unwrap();
     fs::rename(kept.join("backups"), oak.folder.join("data/backups")).unwrap();
-    run(&mut oak.init(&["-restore", &own])).success();
+    let printed = run(&mut oak.init(&["-restore", &own])).success();
+    assert!(printed.contains("Set `upload` again"), "{printed}");
     oak.complete(&["-restore", &own]);
+    assert!(oak.log().contains("set lictor.backup.upload again"), "{}", oak.log());
     oak.run(&["kv", "put", "-token", &admin, "a", "1"]).success();
     assert!(fs::exists(own).unwrap());
 }
