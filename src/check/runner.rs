@@ -6,7 +6,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::Duration,
 };
 
@@ -24,7 +24,7 @@ use super::{
     probe::{self, ProbeContext},
 };
 use lictor_catalog::{Key, Status, Subscribe, Text, fold};
-use lictor_io::{mutex::lock, net::tls::Tls, task::SpawnBoxed};
+use lictor_io::{mutex::lock, net::tls::Tls, shortage::Shortage, task::SpawnBoxed};
 
 /// Result of a check: its status, which may be unchanged, and its output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,10 +88,15 @@ struct Shared {
     programs: Semaphore,
     settings: Settings,
     counters: Arc<Counters>,
+    shortage: OnceLock<Shortage>,
 }
 
 /// Maximum number of programs that checks run at the same time. Further ones wait.
 const PROGRAMS_MAX: usize = 128;
+/// Longest time for which a check keeps its status while its agent lacks the resources to run it. It is then critical.
+pub const HINDERED_MAX: Duration = Duration::from_secs(300);
+/// Longest time until a probe is repeated that its agent could not run.
+const HINDERED_RETRY: Duration = Duration::from_secs(10);
 /// Probes start only at multiples of this. A thousand checks with an interval of 1 s then wake the process 20
 /// times a second instead of a thousand times.
 const TICK: Duration = Duration::from_millis(50);
@@ -127,6 +132,7 @@ impl Runner {
             programs: Semaphore::new(PROGRAMS_MAX),
             settings,
             counters: Arc::default(),
+            shortage: OnceLock::new(),
         });
         Runner {
             running: HashMap::new(),
@@ -140,6 +146,11 @@ impl Runner {
     /// Sets the certificates of this agent, for checks that must use them. Call this once.
     pub fn set_tls(&self, tls: Arc<Tls>) {
         self.shared.context.trust.set_agent(tls);
+    }
+
+    /// Sets where the agent records its lack of resources. Call this once, before the first check is started.
+    pub fn set_shortage(&self, shortage: Shortage) {
+        let _is_set = self.shared.shortage.set(shortage);
     }
 
     /// Starts a check. If the same definition already runs, it continues, and only the timeout of a TTL check
@@ -263,6 +274,10 @@ impl Shared {
         lock(&self.aliases)
     }
 
+    fn shortage(&self) -> &Shortage {
+        self.shortage.get_or_init(Shortage::default)
+    }
+
     fn semaphore_for(&self, kind: &Kind) -> &Semaphore {
         if kind.starts_process() { &self.programs } else { &self.connections }
     }
@@ -285,6 +300,8 @@ async fn run_probe_loop(
     let check_max = definition.output_bytes_max.unwrap_or(usize::MAX);
     let output_bytes_max = check_max.min(shared.settings.output_bytes_max);
     let mut verdict = Verdict::new(definition.thresholds);
+    // Time until which the check keeps its status. `None` if the agent could run the last probe.
+    let mut kept_until = None;
     loop {
         let wait = async {
             sleep_until(next_tick(shared.start, next)).await;
@@ -295,9 +312,23 @@ async fn run_probe_loop(
             permit = wait => permit,
         };
         let start = Instant::now();
-        let outcome = probe::run_probe(&definition, &shared.context, output_bytes_max, &cancel).await;
+        let run = || probe::run_probe(&definition, &shared.context, output_bytes_max, &cancel);
+        let (outcome, refusal) = probe::observe(run).await;
         drop(permit);
         let Some(result) = outcome.filter(|_| !cancel.is_cancelled()) else { return };
+        if let Some(refusal) = refusal.filter(|_| result.status == Status::Critical) {
+            shared.shortage().record(&refusal);
+            let now = Instant::now();
+            let until = *kept_until.get_or_insert(start + HINDERED_MAX - TICK);
+            if now < until {
+                next = next_run(next, definition.interval.min(HINDERED_RETRY), now).min(until);
+                continue;
+            }
+            // The first result of a new verdict takes effect whatever the thresholds are.
+            verdict = Verdict::new(definition.thresholds);
+        } else {
+            kept_until = None;
+        }
         shared.counters.record_run(&definition.kind, &result.status, start.elapsed());
         let is_urgent = result.status != Status::Passing && definition.probes_sidecar();
         let interval = if is_urgent { SIDECAR_INTERVAL } else { definition.interval };
@@ -361,9 +392,11 @@ async fn run_alias(id: Text, alias: Alias, generation: u64, shared: Arc<Shared>)
     }
 }
 
-/// Makes a TTL check critical when its program has not reported for `ttl`, until it reports again.
+/// Makes a TTL check critical when its program has not reported for `ttl`, until it reports again. An agent without
+/// file descriptors accepts no reports, so the time starts again after that.
 async fn run_ttl(id: Text, ttl: Duration, mut reports: watch::Receiver<Report>, shared: Arc<Shared>) {
-    let mut deadline = Some(Instant::now() + ttl);
+    let mut renewed = Instant::now();
+    let mut deadline = Some(renewed + ttl);
     loop {
         let expiry = async {
             match deadline {
@@ -374,11 +407,18 @@ async fn run_ttl(id: Text, ttl: Duration, mut reports: watch::Receiver<Report>, 
         tokio::select! {
             biased;
             change = reports.changed() => match change {
-                Ok(()) => deadline = Some(Instant::now() + ttl),
+                Ok(()) => {
+                    renewed = Instant::now();
+                    deadline = Some(renewed + ttl);
+                }
                 Err(_) => return,
             },
             () = expiry => {
-                deadline = None;
+                shared.shortage().test_descriptors();
+                deadline = extended_ttl(renewed, ttl, shared.shortage().without_descriptors(), Instant::now());
+                if deadline.is_some() {
+                    continue;
+                }
                 let (output, generation) = {
                     let last = reports.borrow();
                     if last.has_changed() {
@@ -393,6 +433,12 @@ async fn run_ttl(id: Text, ttl: Duration, mut reports: watch::Receiver<Report>, 
             }
         }
     }
+}
+
+/// Returns the later end of a TTL that has run out, if the agent could not accept reports at the time `hindered`.
+fn extended_ttl(renewed: Instant, ttl: Duration, hindered: Option<Instant>, now: Instant) -> Option<Instant> {
+    let latest = renewed + ttl + HINDERED_MAX;
+    Some((hindered? + ttl).min(latest)).filter(|end| now < *end)
 }
 
 fn expired(last_output: &str) -> String {
@@ -542,6 +588,25 @@ pub(super) mod tests {
         runner.put(&Definition { name: "Connect Sidecar Listening".into(), ..portless(0) });
         for secs in 0..3 {
             assert_eq!(next(&mut results, start).await.0, secs);
+        }
+    }
+
+    #[test]
+    fn ttl_starts_again_after_a_lack_of_descriptors_but_not_forever() {
+        let (start, secs) = (Instant::now(), Duration::from_secs);
+        // The check was renewed at second 100, and has a TTL of 30 s.
+        let table = [
+            (None, 130, None),
+            (Some(99), 130, None),
+            (Some(120), 130, Some(150)),
+            (Some(120), 150, None),
+            (Some(420), 420, Some(430)),
+            (Some(430), 430, None),
+        ];
+        for (hindered, now, expected) in table {
+            let at = |second| start + secs(second);
+            let end = extended_ttl(at(100), secs(30), hindered.map(at), at(now));
+            assert_eq!(end, expected.map(at), "{hindered:?} at {now}");
         }
     }
 

@@ -36,6 +36,7 @@ pub mod net;
 pub mod plain_text;
 pub mod random;
 pub mod rate;
+pub mod shortage;
 #[cfg(feature = "sim")]
 pub mod sim;
 pub mod supervisor;

@@ -1,6 +1,6 @@
 //! Tests that removed checks leave no file descriptor, child process or task, even if they are removed during a run.
-//! The test counts these for its whole process, so it runs in a separate process, with fake versions of `systemctl` and
-//! Docker.
+//! Also tests checks in a process without free descriptors. Each test runs in a separate process, with fake versions of
+//! `systemctl` and Docker.
 
 #![cfg(target_os = "linux")]
 
@@ -15,6 +15,8 @@ use lictor::{
     catalog::{Catalog, Subscribe, Subscription, Text, Topic},
     check::{CheckSpec, CheckUpdate, Definition, DurationText, Runner, Settings},
 };
+use lictor_io::shortage::Shortage;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket, UnixListener, UnixStream},
@@ -32,10 +34,19 @@ const OF_EACH: usize = 20;
 
 #[test]
 fn removed_checks_leave_no_resources() {
+    in_own_process(add_and_remove_checks);
+}
+
+#[test]
+fn probes_of_all_kinds_have_no_result_while_no_descriptor_is_free() {
+    in_own_process(run_checks_without_descriptors);
+}
+
+fn in_own_process(test: impl AsyncFnOnce(&Path)) {
     if let Ok(folder) = env::var(FOLDER) {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        return runtime.block_on(add_and_remove_checks(Path::new(&folder)));
+        return runtime.block_on(test(Path::new(&folder)));
     }
     let folder = Folder::new();
     let systemctl = folder.join("systemctl");
@@ -70,6 +81,46 @@ async fn add_and_remove_checks(folder: &Path) {
         }
     };
     timeout(DEADLINE, gone).await.expect("child processes of scripts end");
+}
+
+async fn run_checks_without_descriptors(folder: &Path) {
+    let targets = Servers::start(folder).await;
+    let mut definitions = targets.definitions("1", 1);
+    definitions.retain(|definition| definition.id.starts_with('p'));
+    let by_name = Some(format!("localhost:{}", targets.http.port()));
+    let by_name =
+        CheckSpec { id: Some("name".into()), tcp: by_name, interval: span(1000), ..CheckSpec::default() };
+    definitions.push(by_name.build().unwrap());
+    let new_runner = |_| {
+        let (sender, updates) = mpsc::channel(8);
+        let settings = Settings { output_bytes_max: 100, discard_output: false };
+        let runner = Runner::new(settings, sender, "own".into(), Arc::new(EmptyCatalog));
+        let shortage = Shortage::default();
+        runner.set_shortage(shortage.clone());
+        (runner, shortage, updates)
+    };
+    let mut runners = Vec::from_iter(definitions.iter().map(new_runner));
+
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, 0, hard).unwrap();
+    definitions.iter().zip(&mut runners).for_each(|(definition, (runner, ..))| runner.put(definition));
+    let mut ticks = tokio::time::interval(Duration::from_millis(20));
+    for (_, shortage, updates) in &mut runners {
+        let noticed = async {
+            while shortage.without_descriptors().is_none() {
+                assert_eq!(updates.try_recv().ok(), None);
+                ticks.tick().await;
+            }
+        };
+        timeout(DEADLINE, noticed).await.expect("the runner notices that no descriptor is free");
+    }
+
+    setrlimit(Resource::RLIMIT_NOFILE, soft, hard).unwrap();
+    for (runner, _, updates) in &mut runners {
+        let first = timeout(DEADLINE, updates.recv()).await.expect("checks have results").unwrap();
+        assert_eq!(first.status.as_str(), "passing", "{first:?}");
+        runner.stop().await;
+    }
 }
 
 /// Runs the checks until each has a few results. Half of them are removed and added again meanwhile.

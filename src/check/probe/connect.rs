@@ -13,6 +13,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 
 use super::{
+    hindrance,
     text::error_cause,
     tls::{Protocol, Trust},
 };
@@ -35,7 +36,10 @@ pub async fn lookup(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
             let index = index.ok_or_else(|| format!("lookup {host}: no such network interface"))?;
             Ok(vec![SocketAddrV6::new(address, port, 0, index).into()])
         }
-        _ => net::lookup(host, port).await.map_err(|error| format!("lookup {host}: {error}")),
+        _ => {
+            let found = net::lookup(host, port).await.inspect_err(hindrance::note);
+            found.map_err(|error| format!("lookup {host}: {error}"))
+        }
     }
 }
 
@@ -48,7 +52,10 @@ async fn tcp(host: &str, port: u16, limit: Duration) -> Result<net::Stream, Stri
     for address in addresses {
         let cause = match timeout(share, net::Stream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => error_cause(&error),
+            Ok(Err(error)) => {
+                hindrance::note(&error);
+                error_cause(&error)
+            }
             Err(_) => "i/o timeout".into(),
         };
         first_error.get_or_insert_with(|| format!("dial tcp {address}: {cause}"));
@@ -65,6 +72,7 @@ pub async fn open(
 ) -> Result<Stream, String> {
     let stream = tcp(host, port, limit).await?;
     let Some(tls) = tls else { return Ok(Either::Left(stream)) };
+    trust.load(tls).inspect_err(hindrance::note).map_err(|error| display_tls_error(&error))?;
     let (config, name) = trust.client(tls, host, protocol);
     let name = match ServerName::try_from(name.clone()) {
         Ok(name) => name,

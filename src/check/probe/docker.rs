@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    ProbeResult,
+    ProbeResult, hindrance,
     output::Tail,
     script::{ProgramExit, timeout_message},
     text::error_cause,
@@ -113,9 +113,10 @@ impl Docker<'_> {
         body: Option<Value>,
         read: impl AsyncFnOnce(Response<Incoming>) -> Result<T, String>,
     ) -> Result<T, String> {
-        let stream = UnixStream::connect(self.socket).await.map_err(|error| {
-            format!("docker: dial unix {}: connect: {}", self.socket.display(), display_error(&error))
-        })?;
+        let stream =
+            UnixStream::connect(self.socket).await.inspect_err(hindrance::note).map_err(|error| {
+                format!("docker: dial unix {}: connect: {}", self.socket.display(), display_error(&error))
+            })?;
         let request = Request::builder()
             .method(method)
             .uri(path)

@@ -8,6 +8,7 @@ pub mod fuzz;
 mod grpc;
 mod h2;
 mod h2ping;
+mod hindrance;
 mod http;
 mod os_service;
 mod result;
@@ -25,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Definition, Kind, output};
 
 pub use docker::Host as DockerHost;
+pub use hindrance::observe;
 pub use http::HttpProbe;
 pub use result::ProbeResult;
 pub use script::run_command;

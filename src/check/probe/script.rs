@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ProbeResult, output, text::display_timeout};
+use super::{ProbeResult, hindrance, output, text::display_timeout};
 use lictor_catalog::Status;
 use lictor_io::plain_text::display_io_error;
 
@@ -77,7 +77,8 @@ pub async fn run_command(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0)
-        .spawn();
+        .spawn()
+        .inspect_err(hindrance::note_start);
     let mut child =
         spawned.map_err(|error| format!("fork/exec {}: {}", program.display(), display_io_error(&error)))?;
     let mut tail = output::Tail::new(output_bytes_max);

@@ -1,6 +1,9 @@
 //! TLS configurations of the probes.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+};
 
 use rustls::{
     ClientConfig, DEFAULT_VERSIONS, Error, NamedGroup,
@@ -41,6 +44,18 @@ impl Trust {
     /// Sets the certificates of the agent. Only the first call has an effect.
     pub fn set_agent(&self, tls: Arc<tls::Tls>) {
         let _is_set = self.agent.set(tls);
+    }
+
+    /// Loads the authorities of the operating system if a check needs them, so that no configuration lacks them.
+    pub(super) fn load(&self, tls: &Tls) -> io::Result<()> {
+        let agent = self.agent.get().map(|agent| agent.current()).filter(|agent| agent.settings().checks);
+        let has_own = agent.is_some_and(|agent| agent.internal_rpc.authorities.is_some());
+        match self.trusted {
+            TrustedServers::OfSystem if !tls.skip_verify && !has_own => {
+                tls::load_system_authorities().map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the configuration for a check, and the name that the server's certificate must have.

@@ -6,7 +6,7 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use tokio::time::timeout;
 
-use super::{ProbeResult, connect, target, text::error_cause};
+use super::{ProbeResult, connect, hindrance, target, text::error_cause};
 use lictor_io::net::{Datagram, unspecified_address};
 
 pub async fn run_probe(address: &str, limit: Duration) -> ProbeResult {
@@ -38,7 +38,8 @@ async fn exchange(to: SocketAddr) -> Result<(), String> {
             _ => format!("{operation} udp {to}: {}", error_cause(&error)),
         }
     };
-    let socket = Datagram::connect(unspecified_address(to), to).await.map_err(failed("dial"))?;
-    socket.send(&[]).await.map_err(failed("write"))?;
+    let socket = Datagram::connect(unspecified_address(to), to).await;
+    let socket = socket.inspect_err(hindrance::note).map_err(failed("dial"))?;
+    socket.send(&[]).await.inspect_err(hindrance::note).map_err(failed("write"))?;
     socket.recv(&mut [0; 1]).await.map_err(failed("read")).map(drop)
 }

@@ -31,7 +31,7 @@ use tokio::{
 };
 
 use super::{datagram::Datagram, stream::Stream, unspecified_address};
-use crate::plain_text;
+use crate::{plain_text, shortage::is_shortage};
 
 /// Timeout for one name, with all its search domains and DNS servers.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(30);
@@ -167,13 +167,15 @@ fn is_localhost(host: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost")
 }
 
-/// Returns the text of a file. A file that cannot be read counts as empty, as in the C library.
+/// Returns the text of a file. A file that cannot be read counts as empty, as in the C library, unless this process
+/// lacks the resources to read it.
 fn read_file(path: &str, bytes_max: u64) -> io::Result<String> {
     match plain_text::read(Path::new(path), bytes_max) {
         Ok(bytes) => Ok(decode(bytes)),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => {
             Err(io::Error::other(format!("{path}: {error}")))
         }
+        Err(error) if is_shortage(&error) => Err(error),
         Err(_) => Ok(String::new()),
     }
 }

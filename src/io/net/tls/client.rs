@@ -1,6 +1,10 @@
 //! Configurations of outgoing TLS connections.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    error::Error as _,
+    io,
+    sync::{Arc, OnceLock},
+};
 
 use rustls::{
     ClientConfig, DEFAULT_VERSIONS, Error, RootCertStore, SupportedProtocolVersion,
@@ -9,6 +13,7 @@ use rustls::{
 };
 
 use super::{provider, verify::ServerVerifier};
+use crate::shortage::is_shortage;
 
 /// The servers to which a client connects.
 #[derive(Clone)]
@@ -87,13 +92,25 @@ pub fn client_config(
     })
 }
 
-/// Returns the authorities that the operating system trusts. They are loaded once, because this takes about 10 ms.
 fn system_authorities() -> Arc<RootCertStore> {
+    load_system_authorities().unwrap_or_else(|_| Arc::new(RootCertStore::empty()))
+}
+
+/// Returns the authorities that the operating system trusts. They are loaded once, because this takes about 10 ms.
+///
+/// # Errors
+/// If this process lacks the resources to read them. The next call tries again.
+pub fn load_system_authorities() -> io::Result<Arc<RootCertStore>> {
     static AUTHORITIES: OnceLock<Arc<RootCertStore>> = OnceLock::new();
-    let read = || {
-        let mut authorities = RootCertStore::empty();
-        authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Arc::new(authorities)
-    };
-    AUTHORITIES.get_or_init(read).clone()
+    if let Some(authorities) = AUTHORITIES.get() {
+        return Ok(authorities.clone());
+    }
+    let loaded = rustls_native_certs::load_native_certs();
+    let mut errors = loaded.errors.iter().filter_map(|error| error.source()?.downcast_ref::<io::Error>());
+    if let Some(number) = errors.find(|error| is_shortage(error)).and_then(io::Error::raw_os_error) {
+        return Err(io::Error::from_raw_os_error(number));
+    }
+    let mut authorities = RootCertStore::empty();
+    authorities.add_parsable_certificates(loaded.certs);
+    Ok(AUTHORITIES.get_or_init(|| Arc::new(authorities)).clone())
 }

@@ -36,7 +36,7 @@ use crate::{
 
 pub(crate) use automatic::Automatic;
 pub use automatic::{AutoEncrypt, MeshAgents, mesh_identity};
-pub use client::{RecursorClients, TrustedServers, client_config};
+pub use client::{RecursorClients, TrustedServers, client_config, load_system_authorities};
 pub use crypto::provider;
 pub use handshake::{HandshakeLog, explain, explain_unsupported};
 pub use invited::{HOST_URI, InvitedHosts, invited_host};
