@@ -53,6 +53,11 @@ pub fn prepare(path: &Path, bytes: &[u8]) -> Result<(), String> {
     written().map_err(with_path(&temporary)).inspect_err(|_| discard(path))
 }
 
+/// Tests whether a file could get this content. It leaves the file as it is.
+pub fn try_write(path: &Path, bytes: &[u8]) -> Result<(), String> {
+    prepare(path, bytes).inspect(|()| discard(path))
+}
+
 /// Creates a file, or empties it, so that only this user can read what is written to it.
 pub fn create_private(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;

@@ -64,6 +64,8 @@ pub struct Store {
     journal_error: Option<String>,
     /// Entries whose files are outdated.
     unsaved: Ids,
+    /// The files of the last refused change and the error, until they could be written.
+    refused: Option<(Files, String)>,
 }
 
 /// Sends jobs to the thread that owns the files.
@@ -85,6 +87,11 @@ type Reply = oneshot::Sender<Result<(), ChangeError>>;
 const WORK: Work = Work {
     kind: supervisor::Kind::NotSaved,
     failure: "this agent cannot save its registrations, so a restart would lose maintenance mode or the status of TTL checks",
+    advice: "free some space in its data directory, or repair the disk",
+};
+const REFUSALS: Work = Work {
+    kind: supervisor::Kind::NotSaved,
+    failure: "this agent refuses registrations, because it cannot save them",
     advice: "free some space in its data directory, or repair the disk",
 };
 
@@ -176,7 +183,7 @@ impl Store {
     pub fn open(data_dir: &Path, local: &mut Local) -> Result<Store, String> {
         let (files, entries) = RegistrationFiles::open(data_dir)?;
         let (journal, unsaved) = (TtlJournal::open(data_dir), Ids::default());
-        let mut store = Store { files, journal, sync_due: None, journal_error: None, unsaved };
+        let mut store = Store { files, journal, sync_due: None, journal_error: None, unsaved, refused: None };
         local.restore(entries);
         let unsaved = local.take_unsaved();
         if let Err(error) = store.files.write(files_of(local, &unsaved)) {
@@ -203,8 +210,9 @@ impl Store {
         self.journal.states().iter().for_each(|(id, saved)| locked.runner.record_report(id, &saved.output));
         drop(locked);
         let job = supervisor.job(&WORK);
+        let refusals = supervisor.job(&REFUSALS);
         worker::spawn(Box::pin(async move {
-            while self.next(&mut queue.0, &state).await {
+            while self.next(&mut queue.0, &state, &refusals).await {
                 job.report(
                     &lock(&state.unsaved).as_ref().or(self.journal_error.as_ref()).map_or(Ok(()), Err),
                 );
@@ -213,7 +221,12 @@ impl Store {
     }
 
     /// Waits for jobs and does them. Returns `false` if the thread must end.
-    async fn next(&mut self, queue: &mut Receiver<Job>, state: &LocalState) -> bool {
+    async fn next(
+        &mut self,
+        queue: &mut Receiver<Job>,
+        state: &LocalState,
+        refusals: &supervisor::Job,
+    ) -> bool {
         let timeout = self.sync_due.map_or(Duration::MAX, |due| due.saturating_duration_since(now()));
         let first = queue.recv(timeout).await;
         let mut continues = !matches!(first, Err(RecvTimeoutError::Disconnected));
@@ -230,16 +243,33 @@ impl Store {
             }
         }
         if !changes.is_empty() {
+            // A write that hangs cannot report itself.
+            refusals.failed("the disk does not respond");
             self.change(changes, state);
+            self.report_refusal(refusals);
         }
         self.save_unsaved(state);
         if !ttl_updates.is_empty() {
             self.save_ttl_updates(ttl_updates, state);
         }
         if !continues || self.sync_due.is_some_and(|due| due <= now()) {
+            self.try_refused();
+            self.report_refusal(refusals);
             self.sync();
         }
         continues
+    }
+
+    /// Tests whether the last refused change could be saved now. Its client may never repeat it.
+    fn try_refused(&mut self) {
+        let Some((files, _)) = self.refused.take() else { return };
+        self.refused = self.files.try_write(&files).err().map(|error| (files, error));
+    }
+
+    fn report_refusal(&self, refusals: &supervisor::Job) {
+        let Some((_, error)) = &self.refused else { return refusals.succeeded() };
+        refusals.failed(error);
+        refusals.escalate();
     }
 
     /// Saves and applies several changes with one write. If that fails, tries each change separately.
@@ -265,6 +295,8 @@ impl Store {
                 return;
             }
             tracing::error!(error, "a registration was not changed, because it cannot be saved");
+            self.refused = Some((files_of(&tried, &unsaved), error.clone()));
+            self.sync_due.get_or_insert_with(|| now() + SYNC_INTERVAL);
             let failure =
                 ChangeError::NotSaved(format!("nothing was changed: failed to save the change: {error}"));
             changes.into_iter().for_each(|(_, reply)| drop(reply.send(Err(failure.clone()))));
@@ -337,7 +369,8 @@ impl Store {
     fn sync(&mut self) {
         let synced = self.journal.sync();
         self.log_journal_result(&synced);
-        self.sync_due = (synced.is_err() || self.has_unsaved()).then(|| now() + SYNC_INTERVAL);
+        let must_retry = synced.is_err() || self.has_unsaved() || self.refused.is_some();
+        self.sync_due = must_retry.then(|| now() + SYNC_INTERVAL);
     }
 
     fn log_journal_result(&mut self, outcome: &Result<(), String>) {

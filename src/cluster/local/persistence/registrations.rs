@@ -88,6 +88,16 @@ impl RegistrationFiles {
         Ok(())
     }
 
+    /// Tests whether these files could be written or removed now. It changes none of them.
+    pub fn try_write(&mut self, files: &Files) -> Result<(), String> {
+        let mut removed =
+            files.iter().filter(|(path, entry)| entry.is_none() && self.entries.contains_key(path));
+        removed.try_for_each(|(path, _)| atomic_file::try_write(&self.data_dir.join(path), &[]))?;
+        let prepared = self.prepare(files);
+        files.iter().for_each(|(path, _)| atomic_file::discard(&self.data_dir.join(path)));
+        prepared
+    }
+
     /// Writes the new content of all files to temporary files. Several threads do this, because they mostly wait for
     /// the disk.
     fn prepare(&mut self, files: &Files) -> Result<(), String> {
