@@ -10,6 +10,7 @@ use std::{
 use imbl::ordmap::DiffItem;
 
 use super::{
+    lost_servers::is_lost,
     mass_failure::{Census, MassFailure, MassFailureDetector, StatusChanges},
     member::Member,
     reconcile::{
@@ -351,6 +352,8 @@ impl MemberReconciler {
             // Gossip has removed the member.
             None => reap(entry),
             Some(_) if !self.failed.contains(key) => None,
+            // A restart must not make the datacenter forget that it lacks a server.
+            Some(_) if is_lost(entry) => unknown(entry, confidence),
             Some(time) if time >= UNKNOWN_REMOVED_AFTER && confidence == FailureConfidence::Confirmed => {
                 reap(entry)
             }

@@ -10,6 +10,7 @@ mod duties;
 mod expiry;
 mod expiry_task;
 mod from_primary;
+mod lost_servers;
 mod mass_failure;
 mod member;
 mod member_reconciler;
@@ -28,6 +29,7 @@ pub(crate) use authority::{Authority, AuthorityTask, IntermediateBody, Intermedi
 pub use config_entries::EntriesTask;
 pub use duties::Duties;
 pub use from_primary::{AclReplicationStatus, FromPrimary};
+pub(crate) use lost_servers::{LostServer, lost_servers};
 pub use mass_failure::MassFailure;
 pub use member::Member;
 pub use member_reconciler::Suspicion;

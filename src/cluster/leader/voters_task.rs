@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{
+    lost_servers::{ServerCounts, former_names, replaced_servers},
     member_sync::MemberSync,
     term::Term,
     voters::{Action, Description, Health, Input, Server, Voters},
@@ -21,7 +22,7 @@ use crate::{
     server_member::{ServerMember, ServerMembers, server_members},
     server_view::ServerView,
 };
-use lictor_catalog::{Autopilot, Command, SetAutopilot, Subscribe, Text, fold_key};
+use lictor_catalog::{Autopilot, Command, SetAutopilot, Subscribe, Target, Text, fold_key};
 use lictor_gossip::{Members, Pool, Status};
 use lictor_io::{
     mutex::lock,
@@ -29,7 +30,7 @@ use lictor_io::{
     supervisor::{Cause, Job, Kind, Work},
     task::SpawnBoxed,
 };
-use lictor_raft::{Change, Peer, Raft};
+use lictor_raft::{Change, Peer, ProposeError, Raft};
 use lictor_rpc as rpc;
 
 /// Manages the Raft configuration. Clones share the health of the servers.
@@ -38,7 +39,7 @@ pub struct VotersTask {
     pub node_id: Uuid,
     pub datacenter: Text,
     pub rpc: rpc::Client,
-    /// The gossip pool, from which dead servers are removed. `None` if there is none.
+    /// The gossip pool, from which replaced servers are removed. `None` if there is none.
     pub pool: Option<Pool>,
     /// The health of the servers, by Raft ID. Empty if this server does not lead.
     pub health: Arc<Mutex<BTreeMap<u64, Health>>>,
@@ -100,6 +101,7 @@ impl VotersTask {
         // Name of the last server that was removed after a failure. It is kept only while two servers vote.
         let mut removed: Option<Text> = None;
         let view = ServerView::new(members.clone());
+        let mut counts = ServerCounts::default();
         self.warn_of_ignored_settings(&term);
         loop {
             // A restored snapshot may lack the settings.
@@ -125,6 +127,7 @@ impl VotersTask {
                 removed = None;
                 quorum.succeeded();
             }
+            counts.update(&raft.catalog(), &servers, &pool);
             let actions = voters.next(
                 &Input {
                     members: &pool,
@@ -141,6 +144,8 @@ impl VotersTask {
             self.publish(voters.health().clone());
             for action in actions {
                 let (mut failed, mut version) = (None, None);
+                // The members that leave the gossip pool after the change.
+                let mut obsolete = Vec::new();
                 let change = match action {
                     Action::Describe { node_id, address } => {
                         let rpc = self.rpc.clone();
@@ -153,6 +158,7 @@ impl VotersTask {
                     }
                     Action::AddLearner(server) => {
                         raft.prepare_for_new_server().await;
+                        obsolete = former_names(&view.get(), server.node_id);
                         version = server.command_version;
                         Change::AddLearner(server.id, server.into())
                     }
@@ -162,6 +168,12 @@ impl VotersTask {
                         Change::Update(server.id, server.into())
                     }
                     Action::Remove { id, failed: name } => {
+                        // The mark comes first, because a new leader would not know a server that is no peer.
+                        let server = servers.iter().find(|server| server.id == id);
+                        match server.and_then(|server| counts.mark(server, &raft.catalog(), &pool)) {
+                            Some(mark) => mark_lost(&term, mark).await,
+                            None => obsolete.extend(name.clone()),
+                        }
                         failed = name;
                         Change::Remove(id)
                     }
@@ -171,11 +183,12 @@ impl VotersTask {
                 match changed {
                     Ok(()) => {
                         tracing::info!("changed the Raft configuration: {change}");
-                        removed = failed.clone().or(removed);
+                        removed = failed.or(removed);
                         // If many members have failed at once, they may return.
-                        let failed =
-                            failed.filter(|name| !member_sync.unconfirmed().contains(&fold_key(name)));
-                        self.force_leave(failed).await;
+                        obsolete.retain(|name| !member_sync.unconfirmed().contains(&fold_key(name)));
+                        for name in obsolete {
+                            self.force_leave(&name).await;
+                        }
                     }
                     Err(error) => {
                         tracing::warn!(
@@ -186,6 +199,16 @@ impl VotersTask {
                     }
                 }
             }
+            for name in replaced_servers(&raft.catalog(), &servers, &pool) {
+                if !member_sync.unconfirmed().contains(&fold_key(&name))
+                    && self.forget(&term, &name).await.is_ok()
+                {
+                    tracing::info!(
+                        node = &*name,
+                        "removed a failed server, because another one has replaced it"
+                    );
+                }
+            }
             tokio::select! {
                 Some(answer) = answers.join_next() => match answer {
                     Ok((node_id, sent, Ok(mut described))) => {
@@ -194,6 +217,7 @@ impl VotersTask {
                         if described.datacenter_id == Some(datacenter_id) {
                             lock(&self.reports).put(Reporter::Server(node_id), problems, crate::now());
                         }
+                        counts.answered(described.raft_id);
                         voters.described(node_id, sent, described.into());
                     }
                     Ok((node_id, sent, Err(error))) => {
@@ -231,11 +255,18 @@ impl VotersTask {
     }
 
     /// Marks a failed server as left, so that its node is removed from the catalog.
-    async fn force_leave(&self, failed: Option<Text>) {
-        if let (Some(pool), Some(name)) = (&self.pool, failed) {
+    async fn force_leave(&self, name: &str) {
+        if let Some(pool) = &self.pool {
             // If this fails, gossip removes the server after some days.
-            let _best_effort = pool.force_leave(&name, false).await;
+            let _best_effort = pool.force_leave(name, false).await;
         }
+    }
+
+    /// Removes a failed server that will not return from the gossip pool and from the catalog.
+    pub(crate) async fn forget(&self, term: &Term, name: &Text) -> Result<(), ProposeError> {
+        self.force_leave(name).await;
+        // After a restart, gossip may not know the member.
+        term.propose(Command::Deregister { node: name.clone(), target: Target::Node }).await.map(drop)
     }
 
     /// Returns the ID of the datacenter. The first leader chooses it.
@@ -249,6 +280,13 @@ impl VotersTask {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
+    }
+}
+
+/// Writes the mark of a lost server. The removal must not depend on it, because it needs disk space.
+async fn mark_lost(term: &Term, mark: Command) {
+    if let Err(error) = term.propose(mark).await {
+        tracing::warn!(%error, "failed to store that a server is lost: only gossip remembers it");
     }
 }
 

@@ -1,8 +1,16 @@
 //! Requests of operators that remove a server from the Raft configuration or make another server the leader. The leader
 //! executes them.
 
+use std::net::SocketAddr;
+
 use uuid::Uuid;
 
+use crate::{
+    leader::{LostServer, Term},
+    server_member::server_members,
+};
+use lictor_catalog::{Subscribe, Text};
+use lictor_gossip::Status;
 use lictor_raft::{Change, Server, ServerId};
 use lictor_rpc::Failure;
 
@@ -15,8 +23,18 @@ pub enum PeerName<'a> {
     Address(&'a str),
 }
 
+impl PeerName<'_> {
+    fn matches(self, node_id: Uuid, address: Option<SocketAddr>) -> bool {
+        match self {
+            PeerName::Id(id) => id.parse::<Uuid>().is_ok_and(|id| id == node_id),
+            PeerName::Address(text) => address.is_some_and(|address| address.to_string() == text),
+        }
+    }
+}
+
 impl super::Server {
-    /// Removes a server from the Raft configuration. If it is still alive, the leader soon adds it again.
+    /// Removes a server from the Raft configuration. If it is still alive, the leader soon adds it again. If it has
+    /// failed, it is also removed from the gossip pool and the catalog, even if it is no longer a peer.
     ///
     /// # Errors
     /// If this server does not lead, the server is not known or must stay, or the change was not confirmed in time.
@@ -24,9 +42,39 @@ impl super::Server {
         if !self.raft.is_leader() {
             return Err(Failure::NoLeader);
         }
-        let id = removable(&self.peers_by_node(), self.raft.id(), name).map_err(Failure::Other)?;
+        let peers = self.peers_by_node();
+        let id = match removable(&peers, self.raft.id(), name) {
+            Ok(id) => id,
+            Err(reason) => {
+                // The leader may have the address of a lost server.
+                let is_peer =
+                    peers.iter().any(|peer| name.matches(peer.peer.node_id, Some(peer.peer.address)));
+                let is_named = |lost: &LostServer| !is_peer && name.matches(lost.node_id, lost.address);
+                let lost = self.lost_servers().into_iter().find(is_named).ok_or(Failure::Other(reason))?;
+                return self.forget(&lost.name).await;
+            }
+        };
         self.raft.change_configuration(Change::Remove(id)).await.map_err(Failure::Other)?;
         tracing::warn!(?name, "an operator removed a server from the Raft configuration");
+        let node_id = peers.iter().find(|peer| peer.id == id).map(|peer| peer.peer.node_id);
+        match node_id.and_then(|node_id| self.failed_node(node_id)) {
+            Some(node) => self.forget(&node).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the name of the node with this ID, if gossip reports its server as failed.
+    fn failed_node(&self, node_id: Uuid) -> Option<Text> {
+        let members = server_members(&self.members.borrow(), &self.identity.datacenter);
+        members.get(&node_id).filter(|member| member.status == Status::Failed)?;
+        self.raft.catalog().node_by_id(node_id).map(|entry| entry.node().name.clone())
+    }
+
+    async fn forget(&self, node: &Text) -> Result<(), Failure> {
+        let term = Term::current(&self.raft).ok_or(Failure::NoLeader)?;
+        let forgotten = self.duties.voters.forget(&term, node).await;
+        forgotten.map_err(|error| Failure::Other(error.to_string()))?;
+        tracing::info!(node = &**node, "an operator removed a failed server");
         Ok(())
     }
 
@@ -54,10 +102,7 @@ impl super::Server {
 
 /// Returns the Raft ID of the server that an operator wants to remove. `leader` is that of this server.
 fn removable(servers: &[Server], leader: ServerId, name: PeerName) -> Result<ServerId, String> {
-    let server = servers.iter().find(|server| match name {
-        PeerName::Id(id) => has_node_id(server, id),
-        PeerName::Address(address) => server.peer.address.to_string() == address,
-    });
+    let server = servers.iter().find(|server| name.matches(server.peer.node_id, Some(server.peer.address)));
     let Some(server) = server else {
         let name = match name {
             PeerName::Id(id) => format!("id {id:?}"),

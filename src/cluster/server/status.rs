@@ -7,8 +7,13 @@ use super::{
     health::{HealthSummary, ReportedHealth, ServerStatus},
     reports::{HOST_COPIED, Reporter},
 };
-use crate::{clock::now, identity::COMPATIBLE_VERSION, leader::Health, server_member::server_members};
-use lictor_catalog::{COMMAND_VERSION, Text, fold_key};
+use crate::{
+    clock::now,
+    identity::COMPATIBLE_VERSION,
+    leader::{Health, LostServer, lost_servers},
+    server_member::server_members,
+};
+use lictor_catalog::{COMMAND_VERSION, Subscribe, Text, fold_key};
 use lictor_io::{clock, mutex::lock};
 use lictor_raft as raft;
 use lictor_raft::{Leadership, ServerId};
@@ -23,6 +28,12 @@ impl Server {
     pub(crate) fn health(&self) -> BTreeMap<ServerId, Health> {
         let (health, now) = (lock(&self.duties.voters.health), now());
         health.iter().map(|(id, health)| (*id, health.at(now))).collect()
+    }
+
+    /// Returns the servers that were removed from the Raft configuration after a failure, and are still missing.
+    pub(crate) fn lost_servers(&self) -> Vec<LostServer> {
+        let members = server_members(&self.members.borrow(), &self.identity.datacenter);
+        lost_servers(&self.raft.catalog(), &members)
     }
 
     /// Describes this server to another one.

@@ -16,6 +16,8 @@ fn lost_registrations_return_without_waiting_for_anti_entropy() {
         world.cut_off(&[leader]);
         let others = world.others(&[leader]);
         world.wait_for_web(&others, "dc1", &others);
+        let force_leave = format!("/v1/agent/force-leave/{}", world.hosts[leader].name);
+        world.wait("the removal of the member", |_| client.put(&force_leave, ""));
         let path = format!("/v1/catalog/node/{}", world.hosts[leader].name);
         world.wait("the removal of the node", |_| client.get(&path)?.as_null().ok_or("it exists".into()));
         world.network.heal();

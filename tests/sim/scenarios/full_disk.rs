@@ -11,6 +11,8 @@ fn removed_server_without_disk_space_registers_its_services_again() {
         let (full, api) = ((leader + 1) % 3, world.api(leader));
         world.kill(full);
         world.fill_disk(full, 0);
+        let force_leave = format!("/v1/agent/force-leave/{}", world.hosts[full].name);
+        world.wait("the removal of the member", |_| api.put(&force_leave, ""));
         let path = format!("/v1/catalog/node/{}", world.hosts[full].name);
         world.wait("the removal of the node", |_| api.get(&path)?.as_null().ok_or("it exists".into()));
         world.start(full);
