@@ -109,6 +109,7 @@ impl Agent {
         let runner =
             Runner::new(settings.checks, results, identity.node_name.clone(), cluster.alias_targets());
         runner.set_tls(resources.tls.clone());
+        runner.set_shortage(cluster.shortage().clone());
         let metrics = Metrics {
             telemetry: Telemetry::new(&reloadable.telemetry, &identity.node_name),
             monitor: resources.monitor,

@@ -136,6 +136,14 @@ fn lock(path: &Path) -> Result<Flock<File>, String> {
     Ok(lock)
 }
 
+/// Returns whether a file of one block does not fit into a data directory. Some file systems report no free space
+/// although they have some, and root may use a reserve. So a write decides if no space is reported.
+pub(crate) fn is_full(path: &Path) -> bool {
+    const BLOCK_BYTES: usize = 4096;
+    let is_reported = lictor_io::disk::free_bytes(path).is_some_and(|free| free < BLOCK_BYTES as u64);
+    is_reported && atomic_file::try_write(&path.join("space"), &[0; BLOCK_BYTES]).is_err()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

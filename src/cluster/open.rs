@@ -102,8 +102,14 @@ impl Cluster {
             let token = DnsToken::new(tokens, acls.is_some()).for_other_datacenters(raft.clone());
             let own_datacenter = OwnDatacenter::open(folder);
             let (bytes_max, folder) = (replicas.others_bytes_max, folder.map(Path::to_path_buf));
-            let others =
-                DatacenterReplicas::new(datacenters.clone(), replica, rpc.clone(), token, bytes_max, folder);
+            let others = DatacenterReplicas::new(
+                datacenters.clone(),
+                replica,
+                rpc.clone(),
+                token,
+                bytes_max,
+                folder.clone(),
+            );
             let cluster = Cluster {
                 identity,
                 server_view: ServerView::new(members.clone()),
@@ -116,6 +122,8 @@ impl Cluster {
                 admission: Admission::new(raft.as_ref().map(Raft::leadership)),
                 resolver,
                 supervisor,
+                shortage: Default::default(),
+                data_dir: folder,
                 datacenters,
                 datacenter_replicas: Mutex::new(Some(others)),
                 is_mesh_enabled: Default::default(),

@@ -6,13 +6,16 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    leader::Fault,
+    data_dir,
+    leader::{Fault, LostServer},
     server::reports::{HOST_COPIED, REPORT_INTERVAL, shorten},
     state::Cluster,
 };
 use lictor_catalog::{Catalog, Check, RESTORED_SERF_HEALTH, Subscribe, Text};
+use lictor_check::HINDERED_MAX;
 use lictor_io::{
     mutex::lock,
+    shortage::{Episode, REMEMBERED_FOR},
     supervisor::{Failure, Kind},
     telemetry::Metric,
 };
@@ -24,11 +27,13 @@ const UPLOAD: &str = "backup_not_uploaded";
 const CERTIFICATE: &str = "certificate_expired";
 const CLOCK: &str = "clock_differs";
 const DISK: &str = "disk_full";
+const DATACENTER: &str = "datacenter_unreachable";
 const FOREIGN: &str = "foreign_server";
 const MASS_FAILURE: &str = "mass_failure";
 /// A certificate of the service mesh is not renewed in time. Agents count their leaves in the same metric.
 pub const NOT_RENEWED: &str = "certificate_not_renewed";
 const REPLICA: &str = "replica_lags";
+const RESOURCES: &str = "out_of_resources";
 const SERVER: &str = "server_unhealthy";
 const SECURITY: &str = "security_ignored";
 const BLOCKED: &str = "registration_blocked";
@@ -45,6 +50,7 @@ const KINDS: &[&str] = &[
     BLOCKED,
     CERTIFICATE,
     CLOCK,
+    DATACENTER,
     DISK,
     DNS_TOKEN,
     FOREIGN,
@@ -54,6 +60,7 @@ const KINDS: &[&str] = &[
     NOT_SAVED,
     OTHER,
     REPLICA,
+    RESOURCES,
     SECURITY,
     SERVER,
     SOURCE,
@@ -75,6 +82,8 @@ const REPLICA_AGE_MAX: Duration = Duration::from_secs(25);
 fn shared(cluster: &Cluster) -> Vec<Problem> {
     let (node, tls) = (&cluster.identity.node_name, cluster.rpc.connector().tls.as_ref());
     let mut problems: Vec<_> = cluster.supervisor.failures().iter().map(|it| of_failure(it, node)).collect();
+    problems.extend(cluster.datacenters.failures().iter().map(|failure| of_failure(failure, node)));
+    problems.extend(cluster.shortage.current().map(|episode| of_shortage(&episode, node)));
     if tls.is_some_and(|tls| tls.has_expired_certificate()) {
         problems.push(of_certificate(node));
     }
@@ -104,6 +113,10 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
     let (node, mut problems) = (&cluster.identity.node_name, shared(cluster));
     if cluster.raft().is_some_and(|raft| raft.is_disk_full()) {
         problems.push(of_server(node, Fault::DiskFull));
+    }
+    if cluster.client().is_some() && cluster.data_dir.as_deref().is_some_and(data_dir::is_full) {
+        let text = "the disk of this client agent is full, so it refuses registrations; free some space in its data directory";
+        problems.push(Problem::new(DISK, node, text));
     }
     for node in cluster.foreign_servers() {
         let text = "this server has the catalog of another datacenter with the same name; stop it and delete its data directory, or run `lictor force-leave` for the servers that it replaces";
@@ -144,6 +157,7 @@ pub fn known(cluster: &Cluster) -> Vec<Problem> {
         let fault = health.map_or(Some(Fault::Silent), |health| health.fault);
         problems.extend(fault.map(|fault| of_server(node, fault)));
     }
+    problems.extend(server.lost_servers().iter().map(of_lost_server));
     problems.extend(server.clock_problems().into_iter().map(|(node, text)| Problem::new(CLOCK, &node, text)));
     problems.extend(server.authority_error().map(|reason| {
         let text = format!("the authority of the service mesh cannot get or renew its certificate: {reason}");
@@ -204,6 +218,7 @@ pub async fn report(cluster: Arc<Cluster>, further: impl Fn() -> Vec<Problem>) {
     let (mut sent, mut due) = (Vec::new(), Instant::now());
     loop {
         sleep(CHECK_INTERVAL).await;
+        cluster.shortage.test_descriptors();
         let problems = shorten(shared(&cluster).iter().chain(&further()));
         if problems == sent && (problems.is_empty() || Instant::now() < due) {
             continue;
@@ -263,6 +278,7 @@ fn of_failure(Failure { work, since, cause }: &Failure, own: &Text) -> Problem {
         Kind::DnsTokenInvalid => DNS_TOKEN,
         Kind::ReplicaUnusable => UNUSABLE,
         Kind::ReplicaLags => REPLICA,
+        Kind::DatacenterUnreachable => DATACENTER,
         Kind::SourceLags => SOURCE,
         Kind::NotSaved => NOT_SAVED,
         Kind::ServerUnhealthy => SERVER,
@@ -279,6 +295,28 @@ fn of_failure(Failure { work, since, cause }: &Failure, own: &Text) -> Problem {
     }
 }
 
+fn of_shortage(Episode { since, cause, .. }: &Episode, node: &Text) -> Problem {
+    let text = format!(
+        "this agent has run out of file descriptors, memory or processes in the last {} s (since {}): {cause}; it may accept no connections, and checks that it cannot run keep their status for at most {} min; raise its limits, such as LimitNOFILE, or stop what uses them up",
+        REMEMBERED_FOR.as_secs(),
+        since.format("%F %T UTC"),
+        HINDERED_MAX.as_secs() / 60,
+    );
+    Problem::new(RESOURCES, node, text)
+}
+
+fn of_lost_server(lost: &LostServer) -> Problem {
+    let role = if lost.is_read_replica { "read replica" } else { "server" };
+    let text = |id: &str| {
+        format!(
+            "this {role} has failed and is no longer a Raft peer; start it, add another {role}, or remove it with `lictor operator raft remove-peer -id={id}`"
+        )
+    };
+    // Only a client that may read the node sees a text with its name.
+    let full_text = format!("{} if {} will not return", text(&lost.node_id.to_string()), lost.name);
+    Problem { full_text, ..Problem::new(SERVER, &lost.name, text("NODE_ID")) }
+}
+
 fn of_certificate(node: &Text) -> Problem {
     let text = "a TLS certificate has expired, so new connections fail; see `lictor tls cert renew`";
     Problem::new(CERTIFICATE, node, text)
@@ -288,7 +326,10 @@ fn of_server(node: &Text, fault: Fault) -> Problem {
     let (kind, text) = match fault {
         Fault::DiskFull => (DISK, "the disk of this server is almost full, so it rejects writes"),
         Fault::Lags => (REPLICA, "the log of this server lags behind that of the leader"),
-        Fault::Silent => (SERVER, "this server does not respond to the leader"),
+        Fault::Silent => (
+            SERVER,
+            "this server does not respond to the leader; start it, or remove it with `lictor operator raft remove-peer`",
+        ),
         Fault::NotInGossip => (SERVER, "this server responds to the leader, but not to gossip"),
         Fault::NoContact => (SERVER, "the heartbeats of the leader reach this server late or not at all"),
     };

@@ -1,6 +1,9 @@
 //! [`Cluster`] and the accessors for its parts.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, OnceLock},
+};
 
 use tokio::sync::watch;
 
@@ -16,7 +19,7 @@ use super::{
     tokens::{acls::Acls, agent::AgentTokens, resolver::TokenResolver},
 };
 use lictor_gossip::Members;
-use lictor_io::supervisor::Supervisor;
+use lictor_io::{shortage::Shortage, supervisor::Supervisor};
 use lictor_raft::Raft;
 use lictor_rpc as rpc;
 use lictor_rpc::Failure;
@@ -36,6 +39,8 @@ pub struct Cluster {
     pub(super) admission: Admission,
     pub(super) resolver: Arc<TokenResolver>,
     pub(super) supervisor: Supervisor,
+    pub(super) shortage: Shortage,
+    pub(super) data_dir: Option<PathBuf>,
     pub(super) datacenters: Arc<Datacenters>,
     /// Replicas of the other datacenters. `None` after the start, because a task owns them then.
     pub(super) datacenter_replicas: Mutex<Option<DatacenterReplicas>>,
@@ -93,6 +98,11 @@ impl Cluster {
     /// Returns the supervisor, which lists the work of this agent that keeps failing.
     pub fn supervisor(&self) -> &Supervisor {
         &self.supervisor
+    }
+
+    /// Returns the record of the resources that the system has refused to this agent.
+    pub fn shortage(&self) -> &Shortage {
+        &self.shortage
     }
 
     pub fn admission(&self) -> &Admission {

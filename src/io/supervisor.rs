@@ -39,6 +39,8 @@ pub enum Kind {
     ReplicaUnusable,
     /// This datacenter lacks changes of the primary one.
     ReplicaLags,
+    /// Queries and requests for another datacenter fail.
+    DatacenterUnreachable,
     /// The instances of a node are not those that its container engine or Kubernetes cluster has now.
     SourceLags,
     /// A restart would lose something.

@@ -4,11 +4,7 @@
 
 use std::{collections::HashMap, fs, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use tokio::{
-    sync::watch,
-    task::JoinHandle,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -47,6 +43,11 @@ const FIRST_JOIN: Work = Work {
     kind: supervisor::Kind::Other,
     failure: "this server has reached no other datacenter, so queries for their names fail",
     advice: "check the addresses in retry_join_wan, and port 8302",
+};
+const ADD_OWN: Work = Work {
+    kind: supervisor::Kind::Other,
+    failure: "a server of this datacenter cannot be added to the gossip between datacenters, so its queries for their names may fail",
+    advice: "test port 8302 between the servers",
 };
 
 /// Starts gossip with this server as the only member. Returns `None` on a client agent, and if this gossip is disabled.
@@ -124,7 +125,12 @@ pub async fn run(
                 &join_failed,
                 &stop
             ),
-            wan.add_own_servers(cluster.members(), server.datacenters(), &settings),
+            wan.add_own_servers(
+                cluster.members(),
+                server.datacenters(),
+                &settings,
+                cluster.supervisor().job(&ADD_OWN)
+            ),
             wan.follow_datacenters(server.datacenters(), &agent_tls),
             membership::log_changes(&wan.pool, &wan.name, &wan.counters, None, || {}),
         );
@@ -192,6 +198,7 @@ impl Wan {
         mut own: watch::Receiver<Members>,
         datacenters: &Datacenters,
         settings: &PoolSettings,
+        job: Job,
     ) {
         let mut all = self.pool.members();
         let (mut retries, mut has_warned) = (0, false);
@@ -201,6 +208,7 @@ impl Wan {
             let missing = missing_servers(&servers.get(), &all.borrow_and_update(), &self.identity);
             if missing.is_empty() {
                 retries = 0;
+                job.succeeded();
                 // The other servers know all datacenters, and there are no others to join.
                 if settings.joining.addresses.is_empty() {
                     datacenters.set_joining(false);
@@ -212,6 +220,12 @@ impl Wan {
                 continue;
             }
             let (outcomes, pause) = (self.pool.join(missing).await, ADD_RETRY.pause(retries));
+            // A single datacenter does not need this pool.
+            let is_needed = !datacenters.by_distance().is_empty();
+            let failure = outcomes
+                .iter()
+                .find_map(|(address, outcome)| Some(format!("{address}: {}", outcome.as_ref().err()?)));
+            job.report(&failure.filter(|_| is_needed).map_or(Ok(()), Err));
             // Servers reject this for a while after their start.
             if pause == ADD_RETRY.max && !has_warned {
                 for (address, outcome) in outcomes {
@@ -221,7 +235,15 @@ impl Wan {
                     }
                 }
             }
-            sleep(pause).await;
+            // The problem ends as soon as the servers have joined in another way.
+            let is_complete = |all: &Members| missing_servers(&servers.get(), all, &self.identity).is_empty();
+            let completed = async {
+                if all.wait_for(is_complete).await.is_ok() {
+                    job.succeeded();
+                }
+                std::future::pending::<()>().await
+            };
+            drop(timeout(pause, completed).await);
             retries += 1;
         }
     }

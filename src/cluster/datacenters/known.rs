@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    fmt::Display,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -24,6 +25,7 @@ use crate::replica::{Feed, Replica};
 use lictor_catalog::Text;
 use lictor_io::{
     mutex::lock,
+    supervisor::{self, Job, Kind, Supervisor, Work},
     task::spawn,
     telemetry::{Counter, Metric},
 };
@@ -82,6 +84,10 @@ pub struct Datacenter {
     names: Arc<ArcSwap<Vec<Text>>>,
     /// Time at which it was read from disk. `None` if gossip has reported one of its servers since the start.
     restored: Mutex<Option<Instant>>,
+    /// Has only the job `contact`.
+    supervisor: Supervisor,
+    /// Receives the results of the attempts to reach its servers.
+    contact: Job,
 }
 
 /// A server of another datacenter.
@@ -103,6 +109,13 @@ pub enum DatacenterError {
     #[error("Remote DC has no server currently reachable")]
     Unreachable,
 }
+
+const CONTACT: Work = Work {
+    kind: Kind::DatacenterUnreachable,
+    failure: "this server cannot reach another datacenter and has no replica of it, so queries for its names fail",
+    advice: "test ports 8300 and 8302 of its servers, or remove them with `lictor force-leave -wan NAME.DATACENTER`",
+};
+const NOT_IN_GOSSIP: &str = "gossip reaches none of its servers";
 
 /// Maximum number of reads in progress for one datacenter. Further ones fail at once.
 const READS_MAX: usize = 512;
@@ -255,6 +268,7 @@ impl Datacenters {
             }
             Connections::OwnServers(rpc) => rpc.clone(),
         };
+        let supervisor = Supervisor::default();
         Arc::new(Datacenter {
             name,
             rpc,
@@ -272,6 +286,8 @@ impl Datacenters {
             feed: Mutex::default(),
             names: self.names.clone(),
             restored: Mutex::default(),
+            contact: supervisor.job(&CONTACT),
+            supervisor,
         })
     }
 
@@ -303,8 +319,22 @@ impl Datacenters {
         let datacenter = self.known.load().get(name).cloned().ok_or(DatacenterError::Unknown)?;
         match datacenter.is_reachable.load(Ordering::Acquire) {
             true => Ok(datacenter),
-            false => Err(DatacenterError::Unreachable),
+            false => {
+                datacenter.report_failure(NOT_IN_GOSSIP);
+                Err(DatacenterError::Unreachable)
+            }
         }
+    }
+
+    /// Returns the failures of the datacenters that this server cannot reach, and of which it has no usable replica.
+    /// Otherwise the age of the replica shows the fault.
+    pub(crate) fn failures(&self) -> Vec<supervisor::Failure> {
+        if matches!(self.connections, Connections::OwnServers(_)) {
+            return Vec::new();
+        }
+        let known = self.known.load();
+        let without_replica = known.values().filter(|datacenter| !datacenter.has_usable_replica());
+        without_replica.flat_map(|datacenter| datacenter.supervisor.failures()).collect()
     }
 
     /// Returns all known datacenters, the nearest first, including those without a server that is alive.
@@ -335,7 +365,10 @@ impl Datacenter {
     fn update(&self, servers: &[&RemoteServer]) {
         *lock(&self.restored) = None;
         let alive: Vec<&RemoteServer> = servers.iter().copied().filter(|server| server.is_alive).collect();
-        self.is_reachable.store(!alive.is_empty(), Ordering::Release);
+        let was_reachable = self.is_reachable.swap(!alive.is_empty(), Ordering::AcqRel);
+        if !was_reachable && !alive.is_empty() {
+            self.contact.succeeded();
+        }
         let nearest = alive.iter().filter_map(|server| server.round_trip).min().unwrap_or_default();
         let is_near = |server: &&RemoteServer| {
             server.round_trip.is_none_or(|round_trip| round_trip <= nearest * 2 + NEAR_TOLERANCE)
@@ -401,6 +434,35 @@ impl Datacenter {
         &self.requests
     }
 
+    fn has_usable_replica(&self) -> bool {
+        self.replica().is_some_and(|replica| !replica.state().borrow().is_unusable)
+    }
+
+    /// Reports what gossip and the replica know about its servers, so that a fault also shows without further queries.
+    /// A server calls this regularly. It sends nothing.
+    pub(super) fn report_contact(&self) {
+        // An operator cannot remove a datacenter that is known only from the time before the start.
+        if !self.is_reachable.load(Ordering::Acquire) && !self.is_restored() {
+            self.report_failure(NOT_IN_GOSSIP);
+        } else if let Some(error) = self.replica().and_then(|replica| replica.interruption())
+            && is_without_contact(&error)
+        {
+            self.report_failure(error);
+        }
+    }
+
+    fn report_failure(&self, cause: impl Display) {
+        self.contact.attempted(String::new, Some(format!("datacenter {}: {cause}", self.name)));
+    }
+
+    /// Reports the result of a request. Each response shows that its servers can be reached.
+    fn report<T>(&self, result: &Result<T, CallError>) {
+        match result {
+            Err(error) if is_without_contact(error) => self.report_failure(error),
+            _ => self.contact.succeeded(),
+        }
+    }
+
     /// Returns whether it is known only from the time before the start.
     fn is_restored(&self) -> bool {
         lock(&self.restored).is_some_and(|restored| restored.elapsed() < RESTORED_MAX)
@@ -417,6 +479,7 @@ impl Datacenter {
         }
         timeout(DNS_TIMEOUT, self.read(attempt)).await.unwrap_or_else(|_| {
             *lock(&self.failed) = Some(Instant::now());
+            self.report_failure(CallError::TimedOut);
             Err(CallError::TimedOut)
         })
     }
@@ -440,6 +503,7 @@ impl Datacenter {
             }
         };
         *lock(&self.failed) = result.is_err().then(Instant::now);
+        self.report(&result);
         if result.is_ok() {
             let mut durations = lock(&self.durations);
             durations.truncate(DURATIONS - 1);
@@ -480,7 +544,9 @@ impl Datacenter {
         attempt: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
         let _permit = self.permit(&self.writes)?;
-        attempt.await
+        let result = attempt.await;
+        self.report(&result);
+        result
     }
 
     /// Sends a read that waits for a change with `attempt`, which must use [`Datacenter::rpc`].
@@ -504,6 +570,14 @@ impl Datacenter {
         let usual = durations.get(durations.len() * 95 / 100).copied().unwrap_or_default();
         usual.max(SECOND_SERVER_AFTER)
     }
+}
+
+/// Returns whether an error means that no server has accepted a request, or that none has responded.
+fn is_without_contact(error: &CallError) -> bool {
+    !matches!(
+        error,
+        CallError::NoLeader | CallError::Forbidden(_) | CallError::Refused(_) | CallError::WithKind(..)
+    )
 }
 
 /// Returns the result of the first future that succeeds. If both fail, returns the error of the one that fails last.

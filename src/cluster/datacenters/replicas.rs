@@ -26,7 +26,7 @@ use crate::{
 use lictor_catalog::Text;
 use lictor_io::{
     atomic_file,
-    supervisor::Supervisor,
+    supervisor::{Job, Kind, Supervisor, Work},
     task::{spawn, spawn_blocking},
 };
 use lictor_rpc as rpc;
@@ -74,6 +74,11 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(300);
 /// may not know all of them yet.
 const MISSING_MAX: Duration = Duration::from_secs(600);
 const NAMES: &str = "names.json";
+const STORE_NAMES: Work = Work {
+    kind: Kind::NotSaved,
+    failure: "this agent cannot store the names of the other datacenters, so a restart would forget those that are down",
+    advice: "free some space in its data directory, or repair the disk",
+};
 
 impl DatacenterReplicas {
     /// Adds the datacenters that were known before the start. `folder` is the data directory, if there is one.
@@ -109,6 +114,7 @@ impl DatacenterReplicas {
 
     /// Loads the stored replicas, starts and drops replicas until `stop`, and then stores them.
     pub async fn run(mut self, supervisor: Supervisor, stop: CancellationToken) {
+        let stores = supervisor.job(&STORE_NAMES);
         self.supervisor = supervisor;
         for datacenter in self.datacenters.by_distance() {
             if self.path(datacenter.name()).is_some_and(|path| path.exists()) {
@@ -119,7 +125,7 @@ impl DatacenterReplicas {
         let mut names = self.own.as_ref().map(Replica::datacenters);
         while !stop.is_cancelled() {
             changes.mark_unchanged();
-            self.store_names().await;
+            self.store_names(&stores).await;
             self.update().await;
             let wait = if self.datacenters.by_distance().is_empty() { Duration::MAX } else { CHECK_INTERVAL };
             let new_names = async {
@@ -190,6 +196,7 @@ impl DatacenterReplicas {
         }
         if self.own.is_none() {
             known.iter().for_each(|datacenter| self.announce(datacenter));
+            known.iter().for_each(|datacenter| datacenter.report_contact());
         }
     }
 
@@ -233,16 +240,19 @@ impl DatacenterReplicas {
     }
 
     /// Stores the names of the known datacenters if they have changed.
-    async fn store_names(&mut self) {
+    async fn store_names(&mut self, job: &Job) {
         let known = self.datacenters.by_distance().into_iter();
         let names: BTreeSet<Text> = known.map(|datacenter| datacenter.name().clone()).collect();
-        let Some(folder) = self.folder.clone().filter(|_| names != self.stored_names) else { return };
+        let Some(folder) = self.folder.clone().filter(|_| names != self.stored_names) else {
+            return job.succeeded();
+        };
         let text = serde_json::to_vec(&names).unwrap_or_default();
         let write = move || atomic_file::write(&folder.join(NAMES), &text);
-        match spawn_blocking(write).await {
-            Ok(Ok(())) => self.stored_names = names,
-            Ok(Err(error)) => tracing::warn!(error, "cannot store the names of the other datacenters"),
-            Err(error) => tracing::warn!(%error, "cannot store the names of the other datacenters"),
+        let written = spawn_blocking(write).await.unwrap_or_else(|error| Err(error.to_string()));
+        job.report(&written);
+        match written {
+            Ok(()) => self.stored_names = names,
+            Err(error) => tracing::warn!(error, "cannot store the names of the other datacenters"),
         }
     }
 

@@ -79,6 +79,8 @@ struct Shared {
     state: watch::Sender<ReplicaState>,
     /// Names of the other datacenters, as the server has sent them. `None` if it has sent none.
     datacenters: watch::Sender<Option<Vec<Text>>>,
+    /// Why no server sends changes. `None` if the last attempt has reached one, or is the first.
+    interruption: Mutex<Option<rpc::CallError>>,
     /// Position of the stored replica. Locked while it is written.
     saved: Arc<Mutex<Option<SavedPosition>>>,
 }
@@ -219,6 +221,7 @@ impl Replica {
             retained: Notify::new(),
             state: watch::Sender::new(state),
             datacenters: watch::Sender::new(None),
+            interruption: Mutex::default(),
             saved: Arc::default(),
         }))
     }
@@ -240,6 +243,12 @@ impl Replica {
 
     pub fn state(&self) -> watch::Receiver<ReplicaState> {
         self.0.state.subscribe()
+    }
+
+    /// Returns why no server sends changes, if the last attempt to follow one has failed.
+    pub(crate) fn interruption(&self) -> Option<rpc::CallError> {
+        let is_followed = self.0.state.borrow().server.is_some();
+        lock(&self.0.interruption).clone().filter(|_| !is_followed)
     }
 
     /// Returns the names of the other datacenters that the server knows. `None` until it has sent them.

@@ -34,6 +34,7 @@ mod sessions;
 mod simulator;
 mod sources;
 mod status;
+mod supervision;
 mod templated_policies;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
@@ -71,5 +72,6 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     simulator::SCENARIOS,
     sources::SCENARIOS,
     status::SCENARIOS,
+    supervision::SCENARIOS,
     templated_policies::SCENARIOS,
 ];

@@ -14,6 +14,7 @@ use crate::replica::retention::Retention;
 use lictor_catalog::{COMMAND_VERSION, Secret};
 use lictor_io::{
     backoff::Backoff,
+    mutex::lock,
     supervisor::{Kind, Supervisor, Work},
 };
 use lictor_rpc::{CallError, ReplicaRequest};
@@ -36,6 +37,11 @@ const APPLY: Work = Work {
     failure: "this agent cannot apply a row of the catalog to its replica, so DNS depends on the servers",
     advice: "upgrade this agent, or remove what was written at that time",
 };
+const RECEIVE: Work = Work {
+    kind: Kind::ReplicaUnusable,
+    failure: "this agent cannot receive a replica of the catalog, so DNS depends on the servers",
+    advice: "test port 8300 of the servers, also with large packets",
+};
 const FIT: Work = Work {
     kind: Kind::ReplicaUnusable,
     failure: "the catalog is too large for the replica of this agent, so DNS depends on the servers",
@@ -47,7 +53,8 @@ impl Replica {
         let (mut retry, datacenter) = (Retry::default(), &*self.0.settings.datacenter);
         let (applies, fits, has_token) =
             (supervisor.job(&APPLY), supervisor.job(&FIT), self.0.token.job(supervisor));
-        retry.jobs = vec![applies.clone(), fits.clone(), has_token.clone()];
+        let receives = supervisor.job(&RECEIVE);
+        retry.jobs = vec![applies.clone(), fits.clone(), has_token.clone(), receives.clone()];
         loop {
             let (token, (known, scope)) = (self.0.token.get(), {
                 let data = self.data();
@@ -75,6 +82,12 @@ impl Replica {
                 Err(error) => Fault::Disconnected(error),
             };
             self.0.state.send_modify(|state| state.server = None);
+            let interruption =
+                if let Fault::Disconnected(error) = &fault { Some(error.clone()) } else { None };
+            // The lag of an existing replica, and other datacenters, have problems of their own.
+            let lacks_own = self.0.node_cache.is_some() && self.0.state.borrow().is_unusable;
+            receives.report(&interruption.as_ref().filter(|_| lacks_own).map_or(Ok(()), Err));
+            *lock(&self.0.interruption) = interruption;
             if matches!(fault, Fault::Invalid(_) | Fault::TooLarge(_)) {
                 has_token.succeeded();
             }
