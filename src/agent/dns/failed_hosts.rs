@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use crate::gossip::health_reports::{Receiver, is_cut_off};
 use lictor_cluster::{Cluster, local::Registrations, now};
 use lictor_dns::{CatalogState, Published};
+use lictor_io::supervisor::{Kind, Work};
 use lictor_raft::Raft;
 
 /// Pause after each update, because the DNS server then computes some of its tables again.
@@ -17,9 +18,16 @@ const UPDATE_PAUSE: Duration = Duration::from_millis(500);
 /// Pause after changes of members that do not concern the DNS server.
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
 
+const AGREE: Work = Work {
+    kind: Kind::Other,
+    failure: "DNS on this agent leaves out hosts that have failed according to its gossip, but not according to the catalog",
+    advice: "compare `lictor members` here and on the leader, and check port 8301",
+};
+
 /// Updates the failed hosts in `published`.
 pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, published: Published) {
     let (mut members, mut receiver) = (cluster.members(), Receiver::default());
+    let agrees = cluster.supervisor().job(&AGREE);
     loop {
         let state = published.freshness.of_catalog();
         let is_stale = match state {
@@ -36,14 +44,22 @@ pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, p
         // A returning leader may not have received the reports yet, so a server answers itself in the meantime.
         let may_answer = state != CatalogState::Forwarded || cluster.raft().is_some_and(Raft::is_complete);
         published.freshness.set_lacks_reports(lacks_reports && may_answer);
+        match receiver.left_out().count() {
+            count @ 1.. if state == CatalogState::Current => {
+                agrees.failed(format!("their number is {count}"))
+            }
+            _ => agrees.succeeded(),
+        }
         let changed = receiver.take_changed();
-        let pause = if changed.is_some() || receiver.has_reports() { UPDATE_PAUSE } else { CHECK_PAUSE };
+        let pause = if changed.is_some() || !receiver.is_idle() { UPDATE_PAUSE } else { CHECK_PAUSE };
         if let Some(hosts) = changed {
+            let has_corrections = hosts.corrections().is_some();
             published.failed_hosts.store(Arc::new(hosts));
+            published.freshness.set_has_corrections(has_corrections);
         }
         drop(catalogs);
         sleep(pause).await;
-        if !receiver.has_reports() && members.changed().await.is_err() {
+        if receiver.is_idle() && members.changed().await.is_err() {
             // Gossip has ended.
             return;
         }

@@ -1,5 +1,5 @@
 //! The hosts that have failed according to the gossip of one agent, and the health that other agents report for their
-//! instances. Its DNS responses use both while no leader can write them to its catalog.
+//! instances. Its DNS responses use both while its catalog may lack them.
 
 use std::sync::Arc;
 
@@ -12,11 +12,12 @@ use crate::{Health, HealthReport, Instance, Key, Node, ServiceEntry, fold};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailedHosts(Arc<Members>);
 
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Members {
     /// The node IDs of the members that have failed or left.
     failed: AHashMap<Key, Option<Uuid>>,
     reports: AHashMap<Key, Arc<HealthReport>>,
+    corrections: Option<FailedHosts>,
 }
 
 impl FailedHosts {
@@ -26,7 +27,19 @@ impl FailedHosts {
         reports: impl IntoIterator<Item = (Key, Arc<HealthReport>)>,
     ) -> FailedHosts {
         let (failed, reports) = (failed.into_iter().collect(), reports.into_iter().collect());
-        FailedHosts(Arc::new(Members { failed, reports }))
+        FailedHosts(Arc::new(Members { failed, reports, corrections: None }))
+    }
+
+    /// Adds the part of these failures and reports that also applies to a current catalog.
+    #[must_use]
+    pub fn with_corrections(self, corrections: FailedHosts) -> FailedHosts {
+        let corrections = (!corrections.is_empty()).then_some(corrections);
+        FailedHosts(Arc::new(Members { corrections, ..Arc::unwrap_or_clone(self.0) }))
+    }
+
+    /// Returns the failures and reports that also apply to a current catalog. `None` if there are none.
+    pub fn corrections(&self) -> Option<&FailedHosts> {
+        self.0.corrections.as_ref()
     }
 
     /// Returns whether there is neither a failed host nor a report.

@@ -1,4 +1,4 @@
-//! Leaves out the instances on hosts that have failed according to gossip, while the catalog is stale.
+//! Leaves out the instances on hosts that have failed according to gossip, while the catalog may lack these failures.
 //!
 //! If no instance would remain, none is left out, because this agent may be the one that is cut off. A former replica
 //! never answers with a failed host.

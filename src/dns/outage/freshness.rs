@@ -26,8 +26,12 @@ pub struct Freshness {
     changed: Notify,
 }
 
-/// Bit in [`Freshness::state`], above those of the [`CatalogState`].
+/// The bits of [`Freshness::state`] that have the [`CatalogState`].
+const STATE_BITS: u8 = 3;
+/// Bit that [`Freshness::set_lacks_reports`] sets.
 const LACKS_REPORTS: u8 = 4;
+/// Bit that [`Freshness::set_has_corrections`] sets.
+const HAS_CORRECTIONS: u8 = 8;
 
 impl Freshness {
     pub fn new(state: CatalogState) -> Freshness {
@@ -36,10 +40,16 @@ impl Freshness {
 
     /// Returns the state that responses use. A complete catalog counts as stale while it lacks reported changes.
     pub fn get(&self) -> CatalogState {
-        match self.state.load(Ordering::Acquire) {
-            bits if bits < LACKS_REPORTS || state_in(bits) == CatalogState::Incomplete => state_in(bits),
-            _ => CatalogState::Stale,
-        }
+        self.load().0
+    }
+
+    /// Returns the result of [`Freshness::get`], and whether responses may depend on gossip.
+    #[inline]
+    pub(crate) fn load(&self) -> (CatalogState, bool) {
+        let bits = self.state.load(Ordering::Acquire);
+        let is_kept = bits & LACKS_REPORTS == 0 || state_in(bits) == CatalogState::Incomplete;
+        let state = if is_kept { state_in(bits) } else { CatalogState::Stale };
+        (state, bits != CatalogState::Current as u8)
     }
 
     /// Returns the state that was last set, even if the catalog lacks reported changes.
@@ -48,7 +58,7 @@ impl Freshness {
     }
 
     pub fn set(&self, state: CatalogState) {
-        let with_state = |bits: u8| Some(bits & LACKS_REPORTS | state as u8);
+        let with_state = |bits: u8| Some(bits & !STATE_BITS | state as u8);
         let _never_fails = self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, with_state);
         self.changed.notify_waiters();
     }
@@ -56,11 +66,21 @@ impl Freshness {
     /// Sets whether the catalog may lack changes that agents have reported by gossip. After an outage, a catalog is current
     /// before those agents have written to it, and their failed instances must not return in that moment.
     pub fn set_lacks_reports(&self, lacks_reports: bool) {
-        match lacks_reports {
-            true => self.state.fetch_or(LACKS_REPORTS, Ordering::AcqRel),
-            false => self.state.fetch_and(!LACKS_REPORTS, Ordering::AcqRel),
-        };
+        self.set_bit(LACKS_REPORTS, lacks_reports);
         self.changed.notify_waiters();
+    }
+
+    /// Sets whether the published failed hosts have corrections. Without any, responses from a current catalog do not
+    /// read them.
+    pub fn set_has_corrections(&self, has_corrections: bool) {
+        self.set_bit(HAS_CORRECTIONS, has_corrections);
+    }
+
+    fn set_bit(&self, bit: u8, is_set: bool) {
+        match is_set {
+            true => self.state.fetch_or(bit, Ordering::AcqRel),
+            false => self.state.fetch_and(!bit, Ordering::AcqRel),
+        };
     }
 
     /// Waits until the catalog is no longer incomplete.
@@ -77,5 +97,5 @@ impl Freshness {
 
 fn state_in(bits: u8) -> CatalogState {
     use CatalogState::{Current, Forwarded, Incomplete, Stale};
-    [Current, Stale, Incomplete, Forwarded][usize::from(bits % LACKS_REPORTS)]
+    [Current, Stale, Incomplete, Forwarded][usize::from(bits & STATE_BITS)]
 }

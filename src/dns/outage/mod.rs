@@ -1,5 +1,6 @@
 //! Decides what responses contain while the servers are down, or have lost their data.
 
+mod corrections;
 pub(crate) mod failed_hosts;
 pub(crate) mod former;
 pub(crate) mod freshness;

@@ -122,7 +122,8 @@ impl AnswerContext<'_> {
         if lookup.is_of_service() && limit > 0 {
             answer.truncate(limit, |item| matches!(item.record.data, Data::Address(_)));
         }
-        if other.is_some_and(|other| other.freshness.get() != CatalogState::Current) {
+        let is_corrected = context.is_corrected(&lookup, &mut Default::default());
+        if is_corrected || other.is_some_and(|other| other.freshness.get() != CatalogState::Current) {
             mark_stale(&mut answer);
         }
         Some(answer)

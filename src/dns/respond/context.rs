@@ -52,7 +52,8 @@ pub struct AnswerContext<'a> {
     pub is_replica: bool,
     /// Whether `catalog` is the replica from before the servers lost their data.
     pub is_former: bool,
-    /// The hosts whose instances are left out, and the reports of agents. `None` while the catalog is current.
+    /// The hosts whose instances are left out, and the reports of agents. For a current catalog, these are the
+    /// corrections.
     pub failed_hosts: Option<&'a FailedHosts>,
     pub rights: Rights,
     /// Address for which prepared queries choose the nearest instances.

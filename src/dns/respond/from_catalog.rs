@@ -4,7 +4,9 @@ use std::{net::IpAddr, sync::LazyLock};
 
 use super::{
     AddressKind, AnswerContext, CatalogZones, Forwarding, INVALID_TOKEN, Lookup, NOT_READY, Name, Progress,
-    Responder, ResponseLimits, Rights, View, WaitsFor, chase::NO_REPLICA, request::RecursionPolicy,
+    Responder, ResponseLimits, Rights, View, WaitsFor,
+    chase::NO_REPLICA,
+    request::{RecursionPolicy, mark_stale},
     service_query::ServiceQuery,
 };
 use crate::{
@@ -126,8 +128,8 @@ impl Responder {
                 }
             }
         }
-        let service_query =
-            ServiceQuery { context: &context, query, limits, zone_at, stale: view.is_stale() };
+        let stale = view.is_stale() || context.is_corrected(lookup, &mut self.texts);
+        let service_query = ServiceQuery { context: &context, query, limits, zone_at, stale };
         let service = context.find_service(lookup, &mut self.texts).filter(|_| self.fast);
         let found = (service, prepared.as_deref().filter(|_| self.fast));
         let (texts, writer, random) = (&self.texts, &mut self.writer, &mut self.random);
@@ -146,6 +148,9 @@ impl Responder {
         }
         if let Some(recording) = &mut self.recording {
             recording.add_answer(&answer);
+        }
+        if stale {
+            mark_stale(&mut answer);
         }
         if let Some(hosts) = request.write_answer(answer, answers_max, limits, out) {
             return Progress::Deferred(hosts);
@@ -245,7 +250,6 @@ impl<'a> CatalogLookup<'a> {
         out: &mut Vec<u8>,
     ) -> Option<WaitsFor> {
         let (query, zone_at) = (self.catalog_query.query, self.catalog_query.zone_at());
-        self.view.mark_stale(&mut answer);
         answer.truncate(answers_max, |_| true);
         let for_subnet = matches!(self.lookup, Lookup::Query(_)) && answer.rcode.is_none();
         if limits.recursion == RecursionPolicy::Allowed && !answer.unresolved.is_empty() {
@@ -300,7 +304,9 @@ pub(super) fn plain_context<'a>(
         has_second_targets: true,
         is_replica,
         is_former: view.is_former(),
-        failed_hosts: view.failed_hosts.filter(|_| view.is_stale()),
+        failed_hosts: view
+            .failed_hosts
+            .and_then(|hosts| if view.is_stale() { Some(hosts) } else { hosts.corrections() }),
         rights: view.rights,
         source: None,
         zone_bytes: query.name.len(),

@@ -106,9 +106,9 @@ pub struct Snapshot {
 
 impl Published {
     pub fn load(&self) -> Snapshot {
-        let (catalog, state) = (self.catalog.load(), self.freshness.get());
-        let may_be_stale =
-            state != CatalogState::Current || catalog.as_ref().is_some_and(|it| it.former().is_some());
+        let catalog = self.catalog.load();
+        let (state, uses_gossip) = self.freshness.load();
+        let may_be_stale = uses_gossip || catalog.as_ref().is_some_and(|it| it.former().is_some());
         Snapshot {
             catalog,
             failed_hosts: may_be_stale.then(|| self.failed_hosts.load()).filter(|hosts| !hosts.is_empty()),
@@ -158,7 +158,7 @@ pub struct View<'a> {
     pub hosts: Option<&'a Catalog>,
     pub rights: Rights,
     /// The hosts that have failed according to gossip. Stale responses leave out their instances, and use the
-    /// health that agents report.
+    /// health that agents report. Responses from a current catalog use only the corrections among them.
     pub failed_hosts: Option<&'a FailedHosts>,
     /// The replica from before the servers lost their data. The responder takes it from `catalog`.
     pub former: Option<&'a FormerCatalog>,

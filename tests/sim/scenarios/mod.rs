@@ -4,6 +4,7 @@ mod audit;
 mod backups;
 mod client;
 mod consul_snapshot;
+mod corrections;
 mod datacenters;
 mod example;
 mod failover;
@@ -42,6 +43,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     backups::SCENARIOS,
     client::SCENARIOS,
     consul_snapshot::SCENARIOS,
+    corrections::SCENARIOS,
     datacenters::SCENARIOS,
     example::SCENARIOS,
     failover::SCENARIOS,

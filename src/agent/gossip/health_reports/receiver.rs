@@ -6,7 +6,7 @@ use imbl::ordmap::DiffItem;
 use uuid::Uuid;
 
 use super::sender::{TAG, WRITE_WAIT};
-use lictor_catalog::{Catalog, FailedHosts, HealthReport, Key};
+use lictor_catalog::{Catalog, FailedHosts, Health, HealthReport, Key, NodeEntry, SERF_HEALTH};
 use lictor_gossip::{Member, Members, Status};
 
 /// What this agent knows from gossip, by the names of the members in lower case.
@@ -14,10 +14,22 @@ use lictor_gossip::{Member, Members, Status};
 pub struct Receiver {
     members: Members,
     failed: BTreeMap<Key, Option<Uuid>>,
+    /// The members in `failed` that the catalog may still have as healthy.
+    unwritten: BTreeMap<Key, Unwritten>,
     reports: BTreeMap<Key, Received>,
     is_changed: bool,
     /// When the catalog was last stale. `None` once it has the reported changes, or if it was not stale with a report.
     last_stale: Option<Instant>,
+}
+
+/// What responses from a current catalog do with a failed member that this catalog has as healthy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unwritten {
+    /// They contain it. It has failed while there was a leader, which decides whether to believe that.
+    Answered,
+    /// They leave it out, because stale responses have done so, or because it had failed before this agent knew it. A new
+    /// leader waits before it writes such a failure.
+    LeftOut,
 }
 
 struct Received {
@@ -32,10 +44,12 @@ impl Receiver {
         let before = std::mem::replace(&mut self.members, members.clone());
         for item in before.diff(&members) {
             match item {
-                DiffItem::Add(name, member) | DiffItem::Update { new: (name, member), .. } => {
-                    self.member_changed(name, member, now)
+                DiffItem::Add(name, member) => self.member_changed(name, member, Unwritten::LeftOut, now),
+                DiffItem::Update { new: (name, member), .. } => {
+                    self.member_changed(name, member, Unwritten::Answered, now)
                 }
                 DiffItem::Remove(name, _) => {
+                    self.unwritten.remove(name);
                     self.is_changed |=
                         self.failed.remove(name).is_some() | self.reports.remove(name).is_some()
                 }
@@ -43,8 +57,8 @@ impl Receiver {
         }
     }
 
-    /// Forgets the reports that a current catalog has replaced. Returns whether the catalogs must count as stale because of
-    /// reports. This begins only while they are stale, and ends at most [`WRITE_WAIT`] later.
+    /// Forgets the failures and reports that a current catalog has replaced. Returns whether the catalogs must count as stale
+    /// because of reports. This begins only while they are stale, and ends at most [`WRITE_WAIT`] later.
     ///
     /// The catalogs have all writes from before `confirmed`, which is `None` while they are stale.
     pub fn compare<'a>(
@@ -53,10 +67,22 @@ impl Receiver {
         catalogs: impl Iterator<Item = &'a Catalog> + Clone,
         now: Instant,
     ) -> bool {
+        if confirmed.is_none() || self.last_stale.is_some() {
+            for state in self.unwritten.values_mut() {
+                self.is_changed |= std::mem::replace(state, Unwritten::LeftOut) != Unwritten::LeftOut;
+            }
+        }
         let Some(confirmed) = confirmed else {
             self.last_stale = self.has_reports().then_some(now);
             return self.has_reports();
         };
+        self.unwritten.retain(|name, state| {
+            let id = self.failed.get(name).copied().flatten();
+            let is_unwritten =
+                catalogs.clone().filter_map(|catalog| catalog.node(name)).any(|node| is_healthy(node, id));
+            self.is_changed |= !is_unwritten && *state == Unwritten::LeftOut;
+            is_unwritten
+        });
         let differs = |name: &Key, received: &Received| {
             catalogs.clone().filter_map(|it| it.node(name)).any(|node| received.report.differs_from(node))
         };
@@ -69,23 +95,43 @@ impl Receiver {
         self.last_stale.is_some()
     }
 
-    pub fn has_reports(&self) -> bool {
+    fn has_reports(&self) -> bool {
         !self.reports.is_empty()
+    }
+
+    /// Returns whether [`Receiver::compare`] is only needed after a change of the members.
+    pub fn is_idle(&self) -> bool {
+        !self.has_reports() && self.unwritten.is_empty()
+    }
+
+    /// Returns the failed members that responses leave out although a current catalog has them as healthy.
+    pub fn left_out(&self) -> impl Iterator<Item = &Key> {
+        self.unwritten.iter().filter(|(_, state)| **state == Unwritten::LeftOut).map(|(name, _)| name)
     }
 
     /// Returns the value for the DNS server if it has changed since the last call.
     pub fn take_changed(&mut self) -> Option<FailedHosts> {
+        if !std::mem::take(&mut self.is_changed) {
+            return None;
+        }
         let failed = self.failed.iter().map(|(name, id)| (name.clone(), *id));
         let reports = self.reports.iter().map(|(name, it)| (name.clone(), it.report.clone()));
-        std::mem::take(&mut self.is_changed).then(|| FailedHosts::new(failed, reports))
+        let left_out = self.left_out().filter_map(|name| Some((name.clone(), *self.failed.get(name)?)));
+        Some(FailedHosts::new(failed, reports).with_corrections(FailedHosts::new(left_out, [])))
     }
 
-    fn member_changed(&mut self, name: &Key, member: &Member, now: Instant) {
+    /// Records the new state of a member. `if_failed` applies if it has failed or left.
+    fn member_changed(&mut self, name: &Key, member: &Member, if_failed: Unwritten, now: Instant) {
         let id: Option<Uuid> = member.tag("id").and_then(|id| id.parse().ok());
         self.is_changed |= match member.status.is_present() {
             true => self.failed.remove(name).is_some(),
             false => self.failed.insert(name.clone(), id) != Some(id),
         };
+        if member.status.is_present() {
+            self.unwritten.remove(name);
+        } else {
+            self.unwritten.entry(name.clone()).or_insert(if_failed);
+        }
         let former = self.reports.remove(name);
         let report = match id.zip(member.tag(TAG)).and_then(|(id, text)| HealthReport::parse(id, text)) {
             // An agent also leaves when it restarts. Its failed instances must not return because of that.
@@ -104,4 +150,11 @@ impl Receiver {
             self.reports.insert(name.clone(), Received { report, ended });
         }
     }
+}
+
+/// Returns whether a node has this ID, and is not marked as failed. A replica lacks the checks that pass.
+fn is_healthy(entry: &NodeEntry, id: Option<Uuid>) -> bool {
+    let is_same_host = entry.node().id.zip(id).is_none_or(|(stored, own)| stored == own);
+    let check = entry.checks().iter().find(|check| *check.id == *SERF_HEALTH);
+    is_same_host && check.is_none_or(|check| check.status.health() != Health::Critical)
 }

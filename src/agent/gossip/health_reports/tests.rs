@@ -12,7 +12,9 @@ use super::{
     Receiver,
     sender::{Sender, TAG},
 };
-use lictor_catalog::{Catalog, Check, Command, Health, HealthReport, Key, Node, Register, Service};
+use lictor_catalog::{
+    Catalog, Check, Command, Health, HealthReport, Key, Node, Register, SERF_HEALTH, Service,
+};
 use lictor_gossip::{Member, Members, Status};
 
 const NODE: Uuid = Uuid::from_u128(1);
@@ -184,4 +186,54 @@ fn dns_server_gets_a_new_value_only_if_a_failure_or_a_report_has_changed() {
         receiver.take_changed().map(|hosts| hosts.is_empty())
     });
     assert_eq!(is_empty, [None, Some(false), None, Some(true), Some(false), None]);
+}
+
+/// Returns a catalog with one passing instance on `oak`, whose `serfHealth` has this status.
+fn catalog_with_agent(status: &str) -> Catalog {
+    let mut catalog = catalog("p");
+    let node = Node::clone(catalog.node("oak").unwrap().node());
+    let checks = vec![Check { id: SERF_HEALTH.into(), status: status.into(), ..Check::default() }];
+    catalog.apply(Command::Register(Register { node, checks, ..Register::default() }.into())).0.unwrap();
+    catalog
+}
+
+/// A step has the status of a member and its report, the state of the catalog and its `serfHealth`, and whether responses
+/// from a current catalog would be corrected.
+#[test]
+fn failure_corrects_a_current_catalog_until_that_agrees() {
+    let cases = [
+        ("with a leader", "alive - current passing no; failed - current passing no"),
+        (
+            "in an outage",
+            "alive - stale passing no; failed - stale passing yes; failed - current passing yes; failed - current critical no",
+        ),
+        (
+            "before an outage",
+            "alive - current passing no; left - current passing no; left - stale passing yes",
+        ),
+        ("before the start", "failed - current passing yes; left - current passing yes"),
+        ("old catalog", "failed - stale critical yes; failed - current passing yes"),
+        (
+            "alive again",
+            "failed - stale passing yes; alive - current passing no; failed - current passing no",
+        ),
+        ("pruned", "failed - stale passing yes; pruned - current passing no"),
+    ];
+    for (title, steps) in cases {
+        let (mut receiver, mut now, mut is_corrected) = (Receiver::default(), Instant::now(), false);
+        for step in steps.split("; ") {
+            let words: Vec<&str> = step.split(' ').collect();
+            receiver.follow(members(words[0], words[1]), now);
+            now += Duration::from_secs(1);
+            receiver.compare(
+                (words[2] == "current").then_some(now),
+                [&catalog_with_agent(words[3])].into_iter(),
+                now,
+            );
+            is_corrected =
+                receiver.take_changed().map_or(is_corrected, |hosts| hosts.corrections().is_some());
+            assert_eq!(is_corrected, words[4] == "yes", "{title}: {step}");
+            assert!(receiver.is_idle() || words[3] == "passing" || words[2] == "stale", "{title}: {step}");
+        }
+    }
 }

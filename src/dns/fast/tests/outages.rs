@@ -80,6 +80,26 @@ fn stale_responses_leave_out_failed_hosts_unless_no_instance_remains() {
 }
 
 #[test]
+fn corrections_apply_to_a_current_catalog_and_mark_only_their_services() {
+    let catalog = web();
+    for (corrected, name, expected) in [
+        (1, "web.service", "NOERROR 2 3 stale"),
+        (1, "blue.web.service", "NOERROR 1 stale"),
+        (1, "web.connect", "NOERROR 2 stale"),
+        (1, "alias.service", "NOERROR 2 3 stale"),
+        (1, "all.query", "NOERROR 2 3 stale"),
+        (1, "node-00001.node", "NOERROR 1"),
+        (1, "missing.service", "NXDOMAIN"),
+        (4, "web.service", "NOERROR 1 2 3"),
+        (5, "all.query", "NOERROR 1 2 3"),
+    ] {
+        let hosts = failed([corrected, 2]).with_corrections(failed([corrected]));
+        let found = ask(&catalog, CatalogState::Current, &hosts, &format!("{name}.consul"));
+        assert_eq!(found, expected, "{name} without {corrected}");
+    }
+}
+
+#[test]
 fn explanation_names_the_failed_hosts() {
     let (catalog, settings, zones) = (web(), Settings::default(), StaticZones::default());
     let explained = |hosts: FailedHosts| {
