@@ -129,6 +129,7 @@ impl Cluster {
                 is_mesh_enabled: Default::default(),
                 ignores_central_config: Default::default(),
                 ignored_keys: Mutex::default(),
+                cut_off_hosts: Mutex::default(),
             };
             Ok((Arc::new(cluster), ClusterTasks { raft: raft_task, rpc, stop }))
         })

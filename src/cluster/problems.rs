@@ -26,6 +26,7 @@ const BACKUP: &str = "backup_overdue";
 const UPLOAD: &str = "backup_not_uploaded";
 const CERTIFICATE: &str = "certificate_expired";
 const CLOCK: &str = "clock_differs";
+const CUT_OFF: &str = "host_cut_off";
 const DISK: &str = "disk_full";
 const DATACENTER: &str = "datacenter_unreachable";
 const FOREIGN: &str = "foreign_server";
@@ -51,6 +52,7 @@ const KINDS: &[&str] = &[
     CERTIFICATE,
     CLOCK,
     DATACENTER,
+    CUT_OFF,
     DISK,
     DNS_TOKEN,
     FOREIGN,
@@ -122,6 +124,7 @@ pub fn own(cluster: &Cluster) -> Vec<Problem> {
         let text = "this server has the catalog of another datacenter with the same name; stop it and delete its data directory, or run `lictor force-leave` for the servers that it replaces";
         problems.push(Problem::new(FOREIGN, &node, text));
     }
+    problems.extend(of_cut_off_hosts(cluster));
     let ignored = lock(&cluster.ignored_keys).join(", ");
     if !ignored.is_empty() {
         let text =
@@ -173,6 +176,15 @@ pub fn known(cluster: &Cluster) -> Vec<Problem> {
     problems.extend(of_awaited_agents(&server.raft().catalog()));
     add_reported(cluster, &mut problems);
     problems
+}
+
+/// Returns the problems of the first hosts that cannot write the health of their instances. They cannot report that
+/// to a server themselves.
+fn of_cut_off_hosts(cluster: &Cluster) -> Vec<Problem> {
+    let text = "this host has no contact with the leader, so the catalog lacks the health of its instances; DNS leaves out those that it reports as failed by gossip; check port 8300 between it and the servers";
+    let problems =
+        Vec::from_iter(lock(&cluster.cut_off_hosts).iter().map(|node| Problem::new(CUT_OFF, node, text)));
+    shorten(&problems)
 }
 
 /// Returns the problem that nodes from a snapshot of Consul have no agent yet. It names the first of them.

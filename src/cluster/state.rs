@@ -18,6 +18,7 @@ use super::{
     server_view::ServerView,
     tokens::{acls::Acls, agent::AgentTokens, resolver::TokenResolver},
 };
+use lictor_catalog::Text;
 use lictor_gossip::Members;
 use lictor_io::{shortage::Shortage, supervisor::Supervisor};
 use lictor_raft::Raft;
@@ -48,6 +49,8 @@ pub struct Cluster {
     pub(super) ignores_central_config: OnceLock<bool>,
     /// Security settings that the operator ignores.
     pub(super) ignored_keys: Mutex<Vec<String>>,
+    /// The hosts that report health by gossip, because they have no contact with the leader.
+    pub(super) cut_off_hosts: Mutex<Vec<Text>>,
 }
 
 pub(super) enum Role {
@@ -63,6 +66,11 @@ impl Cluster {
     /// Sets the keys of the ignored security settings, which are reported as problems.
     pub fn set_ignored_keys(&self, keys: Vec<String>) {
         *lictor_io::mutex::lock(&self.ignored_keys) = keys;
+    }
+
+    /// Sets the hosts that report health by gossip although there is a leader. They are reported as problems.
+    pub fn set_cut_off_hosts(&self, names: &[Text]) {
+        names.clone_into(&mut lictor_io::mutex::lock(&self.cut_off_hosts));
     }
 
     /// Returns the server. `None` on a client agent.

@@ -44,6 +44,7 @@ pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, p
         // A returning leader may not have received the reports yet, so a server answers itself in the meantime.
         let may_answer = state != CatalogState::Forwarded || cluster.raft().is_some_and(Raft::is_complete);
         published.freshness.set_lacks_reports(lacks_reports && may_answer);
+        cluster.set_cut_off_hosts(receiver.cut_off());
         match receiver.left_out().count() {
             count @ 1.. if state == CatalogState::Current => {
                 agrees.failed(format!("their number is {count}"))

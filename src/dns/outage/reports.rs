@@ -1,4 +1,4 @@
-//! Gives instances the health that their agents report by gossip, while the catalog is stale.
+//! Gives instances the health that their agents report by gossip, while the catalog may lack it.
 //!
 //! Unlike the failure of a host, a report is no guess of this agent. So it also removes the last instance of a name.
 
@@ -14,7 +14,7 @@ pub struct Reported<'s> {
 }
 
 impl AnswerContext<'_> {
-    /// Returns a service with the reported health. It is the original while the catalog is current.
+    /// Returns a service with the reported health. It is the original if no report applies.
     #[inline]
     pub(crate) fn reported<'s>(&self, original: &'s ServiceEntry) -> Reported<'s> {
         let hosts = self.failed_hosts.filter(|hosts| hosts.has_reports());

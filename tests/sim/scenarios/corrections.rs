@@ -2,17 +2,22 @@
 
 use std::time::Duration;
 
+use serde_json::json;
+
 use crate::{
     support::{
         run,
         system::{Instant, thread},
     },
-    world::World,
+    world::{Host, World, accessor, token},
 };
 
 scenarios![
     host_that_died_in_an_outage_stays_out_when_the_servers_return: 0..3,
     host_that_the_leader_keeps_is_out_until_gossip_finds_it,
+    failure_on_a_host_without_port_8300_reaches_the_others,
+    report_puts_no_instance_in_while_there_is_a_leader,
+    report_ends_when_the_servers_have_contact_and_deny_the_write,
 ];
 
 const WEB: &str = "web.service.consul";
@@ -110,5 +115,103 @@ fn host_that_the_leader_keeps_is_out_until_gossip_finds_it() {
         world.network.heal();
         world.wait_for_web(all, "dc1", all);
         wait_for_status(world, 0, None);
+    });
+}
+
+/// Adds the passing check `up` to the instance of `web` on a host.
+fn add_check(world: &World, at: usize) {
+    let check = json!({"Name": "up", "ServiceID": "web", "TTL": "1h", "Status": "passing"}).to_string();
+    let secret = &world.hosts[at].token;
+    world.api(at).send_as(secret, "PUT", "/v1/agent/check/register", check.as_bytes()).unwrap();
+    thread::park_timeout(Duration::from_secs(20));
+}
+
+/// Sets the status of that check. Without a server, the change takes effect at once, but the response may come too late.
+fn set_check(world: &World, at: usize, verb: &str) {
+    let response =
+        world.api(at).exchange(&world.hosts[at].token, "PUT", &format!("/v1/agent/check/{verb}/up"), b"");
+    assert!(matches!(response, Ok((200, _)) | Err(_)), "{response:?}");
+}
+
+/// Waits until `lictor status` at each of these agents names a host, and checks that it has no other such problem.
+fn wait_until_named(world: &mut World, asked: &[usize], host: usize) {
+    for at in asked {
+        wait_for_status(world, *at, Some("host_cut_off"));
+        let output = run(&mut world.cli(*at, &["status"])).stdout;
+        let lines = output.lines().filter_map(|line| line.strip_prefix("host_cut_off"));
+        let named = Vec::from_iter(lines.filter_map(|line| line.split_whitespace().next()));
+        assert_eq!(named, [&world.hosts[host].name], "{output}");
+    }
+}
+
+/// One of the others has no replica, so a server answers its queries.
+fn failure_on_a_host_without_port_8300_reaches_the_others() {
+    let prepare = |host: &mut Host| {
+        if host.name == "dc1-c3" {
+            host.config = "lictor { replica { bytes_max = 0 } }".into();
+        }
+    };
+    World::run_with(&[(3, 3)], prepare, |world| {
+        let (blocked, others) = (3, &world.others(&[3]));
+        add_check(world, blocked);
+        world.network.block_port(blocked, 8300);
+        let start = Instant::now();
+        set_check(world, blocked, "fail");
+        wait_until_left_out(world, others, blocked);
+        assert!(start.elapsed() < Duration::from_secs(15), "{:?}", start.elapsed());
+        stays_out(world, others, blocked, 40);
+        assert!(is_passing(world, 0, blocked));
+        for at in others {
+            let answer = world.api(*at).resolve(WEB).unwrap();
+            assert_eq!((answer.addresses.len(), answer.is_stale), (others.len(), true), "{answer:?}");
+            assert!(
+                !world.api(*at).resolve("consul.service.consul").unwrap().is_stale,
+                "other names are current"
+            );
+        }
+        wait_until_named(world, others, blocked);
+
+        set_check(world, blocked, "pass");
+        world.wait_for_web(others, "dc1", &world.all());
+        set_check(world, blocked, "fail");
+        wait_until_left_out(world, others, blocked);
+        world.network.heal();
+        stays_out(world, others, blocked, 20);
+        world.wait_for_web(&world.all(), "dc1", others);
+        set_check(world, blocked, "pass");
+        others.iter().for_each(|at| wait_for_status(world, *at, None));
+    });
+}
+
+fn report_puts_no_instance_in_while_there_is_a_leader() {
+    World::run(&[(3, 2)], "", |world| {
+        let (blocked, others) = (3, &world.others(&[3]));
+        add_check(world, blocked);
+        set_check(world, blocked, "fail");
+        world.wait_for_web(&world.all(), "dc1", others);
+        thread::park_timeout(Duration::from_secs(20));
+        world.network.block_port(blocked, 8300);
+        set_check(world, blocked, "pass");
+        stays_out(world, others, blocked, 30);
+        wait_until_named(world, others, blocked);
+        world.wait_for_web(others, "dc1", others);
+    });
+}
+
+fn report_ends_when_the_servers_have_contact_and_deny_the_write() {
+    World::run(&[(3, 2)], "", |world| {
+        let (blocked, others) = (3, &world.others(&[3]));
+        add_check(world, blocked);
+        world.network.block_port(blocked, 8300);
+        let secret = world.hosts[blocked].token.clone();
+        let may_read = token(&secret, json!({"Policies": [{"Name": "nodes"}]})).to_string();
+        world.api(0).put(&format!("/v1/acl/token/{}", accessor(&secret)), &may_read).unwrap();
+        set_check(world, blocked, "fail");
+        wait_until_left_out(world, others, blocked);
+
+        world.network.heal();
+        world.deadline = Duration::from_secs(30);
+        world.wait_for_web(others, "dc1", &world.all());
+        assert!(!run(&mut world.cli(0, &["status"])).stdout.contains("host_cut_off"));
     });
 }

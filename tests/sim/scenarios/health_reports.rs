@@ -255,7 +255,7 @@ fn reports_survive_restarts_and_wrong_clocks() {
 fn datacenter_with_a_leader_has_no_reports() {
     const SECRET: &str = "00000000-0000-4000-8000-100000099998";
     World::run(&[(3, 2)], "", |world| {
-        let (sender, receiver) = (3, 4);
+        let sender = 3;
         (1..=2).for_each(|number| register(world, sender, "job", number));
         let rights = json!({"ServiceIdentities": [{"ServiceName": "denied"}]});
         put(world, 0, "acl/token", token(SECRET, rights));
@@ -286,15 +286,6 @@ fn datacenter_with_a_leader_has_no_reports() {
         for host in &world.hosts {
             assert!(!host.log().contains("health of its instances by gossip"), "{}", host.log());
         }
-
-        // An agent that reaches no server cannot know that they have a leader, but the others ignore its report.
-        put(world, sender, "agent/check/pass/job-1", Value::Null);
-        world.network.cut(&[sender], &[0, 1, 2]);
-        wait_until_stale(world, &[sender], true);
-        change(world, (sender, "check/fail/job-2"), &[sender], JOB, &[1]);
-        world.wait("a report", |world| reports(world.api(receiver)).pop().ok_or("none".into()));
-        stays(world, &[0, receiver], &[1, 2], 5);
-        assert!(!world.api(receiver).resolve(JOB).unwrap().is_stale);
     });
 }
 

@@ -1,4 +1,4 @@
-//! Spreads the health of instances by gossip while the catalog cannot be written.
+//! Spreads the health of instances by gossip while their agent cannot write to the catalog.
 //!
 //! A report is a tag of its member. So it reaches agents that start later, and older agents pass it on without using it.
 //!

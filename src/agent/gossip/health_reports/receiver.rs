@@ -6,7 +6,7 @@ use imbl::ordmap::DiffItem;
 use uuid::Uuid;
 
 use super::sender::{TAG, WRITE_WAIT};
-use lictor_catalog::{Catalog, FailedHosts, Health, HealthReport, Key, NodeEntry, SERF_HEALTH};
+use lictor_catalog::{Catalog, FailedHosts, Health, HealthReport, Key, NodeEntry, SERF_HEALTH, Text};
 use lictor_gossip::{Member, Members, Status};
 
 /// What this agent knows from gossip, by the names of the members in lower case.
@@ -20,6 +20,8 @@ pub struct Receiver {
     is_changed: bool,
     /// When the catalog was last stale. `None` once it has the reported changes, or if it was not stale with a report.
     last_stale: Option<Instant>,
+    /// The living members whose report differs from a current catalog, by their names as they are written.
+    cut_off: Vec<Text>,
 }
 
 /// What responses from a current catalog do with a failed member that this catalog has as healthy.
@@ -34,7 +36,7 @@ enum Unwritten {
 
 struct Received {
     report: Arc<HealthReport>,
-    /// When the member has ended the report, has restarted, or has failed. The report still applies to a stale catalog.
+    /// When the member has ended the report, has restarted, or has failed. The report applies until a catalog replaces it.
     ended: Option<Instant>,
 }
 
@@ -72,6 +74,7 @@ impl Receiver {
                 self.is_changed |= std::mem::replace(state, Unwritten::LeftOut) != Unwritten::LeftOut;
             }
         }
+        self.cut_off.clear();
         let Some(confirmed) = confirmed else {
             self.last_stale = self.has_reports().then_some(now);
             return self.has_reports();
@@ -87,12 +90,26 @@ impl Receiver {
             catalogs.clone().filter_map(|it| it.node(name)).any(|node| received.report.differs_from(node))
         };
         let count = self.reports.len();
-        self.reports.retain(|name, it| it.ended.is_none_or(|at| confirmed < at && differs(name, it)));
+        self.reports.retain(|name, received| {
+            // The failed instances of a member that has failed, too, must not return until the leader has written that.
+            let awaits_leader = self.unwritten.contains_key(name) && received.report.failures().is_some();
+            received.ended.is_none_or(|at| (confirmed < at || awaits_leader) && differs(name, received))
+        });
         self.is_changed |= self.reports.len() < count;
         self.last_stale = self
             .last_stale
             .filter(|at| now < *at + WRITE_WAIT && self.reports.iter().any(|(name, it)| differs(name, it)));
+        if self.last_stale.is_none() {
+            let differing = self.reports.iter().filter(|(name, it)| it.ended.is_none() && differs(name, it));
+            let members = differing.filter_map(|(name, _)| self.members.get(name));
+            self.cut_off.extend(members.map(|member| member.name.clone()));
+        }
         self.last_stale.is_some()
+    }
+
+    /// Returns the members that have no contact with the leader, and report health that its catalog lacks.
+    pub fn cut_off(&self) -> &[Text] {
+        &self.cut_off
     }
 
     fn has_reports(&self) -> bool {
@@ -117,7 +134,12 @@ impl Receiver {
         let failed = self.failed.iter().map(|(name, id)| (name.clone(), *id));
         let reports = self.reports.iter().map(|(name, it)| (name.clone(), it.report.clone()));
         let left_out = self.left_out().filter_map(|name| Some((name.clone(), *self.failed.get(name)?)));
-        Some(FailedHosts::new(failed, reports).with_corrections(FailedHosts::new(left_out, [])))
+        // Access control does not check reports, so only the leader may put an instance into a current catalog.
+        let failures = self
+            .reports
+            .iter()
+            .filter_map(|(name, received)| Some((name.clone(), Arc::new(received.report.failures()?))));
+        Some(FailedHosts::new(failed, reports).with_corrections(FailedHosts::new(left_out, failures)))
     }
 
     /// Records the new state of a member. `if_failed` applies if it has failed or left.

@@ -217,6 +217,12 @@ fn failure_corrects_a_current_catalog_until_that_agrees() {
             "alive again",
             "failed - stale passing yes; alive - current passing no; failed - current passing no",
         ),
+        ("report of a failure", "alive c current passing yes; alive - current passing no"),
+        ("report of a recovery", "alive p current passing no; alive w current passing no"),
+        (
+            "failure after a report",
+            "alive c current passing yes; failed c current passing yes; failed c current critical no",
+        ),
         ("pruned", "failed - stale passing yes; pruned - current passing no"),
     ];
     for (title, steps) in cases {
@@ -235,5 +241,24 @@ fn failure_corrects_a_current_catalog_until_that_agrees() {
             assert_eq!(is_corrected, words[4] == "yes", "{title}: {step}");
             assert!(receiver.is_idle() || words[3] == "passing" || words[2] == "stale", "{title}: {step}");
         }
+    }
+}
+
+#[test]
+fn member_is_cut_off_while_its_report_differs_from_a_current_catalog() {
+    let (mut receiver, start) = (Receiver::default(), Instant::now());
+    for (secs, report, is_current, stored, expected) in [
+        (0, "c", true, "p", true),
+        (1, "p", true, "c", true),
+        (2, "c", true, "c", false),
+        (3, "c", false, "p", false),
+        (12, "c", true, "p", false),
+        (13, "c", true, "p", true),
+        (14, "-", true, "p", false),
+    ] {
+        let now = start + Duration::from_secs(secs);
+        receiver.follow(members("alive", report), now);
+        receiver.compare(is_current.then_some(start), [&catalog(stored)].into_iter(), now);
+        assert_eq!(!receiver.cut_off().is_empty(), expected, "after {secs} s");
     }
 }

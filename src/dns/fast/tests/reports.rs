@@ -91,6 +91,28 @@ fn stale_responses_use_the_reported_health() {
 }
 
 #[test]
+fn reported_failure_removes_the_last_instance_from_a_current_catalog() {
+    let mut catalog = web();
+    let rules = r#"[{"Kind": "service-resolver", "Name": "front", "Meta": {"lictor-dns": "true"},
+        "Redirect": {"Service": "web"}}]"#;
+    let entries = lictor_catalog::EntryWrite::parse("dc1", rules).unwrap();
+    catalog.apply(Command::ConfigEntries(entries)).0.unwrap();
+    let hosts = gossip(&[(1, Critical), (3, Passing)], &[]).with_corrections(gossip(&[(1, Critical)], &[]));
+    for (name, expected) in [
+        ("web.service", "NOERROR 2 stale"),
+        ("front.service", "NOERROR 2 stale"),
+        ("all.query", "NOERROR 2 stale"),
+        ("blue.web.service", "NXDOMAIN stale"),
+    ] {
+        assert_eq!(
+            ask(&catalog, CatalogState::Current, &hosts, &format!("{name}.consul")),
+            expected,
+            "{name}"
+        );
+    }
+}
+
+#[test]
 fn weights_and_explanations_follow_the_reports() {
     let (catalog, settings, zones) = (web(), Settings::default(), StaticZones::default());
     let hosts = gossip(&[(1, Critical), (2, Warning), (3, Passing), (6, Passing)], &[]);
