@@ -10,6 +10,7 @@ pub(crate) mod from_catalog;
 pub(crate) mod from_zone;
 pub(crate) mod name;
 pub(crate) mod outside;
+pub(crate) mod parents;
 pub(crate) mod prepared;
 pub(crate) mod request;
 pub(crate) mod responder;

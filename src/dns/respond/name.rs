@@ -104,6 +104,12 @@ impl CatalogZones {
         let depths = zones.into_iter().flatten().filter_map(|zone| name.depth_in(zone));
         depths.min()
     }
+
+    /// Returns whether one of our zones is below a name. One domain may contain the other.
+    pub fn has_zone_below(&self, name: &Name) -> bool {
+        let mut zones = [Some(&self.domain), self.alt_domain.as_ref()].into_iter().flatten();
+        zones.any(|zone| zone.len() > name.wire.len() && zone.ends_with(name.from(0)))
+    }
 }
 
 impl DatacenterLabels {
@@ -210,6 +216,11 @@ pub fn is_parent_of_ports(name: &Name, depth: usize, is_datacenter: impl Fn(&[u8
     })
 }
 
+/// Returns whether a name is `[ANY.]dc.DATACENTER.dc`, the end of the names that have two pairs of a name and `dc`.
+pub fn is_parent_of_pairs(name: &Name, depth: usize) -> bool {
+    matches!(depth, 3 | 4) && name.label(depth - 1) == b"dc" && name.label(depth - 3) == b"dc"
+}
+
 /// Where a name contains its datacenter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DatacenterPosition {
@@ -277,6 +288,22 @@ impl Lookup {
     /// Returns whether the catalog decides if the name exists.
     pub fn is_in_catalog(&self) -> bool {
         self.is_of_service() || matches!(self, Lookup::Node(_))
+    }
+
+    /// Returns what the labels of a name in the form of RFC 2782 mean if a plain label precedes them: their underscores
+    /// then belong to a tag, a service or a prepared query. `None` for other names.
+    pub fn as_plain(&self) -> Option<Lookup> {
+        match self {
+            Lookup::Service { service, port, .. } if service.underscored => Some(Lookup::Service {
+                service: NamePart::plain(1..2),
+                tag: Some(NamePart::plain(0..1)),
+                port: port.clone(),
+            }),
+            Lookup::Query(part) if part.underscored => {
+                Some(Lookup::Query(NamePart::plain(0..part.labels.end + 1)))
+            }
+            _ => None,
+        }
     }
 
     /// Returns the label of the named port, if the name has one.

@@ -3,30 +3,25 @@
 use std::mem;
 
 use super::{
-    Attempt, CatalogZones, Client, DatacenterLabels, DatacenterPosition, Lookup, Name, NamePart, Progress,
-    Responder, ResponseLimits, Transport, View, WaitsFor, context::NONE_HEALTHY, request::STALE_NXDOMAIN,
+    Attempt, CatalogZones, Client, Forwarding, Lookup, Name, Progress, Responder, ResponseLimits, Rights,
+    Transport, View, WaitsFor,
+    parents::{has_asterisk, is_parent},
 };
 use crate::{
-    fast,
     protocol::{
-        Answer, Data, Item, Owner, QUESTION_AT, Query, Rcode, Record, ResponseWriter,
+        Answer, Data, Item, Owner, QUESTION_AT, Query, Record, ResponseWriter,
         message::{class, kind},
-        raw_record::has_extended_error,
     },
-    select::Rules,
     settings::Settings,
     sign::{self, Draw, keys::ZoneKeys},
     stats::QueryKind,
 };
-use lictor_catalog::{Catalog, fold};
 
 const DNSKEY_TTL_SECS: u32 = 300;
 /// A response with less free space may lack instances that did not fit.
 const FULL_MARGIN_BYTES: usize = 200;
 /// Size that a response may have without its signatures, however large these are.
 const UNSIGNED_BYTES_MIN: usize = 256;
-/// Maximum number of prepared queries that are searched for one response. With more, any name may be the parent of one.
-const QUERIES_MAX: usize = 256;
 
 impl Responder {
     /// Like [`Responder::answer_unsigned`], for a query for which [`Query::concerns_keys`] is true.
@@ -74,7 +69,10 @@ impl Responder {
         let is_choice = records > 0 && matches!(query.qtype, kind::A | kind::AAAA | kind::SRV | kind::ANY);
         let is_repeated = is_choice && draw.is_some_and(|draw| draw.is_repeated);
         let rotation = if is_repeated { self.random.usize(..records) } else { 0 };
-        let is_parent = is_parent((settings, &self.zones), view.catalog, true, name, out);
+        // With access control, the replica of a client agent lacks the prepared queries that its token may not read.
+        let has_all_queries =
+            view.rights == Rights::Unlimited || self.forwarding == Forwarding::OtherDatacenters;
+        let is_parent = is_parent((settings, &self.zones), view.catalog, has_all_queries, name, out);
         let request = sign::Request {
             keys,
             settings,
@@ -148,72 +146,6 @@ pub fn signed_depth(
     let is_valid =
         matches!(query.qclass, class::IN | class::ANY) && query.edns.is_none_or(|it| it.version == 0);
     (is_valid && (depth > 0 || !limits.is_for_parent(query))).then_some(depth)
-}
-
-/// Returns whether a response is NXDOMAIN although names below its name may exist: those of subsets, of tags, and of
-/// prepared queries with dots. `catalog` is `None` if the agent has none. Unless `has_all_queries` is set, it may lack
-/// prepared queries.
-pub fn is_parent(
-    (settings, zones): (&Settings, &CatalogZones),
-    catalog: Option<&Catalog>,
-    has_all_queries: bool,
-    name: &Name,
-    response: &[u8],
-) -> bool {
-    let is_nxdomain = response.get(3).is_some_and(|flags| flags & 0xf == Rcode::NxDomain as u8);
-    let Some(depth) = zones.split(name).filter(|_| is_nxdomain && !has_asterisk(name)) else { return false };
-    let has_rules = |catalog: &Catalog, lookup: &Lookup| {
-        matches!(lookup, Lookup::Service { tag: None, .. })
-            && Rules::find(catalog, (zones.own.name(), false), (name, depth), lookup).is_some()
-    };
-    // A server adds the first error for each name with traffic rules. In a stale response, the second one replaces it.
-    let may_be_service = || has_extended_error(response, &[NONE_HEALTHY, STALE_NXDOMAIN]);
-    let has_tag =
-        |lookup: &Lookup| matches!(lookup, Lookup::Service { tag: Some(tag), .. } if !tag.underscored);
-    let text = |part: &NamePart| {
-        let mut text = String::new();
-        name.write_text(part, &mut text);
-        text
-    };
-    match (zones.own.parse(name, depth), catalog) {
-        (Lookup::Service { service, .. }, _) if service.is_protocol(name) => true,
-        // Longer tags may exist in catalogs that this agent cannot search.
-        (lookup, _)
-            if has_tag(&lookup) && !(settings.failover.is_empty() && settings.fallback.is_empty()) =>
-        {
-            true
-        }
-        (ref lookup @ Lookup::Service { ref service, tag: Some(ref tag), .. }, Some(catalog))
-            if !tag.underscored =>
-        {
-            let entry = catalog.service(&text(service)).map(|entry| fast::at_port(entry, name, lookup));
-            entry.is_some_and(|entry| fast::has_names_below(entry, &text(tag)))
-        }
-        (Lookup::Query(part), Some(catalog)) if has_all_queries => {
-            let text = text(&part);
-            let is_below = |other: &str| fold(other).strip_suffix(&*text).is_some_and(|it| it.ends_with('.'));
-            let mut queries = catalog.queries().enumerate();
-            queries.any(|(at, query)| at == QUERIES_MAX || query.is_template() || is_below(&query.name))
-        }
-        (Lookup::Query(_), _) => true,
-        // The name may be that of a prepared query in another datacenter.
-        (Lookup::Unknown, _) if depth > 2 && name.label(depth - 2) == b"query" => true,
-        // All datacenters have the same config entries, so this catalog also has the rules of the others.
-        (Lookup::Unknown, Some(catalog)) => DatacenterPosition::find(name, depth).is_some_and(|position| {
-            let labels = DatacenterLabels::new(&String::from_utf8_lossy(name.label(position.label)));
-            let lookup = labels.parse(name, depth);
-            (position.is_certain || may_be_service()) && has_rules(catalog, &lookup)
-                || has_tag(&lookup) && may_be_service()
-        }),
-        (lookup, Some(catalog)) => has_rules(catalog, &lookup),
-        (_, None) => may_be_service(),
-    }
-}
-
-/// Returns whether a name has the label `*`. Such a name must not exist in a signed zone, because validators would take its
-/// signature for that of a wildcard, which is valid for all missing names beside it (RFC 4035 §5.3.4).
-fn has_asterisk(name: &Name) -> bool {
-    (0..name.count()).any(|at| name.label(at) == b"*")
 }
 
 /// Writes the response with the DNSKEY records. It does not depend on the catalog.

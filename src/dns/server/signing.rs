@@ -5,10 +5,11 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time};
 
 use crate::{
+    outage::CatalogState,
     protocol::{Ede, Query, response_writer::put_servfail},
     respond::{
-        CatalogZones, Client, Name, Published, ResponseLimits, Rights, Transport,
-        signed::{is_parent, signed_depth},
+        CatalogZones, Client, Name, Published, ResponseLimits, Rights, Transport, parents::is_parent,
+        signed::signed_depth,
     },
     settings::Settings,
     sign::{self, Outcome},
@@ -50,7 +51,9 @@ impl SigningQueue {
         let Some(depth) = signed_depth(&zones, settings, query, name, limits) else { return };
         // With access control, a replica lacks the prepared queries that its token may not read.
         let has_all_queries = published.rights == Rights::Unlimited;
-        let catalog = published.catalog.load_full();
+        // A catalog that is too old to answer may lack names that the server has.
+        let catalog =
+            published.catalog.load_full().filter(|_| published.freshness.get() != CatalogState::Forwarded);
         let is_parent = is_parent((settings, &zones), catalog.as_deref(), has_all_queries, name, response);
         drop(catalog);
         let request = |has_waited| {

@@ -1,6 +1,10 @@
 //! Tests of signed responses. hickory verifies their signatures.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use hickory_proto::{
     dnssec::{
@@ -16,12 +20,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Outcome, Request, Signer, fuzz, keys::*, now, signatures::Time};
 use crate::{
-    CatalogState, Client, DeferredQueries, Forwarding, Published, Responder, Settings, StaticZones,
+    CatalogState, Client, DeferredQueries, Forwarding, Published, Responder, Rights, Settings, StaticZones,
     Transport, View,
     protocol::{Opt, Parsed, Rcode, message::kind, wire},
-    respond::{CatalogZones, Name, ResponseLimits, context::NONE_HEALTHY, request, signed::is_parent},
+    respond::{CatalogZones, Name, ResponseLimits, context::NONE_HEALTHY, parents::is_parent, request},
 };
-use lictor_catalog::{Catalog, Check, Command, EntryWrite, NamedPort, Node, Register, Service, Status};
+use lictor_catalog::{
+    Catalog, Check, Command, EntryWrite, FormerCatalog, NamedPort, Node, Query, QueryWrite, Register,
+    Service, ServiceQuery, Status,
+};
 
 const DO: u8 = 0x80;
 const CO: u8 = 0x40;
@@ -362,6 +369,155 @@ fn names_above_a_named_port_are_not_denied() {
     ] {
         let response = agent.ask(&format!("{name}.consul"), kind::A, DO);
         assert_eq!((response.metadata.response_code, response.answers.len()), (code, answers), "{name}");
+    }
+}
+
+impl Agent {
+    /// Adds services, tags, subsets, nodes and prepared queries whose names have dots and underscores.
+    fn add_odd_names(&mut self) {
+        for (service, tags, status) in [
+            ("_b", &["a._a", "b"][..], Status::Passing),
+            ("_tcp", &["a"], Status::Critical),
+            ("b", &["a.b", "_a"], Status::Passing),
+            ("b", &["b"], Status::Critical),
+        ] {
+            let node = Node {
+                name: format!("a.{service}.{}", tags[0]).into(),
+                address: "10.1.0.9".into(),
+                ..Node::default()
+            };
+            let tags = tags.iter().map(|tag| (*tag).into()).collect();
+            let ports = vec![NamedPort { name: "a".into(), port: 90, default: true }].into();
+            let service = Service {
+                id: "odd".into(),
+                name: service.into(),
+                tags,
+                port: 90,
+                ports,
+                ..Service::default()
+            };
+            let checks =
+                vec![Check { id: "up".into(), service_id: "odd".into(), status, ..Check::default() }];
+            let register = Register { node, service: Some(service), checks, ..Register::default() };
+            self.catalog.apply(Command::Register(Box::new(register))).0.unwrap();
+        }
+        for (name, service) in [("a.b", "b"), ("a._b", "b"), ("b._a._tcp", "b"), ("a", "b"), ("_tcp", "none")]
+        {
+            let service = ServiceQuery { service: service.into(), ..ServiceQuery::default() };
+            let query = Query { id: uuid::Uuid::new_v4(), name: name.into(), service, ..Query::default() };
+            self.catalog.apply(Command::Query(QueryWrite::Create(query.into()))).0.unwrap();
+        }
+        let entry = r#"[{"Kind": "service-resolver", "Name": "port", "Meta": {"lictor-dns": "true"},
+            "Subsets": {"a": {"Filter": "Service.Port == 1"}}}]"#;
+        self.catalog.apply(Command::ConfigEntries(EntryWrite::parse("dc1", entry).unwrap())).0.unwrap();
+    }
+
+    /// Returns the names with addresses among all that have up to three of some labels before one of these ends.
+    fn find_names(&mut self, ends: &[&str]) -> Vec<String> {
+        let mut level = Vec::from_iter(ends.iter().map(|end| end.to_string()));
+        let mut found = Vec::new();
+        for _ in 0..3 {
+            let children =
+                |name: &String| ["a", "b", "_a", "_b", "_tcp"].map(|label| format!("{label}.{name}"));
+            level = level.iter().flat_map(children).collect();
+            let has_address = |name: &&String| self.unsigned(&UDP, &query(name, kind::A, 0))[7] > 0;
+            found.extend(level.iter().filter(has_address).cloned());
+        }
+        found
+    }
+}
+
+/// Returns all names above these, up to the zone `consul`.
+fn ancestors(names: &[String]) -> BTreeSet<&str> {
+    names.iter().flat_map(|name| name.match_indices('.').map(|(at, _)| &name[at + 1..])).collect()
+}
+
+const ENDS: [&str; 12] = [
+    "consul",
+    "dc1.consul",
+    "dc1.dc.consul",
+    "service.consul",
+    "service.x.dc.dc1.dc.consul",
+    "service.a.port.consul",
+    "service.a.port.dc1.consul",
+    "query.consul",
+    "_tcp.query.dc1.consul",
+    "node.consul",
+    "node.dc1.dc.consul",
+    "service.x.y.consul",
+];
+
+#[test]
+fn no_parent_of_an_existing_name_is_denied() {
+    let mut agent = Agent::new(0);
+    agent.settings.alt_domain = Some("x.y.consul".into());
+    agent.add_odd_names();
+    let names = agent.find_names(&ENDS);
+    assert!(names.iter().any(|name| name == "_a.b._tcp.query.consul"));
+    assert!(ENDS.iter().all(|end| names.iter().any(|name| name.ends_with(end))), "{names:?}");
+    for state in ["current", "former"] {
+        let is_denied = |agent: &mut Agent, name: &str| {
+            super::with_signer(|signer| *signer = Signer::default());
+            agent.respond(&UDP, &query(name, kind::A, DO | CO))[3] & 0xf == Rcode::NxDomain as u8
+        };
+        let denied = Vec::from_iter(ancestors(&names).into_iter().filter(|name| is_denied(&mut agent, name)));
+        assert_eq!(denied, [""; 0], "in the {state} catalog");
+        for name in
+            ["c._tcp.query", "_c.c._tcp.query", "b.a.query", "_c._b.service", "c.node", "c.dc1.dc", "c"]
+        {
+            assert!(is_denied(&mut agent, &format!("{name}.consul")), "{name} in the {state} catalog");
+        }
+        agent.catalog = Catalog::default().with_former(Some(FormerCatalog::new(&agent.catalog)));
+    }
+}
+
+/// The agent that signs has the response of a server, but not its catalog.
+#[test]
+fn no_parent_is_denied_by_an_agent_that_cannot_search() {
+    let mut server = Agent::new(0);
+    server.add_odd_names();
+    let names = server.find_names(&ENDS[..11]);
+    let empty = Catalog::default();
+    let other_datacenter = Settings { datacenter: "south".into(), ..Settings::default() };
+    let fallback = std::net::SocketAddr::from(([192, 0, 2, 1], 53));
+    let with_fallback = Settings { fallback: vec![fallback.into()], ..Settings::default() };
+    for (title, settings, catalog, end) in [
+        ("no replica", &Settings::default(), None, "consul"),
+        ("another datacenter", &other_datacenter, Some(&server.catalog.clone()), "dc1.consul"),
+        ("fallback", &with_fallback, Some(&empty), "consul"),
+    ] {
+        let zones = CatalogZones::new(settings);
+        let is_denied = |text: &&str| {
+            let response = server.unsigned(&UDP, &query(text, kind::A, DO));
+            let bytes = [&wire::name_of(text).unwrap()[..], &[0]].concat();
+            response[3] & 0xf == Rcode::NxDomain as u8
+                && !is_parent((settings, &zones), catalog, true, &Name::new(&bytes), &response)
+        };
+        let parents = ancestors(&names).into_iter().filter(|name| name.ends_with(end));
+        assert_eq!(Vec::from_iter(parents.filter(is_denied)), [""; 0], "{title}");
+    }
+}
+
+#[test]
+fn replica_with_access_control_does_not_deny_hidden_queries_below_a_known_one() {
+    let mut agent = Agent::new(0);
+    let service = ServiceQuery { service: "none".into(), ..ServiceQuery::default() };
+    let known = Query { id: uuid::Uuid::new_v4(), name: "b".into(), service, ..Query::default() };
+    agent.catalog.apply(Command::Query(QueryWrite::Create(known.into()))).0.unwrap();
+    let zones = StaticZones::default();
+    let view = View::new(Some(&agent.catalog), &agent.settings, &zones, CatalogState::Current);
+    for (rights, code) in
+        [(Rights::Unlimited, ResponseCode::NXDomain), (Rights::OwnToken, ResponseCode::NoError)]
+    {
+        let (mut responder, mut response) = (Responder::new(1).with_forwarding(Forwarding::All), Vec::new());
+        super::with_signer(|signer| *signer = Signer::default());
+        responder.respond(
+            &View { rights, ..view },
+            &UDP,
+            &query("b.query.consul", kind::A, DO),
+            &mut response,
+        );
+        assert_eq!(verified(&response).metadata.response_code, code, "{rights:?}");
     }
 }
 
