@@ -77,7 +77,8 @@ impl Driver {
     pub(super) fn accept(&mut self, accepted: io::Result<(net::Stream, SocketAddr)>) {
         let (tcp, from) = match accepted {
             Ok((tcp, from)) => (tcp, socket::canonical(from)),
-            Err(_) => {
+            Err(error) => {
+                self.accept_errors.record(&error, now());
                 self.accept_at = Some(now() + ACCEPT_RETRY_DELAY);
                 return;
             }

@@ -111,6 +111,7 @@ pub struct Driver {
     save_at: Option<Instant>,
     rejections: RejectionLog,
     accept_at: Option<Instant>,
+    accept_errors: net::AcceptErrors,
     members: watch::Sender<Members>,
     /// Whether the machine has other members than `members`.
     has_unpublished_members: bool,
@@ -226,6 +227,7 @@ impl Driver {
             save_at: None,
             rejections: RejectionLog::default(),
             accept_at: None,
+            accept_errors: net::AcceptErrors::default(),
             members,
             has_unpublished_members: false,
             publish_at: now(),

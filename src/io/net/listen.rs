@@ -10,8 +10,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::stream::Stream;
-use crate::task::SpawnBoxed;
+use super::{descriptors::AcceptErrors, stream::Stream};
+use crate::{clock, task::SpawnBoxed};
 
 /// A listener of [`serve`].
 pub trait Accept: Send + Sync {
@@ -158,6 +158,7 @@ pub async fn serve<L: Accept, T: Future<Output = ()> + Send + 'static>(
     mut handle: impl FnMut(L::Connection) -> Option<T>,
 ) {
     let mut connections = JoinSet::new();
+    let mut errors = AcceptErrors::default();
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
@@ -176,7 +177,10 @@ pub async fn serve<L: Accept, T: Future<Output = ()> + Send + 'static>(
                     connections.spawn_boxed(task);
                 }
             }
-            Err(_) => sleep(ERROR_PAUSE).await,
+            Err(error) => {
+                errors.record(&error, clock::now());
+                sleep(ERROR_PAUSE).await;
+            }
         }
     }
     drop(listener);

@@ -4,6 +4,7 @@
 
 mod client_limit;
 mod datagram;
+mod descriptors;
 pub mod http1;
 pub mod http2;
 mod listen;
@@ -23,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use client_limit::{ClientLimiter, ClientLimits, LimitReached, Permit};
 pub use datagram::{BoundDatagram, Datagram};
+pub use descriptors::{AcceptErrors, has_free_descriptor};
 pub use listen::{Accept, BoundListener, Listener, bind, bind_even_if_absent, serve};
 #[cfg(any(test, debug_assertions))]
 pub use lookup::fuzz;
