@@ -96,6 +96,8 @@ fn shared(cluster: &Cluster) -> Vec<Problem> {
         };
         problems.push(Problem::new(NOT_RENEWED, node, text));
     }
+    let stall = cluster.raft().and_then(|raft| raft.stall());
+    problems.extend(stall.map(|stall| Problem::new(SERVER, node, stall.to_string())));
     let vote = cluster.server().and_then(|server| server.unwanted_vote());
     problems.extend(vote.map(|text| Problem::new(VOTES, node, text)));
     if let Some(replica) = cluster.replica() {

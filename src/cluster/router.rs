@@ -1,7 +1,12 @@
 //! Decides which server handles a request about the datacenter: this one or the leader. Holds requests while there is
 //! no leader, and repeats failed ones if that is safe.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{
     sync::watch,
@@ -116,6 +121,8 @@ enum Decision {
 const AGENT_HOLD: Duration = Duration::from_secs(1);
 /// How long a replaced leader may still answer a request that must not be repeated.
 const REPLACED_WAIT: Duration = Duration::from_millis(200);
+/// Time without a response to a forwarded request after which the leader must test whether it can commit.
+const DOUBT_WAIT: Duration = Duration::from_millis(500);
 /// Pauses between attempts. A change of the leader ends them early.
 const RETRY: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_millis(500));
 
@@ -178,7 +185,9 @@ impl Router {
             let start = Instant::now();
             let result = match place {
                 Place::Leader { node_id, .. } => {
-                    unless_replaced(node_id, leadership.clone(), hold, rules.repeat, attempt(place)).await
+                    let response =
+                        unless_replaced(node_id, leadership.clone(), hold, rules.repeat, attempt(place));
+                    self.observe_leader(rules, pin!(response)).await
                 }
                 Place::Here | Place::AnyServer => attempt(place).await,
             };
@@ -198,6 +207,33 @@ impl Router {
             wait_for_change(&mut leadership, deadline.min(now + RETRY.pause(retries))).await;
             retries += 1;
         }
+    }
+
+    /// Waits for the response of the leader, and reports to Raft if it is late or missing. The leader cannot notice by
+    /// itself that requests do not reach it.
+    async fn observe_leader<T>(
+        &self,
+        rules: Rules,
+        mut response: Pin<&mut impl Future<Output = Result<T, CallError>>>,
+    ) -> Result<T, CallError> {
+        if rules.waits {
+            return response.await;
+        }
+        let result = match timeout(DOUBT_WAIT, &mut response).await {
+            Ok(result) => result,
+            Err(_) => {
+                self.raft.leader_is_slow();
+                response.await
+            }
+        };
+        let is_lost = |error: &&CallError| {
+            matches!(
+                error,
+                CallError::Dial(_) | CallError::NotSent | CallError::Broken(_) | CallError::TimedOut
+            )
+        };
+        self.raft.leader_called(result.as_ref().err().filter(is_lost).map(ToString::to_string));
+        result
     }
 
     /// Returns once there has been no leader for so long that requests fail. Blocking queries then end, because this

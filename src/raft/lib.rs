@@ -60,7 +60,7 @@ use elections::election_task;
 use elections::processes;
 use lictor_catalog::{Catalog, Subscribe, Subscription, Topic};
 use lictor_io::{
-    supervisor::Supervisor,
+    supervisor::{Job, Supervisor},
     task::{spawn, spawn_blocking},
     threads::{Executor, ReservedThread},
 };
@@ -88,6 +88,7 @@ pub use snapshots::archive_consul::{detect_consul_archive, read_consul_archive};
 pub use state_machine::RecentChanges;
 pub use storage::recover::Recovery;
 pub use types::Types;
+pub use writes::failures::Stall;
 pub use writes::propose_error::ProposeError;
 
 /// Settings of Raft on this server.
@@ -142,6 +143,8 @@ pub struct Raft {
     processes: processes::Processes,
     counters: Arc<Counters>,
     supervisor: Supervisor,
+    /// Receives the results of the commands of this leader, and of the requests to another one.
+    failed_writes: Job,
     peer: Peer,
 }
 
@@ -247,6 +250,7 @@ impl Raft {
             network: network.clone(),
             consensus: consensus.clone(),
             log: log.clone(),
+            space: space.clone(),
             leadership: sender,
             freshness: freshness::Freshness::default(),
         };
@@ -272,6 +276,7 @@ impl Raft {
             fixed_command_version: Arc::default(),
             processes: processes::Processes::default(),
             counters,
+            failed_writes: supervisor.job(&writes::failures::WRITES),
             supervisor,
             peer,
         };
@@ -452,7 +457,7 @@ impl Raft {
         &self.published
     }
 
-    /// Returns the supervisor that reports failed writes of snapshots.
+    /// Returns the supervisor that reports failed writes of commands and of snapshots.
     pub fn supervisor(&self) -> &Supervisor {
         &self.supervisor
     }

@@ -14,6 +14,8 @@
 //! Before it becomes a candidate, a server asks the others whether they would vote for it (a pre-vote). So a server
 //! that has lost its connection to the leader, but not to the others, causes no election.
 //!
+//! A leader that cannot commit becomes silent, too; `progress` decides that.
+//!
 //! openraft counts the votes and replicates the log. Its own timers are off.
 
 use std::{
@@ -24,6 +26,7 @@ use std::{
 
 use tokio::time::Instant;
 
+use super::progress::{Obstacle, Progress, Standby};
 use crate::ServerId;
 use lictor_io::backoff::Backoff;
 
@@ -66,7 +69,27 @@ impl Timing {
     pub fn election_wait(&self) -> Duration {
         self.lease
     }
+
+    /// Returns the duration of a write from which a server may not save its vote within `election_wait`.
+    pub(crate) fn slow_write(&self) -> Duration {
+        self.election_wait() / 2
+    }
+
+    /// Returns how long the response to a heartbeat waits for the disk. It then arrives before the next one is due.
+    pub(crate) fn heartbeat_answer_wait(&self) -> Duration {
+        self.heartbeat.mul_f64(0.75)
+    }
+
+    /// Returns how long a leader that cannot commit sends no heartbeats. This suffices for several elections, or
+    /// for the test write of a slow disk.
+    fn step_aside_wait(&self) -> Duration {
+        self.lost * 4 + Duration::from_secs(6)
+    }
 }
+
+/// Number of attempts to be elected that need a free file descriptor and large packets. Later ones need neither,
+/// because no other server has won.
+const STRICT_ATTEMPTS: u32 = 3;
 
 /// The voters of the Raft configuration. While they change, there are two sets, and a decision needs a majority of
 /// each.
@@ -76,6 +99,11 @@ pub struct Voters(pub Vec<BTreeSet<ServerId>>);
 impl Voters {
     pub fn contains(&self, server: ServerId) -> bool {
         self.0.iter().any(|voters| voters.contains(&server))
+    }
+
+    /// Returns whether these servers can decide.
+    pub fn is_majority(&self, servers: &[ServerId]) -> bool {
+        self.reached_by_majority(|id| servers.contains(&id).then_some(())).is_some()
     }
 
     /// Returns all voters except this server.
@@ -126,12 +154,16 @@ pub enum Action {
     Heartbeat(ServerId, u64),
     /// Ask this server whether it can be reached. Unlike a heartbeat, this does not renew its lease.
     Ping(ServerId),
-    /// Ask this server whether it would vote for this one.
-    AskForVote(ServerId),
+    /// Ask this server whether it would vote for this one. A strict attempt must fail if this one could not commit.
+    AskForVote { server: ServerId, is_strict: bool },
     /// Sync a small write, because a leader with a slow disk would slow down all writes.
     TestDisk,
-    /// Become a candidate.
-    Elect,
+    /// Become a candidate. The election is slow if this server or one of its supporters has a slow disk.
+    Elect { is_slow: bool },
+    /// Check whether this server can commit, as the leader of this term.
+    CheckProgress(u64),
+    /// Test within this time whether this server could commit instead of the leader.
+    Trial(Duration),
 }
 
 /// State of elections on this server.
@@ -143,6 +175,10 @@ pub struct Election {
     started: Instant,
     /// When the last heartbeat or log entries of a leader arrived.
     heard: Option<Instant>,
+    /// When openraft last accepted a heartbeat or log entries. It is before `heard` while the disk is busy.
+    accepted_at: Option<Instant>,
+    /// The leader and term of the last heartbeat, if openraft could not accept it yet.
+    announced: Option<(ServerId, u64)>,
     /// When a majority last confirmed an earlier leadership of this server.
     led_until: Option<Instant>,
     /// Whether the leader's port has refused a connection since its last heartbeat, so its process has ended.
@@ -154,10 +190,14 @@ pub struct Election {
     failures: u32,
     /// Whether a test write is in progress.
     is_testing_disk: bool,
+    /// Whether a slow test write has ended between two attempts. It counts for the next one, because slow servers would
+    /// otherwise keep taking the support of the others from each other.
+    has_slow_test: bool,
     promise: Option<Promise>,
     /// The last leader that has resigned in favor of this server, and its term.
     predecessor: Option<(ServerId, u64)>,
     leading: Leading,
+    pub standby: Standby,
 }
 
 /// A promise to support only this server for a moment, so that votes are not split.
@@ -179,6 +219,8 @@ enum Campaign {
         granted: BTreeMap<ServerId, Instant>,
         /// Whether the test write has finished.
         is_disk_tested: bool,
+        /// Whether this server or one that would vote for it has a slow disk.
+        is_slow: bool,
     },
     /// This server has asked openraft to start an election.
     Standing { until: Instant },
@@ -207,6 +249,11 @@ struct Leading {
     is_silent: bool,
     /// The leadership is being transferred until this time.
     transfer_until: Option<Instant>,
+    /// Whether this server has let the others elect a leader, and none has accepted a heartbeat since.
+    has_stepped_aside: bool,
+    /// Whether another server has a later vote. openraft may not know it yet, because it waits for the disk.
+    is_replaced: bool,
+    progress: Progress,
 }
 
 impl Election {
@@ -220,15 +267,19 @@ impl Election {
             status: Status::default(),
             started: now,
             heard: None,
+            accepted_at: None,
+            announced: None,
             led_until: None,
             is_leader_dead: false,
             must_check_leader: false,
             campaign: Campaign::Waiting { until },
             failures: 0,
             is_testing_disk: false,
+            has_slow_test: false,
             promise: None,
             predecessor: None,
             leading: Leading::default(),
+            standby: Standby::default(),
         }
     }
 
@@ -251,6 +302,7 @@ impl Election {
             };
             if status.leads_in.is_some() {
                 self.failures = 0;
+                self.announced = None;
             } else {
                 // The next leader sends a heartbeat soon.
                 self.wait_for_leader(now);
@@ -273,10 +325,27 @@ impl Election {
     /// before.
     pub fn leader_heard(&mut self, now: Instant) -> bool {
         let was_lost = self.leader(now).is_none();
+        self.accepted_at = Some(now);
+        self.announced = None;
+        self.leader_is_alive(now);
+        was_lost
+    }
+
+    /// Records a heartbeat of this leader and term that openraft cannot accept, because it waits for the disk. This
+    /// server follows that leader meanwhile, so it forwards requests and starts no election.
+    pub fn heartbeat_postponed(&mut self, leader: (ServerId, u64), now: Instant) {
+        // A candidate may be saving its own vote, which openraft reports only afterwards.
+        if !self.is_candidate() && self.announced.is_none_or(|(_, term)| term <= leader.1) {
+            self.announced = Some(leader);
+            self.leader_is_alive(now);
+        }
+    }
+
+    fn leader_is_alive(&mut self, now: Instant) {
         self.heard = Some(now);
+        self.has_slow_test = false;
         (self.is_leader_dead, self.must_check_leader, self.failures) = (false, false, 0);
         self.wait_for_leader(now);
-        was_lost
     }
 
     /// Records that another server has closed a connection to this one. Returns whether it is the leader, whose process
@@ -310,13 +379,13 @@ impl Election {
     /// Returns the leader that this server follows, and its term. `None` if it was not heard for too long.
     pub fn leader(&self, now: Instant) -> Option<(ServerId, u64)> {
         let is_alive = self.heard.is_some_and(|heard| now - heard < self.timing.lost) && !self.is_leader_dead;
-        self.status.leader.filter(|_| is_alive && self.leading.term.is_none())
+        self.announced.or(self.status.leader.filter(|_| self.leading.term.is_none())).filter(|_| is_alive)
     }
 
     /// Returns the time since a leader was last heard. If this server led itself, returns the time since a majority
     /// last confirmed it.
     pub fn last_contact(&self, now: Instant) -> Option<Duration> {
-        self.heard.max(self.last_led(now)).map(|last| now - last)
+        self.accepted_at.max(self.last_led(now)).map(|last| now - last)
     }
 
     /// Returns when a majority last confirmed that this server led and had all confirmed writes.
@@ -366,16 +435,45 @@ impl Election {
         }
     }
 
+    /// Records that a server which would vote for this one has a slow disk.
+    pub fn supporter_is_slow(&mut self) {
+        if let Campaign::Asking { is_slow, .. } = &mut self.campaign {
+            *is_slow = true;
+        }
+    }
+
+    /// Gives a slow election more time. Returns `false` if this server is no longer a candidate.
+    pub fn extend_candidacy(&mut self, now: Instant) -> bool {
+        let is_candidate = self.is_candidate();
+        if is_candidate {
+            self.stand_until(now + self.timing.lost);
+        }
+        is_candidate
+    }
+
+    fn is_candidate(&self) -> bool {
+        self.leading.term.is_none() && matches!(self.campaign, Campaign::Standing { .. })
+    }
+
+    fn stand_until(&mut self, until: Instant) {
+        self.campaign = Campaign::Standing { until };
+        self.promise = Some(Promise { to: self.id, until, has_voted: true });
+    }
+
     /// Records how long the test write took. If it was slow, the first attempt is postponed, so that a faster server
     /// can be elected.
     pub fn disk_tested(&mut self, took: Duration, now: Instant) {
         self.is_testing_disk = false;
         match &mut self.campaign {
-            Campaign::Asking { is_disk_tested, .. } if took <= self.timing.lease || self.failures > 0 => {
+            Campaign::Asking { is_disk_tested, is_slow, .. }
+                if took <= self.timing.lease || self.failures > 0 =>
+            {
                 *is_disk_tested = true;
+                *is_slow |= took > self.timing.slow_write();
             }
             Campaign::Asking { .. } => self.retry_later(now),
-            Campaign::Waiting { .. } | Campaign::Standing { .. } => {}
+            Campaign::Waiting { .. } => self.has_slow_test = self.failures > 0 && took > self.timing.lease,
+            Campaign::Standing { .. } => {}
         }
     }
 
@@ -431,6 +529,7 @@ impl Election {
         self.leading.answered.insert(server, sent);
         if lease.is_some() {
             self.leading.accepted.insert(server, sent);
+            self.leading.has_stepped_aside &= self.leading.transfer_until.is_some();
             self.leading.shortest_lease = self.leading.shortest_lease.min(lease).or(lease);
         }
     }
@@ -447,7 +546,8 @@ impl Election {
 
     /// Returns the term in which this server leads, has all confirmed writes, and reaches a majority.
     pub fn leads_in(&self) -> Option<u64> {
-        self.leading.term.filter(|_| self.leading.is_ready && !self.leading.is_silent)
+        let Leading { term, is_ready, is_silent, has_stepped_aside, .. } = self.leading;
+        term.filter(|_| is_ready && !is_silent && !has_stepped_aside)
     }
 
     /// Returns whether this server may send heartbeats and log entries.
@@ -505,6 +605,34 @@ impl Election {
         self.leading.is_silent = true;
     }
 
+    /// Returns the progress of this server, if it leads in this term.
+    pub fn progress(&mut self, term: u64) -> Option<&mut Progress> {
+        (self.leading.term == Some(term)).then_some(&mut self.leading.progress)
+    }
+
+    /// Returns why this server cannot commit, if it has led like that for long.
+    pub fn obstacle(&self, now: Instant) -> Option<Obstacle> {
+        self.leading.progress.problem(now).filter(|_| !self.leading.is_replaced)
+    }
+
+    /// Handles the report that another voter could commit. If this leader cannot, it stops heartbeats and reads for a
+    /// while, and returns the reason. It writes nothing for that, because its disk may hang.
+    pub fn step_aside(&mut self, term: u64, now: Instant) -> Option<Obstacle> {
+        let obstacle = self.progress(term)?.successor_found(now)?;
+        self.leading.transfer_until = Some(now + self.timing.step_aside_wait());
+        self.leading.is_silent = true;
+        self.leading.has_stepped_aside = true;
+        Some(obstacle)
+    }
+
+    /// Ends the leadership of this term, because another server has a later vote. Returns whether that is new.
+    pub fn replaced(&mut self, term: u64) -> bool {
+        let is_new = self.leading.term == Some(term) && !self.leading.is_replaced;
+        self.leading.is_replaced |= is_new;
+        self.leading.is_silent |= is_new;
+        is_new
+    }
+
     /// Returns the time at which `next` must run again.
     pub fn due(&self, now: Instant) -> Option<Instant> {
         if self.leading.term.is_some() {
@@ -514,7 +642,7 @@ impl Election {
         }
         let campaign = match &self.campaign {
             Campaign::Waiting { until } | Campaign::Standing { until } => Some(*until),
-            Campaign::Asking { until, granted, is_disk_tested } => match self.votes_ready_at(granted) {
+            Campaign::Asking { until, granted, is_disk_tested, .. } => match self.votes_ready_at(granted) {
                 None => Some(*until),
                 // Otherwise `disk_tested` will change the state.
                 Some(ready) => is_disk_tested.then_some(ready),
@@ -545,33 +673,42 @@ impl Election {
         if !self.status.voters.contains(self.id) {
             return vec![];
         }
+        if let Some(limit) = self.standby.begin_trial(now) {
+            return vec![Action::Trial(limit)];
+        }
         let others = self.status.voters.others(self.id);
         match &self.campaign {
             Campaign::Waiting { until } if *until <= now => {
+                let has_slow_test = std::mem::take(&mut self.has_slow_test);
                 self.campaign = Campaign::Asking {
                     until: now + self.timing.pre_vote_wait(),
                     granted: BTreeMap::new(),
-                    is_disk_tested: false,
+                    is_disk_tested: has_slow_test,
+                    is_slow: has_slow_test,
                 };
                 let until = now + self.timing.pre_vote_wait();
                 self.promise = Some(Promise { to: self.id, until, has_voted: false });
                 // If the disk has not finished the last test write, its result counts for this attempt.
-                let test = (!std::mem::replace(&mut self.is_testing_disk, true)).then_some(Action::TestDisk);
-                test.into_iter().chain(others.into_iter().map(Action::AskForVote)).collect()
+                let needs_test = !has_slow_test && !std::mem::replace(&mut self.is_testing_disk, true);
+                let test = needs_test.then_some(Action::TestDisk);
+                let is_strict = self.failures < STRICT_ATTEMPTS;
+                let ask = |server| Action::AskForVote { server, is_strict };
+                test.into_iter().chain(others.into_iter().map(ask)).collect()
             }
-            Campaign::Asking { until, granted, is_disk_tested } => match self.votes_ready_at(granted) {
-                Some(ready) if *is_disk_tested && ready <= now => {
-                    let until = now + self.timing.election_wait();
-                    self.campaign = Campaign::Standing { until };
-                    self.promise = Some(Promise { to: self.id, until, has_voted: true });
-                    vec![Action::Elect]
+            Campaign::Asking { until, granted, is_disk_tested, is_slow } => {
+                match self.votes_ready_at(granted) {
+                    Some(ready) if *is_disk_tested && ready <= now => {
+                        let is_slow = *is_slow && !others.is_empty();
+                        self.stand_until(now + self.timing.election_wait());
+                        vec![Action::Elect { is_slow }]
+                    }
+                    None if *until <= now => {
+                        self.retry_later(now);
+                        vec![]
+                    }
+                    _ => vec![],
                 }
-                None if *until <= now => {
-                    self.retry_later(now);
-                    vec![]
-                }
-                _ => vec![],
-            },
+            }
             Campaign::Standing { until } if *until <= now => {
                 self.retry_later(now);
                 vec![]
@@ -595,6 +732,7 @@ impl Election {
         }
         self.leading.next = Some(now + self.timing.heartbeat);
         match self.leading.transfer_until {
+            _ if self.leading.is_replaced => return vec![],
             Some(until) if now < until => return vec![],
             _ => self.leading.transfer_until = None,
         }
@@ -608,7 +746,13 @@ impl Election {
         sent.extend(free.iter().map(|peer| (*peer, now)));
         let term = self.leading.term.unwrap_or_default();
         let message = |peer| if is_silent { Action::Ping(peer) } else { Action::Heartbeat(peer, term) };
-        free.into_iter().map(message).collect()
+        let mut actions: Vec<Action> = free.into_iter().map(message).collect();
+        if is_silent {
+            self.leading.progress.majority_lost();
+        } else if !self.is_alone() && self.leading.progress.begin_check(now) {
+            actions.push(Action::CheckProgress(term));
+        }
+        actions
     }
 }
 

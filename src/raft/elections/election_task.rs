@@ -11,17 +11,25 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::election::{Action, PreVote, Status, Voters};
+use super::{
+    election::{Action, PreVote, Status, Voters},
+    progress::{LEADER_TRIAL_WAIT, Observation, Obstacle},
+    resignation::adopt_vote,
+    slow_election::SlowElection,
+    trial,
+};
 use crate::{
     Leadership, Peer, ServerId, Types,
     freshness::Freshness,
     messaging::{
-        messages::{Request, Response},
+        messages::{Receiver, Request, Response, padding},
         network::Network,
+        voter_calls::Electorate,
     },
     peer::VersionedPeer,
-    storage::log::Log,
+    storage::{disk_space::FreeSpace, log::Log},
 };
+use lictor_io::net::has_free_descriptor;
 use lictor_rpc::{Lane, LaneError, Pending};
 
 type ServerMetrics = openraft::metrics::RaftServerMetrics<ServerId, VersionedPeer>;
@@ -32,6 +40,7 @@ pub struct ElectionTask {
     pub network: Network,
     pub consensus: openraft::Raft<Types>,
     pub log: Log,
+    pub space: FreeSpace,
     pub leadership: watch::Sender<Leadership>,
     pub freshness: Freshness,
 }
@@ -128,23 +137,30 @@ impl ElectionTask {
                 let applied = applied.map(|applied| applied.index);
                 // Read this before the call, because later confirmations could overtake the response.
                 let confirmed = self.network.confirmed_by(server, vote);
-                let response =
-                    call(server, timing.lost, Request::Heartbeat { vote: vote.into(), applied }).await;
-                match response {
+                let trial_millis = self.successor_trial(term).map(|limit| limit.as_millis() as u64);
+                let heartbeat = Request::Heartbeat { vote: vote.into(), applied, trial_millis };
+                match call(server, timing.lost, heartbeat).await {
                     Ok(Response::Done(receiver)) => {
                         let lease = Duration::from_millis(receiver.lease_millis);
                         self.network.answered(server, Some(lease));
+                        self.judge_progress(term, &receiver);
                         let last = receiver.last.map(LogId::from);
                         if let Some(confirmed) = confirmed.filter(|confirmed| last < Some(*confirmed)) {
                             let report = Request::LogIsIncomplete { confirmed: confirmed.into() };
                             drop(call(server, timing.lost, report).await);
                         }
                     }
-                    Ok(_) => {
-                        // openraft learns from its own heartbeat that another server was elected.
+                    Ok(Response::HigherVote(higher)) => {
+                        let is_new = self.network.election().replaced(term);
                         self.network.answered(server, None);
-                        drop(self.consensus.trigger().heartbeat().await);
+                        if is_new {
+                            self.network.election_changed();
+                            // If this fails, Raft has stopped.
+                            drop(adopt_vote(&self.consensus, higher.into()).await);
+                        }
                     }
+                    // The server is writing to its disk. Callers that wait for a lease would only ask it again at once.
+                    Ok(_) => self.network.election().answered(server, None),
                     Err(_) => self.network.election().not_answered(server),
                 }
             }
@@ -170,10 +186,15 @@ impl ElectionTask {
                     }
                 }
             }
-            Action::AskForVote(server) => {
+            Action::AskForVote { is_strict: true, .. } if !has_free_descriptor() => {}
+            Action::AskForVote { server, is_strict } => {
                 let last = self.log.last().map(Into::into);
-                let response = call(server, timing.pre_vote_wait(), Request::PreVote { last }).await;
-                if let Ok(Response::PreVoteGranted { lease_left_millis }) = response {
+                let padding = padding(if is_strict { PRE_VOTE_BYTES } else { 0 });
+                let response = call(server, timing.pre_vote_wait(), Request::PreVote { last, padding }).await;
+                if let Ok(Response::PreVoteGranted { lease_left_millis, is_disk_slow }) = response {
+                    if is_disk_slow {
+                        self.network.election().supporter_is_slow();
+                    }
                     let answer = PreVote::Granted { lease_left: Duration::from_millis(lease_left_millis) };
                     self.network.election().pre_vote_answered(server, answer, Instant::now());
                 }
@@ -184,11 +205,72 @@ impl ElectionTask {
                 self.network.election().disk_tested(took, Instant::now());
             }
             // If this fails, Raft has stopped.
-            Action::Elect => drop(self.consensus.trigger().elect().await),
+            Action::Elect { is_slow: false } => drop(self.consensus.trigger().elect().await),
+            Action::Elect { is_slow: true } => {
+                let ElectionTask { network, consensus, log, .. } = &self;
+                Box::pin(SlowElection { network, consensus, log, electorate: &self.electorate() }.run())
+                    .await;
+            }
+            Action::CheckProgress(term) => self.check_progress(term).await,
+            Action::Trial(limit) => {
+                let has_passed = self.trial(limit).await.is_ok();
+                self.network.election().standby.trial_ended(has_passed, Instant::now());
+            }
         }
+    }
+
+    /// Looks for signs that this leader cannot commit, and runs a trial if there are any.
+    async fn check_progress(&self, term: u64) {
+        let start = Instant::now();
+        let seen = Observation {
+            last: self.log.last().map(|last| last.index),
+            applied: self.consensus.data_metrics().borrow().last_applied.map(|applied| applied.index),
+            writing_for: self.log.activity().writing_for(),
+            lacks_descriptors: !has_free_descriptor(),
+        };
+        let needs_trial =
+            self.network.election().progress(term).is_some_and(|progress| progress.needs_trial(seen));
+        let result = if needs_trial { self.trial(LEADER_TRIAL_WAIT).await } else { Ok(()) };
+        if let Some(progress) = self.network.election().progress(term) {
+            progress.check_ended(result, start, Instant::now());
+        }
+    }
+
+    async fn trial(&self, limit: Duration) -> Result<(), Obstacle> {
+        Box::pin(trial::run(&self.network, &self.log, &self.space, &self.electorate(), limit)).await
+    }
+
+    /// Returns the time limit of the trial for which a heartbeat of this term asks, if this leader cannot commit.
+    fn successor_trial(&self, term: u64) -> Option<Duration> {
+        let disk_hangs = self.log.activity().hangs();
+        self.network.election().progress(term)?.successor_trial(disk_hangs, Instant::now())
+    }
+
+    /// Handles what the response to a heartbeat says about the progress of this leader.
+    fn judge_progress(&self, term: u64, receiver: &Receiver) {
+        let mut election = self.network.election();
+        if receiver.doubts_leader
+            && let Some(progress) = election.progress(term)
+        {
+            progress.doubted();
+        }
+        if receiver.has_passed_trial
+            && let Some(reason) = election.step_aside(term, Instant::now())
+        {
+            drop(election);
+            tracing::warn!(%reason, "this server cannot commit, so it lets the others elect another leader");
+        }
+    }
+
+    fn electorate(&self) -> Electorate {
+        let metrics = self.consensus.server_metrics();
+        let metrics = metrics.borrow();
+        Electorate { voters: status(&metrics).voters, peers: peers(&metrics) }
     }
 }
 
+/// Size of the padding of a strict pre-vote. It fills a packet of Ethernet.
+const PRE_VOTE_BYTES: usize = 1_500;
 /// The task wakes at least this often.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);
 

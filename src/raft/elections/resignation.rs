@@ -21,9 +21,16 @@ pub async fn end_leadership(
     let Some(next) = leader.leader_id.node_id.checked_add(1).filter(|next| *next != own) else {
         return Ok(());
     };
-    let vote = Vote::new(leader.leader_id.term, next);
+    adopt_vote(consensus, Vote::new(leader.leader_id.term, next)).await
+}
+
+/// Makes openraft accept and save this vote, unless it has a later one.
+///
+/// # Errors
+/// If Raft has stopped.
+pub async fn adopt_vote(consensus: &openraft::Raft<Types>, vote: Vote<ServerId>) -> Result<(), String> {
     // openraft saves the vote of each request for entries. It rejects the rest, because no log has this entry.
-    let prev_log_id = Some(LogId::new(leader.leader_id, u64::MAX));
+    let prev_log_id = Some(LogId::new(vote.leader_id, u64::MAX));
     let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
     consensus.append_entries(request).await.map(drop).map_err(|error| error.to_string())
 }

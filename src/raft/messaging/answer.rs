@@ -2,7 +2,9 @@
 
 use std::{
     net::SocketAddr,
+    pin::pin,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -10,11 +12,14 @@ use openraft::{
     EntryPayload, LogId, Vote,
     raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest},
 };
-use tokio::{sync::Mutex, time::Instant};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, timeout},
+};
 use uuid::Uuid;
 
 use super::{
-    messages::{self, Envelope, Request, Response, decode, encode},
+    messages::{self, Envelope, Request, Response, decode, encode, padding},
     network::Network,
 };
 use crate::{
@@ -23,6 +28,7 @@ use crate::{
         election::{Position, PreVote},
         processes::Processes,
         resignation::end_leadership,
+        trial::{PROBE_BYTES, syncs_within},
     },
     freshness::Freshness,
     snapshots::{snapshot_store::Snapshots, snapshot_transfer::Receiver},
@@ -81,14 +87,17 @@ impl RaftConnection for Connection {
 
     fn is_urgent(&self, request: &[u8]) -> bool {
         decode(request).is_ok_and(|envelope: Envelope| {
-            !matches!(envelope.request, Request::Append { .. } | Request::Snapshot { .. })
+            !matches!(
+                envelope.request,
+                Request::Append { .. } | Request::Probe { .. } | Request::Snapshot { .. }
+            )
         })
     }
 
     fn thread_for_entries(&self, request: &[u8]) -> Option<Executor> {
         let envelope: Envelope = decode(request).ok()?;
         let reserved = &self.responder.network.executors().reserved;
-        matches!(envelope.request, Request::Append { .. }).then(|| reserved.clone())
+        matches!(envelope.request, Request::Append { .. } | Request::Probe { .. }).then(|| reserved.clone())
     }
 }
 
@@ -143,7 +152,19 @@ impl Responder {
     async fn respond(&self, from: ServerId, request: Request, state: &State) -> Result<Response, String> {
         match request {
             Request::Ping => Ok(self.done()),
-            Request::PreVote { last } => {
+            Request::Probe { limit_millis, .. } => {
+                let has_synced =
+                    syncs_within(&self.log, &self.space, Duration::from_millis(limit_millis)).await;
+                Ok(if has_synced {
+                    Response::Probed { padding: padding(PROBE_BYTES) }
+                } else {
+                    Response::Refused
+                })
+            }
+            // This server could not save its vote.
+            Request::PreVote { .. } if self.log.activity().hangs() => Ok(Response::Refused),
+            Request::PreVote { last, .. } => {
+                let is_disk_slow = self.is_disk_slow();
                 let position =
                     |log_id: LogId<ServerId>| (log_id.leader_id.term, log_id.leader_id.node_id, log_id.index);
                 let last = last.map(LogId::from).map(position);
@@ -151,7 +172,7 @@ impl Responder {
                 Ok(match self.network.election().pre_vote(from, last, own, Instant::now()) {
                     PreVote::Granted { lease_left } => {
                         let lease_left_millis = lease_left.as_micros().div_ceil(1000) as u64;
-                        Response::PreVoteGranted { lease_left_millis }
+                        Response::PreVoteGranted { lease_left_millis, is_disk_slow }
                     }
                     PreVote::Refused => Response::Refused,
                 })
@@ -176,20 +197,8 @@ impl Responder {
                 self.consensus.trigger().elect().await.map_err(|error| error.to_string())?;
                 Ok(self.done())
             }
-            Request::Heartbeat { vote, applied } => {
-                let heartbeat = AppendEntriesRequest {
-                    vote: vote.into(),
-                    prev_log_id: None,
-                    entries: vec![],
-                    leader_commit: None,
-                };
-                let response = self.append(heartbeat).await?;
-                let own =
-                    self.consensus.data_metrics().borrow().last_applied.map_or(0, |applied| applied.index);
-                if let (Response::Done(_), Some(applied)) = (&response, applied) {
-                    self.freshness.heartbeat(applied, own, Instant::now());
-                }
-                Ok(response)
+            Request::Heartbeat { vote, applied, trial_millis } => {
+                self.heartbeat(vote.into(), applied, trial_millis.map(Duration::from_millis)).await
             }
             Request::Snapshot { vote, part, is_first, is_last } => {
                 let mut arriving = state.snapshot.lock().await;
@@ -261,7 +270,70 @@ impl Responder {
             is_disk_full: space != Space::Enough,
             has_reserve: space == Space::Reserve,
             process: self.network.process(),
+            ..messages::Receiver::default()
         })
+    }
+
+    fn is_disk_slow(&self) -> bool {
+        self.log.activity().is_slower_than(self.network.election().timing().slow_write())
+    }
+
+    /// Waits for a response of openraft, which does nothing else during a write. Returns `None` if the disk is still
+    /// writing after `wait`. openraft then handles the request later.
+    async fn unless_disk_is_busy<T>(&self, wait: Duration, response: impl Future<Output = T>) -> Option<T> {
+        let mut response = pin!(response);
+        match timeout(wait, &mut response).await {
+            Ok(response) => Some(response),
+            Err(_) if self.log.activity().writing_for().is_some() => None,
+            Err(_) => Some(response.await),
+        }
+    }
+
+    /// Answers a heartbeat, also during a slow write. Otherwise slow disks would look like a lost leader or majority.
+    async fn heartbeat(
+        &self,
+        vote: Vote<ServerId>,
+        applied: Option<u64>,
+        trial: Option<Duration>,
+    ) -> Result<Response, String> {
+        let wait = self.network.election().timing().heartbeat_answer_wait();
+        let heartbeat =
+            AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
+        // Heartbeats must not accumulate in the queue of openraft while the disk hangs.
+        let accepted = match self.log.activity().writing_for() > Some(wait) {
+            true => None,
+            false => self.unless_disk_is_busy(wait, self.append(heartbeat)).await,
+        };
+        let mut response = accepted.unwrap_or_else(|| Ok(self.postpone_heartbeat(vote)))?;
+        if matches!(response, Response::HigherVote(_)) {
+            return Ok(response);
+        }
+        if let Some(applied) = applied {
+            let own = self.consensus.data_metrics().borrow().last_applied.map_or(0, |applied| applied.index);
+            self.freshness.heartbeat(applied, own, Instant::now());
+        }
+        let standby = &mut self.network.election().standby;
+        let has_passed_trial = standby.heartbeat(trial);
+        if let Response::Done(receiver) = &mut response {
+            receiver.has_passed_trial = has_passed_trial;
+            receiver.doubts_leader = standby.take_doubt();
+        }
+        if trial.is_some() {
+            self.network.election_changed();
+        }
+        Ok(response)
+    }
+
+    /// Handles a heartbeat that openraft cannot accept now. It shows that the leader is alive, but renews no lease.
+    fn postpone_heartbeat(&self, vote: Vote<ServerId>) -> Response {
+        let own = self.consensus.server_metrics().borrow().vote;
+        if own > vote {
+            return Response::HigherVote(own.into());
+        }
+        let leader = (vote.leader_id.node_id, vote.leader_id.term);
+        self.network.election().heartbeat_postponed(leader, Instant::now());
+        self.network.election_changed();
+        Response::Refused
     }
 
     /// Passes entries or a heartbeat to openraft. If it accepts them, the leader is alive.
@@ -297,7 +369,14 @@ impl Responder {
         }
         let candidate = vote.candidate;
         let request = VoteRequest::new(vote.into(), last.map(Into::into));
-        let response = self.consensus.vote(request).await.map_err(|error| error.to_string())?;
+        let wait = self.network.election().timing().election_wait();
+        let Some(response) = self.unless_disk_is_busy(wait, self.consensus.vote(request)).await else {
+            // The candidate asks again, see `slow_election`.
+            self.network.election().voted(candidate, Instant::now());
+            self.network.election_changed();
+            return Ok(Response::Refused);
+        };
+        let response = response.map_err(|error| error.to_string())?;
         if response.vote_granted {
             self.network.election().voted(candidate, Instant::now());
             self.network.election_changed();

@@ -1,6 +1,6 @@
 //! Messages between servers about Raft, in MessagePack with field names. They change only by new fields and variants.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, ops::Not};
 
 use bytes::Bytes;
 use openraft::{LogId, Vote};
@@ -41,11 +41,19 @@ pub enum Request {
         /// Log index of the last entry that the leader has applied. `None` if it was just elected, so that its own
         /// catalog may lack confirmed writes.
         applied: Option<u64>,
+        /// The leader cannot commit. It asks each voter for a trial with this time limit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        trial_millis: Option<u64>,
     },
     /// Asks only whether the receiver can be reached.
     Ping,
     /// Asks whether the receiver would vote for the sender, whose log ends with this entry.
-    PreVote { last: Option<StoredLogId> },
+    PreVote {
+        last: Option<StoredLogId>,
+        /// Fills a packet, so that a server whose large packets are lost gets no support.
+        #[serde(default)]
+        padding: Bytes,
+    },
     Vote {
         vote: StoredVote,
         last: Option<StoredLogId>,
@@ -74,6 +82,8 @@ pub enum Request {
     },
     /// The receiver's log ends before an entry that it has confirmed to the sender. It must not vote any more.
     LogIsIncomplete { confirmed: StoredLogId },
+    /// Asks whether the receiver gets large packets, and syncs a write within this time.
+    Probe { limit_millis: u64, padding: Bytes },
 }
 
 /// State of a server that has accepted a request.
@@ -90,6 +100,12 @@ pub struct Receiver {
     pub has_reserve: bool,
     /// Random number of its process.
     pub process: u64,
+    /// Whether one of its requests to the leader has taken long or has failed since the last heartbeat.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub doubts_leader: bool,
+    /// Whether it has passed the trial that the heartbeats ask for.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub has_passed_trial: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -101,7 +117,11 @@ pub enum Response {
     PreVoteGranted {
         /// Time until the receiver can vote.
         lease_left_millis: u64,
+        /// Whether it may need longer to save its vote than openraft waits.
+        #[serde(default)]
+        is_disk_slow: bool,
     },
+    /// The request was not accepted. For a heartbeat or a vote, the receiver is still writing to its disk.
     Refused,
     Voted {
         vote: StoredVote,
@@ -112,6 +132,15 @@ pub enum Response {
     Conflict,
     /// Another process with the same Raft ID as the sender runs at this address.
     IdInUse(SocketAddr),
+    /// The receiver of a probe has synced a write in time.
+    Probed {
+        padding: Bytes,
+    },
+}
+
+/// Returns bytes that only make a message larger.
+pub fn padding(length: usize) -> Bytes {
+    vec![0; length].into()
 }
 
 /// Encodes a message. This fails only if a value cannot be represented, which is a bug.

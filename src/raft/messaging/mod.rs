@@ -3,3 +3,4 @@
 pub(crate) mod answer;
 pub(crate) mod messages;
 pub(crate) mod network;
+pub(crate) mod voter_calls;

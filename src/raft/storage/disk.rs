@@ -37,6 +37,7 @@ pub use self::writer::{Job, Shared, Work};
 #[cfg(test)]
 use super::sim_disk;
 use super::{
+    activity::Activity,
     damage::{Damage, DiskError},
     disk_space::{FreeSpace, Space},
     format,
@@ -187,6 +188,11 @@ impl Disk {
         self.syncs.clone()
     }
 
+    /// Returns the measurements of the current and the last write.
+    pub fn activity(&self) -> Activity {
+        self.shared.activity.clone()
+    }
+
     /// Appends entries, encoded by [`format::entry_bytes`]. `done` is called when they are durable.
     pub fn append(
         &self,
@@ -255,12 +261,20 @@ impl Disk {
     }
 
     fn send(&self, job: Job) -> Result<(), String> {
-        let sent = match lock(&self.open).as_ref().ok_or(CLOSED)? {
+        let open = lock(&self.open);
+        let open = open.as_ref().ok_or(CLOSED)?;
+        // The job is counted first, because the writer may complete it at once.
+        self.shared.activity.job_added();
+        let sent = match open {
             Open::File(file) => file.jobs.try_send(job).is_ok(),
             #[cfg(test)]
             Open::Simulated(disk) => disk.write(job, &self.shared),
         };
-        if sent { Ok(()) } else { Err(self.failure_text()) }
+        if !sent {
+            self.shared.activity.jobs_ended(1);
+            return Err(self.failure_text());
+        }
+        Ok(())
     }
 
     fn failure_text(&self) -> String {

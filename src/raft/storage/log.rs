@@ -16,6 +16,7 @@ use openraft::{
 use tokio::sync::watch;
 
 use super::{
+    activity::Activity,
     disk::{Disk, StoredState},
     entry_sizes::EntrySizes,
     format,
@@ -35,6 +36,7 @@ struct Shared {
     id: ServerId,
     rows: Mutex<Rows>,
     disk: Option<Disk>,
+    activity: Activity,
 }
 
 #[derive(Default)]
@@ -79,7 +81,8 @@ type StorageResult<T> = Result<T, StorageError<u64>>;
 impl Log {
     /// Creates an empty log without a disk.
     pub fn in_memory() -> Self {
-        Log(Arc::new(Shared { id: peer::random_id(), rows: Mutex::default(), disk: None }))
+        let activity = Activity::default();
+        Log(Arc::new(Shared { id: peer::random_id(), rows: Mutex::default(), disk: None, activity }))
     }
 
     /// Creates a log whose entries are stored on `disk`. `found` is what the disk contained when it was
@@ -94,7 +97,7 @@ impl Log {
         });
         let sizes = EntrySizes::new(last.map(|last| last.index), sizes);
         let rows = Rows { tail: BTreeMap::new(), sizes, vote, committed, purged, last };
-        Log(Arc::new(Shared { id, rows: Mutex::new(rows), disk: Some(disk) }))
+        Log(Arc::new(Shared { id, rows: Mutex::new(rows), activity: disk.activity(), disk: Some(disk) }))
     }
 
     /// Returns the ID of this server, which was created together with the log.
@@ -129,6 +132,11 @@ impl Log {
     /// Returns the log ID of the last entry that was removed from the start of the log.
     pub fn purged(&self) -> Option<LogId<u64>> {
         self.rows(|rows| rows.purged)
+    }
+
+    /// Returns the measurements of the current and the last write. Without a disk, there are no writes.
+    pub fn activity(&self) -> &Activity {
+        &self.0.activity
     }
 
     /// Syncs a small write to disk, to measure how long the disk takes.

@@ -1,5 +1,6 @@
 //! The log on disk and in memory, and its recovery.
 
+pub(crate) mod activity;
 pub(crate) mod compaction;
 pub(crate) mod damage;
 pub(crate) mod disk;

@@ -313,6 +313,51 @@ async fn large_entry_over_a_slow_connection_causes_no_election() {
     assert_eq!(cluster.leader().await, leader);
 }
 
+/// The entry waits for longer than a leader may fail its trials, but the trials pass.
+#[tokio::test(start_paused = true)]
+async fn entry_that_takes_many_seconds_to_send_causes_no_election() {
+    let cluster = Cluster::start(5, 3).await;
+    cluster.write("ash", 80).await;
+    let leader = &cluster.servers[&cluster.leader().await];
+    let term = leader.stats().term;
+    cluster.network.set_bytes_per_sec(64 << 10);
+    for node in ["elm", "oak", "yew"] {
+        let start = Instant::now();
+        leader.propose(register_with_output(node, 520 << 10)).await.unwrap().unwrap();
+        assert!(start.elapsed() > 8 * SECOND, "{:?}", start.elapsed());
+    }
+    assert_eq!(leader.stats().term, term);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_servers_run_no_trials() {
+    let cluster = Cluster::start(1, 3).await;
+    cluster.write("ash", 80).await;
+    sleep(3 * SECOND).await;
+    let before = cluster.network.state().requests[&lictor_rpc::Lane::Log];
+    sleep(20 * SECOND).await;
+    assert_eq!(cluster.network.state().requests[&lictor_rpc::Lane::Log], before);
+}
+
+/// A server whose large packets are lost thus leads if no other one can.
+#[test]
+fn only_the_first_attempts_to_be_elected_are_strict() {
+    use crate::elections::election::{Action, Election, Status, Voters};
+    let mut now = Instant::now();
+    let mut election = Election::new(1, Timing::new(1), 0, now);
+    election.update(Status { voters: Voters(vec![[1, 2].into()]), ..Status::default() }, now);
+    let mut attempts = Vec::new();
+    while attempts.len() < 5 {
+        now = election.due(now).unwrap();
+        for action in election.next(now) {
+            if let Action::AskForVote { is_strict, .. } = action {
+                attempts.push(is_strict);
+            }
+        }
+    }
+    assert_eq!(attempts, [true, true, true, false, false]);
+}
+
 /// Sending the missing data takes about 8 seconds.
 #[tokio::test(start_paused = true)]
 #[cfg_attr(debug_assertions, ignore = "it needs the optimization of the second tier")]

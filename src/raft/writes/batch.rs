@@ -57,6 +57,14 @@ impl Raft {
         if let Err(error) = result {
             self.counters.refused(error).add(1);
         }
+        match &result {
+            Ok(_) => self.failed_writes.succeeded(),
+            Err(error @ (ProposeError::Late | ProposeError::Unknown | ProposeError::Overloaded)) => {
+                self.failed_writes.attempted(String::new, Some(error.to_string()));
+            }
+            // A missing leader and full disks are problems of their own.
+            Err(_) => {}
+        }
         result
     }
 }

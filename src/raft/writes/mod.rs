@@ -4,5 +4,6 @@ pub(crate) mod batch;
 pub(crate) mod command_version;
 pub(crate) mod commit_delay;
 pub(crate) mod entry_cost;
+pub(crate) mod failures;
 pub(crate) mod propose_error;
 pub(crate) mod reserve;

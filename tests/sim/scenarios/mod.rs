@@ -32,6 +32,7 @@ mod remote_requests;
 mod replicas;
 mod servers;
 mod sessions;
+mod sick_leader;
 mod simulator;
 mod sources;
 mod status;
@@ -71,6 +72,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     replicas::SCENARIOS,
     servers::SCENARIOS,
     sessions::SCENARIOS,
+    sick_leader::SCENARIOS,
     simulator::SCENARIOS,
     sources::SCENARIOS,
     status::SCENARIOS,

@@ -22,6 +22,7 @@ use tokio::sync::{oneshot, watch};
 use crate::{
     Types,
     storage::{
+        activity::Activity,
         damage::DiskError,
         format,
         wal::{self, Update, Wal},
@@ -54,6 +55,7 @@ pub struct Shared {
     pub(super) committed: Arc<Mutex<Option<LogId<u64>>>>,
     /// Reason why writing has failed.
     pub(super) failure: watch::Sender<Option<String>>,
+    pub(super) activity: Activity,
 }
 
 /// A change to the log file, and the caller to notify when it is durable.
@@ -268,6 +270,7 @@ impl Shared {
             durable_end: Arc::new(AtomicU64::new(durable_end)),
             committed: Arc::default(),
             failure: watch::Sender::default(),
+            activity: Activity::default(),
         }
     }
 
@@ -287,6 +290,7 @@ impl Shared {
             }
             Err(text) => drop(self.failure.send_replace(Some(text.clone()))),
         }
+        self.activity.jobs_ended(jobs.len());
         for job in jobs {
             job.done.complete(&written);
         }

@@ -1,0 +1,188 @@
+//! Decides when a leader that still sends heartbeats must be replaced, because it cannot commit. This file does no I/O.
+//!
+//! In a *trial*, a server tests all that a commit needs, without an entry: a free file descriptor, a sync of its disk,
+//! and a large message and a sync at a majority. A healthy datacenter runs none.
+//!
+//! ```text
+//! leader                                                   other voters
+//! an entry or the disk waits, no descriptor is free,  <─── a forwarded request waits or fails
+//! or another server doubts it: runs trials
+//! they have failed for LEADER_TRIAL_WAIT ──── heartbeat ──> run trials with a shorter time limit
+//! pauses its heartbeats <──────────────────── response ──── one has passed
+//! leads again, unless another one was elected               elect a leader
+//! ```
+//!
+//! So a leader stays if it is only busy with a large entry, or if the others are no better.
+
+use std::{mem::take, time::Duration};
+
+use tokio::time::Instant;
+
+/// Time for which the trials of a leader may fail. After that, another server replaces it if that one can commit.
+pub const LEADER_TRIAL_WAIT: Duration = Duration::from_secs(5);
+/// Time limit for the trial of a server that would replace the leader. It is much shorter than that of the leader, so
+/// that equally slow servers do not replace each other.
+const SUCCESSOR_TRIAL_WAIT: Duration = Duration::from_secs(2);
+/// Replaces [`SUCCESSOR_TRIAL_WAIT`] while the disk of the leader hangs, because even a slow server is better then.
+const SLOW_SUCCESSOR_TRIAL_WAIT: Duration = Duration::from_secs(4);
+/// Pause between two checks of the leader, and between two trials of another server.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which failing trials of a leader are a problem. If another server can commit, it leads before that.
+const PROBLEM_WAIT: Duration = Duration::from_secs(15);
+/// Shortest time between two attempts of a leader to let another server be elected.
+const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(20);
+
+/// Why a trial has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("it has no free file descriptors")]
+    Descriptors,
+    #[error("its disk is too slow or full")]
+    Disk,
+    #[error("most servers have slow or full disks, or do not receive its large packets")]
+    Majority,
+}
+
+/// What a leader sees in one check.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Observation {
+    /// Log index of the last entry.
+    pub last: Option<u64>,
+    /// Log index of the last applied entry.
+    pub applied: Option<u64>,
+    /// How long the current write to the disk has taken so far.
+    pub writing_for: Option<Duration>,
+    pub lacks_descriptors: bool,
+}
+
+/// The progress of this server in one term in which it leads.
+#[derive(Debug, Default)]
+pub struct Progress {
+    checks: Schedule,
+    /// Log index of the last entry at the previous check.
+    awaited: Option<u64>,
+    /// Whether another server has reported since the last check that its requests wait or fail.
+    is_doubted: bool,
+    /// The start of the first trial that has failed since one has passed, and the latest reason.
+    failure: Option<(Instant, Obstacle)>,
+    stepped_aside_at: Option<Instant>,
+}
+
+/// What this server contributes to judging another leader.
+#[derive(Debug, Default)]
+pub struct Standby {
+    trials: Schedule,
+    /// Time limit of the trial that the last heartbeat has asked for, until the trial begins.
+    requested: Option<Duration>,
+    has_passed: bool,
+    has_doubt: bool,
+}
+
+/// Repeats work with a pause of [`CHECK_INTERVAL`], and never twice at once.
+#[derive(Debug, Default)]
+struct Schedule {
+    is_running: bool,
+    ended_at: Option<Instant>,
+}
+
+impl Progress {
+    /// Returns whether a check is due. The caller must then report its end with [`Progress::check_ended`].
+    pub fn begin_check(&mut self, now: Instant) -> bool {
+        self.checks.begin(now)
+    }
+
+    /// Records that another server has sent requests to this one that wait or have failed.
+    pub fn doubted(&mut self) {
+        self.is_doubted = true;
+    }
+
+    /// Returns whether this check needs a trial.
+    pub fn needs_trial(&mut self, seen: Observation) -> bool {
+        let entry_waits = seen.applied < self.awaited;
+        self.awaited = seen.last;
+        let disk_waits = seen.writing_for >= Some(CHECK_INTERVAL);
+        take(&mut self.is_doubted)
+            || entry_waits
+            || disk_waits
+            || seen.lacks_descriptors
+            || self.failure.is_some()
+    }
+
+    /// Records the result of a check that began at `start`.
+    pub fn check_ended(&mut self, result: Result<(), Obstacle>, start: Instant, now: Instant) {
+        self.checks.end(now);
+        let since = self.failure.map_or(start, |(since, _)| since);
+        self.failure = result.err().map(|obstacle| (since, obstacle));
+    }
+
+    /// Forgets failed trials, because no majority responds at all. The other servers then need no request to elect.
+    pub fn majority_lost(&mut self) {
+        self.failure = None;
+    }
+
+    /// Returns the time limit for the trials of the other voters, if this leader should be replaced.
+    pub fn successor_trial(&self, disk_hangs: bool, now: Instant) -> Option<Duration> {
+        let limit = if disk_hangs { SLOW_SUCCESSOR_TRIAL_WAIT } else { SUCCESSOR_TRIAL_WAIT };
+        self.failed_for(LEADER_TRIAL_WAIT, now).map(|_| limit)
+    }
+
+    /// Handles the report that another voter has passed its trial. Returns the reason if this leader must let it be
+    /// elected now.
+    pub fn successor_found(&mut self, now: Instant) -> Option<Obstacle> {
+        let is_due = self.stepped_aside_at.is_none_or(|last| now - last >= STEP_ASIDE_INTERVAL);
+        let obstacle = self.failed_for(LEADER_TRIAL_WAIT, now).filter(|_| is_due)?;
+        self.stepped_aside_at = Some(now);
+        Some(obstacle)
+    }
+
+    /// Returns why this leader cannot commit, if that has lasted so long that an operator must act.
+    pub fn problem(&self, now: Instant) -> Option<Obstacle> {
+        self.failed_for(PROBLEM_WAIT, now)
+    }
+
+    fn failed_for(&self, time: Duration, now: Instant) -> Option<Obstacle> {
+        self.failure.filter(|(since, _)| now - *since >= time).map(|(_, obstacle)| obstacle)
+    }
+}
+
+impl Standby {
+    /// Records that a request to the leader waits or has failed.
+    pub fn doubt(&mut self) {
+        self.has_doubt = true;
+    }
+
+    /// Returns whether there is a doubt to report to the leader, and forgets it.
+    pub fn take_doubt(&mut self) -> bool {
+        take(&mut self.has_doubt)
+    }
+
+    /// Handles a heartbeat, which may ask for a trial with this time limit. Returns whether the last trial has passed.
+    pub fn heartbeat(&mut self, trial: Option<Duration>) -> bool {
+        self.requested = trial;
+        self.has_passed &= trial.is_some();
+        self.has_passed
+    }
+
+    /// Returns the time limit of a trial that is due. The caller must then call [`Standby::trial_ended`].
+    pub fn begin_trial(&mut self, now: Instant) -> Option<Duration> {
+        self.requested.take().filter(|_| self.trials.begin(now))
+    }
+
+    pub fn trial_ended(&mut self, has_passed: bool, now: Instant) {
+        self.trials.end(now);
+        self.has_passed = has_passed;
+    }
+}
+
+impl Schedule {
+    /// Returns whether the work begins now.
+    fn begin(&mut self, now: Instant) -> bool {
+        let is_due = !self.is_running && self.ended_at.is_none_or(|ended| now - ended >= CHECK_INTERVAL);
+        self.is_running |= is_due;
+        is_due
+    }
+
+    fn end(&mut self, now: Instant) {
+        *self = Schedule { is_running: false, ended_at: Some(now) };
+    }
+}

@@ -1,0 +1,62 @@
+//! Reports to operators why this server cannot write, and to the leader that requests to it fail.
+
+use std::fmt;
+
+use tokio::time::Instant;
+
+use crate::{Raft, elections::progress::Obstacle, storage::activity::HANG_TIME};
+use lictor_io::supervisor::{Kind, Work};
+
+/// Why this server has been unable to write for so long that an operator must act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stall(Cause);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    DiskHangs,
+    Leader(Obstacle),
+}
+
+pub(crate) const WRITES: Work = Work {
+    kind: Kind::Other,
+    failure: "writes through this server keep failing",
+    advice: "look at the disks of the servers, and test whether large packets pass between them",
+};
+
+impl Raft {
+    /// Returns why this server cannot write, if its disk hangs, or if it leads and no other server could replace it.
+    pub fn stall(&self) -> Option<Stall> {
+        if self.log.activity().hangs() {
+            return Some(Stall(Cause::DiskHangs));
+        }
+        self.network.election().obstacle(Instant::now()).map(|obstacle| Stall(Cause::Leader(obstacle)))
+    }
+
+    /// Records that a request to the leader takes long. The leader then tests whether it can still commit.
+    pub fn leader_is_slow(&self) {
+        self.network.election().standby.doubt();
+    }
+
+    /// Records the end of a request to the leader. `error` says why the leader did not receive or answer it.
+    pub fn leader_called(&self, error: Option<String>) {
+        if error.is_some() {
+            self.leader_is_slow();
+        }
+        self.failed_writes.attempted(String::new, error);
+    }
+}
+
+impl fmt::Display for Stall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Cause::DiskHangs => write!(
+                f,
+                "the disk of this server hangs: a write of the Raft log has not returned for over {} s",
+                HANG_TIME.as_secs()
+            ),
+            Cause::Leader(obstacle) => {
+                write!(f, "the leader cannot commit, and no other server can replace it: {obstacle}")
+            }
+        }
+    }
+}
