@@ -4,7 +4,11 @@
 
 use std::{collections::HashMap, fs, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -39,6 +43,8 @@ const MEMBERS_MAX: usize = 4096;
 const DISTANCE_INTERVAL: Duration = Duration::from_secs(30);
 /// Pauses between attempts to add the other servers of this datacenter.
 const ADD_RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
+/// Longest such pause while other datacenters are known, so that the problem ends soon after its cause.
+const NEEDED_PAUSE_MAX: Duration = Duration::from_secs(10);
 const FIRST_JOIN: Work = Work {
     kind: supervisor::Kind::Other,
     failure: "this server has reached no other datacenter, so queries for their names fail",
@@ -235,15 +241,7 @@ impl Wan {
                     }
                 }
             }
-            // The problem ends as soon as the servers have joined in another way.
-            let is_complete = |all: &Members| missing_servers(&servers.get(), all, &self.identity).is_empty();
-            let completed = async {
-                if all.wait_for(is_complete).await.is_ok() {
-                    job.succeeded();
-                }
-                std::future::pending::<()>().await
-            };
-            drop(timeout(pause, completed).await);
+            sleep(if is_needed { pause.min(NEEDED_PAUSE_MAX) } else { pause }).await;
             retries += 1;
         }
     }
