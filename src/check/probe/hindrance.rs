@@ -13,8 +13,8 @@ tokio::task_local! {
 
 /// Runs a probe. Also returns the error with which the system has refused it a resource, if it has.
 pub async fn observe<F: Future>(probe: impl FnOnce() -> F) -> (F::Output, Option<io::Error>) {
-    let observed = || async { (probe().await, REFUSAL.with(Cell::get).map(io::Error::from_raw_os_error)) };
-    REFUSAL.scope(Cell::new(None), observed()).await
+    let observed = async { (probe().await, REFUSAL.with(Cell::get).map(io::Error::from_raw_os_error)) };
+    REFUSAL.scope(Cell::new(None), observed).await
 }
 
 /// Records the error of a socket or a file, if it means a lack of resources.
