@@ -1,6 +1,9 @@
 //! Writes the log to a file, and replaces the file when it is too large or too old.
 //!
 //! Another program such as logrotate may also move or delete the file. It is then created again, without a signal.
+//!
+//! Programs such as jq stop at a line that was written only in part. So such a part is removed at once if the disk is
+//! full, and before the first write if an earlier process has left it.
 
 use std::{
     fs::{self, File, Metadata, OpenOptions, Permissions},
@@ -10,9 +13,9 @@ use std::{
     time::Duration,
 };
 
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, SecondsFormat, TimeDelta, Utc};
 
-use super::line::Line;
+use super::{escape::escape_controls, line::Line};
 use crate::disk;
 
 /// Settings of a log file.
@@ -47,12 +50,23 @@ struct Current {
     created: DateTime<Utc>,
     /// Whether the file can be rotated. Devices such as `/dev/stdout` must keep their names.
     is_regular: bool,
-    /// Whether the last write has ended within a line, because the disk was full.
-    is_line_cut: bool,
+    /// Whether the last line of an earlier process was checked. That waits for the first write, because until then
+    /// another `LogFile` may be writing this file.
+    is_end_checked: bool,
+    /// A line that must be completed before any other one.
+    unfinished: Option<Unfinished>,
+}
+
+/// A line with its line break, of which the file has the first `written` bytes.
+struct Unfinished {
+    line: String,
+    written: usize,
 }
 
 /// Interval at which the file is compared with its path, and at which failed operations are repeated.
 const CHECK_INTERVAL: TimeDelta = TimeDelta::seconds(1);
+/// Maximum size of a torn last line that is replaced in a file of JSON. A longer one only gets a line break.
+const TORN_BYTES_MAX: u64 = 4 << 20;
 /// Permissions of new files, as in Consul. The log has no secrets, but names and addresses of the network.
 const MODE: u32 = 0o640;
 /// Permissions of a private log.
@@ -85,7 +99,7 @@ impl LogFile {
     /// Appends a line. Before that, the file is replaced if it is too large or too old.
     ///
     /// # Errors
-    /// The line was not written, or only in part.
+    /// The line was not written. If a part of it cannot be removed, the next write completes it.
     pub fn write(&mut self, line: &Line) -> io::Result<()> {
         self.write_text(&line.format(self.json), line.time())
     }
@@ -100,6 +114,13 @@ impl LogFile {
                 self.current = Some(Current::open(&self.settings.path, self.is_private, now)?);
             }
         }
+        self.check_end(now);
+        if let Some(current) = &mut self.current
+            && current.finish_line()?.is_some_and(|line| line.strip_suffix('\n') == Some(text))
+        {
+            // The caller has repeated the line that had failed.
+            return Ok(());
+        }
         if self.current.as_ref().is_some_and(|current| current.is_full(&self.settings, now))
             && let Err(error) = self.replace(now)
         {
@@ -112,6 +133,31 @@ impl LogFile {
     pub fn sync(&self) -> io::Result<()> {
         let current = self.current.as_ref().filter(|current| current.is_regular);
         current.map_or(Ok(()), |current| disk::sync_data(&current.file))
+    }
+
+    /// Prepares the repair of a last line without a line break. In a file of JSON, a line that quotes it replaces it.
+    fn check_end(&mut self, now: DateTime<Utc>) {
+        let Some(current) = self.current.as_mut().filter(|current| !current.is_end_checked) else { return };
+        current.is_end_checked = true;
+        let Ok(reader) = File::open(&self.settings.path) else { return };
+        let Some((tail, end)) = current.read_tail(&reader) else { return };
+        // A power failure can leave zeros instead of a line. Any other text is not from this log, and stays.
+        let is_torn_json = self.json
+            && matches!(tail[0], b'{' | 0)
+            && tail.len() as u64 <= TORN_BYTES_MAX
+            && serde_json::from_slice::<serde::de::IgnoredAny>(&tail).is_err();
+        let mut line = String::new();
+        if is_torn_json
+            && disk::before_write(&reader, end - tail.len() as u64..end).is_ok()
+            && current.remove_last(tail.len()).is_ok()
+        {
+            let text = String::from_utf8_lossy(&tail).replace('\0', "");
+            line = match self.is_private {
+                true => torn_notice(&text, now),
+                false => Line::warning(format!("this line was written only in part: {text}")).format(true),
+            };
+        }
+        current.unfinished = Some(Unfinished { line: line + "\n", written: 0 });
     }
 
     fn append(&mut self, text: &str) -> io::Result<()> {
@@ -147,8 +193,7 @@ impl Current {
         }
         // Without the time of creation, the age counts from now on.
         let created = metadata.created().ok().filter(|_| bytes > 0).map_or(now, DateTime::from);
-        let is_line_cut = is_regular && ends_within_line(path, bytes);
-        Ok(Current { id, bytes, created, is_regular, file, is_line_cut })
+        Ok(Current { id, bytes, created, is_regular, file, is_end_checked: !is_regular, unfinished: None })
     }
 
     fn was_moved(&self, path: &Path) -> bool {
@@ -163,28 +208,80 @@ impl Current {
     }
 
     fn append(&mut self, text: &str) -> io::Result<()> {
-        let text = if self.is_line_cut { format!("\n{text}\n") } else { format!("{text}\n") };
-        let mut rest = text.as_bytes();
-        disk::before_write(&self.file, self.bytes..self.bytes + rest.len() as u64)?;
-        while !rest.is_empty() {
-            let written = self.file.write(rest)?;
-            if written == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
+        let mut line = Unfinished { line: format!("{text}\n"), written: 0 };
+        let result = self.write_rest(&mut line);
+        if result.is_err() && line.written > 0 {
+            self.unfinished = Some(line);
+        }
+        result
+    }
+
+    /// Completes the unfinished line, and returns it. `None` if there is none.
+    fn finish_line(&mut self) -> io::Result<Option<String>> {
+        let Some(mut line) = self.unfinished.take() else { return Ok(None) };
+        if let Err(error) = self.write_rest(&mut line) {
+            self.unfinished = Some(line);
+            return Err(error);
+        }
+        Ok(Some(line.line))
+    }
+
+    /// Writes the rest of a line. After an error, it removes the written part, unless the file permits only appending.
+    fn write_rest(&mut self, Unfinished { line, written }: &mut Unfinished) -> io::Result<()> {
+        disk::before_write(&self.file, self.bytes..self.bytes + (line.len() - *written) as u64)?;
+        while *written < line.len() {
+            let error = match self.file.write(&line.as_bytes()[*written..]) {
+                Ok(0) => io::ErrorKind::WriteZero.into(),
+                Ok(count) => {
+                    *written += count;
+                    self.bytes += count as u64;
+                    continue;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => error,
+            };
+            if self.is_regular && *written > 0 && self.remove_last(*written).is_ok() {
+                *written = 0;
             }
-            self.bytes += written as u64;
-            rest = &rest[written..];
-            self.is_line_cut = !rest.is_empty();
+            return Err(error);
         }
         Ok(())
     }
+
+    /// Removes bytes at the end of the file. It asks for the size, because logrotate may have emptied the file.
+    fn remove_last(&mut self, count: usize) -> io::Result<()> {
+        let end = self.file.metadata()?.len();
+        self.file.set_len(end.saturating_sub(count as u64))?;
+        self.bytes = self.bytes.saturating_sub(count as u64);
+        Ok(())
+    }
+
+    /// Returns the bytes after the last line break, but at most one more than [`TORN_BYTES_MAX`], and the size of
+    /// the file. `None` if there are no such bytes, or if `file` is another file or cannot be read.
+    fn read_tail(&self, file: &File) -> Option<(Vec<u8>, u64)> {
+        let end = file.metadata().ok().filter(|metadata| file_id(metadata) == self.id)?.len();
+        let read_last = |count: u64| {
+            let mut bytes = vec![0; usize::try_from(count.min(end)).ok()?];
+            file.read_exact_at(&mut bytes, end.saturating_sub(count)).ok()?;
+            Some(bytes)
+        };
+        if *read_last(1)?.last()? == b'\n' {
+            return None;
+        }
+        let bytes = read_last(TORN_BYTES_MAX + 1)?;
+        bytes
+            .rsplit(|byte| *byte == b'\n')
+            .next()
+            .filter(|tail| !tail.is_empty())
+            .map(|tail| (tail.to_vec(), end))
+    }
 }
 
-/// Returns whether a file of this size lacks its last line break.
-fn ends_within_line(path: &Path, bytes: u64) -> bool {
-    let mut last = *b"\n";
-    bytes > 0
-        && File::open(path).and_then(|file| file.read_exact_at(&mut last, bytes - 1)).is_ok()
-        && last != *b"\n"
+/// Returns the line that quotes a torn one in a private log. It has the fields of the other notices in the audit log.
+fn torn_notice(text: &str, now: DateTime<Utc>) -> String {
+    let time = now.to_rfc3339_opts(SecondsFormat::Micros, true);
+    let text = serde_json::Value::from(text);
+    escape_controls(&format!(r#"{{"time":"{time}","event":"torn","text":{text}}}"#)).into_owned()
 }
 
 fn file_id(metadata: &Metadata) -> (u64, u64) {
