@@ -29,7 +29,7 @@ use lictor_catalog::{
 use lictor_cluster::{Consistency, Place, Sender, Server, WriteError, now, unix_nanos};
 use lictor_gossip::PoolEnded;
 use lictor_io::{clock, mutex::lock, random, task::spawn_blocking};
-use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, Joined, Standing};
+use lictor_rpc::{HostAction, HostOrigin, HostRequest, HostResponse, Joined, RequestId, Standing};
 
 /// Answers the requests of invited hosts.
 pub struct Admissions {
@@ -74,7 +74,7 @@ impl Admissions {
 
     /// Answers a request that a host, or a relaying server, has sent from the address `from`.
     pub async fn answer(&self, request: HostRequest, from: IpAddr) -> Result<HostResponse, AnswerError> {
-        let HostRequest { action, origin } = request;
+        let HostRequest { action, origin, id } = request;
         let is_from_host = origin.is_none();
         let origin = origin.unwrap_or_else(|| self.origin(&action, from));
         let address = origin.address;
@@ -92,7 +92,7 @@ impl Admissions {
             _ => None,
         };
 
-        let mut response = self.execute_or_relay(action, origin).await?;
+        let mut response = self.execute_or_relay(action, origin, id).await?;
 
         // The leader cannot do the parts that concern this server or its datacenter.
         match (&mut response, withdrawn_node) {
@@ -130,6 +130,7 @@ impl Admissions {
         &self,
         action: HostAction,
         origin: HostOrigin,
+        id: Option<RequestId>,
     ) -> Result<HostResponse, AnswerError> {
         // The request is not held while there is no leader, because the host repeats it with each server.
         let cluster = &self.context.cluster;
@@ -152,7 +153,7 @@ impl Admissions {
             Position::Secondary => addresses(&client),
             Position::Leader | Position::Follower => Vec::from_iter(leader.filter(|leader| *leader != own)),
         };
-        let request = HostRequest { action, origin: Some(origin) };
+        let request = HostRequest { action, origin: Some(origin), id };
         let mut last_error = AnswerError::NoLeader;
         for server in servers {
             last_error = match timeout(RELAY_WAIT, request.send(client.connector(), server)).await {

@@ -77,7 +77,7 @@ async fn exchange(
 ) -> Result<HostResponse, String> {
     let config =
         client_config(trusted, None, provider(), DEFAULT_VERSIONS).map_err(|error| error.to_string())?;
-    let request = HostRequest { action, origin: None };
+    let request = HostRequest { action, origin: None, id: None };
     let response = timeout(SERVER_WAIT, request.send_with(Arc::new(config), &line.server_name, server)).await;
     response.map_err(|_| "it did not respond in time")?
 }

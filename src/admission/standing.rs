@@ -119,7 +119,7 @@ fn is_conflict(reason: &lictor_gossip::EndReason) -> bool {
 /// Sends a request for the standing to all servers at once. Any objection counts, because the other servers may not know
 /// its reason yet. `None` if no server has responded.
 pub async fn ask(connector: &Connector, servers: &[SocketAddr], action: HostAction) -> Option<Standing> {
-    let request = HostRequest { action, origin: None };
+    let request = HostRequest { action, origin: None, id: None };
     let send = |server: &SocketAddr| timeout(SERVER_WAIT, request.send(connector, *server));
     let mut responses: FuturesUnordered<_> = servers.iter().map(send).collect();
     let mut standing = None;

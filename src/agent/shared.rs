@@ -21,7 +21,10 @@ use super::{
 use lictor_admission::standing::{Objection, RefusedCopy};
 use lictor_api::{audit::AuditLog, http};
 use lictor_check as check;
-use lictor_cluster::{Cluster, local::Registrations};
+use lictor_cluster::{
+    Cluster,
+    local::{Cause, Registrations},
+};
 use lictor_config::agent::Reloadable;
 use lictor_dns as dns;
 use lictor_io::{
@@ -167,7 +170,12 @@ impl Shared {
 
     /// Reads the configuration again and applies it. If it has any error, nothing changes.
     pub async fn reload(&self) -> Result<(), String> {
-        let result = self.try_reload().await;
+        self.reload_for(Cause::default()).await
+    }
+
+    /// Works like [`Shared::reload`], for the request of a client.
+    pub async fn reload_for(&self, cause: Cause) -> Result<(), String> {
+        let result = self.try_reload(cause).await;
         // Every token may read problems, and the rest of an error can have values of the configuration.
         self.reloads.report(&result.as_ref().map_err(|error| error.split(": ").next().unwrap_or_default()));
         self.reloads.escalate();
@@ -179,7 +187,7 @@ impl Shared {
         result
     }
 
-    async fn try_reload(&self) -> Result<(), String> {
+    async fn try_reload(&self, cause: Cause) -> Result<(), String> {
         let (reloadable, apply_process_settings) = (self.read_config)()?;
         let Reloadable {
             dns,
@@ -203,7 +211,7 @@ impl Shared {
         // The tokens come first, because new registrations are written at once.
         let former_tokens = self.cluster.tokens().subscribe().borrow().clone();
         self.cluster.tokens().configure(tokens).await;
-        if let Err(error) = self.registrations.reload(services, checks, local, &node_meta).await {
+        if let Err(error) = self.registrations.reload_for(services, checks, local, &node_meta, cause).await {
             self.cluster.tokens().configure(former_tokens).await;
             return Err(error.to_string());
         }

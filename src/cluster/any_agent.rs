@@ -12,7 +12,7 @@ use super::{
 use lictor_catalog::{Command, Key, NodeCoordinate, Reply, RowKey, Secret, Subscribe};
 use lictor_io::telemetry::{Metric, ReadSummary};
 use lictor_raft::publish::Published;
-use lictor_rpc::{CallError, Failure};
+use lictor_rpc::{Attribution, CallError, Failure};
 
 impl Cluster {
     /// Returns the catalog that answers the requests of clients: that of a server, or the replica of a client agent.
@@ -123,6 +123,22 @@ impl Cluster {
     /// If the token lacks a right for the command, or if the write fails.
     pub async fn propose(&self, command: Command, token: &Secret) -> Result<Reply, WriteError> {
         self.propose_for(Sender::Client, command, Some(token)).await
+    }
+
+    /// Works like [`Cluster::propose`], and states which requests of clients have caused the command.
+    pub(crate) async fn propose_attributed(
+        &self,
+        command: Command,
+        token: &Secret,
+        attribution: &Attribution,
+    ) -> Result<Reply, WriteError> {
+        let attribution = attribution.clone();
+        match self.server() {
+            Some(server) => {
+                server.propose_attributed(Sender::Client, command, Some(token), attribution).await
+            }
+            None => Ok(self.rpc.propose_attributed(&command, token, attribution).await?),
+        }
     }
 
     /// Writes a command that another agent has sent, or one of this agent. The leader executes it. Without a token, no

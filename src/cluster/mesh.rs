@@ -31,7 +31,11 @@ impl Cluster {
     /// needs the right to write the service, or the node of the agent.
     pub async fn sign(&self, request: &str, token: &Secret, datacenter: &str) -> Result<Signed, SignError> {
         let (request, token, datacenter) = (request.into(), token.clone(), datacenter.into());
-        let request = SignRequest { request, token, datacenter, ..SignRequest::default() };
+        self.sign_request(SignRequest { request, token, datacenter, ..SignRequest::default() }).await
+    }
+
+    /// Works like [`Cluster::sign`], for a complete request.
+    pub async fn sign_request(&self, request: SignRequest) -> Result<Signed, SignError> {
         let response = match self.server() {
             Some(server) => server.sign(Sender::Client, request).await?,
             None => self.rpc.sign(&request).await?,

@@ -23,6 +23,7 @@ use tonic::{Request, Status, Streaming, client::Grpc};
 
 use super::{
     agent_tls::AgentTls,
+    attribution::Attribution,
     call_error::CallError,
     codec::{Encoded, MESSAGE_BYTES_MAX, decode, encode},
     connect::Connector,
@@ -225,12 +226,23 @@ impl Client {
         command: &'a Command,
         token: &'a Secret,
     ) -> BoxFuture<'a, Result<Reply, CallError>> {
+        self.propose_attributed(command, token, Attribution::default())
+    }
+
+    /// Works like [`Client::propose`], and states which requests of clients have caused the command.
+    pub fn propose_attributed<'a>(
+        &'a self,
+        command: &'a Command,
+        token: &'a Secret,
+        attribution: Attribution,
+    ) -> BoxFuture<'a, Result<Reply, CallError>> {
         Box::pin(async move {
             let request = ProposeRequest {
                 command: Some(command.clone()),
                 forwarded: self.target.is_some(),
                 token: token.clone(),
                 is_from_server: false,
+                attribution,
             };
             let response: ProposeResponse =
                 self.unary(dispatch::PROPOSE, Kind::Write, self.time_limit(), &request).await?;

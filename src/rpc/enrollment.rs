@@ -160,8 +160,8 @@ pub async fn serve(
     let Some(request) = request else { return Ok(()) };
     let Request { csr, token, rights, host } = msgpack::decode(&request.content).map_err(io::Error::other)?;
     let response = match (host, rights) {
-        (Some(HostRequest { action, origin }), _) => {
-            let request = HostRequest { action, origin: origin.filter(|_| sender.is_server) };
+        (Some(HostRequest { action, origin, id }), _) => {
+            let request = HostRequest { action, origin: origin.filter(|_| sender.is_server), id };
             handler.host(request, sender.address).await.and_then(|response| msgpack::encode(&response))
         }
         _ if !sender.may_enroll => Err(NOT_ALLOWED.into()),

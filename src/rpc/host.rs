@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::attribution::RequestId;
 use lictor_catalog::{HostRole, Secret, Text};
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -12,6 +13,9 @@ pub struct HostRequest {
     pub action: HostAction,
     /// Set by the first server that receives the request. It counts only if a server has sent it.
     pub origin: Option<HostOrigin>,
+    /// Identifies the request in audit logs. `None` if no agent on its way has had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<RequestId>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -18,6 +18,7 @@
 
 mod accept;
 mod agent_tls;
+mod attribution;
 mod body_parts;
 mod call;
 mod call_error;
@@ -48,6 +49,7 @@ mod servers;
 mod tests;
 
 pub use agent_tls::{ANY_SERVER, AgentTls};
+pub use attribution::{Accessor, Attribution, RequestId};
 pub use call::{Client, Settings};
 pub use call_error::CallError;
 pub use codec::Encoded;

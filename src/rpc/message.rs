@@ -14,6 +14,7 @@ use tokio_stream::Stream;
 use uuid::Uuid;
 
 use super::{
+    attribution::{Attribution, RequestId},
     error_kind::ErrorKind,
     host::{HostRequest, HostResponse},
     problem::{Problem, ProblemReport},
@@ -224,6 +225,9 @@ pub struct HttpRequest {
     pub wan_addresses_for: Text,
     /// A prepared query of the datacenter from which the request comes. The request path names no query then.
     pub failover: Option<Box<FailoverQuery>>,
+    /// Identifies the request in audit logs. `None` if no agent on its way has had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<RequestId>,
 }
 
 /// A prepared query for which no instance was found in its own datacenter.
@@ -384,6 +388,8 @@ pub struct ProposeRequest {
     /// receiving server sets this.
     #[serde(skip)]
     pub is_from_server: bool,
+    #[serde(skip_serializing_if = "Attribution::is_empty")]
+    pub attribution: Attribution,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -418,6 +424,9 @@ pub struct TokenRequest {
     pub datacenter: Text,
     /// Whether the request was forwarded by a server, not by a client agent. [`super::Client`] sets this.
     pub forwarded: bool,
+    /// Identifies the request in audit logs. `None` if no agent on its way has had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<RequestId>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -442,6 +451,9 @@ pub struct SignRequest {
     pub only_agent: bool,
     /// Whether the request was forwarded by a server, not by a client agent. [`super::Client`] sets this.
     pub forwarded: bool,
+    /// Identifies the request in audit logs. `None` if no agent on its way has had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<RequestId>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

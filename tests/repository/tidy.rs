@@ -71,8 +71,14 @@ fn comments_and_names_are_in_plain_english() {
 /// need no right.
 #[test]
 fn handlers_check_rights_before_they_write() {
-    let unchecked =
-        ["propose_as_leader(", ".propose_for(", "registrations.change(", "registrations.update_check("];
+    let unchecked = [
+        "propose_as_leader(",
+        ".propose_for(",
+        ".propose_attributed(",
+        "registrations.change(",
+        "registrations.change_for(",
+        "registrations.update_check",
+    ];
     let without_rights = ["src/api/http/v1/acl/bootstrap.rs", "src/api/http/v1/acl/login.rs"].map(Path::new);
     let handlers =
         sources("src/api/http/v1").into_iter().filter(|(file, _)| !without_rights.contains(&&**file));

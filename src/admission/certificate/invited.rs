@@ -83,7 +83,7 @@ impl Source for Invited {
             node: identity.node_name.clone(),
             is_server: identity.server,
         };
-        let request = HostRequest { action, origin: None };
+        let request = HostRequest { action, origin: None, id: None };
         let servers = clients.iter().flat_map(|client| addresses(client).into_iter().zip(repeat(client)));
         for (server, client) in servers.collect::<Vec<_>>() {
             problem = match timeout(SERVER_WAIT, request.send(client.connector(), server)).await {

@@ -14,6 +14,7 @@ use lictor_api::http::{
     Member, Pending,
 };
 use lictor_catalog::{Coordinate, Text, View};
+use lictor_cluster::local::Cause;
 use lictor_io::task::spawn_blocking;
 
 /// Error for requests about the pool between datacenters.
@@ -47,8 +48,12 @@ impl Agent for Shared {
     }
 
     fn reload(&self) -> Pending<'_, Result<(), String>> {
+        Agent::reload_for(self, Cause::default())
+    }
+
+    fn reload_for(&self, cause: Cause) -> Pending<'_, Result<(), String>> {
         Box::pin(async move {
-            Shared::reload(self).await?;
+            Shared::reload_for(self, cause).await?;
             self.registrations.wait_for_sync().await;
             self.registrations.repeat_refused().await;
             Ok(())

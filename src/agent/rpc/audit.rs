@@ -16,8 +16,8 @@ use lictor_cluster::pki::requested_identity;
 use lictor_rpc::{
     Description, DnsRequest, DnsResponse, ErrorKind, Failure, FollowRequest, FollowResponse, Handler,
     HostAction, HostRequest, HostResponse, HttpRequest, HttpResponse, Pending, Pieces, ProblemReport,
-    ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest, Report, ServerIdentity, SignRequest,
-    SignResponse, StreamList, TokenRequest, TokenResponse,
+    ProposeRequest, RaftConnection, ReplicaParts, ReplicaRequest, Report, RequestId, ServerIdentity,
+    SignRequest, SignResponse, StreamList, TokenRequest, TokenResponse,
 };
 
 /// Passes the requests of one connection to the handler of the server.
@@ -32,19 +32,27 @@ type Response<T> = Pending<Result<T, Failure>>;
 const OK: Outcome = Outcome::new(Verdict::Ok);
 
 impl AuditedHandler {
-    /// Starts the entry for a request. Returns `None` while the log is off.
-    fn entry(&self, method: &str, is_write: bool, token: &Secret) -> Option<Entry> {
+    /// Starts the entry for a request. Returns `None` while the log is off. Otherwise the request gets an ID if it has
+    /// none, so that the next server uses the same one.
+    fn entry(
+        &self,
+        method: &str,
+        is_write: bool,
+        token: &Secret,
+        id: &mut Option<RequestId>,
+    ) -> Option<Entry> {
         self.inner.audit.is_on().then(|| {
-            let mut entry = self.entry_for(method, None);
+            let mut entry = self.entry_for(method, None, id);
             entry.is_write = is_write;
             entry.set_token(token.clone());
             entry
         })
     }
 
-    fn entry_for(&self, method: &str, client: Option<IpAddr>) -> Entry {
+    fn entry_for(&self, method: &str, client: Option<IpAddr>, id: &mut Option<RequestId>) -> Entry {
         let source = Source { address: self.peer, client, via: Text::default() };
-        Entry::new(&self.inner.audit, &self.inner.cluster, source, format!("RPC {method}"))
+        let id = *id.get_or_insert_with(RequestId::random);
+        Entry::new(&self.inner.audit, &self.inner.cluster, id, source, format!("RPC {method}"))
     }
 
     /// Returns whether a node has the address of this connection.
@@ -53,7 +61,7 @@ impl AuditedHandler {
         catalog.node(&fold(node)).is_some_and(|entry| entry.node().address.parse().ok() == self.peer)
     }
 
-    fn entry_of_command(&self, request: &ProposeRequest) -> Option<Entry> {
+    fn entry_of_command(&self, request: &mut ProposeRequest) -> Option<Entry> {
         if !self.inner.audit.is_on() {
             return None;
         }
@@ -82,13 +90,22 @@ impl AuditedHandler {
             }
             _ => ("Propose", Vec::new()),
         };
-        let mut entry = self.entry(method, true, &request.token)?;
+        let mut entry = self.entry(method, true, &request.token, &mut request.attribution.request)?;
+        let agent = match &request.command {
+            Some(Command::Register(register)) => Some(&register.node.name),
+            Some(Command::Deregister { node, .. }) => Some(node),
+            _ => None,
+        };
+        if let Some(agent) = agent.filter(|_| !request.attribution.accessors.is_empty()) {
+            entry.set_stated(agent, &request.attribution.accessors);
+        }
         entry.objects = objects;
         Some(entry)
     }
 
-    fn entry_of_host(&self, HostRequest { action, origin }: &HostRequest) -> Option<Entry> {
+    fn entry_of_host(&self, HostRequest { action, origin, id }: &mut HostRequest) -> Option<Entry> {
         let node = |name: &str| Object::default().with("node", name);
+        let action = &*action;
         let (method, token, object) = match action {
             _ if !self.inner.audit.is_on() => return None,
             HostAction::Authorities | HostAction::Standing { .. } => return None,
@@ -103,7 +120,7 @@ impl AuditedHandler {
             }
             HostAction::Sign { token, node: name, .. } => ("SignHost", Some(token), node(name)),
         };
-        let mut entry = self.entry_for(method, origin.as_ref().map(|origin| origin.address));
+        let mut entry = self.entry_for(method, origin.as_ref().map(|origin| origin.address), id);
         entry.is_write = true;
         entry.objects.push(object);
         token.into_iter().for_each(|token| entry.set_token(token.clone()));
@@ -132,14 +149,14 @@ impl Handler for AuditedHandler {
     }
 
     fn node(self: Arc<Self>, name: Text, token: Secret) -> Response<Option<Arc<NodeEntry>>> {
-        let mut entry = self.entry("Node", false, &token);
+        let mut entry = self.entry("Node", false, &token, &mut None);
         entry.iter_mut().for_each(|entry| entry.objects.push(Object::default().with("node", &name)));
         follow(entry, self.inner.clone().node(name, token), |_| OK)
     }
 
-    fn propose(self: Arc<Self>, request: ProposeRequest) -> Response<Reply> {
+    fn propose(self: Arc<Self>, mut request: ProposeRequest) -> Response<Reply> {
         let judge = |reply: &Reply| if reply.is_ok() { OK } else { Outcome::new(Verdict::Failed) };
-        follow(self.entry_of_command(&request), self.inner.clone().propose(request), judge)
+        follow(self.entry_of_command(&mut request), self.inner.clone().propose(request), judge)
     }
 
     fn http(self: Arc<Self>, request: HttpRequest, body: Pieces) -> Response<(HttpResponse, Pieces)> {
@@ -149,20 +166,24 @@ impl Handler for AuditedHandler {
     fn coordinate(self: Arc<Self>, coordinate: NodeCoordinate, token: Secret) -> Response<()> {
         // Each agent sends its own coordinate several times a minute.
         let is_write = self.inner.audit.is_on() && !self.is_peer(&coordinate.node);
-        let mut entry = self.entry("Coordinate", is_write, &token);
+        let mut entry = self.entry("Coordinate", is_write, &token, &mut None);
         entry
             .iter_mut()
             .for_each(|entry| entry.objects.push(Object::default().with("node", &coordinate.node)));
         follow(entry, self.inner.clone().coordinate(coordinate, token), |()| OK)
     }
 
-    fn token(self: Arc<Self>, request: TokenRequest) -> Response<TokenResponse> {
+    fn token(self: Arc<Self>, mut request: TokenRequest) -> Response<TokenResponse> {
         let judge = |it: &TokenResponse| it.refusal.as_ref().map_or(OK, |it| Outcome::of_error(it.into()));
-        follow(self.entry("Token", false, &request.secret), self.inner.clone().token(request), judge)
+        follow(
+            self.entry("Token", false, &request.secret, &mut request.id),
+            self.inner.clone().token(request),
+            judge,
+        )
     }
 
-    fn sign(self: Arc<Self>, request: SignRequest) -> Response<SignResponse> {
-        let mut entry = self.entry("Sign", true, &request.token);
+    fn sign(self: Arc<Self>, mut request: SignRequest) -> Response<SignResponse> {
+        let mut entry = self.entry("Sign", true, &request.token, &mut request.id);
         if let Some(entry) = &mut entry {
             let identity = requested_identity(&request.request).map(|id| id.to_string()).unwrap_or_default();
             entry.objects.push(Object::default().with("certificate", &identity));
@@ -174,11 +195,17 @@ impl Handler for AuditedHandler {
         follow(entry, self.inner.clone().sign(request), judge)
     }
 
-    fn host(self: Arc<Self>, request: HostRequest, from: IpAddr) -> Pending<Result<HostResponse, String>> {
-        let (entry, response) = (self.entry_of_host(&request), self.inner.clone().host(request, from));
-        let Some(entry) = entry else { return response };
+    fn host(
+        self: Arc<Self>,
+        mut request: HostRequest,
+        from: IpAddr,
+    ) -> Pending<Result<HostResponse, String>> {
+        let (entry, response) = (self.entry_of_host(&mut request), self.inner.clone().host(request, from));
+        let Some(mut entry) = entry else { return response };
         Box::pin(async move {
             let result = response.await;
+            entry.has_secrets =
+                matches!(&result, Ok(HostResponse::Joined(joined)) if !joined.replication_token.0.is_empty());
             entry.finish(match &result {
                 Ok(HostResponse::Refused(_) | HostResponse::Deferred(_)) => Outcome::new(Verdict::Denied),
                 Ok(_) => OK,
@@ -189,7 +216,7 @@ impl Handler for AuditedHandler {
     }
 
     fn replica(self: Arc<Self>, request: ReplicaRequest) -> Result<ReplicaParts, Failure> {
-        let entry = self.entry("Replica", false, &request.token);
+        let entry = self.entry("Replica", false, &request.token, &mut None);
         let result = self.inner.clone().replica(request);
         if let (Some(entry), Err(failure)) = (entry, &result) {
             entry.finish(Outcome::of_error(failure.kind()));

@@ -46,7 +46,7 @@ impl rpc::Handler for RpcHandler {
     }
 
     fn propose(self: Arc<Self>, request: ProposeRequest) -> Pending<Result<Reply, Failure>> {
-        let ProposeRequest { command, forwarded, token, is_from_server } = request;
+        let ProposeRequest { command, forwarded, token, is_from_server, attribution } = request;
         let (command, token) = match command {
             Some(command @ (Command::Register(_) | Command::Deregister { .. })) => (command, Some(token)),
             // A server has checked the right to each of these coordinates when it received them.
@@ -58,7 +58,9 @@ impl rpc::Handler for RpcHandler {
             }
         };
         let sender = if forwarded { Sender::Server } else { Sender::ClientAgent };
-        Box::pin(async move { Ok(self.server.propose_for(sender, command, token.as_ref()).await?) })
+        Box::pin(async move {
+            Ok(self.server.propose_attributed(sender, command, token.as_ref(), attribution).await?)
+        })
     }
 
     fn http(

@@ -6,49 +6,77 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 use super::{
-    line::{Accessor, Line, Object, Outcome, Source, Verdict, encode, shown, timestamp},
+    line::{Line, Object, Outcome, Source, Verdict, encode, shown, timestamp},
     log::AuditLog,
     queue::Priority,
 };
-use lictor_catalog::{ANONYMOUS, Authorization, Secret, TokenError};
+use lictor_catalog::{ANONYMOUS, Authorization, Secret, Text, TokenError};
 use lictor_cluster::{Cluster, Resolution, TokenScope};
 use lictor_io::clock;
-use lictor_rpc::ErrorKind;
+use lictor_rpc::{Accessor, ErrorKind, RequestId};
 
 pub struct Entry {
     pub operation: String,
-    /// Other requests get a line only if they are denied.
+    /// Other requests get a line only if they are denied, or if they return secrets.
     pub is_write: bool,
+    /// Whether the response contains secrets of tokens.
+    pub has_secrets: bool,
+    /// Whether any token may make this request. Its line then cannot use the part of the queue that writes have.
+    pub needs_no_right: bool,
     pub objects: Vec<Object>,
     pub outcome: Outcome,
     log: Arc<AuditLog>,
     cluster: Arc<Cluster>,
+    id: RequestId,
     source: Source,
     token: Secret,
     accessor: Option<Accessor>,
+    stated: Vec<Accessor>,
 }
 
 /// Maximum number of objects in a line of the audit log. Further ones are only counted.
 const OBJECTS_MAX: usize = 128;
 /// Maximum number of objects in the line for a denied request. Further ones are only counted.
 const DENIED_OBJECTS_MAX: usize = 16;
+/// Maximum number of accessors that an agent may state for one write. Earlier ones are left out.
+const STATED_MAX: usize = 16;
 /// Longest time that a request waits until a server names the accessor of its token for the audit log.
 const LOOKUP_WAIT: Duration = Duration::from_secs(1);
 
 impl Entry {
     /// Starts the entry for a read without a token. Its outcome is unknown.
-    pub fn new(log: &Arc<AuditLog>, cluster: &Arc<Cluster>, source: Source, operation: String) -> Entry {
+    pub fn new(
+        log: &Arc<AuditLog>,
+        cluster: &Arc<Cluster>,
+        id: RequestId,
+        source: Source,
+        operation: String,
+    ) -> Entry {
         Entry {
             operation,
             is_write: false,
+            has_secrets: false,
+            needs_no_right: false,
             objects: Vec::new(),
             outcome: Outcome::new(Verdict::Unknown),
             log: log.clone(),
             cluster: cluster.clone(),
+            id,
             source,
             token: Secret::default(),
             accessor: None,
+            stated: Vec::new(),
         }
+    }
+
+    pub fn id(&self) -> RequestId {
+        self.id
+    }
+
+    /// Records that the agent of this node states to write for clients with these tokens.
+    pub fn set_stated(&mut self, node: &Text, accessors: &[Accessor]) {
+        self.source.via = node.clone();
+        self.stated = accessors.iter().take(STATED_MAX).copied().collect();
     }
 
     /// Sets the token. For a write, it is resolved at once, because the write may delete it.
@@ -61,7 +89,7 @@ impl Entry {
 
     /// Asks a server for the accessor of the token, if this agent does not know it and the request will get a line.
     pub async fn look_up_token(&mut self) {
-        if !(self.is_write || self.is_denied() && self.log.allows_denied()) {
+        if !(self.is_write || self.has_secrets || self.is_denied() && self.log.allows_denied()) {
             return;
         }
         if let Some(Resolution::Remote(lookup)) = self.resolve()
@@ -77,7 +105,12 @@ impl Entry {
         drop(self);
     }
 
-    pub fn is_denied(&self) -> bool {
+    /// Returns whether the request gets a line.
+    pub fn is_recorded(&self) -> bool {
+        self.is_write || self.has_secrets || self.is_denied()
+    }
+
+    fn is_denied(&self) -> bool {
         self.outcome.verdict == Verdict::Denied
     }
 
@@ -105,7 +138,7 @@ impl Entry {
         match self.outcome {
             Outcome { verdict: Verdict::Denied, .. }
             | Outcome { error: Some(ErrorKind::RateLimited), .. } => Priority::Denied,
-            Outcome { verdict: Verdict::Ok, .. } if has_token => Priority::Write,
+            Outcome { verdict: Verdict::Ok, .. } if has_token && !self.needs_no_right => Priority::Write,
             _ => Priority::Attempt,
         }
     }
@@ -124,13 +157,20 @@ impl Entry {
         let Source { address, client, via } = &self.source;
         encode(&Line {
             time: timestamp(clock::utc()),
+            request: self.id.to_string(),
             accessor: self.accessor,
             address: *address,
             client: *client,
             via: &shown(via, &is_secret),
+            stated_accessors: self
+                .stated
+                .iter()
+                .map(|accessor| shown(&accessor.to_string(), &is_secret))
+                .collect(),
             operation: &shown(&self.operation, &is_secret),
             objects: &self.objects,
             more_objects,
+            secrets: self.has_secrets,
             result: self.outcome.verdict,
             status: self.outcome.status,
             error: self.outcome.error.map(ErrorKind::as_str),
@@ -140,7 +180,7 @@ impl Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        if self.is_write || self.is_denied() {
+        if self.is_recorded() {
             // A server may have received a new token in the meantime.
             self.resolve();
             self.log.clone().add(self.priority(), || self.line());
@@ -150,9 +190,7 @@ impl Drop for Entry {
 
 fn accessor_of(result: &Result<Authorization, TokenError>) -> Accessor {
     match result {
-        Ok(authorization) if authorization.is_unchecked() => Accessor::Unchecked,
-        Ok(authorization) if authorization.token().accessor.is_nil() => Accessor::Recovery,
-        Ok(authorization) => Accessor::Id(authorization.token().accessor),
+        Ok(authorization) => Accessor::of(authorization),
         Err(error) if error.is_unknown_token() => Accessor::Unknown,
         Err(_) => Accessor::Unchecked,
     }

@@ -10,11 +10,12 @@ use uuid::{Uuid, fmt::Hyphenated};
 
 use lictor_catalog::Text;
 use lictor_io::telemetry::escape_controls;
-use lictor_rpc::ErrorKind;
+use lictor_rpc::{Accessor, ErrorKind};
 
 #[derive(Serialize)]
 pub(super) struct Line<'a> {
     pub time: String,
+    pub request: String,
     /// `None` without access control, and for requests that have no token.
     pub accessor: Option<Accessor>,
     /// `None` for a Unix socket.
@@ -23,10 +24,16 @@ pub(super) struct Line<'a> {
     pub client: Option<IpAddr>,
     #[serde(skip_serializing_if = "str::is_empty")]
     pub via: &'a str,
+    /// The tokens of the clients for which the agent `via` writes, as that agent states them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stated_accessors: Vec<String>,
     pub operation: &'a str,
     pub objects: &'a [Object],
     #[serde(skip_serializing_if = "Option::is_none")]
     pub more_objects: Option<usize>,
+    /// Whether the response contains secrets of tokens.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub secrets: bool,
     pub result: Verdict,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
@@ -54,18 +61,6 @@ pub(super) struct Missing {
     pub queue: u64,
     /// The queue was full, because the file could not be written.
     pub disk: u64,
-}
-
-/// The token of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Accessor {
-    /// The recovery token of this agent, which has no ID.
-    Recovery,
-    /// No valid token has the secret.
-    Unknown,
-    /// No server has said which token has the secret.
-    Unchecked,
-    Id(Uuid),
 }
 
 /// The sender of a request.
@@ -133,17 +128,6 @@ impl Object {
 impl Serialize for Object {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.0.iter().map(|(label, name)| (label, name)))
-    }
-}
-
-impl Serialize for Accessor {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Accessor::Recovery => serializer.serialize_str("recovery"),
-            Accessor::Unknown => serializer.serialize_str("unknown"),
-            Accessor::Unchecked => serializer.serialize_str("unchecked"),
-            Accessor::Id(id) => serializer.collect_str(id),
-        }
     }
 }
 

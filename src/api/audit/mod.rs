@@ -1,4 +1,4 @@
-//! The audit log: one line of JSON for each write and each denied request that reaches this agent.
+//! The audit log: one line of JSON for each write, each denied request and each read of the secrets of tokens.
 //!
 //! - `entry`: a request in progress, which becomes a line when it is dropped
 //! - `line`: the fields of a line, and how secrets are kept out of them

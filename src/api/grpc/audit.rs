@@ -13,6 +13,7 @@ use super::{
 use crate::audit::{Entry, Object, Outcome, Source, Verdict};
 use lictor_catalog::Secret;
 use lictor_cluster::pki::requested_identity;
+use lictor_rpc::RequestId;
 
 /// A call that gets a line when it is dropped, if it writes or was denied.
 pub struct Audited {
@@ -21,10 +22,12 @@ pub struct Audited {
 }
 
 impl Audited {
-    pub fn new(method: &'static Method, call: &Call) -> Audited {
+    /// Gives the call an ID, which the requests that it forwards then have.
+    pub fn new(method: &'static Method, call: &mut Call) -> Audited {
         let source = Source { address: call.client, ..Source::default() };
+        let id = *call.request_id.insert(RequestId::random());
         let mut entry =
-            Entry::new(&call.api.audit, &call.api.cluster, source, format!("gRPC {}", method.path));
+            Entry::new(&call.api.audit, &call.api.cluster, id, source, format!("gRPC {}", method.path));
         entry.is_write = method.traffic == Traffic::Write;
         entry.set_token(call.token.clone());
         Audited { entry, method }
@@ -61,6 +64,7 @@ impl Audited {
         {
             let object = self.entry.objects.pop().unwrap_or_default();
             self.entry.objects.push(object.with("new_token", &token.accessor_id));
+            self.entry.has_secrets = true;
         }
     }
 

@@ -24,7 +24,13 @@ pub async fn sign(call: Call, request: Bytes) -> Result<Bytes, Status> {
     if csr.is_empty() {
         return Err(Status::invalid_argument("CSR is required"));
     }
-    let signed = call.api.cluster.sign(&csr, &call.token, "").await.map_err(|error| match error {
+    let request = lictor_rpc::SignRequest {
+        request: csr,
+        token: call.token.clone(),
+        id: call.request_id,
+        ..Default::default()
+    };
+    let signed = call.api.cluster.sign_request(request).await.map_err(|error| match error {
         SignError::Forbidden(text) => Status::permission_denied(text),
         SignError::RateLimited => Status::resource_exhausted(error.to_string()),
         SignError::Refused(text) => Status::invalid_argument(text),

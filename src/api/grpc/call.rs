@@ -18,7 +18,7 @@ use lictor_cluster::{
     TokenScope,
     own_request::{OwnRequest, RequestError},
 };
-use lictor_rpc::{ErrorKind, TokenRequest};
+use lictor_rpc::{ErrorKind, RequestId, TokenRequest};
 
 #[derive(Clone)]
 pub struct Call {
@@ -31,6 +31,8 @@ pub struct Call {
     pub client: Option<IpAddr>,
     pub servers: watch::Receiver<ServerLists>,
     pub names: Arc<Names>,
+    /// `None` while the audit log is off.
+    pub request_id: Option<RequestId>,
 }
 
 /// The token that a call needs before its handler runs, if access control is enabled.
@@ -80,7 +82,9 @@ impl Call {
             return Err(error);
         }
         let (secret, datacenter) = (self.token.clone(), self.api.datacenter().clone());
-        let response = resolver.describe(TokenRequest { secret, datacenter, forwarded: false }).await;
+        let response = resolver
+            .describe(TokenRequest { secret, datacenter, id: self.request_id, ..TokenRequest::default() })
+            .await;
         let rows = response.map_err(|failure| Status::unavailable(failure.to_string()))?.rows;
         let accessor =
             |row: &AclRow| if let AclRow::Token(token) = row { Some(token.accessor) } else { None };
@@ -119,6 +123,7 @@ impl Call {
         let mut request = OwnRequest::new(format!("{route}?{query}"), &self.token);
         (request.head.node, request.head.source) =
             (self.api.cluster.identity().node_name.clone(), self.client);
+        request.head.id = self.request_id;
         let request = if let Some(body) = body { request.post(body) } else { request };
         match request.send_here(&OwnRoutes(self.api.clone())).await {
             Ok(response) => Ok(response.body),

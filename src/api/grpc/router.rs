@@ -91,6 +91,7 @@ impl Router {
             client,
             servers: self.servers.subscribe(),
             names: self.names.clone(),
+            request_id: None,
         };
         let outcome = self.call(head.uri.path(), call, body).await;
         let (code, from) =
@@ -103,9 +104,9 @@ impl Router {
         })
     }
 
-    async fn call(&self, path: &str, call: Call, body: Body) -> Result<Body, Status> {
+    async fn call(&self, path: &str, mut call: Call, body: Body) -> Result<Body, Status> {
         let method = method::find(path)?;
-        let mut audited = self.api.audit.is_on().then(|| Box::new(Audited::new(method, &call)));
+        let mut audited = self.api.audit.is_on().then(|| Box::new(Audited::new(method, &mut call)));
         let result = self.call_method(method, call, body, audited.as_deref_mut()).await;
         match audited {
             Some(audited) => audited.finish(result),

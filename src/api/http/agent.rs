@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::backup_status::BackupStatus;
 use super::listeners::Listeners;
 use lictor_catalog::{Coordinate, Text, View};
+use lictor_cluster::local::Cause;
 
 /// The result of an operation of an agent. Implementations of [`Agent`] ensure that it completes.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -30,6 +31,11 @@ pub trait Agent: Send + Sync + 'static {
 
     /// Reloads the configuration. If it has an error, nothing changes.
     fn reload(&self) -> Pending<'_, Result<(), String>>;
+
+    /// Works like [`Agent::reload`], for the request of a client.
+    fn reload_for(&self, _cause: Cause) -> Pending<'_, Result<(), String>> {
+        self.reload()
+    }
 
     /// Returns what the last reload has not applied, such as keys that need a restart and skipped files.
     fn reload_warnings(&self) -> Vec<String> {

@@ -78,7 +78,8 @@ impl Servers {
     /// # Errors
     /// Returns the last failure if no server has confirmed that.
     pub async fn leave(&self) -> Result<(), String> {
-        let request = HostRequest { action: HostAction::Leave { token: self.token.clone() }, origin: None };
+        let request =
+            HostRequest { action: HostAction::Leave { token: self.token.clone() }, origin: None, id: None };
         let deadline = Instant::now() + RETRY_TIME;
         let mut failure = "no other server is known".to_string();
         for server in self.addresses.iter().cycle() {

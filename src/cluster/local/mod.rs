@@ -8,6 +8,7 @@
 //!
 //! - `registry`: services and checks, without I/O
 //! - `refusals`, `blocked`, `write_token`: writes that lack a right, what follows from them, and the tokens of all writes
+//! - `causes`: the requests of clients whose changes are not written yet
 //! - `state`: the registry with the checks that run
 //! - `persistence`: files in the data directory
 //! - `anti_entropy`, `sync_loop`: comparison with the catalog, and the task that writes the differences
@@ -15,6 +16,7 @@
 
 mod anti_entropy;
 mod blocked;
+mod causes;
 mod own_writes;
 mod persistence;
 mod refusals;
@@ -25,6 +27,7 @@ mod state;
 mod sync_loop;
 mod write_token;
 
+pub use causes::Cause;
 #[cfg(any(test, debug_assertions))]
 pub use persistence::fuzz;
 pub use persistence::{TtlState, import, node_id};

@@ -17,6 +17,7 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
+    causes::Cause,
     persistence::{self, Queue, Store, StoreHandle},
     refusals::Refusal,
     registry::{
@@ -106,6 +107,10 @@ impl Registrations {
 
     /// Applies new settings. `node_meta` is the metadata of the node from the configuration.
     pub fn set(&self, settings: Settings, node_meta: &[(String, String)]) {
+        self.set_for(settings, node_meta, Cause::default());
+    }
+
+    fn set_for(&self, settings: Settings, node_meta: &[(String, String)], cause: Cause) {
         let every_agent = [
             ("consul-network-segment", ""),
             ("consul-version", COMPATIBLE_VERSION),
@@ -113,8 +118,15 @@ impl Registrations {
         ];
         let configured = node_meta.iter().map(|(key, value)| (&**key, &**value));
         let all = every_agent.into_iter().chain(configured);
-        self.node_meta
-            .store(Arc::new(all.map(|(key, value)| (Text::from(key), Text::from(value))).collect()));
+        let meta: Arc<Map<Text>> =
+            Arc::new(all.map(|(key, value)| (Text::from(key), Text::from(value))).collect());
+        {
+            // A comparison holds this lock, so it sees the metadata together with its cause.
+            let mut state = self.state.lock();
+            if self.node_meta.swap(meta.clone()) != meta {
+                state.causes.node_changed(cause);
+            }
+        }
         self.state.set(settings);
         // An operator may have corrected the rights of tokens.
         self.state.lock().local.refusals.repeat_all(now());
@@ -245,7 +257,12 @@ impl Registrations {
 
     /// Applies a change, and returns once it has been written to the catalog, or that write has failed.
     pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
-        self.apply(change).await?;
+        self.change_for(change, Cause::default()).await
+    }
+
+    /// Works like [`Registrations::change`], for the request of a client.
+    pub async fn change_for(&self, change: Change, cause: Cause) -> Result<(), ChangeError> {
+        self.apply(change, cause).await?;
         self.wait_for_sync().await;
         Ok(())
     }
@@ -263,10 +280,10 @@ impl Registrations {
     }
 
     /// Saves a change if there is a data directory, then applies it. The catalog is updated later.
-    async fn apply(&self, change: Change) -> Result<(), ChangeError> {
+    async fn apply(&self, change: Change, cause: Cause) -> Result<(), ChangeError> {
         match &self.store {
-            Some(store) => store.change(change).await,
-            None => Ok(self.state.apply(change)?),
+            Some(store) => store.change(change, cause).await,
+            None => Ok(self.state.apply(change, cause)?),
         }
     }
 
@@ -279,9 +296,21 @@ impl Registrations {
         settings: Settings,
         node_meta: &'a [(String, String)],
     ) -> BoxFuture<'a, Result<(), ChangeError>> {
+        self.reload_for(services, checks, settings, node_meta, Cause::default())
+    }
+
+    /// Works like [`Registrations::reload`], for the request of a client.
+    pub fn reload_for<'a>(
+        &'a self,
+        services: Vec<ServiceDefinition>,
+        checks: Vec<Definition>,
+        settings: Settings,
+        node_meta: &'a [(String, String)],
+        cause: Cause,
+    ) -> BoxFuture<'a, Result<(), ChangeError>> {
         Box::pin(async move {
-            self.apply(Change::Reload { services, checks }).await?;
-            self.set(settings, node_meta);
+            self.apply(Change::Reload { services, checks }, cause).await?;
+            self.set_for(settings, node_meta, cause);
             Ok(())
         })
     }
@@ -290,7 +319,7 @@ impl Registrations {
     pub(super) fn change_later(&self, change: Change) {
         match &self.store {
             Some(store) => store.change_later(change),
-            None => drop(self.state.apply(change)),
+            None => drop(self.state.apply(change, Cause::default())),
         }
     }
 
@@ -303,7 +332,19 @@ impl Registrations {
         output: &str,
         owner: Option<&Owner>,
     ) -> Result<(), ChangeError> {
-        self.state.store_report(id, status, output, owner)?;
+        self.update_check_for(id, status, output, owner, Cause::default()).await
+    }
+
+    /// Works like [`Registrations::update_check`], for the request of a client.
+    pub async fn update_check_for(
+        &self,
+        id: &str,
+        status: Status,
+        output: &str,
+        owner: Option<&Owner>,
+        cause: Cause,
+    ) -> Result<(), ChangeError> {
+        self.state.store_report(id, status, output, owner, cause)?;
         if let Some(store) = &self.store {
             store.save_ttl_status(fold(id).into()).await;
         }

@@ -9,9 +9,12 @@ use std::{
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
-use super::registry::{
-    Local, Registration, Unknown,
-    change::{Change, Owner},
+use super::{
+    causes::{Cause, Causes},
+    registry::{
+        Local, Registration, Unknown,
+        change::{Change, Owner},
+    },
 };
 use crate::now;
 use lictor_catalog::{Key, Status, fold};
@@ -44,6 +47,7 @@ pub struct LocalState {
 pub struct State {
     pub local: Local,
     pub runner: Runner,
+    pub causes: Causes,
 }
 
 /// Why the registrations of this agent were not changed.
@@ -63,7 +67,7 @@ pub enum ChangeError {
 impl LocalState {
     pub fn new(local: Local, runner: Runner, settings: Settings) -> LocalState {
         LocalState {
-            state: Mutex::new(State { local, runner }),
+            state: Mutex::new(State { local, runner, causes: Causes::default() }),
             settings: ArcSwap::from_pointee(settings),
             changes: watch::channel(0).0,
             registration_changes: watch::channel(0).0,
@@ -86,11 +90,11 @@ impl LocalState {
     }
 
     /// Applies a change that is already saved or need not be saved, and logs what it registered or removed.
-    pub fn apply(&self, change: Change) -> Result<(), Unknown> {
+    pub fn apply(&self, change: Change, cause: Cause) -> Result<(), Unknown> {
         let mut state = self.lock();
         let previous = state.local.clone();
         state.local.apply(change)?;
-        log_registrations(&state.local, &previous);
+        state.record_registrations(&previous, cause);
         state.local.take_unsaved();
         self.restart_checks(&mut state);
         Ok(())
@@ -103,7 +107,7 @@ impl LocalState {
         if !change(&mut state.local) {
             return Vec::new();
         }
-        log_registrations(&state.local, &previous);
+        state.record_registrations(&previous, Cause::default());
         let ids = state.local.take_unsaved().services.into_iter();
         let outdated = ids.filter(|id| previous.service_entry(id) != state.local.service_entry(id)).collect();
         self.restart_checks(&mut state);
@@ -113,13 +117,13 @@ impl LocalState {
     /// Starts the checks of the registrations from files and from the data directory.
     pub fn start_checks(&self) {
         let mut state = self.lock();
-        log_registrations(&state.local, &Local::default());
+        state.record_registrations(&Local::default(), Cause::default());
         self.restart_checks(&mut state);
     }
 
     /// Starts, restarts or stops changed checks, and triggers an update of the catalog.
     fn restart_checks(&self, state: &mut State) {
-        let State { local, runner } = state;
+        let State { local, runner, causes } = state;
         for id in local.take_rerun() {
             let Some(definition) = local.definition(&id) else {
                 runner.remove(&id);
@@ -131,7 +135,8 @@ impl LocalState {
                 // Scripts were allowed when this check was registered. It is critical until they are allowed again.
                 runner.remove(&id);
                 let output = ChangeError::ScriptsDisabled.to_string();
-                let _exists = self.record_result(local, &id, Status::Critical, &output);
+                let _exists =
+                    self.record_result(local, causes, &id, (Status::Critical, &output), Cause::default());
             }
         }
         if local.has_changes() {
@@ -153,7 +158,14 @@ impl LocalState {
     pub fn store_result(&self, result: CheckUpdate) {
         let mut state = self.lock();
         if state.runner.is_current(&result) {
-            let _removed = self.record_result(&mut state.local, &result.id, result.status, &result.output);
+            let State { local, causes, .. } = &mut *state;
+            let _removed = self.record_result(
+                local,
+                causes,
+                &result.id,
+                (result.status, &result.output),
+                Cause::default(),
+            );
         }
     }
 
@@ -167,6 +179,7 @@ impl LocalState {
         status: Status,
         output: &str,
         owner: Option<&Owner>,
+        cause: Cause,
     ) -> Result<(), Unknown> {
         let mut state = self.lock();
         if owner.is_some() && state.local.owner_of_check(id).as_ref() != owner {
@@ -176,20 +189,26 @@ impl LocalState {
         let output =
             state.runner.limit_output(|max| cut_output(output, own_max.map_or(max, |own| own.min(max))));
         state.runner.record_report(id, &output);
-        self.record_result(&mut state.local, id, status, &output)
+        let State { local, causes, .. } = &mut *state;
+        self.record_result(local, causes, id, (status, &output), cause)
     }
 
     /// Stores a result and logs whether the check now fails or has recovered.
     fn record_result(
         &self,
         local: &mut Local,
+        causes: &mut Causes,
         id: &str,
-        status: Status,
-        output: &str,
+        (status, output): (Status, &str),
+        cause: Cause,
     ) -> Result<(), Unknown> {
         let (status_text, former) = (status.to_string(), local.failure(id));
+        let is_new_status = local.check(&fold(id)).is_some_and(|check| check.status != status);
         let is_changed = local.update_check(id, status, output, now(), self.output_delay())?;
         let (failure, check) = (local.failure(id), local.check(&fold(id)));
+        if is_new_status {
+            causes.status_changed(id, cause);
+        }
         let service = check.map(|check| &*check.service_id).filter(|id| !id.is_empty());
         if failure.is_some() && failure != former {
             tracing::warn!(check = id, service, output, "Check is now {status_text}");
@@ -212,9 +231,17 @@ impl LocalState {
     }
 }
 
-/// Logs the services and checks that were registered, changed or removed since `previous`.
-fn log_registrations(local: &Local, previous: &Local) {
-    for Registration { is_removed, service, check } in local.registrations_since(previous) {
+impl State {
+    /// Logs the services and checks that were registered, changed or removed since `previous`, and remembers the cause.
+    fn record_registrations(&mut self, previous: &Local, cause: Cause) {
+        let registrations = self.local.registrations_since(previous);
+        self.causes.registered(&registrations, &self.local, cause);
+        log_registrations(registrations);
+    }
+}
+
+fn log_registrations(registrations: Vec<Registration>) {
+    for Registration { is_removed, service, check } in registrations {
         let verb = if is_removed { "Deregistered" } else { "Registered" };
         let kind = if check.is_some() { "check" } else { "service" };
         let service = Some(&*service).filter(|id| !id.is_empty());

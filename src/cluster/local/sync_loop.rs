@@ -19,6 +19,7 @@ use super::{
     registrations::Registrations,
     registry::change::Change,
     schedule::{Outcome, Schedule},
+    state::State,
     write_token::WriteToken,
 };
 use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, now};
@@ -27,7 +28,7 @@ use lictor_catalog::{
 };
 use lictor_check::CheckUpdate;
 use lictor_io::supervisor::{Kind, Work};
-use lictor_rpc::CallError;
+use lictor_rpc::{Attribution, CallError};
 
 /// Interval at which services that are critical for too long are removed.
 const REAP_EVERY: Duration = Duration::from_secs(30);
@@ -55,6 +56,8 @@ struct SyncState {
     /// Whether the last comparison has reached no server. The next one is then a full one, because a changed check may
     /// belong to a service that was not written.
     was_cut_off: bool,
+    /// Whether no comparison has failed since the last full one that succeeded.
+    is_current: bool,
     /// Time of the first comparison.
     started: Option<Instant>,
     /// Why the last request has failed or was rejected.
@@ -111,7 +114,7 @@ impl Registrations {
         let entry = entry.as_deref();
         let version = raft.map(|raft| raft.command_version()).or(client.map(ClientAgent::command_version));
         let version = version.unwrap_or(COMMAND_VERSION);
-        let writes = {
+        let (writes, causes) = {
             let mut state = self.state.lock();
             if scope == Scope::Everything {
                 let modified =
@@ -127,7 +130,10 @@ impl Registrations {
             if scope == Scope::Everything && raft.is_some_and(|raft| raft.is_disk_exhausted()) {
                 writes.extend(difference(None));
             }
-            writes
+            let is_complete = outcome == Outcome::Written && (scope == Scope::Everything || sync.is_current);
+            let State { local, causes, .. } = &mut *state;
+            let causes = causes.assign(&writes, local, is_complete);
+            (writes, causes)
         };
         if scope == Scope::Everything && writes.is_empty() {
             tracing::debug!("compared with the catalog: nothing differs");
@@ -136,7 +142,7 @@ impl Registrations {
         let are_copied = client.map_or_else(|| vec![false; commands.len()], |it| it.expect_writes(&commands));
         let (mut last_index, mut refused) = (0, BTreeSet::new());
         let mut withdrawn: Vec<Write> = Vec::new();
-        for (write, is_in_replica) in writes.iter().zip(are_copied) {
+        for ((write, causes), is_in_replica) in writes.iter().zip(&causes).zip(are_copied) {
             if write.needs_service && refused.contains(&Item::Service(fold(&write.service).into()))
                 || withdrawn.last().is_some_and(|removal| removal.service == write.service)
             {
@@ -148,11 +154,13 @@ impl Registrations {
                 self.sync_failures.add(1);
                 continue;
             }
-            let reply = self.write(write).await;
+            let attribution = &causes.attribution;
+            let reply = self.write(write, attribution).await;
             self.sync_failures.add((!matches!(reply, Ok(Ok(_)))).into());
             match reply {
                 Ok(Ok(applied)) => {
                     self.written(write, applied.index, sync);
+                    self.state.lock().causes.written(causes);
                     last_index = applied.index;
                     if is_in_replica && applied.changed {
                         self.written_index.fetch_max(applied.index, Ordering::SeqCst);
@@ -163,7 +171,7 @@ impl Registrations {
                     (outcome, sync.error) = (outcome.max(Outcome::Rejected), rejection.to_string());
                 }
                 Err(error) if error.is_forbidden() => {
-                    match self.withdraw(write, sync).await {
+                    match self.withdraw(write, attribution, sync).await {
                         // The service is registered again with its checks.
                         Some(removal) => {
                             if !write.check.is_empty() {
@@ -188,11 +196,13 @@ impl Registrations {
                     (outcome, servers_reachable) = (Outcome::Failed, !error.affects_all_calls());
                     // Servers with almost full disks still accept changes of health.
                     if servers_reachable && let Some(checks) = write.only_checks(entry) {
-                        let _retried_later = self.cluster.propose(checks, &write.token.secret).await;
+                        let _retried_later =
+                            self.cluster.propose_attributed(checks, &write.token.secret, attribution).await;
                     }
                 }
             }
         }
+        sync.is_current = outcome == Outcome::Written && (scope == Scope::Everything || sync.is_current);
         sync.was_cut_off = !servers_reachable;
         self.was_cut_off.store(!servers_reachable, Ordering::Relaxed);
         let Some(client) = client else { return outcome };
@@ -210,9 +220,14 @@ impl Registrations {
     }
 
     /// Removes a failed instance from the catalog, because its write was refused. Returns the removal if it has worked.
-    async fn withdraw(&self, refused: &Write, sync: &mut SyncState) -> Option<Write> {
+    async fn withdraw(
+        &self,
+        refused: &Write,
+        attribution: &Attribution,
+        sync: &mut SyncState,
+    ) -> Option<Write> {
         let removal = anti_entropy::withdrawal(&self.state.lock().local, refused, self.cluster.tokens())?;
-        let applied = self.write(&removal).await.ok()?.ok()?;
+        let applied = self.write(&removal, attribution).await.ok()?.ok()?;
         if let Some(raft) = self.cluster.raft() {
             sync.own_writes.add(&removal.command, applied.index, raft.catalog());
         }
@@ -240,11 +255,13 @@ impl Registrations {
     }
 
     /// Sends a command with its token. If that is refused, the other token may have the right.
-    async fn write(&self, write: &Write) -> Result<Reply, WriteError> {
-        let reply = self.cluster.propose(write.command.clone(), &write.token.secret).await;
+    async fn write(&self, write: &Write, attribution: &Attribution) -> Result<Reply, WriteError> {
+        let reply =
+            self.cluster.propose_attributed(write.command.clone(), &write.token.secret, attribution).await;
         match (&reply, &write.other_token) {
             (Err(error), Some(other)) if error.is_forbidden() => {
-                match self.cluster.propose(write.command.clone(), &other.secret).await {
+                match self.cluster.propose_attributed(write.command.clone(), &other.secret, attribution).await
+                {
                     // The operator should correct the first token.
                     Err(error) if error.is_forbidden() => reply,
                     other_reply => other_reply,

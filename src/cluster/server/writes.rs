@@ -15,7 +15,7 @@ use crate::{
 use lictor_catalog::{Authorization, Command, Denied, Refusal, Reply, Secret, Subscribe};
 use lictor_io::task::{LongWork, spawn};
 use lictor_raft::ProposeError;
-use lictor_rpc::CallError;
+use lictor_rpc::{Attribution, CallError};
 
 /// Maximum number of attempts to write a command. An attempt fails if another write changes the needed rights after
 /// their check.
@@ -34,6 +34,17 @@ impl Server {
         command: Command,
         token: Option<&'a Secret>,
     ) -> BoxFuture<'a, Result<Reply, WriteError>> {
+        self.propose_attributed(sender, command, token, Attribution::default())
+    }
+
+    /// Works like [`Server::propose_for`]. If the command is forwarded, the leader also gets `attribution`.
+    pub fn propose_attributed<'a>(
+        &'a self,
+        sender: Sender,
+        command: Command,
+        token: Option<&'a Secret>,
+        attribution: Attribution,
+    ) -> BoxFuture<'a, Result<Reply, WriteError>> {
         Box::pin(async move {
             let rules =
                 Rules { consistency: Consistency::Leader, sender, repeat: repeat(&command), waits: false };
@@ -48,10 +59,14 @@ impl Server {
                     }
                     result => Ok(result),
                 },
-                Place::Leader { address, .. } => {
-                    Ok(Ok(self.rpc.at(address).propose(&command, &sent).await?))
+                Place::Leader { address, .. } => Ok(Ok(self
+                    .rpc
+                    .at(address)
+                    .propose_attributed(&command, &sent, attribution.clone())
+                    .await?)),
+                Place::AnyServer => {
+                    Ok(Ok(self.rpc.propose_attributed(&command, &sent, attribution.clone()).await?))
                 }
-                Place::AnyServer => Ok(Ok(self.rpc.propose(&command, &sent).await?)),
             };
             match self.router.handle(rules, attempt).await {
                 Err(CallError::NoLeader) => Err(ProposeError::NoLeader.into()),

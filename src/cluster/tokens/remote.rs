@@ -101,8 +101,11 @@ impl RemoteTokens {
 
     async fn look_up(&self, secret: &Secret) -> Result<RemoteToken, LookupError> {
         let datacenter = &self.settings.datacenter;
-        let request =
-            TokenRequest { secret: secret.clone(), datacenter: datacenter.clone(), forwarded: false };
+        let request = TokenRequest {
+            secret: secret.clone(),
+            datacenter: datacenter.clone(),
+            ..TokenRequest::default()
+        };
         let TokenResponse { mut rows, refusal } = self.send(request).await.map_err(|error| {
             tracing::debug!(%error, "failed to request the rights of a token from a server");
             match affects_all_calls(&error) {

@@ -200,7 +200,7 @@ impl TokenResolver {
     /// If the leader does not respond.
     pub async fn is_local(&self, secret: &Secret) -> Result<bool, Failure> {
         let (secret, datacenter) = (secret.clone(), self.identity.datacenter.clone());
-        let response = self.describe(TokenRequest { secret, datacenter, forwarded: false }).await?;
+        let response = self.describe(TokenRequest { secret, datacenter, ..TokenRequest::default() }).await?;
         Ok(response.rows.iter().any(|row| matches!(row, AclRow::Token(token) if token.is_local)))
     }
 

@@ -163,8 +163,11 @@ async fn overloaded_server_does_not_count_as_an_outage() {
 async fn only_the_leader_says_that_a_token_is_unknown() {
     let (secured, _server) = start_site("north").await;
     let describe = async |secret: &str| {
-        let request =
-            TokenRequest { secret: Secret(secret.into()), datacenter: "north".into(), forwarded: false };
+        let request = TokenRequest {
+            secret: Secret(secret.into()),
+            datacenter: "north".into(),
+            ..TokenRequest::default()
+        };
         let response = secured.api.backend.cluster.describe_token(request).await;
         response.map(|response| response.refusal.map(|refusal| refusal.to_string()))
     };

@@ -1,6 +1,7 @@
 //! Scenarios with a fixed course. Their seed decides only the order of events that happen at about the same time.
 
 mod audit;
+mod audit_trail;
 mod backups;
 mod client;
 mod consul_snapshot;
@@ -41,6 +42,7 @@ mod templated_policies;
 
 pub const ALL: &[&[crate::runner::Scenario]] = &[
     audit::SCENARIOS,
+    audit_trail::SCENARIOS,
     backups::SCENARIOS,
     client::SCENARIOS,
     consul_snapshot::SCENARIOS,

@@ -5,4 +5,4 @@ mod objects;
 mod request;
 mod routes;
 
-pub use request::{Audited, BodySlot};
+pub use request::{Audited, Link};

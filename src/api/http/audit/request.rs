@@ -25,12 +25,12 @@ use crate::{
     },
 };
 use lictor_cluster::TokenPurpose;
-use lictor_rpc::ErrorKind;
+use lictor_rpc::{ErrorKind, RequestId};
 
-/// A request that gets a line when it is dropped, if it writes or was denied.
+/// A request that gets a line when it is dropped, if it writes, returns secrets or was denied.
 pub struct Audited {
     /// Receives the body once it has been read.
-    pub body: BodySlot,
+    body: BodySlot,
     entry: Entry,
     route: &'static Route,
     /// Whether the route uses the token. Otherwise no server is asked for it.
@@ -43,7 +43,14 @@ pub struct Audited {
     response: Vec<u8>,
 }
 
-pub type BodySlot = Arc<OnceLock<Bytes>>;
+/// What the router needs of an audited request.
+pub struct Link {
+    pub id: RequestId,
+    /// Receives the body once it has been read.
+    pub body: BodySlot,
+}
+
+type BodySlot = Arc<OnceLock<Bytes>>;
 
 /// Maximum size of a response in which the ID of a new object is searched. Larger ones are not read.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -56,6 +63,7 @@ impl Audited {
         api: &Api,
         (route, rest): (&'static Route, &str),
         request: &Request<B>,
+        id: RequestId,
         source: Source,
         is_forwarded: bool,
     ) -> Audited {
@@ -65,14 +73,19 @@ impl Audited {
         if token.0.is_empty() && !is_forwarded && !route.is_about_own_token {
             token = cluster.tokens().get(TokenPurpose::Default);
         }
-        let mut entry = Entry::new(&api.audit, cluster, source, format!("{method} {}", route.path));
+        let mut entry = Entry::new(&api.audit, cluster, id, source, format!("{method} {}", route.path));
         let (is_write, fields) = routes::rule(route, method);
         entry.is_write = is_write;
         entry.set_token(token);
         let names_token = rest.parse().is_ok_and(|id| cluster.read_source().catalog().token(id).is_some());
         let uses_token = route.rule(method).is_none_or(|(needed, _)| needed != Requirement::Nothing);
         let (body, rest, response) = (BodySlot::default(), rest.into(), Vec::new());
+        entry.needs_no_right = !is_write && !uses_token;
         Audited { body, entry, route, uses_token, fields, rest, names_token, query, response }
+    }
+
+    pub fn link(&self) -> Link {
+        Link { id: self.entry.id(), body: self.body.clone() }
     }
 
     /// Records the response to a request that has reached no handler.
@@ -99,6 +112,7 @@ impl Audited {
             Ok(reply) => outcome_of(reply.status, error_kind(reply)),
             Err(error) => outcome_of(error.status, Some(error.kind)),
         };
+        self.entry.has_secrets = outcome.as_ref().is_ok_and(Reply::has_secrets);
         if !self.entry.is_write {
             self.entry.look_up_token().await;
         } else if let (Ok(reply), Verdict::Ok) = (outcome, self.entry.outcome.verdict) {
@@ -112,7 +126,7 @@ impl Audited {
 
 impl Drop for Audited {
     fn drop(&mut self) {
-        if !self.entry.is_write && !self.entry.is_denied() {
+        if !self.entry.is_recorded() {
             return;
         }
         let exchange = Exchange {

@@ -6,7 +6,8 @@ use hyper::Method;
 use self::{Field::*, Recorded::*};
 use crate::http::routing::Route;
 
-/// The requests of a route that are recorded although they are not denied.
+/// The requests of a route that are recorded although they are not denied. A response that is marked as having secrets
+/// is recorded on any route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recorded {
     /// Those with another method than GET.

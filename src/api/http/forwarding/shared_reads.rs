@@ -30,7 +30,7 @@ use lictor_rpc::{CallError, HttpRequest};
 pub struct SharedReads(Mutex<HashMap<Read, Arc<Call>, ahash::RandomState>>);
 
 /// Everything on which the response to a read depends.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Read {
     pub request: Arc<HttpRequest>,
     /// Time for which the server blocks. It replaces the parameter `wait` of the request.
@@ -162,6 +162,21 @@ impl Drop for OwnCall<'_> {
     }
 }
 
+/// Ignores the IDs of the requests, so that reads also share calls while the audit log is on.
+impl PartialEq for Read {
+    fn eq(&self, other: &Read) -> bool {
+        let is_same_request = match self.request.id == other.request.id {
+            true => self.request == other.request,
+            false => {
+                HttpRequest { id: other.request.id, ..HttpRequest::clone(&self.request) } == *other.request
+            }
+        };
+        is_same_request && self.wait == other.wait && self.is_stale == other.is_stale
+    }
+}
+
+impl Eq for Read {}
+
 impl Hash for Read {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.request.uri, &self.request.headers, self.request.source).hash(state);
@@ -191,7 +206,11 @@ mod tests {
         /// Starts a read with a token.
         fn read(&self, token: &str) -> Reading<'_> {
             let headers = vec![("x-consul-token".into(), token.into())];
-            let request = Arc::new(HttpRequest { headers, ..HttpRequest::default() });
+            let request = Arc::new(HttpRequest {
+                headers,
+                id: Some(lictor_rpc::RequestId::random()),
+                ..HttpRequest::default()
+            });
             let read = Read { request, wait: None, is_stale: self.is_stale };
             let send = || {
                 let (call, response) = oneshot::channel();

@@ -34,7 +34,7 @@ use lictor_catalog::{
 use lictor_cluster::{Cluster, Consistency, auth::Providers, local::Registrations};
 use lictor_dns::HttpsQueries;
 use lictor_mesh::{Mesh, xds::Xds};
-use lictor_rpc::FailoverQuery;
+use lictor_rpc::{FailoverQuery, RequestId};
 
 /// The state that all handlers share.
 pub struct Api {
@@ -126,6 +126,8 @@ pub struct Call {
     pub wan_addresses_for: Text,
     /// A prepared query of another datacenter, to be run here.
     pub failover: Option<Box<FailoverQuery>>,
+    /// Identifies the request in audit logs. `None` if no agent on its way has one.
+    pub request_id: Option<RequestId>,
     /// The `Cache-Control` header. Empty if there is none.
     pub cache_control: String,
     /// Whether the `Accept` header requests metrics in Prometheus' text format.

@@ -49,6 +49,7 @@ pub fn new_call<B>(
             None => Text::default(),
         },
         failover: received.and_then(|received| received.failover.clone()),
+        request_id: received.and_then(|received| received.id),
         cache_control: header_text(headers, CACHE_CONTROL).into(),
         wants_openmetrics: wants_openmetrics(headers),
         wants_text: header_text(headers, ACCEPT).starts_with("text/plain"),

@@ -67,6 +67,9 @@ pub type Outcome = Result<Reply, HttpError>;
 /// Number of headers in the response to a usual read, without those for its body.
 const USUAL_HEADERS: usize = 8;
 
+/// Header of responses that contain secrets of tokens. Each agent that passes one on records it in its audit log.
+const SECRETS: &str = "x-lictor-secrets";
+
 thread_local! {
     /// The emptied header map of a request, for the next response. hyper then uses it for the next request.
     static SPARE_HEADERS: Cell<Option<HeaderMap>> = const { Cell::new(None) };
@@ -147,6 +150,15 @@ impl Reply {
 
     pub fn with_static(self, name: &'static str, value: &'static str) -> Reply {
         self.with_header(header(name, value))
+    }
+
+    /// Marks the response if it contains secrets of tokens.
+    pub fn with_secrets(self, has_secrets: bool) -> Reply {
+        if has_secrets { self.with_static(SECRETS, "true") } else { self }
+    }
+
+    pub fn has_secrets(&self) -> bool {
+        self.headers.iter().any(|(name, _)| name.as_str() == SECRETS)
     }
 
     pub fn with_number(self, name: &'static str, value: u64) -> Reply {

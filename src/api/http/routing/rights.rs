@@ -24,10 +24,10 @@ use lictor_check::Alias;
 use lictor_cluster::{
     Acls, AgentTokens, Resolution, TokenPurpose, TokenScope,
     auth::Rights,
-    local::{Change, ChangeError, Owner, Unknown},
+    local::{Cause, Change, ChangeError, Owner, Unknown},
     own_request::TOKEN_HEADER,
 };
-use lictor_rpc::Failure;
+use lictor_rpc::{Accessor, Failure};
 
 /// Maximum number of attempts to change registrations. An attempt fails if another change affects the needed rights
 /// after their check.
@@ -180,6 +180,11 @@ impl Call {
         Ok(())
     }
 
+    /// Returns this request as the cause of a change of the registrations.
+    pub fn cause(&self) -> Cause {
+        Cause { accessor: self.authorization.as_ref().map(Accessor::of), request: self.request_id }
+    }
+
     /// Changes the registrations of this agent if the caller may write all that are affected.
     ///
     /// # Errors
@@ -187,7 +192,7 @@ impl Call {
     pub async fn change(&self, change: Change) -> Result<(), HttpError> {
         let registrations = &self.api.registrations;
         if self.authorization.is_none() {
-            return Ok(registrations.change(change).await?);
+            return Ok(registrations.change_for(change, self.cause()).await?);
         }
         change.aliases().try_for_each(|alias| self.check_alias(alias))?;
         for _ in 0..CHECKS_MAX {
@@ -198,7 +203,7 @@ impl Call {
                 _ => owners.iter().try_for_each(|owner| self.check_owner(owner))?,
             }
             let permitted = Change::Permitted { change: Box::new(change.clone()), owners };
-            match registrations.change(permitted).await {
+            match registrations.change_for(permitted, self.cause()).await {
                 Err(ChangeError::Unknown(Unknown::OtherOwners)) => {}
                 outcome => return Ok(outcome?),
             }
@@ -213,12 +218,12 @@ impl Call {
     pub async fn update_check(&self, id: &str, status: Status, output: &str) -> Result<(), HttpError> {
         let registrations = &self.api.registrations;
         if self.authorization.is_none() {
-            return Ok(registrations.update_check(id, status, output, None).await?);
+            return Ok(registrations.update_check_for(id, status, output, None, self.cause()).await?);
         }
         let unknown = || ChangeError::Unknown(Unknown::Check(id.into()));
         let owner = registrations.owner_of_check(id).ok_or_else(unknown)?;
         self.check_owner(&owner)?;
-        Ok(registrations.update_check(id, status, output, Some(&owner)).await?)
+        Ok(registrations.update_check_for(id, status, output, Some(&owner), self.cause()).await?)
     }
 
     /// Checks that the caller may read the target of an alias check, because its output contains that of the target.

@@ -21,7 +21,7 @@ use crate::{
     audit::Source,
     http::{
         agent::Pending,
-        audit::{Audited, BodySlot},
+        audit::{Audited, Link},
         counters::{Counters, Refused},
         forwarding::{datacenter::check_datacenter, forward, relay},
         page,
@@ -41,7 +41,7 @@ use crate::{
 use lictor_catalog::{Caller, acl::DefaultPolicy, is_printable};
 use lictor_cluster::{Acls, Sender};
 use lictor_io::net::percent;
-use lictor_rpc::{ErrorKind, HttpRequest};
+use lictor_rpc::{ErrorKind, HttpRequest, RequestId};
 
 /// The sender of a request.
 pub enum Origin {
@@ -81,6 +81,11 @@ enum Started {
 }
 
 impl Origin {
+    /// Returns the ID that an earlier agent has given to the request.
+    fn request_id(&self) -> Option<RequestId> {
+        if let Origin::Agent(request, _) = self { request.id } else { None }
+    }
+
     fn source(&self, headers: &HeaderMap) -> Source {
         match self {
             Origin::Client(address) => {
@@ -170,8 +175,9 @@ impl Router {
             return self.start_route(&settings, (route, rest), request, origin, None);
         }
         let (source, is_forwarded) = (origin.source(request.headers()), matches!(origin, Origin::Agent(..)));
-        let audited = Audited::new(&self.api, (route, &rest), &request, source, is_forwarded);
-        match self.start_route(&settings, (route, rest), request, origin, Some(audited.body.clone())) {
+        let id = origin.request_id().unwrap_or_else(RequestId::random);
+        let audited = Audited::new(&self.api, (route, &rest), &request, id, source, is_forwarded);
+        match self.start_route(&settings, (route, rest), request, origin, Some(audited.link())) {
             Started::Done { reply, has_route } => {
                 audited.reject(&reply);
                 Started::Done { reply, has_route }
@@ -182,14 +188,14 @@ impl Router {
         }
     }
 
-    /// Starts a request whose route is known. `audited_body` receives its body for the audit log.
+    /// Starts a request whose route is known. `audit` is `None` while the audit log is off.
     fn start_route(
         self: &Arc<Self>,
         settings: &Settings,
         (route, rest): (&'static Route, String),
         request: Request<RequestBody>,
         origin: Origin,
-        audited_body: Option<BodySlot>,
+        audit: Option<Link>,
     ) -> Started {
         let done = |reply| Started::Done { reply, has_route: true };
         // The agent that forwards a request has checked its own access rules already.
@@ -207,7 +213,7 @@ impl Router {
         let pretty = settings.pretty || query.has("pretty");
         let is_blocking = query.has("hash") || query.get("index").is_some_and(|index| index != "0");
         let span = tracing::debug_span!("request", method = %request.method(), route = route.path);
-        let work = span.in_scope(|| self.call(route, rest, query, request, origin, audited_body));
+        let work = span.in_scope(|| self.call(route, rest, query, request, origin, audit));
         // Without debug logs, a waiting request has no span in its memory.
         let in_span = |work: Pending<'static, Outcome>| -> Pending<'static, Outcome> {
             if span.is_disabled() { work } else { Box::pin(work.instrument(span)) }
@@ -226,7 +232,7 @@ impl Router {
         query: Query,
         mut request: Request<RequestBody>,
         origin: Origin,
-        audited_body: Option<BodySlot>,
+        audit: Option<Link>,
     ) -> Result<Pending<'static, Outcome>, Reply> {
         let allow = || format!("OPTIONS,{}", route.methods.join(","));
         if request.method() == Method::OPTIONS {
@@ -242,6 +248,7 @@ impl Router {
         let is_get = request.method() == Method::GET;
         self.check_limits(route, is_get, &origin)?;
         route.enterprise.check(&query, request.headers())?;
+        let id = audit.as_ref().map(|audit| audit.id).or(origin.request_id());
         let (sender, caller, received) = match origin {
             Origin::Client(connection) => {
                 let has_default_token = self.api.cluster.acls().is_some()
@@ -252,7 +259,8 @@ impl Router {
                 let caller = Caller { node, address, connection, has_default_token, ..Caller::default() };
                 (Sender::Client, caller, None)
             }
-            Origin::Agent(received, _) => {
+            Origin::Agent(mut received, _) => {
+                received.id = id;
                 // Only servers forward the requests of other agents.
                 let sender = if received.forwarded { Sender::Server } else { Sender::ClientAgent };
                 (sender, caller_of(&received), Some(received))
@@ -261,11 +269,13 @@ impl Router {
         if let Some(received) = &received {
             check_datacenter(received, self.api.datacenter())?;
         }
-        let call = new_call(&self.api, route, rest, query, &request, received.as_ref(), caller.clone());
+        let mut call = new_call(&self.api, route, rest, query, &request, received.as_ref(), caller.clone());
+        call.request_id = id;
         let wan_addresses_for = call.wan_addresses_for.clone();
         let forwardable = || {
             received.unwrap_or_else(|| HttpRequest {
                 wan_addresses_for,
+                id,
                 ..forward::forwardable(&request, &caller, self.api.settings.load().pretty)
             })
         };
@@ -277,14 +287,7 @@ impl Router {
             }
             false => {
                 let forwardable = forwardable();
-                Box::pin(self.clone().read_body_and_handle(
-                    route,
-                    call,
-                    sender,
-                    forwardable,
-                    request,
-                    audited_body,
-                ))
+                Box::pin(self.clone().read_body_and_handle(route, call, sender, forwardable, request, audit))
             }
         })
     }
@@ -300,7 +303,7 @@ impl Router {
         sender: Sender,
         forwardable: HttpRequest,
         request: Request<RequestBody>,
-        audited_body: Option<BodySlot>,
+        audit: Option<Link>,
     ) -> Outcome {
         let (body_wait, bytes_max) = {
             let limits = &self.api.settings.load().limits;
@@ -318,8 +321,8 @@ impl Router {
         }
         match timeout_at(deadline, request_body::read(request, bytes_max, route.body.limit_name)).await {
             Ok(Ok(body)) => {
-                if let Some(slot) = audited_body {
-                    slot.get_or_init(|| body.clone());
+                if let Some(audit) = audit {
+                    audit.body.get_or_init(|| body.clone());
                 }
                 relay::handle(route, Call { body, ..call }, sender, || forwardable).await
             }

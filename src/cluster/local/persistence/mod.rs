@@ -34,6 +34,7 @@ use std::{
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::{
+    causes::Cause,
     registry::{Ids, Local, change::Change},
     state::{ChangeError, LocalState},
 };
@@ -74,7 +75,7 @@ pub struct StoreHandle {
 }
 
 enum Job {
-    Change(Box<Change>, Reply),
+    Change(Box<Change>, Cause, Reply),
     /// Saves the current status of a TTL check.
     TtlUpdate(Key, oneshot::Sender<()>),
     /// Saves a service again, because the catalog has received its tags.
@@ -106,8 +107,8 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 impl StoreHandle {
     /// Saves a change, applies it, and returns its result.
-    pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
-        let done = self.send(|reply| Job::Change(change.into(), reply))?;
+    pub async fn change(&self, change: Change, cause: Cause) -> Result<(), ChangeError> {
+        let done = self.send(|reply| Job::Change(change.into(), cause, reply))?;
         match tokio::time::timeout(DISK_TIMEOUT, done).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(ChangeError::NotSaved("this agent is stopping".into())),
@@ -122,7 +123,7 @@ impl StoreHandle {
 
     /// Requests a change without waiting for its result.
     pub fn change_later(&self, change: Change) {
-        if let Err(failure) = self.send(|reply| Job::Change(change.into(), reply)) {
+        if let Err(failure) = self.send(|reply| Job::Change(change.into(), Cause::default(), reply)) {
             tracing::warn!(%failure, "failed to change the registrations of this agent");
         }
     }
@@ -233,7 +234,7 @@ impl Store {
         let (mut changes, mut ttl_updates) = (Vec::new(), Vec::new());
         for job in first.into_iter().chain(queue.try_iter()).take(BATCH_MAX) {
             match job {
-                Job::Change(change, reply) => changes.push((*change, reply)),
+                Job::Change(change, cause, reply) => changes.push((*change, cause, reply)),
                 Job::TtlUpdate(id, reply) => ttl_updates.push((id, reply)),
                 Job::SaveService(id) => drop(self.unsaved.services.insert(id)),
                 Job::Stop => {
@@ -273,13 +274,13 @@ impl Store {
     }
 
     /// Saves and applies several changes with one write. If that fails, tries each change separately.
-    fn change(&mut self, changes: Vec<(Change, Reply)>, state: &LocalState) {
+    fn change(&mut self, changes: Vec<(Change, Cause, Reply)>, state: &LocalState) {
         let before = state.lock().local.clone();
         let mut tried = before.clone();
-        let outcomes: Vec<_> = changes.iter().map(|(change, _)| tried.apply(change.clone())).collect();
+        let outcomes: Vec<_> = changes.iter().map(|(change, ..)| tried.apply(change.clone())).collect();
         let unsaved = tried.take_unsaved();
         let written = self.files.write(files_of(&tried, &unsaved));
-        if written.is_err() && changes.iter().all(|(change, _)| change.is_maintenance()) {
+        if written.is_err() && changes.iter().all(|(change, ..)| change.is_maintenance()) {
             self.unsaved.services.extend(unsaved.services);
             self.unsaved.checks.extend(unsaved.checks);
         } else if let Err(error) = written {
@@ -299,7 +300,7 @@ impl Store {
             self.sync_due.get_or_insert_with(|| now() + SYNC_INTERVAL);
             let failure =
                 ChangeError::NotSaved(format!("nothing was changed: failed to save the change: {error}"));
-            changes.into_iter().for_each(|(_, reply)| drop(reply.send(Err(failure.clone()))));
+            changes.into_iter().for_each(|(.., reply)| drop(reply.send(Err(failure.clone()))));
             return;
         }
         let mut removed = tried.take_rerun();
@@ -307,8 +308,8 @@ impl Store {
         if !removed.is_empty() {
             self.append(removed.into_iter().map(|check| TtlState { check, ..TtlState::default() }).collect());
         }
-        let apply = |((change, reply), outcome): (_, Result<(), _>)| {
-            (reply, outcome.and_then(|()| state.apply(change)))
+        let apply = |((change, cause, reply), outcome): (_, Result<(), _>)| {
+            (reply, outcome.and_then(|()| state.apply(change, cause)))
         };
         let results: Vec<(Reply, _)> = changes.into_iter().zip(outcomes).map(apply).collect();
         // Clients ask next whether their change is saved.

@@ -94,6 +94,15 @@ impl Local {
         ids
     }
 
+    /// Returns whether a service or check has changed since the last comparison, so that it may differ from the catalog.
+    pub fn awaits_comparison(&self, item: &Item) -> bool {
+        match item {
+            Item::Node => false,
+            Item::Service(id) => self.changed.services.contains(id),
+            Item::Check(id) => self.changed.checks.contains(id),
+        }
+    }
+
     /// Records that a write succeeded.
     pub fn written(&mut self, item: &Item) {
         self.refusals.remove(item);

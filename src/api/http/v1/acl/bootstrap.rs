@@ -99,7 +99,8 @@ pub async fn bootstrap(call: Call) -> Outcome {
             json.key("ID").text(&token.secret.0);
             encode::token_fields(json, catalog, token, Secrets::Shown);
         });
-    }))
+    })
+    .with_secrets(true))
 }
 
 /// Waits until the built-in policies exist. A new leader creates them.

@@ -33,7 +33,8 @@ pub async fn login(call: Call) -> Outcome {
         .map_err(|error| HttpError::bad(format!("Failed to decode request body: {error}")))?;
     let login = Login { auth_method: body.auth_method, credentials: body.bearer_token, meta: body.meta.0 };
     let token = login.run(&call.api.cluster, &call.api.login_providers).await?;
-    Ok(Reply::json(|json| encode::token(json, call.catalog().unfiltered(), &token, Secrets::Shown)))
+    Ok(Reply::json(|json| encode::token(json, call.catalog().unfiltered(), &token, Secrets::Shown))
+        .with_secrets(true))
 }
 
 pub async fn logout(call: Call) -> Outcome {

@@ -19,6 +19,8 @@ mod request;
 mod shared;
 mod templates;
 
+use hyper::Method;
+
 use self::{
     encode::Secrets,
     request::{Chosen, Kind, Request, Target, refused},
@@ -137,7 +139,12 @@ async fn handle(call: Call, target: Target) -> Outcome {
             Kind::Role => Table::AclRoles,
             Kind::Token => Table::AclTokens,
         });
-        return read(&call, scope, |catalog, authorization| request(authorization).read(catalog)).await;
+        return read(&call, scope, |catalog, authorization| {
+            let request = request(authorization);
+            let has_secrets = target.kind() == Kind::Token && request.secrets == Secrets::Shown;
+            Ok(request.read(catalog)?.with_secrets(has_secrets))
+        })
+        .await;
     }
     let chosen = Chosen { id: random::id(), secret: random::id(), now: now() };
     let change = request(authorization(&call)?).change(call.catalog().unfiltered(), &chosen)?;
@@ -151,7 +158,8 @@ async fn handle(call: Call, target: Target) -> Outcome {
         return Err(HttpError::failed("Local tokens are disabled"));
     }
     let answer = write(&call, change.write.clone()).await?;
-    change.reply(call.catalog().unfiltered(), answer)
+    let has_secrets = target.kind() == Kind::Token && call.method != Method::DELETE;
+    Ok(change.reply(call.catalog().unfiltered(), answer)?.with_secrets(has_secrets))
 }
 
 /// Returns the token of the request. This needs no right.
@@ -161,7 +169,8 @@ async fn own_token(call: Call) -> Outcome {
         if authorization.is_anonymous() || authorization.token().accessor.is_nil() {
             return Err(refused(Refusal::Acl(AclRefusal::NoTokenToClone)));
         }
-        Ok(Reply::json(|json| encode::token(json, catalog, authorization.token(), Secrets::Shown)))
+        Ok(Reply::json(|json| encode::token(json, catalog, authorization.token(), Secrets::Shown))
+            .with_secrets(true))
     })
     .await
 }

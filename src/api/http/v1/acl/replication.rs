@@ -10,7 +10,7 @@ use crate::http::{
     response::{Body, HttpError, Outcome, Reply},
 };
 use lictor_catalog::{
-    ACLS,
+    ACLS, ANONYMOUS, AclRow,
     acl::{Operation, Resource, Right},
 };
 use lictor_raft::encoded::encode_acl_export;
@@ -65,10 +65,13 @@ pub async fn export(call: Call) -> Outcome {
         if let Some(export) = &mut export {
             export.adapt_to(version, wants_tokens, catalog);
         }
+        let is_secret = |row: &AclRow| matches!(row, AclRow::Token(token) if token.accessor != ANONYMOUS);
+        let has_secrets = export.as_ref().is_some_and(|export| export.rows.iter().any(is_secret));
         Ok(Reply::new(
             hyper::StatusCode::OK,
             Body::Raw(encode_acl_export(export.as_ref()).map_err(HttpError::failed)?),
-        ))
+        )
+        .with_secrets(has_secrets))
     })
     .await
 }

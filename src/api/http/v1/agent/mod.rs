@@ -55,7 +55,7 @@ pub const ROUTES: &[Route] = &[
 
 async fn reload(call: Call) -> Outcome {
     let has_body = call.query.has("warnings");
-    call.api.agent.reload().await.map_err(HttpError::failed)?;
+    call.api.agent.reload_for(call.cause()).await.map_err(HttpError::failed)?;
     if !has_body {
         return Ok(Reply::empty());
     }

@@ -74,6 +74,7 @@ fn request(call: &Call, query: &Query, limit: usize, attempts: u64) -> HttpReque
         headers: call.token_headers(),
         node: call.caller.node.clone(),
         source: call.caller.address,
+        id: call.request_id,
         wan_addresses_for: call.wan_addresses_for.clone(),
         failover: Some(Box::new(FailoverQuery { query, attempts })),
         ..HttpRequest::default()

@@ -35,10 +35,19 @@ async fn all(call: Call) -> Outcome {
     if !call.is_get() {
         return create(call).await;
     }
-    call.read(Scope::Queries, |view, json| {
-        json.list(|json| view.queries().for_each(|query| write(json, query, shows_token(view))));
-    })
-    .await
+    let mut has_secrets = false;
+    let reply = call
+        .read(Scope::Queries, |view, json| {
+            has_secrets = false;
+            json.list(|json| {
+                for query in view.queries() {
+                    has_secrets |= reveals_secret(view, query);
+                    write(json, query, shows_token(view));
+                }
+            });
+        })
+        .await?;
+    Ok(reply.with_secrets(has_secrets))
 }
 
 async fn one(call: Call) -> Outcome {
@@ -73,6 +82,7 @@ async fn read(call: Call) -> Outcome {
     may_read(&catalog, query)?;
     drop(catalog);
     let (mut exists, mut is_allowed) = (false, Ok(()));
+    let mut has_secrets = false;
     let reply = call
         .read(Scope::Query(id), |view, json| {
             let query = view.unfiltered().query(id);
@@ -80,11 +90,12 @@ async fn read(call: Call) -> Outcome {
             // During a wait, the query may have got a name for which the caller has no right.
             is_allowed = query.map_or(Ok(()), |query| may_read(view, query));
             let query = query.filter(|_| is_allowed.is_ok());
+            has_secrets = query.is_some_and(|query| reveals_secret(view, query));
             json.list(|json| query.into_iter().for_each(|query| write(json, query, shows_token(view))));
         })
         .await?;
     is_allowed?;
-    Ok(if exists { reply } else { not_found(&call) })
+    Ok(if exists { reply.with_secrets(has_secrets) } else { not_found(&call) })
 }
 
 /// # Errors
@@ -304,6 +315,11 @@ fn shows_token(view: &View) -> bool {
     view.authorization().is_none_or(may_read)
 }
 
+/// Returns whether the caller sees the secret of a token in this query. A replica has none.
+fn reveals_secret(view: &View, query: &Query) -> bool {
+    !query.token.is_empty() && &*query.token != Query::HIDDEN_TOKEN && shows_token(view)
+}
+
 /// Writes Consul's type `PreparedQuery`. Missing lists and maps are `null`.
 fn write(json: &mut Json, query: &Query, shows_token: bool) {
     json.object(|json| {
@@ -442,7 +458,8 @@ fn explain(call: &Call, name: &str) -> Outcome {
     match find(call, &catalog, name)? {
         Ok(query) => {
             may_read(&catalog, &query)?;
-            answer(call, false, |json| write(json.key("Query"), &query, shows_token(&catalog)))
+            let reply = answer(call, false, |json| write(json.key("Query"), &query, shows_token(&catalog)))?;
+            Ok(reply.with_secrets(reveals_secret(&catalog, &query)))
         }
         Err(reply) => Ok(reply),
     }

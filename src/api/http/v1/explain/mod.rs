@@ -370,6 +370,7 @@ async fn request_explanation(
         headers: call.token_headers(),
         node: call.caller.node.clone(),
         source: call.caller.address,
+        id: call.request_id,
         ..HttpRequest::default()
     };
     let response = async {

@@ -92,6 +92,7 @@ async fn reports_of(call: &Call, name: &Text) -> Result<Vec<KeyReport>, String> 
         headers: call.token_headers(),
         node: call.caller.node.clone(),
         source: call.caller.address,
+        id: call.request_id,
         datacenter: name.clone(),
         ..HttpRequest::default()
     };

@@ -38,6 +38,7 @@ async fn save(call: Call) -> Outcome {
     let form = if call.has_user_agent { ArchiveForm::Tar } else { ArchiveForm::Plain };
     let archive = call.api.cluster.require_server()?.save(form)?;
     Ok(Reply::new(StatusCode::OK, Body::Archive(archive.pieces))
+        .with_secrets(call.api.cluster.acls().is_some())
         .with("x-consul-index", archive.index.max(1))
         .with_contact(call.api.cluster.contact()))
 }
