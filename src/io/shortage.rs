@@ -79,7 +79,7 @@ pub fn is_shortage(error: &io::Error) -> bool {
 }
 
 /// Opens a file descriptor, and closes it again.
-fn open_descriptor() -> io::Result<()> {
+pub(crate) fn open_descriptor() -> io::Result<()> {
     if_simulated!(|world| world.bind((std::net::Ipv4Addr::UNSPECIFIED, 0).into()).map(drop));
     File::open("/").map(drop)
 }

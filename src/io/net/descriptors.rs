@@ -6,7 +6,8 @@ use std::{
 };
 
 use nix::libc::{EMFILE, ENFILE};
-use socket2::{Domain, Socket, Type};
+
+use crate::shortage::open_descriptor;
 
 /// Logs that one listener cannot accept connections for lack of file descriptors.
 #[derive(Default)]
@@ -32,12 +33,7 @@ impl AcceptErrors {
 
 /// Returns whether this process can open another socket or file.
 pub fn has_free_descriptor() -> bool {
-    !open_socket().is_err_and(|error| is_lack(&error))
-}
-
-fn open_socket() -> io::Result<()> {
-    if_simulated!(|world| world.bind((std::net::Ipv4Addr::UNSPECIFIED, 0).into()).map(drop));
-    Socket::new(Domain::IPV4, Type::DGRAM, None).map(drop)
+    !open_descriptor().is_err_and(|error| is_lack(&error))
 }
 
 /// Returns whether the process or the system has reached its limit of open files.
