@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{Replica, ReplicaData, position};
 use crate::replica::retention::{RETENTION_TIME, Retention};
-use lictor_catalog::{Catalog, Command, Digester, Key, Subscribe, Target, Topic, fold};
+use lictor_catalog::{Catalog, Command, Digester, Key, SERF_HEALTH, Status, Subscribe, Target, Topic, fold};
 
 impl Replica {
     /// Publishes the received rows, with this agent's own registrations if they may be newer. Without rows, only a
@@ -24,7 +24,7 @@ impl Replica {
                 if copy.scope.services.is_nil() { own } else { readable_part(&copy.received, &own, node) };
             // Shortly after a start, the node cache is still empty.
             if own.node(node).is_some() {
-                catalog.copy_node_from(&own, node);
+                catalog.copy_node_from(&without_failure(own, node), node);
             }
         }
         if let Some(node_cache) = self.0.node_cache.as_ref().filter(|_| !copy.left_out.is_empty()) {
@@ -119,6 +119,19 @@ impl Replica {
             }
         }
     }
+}
+
+/// Returns the registrations of this agent without the claim that it has failed. The cache can keep that claim for
+/// minutes, if the agent has read its node just before the leader wrote its return.
+fn without_failure(own: Arc<Catalog>, node: &Key) -> Arc<Catalog> {
+    let Some(entry) = own.node(node) else { return own };
+    if !entry.checks().iter().any(|check| *check.id == *SERF_HEALTH && check.status == Status::Critical) {
+        return own;
+    }
+    let mut alive = Catalog::clone(&own);
+    let target = Target::Check(SERF_HEALTH.into());
+    let _never_refused = alive.apply(Command::Deregister { node: entry.node().name.clone(), target });
+    Arc::new(alive)
 }
 
 /// Returns the registrations of this agent without those that its token may not read. These are the services that are
