@@ -34,6 +34,8 @@ pub trait World: Sync {
     fn blocking_time(&self) -> Duration;
     /// Wraps work that may wait in [`sync`](Self::sync). The other tasks of its process continue meanwhile.
     fn allow_blocking(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
+    /// Is called while work that waits in a sync holds a mutex which the caller needs.
+    fn wait_for_lock(&self);
     /// Runs the main future of a command, and lets the other processes run meanwhile.
     fn block_on(&self, future: LocalBoxFuture<()>);
 

@@ -74,12 +74,17 @@ impl Api {
 
     /// Asks for the IPv4 addresses of a name.
     pub fn resolve(self, name: &str) -> Result<Answer, String> {
-        let response = self.ask(name, RecordType::A)?;
+        Ok(Answer::of(&self.ask(name, RecordType::A)?))
+    }
+}
+
+impl Answer {
+    pub fn of(response: &Message) -> Answer {
         let addresses = response.answers.iter().filter_map(|record| match &record.data {
             RData::A(address) => Some(address.0),
             _ => None,
         });
         let code = response.metadata.response_code;
-        Ok(Answer { code, addresses: addresses.collect(), is_stale: is_stale(&response) })
+        Answer { code, addresses: addresses.collect(), is_stale: is_stale(response) }
     }
 }

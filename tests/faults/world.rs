@@ -41,6 +41,10 @@ pub struct Host {
     pub name: String,
     pub datacenter: String,
     pub is_server: bool,
+    /// Whether this server has no vote.
+    pub is_read_replica: bool,
+    /// Whether `lictor init` has set it up. Otherwise it is secured by hand.
+    pub is_invited: bool,
     pub program: PathBuf,
     /// More configuration, which takes precedence.
     pub config: String,
@@ -92,6 +96,16 @@ impl World {
         prepare: impl Fn(&mut Host) + Sync,
         test: impl FnOnce(&mut World) + Send,
     ) {
+        World::run_from(sizes, prepare, World::set_up_by_hand, test);
+    }
+
+    /// Like [`World::run_with`], with a function that starts all agents for the first time.
+    pub fn run_from(
+        sizes: &[Size],
+        prepare: impl Fn(&mut Host) + Sync,
+        set_up: fn(&mut World),
+        test: impl FnOnce(&mut World) + Send,
+    ) {
         Network::isolate(|network| {
             let (hosts, folder, deadline) = (Vec::new(), Folder::new(), Duration::from_secs(120));
             let mut world = World { network, hosts, deadline, folder, addresses_used: 0 };
@@ -101,16 +115,20 @@ impl World {
                 (1..=*clients).for_each(|at| world.add(&datacenter, &format!("c{at}"), false));
             }
             world.hosts.iter_mut().for_each(&prepare);
-            let first = world.servers(PRIMARY);
-            first.iter().for_each(|at| world.start(*at));
-            world.create_tokens();
-            world.all().into_iter().filter(|at| !first.contains(at)).for_each(|at| world.start(at));
+            set_up(&mut world);
             for datacenter in world.datacenters() {
                 world.wait_for_web(&world.all(), &datacenter, &world.agents(&datacenter));
             }
             test(&mut world);
             world.supervise();
         });
+    }
+
+    pub fn set_up_by_hand(&mut self) {
+        let first = self.servers(PRIMARY);
+        first.iter().for_each(|at| self.start(*at));
+        self.create_tokens();
+        self.others(&first).into_iter().for_each(|at| self.start(at));
     }
 
     fn add(&mut self, datacenter: &str, name: &str, is_server: bool) {
@@ -121,6 +139,8 @@ impl World {
             name,
             datacenter: datacenter.into(),
             is_server,
+            is_read_replica: false,
+            is_invited: false,
             program: LICTOR.into(),
             config: String::new(),
             address: Ipv4Addr::UNSPECIFIED,
@@ -214,6 +234,24 @@ impl World {
     pub fn start(&mut self, at: usize) {
         self.kill(at);
         let host = &self.hosts[at];
+        let (mut own, secured) = match host.is_invited {
+            true => (json!({"service": {"name": "web", "port": 80}}), String::new()),
+            false => self.configure_by_hand(host),
+        };
+        if host.is_read_replica {
+            (own["read_replica"], own["bootstrap_expect"]) = (true.into(), 0.into());
+        }
+        for (file, text) in [("a.json", &own.to_string()), ("b.hcl", &secured), ("c.hcl", &host.config)] {
+            fs::write(host.folder.join(file), text).unwrap();
+        }
+        let mut command = self.network.command(at, &host.program);
+        command.args(["agent", "-config-dir"]).arg(&host.folder);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        self.hosts[at].process = Some(Process::start(&mut command));
+    }
+
+    /// Returns the settings of a host, and those that secure it.
+    fn configure_by_hand(&self, host: &Host) -> (Value, String) {
         let Host { name, datacenter, is_server, address, api, token, folder, .. } = host;
         let servers = |is_local: bool| -> Vec<String> {
             let servers = self.hosts.iter().filter(|other| other.is_server);
@@ -247,17 +285,7 @@ impl World {
                 .filter(|line| *is_server || !is_own_certificate(line))
                 .collect();
         }
-        for (file, text) in [("a.json", &own.to_string()), ("b.hcl", &secured), ("c.hcl", &host.config)] {
-            fs::write(folder.join(file), text).unwrap();
-        }
-        let mut command = self.network.command(at, &host.program);
-        command
-            .args(["agent", "-config-dir"])
-            .arg(folder)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        self.hosts[at].process = Some(Process::start(&mut command));
+        (own, secured)
     }
 
     /// Kills the agent of a host. The host then refuses connections.
@@ -432,7 +460,7 @@ impl Host {
     }
 
     pub fn data(&self) -> PathBuf {
-        self.folder.join("disk/data")
+        self.folder.join(if self.is_invited { "data" } else { "disk/data" })
     }
 
     /// Returns the log of all starts of its agent.

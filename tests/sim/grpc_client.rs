@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{ErrorKind, Read, Write},
+    io::{self, ErrorKind, Read, Write},
     net::Ipv4Addr,
     time::Duration,
 };
@@ -35,8 +35,12 @@ const END_HEADERS: u8 = 4;
 
 impl GrpcClient {
     pub fn follow(agent: Ipv4Addr, names: &[&str]) -> GrpcClient {
-        let mut socket = TcpStream::connect((agent, 8502).into()).unwrap();
-        socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+        GrpcClient::try_follow(agent, names).unwrap()
+    }
+
+    pub fn try_follow(agent: Ipv4Addr, names: &[&str]) -> io::Result<GrpcClient> {
+        let mut socket = TcpStream::connect((agent, 8502).into())?;
+        socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
         let (frames, messages, endpoints) = Default::default();
         let mut client = GrpcClient { socket, frames, messages, endpoints, responses: 0, has_ended: false };
         let window = (1u32 << 30).to_be_bytes();
@@ -56,7 +60,7 @@ impl GrpcClient {
             &headers.map(|(name, value)| [vec![0], text(name), text(value)].concat()).concat(),
         );
         client.subscribe(names);
-        client
+        Ok(client)
     }
 
     /// Replaces the followed names. Each has less than 128 bytes.

@@ -4,6 +4,7 @@
 #[macro_use]
 mod runner;
 mod grpc_client;
+mod invited;
 mod network;
 mod simulator;
 mod site;
@@ -26,5 +27,5 @@ mod recorded;
 mod scenarios;
 
 fn main() -> std::process::ExitCode {
-    runner::main(&[&[random::SCENARIOS], scenarios::ALL].concat().concat())
+    runner::main(&[&[random::SCENARIOS, random::rejections::SCENARIOS], scenarios::ALL].concat().concat())
 }

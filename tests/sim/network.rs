@@ -19,6 +19,8 @@ pub struct Network {
     cuts: BTreeSet<(usize, usize)>,
     poor: BTreeMap<usize, Quality>,
     blocked_ports: BTreeSet<(usize, u16)>,
+    /// Two hosts, and the port that is blocked between them.
+    blocked_pairs: BTreeSet<(usize, usize, u16)>,
     /// The hosts whose large packets are lost.
     narrow: BTreeSet<usize>,
     addresses: BTreeMap<usize, IpAddr>,
@@ -45,6 +47,7 @@ impl Network {
     pub fn set_address(&mut self, host: usize, address: Ipv4Addr) {
         let former = self.addresses.insert(host, address.into());
         links().absent.extend(former);
+        *self.machine(host).address.lock().unwrap() = Some(address.into());
         self.apply();
     }
 
@@ -91,6 +94,12 @@ impl Network {
         self.apply();
     }
 
+    /// Blocks a port only between each host in `these` and each host in `those`.
+    pub fn block_port_between(&mut self, these: &[usize], those: &[usize], port: u16) {
+        self.blocked_pairs.extend(these.iter().flat_map(|a| those.iter().map(move |b| (*a, *b, port))));
+        self.apply();
+    }
+
     /// Drops the packets above 1,200 bytes from and to a host.
     pub fn lose_large_packets(&mut self, host: usize) {
         self.narrow.insert(host);
@@ -99,13 +108,8 @@ impl Network {
 
     /// Ends all cuts, losses and delays.
     pub fn heal(&mut self) {
-        (self.cuts, self.poor, self.blocked_ports, self.narrow) = Default::default();
+        (self.cuts, self.poor, self.blocked_ports, self.blocked_pairs, self.narrow) = Default::default();
         self.apply();
-    }
-
-    /// Whether packets pass in both directions.
-    pub fn is_linked(&self, a: usize, b: usize) -> bool {
-        !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a))
     }
 
     fn apply(&self) {
@@ -113,6 +117,11 @@ impl Network {
         links.cuts = self.cuts.iter().map(|(from, to)| (self.addresses[from], self.addresses[to])).collect();
         links.blocked_ports =
             self.blocked_ports.iter().map(|(host, port)| (self.addresses[host], *port)).collect();
+        links.blocked_pairs = self
+            .blocked_pairs
+            .iter()
+            .map(|(a, b, port)| (self.addresses[a], self.addresses[b], *port))
+            .collect();
         links.narrow = self.narrow.iter().map(|host| self.addresses[host]).collect();
         links.poor = self.poor.iter().map(|(host, quality)| (self.addresses[host], *quality)).collect();
     }

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use crate::{
     api::Api,
     history::{Event, Operation, is_linearizable},
+    simulator::now,
     support::{security::ROOT, system::thread},
     world::PRIMARY,
     writes::unique,
@@ -29,6 +30,8 @@ pub struct Round {
     /// Start of the keys of this round. Delayed requests of earlier rounds cannot change them.
     pub prefix: String,
     pub is_over: AtomicBool,
+    /// Whether the clients work slowly, which saves time while a fault only lasts.
+    pub is_resting: AtomicBool,
     /// A logical clock, which also provides unique values.
     clock: AtomicU64,
     /// Operations on the key and on the lock of each datacenter.
@@ -36,7 +39,7 @@ pub struct Round {
     /// Attempts to get the lock that had no response: datacenter, value, and the operations if it was acquired.
     unknown_locks: Mutex<Vec<(String, u64, [Event; 2])>>,
     pub kept: Mutex<Vec<Kept>>,
-    /// Datacenters in which the service `fixed` was missing in a response, with the details.
+    /// Datacenters in which the service `fixed` was missing, or a swap was wrongly refused, with the details.
     pub wrong_answers: Mutex<Vec<(String, String)>>,
 }
 
@@ -46,6 +49,8 @@ pub struct Kept {
     /// Path that lists all objects of this kind.
     pub list: &'static str,
     pub name: String,
+    /// The simulated milliseconds of its confirmation.
+    pub time: u64,
 }
 
 pub struct Client<'a> {
@@ -66,6 +71,7 @@ pub struct Client<'a> {
 /// A node without an agent, with the service `fixed`. It is registered before the first fault, and has all sessions.
 pub const FIXED: &str = r#"{"Node":"fixed","Address":"192.0.2.7","Service":{"Service":"fixed"}}"#;
 const PAUSE: Duration = Duration::from_millis(200);
+const RESTING_PAUSE: Duration = Duration::from_secs(4);
 /// Maximum number of attempts to release a lock. It exceeds what the longest round needs.
 const RELEASES_MAX: usize = 3000;
 
@@ -135,7 +141,8 @@ impl Client<'_> {
                 _ if self.loses_rights => {}
                 _ => self.query(),
             }
-            thread::park_timeout(self.pause);
+            let is_resting = self.round.is_resting.load(Ordering::Relaxed);
+            thread::park_timeout(if is_resting { self.pause.max(RESTING_PAUSE) } else { self.pause });
         }
     }
 
@@ -174,7 +181,8 @@ impl Client<'_> {
     /// Writes a new value to the key. With `compares`, it must not have changed since a read.
     fn write(&mut self, compares: bool) {
         let to = self.round.now();
-        let (parameters, operation) = match compares.then(|| self.read("key")) {
+        let before = compares.then(|| self.read("key"));
+        let (parameters, operation) = match before {
             None => (String::new(), Operation::Write(to)),
             Some(None) => return,
             Some(Some((from, index))) => (format!("?cas={index}"), Operation::Swap { from, to, done: true }),
@@ -183,6 +191,9 @@ impl Client<'_> {
         let response = self.api.put(&self.path("key", &parameters), &to.to_string());
         if response != Ok(json!(false)) {
             self.record("key", from, response.is_ok(), operation);
+        } else if before == Some(self.read("key")) {
+            let details = format!("{:?} refused a swap, although the key stayed at {before:?}", self.api);
+            self.round.wrong_answers.lock().unwrap().push((self.datacenter.clone(), details));
         }
     }
 
@@ -240,7 +251,12 @@ impl Client<'_> {
         ];
         let (method, path, body, datacenter, list) = &writes[self.random.usize(..writes.len())];
         if self.api.send(method, path, &body.to_string()).is_ok() {
-            self.round.kept.lock().unwrap().push(Kept { datacenter: datacenter.to_string(), list, name });
+            self.round.kept.lock().unwrap().push(Kept {
+                datacenter: datacenter.to_string(),
+                list,
+                name,
+                time: now(),
+            });
         }
     }
 
@@ -258,7 +274,8 @@ impl Client<'_> {
         };
     }
 
-    /// Asks for a service that always exists. The agent may fail to answer, but it must not say that there is none.
+    /// Asks for a service that always exists. Only a stale response may say that there is none, because a replica
+    /// on disk can be older than the service.
     fn query(&mut self) {
         let datacenter = format!("dc{}", self.random.usize(1..=self.datacenters));
         let Ok(answer) = self.api.resolve(&format!("fixed.service.{datacenter}.consul")) else { return };

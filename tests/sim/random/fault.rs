@@ -1,4 +1,4 @@
-//! The faults of the random test: how a seed selects them, and how they begin and end.
+//! The faults of the random test, and how they begin and end.
 
 use std::{fs, net::Ipv4Addr, time::Duration};
 
@@ -6,11 +6,13 @@ use fastrand::Rng;
 use serde_json::json;
 
 use super::{
+    model::Exception,
     storm::{self, lose_power},
     tokens::{TokenFault, User},
 };
 use crate::{
-    simulator::links::Quality,
+    invited,
+    simulator::{disk::Syncs, links::Quality},
     support::{
         run_with_input,
         security::ROOT,
@@ -52,6 +54,17 @@ pub enum Fault {
     Degrade(Vec<usize>, Quality),
     /// Blocking work of the hosts takes up to this many milliseconds.
     SlowDisk(Vec<usize>, u64),
+    Syncs(Vec<usize>, Syncs),
+    NoDescriptors(usize),
+    LoseLargePackets(usize),
+    BlockPort(usize, u16),
+    /// A host is switched off while these servers are down, and they return before it.
+    DieInOutage {
+        servers: Vec<usize>,
+        host: usize,
+    },
+    /// Port 8300 of these servers is blocked before the agents of the other datacenter have a replica of their catalog.
+    NeverReached(Vec<usize>),
     /// This many short faults happen in all datacenters, and overlap.
     Storm(usize),
     /// The other servers are lost while this one lags behind them, and an operator runs `lictor operator raft recover`.
@@ -67,149 +80,6 @@ pub enum Fault {
     Foreign(usize),
 }
 
-/// The hosts from which a fault is selected.
-struct Choice<'a> {
-    random: &'a mut Rng,
-    world: &'a World,
-    /// The servers of one datacenter, with the leader first.
-    servers: Vec<usize>,
-    clients: Vec<usize>,
-}
-
-type Kind = fn(&mut Choice) -> Fault;
-
-/// Faults that keep data, names and addresses. One of them may accompany any other fault.
-const OUTAGES: [Kind; 16] = [
-    |choice| Fault::Kill(vec![choice.servers[0]]),
-    |choice| Fault::Freeze(choice.host()),
-    |choice| {
-        let hosts = choice.group();
-        Fault::Cut { to: choice.world.others(&hosts), from: hosts, both_ways: true }
-    },
-    |choice| Fault::FillDisk {
-        hosts: vec![choice.host()],
-        free_kib: if choice.random.bool() { 0 } else { 8 << 10 },
-    },
-    |choice| Fault::SwitchOff(choice.group()),
-    |choice| {
-        let host = vec![choice.host()];
-        let mut sides = [choice.world.others(&host), host];
-        choice.random.shuffle(&mut sides);
-        let [from, to] = sides;
-        Fault::Cut { from, to, both_ways: false }
-    },
-    |choice| Fault::Kill(choice.group()),
-    |choice| choice.cut_between_datacenters(),
-    |choice| {
-        let mut agents = [&choice.servers[1..], &choice.clients].concat();
-        choice.random.shuffle(&mut agents);
-        Fault::Cut { from: vec![choice.servers[0]], to: vec![agents[0]], both_ways: choice.random.bool() }
-    },
-    |choice| Fault::FillDisk { hosts: choice.servers.clone(), free_kib: 8 << 10 },
-    |choice| Fault::Kill(choice.servers.clone()),
-    |choice| Fault::LosePower(choice.servers.clone()),
-    |choice| Fault::LosePower(choice.group()),
-    |choice| {
-        Fault::Degrade(
-            choice.world.all(),
-            Quality { loss_percent: choice.random.u8(1..=3), delay_millis_max: 0 },
-        )
-    },
-    |choice| {
-        Fault::Degrade(
-            choice.group(),
-            Quality { loss_percent: 0, delay_millis_max: choice.random.u64(20..=60) },
-        )
-    },
-    |choice| Fault::SlowDisk(choice.group(), choice.random.u64(20..=100)),
-];
-
-/// Faults that change hosts or data. No other fault affects the same datacenter at the same time.
-const CHANGES: [Kind; 11] = [
-    |choice| Fault::ChangeAddress(choice.servers.clone()),
-    |choice| Fault::RollBack(vec![choice.host()]),
-    |choice| Fault::Rename(choice.host()),
-    |choice| Fault::Restore(choice.host()),
-    |choice| Fault::Recover(choice.servers[choice.random.usize(..choice.servers.len())]),
-    |choice| Fault::Wipe(vec![choice.host()]),
-    |choice| Fault::Lose(choice.host()),
-    |choice| Fault::RollBack(choice.servers.clone()),
-    |choice| Fault::Restart(choice.world.all()),
-    |choice| Fault::Wipe(choice.servers.clone()),
-    |choice| Fault::ChangeAddress(choice.group()),
-];
-
-/// Faults of tokens, clocks and identities, and storms. No other fault accompanies them.
-const MISTAKES: [Kind; 9] = [
-    |choice| Fault::Storm(choice.random.usize(5..25)),
-    |choice| Fault::Token(TokenFault { user: User::Service(choice.host()), is_deleted: true }),
-    |choice| Fault::Foreign(choice.servers[choice.random.usize(..choice.servers.len())]),
-    |choice| Fault::Token(TokenFault { user: User::Agent(choice.host()), is_deleted: true }),
-    |choice| {
-        let hours = if choice.random.bool() { 3 } else { -3 };
-        Fault::StepClock { of: choice.servers[0], is_everywhere: false, hours }
-    },
-    |choice| Fault::Token(TokenFault { user: User::Service(choice.host()), is_deleted: false }),
-    |choice| Fault::Token(TokenFault { user: User::Replication, is_deleted: choice.random.bool() }),
-    |choice| Fault::Token(TokenFault { user: User::Agent(choice.host()), is_deleted: false }),
-    |choice| Fault::StepClock { of: choice.servers[0], is_everywhere: true, hours: 96 },
-];
-
-/// Number of kinds of faults.
-pub const KINDS: usize = OUTAGES.len() + CHANGES.len() + MISTAKES.len();
-
-/// Selects the faults that happen together in a round. Consecutive values of `round` go through all kinds of faults.
-/// `leaders` has the leader of each of the two datacenters.
-pub fn select(random: &mut Rng, round: usize, world: &World, leaders: [usize; 2]) -> Vec<Fault> {
-    let (first, has_second, second) = (random.usize(..2), random.u8(..3) == 0, random.usize(..2));
-    let (kind, is_cut) = (OUTAGES[random.usize(..OUTAGES.len())], random.bool());
-    let mut pick = |datacenter: usize, kind: Kind| {
-        let (leader, random) = (leaders[datacenter], &mut *random);
-        let name = &world.hosts[leader].datacenter;
-        let mut servers = world.servers(name);
-        servers.sort_by_key(|at| *at != leader);
-        kind(&mut Choice { random, world, servers, clients: world.clients(name) })
-    };
-    // The groups take turns.
-    let groups: [&[Kind]; 3] = [&OUTAGES, &CHANGES, &MISTAKES];
-    let turns = (0..KINDS).flat_map(|at| (0..groups.len()).map(move |group| (group, at)));
-    let mut kinds = turns.filter_map(|(group, at)| Some((group, *groups[group].get(at)?)));
-    let (group, main) = kinds.nth(round % KINDS).unwrap();
-    let (is_outage, has_second) = (group == 0, has_second && group < 2);
-    let mut faults = vec![pick(first, main)];
-    // A secondary datacenter without data cannot check the token of a restore without the primary one.
-    let needs_primary = first == 1 && matches!(&faults[0], Fault::Wipe(hosts) if hosts.len() > 1);
-    let has_second = has_second && !needs_primary;
-    faults.extend(has_second.then(|| match faults[0] {
-        _ if is_outage => pick(second, kind),
-        Fault::Restart(_) => pick(first, |choice| choice.cut_between_datacenters()),
-        _ if is_cut => pick(first, |choice| choice.cut_between_datacenters()),
-        _ => pick(1 - first, kind),
-    }));
-    faults
-}
-
-impl Choice<'_> {
-    /// Returns the leader, another server or a client agent, each with the same probability.
-    fn host(&mut self) -> usize {
-        let hosts = [&self.servers[..1], &self.servers[1..], &self.clients][self.random.usize(..3)];
-        hosts[self.random.usize(..hosts.len())]
-    }
-
-    /// Returns one to three hosts.
-    fn group(&mut self) -> Vec<usize> {
-        let mut hosts: Vec<usize> = (0..self.random.usize(1..=3)).map(|_| self.host()).collect();
-        hosts.sort();
-        hosts.dedup();
-        hosts
-    }
-
-    fn cut_between_datacenters(&mut self) -> Fault {
-        let from = [&self.servers[..], &self.clients].concat();
-        Fault::Cut { to: self.world.others(&from), from, both_ways: self.random.bool() }
-    }
-}
-
 impl Fault {
     /// Returns the datacenter that may lose the writes after [`Fault::prepare`].
     pub fn loses_writes(&self, world: &World) -> Option<String> {
@@ -218,6 +88,55 @@ impl Fault {
             Fault::Wipe(hosts) | Fault::RollBack(hosts) if hosts.len() > 1 => {
                 Some(world.hosts[hosts[0]].datacenter.clone())
             }
+            _ => None,
+        }
+    }
+
+    /// Returns the rules for answers that do not hold during this fault.
+    pub fn exceptions(&self, world: &World) -> Vec<Exception> {
+        let mut exceptions = Vec::from_iter(self.loses_writes(world).map(Exception::CatalogGoesBack));
+        let without_replicas = match self {
+            Fault::Wipe(hosts) => hosts.clone(),
+            Fault::Lose(at) | Fault::Foreign(at) => vec![*at],
+            Fault::Recover(at) => world.servers(&world.hosts[*at].datacenter),
+            Fault::NeverReached(servers) => world.others(&world.agents(&world.hosts[servers[0]].datacenter)),
+            _ => Vec::new(),
+        };
+        exceptions.extend(without_replicas.into_iter().map(Exception::LosesReplicas));
+        exceptions.extend(match self {
+            Fault::RollBack(hosts) if hosts.len() == 1 => Some(Exception::HasOlderData(hosts[0])),
+            Fault::Foreign(at) => Some(Exception::IsForeign(*at)),
+            Fault::Token(TokenFault { user: User::Agent(at), .. }) => Some(Exception::LacksRights(*at)),
+            _ => None,
+        });
+        exceptions
+    }
+
+    /// Returns whether the fault is a state that lasts until its end. Other faults are events.
+    pub fn lasts(&self) -> bool {
+        use Fault::*;
+        !matches!(self, Restart(_) | Rename(_) | Wipe(_) | RollBack(_) | Restore(_) | Recover(_) | Storm(_))
+    }
+
+    /// Returns whether all agents keep their files, and with them their gossip keys.
+    pub fn keeps_data(&self) -> bool {
+        !matches!(self, Fault::Lose(_) | Fault::Wipe(_) | Fault::RollBack(_) | Fault::Foreign(_))
+    }
+
+    /// Returns the hosts that are dead from the start of the fault to its end.
+    pub fn dead_hosts(&self) -> &[usize] {
+        match self {
+            Fault::Kill(hosts) | Fault::SwitchOff(hosts) | Fault::LosePower(hosts) => hosts,
+            Fault::Lose(at) | Fault::Freeze(at) => std::slice::from_ref(at),
+            _ => &[],
+        }
+    }
+
+    /// Returns the host that runs during the fault, but may be unable to say that its instance has stopped.
+    pub fn hampered_host(&self) -> Option<usize> {
+        match self {
+            Fault::Syncs(hosts, _) | Fault::FillDisk { hosts, .. } => Some(hosts[0]),
+            Fault::BlockPort(at, _) | Fault::LoseLargePackets(at) => Some(*at),
             _ => None,
         }
     }
@@ -296,6 +215,24 @@ impl Fault {
             Fault::SlowDisk(hosts, millis) => {
                 hosts.iter().for_each(|at| world.network.machine(*at).disk.set_slowness(*millis))
             }
+            Fault::Syncs(hosts, syncs) => {
+                hosts.iter().for_each(|at| world.network.machine(*at).disk.set_syncs(*syncs))
+            }
+            Fault::NoDescriptors(at) => world.network.machine(*at).set_descriptors_free(false),
+            Fault::LoseLargePackets(at) => world.network.lose_large_packets(*at),
+            Fault::BlockPort(at, port) => world.network.block_port(*at, *port),
+            Fault::DieInOutage { servers, host } => {
+                servers.iter().for_each(|at| world.kill(*at));
+                thread::park_timeout(Duration::from_secs(fastrand::u64(..10)));
+                world.switch_off(&[*host]);
+                thread::park_timeout(Duration::from_secs(fastrand::u64(5..35)));
+                servers.iter().for_each(|at| world.start(*at));
+            }
+            Fault::NeverReached(servers) => {
+                let others = world.others(&world.agents(&world.hosts[servers[0]].datacenter));
+                world.network.block_port_between(servers, &others, 8300);
+                restart(world, &others, forget_other_datacenters);
+            }
             Fault::Storm(faults) => storm::blow(world, &mut Rng::new(), *faults),
             Fault::Recover(at) => recover(world, *at),
             Fault::Token(fault) => fault.begin(world),
@@ -339,9 +276,18 @@ impl Fault {
             Fault::Lose(at) => {
                 world.wipe(*at);
                 world.change_address(*at);
+                let former_name = world.hosts[*at].name.clone();
                 rename(world, *at);
-                world.start(*at);
+                match world.hosts[*at].is_invited {
+                    true => invited::replace(world, *at, &former_name),
+                    false => world.start(*at),
+                }
             }
+            Fault::DieInOutage { host, .. } => world.start(*host),
+            Fault::Syncs(hosts, _) => {
+                hosts.iter().for_each(|at| world.network.machine(*at).disk.set_syncs(Syncs::Work))
+            }
+            Fault::NoDescriptors(at) => world.network.machine(*at).set_descriptors_free(true),
             Fault::Freeze(at) if world.hosts[*at].is_frozen => world.set_frozen(*at, false),
             Fault::FillDisk { hosts, .. } => hosts.iter().for_each(|at| world.free_disk(*at)),
             Fault::Token(fault) => fault.end(world),
@@ -403,6 +349,17 @@ fn recover(world: &mut World, at: usize) {
     world.start(at);
     world.leader(&datacenter);
     servers.iter().filter(|other| **other != at).for_each(|other| world.start(*other));
+}
+
+/// Deletes the replicas of other datacenters, as an agent does after an hour without a query for them.
+fn forget_other_datacenters(world: &mut World, at: usize) {
+    let files = fs::read_dir(world.hosts[at].data().join("datacenters")).into_iter().flatten();
+    for path in files
+        .map(|file| file.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|end| end == "snapshot"))
+    {
+        fs::remove_file(path).unwrap();
+    }
 }
 
 /// Gives a host the next of its names.

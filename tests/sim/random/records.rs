@@ -4,11 +4,14 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::clients::Kept;
+use super::{clients::Kept, watch::Watch};
 use crate::{
     support::{run, security::ROOT},
     world::{Host, World},
 };
+
+/// A line may be lost if a server crashes within this many milliseconds around its write.
+const LINE_DELAY: u64 = 12_000;
 
 /// Turns on the audit log of a host, and the backups of a server. Both are on the disk that the faults fill.
 pub fn configure(host: &Host) {
@@ -35,23 +38,24 @@ pub fn check_backups(world: &mut World) {
     }
 }
 
-/// Checks that no audit log has the secret of a token. If no agent has crashed, each confirmed write of a key must have
-/// a line at a server.
-pub fn check_audit_logs(world: &mut World, kept: &[Kept]) {
+/// Checks that no audit log has the secret of a token. Each confirmed write of a key must have a line at a server, unless
+/// a server was down or had a bad disk at that time.
+pub fn check_audit_logs(world: &mut World, watch: &Watch, kept: &[Kept]) {
     world.wait("a line for each confirmed write", |world| {
-        let (mut has_crashed, mut written) = (false, String::new());
+        let mut written = String::new();
         for host in &world.hosts {
             let files = fs::read_dir(host.folder.join("audit")).unwrap();
             let text: String = files.map(|it| fs::read_to_string(it.unwrap().path()).unwrap()).collect();
             let mut secrets = world.hosts.iter().map(|host| &*host.token).chain([ROOT]);
             assert_eq!(secrets.find(|secret| text.contains(secret)), None, "at {}", host.name);
-            has_crashed |= text.matches(r#""event":"started""#).count() != 1;
             if host.is_server {
                 let lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
                 written.extend(lines.filter(|it| it["result"] == "ok").map(|it| it["objects"].to_string()));
             }
         }
-        let mut keys = kept.iter().filter(|write| write.list.starts_with("/v1/kv") && !has_crashed);
+        let was_calm =
+            |write: &Kept| watch.was_calm(write.time.saturating_sub(LINE_DELAY), write.time + LINE_DELAY);
+        let mut keys = kept.iter().filter(|write| write.list.starts_with("/v1/kv") && was_calm(write));
         keys.find(|write| !written.contains(&format!("{}\"", write.name)))
             .map_or(Ok(()), |it| Err(it.name.clone()))
     });

@@ -1,42 +1,35 @@
 //! The rules for the health that agents report by gossip: it arrives while no server leads, and ends afterwards.
 
 use super::{
-    expected::{Reach, reach},
+    facts::{Facts, Reach},
     fault::Fault,
+    services,
 };
 use crate::{support::system::say, world::World};
 
-/// In each datacenter without a majority, puts an instance into maintenance and takes it out again. The agents that are
-/// linked to its host must follow.
+/// In each datacenter without a majority, stops an instance and starts it again. The agents that are linked to its host
+/// must follow.
 pub fn check_in_outage(world: &mut World, faults: &[Fault]) {
     // A second fault may give a host another name or ID, which the replicas do not know.
     if faults.len() > 1 {
         return;
     }
+    let facts = Facts::of(world);
     for datacenter in world.datacenters() {
         let (agents, sender) = (world.agents(&datacenter), world.clients(&datacenter)[0]);
-        if agents.iter().any(|at| reach(world, *at) != Reach::None) || !world.hosts[sender].responds() {
+        if agents.iter().any(|at| facts.reach(*at) != Reach::None) || !facts.hosts[sender].is_healthy() {
             continue;
         }
-        let has_sender = |world: &World, at: usize| {
-            let answer = world.api(at).resolve("web.service.consul");
-            answer.map(|answer| answer.addresses.contains(&world.hosts[sender].address))
-        };
         let mut receivers = agents;
-        receivers.retain(|at| {
-            world.hosts[*at].responds()
-                && world.network.is_linked(*at, sender)
-                && has_sender(world, *at) == Ok(true)
-        });
+        receivers.retain(|at| facts.hosts[*at].responds && facts.has_gossip(*at, sender));
         say(&format!("the hosts {receivers:?} must follow the reports of {sender}"));
-        for is_enabled in [true, false] {
-            let path = format!("/v1/agent/service/maintenance/web?enable={is_enabled}");
-            world.wait("maintenance", |world| world.api(sender).put(&path, ""));
+        for is_running in [false, true] {
+            services::set_running(world.api(sender), is_running);
             world.wait("a report", |world| {
-                match receivers.iter().find(|at| has_sender(world, **at) != Ok(!is_enabled)) {
-                    Some(at) => Err(format!("{} does not follow {path}", world.hosts[*at].name)),
-                    None => Ok(()),
-                }
+                receivers.iter().try_for_each(|at| match world.api(*at).resolve("web.service.consul")? {
+                    answer if answer.addresses.contains(&world.hosts[sender].address) == is_running => Ok(()),
+                    answer => Err(format!("{} returns {answer:?}", world.hosts[*at].name)),
+                })
             });
         }
     }

@@ -39,10 +39,24 @@ impl Sizes {
 
     /// Checks that no size has grown by more than `share` of its earlier value, plus `count`.
     pub fn check_growth(&self, earlier: &Sizes, share: f64, count: f64, is_checked: impl Fn(&str) -> bool) {
+        self.find_growth(earlier, share, count, is_checked).unwrap();
+    }
+
+    /// Like [`Sizes::check_growth`], but returns the first size that has grown as an error.
+    pub fn find_growth(
+        &self,
+        earlier: &Sizes,
+        share: f64,
+        count: f64,
+        is_checked: impl Fn(&str) -> bool,
+    ) -> Result<(), String> {
         for (name, size) in self.0.iter().filter(|(name, _)| is_checked(name)) {
             let before = earlier.0.get(name).copied().unwrap_or(0.0);
-            assert!(*size <= before * (1.0 + share) + count, "{name} has grown from {before} to {size}");
+            if *size > before * (1.0 + share) + count {
+                return Err(format!("{name} has grown from {before} to {size}"));
+            }
         }
+        Ok(())
     }
 
     fn add(&mut self, name: &str, size: f64) {

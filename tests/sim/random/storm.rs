@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use super::{model::LIMIT, services};
 use crate::{
-    simulator::links::Quality,
+    simulator::{disk::Syncs, links::Quality},
     support::system::{say, thread},
     world::World,
 };
@@ -17,13 +18,15 @@ pub fn blow(world: &mut World, random: &mut Rng, faults: usize) {
         let mut host =
             || (0..2).map(|_| random.usize(..world.hosts.len())).min_by_key(|at| !world.hosts[*at].is_server);
         let (at, other) = (host().unwrap(), host().unwrap());
-        let (name, is_running) = (world.hosts[at].name.clone(), world.hosts[at].responds());
-        let what = match random.u8(..12) {
+        let name = world.hosts[at].name.clone();
+        let is_running = world.hosts[at].process.as_mut().is_some_and(|process| !process.has_ended());
+        let what = match random.u8(..20) {
             _ if world.hosts[at].is_frozen => {
                 world.set_frozen(at, false);
                 "continues".into()
             }
             _ if !is_running => {
+                world.network.machine(at).set_descriptors_free(true);
                 world.start(at);
                 "starts".into()
             }
@@ -64,8 +67,42 @@ pub fn blow(world: &mut World, random: &mut Rng, faults: usize) {
                 format!("has a clock that is wrong by {secs} s")
             }
             9 => {
+                // An agent needs its disk to stop in order, and descriptors to start.
+                repair(world, at);
                 world.restart_in_order(at);
                 "is restarted in order".into()
+            }
+            10 | 11 => {
+                let choices = [
+                    Syncs::Hang,
+                    Syncs::Fail,
+                    Syncs::LosePowerAfter(random.u32(..5)),
+                    Syncs::LosePowerAfter(0),
+                ];
+                let syncs = choices[random.usize(..choices.len())];
+                world.network.machine(at).disk.set_syncs(syncs);
+                format!("has syncs that {syncs:?}")
+            }
+            12 => {
+                world.network.machine(at).set_descriptors_free(false);
+                "has no free descriptors".into()
+            }
+            13 => {
+                world.network.lose_large_packets(at);
+                "loses large packets".into()
+            }
+            14 => {
+                world.network.block_port(at, 8300);
+                "has port 8300 blocked".into()
+            }
+            15 => {
+                let is_running = !services::is_running(world.api(at));
+                services::set_running(world.api(at), is_running);
+                format!("{} its instance", if is_running { "starts" } else { "stops" })
+            }
+            16 | 17 => {
+                world.all().into_iter().for_each(|at| repair(world, at));
+                "and all others have good disks and free descriptors again".into()
             }
             _ => {
                 world.network.heal();
@@ -76,12 +113,24 @@ pub fn blow(world: &mut World, random: &mut Rng, faults: usize) {
         let longest = [50, 1000, 8000][random.usize(..3)];
         thread::park_timeout(Duration::from_millis(random.u64(..longest)));
     }
+    // Some rules apply only to a state that lasts.
+    if random.u8(..3) == 0 {
+        thread::park_timeout(Duration::from_millis(LIMIT + 10_000));
+    }
+}
+
+/// Gives a host a good disk and free descriptors.
+fn repair(world: &World, at: usize) {
+    let machine = world.network.machine(at);
+    machine.disk.set_slowness(0);
+    machine.disk.set_syncs(Syncs::Work);
+    machine.set_descriptors_free(true);
 }
 
 /// Ends all faults of a storm, apart from those of the network.
 pub fn calm(world: &mut World) {
     for at in world.all() {
-        world.network.machine(at).disk.set_slowness(0);
+        repair(world, at);
         world.network.set_clock(at, 0);
         if world.hosts[at].is_frozen {
             world.set_frozen(at, false);
@@ -98,6 +147,8 @@ pub fn lose_power(world: &mut World, hosts: &[usize]) {
             process.program.has_lost_power.store(true, std::sync::atomic::Ordering::Relaxed);
         }
         world.kill(*at);
-        world.network.machine(*at).disk.lose_power();
+        let machine = world.network.machine(*at);
+        machine.disk.lose_power();
+        machine.set_descriptors_free(true);
     }
 }

@@ -1,5 +1,5 @@
-//! The rule for `lictor status`: it is not green at an agent whose answer has been wrong for 30 s, and it is green again
-//! a minute after the faults have ended.
+//! The rules for `lictor status`: it is not green while something has been wrong for 30 s, it names dead servers, and it is
+//! green again a minute after the faults have ended.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,9 +8,11 @@ use std::{
 
 use serde_json::Value;
 
+use super::facts::{Facts, Place, Reach};
 use crate::{
     support::{
-        run,
+        Finished, LICTOR, piped, run,
+        security::ROOT,
         system::{Instant, thread},
     },
     world::World,
@@ -23,7 +25,7 @@ const STATUS_PAUSE: Duration = Duration::from_secs(2);
 /// Kinds of problems that are notes.
 const NOTES: &[&str] = &["replica_near_limit", "security_ignored", "unsupported"];
 
-/// Follows the answers of one agent.
+/// Follows a wrong result of one agent, apart from its answers for `web`.
 #[derive(Default)]
 pub struct Observer {
     wrong_since: Option<Instant>,
@@ -49,7 +51,7 @@ impl Observer {
         let (since, now) = (*self.wrong_since.get_or_insert_with(Instant::now), Instant::now());
         let text = format!("the status of {} is green, but {wrong}", world.hosts[at].name);
         if self.status.is_none_or(|(read_at, _)| read_at + STATUS_PAUSE < now) {
-            let is_green = complaints(world, at).is_empty();
+            let is_green = current_complaints(world, at).is_empty();
             assert!(!is_green || now - since < WRONG_MAX || wrong_answer().is_none(), "for 30 s, {text}");
             self.status = Some((Instant::now(), is_green));
         }
@@ -63,7 +65,7 @@ pub fn check_green(world: &mut World) {
     world.wait("a green status", |world| {
         let is_late = healed_at.elapsed() > HEALING_MAX;
         let mut found: BTreeMap<usize, Vec<String>> = thread::scope(|scope| {
-            let read = |at: usize| scope.spawn(move || (at, complaints(world, at)));
+            let read = |at: usize| scope.spawn(move || (at, current_complaints(world, at)));
             let threads: Vec<_> = pending.iter().copied().map(read).collect();
             threads.into_iter().map(|thread| thread.join().unwrap()).collect()
         });
@@ -78,10 +80,47 @@ pub fn check_green(world: &mut World) {
     });
 }
 
-/// Returns why the status of an agent is not green. It leaves out the checks that the clients of the test let fail, and
-/// hosts that were lost or renamed, because only an operator can know that they will not return.
-fn complaints(world: &World, at: usize) -> Vec<String> {
-    let output = run(&mut world.cli(at, &["status", "-format=json"]));
+/// Checks that a server which has been dead for 30 s is named wherever the leader is reached, and that an agent which
+/// refuses a registration is not green.
+pub fn check_lasting_faults(world: &mut World, dead: &[usize]) {
+    let (facts, places) = (Facts::of(world), Place::all(world));
+    for server in dead.iter().map(|at| &world.hosts[*at]).filter(|host| host.is_server && !host.responds()) {
+        let witnesses = facts.agents(&server.datacenter).filter(|at| facts.reach(*at) == Reach::Full);
+        if let Some(at) = fastrand::choose_multiple(witnesses, 1).pop() {
+            let complaints = current_complaints(world, at).concat();
+            assert!(
+                complaints.contains(&server.name),
+                "the status of {} does not name {}: {complaints}",
+                places[at].name,
+                server.name
+            );
+        }
+    }
+    for at in world.all().into_iter().filter(|at| facts.hosts[*at].responds && facts.hosts[*at].is_disk_full)
+    {
+        let mut observer = Observer::default();
+        world.wait("a registration or a problem", |world| {
+            let refusal = || world.api(at).put("/v1/agent/service/register", r#"{"Name": "spare"}"#).err();
+            observer.check(world, at, refusal)
+        });
+    }
+}
+
+/// Returns the complaints without hosts that were lost or renamed, because only an operator can know that they will not
+/// return.
+fn current_complaints(world: &World, at: usize) -> Vec<String> {
+    complaints(&Place::all(world)[at], |name| world.hosts.iter().any(|host| host.name == name))
+}
+
+fn status(place: &Place) -> Finished {
+    let mut command = piped(LICTOR);
+    command.args(["status", "-format=json", "-token", ROOT, "-http-addr", &place.api.http().to_string()]);
+    run(&mut command)
+}
+
+/// Returns why the status of an agent is not green. It leaves out the checks that the clients of the test let fail.
+pub fn complaints(place: &Place, is_host: impl Fn(&str) -> bool) -> Vec<String> {
+    let output = status(place);
     let Ok(status) = serde_json::from_str::<Value>(&output.stdout) else {
         assert!(!output.is_success(), "{output:?}");
         return vec![output.stderr];
@@ -90,8 +129,10 @@ fn complaints(world: &World, at: usize) -> Vec<String> {
         return Vec::new();
     }
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default().into_iter();
-    let is_host = |it: &Value| world.hosts.iter().any(|host| it["Node"] == *host.name);
-    let is_real = |check: &Value| check["CheckID"] == "serfHealth" || check["ServiceID"] == "job";
+    let is_host = |it: &Value| it["Node"].as_str().is_some_and(&is_host);
+    let is_real = |check: &Value| {
+        check["CheckID"] == "serfHealth" || ["job", "web"].iter().any(|id| check["ServiceID"] == *id)
+    };
     let checks = list(&status["Checks"]["Items"]).filter(|it| is_host(it) && is_real(it));
     let servers = list(&status["Servers"]).filter(|it| is_host(it) && it["Alive"] == false);
     let problems = list(&status["Problems"]).filter(|it| !NOTES.iter().any(|note| it["Kind"] == *note));

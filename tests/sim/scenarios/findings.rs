@@ -2,9 +2,13 @@
 
 use serde_json::json;
 
-use crate::world::{World, accessor, token};
+use crate::{
+    site::sleep,
+    support::security::ROOT,
+    world::{World, accessor, token},
+};
 
-scenarios![failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3];
+scenarios![failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_does_not_take_itself_for_failed, foreign_server_does_not_answer_for_its_datacenter: 0..2];
 
 /// Found by the seed 89 of `random::faults`. A client agent must recognize the refusal of the leader, also if a follower has passed it on.
 fn failed_instance_of_a_narrowed_token_leaves_dns_through_any_server() {
@@ -32,5 +36,44 @@ fn failed_instance_of_a_narrowed_token_leaves_dns_through_any_server() {
             .iter()
             .for_each(|host| drop(host.api.put("/v1/agent/check/fail/service:job", "").unwrap()));
         wait_for_jobs(world, 0);
+    });
+}
+
+/// An agent that returns can read its node before the leader has written the return, and answers from that copy.
+fn client_agent_does_not_take_itself_for_failed() {
+    World::run(&[(1, 1)], "", |world| {
+        let check = json!({"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"});
+        let failure = json!({"Node": "dc1-c1", "SkipNodeUpdate": true, "Check": check});
+        world.api(0).put("/v1/catalog/register", &failure.to_string()).unwrap();
+        // A new token makes the agent read its node.
+        world.api(1).put("/v1/agent/token/agent", &json!({"Token": ROOT}).to_string()).unwrap();
+        sleep(5);
+        world.kill(0);
+        sleep(10);
+        let answer = world.api(1).resolve("web.service.consul").unwrap();
+        assert!(answer.addresses.contains(&world.hosts[1].address), "{answer:?}");
+    });
+}
+
+/// A server that has created a datacenter of its own can enter the WAN pool. Other datacenters must not follow it.
+fn foreign_server_does_not_answer_for_its_datacenter() {
+    let config = r#"gossip_wan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 4 }"#;
+    World::run(&[(3, 0), (3, 0)], config, |world| {
+        world.cut_off(&[5]);
+        world.wipe(5);
+        world.hosts[5].is_foreign = true;
+        world.start(5);
+        sleep(5);
+        world.network.heal();
+        for second in 0..40 {
+            // The servers of dc1 must choose a server again.
+            if second % 8 == 0 {
+                (0..3).for_each(|at| world.start(at));
+            }
+            sleep(1);
+            for answer in (0..3).filter_map(|at| world.api(at).resolve("web.service.dc2.consul").ok()) {
+                assert!(answer.is_stale || answer.addresses.len() != 1, "after {second} s: {answer:?}");
+            }
+        }
     });
 }

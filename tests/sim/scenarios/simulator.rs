@@ -49,8 +49,8 @@ fn power_failure_drops_only_what_is_not_synced() {
         program.disk.lose_power();
         fs::read_to_string(folder.join("file")).unwrap()
     };
-    let contents: std::collections::BTreeSet<String> = (0..50).map(after_failure).collect();
-    assert_eq!(Vec::from_iter(contents), ["ab", "abc", "abcd"]);
+    let contents: std::collections::BTreeSet<String> = (0..200).map(after_failure).collect();
+    assert_eq!(Vec::from_iter(contents), ["ab", "ab\0", "abc", "abc\0", "abcd"]);
 }
 
 /// With `--nocapture`, it shows how much faster than real time the simulator is.

@@ -61,7 +61,7 @@ fn poll_in_thread(program: &Arc<Program>, mut work: Work, waker: Waker) -> onesh
 
 /// Ends the threads of an agent that has ended, so that they release its files. Their syncs fail.
 pub(super) fn end(program: &Program) {
-    if program.blocking_threads.load(Relaxed) > 0 {
+    while program.blocking_threads.load(Relaxed) > 0 {
         program.disk.wake_syncs();
         threads::run_others();
     }

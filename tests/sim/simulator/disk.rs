@@ -28,7 +28,7 @@ pub enum Syncs {
     /// They return once the disk has another state.
     Hang,
     Fail,
-    /// This many work. Before the next one, the power fails.
+    /// This many work. Before the next one, the power fails once.
     LosePowerAfter(u32),
 }
 
@@ -71,6 +71,10 @@ impl Disk {
         self.0.lock().unwrap().free_bytes = bytes;
     }
 
+    pub fn slowness(&self) -> u64 {
+        self.0.lock().unwrap().slowness
+    }
+
     pub fn set_slowness(&self, millis: u64) {
         self.0.lock().unwrap().slowness = millis;
     }
@@ -90,6 +94,12 @@ impl Disk {
 
     pub(super) fn wake_syncs(&self) {
         self.0.lock().unwrap().waiting.drain(..).for_each(Waker::wake);
+    }
+
+    /// Waits for a short time, or until the syncs end.
+    pub(super) fn wait_for_other_work(&self) {
+        self.0.lock().unwrap().waiting.push(threads::waker());
+        threads::block_until(now() + 100);
     }
 
     /// Returns how long the next piece of blocking work takes. Some of it lasts until the next step.
@@ -126,6 +136,9 @@ impl Disk {
             Syncs::LosePowerAfter(0) => {
                 program.has_lost_power.store(true, Relaxed);
                 program.exit_code.get_or_init(|| None);
+                state.syncs = Syncs::Work;
+                drop(state);
+                self.lose_power();
                 return Err(io::Error::other("the power has failed"));
             }
             Syncs::LosePowerAfter(count) => *count -= 1,

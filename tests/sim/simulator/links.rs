@@ -20,6 +20,8 @@ pub struct Links {
     pub closed_for_udp: BTreeSet<SocketAddr>,
     /// Packets between one of these hosts and another one are dropped, if either end has that port.
     pub blocked_ports: BTreeSet<(IpAddr, u16)>,
+    /// Packets between two hosts are dropped in both directions, if either end has that port.
+    pub blocked_pairs: BTreeSet<(IpAddr, IpAddr, u16)>,
     /// Packets above [`SMALL_BYTES_MAX`] from and to these addresses are dropped.
     pub narrow: BTreeSet<IpAddr>,
     /// The addresses whose packets have this quality. Other links are perfect.
@@ -45,6 +47,7 @@ pub fn links() -> MutexGuard<'static, Links> {
         absent: BTreeSet::new(),
         closed_for_udp: BTreeSet::new(),
         blocked_ports: BTreeSet::new(),
+        blocked_pairs: BTreeSet::new(),
         narrow: BTreeSet::new(),
         poor: Vec::new(),
     });
@@ -74,13 +77,23 @@ impl Links {
         self.cuts.contains(&(from, to)) || self.absent.contains(&from) || self.absent.contains(&to)
     }
 
+    /// Returns whether small packets pass in both directions between these ports of two hosts.
+    pub fn is_open(&self, a: IpAddr, b: IpAddr, port: u16) -> bool {
+        !self.is_cut(a, b) && !self.is_cut(b, a) && !self.filters((a, port).into(), (b, port).into(), 0)
+    }
+
     /// Returns whether a packet is dropped for its ports or its size.
     pub(super) fn filters(&self, from: SocketAddr, to: SocketAddr, bytes: usize) -> bool {
-        let drops = |host: IpAddr| {
-            [from.port(), to.port()].iter().any(|port| self.blocked_ports.contains(&(host, *port)))
+        let drops = |host: IpAddr, other: IpAddr| {
+            let is_blocked = |port| {
+                self.blocked_ports.contains(&(host, port))
+                    || self.blocked_pairs.contains(&(host, other, port))
+            };
+            is_blocked(from.port())
+                || is_blocked(to.port())
                 || bytes > SMALL_BYTES_MAX && self.narrow.contains(&host)
         };
-        !is_local(from.ip(), to.ip()) && (drops(from.ip()) || drops(to.ip()))
+        !is_local(from.ip(), to.ip()) && (drops(from.ip(), to.ip()) || drops(to.ip(), from.ip()))
     }
 
     /// Returns the milliseconds that the next packet takes, or `None` if it is lost.

@@ -143,6 +143,14 @@ impl sim::World for World {
         Box::pin(blocking::run(work))
     }
 
+    fn wait_for_lock(&self) {
+        assert!(
+            !threads::is_first(),
+            "a task waits for a mutex that is held during a sync, which blocks its runtime"
+        );
+        current().disk.wait_for_other_work();
+    }
+
     fn block_on(&self, future: LocalBoxFuture<()>) {
         program::block_on(future);
     }

@@ -43,6 +43,8 @@ pub struct Program {
     pub output: Mutex<[String; 3]>,
     /// Is set when it has ended. There is no code if it was killed.
     pub exit_code: OnceLock<Option<i32>>,
+    /// Whether it got a signal that ends it in order.
+    pub is_asked_to_stop: AtomicBool,
     /// Whether its host has lost power, so that its connections end without a packet.
     pub has_lost_power: AtomicBool,
     /// The number of its open sockets.

@@ -36,9 +36,15 @@ pub struct Machine {
     pub address: Arc<Mutex<Option<IpAddr>>>,
     /// Whether its agent has no free file descriptors.
     pub lacks_descriptors: Arc<AtomicBool>,
+    /// The agent that was started last.
+    pub agent: Arc<Mutex<Option<Arc<Program>>>>,
 }
 
 impl Machine {
+    pub fn has_free_descriptors(&self) -> bool {
+        !self.lacks_descriptors.load(Relaxed)
+    }
+
     pub fn set_descriptors_free(&self, are_free: bool) {
         self.lacks_descriptors.store(!are_free, Relaxed);
     }
@@ -82,7 +88,7 @@ impl Process {
             command.get_envs().filter_map(|(name, value)| Some((text(name), text(value?)))).collect();
         let flag = |name: &str| arguments.iter().rev().find_map(|argument| argument.strip_prefix(name));
         let place = variables.get(MACHINE).map(String::as_str).or(flag("-bind=")).unwrap_or_default();
-        let (Machine { disk, clock, address, lacks_descriptors }, name) =
+        let (Machine { disk, clock, address, lacks_descriptors, agent }, name) =
             (machine(place), flag("-node=").unwrap_or(place).to_string());
         let level = flag("-log-level=").map(log::enable);
         let is_agent = arguments[0] == "agent";
@@ -99,6 +105,7 @@ impl Process {
         });
         if is_agent {
             note(&program.name, "starts");
+            *agent.lock().unwrap() = Some(program.clone());
             hosts::start(&program, arguments[1..].into());
         } else {
             let own = program.clone();
@@ -139,6 +146,7 @@ impl Process {
             "TERM" => Signal::Terminate,
             _ => panic!("the signal {name} is not simulated"),
         };
+        self.program.is_asked_to_stop.fetch_or(name != "HUP", Relaxed);
         if !self.program.signal(signal) {
             hosts::kill(&self.program);
         }

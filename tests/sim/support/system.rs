@@ -11,7 +11,7 @@ use std::{
 use tokio::io::ReadBuf;
 
 use crate::simulator::{self, program::OPERATOR, tcp, threads::wait, udp};
-use lictor_io::sim::Datagram;
+use lictor_io::sim::{Datagram, Stream};
 
 pub use crate::simulator::threads as thread;
 
@@ -27,6 +27,9 @@ pub struct UdpSocket {
     socket: udp::Socket,
     limit: Cell<Option<Duration>>,
 }
+
+/// After this time without data, a connection notices that its agent has lost power.
+const PROBE_TIME: Duration = Duration::from_secs(5);
 
 /// Returns the time that a right clock shows.
 pub fn wall_clock() -> SystemTime {
@@ -68,6 +71,7 @@ impl Sub for Instant {
 impl TcpStream {
     pub fn connect(to: SocketAddr) -> io::Result<TcpStream> {
         let stream = tcp::try_connect(OPERATOR, to)?.ok_or(io::ErrorKind::TimedOut)?;
+        stream.set_probe_time(PROBE_TIME);
         Ok(TcpStream { stream, limit: Cell::new(None) })
     }
 
@@ -125,6 +129,11 @@ impl UdpSocket {
 
     pub fn send_to(&self, packet: &[u8], to: SocketAddr) -> io::Result<usize> {
         self.socket.try_send_to(packet, to)
+    }
+
+    /// Returns the length of a packet that has arrived, and does not wait.
+    pub fn try_recv(&self, buffer: &mut [u8]) -> Option<usize> {
+        self.socket.try_recv_from(buffer).ok().map(|(length, _)| length)
     }
 
     pub fn recv(&self, buffer: &mut [u8]) -> io::Result<usize> {

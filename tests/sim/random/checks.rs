@@ -1,0 +1,171 @@
+//! The rules for writes, members and copies. Each waits until it holds, and fails the seed at the deadline.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use serde_json::Value;
+
+use super::{
+    clients::Kept, expected::check_answer, facts::Facts, fault::Fault, secondary::Secondary,
+    verdict::Observer,
+};
+use crate::{
+    support::system::thread,
+    world::{PRIMARY, World},
+    writes,
+};
+
+/// Checks that every kind of write works through two random agents that reach a majority with disk space. Without `is_thorough`,
+/// it leaves out the kinds that wait for anti-entropy or for the copying of ACLs.
+pub fn check_writes(world: &mut World, is_thorough: bool) {
+    let facts = Facts::of(world);
+    let scopes = |at: usize| {
+        let (host, mut scopes) = (&world.hosts[at], vec!["datacenter"]);
+        let can_save = !host.is_disk_exhausted && !facts.hosts[at].has_sick_disk;
+        scopes.extend((is_thorough && can_save && !host.lacks_rights).then_some("agent"));
+        scopes.extend((is_thorough && facts.can_write(at, PRIMARY)).then_some("primary"));
+        scopes.extend((is_thorough && facts.can_write(at, PRIMARY)).then_some("mesh"));
+        facts.can_write(at, &host.datacenter).then_some((at, scopes))
+    };
+    let agents = fastrand::choose_multiple(world.all().into_iter().filter_map(scopes), 2);
+    for name in ["mesh", "primary", "agent", "datacenter"] {
+        let mut pending: Vec<_> = agents.iter().map(|(at, scopes)| (*at, scopes.contains(&name))).collect();
+        world.wait(&format!("every write of the scope {name}"), |world| {
+            let send = |(at, is_pending): &mut (usize, bool)| {
+                if *is_pending && let Err(error) = writes::send_all(world.api(*at), name) {
+                    assert!(!error.contains("older version"), "{error}");
+                    return Err(format!("through {}: {error}", world.hosts[*at].name));
+                }
+                *is_pending = false;
+                Ok(())
+            };
+            thread::scope(|scope| {
+                let threads: Vec<_> = pending.iter_mut().map(|agent| scope.spawn(|| send(agent))).collect();
+                threads.into_iter().try_for_each(|thread| thread.join().unwrap())
+            })
+        });
+    }
+}
+
+/// Checks that each agent knows which hosts live, or marks its responses as stale if it cannot know. If a fault of a token
+/// causes a wrong result, the status must say so.
+pub fn check_answers(world: &mut World, faults: &[Fault]) {
+    let mut observers: Vec<Observer> = world.hosts.iter().map(|_| Observer::default()).collect();
+    world.wait("right answers", |world| {
+        let facts = Facts::of(world);
+        let wrong_result =
+            |at: usize| faults.iter().find_map(|fault| fault.of_token()?.wrong_answer(world, at));
+        let check = |at: usize, observer: &mut Observer| {
+            let host = &world.hosts[at];
+            observer.check(world, at, || wrong_result(at))?;
+            // Such an agent may read nothing, or accepts no connection.
+            if host.lacks_rights
+                || facts.hosts[at].may_exit
+                || !world.network.machine(at).has_free_descriptors()
+            {
+                return Ok(());
+            }
+            let checked = world.datacenters().iter().try_for_each(|datacenter| {
+                check_answer(
+                    &facts,
+                    at,
+                    datacenter,
+                    &host.api.resolve(&format!("web.service.{datacenter}.consul"))?,
+                )
+            });
+            checked.map_err(|error| format!("{}: {error}", host.name))
+        };
+        thread::scope(|scope| {
+            let running = observers.iter_mut().enumerate().filter(|(at, _)| facts.hosts[*at].responds);
+            let threads: Vec<_> = running.map(|(at, it)| scope.spawn(move || check(at, it))).collect();
+            threads.into_iter().try_for_each(|thread| thread.join().unwrap())
+        })
+    });
+}
+
+/// Checks that all agents and datacenters have found each other, and that all servers except read replicas vote.
+pub fn check_members(world: &mut World) {
+    world.wait("all members", |world| {
+        for (at, host) in world.hosts.iter().enumerate() {
+            let compare = |path: &str, is_counted: fn(&Value) -> bool, expected: Vec<usize>| {
+                let response = world.api(at).get(path)?;
+                let list = response.get("Servers").unwrap_or(&response).as_array().into_iter().flatten();
+                let name = |member: &Value| Some(member["Name"].as_str()?.split('.').next()?.to_string());
+                let found: BTreeSet<String> =
+                    list.filter(|member| is_counted(member)).filter_map(name).collect();
+                let expected = expected.iter().map(|at| world.hosts[*at].name.clone()).collect();
+                if found == expected { Ok(()) } else { Err(format!("{path} at {} has {found:?}", host.name)) }
+            };
+            let is_alive = |member: &Value| member["Status"] == 1;
+            compare("/v1/agent/members", is_alive, world.agents(&host.datacenter))?;
+            if host.is_server {
+                let mut voters = world.servers(&host.datacenter);
+                voters.retain(|at| !world.hosts[*at].is_read_replica);
+                compare(
+                    "/v1/agent/members?wan=1",
+                    is_alive,
+                    world.datacenters().iter().flat_map(|dc| world.servers(dc)).collect(),
+                )?;
+                let votes = |server: &Value| server["Voter"] == true;
+                compare("/v1/operator/autopilot/health", votes, voters)?;
+            }
+        }
+        Ok(())
+    });
+}
+
+/// Checks that each agent answers with the healthy instances of the catalog, in both datacenters.
+pub fn check_replicas(world: &mut World) {
+    world.wait("equal replicas", |world| {
+        for (datacenter, service) in world
+            .datacenters()
+            .iter()
+            .flat_map(|dc| ["web", "fixed", "flux", "kept", "secret"].map(|s| (dc, s)))
+        {
+            let healthy = world
+                .api(0)
+                .get(&format!("/v1/health/service/{service}?passing&consistent&dc={datacenter}"))?;
+            let address = |instance: &Value| instance["Node"]["Address"].as_str()?.parse::<Ipv4Addr>().ok();
+            let healthy: BTreeSet<_> = healthy.as_array().into_iter().flatten().filter_map(address).collect();
+            for (at, host) in world.hosts.iter().enumerate() {
+                let is_denied = service == "secret" && at % 2 == 1 && !host.is_invited;
+                let expected = if is_denied { &BTreeSet::new() } else { &healthy };
+                let answer = host.api.resolve(&format!("{service}.service.{datacenter}.consul"))?;
+                if answer.is_stale || answer.addresses != *expected {
+                    return Err(format!(
+                        "{} returns {answer:?} for {service} in {datacenter}, expected {expected:?}",
+                        host.name
+                    ));
+                }
+            }
+        }
+        Ok(())
+    });
+}
+
+/// Checks that the secondary DNS server has the instances of the primary datacenter.
+pub fn check_secondary(world: &mut World, secondary: &Secondary) {
+    world.wait("a current secondary DNS server", |world| {
+        ["web", "fixed", "flux", "kept"].iter().try_for_each(|service| {
+            let name = format!("{service}.service.consul.");
+            match (secondary.resolve(&name), world.api(0).resolve(&name)?.addresses) {
+                (found, expected) if found == expected => Ok(()),
+                (found, expected) => Err(format!(
+                    "it has {found:?} for {name} at the serial {:?}, expected {expected:?}",
+                    secondary.serial()
+                )),
+            }
+        })
+    });
+}
+
+/// Checks that no confirmed write is lost.
+pub fn check_kept(world: &mut World, kept: &[Kept]) {
+    let lists: BTreeSet<(&str, &str)> = kept.iter().map(|write| (&*write.datacenter, write.list)).collect();
+    for (datacenter, list) in lists {
+        let api = world.api(world.servers(datacenter)[0]);
+        let objects = world.wait(list, |_| api.get(list)).to_string();
+        for write in kept.iter().filter(|write| (&*write.datacenter, write.list) == (datacenter, list)) {
+            assert!(objects.contains(&write.name), "{} is missing in {list} of {datacenter}", write.name);
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! How a seed selects its faults.
+
+use fastrand::Rng;
+
+use super::{
+    facts::{DELAY_MILLIS_MAX, LOSS_PERCENT_MAX, SLOWNESS_MILLIS_MAX},
+    fault::Fault,
+    tokens::{TokenFault, User},
+};
+use crate::{
+    simulator::{disk::Syncs, links::Quality},
+    world::World,
+};
+
+/// The hosts from which a fault is selected.
+struct Choice<'a> {
+    random: &'a mut Rng,
+    world: &'a World,
+    /// The servers of one datacenter, with the leader first.
+    servers: Vec<usize>,
+    clients: Vec<usize>,
+}
+
+type Kind = fn(&mut Choice) -> Fault;
+
+/// Faults that keep data, names and addresses. One of them may accompany any other fault.
+const OUTAGES: [Kind; 24] = [
+    |choice| Fault::Kill(vec![choice.servers[0]]),
+    |choice| Fault::Freeze(choice.host()),
+    |choice| {
+        let hosts = choice.group();
+        Fault::Cut { to: choice.world.others(&hosts), from: hosts, both_ways: true }
+    },
+    |choice| Fault::FillDisk {
+        hosts: vec![choice.host()],
+        free_kib: if choice.random.bool() { 0 } else { 8 << 10 },
+    },
+    |choice| Fault::SwitchOff(choice.group()),
+    |choice| {
+        let host = vec![choice.host()];
+        let mut sides = [choice.world.others(&host), host];
+        choice.random.shuffle(&mut sides);
+        let [from, to] = sides;
+        Fault::Cut { from, to, both_ways: false }
+    },
+    |choice| Fault::Kill(choice.group()),
+    |choice| choice.cut_between_datacenters(),
+    |choice| {
+        let mut agents = [&choice.servers[1..], &choice.clients].concat();
+        choice.random.shuffle(&mut agents);
+        Fault::Cut { from: vec![choice.servers[0]], to: vec![agents[0]], both_ways: choice.random.bool() }
+    },
+    |choice| Fault::FillDisk { hosts: choice.servers.clone(), free_kib: 8 << 10 },
+    |choice| Fault::Kill(choice.servers.clone()),
+    |choice| Fault::LosePower(choice.servers.clone()),
+    |choice| Fault::LosePower(choice.group()),
+    |choice| {
+        Fault::Degrade(
+            choice.world.all(),
+            Quality { loss_percent: choice.random.u8(1..=LOSS_PERCENT_MAX), delay_millis_max: 0 },
+        )
+    },
+    |choice| {
+        Fault::Degrade(
+            choice.group(),
+            Quality { loss_percent: 0, delay_millis_max: choice.random.u64(20..=DELAY_MILLIS_MAX) },
+        )
+    },
+    |choice| Fault::SlowDisk(choice.group(), choice.random.u64(20..=SLOWNESS_MILLIS_MAX)),
+    |choice| Fault::Syncs(vec![choice.host()], Syncs::Hang),
+    |choice| Fault::BlockPort(choice.host(), 8300),
+    |choice| Fault::NoDescriptors(choice.host()),
+    |choice| Fault::Syncs(choice.group(), Syncs::LosePowerAfter(choice.random.u32(..20))),
+    |choice| Fault::LoseLargePackets(choice.host()),
+    |choice| Fault::Syncs(vec![choice.host()], Syncs::Fail),
+    |choice| Fault::BlockPort(choice.host(), choice.random.u16(8301..=8302)),
+    |choice| Fault::Syncs(choice.servers.clone(), Syncs::LosePowerAfter(choice.random.u32(..20))),
+];
+
+/// Faults that change hosts or data. No other fault affects the same datacenter at the same time.
+const CHANGES: [Kind; 9] = [
+    |choice| Fault::ChangeAddress(choice.servers.clone()),
+    |choice| Fault::RollBack(vec![choice.host()]),
+    |choice| Fault::Restore(choice.host()),
+    |choice| Fault::Recover(choice.servers[choice.random.usize(..choice.servers.len())]),
+    |choice| Fault::Lose(choice.host()),
+    |choice| Fault::RollBack(choice.servers.clone()),
+    |choice| Fault::Restart(choice.world.all()),
+    |choice| Fault::ChangeAddress(choice.group()),
+    |choice| Fault::Syncs(vec![choice.servers[0]], Syncs::Take(choice.random.u64(500..=3000))),
+];
+
+/// Changes that only hosts which were secured by hand allow. An invited host needs a new invitation instead.
+const CHANGES_BY_HAND: [Kind; 3] = [
+    |choice| Fault::Rename(choice.host()),
+    |choice| Fault::Wipe(vec![choice.host()]),
+    |choice| Fault::Wipe(choice.servers.clone()),
+];
+
+/// Faults of tokens, clocks and identities, and storms. No other fault accompanies them.
+const MISTAKES: [Kind; 8] = [
+    |choice| Fault::Storm(choice.random.usize(5..25)),
+    |choice| Fault::Token(TokenFault { user: User::Service(choice.host()), is_deleted: true }),
+    |choice| {
+        let hours = if choice.random.bool() { 3 } else { -3 };
+        Fault::StepClock { of: choice.servers[0], is_everywhere: false, hours }
+    },
+    |choice| Fault::Token(TokenFault { user: User::Service(choice.host()), is_deleted: false }),
+    |choice| Fault::Token(TokenFault { user: User::Replication, is_deleted: choice.random.bool() }),
+    |choice| Fault::StepClock { of: choice.servers[0], is_everywhere: true, hours: 96 },
+    |choice| {
+        let mut servers = choice.servers.clone();
+        choice.random.shuffle(&mut servers);
+        servers.truncate(servers.len() - choice.random.usize(..2));
+        Fault::DieInOutage { servers, host: choice.clients[choice.random.usize(..choice.clients.len())] }
+    },
+    |choice| Fault::NeverReached(choice.servers.clone()),
+];
+
+/// Mistakes with the tokens and the identities of hosts that were secured by hand.
+const MISTAKES_BY_HAND: [Kind; 3] = [
+    |choice| Fault::Foreign(choice.servers[choice.random.usize(..3)]),
+    |choice| Fault::Token(TokenFault { user: User::Agent(choice.host()), is_deleted: true }),
+    |choice| Fault::Token(TokenFault { user: User::Agent(choice.host()), is_deleted: false }),
+];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Group {
+    Outage,
+    Change,
+    Mistake,
+}
+
+/// Each group with its kinds, and whether they work with invited hosts.
+const GROUPS: [(Group, &[Kind], bool); 5] = [
+    (Group::Outage, &OUTAGES, true),
+    (Group::Change, &CHANGES, true),
+    (Group::Mistake, &MISTAKES, true),
+    (Group::Change, &CHANGES_BY_HAND, false),
+    (Group::Mistake, &MISTAKES_BY_HAND, false),
+];
+
+/// Number of kinds of faults.
+pub const KINDS: usize =
+    OUTAGES.len() + CHANGES.len() + MISTAKES.len() + CHANGES_BY_HAND.len() + MISTAKES_BY_HAND.len();
+
+/// Returns the main fault of a round with its group, and whether it works with invited hosts. The groups take turns.
+fn main_kind(round: usize) -> (Group, Kind, bool) {
+    let turns = (0..KINDS)
+        .flat_map(|at| GROUPS.map(|(group, kinds, invites)| Some((group, *kinds.get(at)?, invites))));
+    turns.flatten().nth(round % KINDS).unwrap()
+}
+
+pub fn allows_invited_hosts(round: usize) -> bool {
+    main_kind(round).2
+}
+
+/// Selects the faults that happen together in a round. Consecutive values of `round` go through all kinds of faults.
+/// `leaders` has the leader of each of the two datacenters.
+pub fn select(random: &mut Rng, round: usize, world: &World, leaders: [usize; 2]) -> Vec<Fault> {
+    let (first, has_second, second) = (random.usize(..2), random.u8(..3) == 0, random.usize(..2));
+    let (kind, is_cut) = (OUTAGES[random.usize(..OUTAGES.len())], random.bool());
+    let mut pick = |datacenter: usize, kind: Kind| {
+        let (leader, random) = (leaders[datacenter], &mut *random);
+        let name = &world.hosts[leader].datacenter;
+        let mut servers = world.servers(name);
+        servers.sort_by_key(|at| *at != leader);
+        kind(&mut Choice { random, world, servers, clients: world.clients(name) })
+    };
+    let (group, main, _) = main_kind(round);
+    let (is_outage, has_second) = (group == Group::Outage, has_second && group != Group::Mistake);
+    let mut faults = vec![pick(first, main)];
+    // A secondary datacenter without data cannot check the token of a restore without the primary one.
+    let needs_primary = first == 1 && matches!(&faults[0], Fault::Wipe(hosts) if hosts.len() > 1);
+    let has_second = has_second && !needs_primary;
+    faults.extend(has_second.then(|| match faults[0] {
+        _ if is_outage => pick(second, kind),
+        Fault::Restart(_) => pick(first, |choice| choice.cut_between_datacenters()),
+        _ if is_cut => pick(first, |choice| choice.cut_between_datacenters()),
+        _ => pick(1 - first, kind),
+    }));
+    faults
+}
+
+impl Choice<'_> {
+    /// Returns the leader, another server or a client agent, each with the same probability.
+    fn host(&mut self) -> usize {
+        let hosts = [&self.servers[..1], &self.servers[1..], &self.clients][self.random.usize(..3)];
+        hosts[self.random.usize(..hosts.len())]
+    }
+
+    /// Returns one to three hosts.
+    fn group(&mut self) -> Vec<usize> {
+        let mut hosts: Vec<usize> = (0..self.random.usize(1..=3)).map(|_| self.host()).collect();
+        hosts.sort();
+        hosts.dedup();
+        hosts
+    }
+
+    fn cut_between_datacenters(&mut self) -> Fault {
+        let from = [&self.servers[..], &self.clients].concat();
+        Fault::Cut { to: self.world.others(&from), from, both_ways: self.random.bool() }
+    }
+}

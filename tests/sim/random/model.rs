@@ -1,0 +1,341 @@
+//! The rules for each answer to a query for `web`, with all their exceptions. They have no I/O.
+//!
+//! 1. An agent with a replica never fails.
+//! 2. A healthy instance that the agent can reach is not missing.
+//! 3. A dead instance is gone within 30 s wherever the agent can know, and does not come back.
+//! 4. While an answer has been wrong for 30 s, the status of the agent is not green. The exceptions to the other rules
+//!    do not apply here.
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use hickory_proto::op::ResponseCode;
+
+use super::facts::{Facts, Reach, Role};
+use crate::api::Answer;
+
+/// The milliseconds that a change may take to reach an answer, and a wrong answer to reach the status.
+pub const LIMIT: u64 = 30_000;
+/// An instance that is missing sooner after its death may be so for an earlier reason, and its last return may follow.
+const LAST_RETURN: u64 = 10_000;
+/// The time in which the catalog gets the return of a host.
+const RETURN: u64 = 10_000;
+/// The time in which a client agent finds a server that works.
+const SERVER_CHANGE: u64 = 15_000;
+
+/// A fault for which some rules do not hold. The numbers are hosts.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Exception {
+    /// The catalog of this datacenter goes back to an earlier state, as an operator has ordered.
+    CatalogGoesBack(String),
+    /// This agent starts without its replicas, so it has nothing to answer from.
+    LosesReplicas(usize),
+    /// This agent starts with an older copy of its data. It may answer from that at first, and a server exits once, to drop it.
+    HasOlderData(usize),
+    /// The token of this agent may read nothing. Only rule 4 holds.
+    LacksRights(usize),
+    /// This server belongs to another datacenter of the same name. Neither its answers nor its instance count.
+    IsForeign(usize),
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Violation {
+    Fails,
+    Misses(Ipv4Addr),
+    KeepsDead(Ipv4Addr),
+    BringsBack(Ipv4Addr),
+}
+
+pub struct Model {
+    pub exceptions: Vec<Exception>,
+    facts: Facts,
+    now: u64,
+    /// By the agent and the datacenter for which it is asked.
+    views: BTreeMap<(usize, String), View>,
+    /// The hosts that the catalog may have as failed, each with the time since which its return can be written.
+    failed: BTreeMap<usize, Option<u64>>,
+    /// When each agent has started last.
+    starts: Vec<u64>,
+}
+
+/// What one agent knows of one datacenter.
+#[derive(Default)]
+struct View {
+    /// Whether it has answered from its present data.
+    has_answered: bool,
+    /// The last time at which a forwarded query could fail.
+    lacked_server_at: Option<u64>,
+    /// Since when its answers are wrong, and the last of them.
+    wrong: Option<(u64, String)>,
+    instances: BTreeMap<Ipv4Addr, Instance>,
+}
+
+/// What one agent must know of the instance at one address. Each time is the start of a state that still lasts.
+#[derive(Default)]
+struct Instance {
+    host: usize,
+    undisturbed_since: Option<u64>,
+    /// Whether the data on the agent's disk may lack it. A replica is saved only every ten minutes.
+    may_be_unsaved: bool,
+    /// Since when the servers can bring a change of the instance to the agent.
+    connected_since: Option<u64>,
+    /// Whether the agent must answer with it.
+    is_owed: bool,
+    dead_since: Option<u64>,
+    /// Since when the agent can know that it is dead.
+    knowable_since: Option<u64>,
+    is_gone: bool,
+}
+
+impl Model {
+    /// Starts with a world in which all agents have had the right answers for some time.
+    pub fn new(now: u64, facts: Facts) -> Model {
+        let mut views = BTreeMap::<_, View>::new();
+        for at in 0..facts.hosts.len() {
+            for (host, of_host) in facts.hosts.iter().enumerate() {
+                let view = views.entry((at, of_host.datacenter.clone())).or_default();
+                view.has_answered = true;
+                let may_be_unsaved = !facts.servers(&of_host.datacenter).any(|server| server == at);
+                view.instances.insert(
+                    of_host.address,
+                    Instance { host, may_be_unsaved, is_owed: true, ..Instance::default() },
+                );
+            }
+        }
+        Model {
+            exceptions: Vec::new(),
+            starts: vec![0; facts.hosts.len()],
+            facts,
+            now,
+            views,
+            failed: BTreeMap::new(),
+        }
+    }
+
+    pub fn facts(&self) -> &Facts {
+        &self.facts
+    }
+
+    /// Follows the state of the world.
+    pub fn observe(&mut self, now: u64, mut facts: Facts) {
+        for (at, host) in facts.hosts.iter_mut().enumerate() {
+            host.responds &= !self.exceptions.contains(&Exception::IsForeign(at));
+        }
+        let follow = |since: &mut Option<u64>, holds: bool| *since = holds.then(|| since.unwrap_or(now));
+        for (at, host) in facts.hosts.iter().enumerate() {
+            let is_seen = facts.is_member(at) && host.serves && !host.has_poor_network;
+            if !is_seen && !facts.majority(&host.datacenter).is_empty() {
+                self.failed.insert(at, None);
+            } else if let Some(since) = self.failed.get_mut(&at) {
+                follow(since, is_seen && facts.can_store(&host.datacenter));
+            }
+        }
+        self.failed.retain(|_, since| since.is_none_or(|since| now < since + RETURN));
+        for ((at, datacenter), view) in &mut self.views {
+            let at = *at;
+            for host in facts.agents(datacenter) {
+                view.instances
+                    .entry(facts.hosts[host].address)
+                    .or_insert(Instance { host, ..Instance::default() });
+            }
+            if !can_forward(&self.facts, &facts, at, datacenter) {
+                view.lacked_server_at = Some(now);
+            }
+            view.wrong.take_if(|_| !facts.hosts[at].responds);
+            let is_connected = facts.reach_of(at, datacenter) == Reach::Full && facts.can_store(datacenter);
+            let goes_back = self.exceptions.contains(&Exception::CatalogGoesBack(datacenter.clone()));
+            let is_blind = goes_back || self.exceptions.contains(&Exception::LacksRights(at));
+            for (address, instance) in &mut view.instances {
+                let host = instance.host;
+                let is_judged = !is_blind && !self.exceptions.contains(&Exception::IsForeign(host));
+                let has_agent = facts.hosts[host].address == *address && facts.hosts[host].responds;
+                let is_healthy = has_agent && facts.hosts[host].serves;
+                // The catalog has what the leader sees, also if this agent sees more.
+                let hears_failure = self.failed.contains_key(&host) && facts.may_hear(at, datacenter);
+                let is_undisturbed = is_judged && is_healthy && sees(&facts, at, host) && !hears_failure;
+                let is_connected = is_connected && (!has_agent || facts.reach(host) == Reach::Full);
+                // Gossip knows a dead host only from agents that have met it.
+                let has_witness = facts.agents(datacenter).any(|other| {
+                    let has_met = instance
+                        .dead_since
+                        .is_some_and(|death| self.starts[other] + RETURN < death || self.starts[other] == 0);
+                    has_met
+                        && facts.hosts[other].responds
+                        && facts.has_gossip(at, other)
+                        && (other == at
+                            || facts.hosts[other].has_good_network() && facts.hosts[at].has_good_network())
+                });
+                let is_knowable = is_connected
+                    || gossip_shows_death(&facts, at, host, has_agent) && (has_agent || has_witness);
+                follow(&mut instance.undisturbed_since, is_undisturbed);
+                follow(&mut instance.connected_since, is_connected);
+                follow(&mut instance.dead_since, is_judged && !is_healthy);
+                follow(&mut instance.knowable_since, is_judged && !is_healthy && is_knowable);
+                instance.may_be_unsaved |= !is_undisturbed;
+                instance.is_owed &= is_undisturbed;
+                instance.is_gone &= instance.dead_since.is_some();
+            }
+        }
+        (self.facts, self.now) = (facts, now);
+    }
+
+    /// Notes that the agent of a host has started again.
+    pub fn restart(&mut self, at: usize) {
+        let loses_replicas = self.exceptions.contains(&Exception::LosesReplicas(at));
+        let has_older_data = self.exceptions.contains(&Exception::HasOlderData(at));
+        // Its checks are critical until their first result.
+        self.failed.insert(at, None);
+        self.starts[at] = self.now;
+        let instances = self.views.values_mut().flat_map(|view| view.instances.values_mut());
+        for instance in instances.filter(|instance| instance.host == at) {
+            *instance = Instance { host: at, may_be_unsaved: true, ..Instance::default() };
+        }
+        for (_, view) in self.views.iter_mut().filter(|((agent, _), _)| *agent == at) {
+            view.has_answered &= !loses_replicas;
+            (view.wrong, view.lacked_server_at) = (None, Some(self.now));
+            for instance in view.instances.values_mut() {
+                // Its data on disk may lack the last changes, and its gossip starts from nothing.
+                instance.is_owed &= !instance.may_be_unsaved && !loses_replicas && !has_older_data;
+                (instance.connected_since, instance.knowable_since, instance.is_gone) = (None, None, false);
+            }
+        }
+    }
+
+    /// Judges an answer by the rules 1 to 3. `None` means that the agent has not responded in time.
+    pub fn judge(&mut self, at: usize, datacenter: &str, answer: Option<&Answer>) -> Result<(), Violation> {
+        let (facts, now) = (&self.facts, self.now);
+        let view = self.views.get_mut(&(at, datacenter.into())).expect("the datacenter exists");
+        let usable =
+            answer.filter(|answer| matches!(answer.code, ResponseCode::NoError | ResponseCode::NXDomain));
+        view.wrong = usable.is_none_or(|answer| is_wrong(facts, at, datacenter, answer)).then(|| {
+            (
+                view.wrong.as_ref().map_or(now, |(since, _)| *since),
+                format!("it returns {answer:?} for {datacenter}"),
+            )
+        });
+        let Some(answer) = usable else {
+            // A client agent whose token differs from that of its servers has no replica of another datacenter.
+            let asks_servers =
+                facts.hosts[at].role == Role::ClientAgent && facts.hosts[at].datacenter != datacenter;
+            let lacks_server = view.lacked_server_at.is_some_and(|time| now < time + SERVER_CHANGE);
+            let servers_lose_replicas = facts
+                .servers(&facts.hosts[at].datacenter)
+                .any(|server| self.exceptions.contains(&Exception::LosesReplicas(server)));
+            let has_replica = view.has_answered
+                && !(asks_servers && (lacks_server || servers_lose_replicas))
+                && !self.exceptions.contains(&Exception::LacksRights(at));
+            return if has_replica { Err(Violation::Fails) } else { Ok(()) };
+        };
+        view.has_answered |= !answer.is_stale && !self.exceptions.contains(&Exception::LosesReplicas(at));
+
+        // A stale answer keeps all failed hosts if no other would remain, because its agent may be the one that is cut off.
+        let has_living = facts.agents(datacenter).any(|host| {
+            answer.addresses.contains(&facts.hosts[host].address)
+                && facts.hosts[host].is_healthy()
+                && facts.has_gossip(at, host)
+        });
+        let is_last_resort = answer.is_stale && !has_living;
+        // Gossip takes longer to believe a failure that no other member confirms.
+        let is_alone = facts
+            .agents(datacenter)
+            .all(|other| other == at || !facts.hosts[other].responds || !facts.has_gossip(at, other));
+        let death_limit =
+            if is_alone && facts.hosts[at].datacenter == datacenter { 2 * LIMIT } else { LIMIT };
+        let has_lasted = |since: Option<u64>, time: u64| since.is_some_and(|since| since + time <= now);
+        for (address, instance) in &mut view.instances {
+            let is_present = answer.addresses.contains(address);
+            // An instance that has left the catalog returns only through the servers.
+            instance.is_owed |= has_lasted(instance.undisturbed_since, LIMIT)
+                && (is_present || has_lasted(instance.connected_since, LIMIT));
+            instance.is_gone |= !is_present && has_lasted(instance.dead_since, LAST_RETURN);
+            match is_present {
+                false if instance.is_owed => return Err(Violation::Misses(*address)),
+                true if is_last_resort => (instance.knowable_since, instance.is_gone) = (None, false),
+                true if instance.is_gone => return Err(Violation::BringsBack(*address)),
+                true if has_lasted(instance.knowable_since, death_limit) => {
+                    return Err(Violation::KeepsDead(*address));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an answer of an agent that has been wrong for 30 s, so that rule 4 applies.
+    pub fn long_wrong_answer(&self, at: usize) -> Option<&str> {
+        let mut wrong =
+            self.views.iter().filter(|((agent, _), _)| *agent == at).flat_map(|(_, view)| &view.wrong);
+        wrong.find(|(since, _)| since + LIMIT <= self.now).map(|(_, answer)| answer.as_str())
+    }
+}
+
+/// Returns whether an answer has a dead instance, or lacks a healthy one. A healthy one that the leader does not reach
+/// may be missing: gossip cannot tell it from a dead one, and the status then says that it has failed.
+fn is_wrong(facts: &Facts, at: usize, datacenter: &str, answer: &Answer) -> bool {
+    // The status of an agent covers only its own datacenter, and its contact with the others.
+    if facts.hosts[at].datacenter != datacenter
+        && facts.reach_of(at, datacenter) != Reach::None
+        && !answer.is_stale
+    {
+        return false;
+    }
+    let healthy: Vec<usize> =
+        facts.agents(datacenter).filter(|host| facts.hosts[*host].is_healthy()).collect();
+    let is_dead = |address: &Ipv4Addr| !healthy.iter().any(|host| facts.hosts[*host].address == *address);
+    let is_missing = |host: &usize| {
+        facts.is_member(*host)
+            && sees(facts, at, *host)
+            && !answer.addresses.contains(&facts.hosts[*host].address)
+    };
+    answer.addresses.iter().any(is_dead) || healthy.iter().any(is_missing)
+}
+
+/// Returns whether its own gossip gives an agent no reason to take a running host for dead.
+fn sees(facts: &Facts, at: usize, host: usize) -> bool {
+    let (agent, other) = (&facts.hosts[at], &facts.hosts[host]);
+    // A frozen agent has missed the responses to its probes.
+    let is_near = facts.has_gossip(at, host) && !agent.is_frozen && !agent.has_poor_network;
+    // A server of another datacenter answers with its own gossip while it has no leader.
+    let is_seen_by = |server: usize| {
+        facts.has_gossip(server, host)
+            && !facts.hosts[server].has_poor_network
+            && !facts.hosts[server].is_frozen
+    };
+    let is_seen = if agent.datacenter == other.datacenter {
+        is_near
+    } else {
+        facts.servers(&other.datacenter).all(is_seen_by)
+    };
+    is_seen && !other.has_poor_network
+}
+
+/// Returns whether an agent learns without the servers that an instance is dead. Gossip has only its own datacenter.
+fn gossip_shows_death(facts: &Facts, at: usize, host: usize, has_agent: bool) -> bool {
+    let agent = &facts.hosts[at];
+    if agent.datacenter != facts.hosts[host].datacenter || !agent.responds || agent.has_poor_network {
+        return false;
+    }
+    match has_agent {
+        // An agent reports its failed checks only while it reaches no leader.
+        true => {
+            facts.reach(host) == Reach::None
+                && facts.has_gossip(at, host)
+                && facts.hosts[host].has_good_network()
+        }
+        // An agent that hears a leader believes its catalog, so the leader must be able to store the failure.
+        false => facts.reach(at) == Reach::None || facts.can_store(&agent.datacenter),
+    }
+}
+
+/// Returns whether a query can pass through any server of both datacenters, and none of them has just come or gone.
+fn can_forward(before: &Facts, facts: &Facts, at: usize, datacenter: &str) -> bool {
+    let own = &facts.hosts[at].datacenter;
+    let servers = || facts.servers(own).chain(facts.servers(datacenter));
+    let running = || servers().filter(|server| facts.hosts[*server].responds);
+    let is_usable = |server: usize| {
+        facts.hosts[server].has_good_network() && running().all(|other| facts.has_rpc(server, other))
+    };
+    facts.reach_of(at, datacenter) == Reach::Full
+        && servers().all(|server| before.hosts[server].responds == facts.hosts[server].responds)
+        && running().all(is_usable)
+        && running().all(|server| facts.hosts[server].datacenter != *own || facts.has_rpc(at, server))
+}

@@ -1,0 +1,202 @@
+//! Shows that each judge can fail. A case spoils a running datacenter behind the back of the judges, or gives one of them
+//! a false claim, and its run must end with that judge's message.
+
+use std::{fs, time::Duration};
+
+use super::{
+    checks::{check_answers, check_kept, check_members, check_replicas, check_secondary, check_writes},
+    chores::Chore,
+    clients::Kept,
+    followers::{Kind, check_followers},
+    model::Exception,
+    parents::check_parents_of,
+    records::{check_audit_logs, check_backups},
+    reports, services,
+    setup::Setup,
+    sizes::Sizes,
+    states::check_states,
+    trial::{Trial, check_sizes},
+    verdict::{check_green, check_lasting_faults},
+};
+use crate::{
+    runner,
+    simulator::{links::links, now, seed},
+    support::{
+        Folder,
+        security::ROOT,
+        system::{TcpStream, thread},
+    },
+    world::{PRIMARY, World},
+};
+
+scenarios![each_judge_rejects_a_bad_case: 0..CASES.len() as u64, bad_case: 0..0];
+
+/// The client agent. The hosts before it are the servers.
+const CLIENT: usize = 3;
+
+/// The message of a judge, and a case that it must reject.
+type Case = (&'static str, fn(&mut Trial));
+
+const CASES: &[Case] = &[
+    ("breaks a rule, Fails", |trial| {
+        links().closed_for_udp.insert((trial.world.api(CLIENT).0, 8600).into());
+        sleep(10);
+    }),
+    ("breaks a rule, Misses", |trial| {
+        hide_instance(trial.world);
+        sleep(5);
+    }),
+    ("breaks a rule, KeepsDead", |trial| {
+        stop_instance_unnoticed(trial.world);
+        sleep(40);
+    }),
+    ("breaks a rule, BringsBack", |trial| {
+        services::set_running(trial.world.api(CLIENT), false);
+        sleep(15);
+        stop_instance_unnoticed(trial.world);
+        sleep(5);
+    }),
+    ("is green, but for 30 s", |trial| {
+        trial.watch.set_exceptions(vec![Exception::CatalogGoesBack(PRIMARY.into())]);
+        stop_instance_unnoticed(trial.world);
+        sleep(40);
+    }),
+    ("has exited by itself", |trial| {
+        trial.watch.set_exceptions(vec![Exception::CatalogGoesBack(PRIMARY.into())]);
+        trial.world.api(CLIENT).put("/v1/agent/leave", "").unwrap();
+        sleep(20);
+    }),
+    ("only one of", |trial| {
+        let leader = trial.world.leader(PRIMARY);
+        trial.world.cut_off(&[(leader + 1) % 3]);
+        trial.world.api(leader).put("/v1/kv/key", "1").unwrap();
+        check_states(trial.world);
+    }),
+    ("is missing in /v1/kv/", |trial| {
+        trial.world.api(0).put("/v1/kv/other", "1").unwrap();
+        check_kept(trial.world, &[unwritten_key()]);
+    }),
+    ("a line for each confirmed write", |trial| {
+        check_audit_logs(trial.world, &trial.watch, &[unwritten_key()])
+    }),
+    ("at dc1-c1", |trial| {
+        fs::write(trial.world.hosts[CLIENT].folder.join("audit/leak"), ROOT).unwrap();
+        check_audit_logs(trial.world, &trial.watch, &[]);
+    }),
+    ("the program ended with Some(1)", |trial| {
+        check_backups(trial.world);
+        for file in fs::read_dir(trial.world.hosts[0].data().join("backups")).unwrap() {
+            fs::write(file.unwrap().path(), "damaged").unwrap();
+        }
+        check_backups(trial.world);
+    }),
+    ("has grown from", |trial| {
+        let before = Sizes::read(trial.world);
+        let _open = [(); 100].map(|()| TcpStream::connect(trial.world.api(CLIENT).http()).unwrap());
+        sleep(1);
+        check_sizes(trial.world, &before);
+    }),
+    ("every write of the scope", |trial| {
+        let admin = fs::read_to_string(trial.world.hosts[0].folder.join("keys/admin.token")).unwrap();
+        let path = format!("/v1/acl/token/{}", accessor_of_root(trial.world));
+        trial.world.api(0).send_as(admin.trim(), "DELETE", &path, b"").unwrap();
+        check_writes(trial.world, false);
+    }),
+    ("waiting for right answers", |trial| {
+        stop_instance_unnoticed(trial.world);
+        check_answers(trial.world, &[]);
+    }),
+    ("waiting for equal replicas", |trial| {
+        trial.world.cut_off(&[CLIENT]);
+        register_flux(trial.world, 0);
+        check_replicas(trial.world);
+    }),
+    ("waiting for a current secondary", |trial| {
+        trial.world.cut_off(&[0]);
+        sleep(5);
+        register_flux(trial.world, 1);
+        sleep(5);
+        check_secondary(trial.world, &trial.secondary);
+    }),
+    ("waiting for all members", |trial| {
+        trial.world.hosts[CLIENT].name = "other".into();
+        check_members(trial.world);
+    }),
+    ("the end of all reports", |trial| {
+        (0..CLIENT).for_each(|at| trial.world.network.block_port(at, 8300));
+        services::set_running(trial.world.api(CLIENT), false);
+        sleep(20);
+        reports::check_ended(trial.world);
+    }),
+    ("a minute after the faults", |trial| {
+        services::set_running(trial.world.api(CLIENT), false);
+        trial.world.deadline = Duration::from_secs(120);
+        sleep(5);
+        check_green(trial.world);
+    }),
+    ("does not name", |trial| {
+        trial.world.hosts[0].is_foreign = true;
+        check_lasting_faults(trial.world, &[0]);
+    }),
+    ("a change at the followers", |trial| {
+        pass_check_for_good(trial.world, 0);
+        check_followers(trial.world, &trial.followers);
+    }),
+    ("is denied", |trial| check_parents_of(trial.world.api(CLIENT), "a.missing.node.consul.")),
+    ("the reloaded settings", |trial| {
+        let hosts = vec![(trial.world.api(0), "".into(), 1)];
+        Chore::Reloads { hosts, number: 1 }.finish(trial.world);
+    }),
+];
+
+fn each_judge_rejects_a_bad_case() {
+    let (expected, _) = CASES[seed() as usize];
+    let folder = Folder::new();
+    let output =
+        runner::child("random::rejections::bad_case", seed(), 0, &folder.join("run")).output().unwrap();
+    let story = String::from_utf8_lossy(&output.stdout);
+    let message = story.split_once(" panicked at ").map_or("", |(_, message)| message);
+    assert!(message.contains(expected), "expected a failure with {expected:?}:\n{story}");
+}
+
+/// Runs the case whose number is the seed.
+fn bad_case() {
+    let followers = vec![Kind::BlockingQueries, Kind::Grpc];
+    let setup =
+        Setup { sizes: vec![(3, 1)], is_invited: true, has_records: true, followers, ..Setup::default() };
+    Trial::run(&setup, |mut trial| {
+        trial.world.deadline = Duration::from_secs(5);
+        CASES[seed() as usize].1(&mut trial);
+    });
+}
+
+fn sleep(secs: u64) {
+    thread::park_timeout(Duration::from_secs(secs));
+}
+
+fn hide_instance(world: &World) {
+    world.api(CLIENT).put("/v1/agent/service/maintenance/web?enable=true", "").unwrap();
+}
+
+fn pass_check_for_good(world: &World, at: usize) {
+    let service = r#"{"Name": "web", "Port": 80}"#;
+    world.api(at).put("/v1/agent/service/register?replace-existing-checks=true", service).unwrap();
+}
+
+fn stop_instance_unnoticed(world: &World) {
+    pass_check_for_good(world, CLIENT);
+    services::set_running(world.api(CLIENT), false);
+}
+
+fn register_flux(world: &World, at: usize) {
+    let instance = r#"{"Node": "flux", "Address": "192.0.2.1", "Service": {"Service": "flux"}}"#;
+    world.api(at).put("/v1/catalog/register", instance).unwrap();
+}
+
+fn unwritten_key() -> Kept {
+    Kept { datacenter: PRIMARY.into(), list: "/v1/kv/?keys", name: "unwritten".into(), time: now() }
+}
+
+fn accessor_of_root(world: &World) -> String {
+    world.api(0).get("/v1/acl/token/self").unwrap()["AccessorID"].as_str().unwrap().into()
+}

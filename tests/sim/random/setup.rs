@@ -1,0 +1,88 @@
+//! The datacenters and the clients that a seed selects.
+
+use fastrand::Rng;
+
+use super::{
+    chores::configure_sources,
+    followers::{GRPC_CONFIG, Kind},
+    parents, records, secondary, services,
+};
+use crate::{
+    invited,
+    recorded::Recorded,
+    world::{Host, PRIMARY, Size, World},
+};
+
+#[derive(Debug, Default)]
+pub struct Setup {
+    pub sizes: Vec<Size>,
+    /// Whether the hosts come from `lictor init`. Otherwise they are secured by hand.
+    pub is_invited: bool,
+    /// Whether client agents that are secured by hand use `auto_encrypt`.
+    pub has_automatic_certificates: bool,
+    /// Whether the agents make backups and write audit logs.
+    pub has_records: bool,
+    /// Whether the client agents sign their responses with DNSSEC. Servers that transfer the zone cannot.
+    pub is_signed: bool,
+    pub has_sources: bool,
+    pub has_reloads: bool,
+    pub changes_key: bool,
+    pub followers: Vec<Kind>,
+}
+
+/// With the default intervals, gossip between datacenters would need a minute for each fault.
+const CONFIG: &str = r#"gossip_wan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 4 }"#;
+/// In a datacenter with this many servers, the last one is a read replica.
+const WITH_READ_REPLICA: usize = 4;
+
+impl Setup {
+    /// Selects a setup with these datacenters. The first one may get two more servers, or a read replica.
+    pub fn select(random: &mut Rng, sizes: &[Size], may_be_invited: bool) -> Setup {
+        let mut one_in = |count: u8| random.u8(..count) == 0;
+        let mut sizes = sizes.to_vec();
+        if one_in(4) {
+            sizes[0].0 = if one_in(2) { 5 } else { WITH_READ_REPLICA };
+        }
+        let is_invited = !one_in(6) && may_be_invited;
+        Setup {
+            sizes,
+            is_invited,
+            has_automatic_certificates: one_in(3) && !is_invited,
+            has_records: false,
+            // The tokens of other hosts may register only `web`.
+            has_sources: one_in(6) && is_invited,
+            is_signed: one_in(6),
+            has_reloads: one_in(5),
+            changes_key: one_in(5),
+            followers: [Kind::BlockingQueries, Kind::Grpc].into_iter().filter(|_| one_in(5)).collect(),
+        }
+    }
+
+    /// Starts the datacenters, and runs a test with them and with their sources.
+    pub fn run(&self, test: impl FnOnce(&mut World, Option<Recorded>) + Send) {
+        let recorded = std::sync::Mutex::new(self.has_sources.then(Recorded::start));
+        let prepare = |host: &mut Host| self.prepare(host, recorded.lock().unwrap().as_ref());
+        let set_up = if self.is_invited { invited::set_up } else { World::set_up_by_hand };
+        World::run_from(&self.sizes, prepare, set_up, |world| {
+            let recorded = recorded.lock().unwrap().take();
+            test(world, recorded);
+        });
+    }
+
+    fn prepare(&self, host: &mut Host, recorded: Option<&Recorded>) {
+        host.is_invited = self.is_invited;
+        host.is_read_replica =
+            self.sizes[0].0 == WITH_READ_REPLICA && host.name == format!("{PRIMARY}-s{WITH_READ_REPLICA}");
+        host.has_automatic_certificates = self.has_automatic_certificates;
+        let mut config = vec![CONFIG.into(), GRPC_CONFIG.into(), services::configure(host)];
+        config.extend(
+            (host.is_server && host.datacenter == PRIMARY).then(|| secondary::configure(&host.folder)),
+        );
+        config.extend(recorded.map(|recorded| configure_sources(recorded, host)));
+        config.extend((self.is_signed && !host.is_server).then(|| parents::configure(host)));
+        host.config = config.join("\n");
+        if self.has_records {
+            records::configure(host);
+        }
+    }
+}

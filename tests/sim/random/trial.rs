@@ -1,0 +1,220 @@
+//! The course of one seed: the datacenters start, faults begin and end, and all rules are checked.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use fastrand::Rng;
+
+use super::{
+    checks::{check_answers, check_kept, check_members, check_replicas, check_secondary, check_writes},
+    chores::Chore,
+    clients::{Client, FIXED, Kept, Round},
+    fault::Fault,
+    followers::{Follower, check_followers},
+    model::LIMIT,
+    parents::check_parents,
+    records, reports,
+    secondary::Secondary,
+    services,
+    setup::Setup,
+    sizes::Sizes,
+    states::check_states,
+    tokens::User,
+    verdict::{check_green, check_lasting_faults},
+    watch::Watch,
+};
+use crate::{
+    simulator::now,
+    support::system::{say, thread},
+    world::{PRIMARY, World},
+};
+
+pub struct Trial<'a> {
+    pub world: &'a mut World,
+    pub watch: Watch,
+    pub secondary: Secondary,
+    pub followers: Vec<Follower>,
+    setup: &'a Setup,
+    chores: Vec<Chore>,
+}
+
+/// The milliseconds for which a fault lasts at least, so that the rules with a limit apply.
+const FAULT_MIN: u64 = LIMIT + 12_000;
+const CHORE_PAUSE: Duration = Duration::from_secs(4);
+
+impl Trial<'_> {
+    /// Starts the datacenters and the judges, and runs a test.
+    pub fn run(setup: &Setup, test: impl FnOnce(Trial) + Send) {
+        say(&format!("{setup:?}"));
+        setup.run(|world, recorded| {
+            let secondary =
+                Secondary::start(world.servers(PRIMARY).into_iter().map(|at| world.api(at)).collect());
+            for datacenter in world.datacenters() {
+                let api = world.api(world.servers(&datacenter)[0]);
+                world.wait("a fixed service", |_| api.put("/v1/catalog/register", FIXED));
+            }
+            check_members(world);
+            check_replicas(world);
+            check_secondary(world, &secondary);
+            let followers =
+                setup.followers.iter().flat_map(|kind| world.all().into_iter().map(|at| (at, *kind)));
+            let followers = followers.map(|(at, kind)| Follower::start(world, at, kind)).collect();
+            let mut chores = Vec::from_iter(recorded.map(Chore::sources));
+            chores.extend(setup.has_reloads.then(|| Chore::reloads(world)));
+            say(&format!(
+                "the hosts are {:?}",
+                Vec::from_iter(world.hosts.iter().map(|host| &host.name).enumerate())
+            ));
+            test(Trial { watch: Watch::start(world), world, secondary, followers, setup, chores });
+        });
+    }
+
+    /// Begins and ends faults while clients work, and checks everything.
+    pub fn go_through(mut self, faults: &[Fault], mut random: Rng) {
+        say(&format!("the faults are {faults:?}"));
+        let sizes = Sizes::read(self.world);
+        if self.setup.changes_key && faults.iter().all(Fault::keeps_data) {
+            self.chores.push(Chore::key(self.world));
+        }
+        // The servers could learn the serial only from a secondary that signs its responses.
+        let goes_back = faults.iter().any(|fault| matches!(fault, Fault::RollBack(hosts) if hosts.len() > 1));
+        goes_back.then(|| self.secondary.allow_repeated_serials());
+        let losing: Vec<String> = faults.iter().filter_map(|fault| fault.loses_writes(self.world)).collect();
+        let snapshots: Vec<_> = faults.iter().map(|fault| fault.prepare(self.world)).collect();
+
+        let round = Round::new();
+        let mut chores = std::mem::take(&mut self.chores);
+        thread::scope(|scope| {
+            for client in clients(self.world, &round, faults, &mut random) {
+                scope.spawn(|| client.work());
+            }
+            for chore in &mut chores {
+                let (round, mut random) = (&round, random.fork());
+                scope.spawn(move || {
+                    while !round.is_over.load(Relaxed) {
+                        thread::park_timeout(CHORE_PAUSE);
+                        chore.step(&mut random);
+                    }
+                });
+            }
+            let has_writes =
+                |_: &World| (round.kept.lock().unwrap().len() >= 3).then_some(()).ok_or("too few".into());
+            self.world.wait("first writes", has_writes);
+            self.suffer(&round, faults, &snapshots, &mut random);
+            round.is_resting.store(false, Relaxed);
+            self.heal(faults);
+            round.is_over.store(true, Relaxed);
+        });
+
+        let world = self.world;
+        chores.iter().for_each(|chore| chore.finish(world));
+        check_followers(world, &self.followers);
+        goes_back.then(|| self.secondary.forget());
+        check_secondary(world, &self.secondary);
+        check_replicas(world);
+        let kept = check_round(world, &round, &losing);
+        if self.setup.is_signed {
+            check_parents(world);
+        }
+        check_states(world);
+        if self.setup.has_records {
+            records::check_backups(world);
+            records::check_audit_logs(world, &self.watch, &kept);
+        }
+        check_sizes(world, &sizes);
+    }
+
+    /// Begins the faults, and checks what must work while they last.
+    fn suffer(&mut self, round: &Round, faults: &[Fault], snapshots: &[Option<Vec<u8>>], random: &mut Rng) {
+        let world = &mut *self.world;
+        self.watch.set_exceptions(faults.iter().flat_map(|fault| fault.exceptions(world)).collect());
+        // A restore waits for a leader, so it is the last to begin.
+        for (fault, snapshot) in faults.iter().zip(snapshots).rev() {
+            fault.begin(world, snapshot.as_deref());
+        }
+        // In a storm, only the answers are judged.
+        if matches!(faults, [Fault::Storm(_)]) {
+            return;
+        }
+        let end = now() + FAULT_MIN;
+        let lasts = faults.iter().any(Fault::lasts);
+        if lasts && random.bool() {
+            let at = faults[0].hampered_host().unwrap_or_else(|| random.usize(..world.hosts.len()));
+            say(&format!("{} stops its instance", world.hosts[at].name));
+            services::set_running(world.api(at), false);
+        }
+        check_writes(world, false);
+        check_answers(world, faults);
+        reports::check_in_outage(world, faults);
+        // These writes wait for their copies in the secondary datacenter.
+        if !uses_token(faults, User::Replication) {
+            check_writes(world, true);
+        }
+        if lasts {
+            round.is_resting.store(true, Relaxed);
+            world.wait("the end of the faults", |_| if now() >= end { Ok(()) } else { Err(String::new()) });
+            check_lasting_faults(world, &Vec::from_iter(faults.iter().flat_map(Fault::dead_hosts).copied()));
+        }
+    }
+
+    /// Ends the faults, and checks that everything works again.
+    fn heal(&mut self, faults: &[Fault]) {
+        let world = &mut *self.world;
+        say("the faults end");
+        world.network.heal();
+        world.hosts.iter().for_each(|host| services::set_running(host.api, true));
+        faults.iter().rev().for_each(|fault| fault.end(world));
+        check_green(world);
+        check_members(world);
+        reports::check_ended(world);
+        check_answers(world, &[]);
+        self.watch.set_exceptions(Vec::new());
+        check_writes(world, false);
+    }
+}
+
+/// Returns a client for each agent.
+fn clients<'a>(world: &World, round: &'a Round, faults: &[Fault], random: &mut Rng) -> Vec<Client<'a>> {
+    let client = |at: usize| {
+        let datacenter = world.hosts[at].datacenter.clone();
+        // Each datacenter has one busy client.
+        let is_busy = at == world.clients(&datacenter)[0];
+        Client {
+            round,
+            datacenters: world.datacenters().len(),
+            api: world.api(at),
+            others: world.agents(&datacenter).into_iter().map(|at| world.api(at)).collect(),
+            loses_rights: uses_token(faults, User::Agent(at)),
+            pause: Duration::from_millis(if is_busy { 200 } else { 2000 }),
+            random: random.fork(),
+            datacenter,
+        }
+    };
+    world.all().into_iter().map(client).collect()
+}
+
+fn uses_token(faults: &[Fault], user: User) -> bool {
+    faults.iter().filter_map(Fault::of_token).any(|fault| fault.user == user)
+}
+
+/// Checks what the clients have seen, except in the datacenters that may lose writes. Returns the writes that were kept.
+pub fn check_round(world: &mut World, round: &Round, losing: &[String]) -> Vec<Kept> {
+    let is_spared = |datacenter: &String| !losing.contains(datacenter);
+    let kept =
+        Vec::from_iter(round.kept.lock().unwrap().drain(..).filter(|write| is_spared(&write.datacenter)));
+    check_kept(world, &kept);
+    let wrong_answers = round.wrong_answers.lock().unwrap();
+    assert_eq!(wrong_answers.iter().find(|(datacenter, _)| is_spared(datacenter)), None);
+    let operations: usize =
+        world.datacenters().iter().filter(|dc| is_spared(dc)).map(|dc| round.check_histories(dc)).sum();
+    assert!(operations > 0, "no client has used a key or a lock");
+    say(&format!("{} writes are kept, and {operations} operations are linearizable", kept.len()));
+    kept
+}
+
+/// Checks that the agents have about as many tasks, sockets and files as before the faults.
+pub fn check_sizes(world: &mut World, before: &Sizes) {
+    world.wait("the former sizes", |world| {
+        Sizes::read(world)
+            .find_growth(before, 0.25, 15.0, |name| ["tasks", "sockets", "files"].contains(&name))
+    });
+}

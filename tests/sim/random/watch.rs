@@ -1,0 +1,229 @@
+//! Asks every agent for `web` in every datacenter once a second, over UDP, and has the model judge the answers. It also
+//! fails the seed if an agent exits by itself.
+
+use std::{
+    net::Ipv4Addr,
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use hickory_proto::{op::Message, rr::RecordType};
+
+use super::{
+    facts::{Facts, Place},
+    model::{Exception, Model},
+    services, verdict,
+};
+use crate::{
+    api::Answer,
+    simulator::{now, program::Program},
+    support::{
+        query_with_edns,
+        system::{UdpSocket, thread},
+    },
+    world::World,
+};
+
+/// A handle of the thread that asks. The thread runs until the scenario ends.
+#[derive(Clone)]
+pub struct Watch(Arc<Mutex<State>>);
+
+struct State {
+    model: Model,
+    agents: Vec<Agent>,
+    /// Each datacenter with the packet that asks for its instances.
+    packets: Vec<(String, Vec<u8>)>,
+    queries: Vec<Query>,
+    /// The times at which a server could lose lines of its audit log.
+    troubles: Vec<u64>,
+}
+
+struct Agent {
+    place: Place,
+    program: Arc<Program>,
+    /// Whether it has logged the end of its start.
+    is_ready: bool,
+    /// When its status may be read again.
+    status_due: u64,
+}
+
+/// A query that has no response yet.
+struct Query {
+    at: usize,
+    datacenter: String,
+    socket: UdpSocket,
+    deadline: u64,
+}
+
+/// The milliseconds between two readings of the world.
+const TICK: u64 = 200;
+const QUERY_INTERVAL: u64 = 1000;
+/// The time for which a stub resolver waits.
+const QUERY_TIMEOUT: u64 = 5000;
+const STATUS_INTERVAL: u64 = 10_000;
+
+impl Watch {
+    pub fn start(world: &World) -> Watch {
+        let places = Place::all(world);
+        let agent = |place: &Place| Agent {
+            place: place.clone(),
+            program: program(place),
+            is_ready: true,
+            status_due: 0,
+        };
+        let packet = |datacenter: String| {
+            let query = query_with_edns(&format!("web.service.{datacenter}.consul."), RecordType::A);
+            (datacenter, query.to_vec().unwrap())
+        };
+        let watch = Watch(Arc::new(Mutex::new(State {
+            model: Model::new(now(), Facts::read(&places)),
+            agents: places.iter().map(agent).collect(),
+            packets: world.datacenters().into_iter().map(packet).collect(),
+            queries: Vec::new(),
+            troubles: Vec::new(),
+        })));
+        let shared = watch.clone();
+        thread::spawn(move || {
+            for tick in 0.. {
+                shared.tick(&places, tick % (QUERY_INTERVAL / TICK) == 0);
+                thread::park_timeout(Duration::from_millis(TICK));
+            }
+        });
+        watch
+    }
+
+    pub fn set_exceptions(&self, exceptions: Vec<Exception>) {
+        self.state().model.exceptions = exceptions;
+    }
+
+    /// Returns whether all servers ran and had working disks during this time.
+    pub fn was_calm(&self, from: u64, until: u64) -> bool {
+        !self.state().troubles.iter().any(|time| (from..=until).contains(time))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap()
+    }
+
+    fn tick(&self, places: &[Place], asks: bool) {
+        let mut state = self.state();
+        services::accept();
+        state.model.observe(now(), Facts::read(places));
+        state.follow_agents();
+        state.receive();
+        if asks {
+            state.ask();
+        }
+        for at in state.due_statuses() {
+            let (watch, place) = (self.clone(), places[at].clone());
+            thread::spawn(move || watch.check_status(at, &place));
+        }
+    }
+
+    fn check_status(&self, at: usize, place: &Place) {
+        let is_green = verdict::complaints(place, |name| name.starts_with("dc")).is_empty();
+        // The answer may have become right just before.
+        thread::park_timeout(Duration::from_millis(2 * QUERY_INTERVAL));
+        if let Some(wrong) = self.state().model.long_wrong_answer(at) {
+            assert!(!is_green, "the status of {} is green, but for 30 s {wrong}", place.name);
+        }
+    }
+}
+
+impl State {
+    /// Notices exits and starts.
+    fn follow_agents(&mut self) {
+        for (at, agent) in self.agents.iter_mut().enumerate() {
+            let Agent { place, program: known, .. } = &*agent;
+            if known.exit_code.get().is_some_and(Option::is_some)
+                && !known.is_asked_to_stop.swap(true, Relaxed)
+            {
+                let log = known.output.lock().unwrap()[2].clone();
+                let reason = log.lines().rfind(|line| line.contains("[ERROR]")).unwrap_or_default();
+                let has_older_data = self.model.exceptions.contains(&Exception::HasOlderData(at));
+                let may_exit = may_exit(reason) || has_older_data && reason.contains("the log lacks entries");
+                assert!(may_exit, "{} has exited by itself: {reason}", place.name);
+            }
+            let current = program(place);
+            let is_new = !Arc::ptr_eq(&current, known);
+            if is_new {
+                (agent.program, agent.is_ready) = (current, false);
+                self.model.restart(at);
+            }
+            agent.is_ready =
+                agent.is_ready || agent.program.output.lock().unwrap()[2].contains("agent running!");
+            let facts = self.model.facts();
+            let host = &facts.hosts[at];
+            if is_new || !host.responds {
+                self.queries.retain(|query| query.at != at);
+            }
+            let is_troubled = is_new || !host.responds || host.has_sick_disk || host.is_disk_exhausted;
+            if is_troubled && facts.servers(&host.datacenter).any(|server| server == at) {
+                self.troubles.push(now());
+            }
+        }
+    }
+
+    fn ask(&mut self) {
+        for (at, agent) in self.agents.iter().enumerate() {
+            if !agent.is_ready || !self.model.facts().hosts[at].responds {
+                continue;
+            }
+            for (datacenter, packet) in &self.packets {
+                let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+                socket.send_to(packet, (agent.place.api.0, 8600).into()).unwrap();
+                self.queries.push(Query {
+                    at,
+                    datacenter: datacenter.clone(),
+                    socket,
+                    deadline: now() + QUERY_TIMEOUT,
+                });
+            }
+        }
+    }
+
+    /// Judges the responses that have arrived, and the queries whose time is over.
+    fn receive(&mut self) {
+        let mut packet = [0; 1500];
+        for query in std::mem::take(&mut self.queries) {
+            let Query { at, datacenter, socket, deadline } = &query;
+            let answer = socket
+                .try_recv(&mut packet)
+                .map(|length| Answer::of(&Message::from_vec(&packet[..length]).unwrap()));
+            let agent = &self.agents[*at];
+            if answer.is_none() && now() < *deadline {
+                self.queries.push(query);
+                continue;
+            }
+            if let Err(violation) = self.model.judge(*at, datacenter, answer.as_ref()) {
+                panic!(
+                    "{} breaks a rule, {violation:?}: it returns {answer:?} for {datacenter}",
+                    agent.place.name
+                );
+            }
+        }
+    }
+
+    /// Returns the agents whose status must not be green now.
+    fn due_statuses(&mut self) -> Vec<usize> {
+        let mut due = Vec::new();
+        for (at, agent) in self.agents.iter_mut().enumerate() {
+            if agent.status_due <= now() && self.model.long_wrong_answer(at).is_some() {
+                agent.status_due = now() + STATUS_INTERVAL;
+                due.push(at);
+            }
+        }
+        due
+    }
+}
+
+fn program(place: &Place) -> Arc<Program> {
+    place.machine.agent.lock().unwrap().clone().expect("the host has had an agent")
+}
+
+/// Returns whether an error allows an agent to exit. After a failed sync, nothing says which writes are durable, so a
+/// server must read its files again. And no agent can start without descriptors.
+fn may_exit(error: &str) -> bool {
+    error.contains("Input/output error")
+        || error.contains("Error starting agent") && error.contains("Too many open files")
+}
