@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     election::{Action, PreVote, Status, Voters},
     progress::{LEADER_TRIAL_WAIT, Observation, Obstacle},
-    resignation::adopt_vote,
+    resignation::yield_to,
     slow_election::SlowElection,
     trial,
 };
@@ -156,7 +156,7 @@ impl ElectionTask {
                         if is_new {
                             self.network.election_changed();
                             // If this fails, Raft has stopped.
-                            drop(adopt_vote(&self.consensus, higher.into()).await);
+                            drop(yield_to(&self.consensus, self.network.id(), higher.into()).await);
                         }
                     }
                     // The server is writing to its disk. Callers that wait for a lease would only ask it again at once.

@@ -24,11 +24,24 @@ pub async fn end_leadership(
     adopt_vote(consensus, Vote::new(leader.leader_id.term, next)).await
 }
 
-/// Makes openraft accept and save this vote, unless it has a later one.
+/// Ends the leadership of the server `own`, because another server has this later vote.
 ///
 /// # Errors
 /// If Raft has stopped.
-pub async fn adopt_vote(consensus: &openraft::Raft<Types>, vote: Vote<ServerId>) -> Result<(), String> {
+pub async fn yield_to(
+    consensus: &openraft::Raft<Types>,
+    own: ServerId,
+    later: Vote<ServerId>,
+) -> Result<(), String> {
+    // A candidate collects slow votes in advance, so the vote may be for this server. openraft would keep leading with it.
+    match later.leader_id.node_id == own {
+        true => end_leadership(consensus, own, later).await,
+        false => adopt_vote(consensus, later).await,
+    }
+}
+
+/// Makes openraft accept and save this vote, unless it has a later one.
+async fn adopt_vote(consensus: &openraft::Raft<Types>, vote: Vote<ServerId>) -> Result<(), String> {
     // openraft saves the vote of each request for entries. It rejects the rest, because no log has this entry.
     let prev_log_id = Some(LogId::new(vote.leader_id, u64::MAX));
     let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
