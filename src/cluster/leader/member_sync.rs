@@ -3,10 +3,10 @@
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::{
     sync::{Notify, oneshot, watch},
     task::JoinSet,
@@ -31,6 +31,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of commands that are written at the same time. They share one log entry.
 const BATCH_MAX: usize = 128;
+/// Shortest time between two attempts of a server to hand its leadership over, because its gossip is cut off. If that of
+/// all servers is, they must not elect each other in turn.
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Task that keeps the catalog consistent with the members. Clones share the same state.
 #[derive(Clone)]
@@ -43,6 +46,17 @@ struct Inner {
     reconciler: Mutex<MemberReconciler>,
     /// Notified when an operator has confirmed failures.
     confirmed_by_operator: Notify,
+    /// When this server last tried to hand its leadership over.
+    handed_over_at: Mutex<Option<Instant>>,
+}
+
+/// The result of a round of pings.
+#[derive(Default)]
+struct Pinged {
+    /// The members that count as responding.
+    responding: BTreeSet<Key>,
+    /// Whether neither a member nor another voter has responded. Most voters follow this leader, so the fault is its own.
+    is_cut_off: bool,
 }
 
 /// Whether the catalog matches the members.
@@ -63,6 +77,7 @@ impl MemberSync {
             pool,
             reconciler: Mutex::new(reconciler),
             confirmed_by_operator: Notify::new(),
+            handed_over_at: Mutex::default(),
         }))
     }
 
@@ -126,7 +141,7 @@ impl MemberSync {
             lock(&self.0.reconciler).follow(&members.borrow_and_update(), &term.catalog(), now());
             let to_ping = lock(&self.0.reconciler).judge(&term.catalog(), now());
             if let Some(to_ping) = to_ping {
-                pings.spawn_boxed(ping(self.0.pool.clone(), to_ping));
+                pings.spawn_boxed(ping(self.0.pool.clone(), to_ping, term.other_voters()));
             }
             let sync_state = self.settle(term).await;
             if sync_state != SyncState::Retry {
@@ -142,16 +157,32 @@ impl MemberSync {
             tokio::select! {
                 () = tokio::time::sleep_until(wake.into()) => {}
                 () = changed(&mut members) => {}
-                responding = pings.join_next(), if !pings.is_empty() => {
+                pinged = pings.join_next(), if !pings.is_empty() => {
                     // Members may have recovered in the meantime.
                     lock(&self.0.reconciler).follow(&members.borrow_and_update(), &term.catalog(), now());
-                    self.pinged(&responding.and_then(Result::ok).unwrap_or_default());
+                    let Pinged { responding, is_cut_off } = pinged.and_then(Result::ok).unwrap_or_default();
+                    self.pinged(&responding);
+                    if is_cut_off {
+                        self.hand_over(term);
+                    }
                 }
                 () = self.0.confirmed_by_operator.notified() => {}
                 _ = nodes.changed() => {}
                 // The restored snapshot may lack this server.
                 _ = replaced.changed() => recheck_at = now(),
             }
+        }
+    }
+
+    /// Lets another server lead, because this one cannot tell which members live.
+    fn hand_over(&self, term: &Term) {
+        let mut last = lock(&self.0.handed_over_at);
+        if last.is_none_or(|at| at + HANDOVER_INTERVAL <= now()) {
+            *last = Some(now());
+            tracing::warn!(
+                "the gossip of this server reaches no other server, so it lets another one lead; check port 8301"
+            );
+            term.hand_over();
         }
     }
 
@@ -222,11 +253,18 @@ impl MemberSync {
     }
 }
 
-/// Pings members over TCP, all at once, and returns those that respond.
-async fn ping(pool: Option<Pool>, members: Vec<Key>) -> BTreeSet<Key> {
-    let Some(pool) = pool else { return BTreeSet::new() };
-    let outcomes = join_all(members.iter().map(|key| pool.ping(key.clone()))).await;
-    members.into_iter().zip(outcomes).filter_map(|(key, responds)| responds.then_some(key)).collect()
+/// Pings members and the other voters over TCP, all at once. If this server is cut off, all members count as responding.
+async fn ping(pool: Option<Pool>, members: Vec<Key>, voters: Vec<Key>) -> Pinged {
+    let Some(pool) = pool else { return Pinged::default() };
+    let of_members = join_all(members.iter().map(|key| pool.ping(key.clone())));
+    let of_voters: FuturesUnordered<_> = voters.iter().map(|key| pool.ping(key.clone())).collect();
+    let (outcomes, reaches_voter) = tokio::join!(of_members, of_voters.any(std::future::ready));
+    let is_cut_off = !voters.is_empty() && !reaches_voter && !outcomes.contains(&true);
+    let responding = members
+        .into_iter()
+        .zip(outcomes)
+        .filter_map(|(key, responds)| (responds || is_cut_off).then_some(key));
+    Pinged { responding: responding.collect(), is_cut_off }
 }
 
 /// Waits until the members change. Never returns if gossip has ended.

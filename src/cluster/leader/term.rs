@@ -2,8 +2,11 @@
 
 use std::{mem::discriminant, sync::Arc};
 
-use lictor_catalog::{Catalog, Command, Reply, Subscribe, Subscription, Topic};
-use lictor_io::supervisor::{Job, Kind, Supervisor, Work};
+use lictor_catalog::{Catalog, Command, Key, Reply, Subscribe, Subscription, Topic, fold};
+use lictor_io::{
+    supervisor::{Job, Kind, Supervisor, Work},
+    task::spawn,
+};
 use lictor_raft::{Leadership, ProposeError, Raft};
 
 /// One leadership of this server. Its commands are written in this term only, and never forwarded. A deposed leader
@@ -49,6 +52,23 @@ impl Term {
     /// Returns the newest command version that this leader may write.
     pub fn command_version(&self) -> u32 {
         self.raft.command_version()
+    }
+
+    /// Returns the lower-case names of the voters, without this server.
+    pub(super) fn other_voters(&self) -> Vec<Key> {
+        let others =
+            self.raft.servers().into_iter().filter(|server| server.votes && server.id != self.raft.id());
+        others.map(|server| fold(&server.peer.name).into()).collect()
+    }
+
+    /// Begins to make another voter the leader. That ends the duties of this term, so it needs a task of its own.
+    pub(super) fn hand_over(&self) {
+        let raft = self.raft.clone();
+        spawn(async move {
+            if let Err(error) = raft.transfer_leadership(None).await {
+                tracing::warn!(error, "this server could not hand its leadership over");
+            }
+        });
     }
 
     /// Replicates a command, and returns its result when it has been applied.
