@@ -249,7 +249,7 @@ impl Facts {
     /// Returns whether a host runs, and gossip can show that to the leader.
     pub fn is_member(&self, at: usize) -> bool {
         let host = &self.hosts[at];
-        host.responds && self.majority(&host.datacenter).iter().any(|server| self.gossip[at][*server])
+        host.responds && self.majority(&host.datacenter).iter().any(|server| *server != at && self.gossip[at][*server])
     }
 }
 

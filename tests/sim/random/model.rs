@@ -185,6 +185,9 @@ impl Model {
         // Its checks are critical until their first result.
         self.failed.insert(at, None);
         self.starts[at] = self.now;
+        if self.facts.hosts[at].role != Role::ClientAgent {
+            self.views.values_mut().for_each(|view| view.lacked_server_at = Some(self.now));
+        }
         let instances = self.views.values_mut().flat_map(|view| view.instances.values_mut());
         for instance in instances.filter(|instance| instance.host == at) {
             *instance = Instance { host: at, may_be_unsaved: true, ..Instance::default() };
