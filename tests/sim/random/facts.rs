@@ -19,6 +19,8 @@ pub struct Facts {
     rpc: Vec<Vec<bool>>,
     /// Whether packets for gossip pass between two hosts, in both directions.
     gossip: Vec<Vec<bool>>,
+    /// Whether packets for the gossip between datacenters pass between two hosts, in both directions.
+    wan_gossip: Vec<Vec<bool>>,
 }
 
 pub struct HostFacts {
@@ -147,7 +149,7 @@ impl Facts {
             };
             hosts.iter().map(row).collect()
         };
-        Facts { rpc: pairs(8300), gossip: pairs(8301), hosts }
+        Facts { rpc: pairs(8300), gossip: pairs(8301), wan_gossip: pairs(8302), hosts }
     }
 
     pub fn agents(&self, datacenter: &str) -> impl Iterator<Item = usize> {
@@ -164,6 +166,10 @@ impl Facts {
 
     pub fn has_gossip(&self, a: usize, b: usize) -> bool {
         self.gossip[a][b]
+    }
+
+    pub fn has_wan_gossip(&self, a: usize, b: usize) -> bool {
+        self.wan_gossip[a][b]
     }
 
     /// Returns the voters that run, meet a condition, and are linked to enough such voters for a majority.
@@ -207,7 +213,9 @@ impl Facts {
         let is_reliable = host.has_good_network()
             && !host.may_exit
             && !self.majority_with(&host.datacenter, HostFacts::is_well).is_empty()
-            && linked.iter().any(|server| self.hosts[*server].is_well() && self.gossip[at][*server]);
+            && linked
+                .iter()
+                .any(|server| *server != at && self.hosts[*server].is_well() && self.gossip[at][*server]);
         match linked.len() {
             _ if !host.responds => Reach::None,
             0 if is_client_agent && has_read_replica() => Reach::Partial,
@@ -229,7 +237,8 @@ impl Facts {
         if there.is_empty() || !is_any_linked {
             return Reach::None;
         }
-        let are_all_linked = here.iter().all(|a| there.iter().all(|b| self.rpc[*a][*b]));
+        let are_all_linked =
+            here.iter().all(|a| there.iter().all(|b| self.rpc[*a][*b] && self.wan_gossip[*a][*b]));
         let is_well = !self.majority_with(datacenter, HostFacts::is_well).is_empty();
         if self.reach(at) == Reach::Full && are_all_linked && is_well { Reach::Full } else { Reach::Partial }
     }
@@ -249,7 +258,8 @@ impl Facts {
     /// Returns whether a host runs, and gossip can show that to the leader.
     pub fn is_member(&self, at: usize) -> bool {
         let host = &self.hosts[at];
-        host.responds && self.majority(&host.datacenter).iter().any(|server| *server != at && self.gossip[at][*server])
+        host.responds
+            && self.majority(&host.datacenter).iter().any(|server| *server != at && self.gossip[at][*server])
     }
 }
 

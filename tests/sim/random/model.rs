@@ -335,7 +335,8 @@ fn can_forward(before: &Facts, facts: &Facts, at: usize, datacenter: &str) -> bo
     let servers = || facts.servers(own).chain(facts.servers(datacenter));
     let running = || servers().filter(|server| facts.hosts[*server].responds);
     let is_usable = |server: usize| {
-        facts.hosts[server].has_good_network() && running().all(|other| facts.has_rpc(server, other))
+        facts.hosts[server].has_good_network()
+            && running().all(|other| facts.has_rpc(server, other) && facts.has_wan_gossip(server, other))
     };
     facts.reach_of(at, datacenter) == Reach::Full
         && servers().all(|server| before.hosts[server].responds == facts.hosts[server].responds)

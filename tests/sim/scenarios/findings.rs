@@ -8,7 +8,7 @@ use crate::{
     world::{World, accessor, token},
 };
 
-scenarios![failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_does_not_take_itself_for_failed, foreign_server_does_not_answer_for_its_datacenter: 0..2];
+scenarios![leader_without_gossip_takes_no_host_out_of_dns, failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_does_not_take_itself_for_failed, foreign_server_does_not_answer_for_its_datacenter: 0..2];
 
 /// Found by the seed 89 of `random::faults`. A client agent must recognize the refusal of the leader, also if a follower has passed it on.
 fn failed_instance_of_a_narrowed_token_leaves_dns_through_any_server() {
@@ -75,5 +75,22 @@ fn foreign_server_does_not_answer_for_its_datacenter() {
                 assert!(answer.is_stale || answer.addresses.len() != 1, "after {second} s: {answer:?}");
             }
         }
+    });
+}
+
+/// Such a leader takes all other members for failed. It must hand over instead of writing that.
+fn leader_without_gossip_takes_no_host_out_of_dns() {
+    World::run(&[(3, 2)], "", |world| {
+        let leader = world.leader("dc1");
+        let others = world.others(&[leader]);
+        world.network.block_port(leader, 8301);
+        for second in 0..70 {
+            sleep(1);
+            let answer = world.api(4).resolve("web.service.consul").unwrap();
+            let has_all = others.iter().all(|at| answer.addresses.contains(&world.hosts[*at].address));
+            assert!(has_all, "after {second} s: {answer:?}");
+        }
+        world.kill(3);
+        world.wait_for_web(&[4], "dc1", &world.others(&[leader, 3]));
     });
 }
