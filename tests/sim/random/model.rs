@@ -121,12 +121,14 @@ impl Model {
             host.responds &= !self.exceptions.contains(&Exception::IsForeign(at));
         }
         let follow = |since: &mut Option<u64>, holds: bool| *since = holds.then(|| since.unwrap_or(now));
+        let failed = Vec::from_iter(self.failed.keys().copied());
+        let can_store = |datacenter: &str| can_store(&facts, datacenter, &failed);
         for (at, host) in facts.hosts.iter().enumerate() {
             let is_seen = facts.is_member(at) && host.serves && !host.has_poor_network;
             if !is_seen && !facts.majority(&host.datacenter).is_empty() {
                 self.failed.insert(at, None);
             } else if let Some(since) = self.failed.get_mut(&at) {
-                follow(since, is_seen && facts.can_store(&host.datacenter));
+                follow(since, is_seen && can_store(&host.datacenter) && facts.reach(at) == Reach::Full);
             }
         }
         self.failed.retain(|_, since| since.is_none_or(|since| now < since + RETURN));
@@ -141,7 +143,7 @@ impl Model {
                 view.lacked_server_at = Some(now);
             }
             view.wrong.take_if(|_| !facts.hosts[at].responds);
-            let is_connected = facts.reach_of(at, datacenter) == Reach::Full && facts.can_store(datacenter);
+            let is_connected = facts.reach_of(at, datacenter) == Reach::Full && can_store(datacenter);
             let goes_back = self.exceptions.contains(&Exception::CatalogGoesBack(datacenter.clone()));
             let is_blind = goes_back || self.exceptions.contains(&Exception::LacksRights(at));
             for (address, instance) in &mut view.instances {
@@ -165,7 +167,8 @@ impl Model {
                             || facts.hosts[other].has_good_network() && facts.hosts[at].has_good_network())
                 });
                 let is_knowable = is_connected
-                    || gossip_shows_death(&facts, at, host, has_agent) && (has_agent || has_witness);
+                    || gossip_shows_death(&facts, at, host, has_agent, can_store(datacenter))
+                        && (has_agent || has_witness);
                 follow(&mut instance.undisturbed_since, is_undisturbed);
                 follow(&mut instance.connected_since, is_connected);
                 follow(&mut instance.dead_since, is_judged && !is_healthy);
@@ -292,6 +295,15 @@ fn is_wrong(facts: &Facts, at: usize, datacenter: &str, answer: &Answer) -> bool
     answer.addresses.iter().any(is_dead) || healthy.iter().any(is_missing)
 }
 
+/// Returns whether the servers can store changes of health. A voter in `failed` may have lost its vote, so all others
+/// are needed then.
+fn can_store(facts: &Facts, datacenter: &str, failed: &[usize]) -> bool {
+    let voters = facts.agents(datacenter).filter(|at| facts.hosts[*at].role == Role::Voter);
+    let (doubtful, others): (Vec<usize>, Vec<usize>) = voters.partition(|at| failed.contains(at));
+    let is_able = |at: &usize| facts.hosts[*at].is_well() && facts.reach(*at) == Reach::Full;
+    facts.can_store(datacenter) && (doubtful.is_empty() || others.iter().all(is_able))
+}
+
 /// Returns whether its own gossip gives an agent no reason to take a running host for dead.
 fn sees(facts: &Facts, at: usize, host: usize) -> bool {
     let (agent, other) = (&facts.hosts[at], &facts.hosts[host]);
@@ -312,7 +324,7 @@ fn sees(facts: &Facts, at: usize, host: usize) -> bool {
 }
 
 /// Returns whether an agent learns without the servers that an instance is dead. Gossip has only its own datacenter.
-fn gossip_shows_death(facts: &Facts, at: usize, host: usize, has_agent: bool) -> bool {
+fn gossip_shows_death(facts: &Facts, at: usize, host: usize, has_agent: bool, can_store: bool) -> bool {
     let agent = &facts.hosts[at];
     if agent.datacenter != facts.hosts[host].datacenter || !agent.responds || agent.has_poor_network {
         return false;
@@ -325,7 +337,7 @@ fn gossip_shows_death(facts: &Facts, at: usize, host: usize, has_agent: bool) ->
                 && facts.hosts[host].has_good_network()
         }
         // An agent that hears a leader believes its catalog, so the leader must be able to store the failure.
-        false => facts.reach(at) == Reach::None || facts.can_store(&agent.datacenter),
+        false => facts.reach(at) == Reach::None || can_store,
     }
 }
 
