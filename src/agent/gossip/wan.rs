@@ -19,6 +19,7 @@ use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags};
 use lictor_io::{
     backoff::Backoff,
+    shortage::is_shortage,
     supervisor::{self, Job, Work},
 };
 use lictor_rpc as rpc;
@@ -97,8 +98,8 @@ pub fn start(
         "-serf-wan-bind or -serf-wan-port, or disable the gossip between datacenters with -serf-wan-port=-1";
     let (pool, task) = match Pool::start(settings, stop) {
         // Earlier versions did not use this port, so several servers on one host may have the same.
-        Err(error @ StartError::Bind(_)) if !has_joins => {
-            let error = membership::explain_start_error(&error, flags);
+        Err(StartError::Bind(refusal)) if !has_joins && !is_shortage(&refusal.error) => {
+            let error = membership::explain_start_error(&refusal.into(), flags);
             tracing::warn!(error, "this server runs without the gossip between datacenters");
             return Ok(None);
         }
