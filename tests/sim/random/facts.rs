@@ -119,7 +119,7 @@ impl Place {
             address,
             responds: agent.is_some() && !is_frozen,
             is_frozen,
-            serves: services::is_running(self.api),
+            serves: services::has_started(self.api),
             has_poor_network: qualities.any(|quality| {
                 quality.loss_percent > LOSS_PERCENT_MAX || quality.delay_millis_max > DELAY_MILLIS_MAX
             }),

@@ -175,7 +175,9 @@ impl Model {
                 follow(&mut instance.knowable_since, is_judged && !is_healthy && is_knowable);
                 instance.may_be_unsaved |= !is_undisturbed;
                 instance.is_owed &= is_undisturbed;
-                instance.is_gone &= instance.dead_since.is_some();
+                // An agent that has started since the death may know it only while others answer for it.
+                let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death);
+                instance.is_gone &= instance.dead_since.is_some() && (has_seen_death || is_knowable);
             }
         }
         (self.facts, self.now) = (facts, now);

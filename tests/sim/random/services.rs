@@ -9,13 +9,16 @@ use std::{
 
 use crate::{
     api::Api,
-    simulator::{program::OPERATOR, tcp},
+    simulator::{now, program::OPERATOR, tcp},
     world::Host,
 };
 use lictor_io::sim::Listener;
 
-/// The listeners that run, by the address of their agent's API.
-static RUNNING: Mutex<BTreeMap<Ipv4Addr, tcp::Listener>> = Mutex::new(BTreeMap::new());
+/// The milliseconds after which a started instance counts as running, so that the judges notice even the shortest stop.
+const START_TIME: u64 = 250;
+
+/// The listeners that run and the times of their starts, by the address of their agent's API.
+static RUNNING: Mutex<BTreeMap<Ipv4Addr, (tcp::Listener, u64)>> = Mutex::new(BTreeMap::new());
 
 /// Starts the instance of a host, and returns the configuration of its check.
 pub fn configure(host: &Host) -> String {
@@ -29,17 +32,25 @@ pub fn configure(host: &Host) -> String {
 
 pub fn set_running(agent: Api, is_running: bool) {
     let mut running = RUNNING.lock().unwrap();
-    running.remove(&agent.0);
-    running.extend(is_running.then(|| (agent.0, tcp::Listener::bind(address(agent)).unwrap())));
+    if is_running {
+        running.entry(agent.0).or_insert_with(|| (tcp::Listener::bind(address(agent)).unwrap(), now()));
+    } else {
+        running.remove(&agent.0);
+    }
 }
 
 pub fn is_running(agent: Api) -> bool {
     RUNNING.lock().unwrap().contains_key(&agent.0)
 }
 
+/// Returns whether an instance has run for a moment.
+pub fn has_started(agent: Api) -> bool {
+    RUNNING.lock().unwrap().get(&agent.0).is_some_and(|(_, start)| start + START_TIME <= now())
+}
+
 /// Closes the connections of the checks.
 pub fn accept() {
-    for listener in RUNNING.lock().unwrap().values() {
+    for (listener, _) in RUNNING.lock().unwrap().values() {
         while listener.poll_accept(&mut Context::from_waker(Waker::noop())).is_ready() {}
     }
 }
