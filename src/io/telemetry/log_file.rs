@@ -381,7 +381,8 @@ mod tests {
         fs::write(&settings.path, "cut").unwrap();
         let mut file = LogFile::open_private(settings, now).unwrap();
         ["one", "two", "three"].iter().for_each(|text| file.write_text(text, now).unwrap());
-        assert_eq!(messages_of(&folder), ["cut one", "two", "three"]);
+        // With its line break, the first line fills a file.
+        assert_eq!(messages_of(&folder), ["cut", "one", "two", "three"]);
         for entry in fs::read_dir(folder.path()).unwrap() {
             assert_eq!(entry.unwrap().metadata().unwrap().mode() & 0o777, 0o600);
         }

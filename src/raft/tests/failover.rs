@@ -260,6 +260,18 @@ async fn late_resignation_does_not_end_the_lease_of_the_next_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leader_steps_down_for_a_later_vote_for_itself() {
+    let cluster = Cluster::start(1, 3).await;
+    let leader = &cluster.servers[&cluster.leader().await];
+    let term = || leader.consensus.server_metrics().borrow().vote.leader_id.term;
+    let later = openraft::Vote::new(term() + 1, leader.id());
+    crate::elections::resignation::yield_to(&leader.consensus, leader.id(), later).await.unwrap();
+    sleep(5 * SECOND).await;
+    cluster.write("ash", 80).await;
+    assert!(term() > later.leader_id.term, "the servers have held an election");
+}
+
+#[tokio::test(start_paused = true)]
 async fn servers_are_added_and_removed() {
     let mut cluster = Cluster::start(4, 1).await;
     cluster.write("ash", 80).await;

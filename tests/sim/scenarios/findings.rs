@@ -1,14 +1,16 @@
 //! Defects that random seeds have found. Each scenario has the course that its seed had.
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use crate::{
     site::sleep,
-    support::security::ROOT,
+    support::{security::ROOT, system::thread},
     world::{World, accessor, token},
 };
 
-scenarios![leader_without_gossip_takes_no_host_out_of_dns, failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_does_not_take_itself_for_failed, foreign_server_does_not_answer_for_its_datacenter: 0..2];
+scenarios![server_that_starts_without_descriptors_joins_the_wan_pool, leader_without_gossip_takes_no_host_out_of_dns, failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_does_not_take_itself_for_failed, foreign_server_does_not_answer_for_its_datacenter: 0..2];
 
 /// Found by the seed 89 of `random::faults`. A client agent must recognize the refusal of the leader, also if a follower has passed it on.
 fn failed_instance_of_a_narrowed_token_leaves_dns_through_any_server() {
@@ -92,5 +94,24 @@ fn leader_without_gossip_takes_no_host_out_of_dns() {
         }
         world.kill(3);
         world.wait_for_web(&[4], "dc1", &world.others(&[leader, 3]));
+    });
+}
+
+/// The descriptors run out at each step of the start in turn. The server may exit, but must not run without its pool.
+fn server_that_starts_without_descriptors_joins_the_wan_pool() {
+    World::run(&[(1, 0)], "", |world| {
+        let machine = world.network.machine(0);
+        machine.disk.set_slowness(200);
+        for millis in (0..2000).step_by(50) {
+            world.start(0);
+            thread::park_timeout(Duration::from_millis(millis));
+            machine.set_descriptors_free(false);
+            sleep(3);
+            machine.set_descriptors_free(true);
+            world.wait("the WAN pool", |world| match world.api(0).get("/v1/agent/members?wan=1")? {
+                members if members[0].is_object() => Ok(()),
+                members => Err(members.to_string()),
+            });
+        }
     });
 }

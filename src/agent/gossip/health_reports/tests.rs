@@ -153,7 +153,7 @@ fn report_applies_until_the_catalog_has_its_changes() {
         ),
         (
             "failed",
-            "0 failed c stale p yes; 5 failed c current p no; 6 failed c stale p no; 7 alive c stale p yes",
+            "0 failed c stale p yes; 5 failed c current p yes; 6 failed c current c no; 7 failed c stale p no; 8 alive c stale p yes",
         ),
         ("restart after a failure", "0 alive c stale p yes; 1 left c stale p yes; 2 alive - stale p yes"),
         ("left after a recovery", "0 alive p stale c yes; 1 left p stale c no"),
