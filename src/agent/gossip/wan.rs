@@ -300,13 +300,9 @@ fn other_servers(
     own: &Text,
     own_datacenter: &str,
 ) -> Vec<RemoteServer> {
-    let foreign = foreign_ids(members);
     let server = |member: &Arc<Member>| {
         let (datacenter, address) = (member.tag("dc")?, member.rpc_address()?);
         if **datacenter == *own_datacenter || member.status == Status::Left {
-            return None;
-        }
-        if member.tag(DATACENTER_ID).is_some_and(|id| foreign.contains(&(datacenter, id))) {
             return None;
         }
         let distance = || Some(coordinates.get(own)?.distance(coordinates.get(&member.name)?));
@@ -319,23 +315,4 @@ fn other_servers(
         })
     };
     members.values().filter_map(server).collect()
-}
-
-/// Returns the names and IDs of datacenters that have fewer living servers than another one with the same name. Such a
-/// server has another catalog. Between equal numbers, the failed servers decide.
-fn foreign_ids(members: &Members) -> Vec<(&Text, &Text)> {
-    let mut counts = HashMap::<(&Text, &Text), (usize, usize)>::new();
-    for member in members.values().filter(|member| member.status != Status::Left) {
-        if let Some(key) = member.tag("dc").zip(member.tag(DATACENTER_ID)) {
-            let (living, all) = counts.entry(key).or_default();
-            *living += usize::from(member.status.is_present());
-            *all += 1;
-        }
-    }
-    let mut largest = HashMap::<&Text, (usize, usize)>::new();
-    for ((name, _), count) in &counts {
-        let entry = largest.entry(name).or_default();
-        *entry = (*count).max(*entry);
-    }
-    counts.into_iter().filter(|((name, _), count)| *count < largest[name]).map(|(key, _)| key).collect()
 }
