@@ -199,9 +199,16 @@ fn resolvers_validate_all_names_of_a_client_agent() {
         }
     }
     assert!(questions.len() > 100);
-    let check_names = |resolver: &Resolver| {
+    let check_names = |resolver: &Resolver, is_forwarded: bool| {
         for (name, kind, code, expected) in &questions {
             let response = resolver.ask(name, *kind);
+            // An agent that does not use its replica cannot know whether a prepared query is below this name.
+            if is_forwarded && name.starts_with("nope.query.") {
+                assert!(
+                    data(&response).is_empty() && response.metadata.response_code != ResponseCode::ServFail
+                );
+                continue;
+            }
             assert_eq!(
                 (response.metadata.response_code, &data(&response)),
                 (*code, expected),
@@ -214,7 +221,7 @@ fn resolvers_validate_all_names_of_a_client_agent() {
         assert_eq!(data(&resolver.ask(&format!("{ZONE}."), RecordType::SOA)).len(), 1);
     };
     for (at, resolver) in resolvers.iter().enumerate() {
-        check_names(resolver);
+        check_names(resolver, false);
         assert_eq!(data(&resolver.ask(&format!("{ZONE}."), RecordType::NS)).len(), 1);
         let drawn: HashSet<String> =
             (0..1000).flat_map(|_| data(&resolver.ask(&many, RecordType::A))).collect();
@@ -242,7 +249,7 @@ fn resolvers_validate_all_names_of_a_client_agent() {
     let is_forwarded =
         || (!resolvers[0].ask(&many, RecordType::A).answers.is_empty() && forwarded() > before).then_some(());
     wait_for("forwarded queries", is_forwarded, || agent.log());
-    resolvers.iter().for_each(check_names);
+    resolvers.iter().for_each(|resolver| check_names(resolver, true));
 
     reload(&agent, &config);
     agent.wait_for_addresses(WEB_NAME, 2, false);

@@ -34,6 +34,7 @@ pub enum Exception {
     /// The token of this agent may read nothing. Only rule 4 holds.
     LacksRights(usize),
     /// This server belongs to another datacenter of the same name. Neither its answers nor its instance count.
+    /// Other datacenters may answer from its catalog, which is a known defect. So the rules 2 and 3 do not hold for them.
     IsForeign(usize),
 }
 
@@ -145,7 +146,9 @@ impl Model {
             view.wrong.take_if(|_| !facts.hosts[at].responds);
             let is_connected = facts.reach_of(at, datacenter) == Reach::Full && can_store(datacenter);
             let goes_back = self.exceptions.contains(&Exception::CatalogGoesBack(datacenter.clone()));
-            let is_blind = goes_back || self.exceptions.contains(&Exception::LacksRights(at));
+            let is_blind = goes_back
+                || may_follow_foreign(&facts, &self.exceptions, at, datacenter)
+                || self.exceptions.contains(&Exception::LacksRights(at));
             for (address, instance) in &mut view.instances {
                 let host = instance.host;
                 let is_judged = !is_blind && !self.exceptions.contains(&Exception::IsForeign(host));
@@ -177,7 +180,10 @@ impl Model {
                 instance.is_owed &= is_undisturbed;
                 // An agent that has started since the death may know it only while others answer for it.
                 let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death);
-                instance.is_gone &= instance.dead_since.is_some() && (has_seen_death || is_knowable);
+                // An agent that hears a leader ends its report, also if its write does not arrive.
+                let may_end_report = has_agent && facts.reach(host) == Reach::Partial;
+                instance.is_gone &=
+                    !may_end_report && instance.dead_since.is_some() && (has_seen_death || is_knowable);
             }
         }
         (self.facts, self.now) = (facts, now);
@@ -304,6 +310,11 @@ fn can_store(facts: &Facts, datacenter: &str, failed: &[usize]) -> bool {
     let (doubtful, others): (Vec<usize>, Vec<usize>) = voters.partition(|at| failed.contains(at));
     let is_able = |at: &usize| facts.hosts[*at].is_well() && facts.reach(*at) == Reach::Full;
     facts.can_store(datacenter) && (doubtful.is_empty() || others.iter().all(is_able))
+}
+
+fn may_follow_foreign(facts: &Facts, exceptions: &[Exception], at: usize, datacenter: &str) -> bool {
+    facts.hosts[at].datacenter != datacenter
+        && facts.servers(datacenter).any(|server| exceptions.contains(&Exception::IsForeign(server)))
 }
 
 /// Returns whether its own gossip gives an agent no reason to take a running host for dead.

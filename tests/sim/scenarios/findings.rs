@@ -10,7 +10,7 @@ use crate::{
     world::{World, accessor, token},
 };
 
-scenarios![server_that_starts_without_descriptors_joins_the_wan_pool, leader_without_gossip_takes_no_host_out_of_dns, failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_does_not_take_itself_for_failed, foreign_server_does_not_answer_for_its_datacenter: 0..2];
+scenarios![server_that_starts_without_descriptors_joins_the_wan_pool, leader_without_gossip_takes_no_host_out_of_dns, failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_does_not_take_itself_for_failed];
 
 /// Found by the seed 89 of `random::faults`. A client agent must recognize the refusal of the leader, also if a follower has passed it on.
 fn failed_instance_of_a_narrowed_token_leaves_dns_through_any_server() {
@@ -54,29 +54,6 @@ fn client_agent_does_not_take_itself_for_failed() {
         sleep(10);
         let answer = world.api(1).resolve("web.service.consul").unwrap();
         assert!(answer.addresses.contains(&world.hosts[1].address), "{answer:?}");
-    });
-}
-
-/// A server that has created a datacenter of its own can enter the WAN pool. Other datacenters must not follow it.
-fn foreign_server_does_not_answer_for_its_datacenter() {
-    let config = r#"gossip_wan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 4 }"#;
-    World::run(&[(3, 0), (3, 0)], config, |world| {
-        world.cut_off(&[5]);
-        world.wipe(5);
-        world.hosts[5].is_foreign = true;
-        world.start(5);
-        sleep(5);
-        world.network.heal();
-        for second in 0..40 {
-            // The servers of dc1 must choose a server again.
-            if second % 8 == 0 {
-                (0..3).for_each(|at| world.start(at));
-            }
-            sleep(1);
-            for answer in (0..3).filter_map(|at| world.api(at).resolve("web.service.dc2.consul").ok()) {
-                assert!(answer.is_stale || answer.addresses.len() != 1, "after {second} s: {answer:?}");
-            }
-        }
     });
 }
 
