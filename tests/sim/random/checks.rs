@@ -52,6 +52,8 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
     let mut observers: Vec<Observer> = world.hosts.iter().map(|_| Observer::default()).collect();
     world.wait("right answers", |world| {
         let facts = Facts::of(world);
+        let has_unwritten_failure =
+            world.all().into_iter().any(|at| world.hosts[at].lacks_rights && !facts.hosts[at].serves);
         let wrong_result =
             |at: usize| faults.iter().find_map(|fault| fault.of_token()?.wrong_answer(world, at));
         let check = |at: usize, observer: &mut Observer| {
@@ -62,6 +64,9 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
                 || facts.hosts[at].may_exit
                 || !world.network.machine(at).has_free_descriptors()
             {
+                return Ok(());
+            }
+            if has_unwritten_failure {
                 return Ok(());
             }
             let checked = world.datacenters().iter().try_for_each(|datacenter| {

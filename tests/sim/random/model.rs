@@ -172,6 +172,9 @@ impl Model {
                 let is_knowable = is_connected
                     || gossip_shows_death(&facts, at, host, has_agent, can_store(datacenter))
                         && (has_agent || has_witness);
+                // An agent without rights cannot write the failure of its instance.
+                let is_knowable =
+                    is_knowable && !(has_agent && self.exceptions.contains(&Exception::LacksRights(host)));
                 follow(&mut instance.undisturbed_since, is_undisturbed);
                 follow(&mut instance.connected_since, is_connected);
                 follow(&mut instance.dead_since, is_judged && !is_healthy);
