@@ -237,7 +237,11 @@ impl Model {
             let servers_lose_replicas = facts
                 .servers(&facts.hosts[at].datacenter)
                 .any(|server| self.exceptions.contains(&Exception::LosesReplicas(server)));
+            // A server whose sync has failed stops answering before it has exited.
+            let is_exiting =
+                facts.hosts[at].may_exit && facts.hosts[at].role != Role::ClientAgent && answer.is_none();
             let has_replica = view.has_answered
+                && !is_exiting
                 && !(asks_servers && (lacks_server || servers_lose_replicas))
                 && !self.exceptions.contains(&Exception::LacksRights(at));
             return if has_replica { Err(Violation::Fails) } else { Ok(()) };
