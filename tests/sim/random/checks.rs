@@ -59,7 +59,7 @@ pub fn check_answers(world: &mut World, faults: &[Fault]) {
         let check = |at: usize, observer: &mut Observer| {
             let host = &world.hosts[at];
             observer.check(world, at, || wrong_result(at))?;
-            // Such an agent may read nothing, or accepts no connection.
+            // An agent without rights may read nothing. One that exits or lacks descriptors accepts no connection.
             if host.lacks_rights
                 || facts.hosts[at].may_exit
                 || !world.network.machine(at).has_free_descriptors()

@@ -3,8 +3,8 @@
 //! 1. An agent with a replica never fails.
 //! 2. A healthy instance that the agent can reach is not missing.
 //! 3. A dead instance is gone within 30 s wherever the agent can know, and does not come back.
-//! 4. While an answer has been wrong for 30 s, the status of the agent is not green. The exceptions to the other rules
-//!    do not apply here.
+//! 4. While an answer has been wrong for 30 s, the status of the agent is not green. An [`Exception`] does not suspend
+//!    this rule; `is_wrong` says which answers count.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -15,11 +15,11 @@ use crate::api::Answer;
 
 /// The milliseconds that a change may take to reach an answer, and a wrong answer to reach the status.
 pub const LIMIT: u64 = 30_000;
-/// An instance that is missing sooner after its death may be so for an earlier reason, and its last return may follow.
+/// The milliseconds after a death in which an instance may still appear, because an earlier recovery is written late.
 const LAST_RETURN: u64 = 10_000;
-/// The time in which the catalog gets the return of a host.
+/// The milliseconds in which the leader writes that a failed host is alive again.
 const RETURN: u64 = 10_000;
-/// The time in which a client agent finds a server that works.
+/// The milliseconds in which a client agent finds a server that works.
 const SERVER_CHANGE: u64 = 15_000;
 
 /// A fault for which some rules do not hold. The numbers are hosts.
@@ -50,7 +50,7 @@ pub struct Model {
     pub exceptions: Vec<Exception>,
     facts: Facts,
     now: u64,
-    /// By the agent and the datacenter for which it is asked.
+    /// The view of each agent for each datacenter.
     views: BTreeMap<(usize, String), View>,
     /// The hosts that the catalog may have as failed, each with the time since which its return can be written.
     failed: BTreeMap<usize, Option<u64>>,
@@ -158,7 +158,7 @@ impl Model {
                 let hears_failure = self.failed.contains_key(&host) && facts.may_hear(at, datacenter);
                 let is_undisturbed = is_judged && is_healthy && sees(&facts, at, host) && !hears_failure;
                 let is_connected = is_connected && (!has_agent || facts.reach(host) == Reach::Full);
-                // Gossip knows a dead host only from agents that have met it.
+                // An agent learns of a dead host by gossip only from members that ran before its death.
                 let has_witness = facts.agents(datacenter).any(|other| {
                     let has_met = instance
                         .dead_since
@@ -181,7 +181,7 @@ impl Model {
                 follow(&mut instance.knowable_since, is_judged && !is_healthy && is_knowable);
                 instance.may_be_unsaved |= !is_undisturbed;
                 instance.is_owed &= is_undisturbed;
-                // An agent that has started since the death may know it only while others answer for it.
+                // An agent that has started after the death may forget it when it loses contact with the others.
                 let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death);
                 // An agent that hears a leader ends its report, also if its write does not arrive.
                 let may_end_report = has_agent && facts.reach(host) == Reach::Partial;
@@ -324,7 +324,7 @@ fn may_follow_foreign(facts: &Facts, exceptions: &[Exception], at: usize, datace
         && facts.servers(datacenter).any(|server| exceptions.contains(&Exception::IsForeign(server)))
 }
 
-/// Returns whether its own gossip gives an agent no reason to take a running host for dead.
+/// Returns whether the gossip that an agent relies on reaches a host reliably, so that it must not report a failure.
 fn sees(facts: &Facts, at: usize, host: usize) -> bool {
     let (agent, other) = (&facts.hosts[at], &facts.hosts[host]);
     // A frozen agent has missed the responses to its probes.

@@ -1,4 +1,4 @@
-//! Shows that each judge can fail. A case spoils a running datacenter behind the back of the judges, or gives one of them
+//! Shows that each judge can fail. A case breaks a running datacenter without informing the judges, or gives one of them
 //! a false claim, and its run must end with that judge's message.
 
 use std::{fs, time::Duration};

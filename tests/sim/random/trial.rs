@@ -99,7 +99,7 @@ impl Trial<'_> {
             let has_writes =
                 |_: &World| (round.kept.lock().unwrap().len() >= 3).then_some(()).ok_or("too few".into());
             self.world.wait("first writes", has_writes);
-            self.suffer(&round, faults, &snapshots, &mut random);
+            self.begin_faults(&round, faults, &snapshots, &mut random);
             round.is_resting.store(false, Relaxed);
             self.heal(faults);
             round.is_over.store(true, Relaxed);
@@ -124,7 +124,13 @@ impl Trial<'_> {
     }
 
     /// Begins the faults, and checks what must work while they last.
-    fn suffer(&mut self, round: &Round, faults: &[Fault], snapshots: &[Option<Vec<u8>>], random: &mut Rng) {
+    fn begin_faults(
+        &mut self,
+        round: &Round,
+        faults: &[Fault],
+        snapshots: &[Option<Vec<u8>>],
+        random: &mut Rng,
+    ) {
         let world = &mut *self.world;
         self.watch.set_exceptions(faults.iter().flat_map(|fault| fault.exceptions(world)).collect());
         // A restore waits for a leader, so it is the last to begin.

@@ -10,7 +10,7 @@ use crate::{
     world::{World, accessor, token},
 };
 
-scenarios![server_that_starts_without_descriptors_joins_the_wan_pool, leader_without_gossip_takes_no_host_out_of_dns, failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_does_not_take_itself_for_failed];
+scenarios![server_that_starts_without_descriptors_joins_the_wan_pool, leader_without_gossip_takes_no_host_out_of_dns, failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_keeps_its_own_instances];
 
 /// Found by the seed 89 of `random::faults`. A client agent must recognize the refusal of the leader, also if a follower has passed it on.
 fn failed_instance_of_a_narrowed_token_leaves_dns_through_any_server() {
@@ -42,7 +42,7 @@ fn failed_instance_of_a_narrowed_token_leaves_dns_through_any_server() {
 }
 
 /// An agent that returns can read its node before the leader has written the return, and answers from that copy.
-fn client_agent_does_not_take_itself_for_failed() {
+fn client_agent_keeps_its_own_instances() {
     World::run(&[(1, 1)], "", |world| {
         let check = json!({"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"});
         let failure = json!({"Node": "dc1-c1", "SkipNodeUpdate": true, "Check": check});
@@ -57,7 +57,7 @@ fn client_agent_does_not_take_itself_for_failed() {
     });
 }
 
-/// Such a leader takes all other members for failed. It must hand over instead of writing that.
+/// With port 8301 blocked, the gossip of a leader reports all other members as failed. It must hand over, and not write that.
 fn leader_without_gossip_takes_no_host_out_of_dns() {
     World::run(&[(3, 2)], "", |world| {
         let leader = world.leader("dc1");

@@ -28,7 +28,7 @@ pub enum Syncs {
     /// They return once the disk has another state.
     Hang,
     Fail,
-    /// This many work. Before the next one, the power fails once.
+    /// This many syncs succeed. Before the next one, the power fails once.
     LosePowerAfter(u32),
 }
 
@@ -149,7 +149,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Waits while a sync takes its time. One outside blocking work cannot wait, because that would stop all agents.
+    /// Waits while a sync takes its time. A sync in an async task cannot wait, because that would stop all agents.
     fn wait_for_sync(&self, program: &Program) -> io::Result<()> {
         let start = now();
         loop {
