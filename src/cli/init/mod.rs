@@ -117,7 +117,7 @@ async fn run(flags: Init) -> Outcome {
     };
     let is_running = client.is_some();
     if let Some(client) = client.filter(|_| connects_dns) {
-        let kept = "The agent runs, but programs of this host do not find it yet. Run the same command again, or `lictor dns install`.";
+        let kept = "The agent runs, but programs of this host do not find it yet. Run the same command again, or `lictor dns install -apply`.";
         install::install(client, install::Install::apply())
             .await
             .map_err(|error| failed(format!("{}\n{kept}", error.text)))?;

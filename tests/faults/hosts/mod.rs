@@ -175,7 +175,7 @@ fn init_with_release(host: &Host, line: &str, invitation: &str) {
     let finished = host.type_line(line, invitation);
     if !finished.is_success() {
         assert_fails(&finished, &["Run the same command again, or `lictor dns install`"]);
-        host.wait_for("lictor dns install", "succeeded");
+        host.wait_for("lictor dns install -apply", "succeeded");
     }
 }
 
