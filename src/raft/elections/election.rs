@@ -18,6 +18,10 @@
 //!
 //! openraft counts the votes and replicates the log. Its own timers are off.
 
+mod leading;
+mod timing;
+mod voters;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -26,101 +30,15 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::progress::{Obstacle, Progress, Standby};
+use self::leading::Leading;
+pub use self::{timing::Timing, voters::Voters};
+use super::progress::Standby;
 use crate::ServerId;
 use lictor_io::backoff::Backoff;
-
-/// Times of heartbeats and elections. All of them are multiplied by `raft_multiplier`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Interval at which the leader sends heartbeats.
-    pub heartbeat: Duration,
-    /// How long after a heartbeat a server refuses to vote for another one.
-    pub lease: Duration,
-    /// A leader stops leading if no majority has answered for this time. A follower looks for another leader if it has
-    /// received nothing from the leader for this time.
-    pub lost: Duration,
-}
-
-impl Timing {
-    pub fn new(multiplier: u32) -> Timing {
-        let millis = |millis: u64| Duration::from_millis(millis) * multiplier.max(1);
-        Timing { heartbeat: millis(200), lease: millis(250), lost: millis(500) }
-    }
-
-    /// Returns how long after the last heartbeat a server votes for another one. This is a little longer than the
-    /// lease, because openraft waits a millisecond longer, and a refused vote costs much more time.
-    pub fn vote_wait(&self) -> Duration {
-        self.lease + Duration::from_millis(2)
-    }
-
-    /// Returns the time limit for the answers to a pre-vote.
-    pub fn pre_vote_wait(&self) -> Duration {
-        self.lease.mul_f64(0.4)
-    }
-
-    /// Returns the longest random delay of a candidate, so that several servers rarely become candidates at the same
-    /// time.
-    fn spread(&self) -> Duration {
-        self.lease / 10
-    }
-
-    /// Returns the time limit for an election.
-    pub fn election_wait(&self) -> Duration {
-        self.lease
-    }
-
-    /// Returns the duration of a write from which a server may not save its vote within `election_wait`.
-    pub(crate) fn slow_write(&self) -> Duration {
-        self.election_wait() / 2
-    }
-
-    /// Returns how long the response to a heartbeat waits for the disk. It then arrives before the next one is due.
-    pub(crate) fn heartbeat_answer_wait(&self) -> Duration {
-        self.heartbeat.mul_f64(0.75)
-    }
-
-    /// Returns how long a leader that cannot commit sends no heartbeats. This suffices for several elections, or
-    /// for the test write of a slow disk.
-    fn step_aside_wait(&self) -> Duration {
-        self.lost * 4 + Duration::from_secs(6)
-    }
-}
 
 /// Number of attempts to be elected that need a free file descriptor and large packets. Later ones need neither,
 /// because no other server has won.
 const STRICT_ATTEMPTS: u32 = 3;
-
-/// The voters of the Raft configuration. While they change, there are two sets, and a decision needs a majority of
-/// each.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Voters(pub Vec<BTreeSet<ServerId>>);
-
-impl Voters {
-    pub fn contains(&self, server: ServerId) -> bool {
-        self.0.iter().any(|voters| voters.contains(&server))
-    }
-
-    /// Returns whether these servers can decide.
-    pub fn is_majority(&self, servers: &[ServerId]) -> bool {
-        self.reached_by_majority(|id| servers.contains(&id).then_some(())).is_some()
-    }
-
-    /// Returns all voters except this server.
-    fn others(&self, own: ServerId) -> BTreeSet<ServerId> {
-        self.0.iter().flatten().copied().filter(|id| *id != own).collect()
-    }
-
-    /// Returns the highest value that a majority has reached. Servers without a value count as lower.
-    fn reached_by_majority<T: Ord + Copy>(&self, value: impl Fn(ServerId) -> Option<T>) -> Option<T> {
-        let reached = self.0.iter().map(|voters| {
-            let mut values: Vec<Option<T>> = voters.iter().map(|id| value(*id)).collect();
-            values.sort_unstable_by(|a, b| b.cmp(a));
-            values.get(voters.len() / 2).copied().flatten()
-        });
-        reached.min().flatten()
-    }
-}
 
 /// What openraft reports about this server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -224,36 +142,6 @@ enum Campaign {
     },
     /// This server has asked openraft to start an election.
     Standing { until: Instant },
-}
-
-/// State of a leader.
-#[derive(Debug, Default)]
-struct Leading {
-    term: Option<u64>,
-    since: Option<Instant>,
-    /// Whether this server has applied the first entry of its term.
-    is_ready: bool,
-    /// When the last accepted heartbeat to each server was sent. It has renewed that server's lease.
-    accepted: BTreeMap<ServerId, Instant>,
-    /// When the last answered message of any kind to each server was sent.
-    answered: BTreeMap<ServerId, Instant>,
-    /// The shortest lease of the servers that have answered. Leases differ while an operator changes `raft_multiplier`.
-    shortest_lease: Option<Duration>,
-    /// Heartbeats sent before this time do not extend the read lease.
-    lease_from: Option<Instant>,
-    /// When the unanswered heartbeat or ping to each server was sent.
-    sent: BTreeMap<ServerId, Instant>,
-    next: Option<Instant>,
-    /// Whether this server sends neither heartbeats nor log entries, because no majority answers or the leadership is
-    /// being transferred.
-    is_silent: bool,
-    /// The leadership is being transferred until this time.
-    transfer_until: Option<Instant>,
-    /// Whether this server has let the others elect a leader, and none has accepted a heartbeat since.
-    has_stepped_aside: bool,
-    /// Whether another server has a later vote. openraft may not know it yet, because it waits for the disk.
-    is_replaced: bool,
-    progress: Progress,
 }
 
 impl Election {
@@ -522,117 +410,6 @@ impl Election {
         self.predecessor.filter(|(_, resigned_in)| resigned_in + 1 == term)
     }
 
-    /// Records the answer to a heartbeat or ping. `lease` is the lease of the other server, or `None` if it has not
-    /// accepted a heartbeat.
-    pub fn answered(&mut self, server: ServerId, lease: Option<Duration>) {
-        let Some(sent) = self.leading.sent.remove(&server) else { return };
-        self.leading.answered.insert(server, sent);
-        if lease.is_some() {
-            self.leading.accepted.insert(server, sent);
-            self.leading.has_stepped_aside &= self.leading.transfer_until.is_some();
-            self.leading.shortest_lease = self.leading.shortest_lease.min(lease).or(lease);
-        }
-    }
-
-    /// Records that a heartbeat or ping has failed.
-    pub fn not_answered(&mut self, server: ServerId) {
-        self.leading.sent.remove(&server);
-    }
-
-    /// Records that this server has applied the first entry of its term, so that it has all confirmed writes.
-    pub fn first_entry_applied(&mut self, term: u64) {
-        self.leading.is_ready |= self.leading.term == Some(term);
-    }
-
-    /// Returns the term in which this server leads, has all confirmed writes, and reaches a majority.
-    pub fn leads_in(&self) -> Option<u64> {
-        let Leading { term, is_ready, is_silent, has_stepped_aside, .. } = self.leading;
-        term.filter(|_| is_ready && !is_silent && !has_stepped_aside)
-    }
-
-    /// Returns whether this server may send heartbeats and log entries.
-    pub fn may_replicate(&self) -> bool {
-        !self.leading.is_silent
-    }
-
-    /// Returns when the last heartbeat was sent that a majority has accepted.
-    pub fn confirmed_at(&self, now: Instant) -> Option<Instant> {
-        self.leading.term.and_then(|_| self.reached_at(&self.leading.accepted, now))
-    }
-
-    fn reached_at(&self, times: &BTreeMap<ServerId, Instant>, now: Instant) -> Option<Instant> {
-        let time = |id| if id == self.id { Some(now) } else { times.get(&id).copied() };
-        self.status.voters.reached_by_majority(time)
-    }
-
-    /// Whether this server leads, and no other one can have been elected yet.
-    pub fn may_read(&self, now: Instant) -> bool {
-        let is_recent = |confirmed: Instant| {
-            self.leading.lease_from.is_some_and(|from| from <= confirmed)
-                && now < confirmed + self.read_lease()
-        };
-        self.leads_in().is_some() && self.confirmed_at(now).is_some_and(is_recent)
-    }
-
-    /// Returns how long the leader may answer reads after it has sent a heartbeat to a majority. This is shorter than
-    /// the lease, because the clocks of two servers do not run at exactly the same speed.
-    fn read_lease(&self) -> Duration {
-        let lease = self.leading.shortest_lease.unwrap_or(self.timing.lease).min(self.timing.lease);
-        lease.mul_f64(0.9)
-    }
-
-    /// Schedules the next heartbeats now if more than half of the read lease has passed. Returns whether it did.
-    pub fn renew_early(&mut self, now: Instant) -> bool {
-        let ends_soon =
-            self.confirmed_at(now).is_some_and(|confirmed| now - confirmed > self.read_lease() / 2);
-        let is_due =
-            ends_soon && self.leading.sent.is_empty() && self.leading.next.is_some_and(|next| next > now);
-        if is_due {
-            self.confirm_soon(now);
-        }
-        is_due
-    }
-
-    /// Sends the next heartbeats at once, because a caller waits for their answers.
-    pub fn confirm_soon(&mut self, now: Instant) {
-        self.leading.next = self.leading.next.map(|next| next.min(now));
-    }
-
-    /// Stops heartbeats and reads, because this server is about to resign. If it has not done that within `lease` and
-    /// `lost` together, it leads again.
-    pub fn begin_transfer(&mut self, now: Instant) {
-        self.leading.transfer_until = Some(now + self.timing.lease + self.timing.lost);
-        self.leading.is_silent = true;
-    }
-
-    /// Returns the progress of this server, if it leads in this term.
-    pub fn progress(&mut self, term: u64) -> Option<&mut Progress> {
-        (self.leading.term == Some(term)).then_some(&mut self.leading.progress)
-    }
-
-    /// Returns why this server cannot commit, if it has led like that for long.
-    pub fn obstacle(&self, now: Instant) -> Option<Obstacle> {
-        self.leading.progress.problem(now).filter(|_| !self.leading.is_replaced)
-    }
-
-    /// Handles the report that another voter could commit. If this leader cannot, it stops heartbeats and reads for a
-    /// while, and returns the reason. It writes nothing for that, because its disk may hang.
-    pub fn step_aside(&mut self, term: u64, now: Instant) -> Option<Obstacle> {
-        let obstacle = self.progress(term)?.successor_found(now)?;
-        self.leading.transfer_until = Some(now + self.timing.step_aside_wait());
-        self.leading.is_silent = true;
-        self.leading.has_stepped_aside = true;
-        Some(obstacle)
-    }
-
-    /// Ends the leadership of this term, because another server has a later vote. Returns whether that is new.
-    pub fn replaced(&mut self, term: u64) -> bool {
-        let is_new = self.leading.term == Some(term) && !self.leading.is_replaced;
-        self.leading.is_replaced |= is_new;
-        self.leading.is_silent |= is_new;
-        is_new
-    }
-
     /// Returns the time at which `next` must run again.
     pub fn due(&self, now: Instant) -> Option<Instant> {
         if self.leading.term.is_some() {
@@ -724,35 +501,6 @@ impl Election {
         let until = now + retry.random_pause(self.failures, self.random.f64());
         self.failures += 1;
         self.campaign = Campaign::Waiting { until };
-    }
-
-    fn next_as_leader(&mut self, now: Instant) -> Vec<Action> {
-        if self.leading.next.is_some_and(|next| next > now) {
-            return vec![];
-        }
-        self.leading.next = Some(now + self.timing.heartbeat);
-        match self.leading.transfer_until {
-            _ if self.leading.is_replaced => return vec![],
-            Some(until) if now < until => return vec![],
-            _ => self.leading.transfer_until = None,
-        }
-        let answered = self.reached_at(&self.leading.answered, now).max(self.leading.since);
-        self.leading.is_silent = answered.is_none_or(|answered| now - answered > self.timing.lost);
-        let (is_silent, sent) = (self.leading.is_silent, &mut self.leading.sent);
-        // A leader can lose its vote, if it was elected during its own removal.
-        let learners = self.status.learners.iter().copied().filter(|learner| *learner != self.id);
-        let peers = self.status.voters.others(self.id).into_iter().chain(learners);
-        let free: Vec<ServerId> = peers.filter(|peer| !sent.contains_key(peer)).collect();
-        sent.extend(free.iter().map(|peer| (*peer, now)));
-        let term = self.leading.term.unwrap_or_default();
-        let message = |peer| if is_silent { Action::Ping(peer) } else { Action::Heartbeat(peer, term) };
-        let mut actions: Vec<Action> = free.into_iter().map(message).collect();
-        if is_silent {
-            self.leading.progress.majority_lost();
-        } else if !self.is_alone() && self.leading.progress.begin_check(now) {
-            actions.push(Action::CheckProgress(term));
-        }
-        actions
     }
 }
 
