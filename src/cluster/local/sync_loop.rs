@@ -388,6 +388,7 @@ async fn anti_entropy_loop(registrations: &Registrations, blocked: &Blocked<'_>)
                 );
             }
             is_missing_logged = true;
+            registrations.was_cut_off.store(true, Ordering::Relaxed);
             // Clients do not wait any longer. A full comparison follows as soon as there is a leader.
             registrations.synced_changes.send_replace(change_count);
             schedule.by(now());

@@ -16,6 +16,7 @@ scenarios![
     host_that_died_in_an_outage_stays_out_when_the_servers_return: 0..3,
     host_that_the_leader_keeps_is_out_until_gossip_finds_it,
     failure_on_a_host_without_port_8300_reaches_the_others,
+    failure_reaches_the_others_if_its_host_hears_the_leader_but_cannot_write,
     report_puts_no_instance_in_while_there_is_a_leader,
     report_ends_when_the_servers_have_contact_and_deny_the_write,
 ];
@@ -179,6 +180,26 @@ fn failure_on_a_host_without_port_8300_reaches_the_others() {
         stays_out(world, others, blocked, 20);
         world.wait_for_web(&world.all(), "dc1", others);
         set_check(world, blocked, "pass");
+        others.iter().for_each(|at| wait_for_status(world, *at, None));
+    });
+}
+
+/// The host still receives the small messages of the servers, but the long output of its check does not reach them.
+fn failure_reaches_the_others_if_its_host_hears_the_leader_but_cannot_write() {
+    World::run(&[(3, 2)], "", |world| {
+        let (hampered, others) = (3, &world.others(&[3]));
+        add_check(world, hampered);
+        world.network.lose_large_packets(hampered);
+        let (start, path) = (Instant::now(), format!("/v1/agent/check/fail/up?note={}", "x".repeat(3000)));
+        let _may_time_out = world.api(hampered).exchange(&world.hosts[hampered].token, "PUT", &path, b"");
+        wait_until_left_out(world, others, hampered);
+        assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
+        stays_out(world, others, hampered, 60);
+        assert!(is_passing(world, 0, hampered));
+        wait_until_named(world, others, hampered);
+
+        world.network.heal();
+        set_check(world, hampered, "pass");
         others.iter().for_each(|at| wait_for_status(world, *at, None));
     });
 }

@@ -42,13 +42,15 @@ pub async fn run(
         let (mut tag, mut seen_changes, mut was_cut_off) = (Tag::default(), None, false);
         loop {
             // Before a datacenter has had its first leader, there is no catalog to correct.
-            let is_cut_off =
-                is_cut_off(&cluster, &registrations) && cluster.datacenter_id().borrow().is_some();
+            let has_catalog = cluster.datacenter_id().borrow().is_some();
+            let is_cut_off = has_catalog && is_cut_off(&cluster, &registrations);
+            // An agent may hear a leader although its own writes do not arrive.
+            let cannot_write = is_cut_off || has_catalog && registrations.was_cut_off();
             let changes = Some(registrations.change_count());
-            if is_cut_off || !sender.is_idle() || changes != seen_changes {
+            if cannot_write || !sender.is_idle() || changes != seen_changes {
                 let stored = stored_node(&cluster);
                 let own = registrations.health(stored.as_deref());
-                let draft = sender.update(&own, stored.as_deref(), is_cut_off, now());
+                let draft = sender.update(&own, stored.as_deref(), cannot_write, now());
                 if draft.is_some() && was_cut_off && !is_cut_off {
                     // After a long outage, anti-entropy would retry too late.
                     cluster.servers_changed();
