@@ -19,6 +19,7 @@ use super::{
     verdict::{check_green, check_lasting_faults},
 };
 use crate::{
+    recorded::Recorded,
     runner,
     simulator::{links::links, now, seed},
     support::{
@@ -146,6 +147,10 @@ const CASES: &[Case] = &[
     ("the reloaded settings", |trial| {
         let hosts = vec![(trial.world.api(0), "".into(), 1)];
         Chore::Reloads { hosts, number: 1 }.finish(trial.world);
+    }),
+    ("the use of the new key", |trial| Chore::Key { agents: Vec::new(), is_used: true }.finish(trial.world)),
+    ("2 instances of pods", |trial| {
+        Chore::Sources { recorded: Recorded::start(), pods: 2, has_container: false }.finish(trial.world);
     }),
 ];
 
