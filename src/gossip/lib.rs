@@ -8,6 +8,7 @@
 //!     join_leave   join, leave, force-leave        broadcast_queue   information sent along with packets
 //!     admission    which agents may be members     rejoin            members of the previous run
 //!     datacenter_id   keeps datacenters with the same name apart
+//!     known_datacenters  prefers the servers that were known before a restart
 //!     sweep        further pings while many members are suspected
 //!     idle         fewer timers while there is nothing to send
 //!     congestion   fewer packets while the host is overloaded

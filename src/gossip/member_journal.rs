@@ -71,7 +71,8 @@ impl MemberJournal {
             apply(&mut self.saved_state, &mut self.former_peers, entry);
         }
         let lines: String = entries.iter().map(journal::line).collect();
-        let (SavedState { peers, generation, clock }, former_peers) = (&self.saved_state, &self.former_peers);
+        let (SavedState { peers, generation, clock, datacenter_ids }, former_peers) =
+            (&self.saved_state, &self.former_peers);
         self.journal.append(&lines, || {
             let present = |(name, address): (&Text, &SocketAddr)| JournalEntry::Here {
                 name: name.clone(),
@@ -82,6 +83,8 @@ impl MemberJournal {
                 all.extend(former_peers.iter().map(present).chain([JournalEntry::Left]));
             }
             all.extend(peers.iter().map(present));
+            let ids = datacenter_ids.clone().into_iter();
+            all.extend(ids.map(|(name, id)| JournalEntry::Datacenter { name, id }));
             all.iter().map(journal::line).collect()
         })
     }
@@ -106,6 +109,9 @@ fn apply(saved_state: &mut SavedState, former_peers: &mut Peers, entry: &Journal
             saved_state.generation = saved_state.generation.max(*generation)
         }
         JournalEntry::Clock(clock) => saved_state.clock = saved_state.clock.max(*clock),
+        JournalEntry::Datacenter { name, id } => {
+            saved_state.datacenter_ids.insert(name.clone(), id.clone());
+        }
         JournalEntry::Left if !saved_state.peers.is_empty() => {
             *former_peers = std::mem::take(&mut saved_state.peers)
         }
@@ -241,7 +247,12 @@ mod tests {
             ("elm".into(), "[2001:db8::2]:8301".parse().unwrap()),
             ("oak".into(), ([10, 0, 0, 1], 8301).into()),
         ];
-        let expected = SavedState { peers: peers.into(), generation: 1_795_000_000_000, clock: 42 };
+        let expected = SavedState {
+            peers: peers.into(),
+            generation: 1_795_000_000_000,
+            clock: 42,
+            ..SavedState::default()
+        };
         assert_eq!((saved_state, damaged), (expected, 0));
     }
 }

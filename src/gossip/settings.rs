@@ -52,6 +52,8 @@ pub struct SavedState {
     pub generation: u64,
     /// Lamport clock of events and queries.
     pub clock: u64,
+    /// The last ID of each other datacenter in a [`Kind::Wan`] pool, by its name.
+    pub datacenter_ids: BTreeMap<Text, Text>,
 }
 
 /// A change to the [`SavedState`]; one line of the member journal. The names of variants and fields are stored.
@@ -67,6 +69,10 @@ pub enum JournalEntry {
     },
     Generation(u64),
     Clock(u64),
+    Datacenter {
+        name: Text,
+        id: Text,
+    },
     /// This node left the pool. At its next start it contacts its former peers only if `rejoin_after_leave`
     /// is set.
     Left,

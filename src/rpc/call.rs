@@ -153,7 +153,7 @@ impl Client {
     }
 
     /// Sets the identity of this server, so that servers of another datacenter reject its requests. Client agents have
-    /// no identity.
+    /// no identity. A client for another datacenter gets the identity of a server there.
     pub fn set_identity(&self, identity: ServerIdentity) {
         self.shared.identity.store(Some(Arc::new(identity)));
     }

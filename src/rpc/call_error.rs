@@ -24,7 +24,8 @@ pub enum CallError {
     /// The connection broke. The server may have handled the request.
     #[error("rpc error making call: {0}")]
     Broken(String),
-    /// The server accepts no requests of this agent, because of its certificate. Nothing was done.
+    /// The server accepts no requests of this agent, because of its certificate or the ID of its datacenter. Nothing
+    /// was done.
     #[error("rpc error making call: {0}")]
     Denied(String),
     /// The call timed out. The server may have handled the request.

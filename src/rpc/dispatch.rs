@@ -75,7 +75,7 @@ pub fn answer(
         && let (Some(own), Some(header)) = (handler.identity(), request.headers().get(ServerIdentity::HEADER))
         && let Err(text) = own.check(header)
     {
-        return Box::pin(std::future::ready(Status::from(Failure::Other(text)).into_http()));
+        return Box::pin(std::future::ready(Status::permission_denied(text).into_http()));
     }
     match request.uri().path() {
         PING => unary(request, |Empty {}| Box::pin(std::future::ready(Ok(Empty {})))),

@@ -2,7 +2,14 @@
 //! datacenters. Each server also adds the other servers of its own datacenter, so that one join connects two
 //! datacenters.
 
-use std::{collections::HashMap, fs, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs,
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{
     sync::watch,
@@ -264,7 +271,7 @@ impl Wan {
                     );
                 }
             }
-            datacenters.update(&servers);
+            datacenters.update_with_ids(&servers, &datacenter_ids(&known));
             if let Ok(Err(_)) = timeout(DISTANCE_INTERVAL, members.changed()).await {
                 // Gossip has ended. Keep the servers that are known.
                 return;
@@ -315,4 +322,18 @@ fn other_servers(
         })
     };
     members.values().filter_map(server).collect()
+}
+
+/// Returns the ID of each datacenter, with a server that has it. While the servers of a datacenter are replaced, the
+/// pool has two IDs. The living server that has started last decides then.
+fn datacenter_ids(members: &Members) -> BTreeMap<Text, rpc::ServerIdentity> {
+    let mut servers = Vec::from_iter(members.values().filter(|member| member.status != Status::Left));
+    servers.sort_by_key(|member| (member.status.is_present(), member.generation));
+    let identity = |member: &Arc<Member>| {
+        let datacenter_id = member.tag(DATACENTER_ID)?.parse().ok()?;
+        Some((member.tag("dc")?.clone(), rpc::ServerIdentity { datacenter_id, node: member.name.clone() }))
+    };
+    let mut ids = BTreeMap::new();
+    ids.extend(servers.into_iter().filter_map(identity));
+    ids
 }

@@ -32,6 +32,7 @@ use lictor_io::{
 use lictor_rpc as rpc;
 use lictor_rpc::{
     Address, CallError, DnsRequest, DnsResponse, Failure, Pending, ReplicaParts, ReplicaRequest,
+    ServerIdentity,
 };
 
 /// The other datacenters that this agent knows.
@@ -293,6 +294,12 @@ impl Datacenters {
 
     /// Replaces the servers of all other datacenters. Connections to servers that remain stay open.
     pub fn update(&self, servers: &[RemoteServer]) {
+        self.update_with_ids(servers, &BTreeMap::new());
+    }
+
+    /// Works like [`Datacenters::update`]. `ids` has the ID that gossip shows for each datacenter. A server with another
+    /// ID is not used, because it may have the address of a former server before gossip has noticed the change.
+    pub fn update_with_ids(&self, servers: &[RemoteServer], ids: &BTreeMap<Text, ServerIdentity>) {
         let mut by_datacenter = BTreeMap::<&Text, Vec<&RemoteServer>>::new();
         for server in servers {
             by_datacenter.entry(&server.datacenter).or_default().push(server);
@@ -302,6 +309,10 @@ impl Datacenters {
         known.retain(|_, datacenter| datacenter.is_restored());
         for (name, servers) in by_datacenter {
             let datacenter = before.get(name).cloned().unwrap_or_else(|| self.create(name.clone()));
+            if let Some(identity) = ids.get(name) {
+                datacenter.rpc.set_identity(identity.clone());
+                datacenter.rpc.expect_datacenter(Some(identity.datacenter_id));
+            }
             datacenter.update(&servers);
             known.insert(name.clone(), datacenter);
         }

@@ -34,7 +34,10 @@ impl Machine {
         match self.settings.kind {
             _ if state >= State::Left => None,
             Kind::Lan => self.table.lan_rejection(&self.me(), &self.settings.datacenter, id, record, state),
-            Kind::Wan => self.table.wan_rejection(id, record, batch),
+            Kind::Wan => self
+                .table
+                .wan_rejection(id, record, batch)
+                .or_else(|| self.local.known_datacenters.rejection(record)),
         }
     }
 

@@ -10,8 +10,8 @@ use foca::Timer;
 use rand::RngExt;
 
 use super::{
-    Machine, PoolEvent, RequestError, TimerEvent, UnknownMember, maintenance::MAINTENANCE_INTERVAL,
-    rejoin::Contacts, stream_requests::Purpose,
+    Machine, PoolEvent, RequestError, TimerEvent, UnknownMember, known_datacenters::KnownDatacenters,
+    maintenance::MAINTENANCE_INTERVAL, rejoin::Contacts, stream_requests::Purpose,
 };
 use crate::{
     identity::{Id, key},
@@ -37,6 +37,7 @@ pub(super) struct LocalState {
     pub is_admitted: bool,
     /// ID of the datacenter of this client agent. Empty if it knows none, and on a server.
     pub datacenter_id: Text,
+    pub known_datacenters: KnownDatacenters,
     /// Short forms of this node's last identities before its current one.
     pub former_identities: VecDeque<u32>,
     /// The current second, and the number of announcements sent in it.
@@ -85,6 +86,7 @@ impl LocalState {
             contacts: Contacts::new(settings),
             is_admitted: false,
             datacenter_id: Text::default(),
+            known_datacenters: KnownDatacenters::new(settings),
             former_identities: VecDeque::new(),
             announcements: (0, 0),
             last_conflict_sent: None,
@@ -396,6 +398,13 @@ impl Machine {
         let name = entry.record.as_ref().map(|record| record.name.clone());
         if entry.state == State::Pruned {
             self.run_foca(now, |foca, out| foca.handle_timer(Timer::RemoveDown(id), out));
+        }
+        if let Some(record) = &entry.record
+            && self.settings.kind == Kind::Wan
+            && entry.state == State::Alive
+            && let Some(change) = self.local.known_datacenters.update(&record.tags)
+        {
+            self.emit(PoolEvent::Save(change));
         }
         self.table.insert(entry);
         if let Some(name) = name

@@ -9,6 +9,7 @@ mod health;
 mod identity_renewal;
 mod idle;
 mod join_leave;
+mod known_datacenters;
 mod maintenance;
 mod receive;
 mod rejoin;

@@ -49,7 +49,9 @@ impl Contacts {
 impl Machine {
     /// Runs one round of requests to missing members.
     pub(super) fn rejoin(&mut self, now: Instant) {
-        let (interval, requests_max) = round(now.saturating_duration_since(self.started));
+        let uptime = now.saturating_duration_since(self.started);
+        let (interval, requests_max) = round(uptime);
+        self.local.known_datacenters.set_uptime(uptime);
         self.timers.schedule(now + interval, TimerEvent::Rejoin);
         if self.local.stage != Stage::Running || self.check_datacenter().is_err() {
             return;

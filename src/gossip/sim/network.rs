@@ -188,6 +188,9 @@ impl Sim {
                     JournalEntry::Generation(generation) => saved_state.generation = generation,
                     JournalEntry::Clock(clock) => saved_state.clock = clock,
                     JournalEntry::Left => saved_state.peers.clear(),
+                    JournalEntry::Datacenter { name, id } => {
+                        drop(saved_state.datacenter_ids.insert(name, id))
+                    }
                 }
             }
             event => self.nodes[at].pool_events.push((self.now, event)),

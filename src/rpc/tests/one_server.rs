@@ -61,7 +61,7 @@ async fn servers_of_another_datacenter_are_rejected() {
     *memory.identity.lock().unwrap() = Some(Arc::new(identity(2, "oak")));
     let expected = "the servers örn? and oak belong to different datacenters, with the IDs \
         00000000-0000-0000-0000-000000000001 and 00000000-0000-0000-0000-000000000002";
-    assert_eq!(propose(&server).await, Err(CallError::Refused(expected.into())));
+    assert_eq!(propose(&server).await, Err(CallError::Denied(expected.into())));
     assert_eq!(propose(&client).await, Ok(()), "client agents send no identity");
     running.stop().await;
 }

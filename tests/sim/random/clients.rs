@@ -63,8 +63,6 @@ pub struct Client<'a> {
     pub others: Vec<Api>,
     /// Whether the agent's token for DNS loses its rights in this round.
     pub loses_rights: bool,
-    /// Another datacenter with a foreign server. It is not asked, see [`Exception::IsForeign`](super::model::Exception).
-    pub avoided: Option<String>,
     /// Time between its operations.
     pub pause: Duration,
     pub random: Rng,
@@ -280,9 +278,6 @@ impl Client<'_> {
     /// on disk can be older than the service.
     fn query(&mut self) {
         let datacenter = format!("dc{}", self.random.usize(1..=self.datacenters));
-        if self.avoided.as_ref() == Some(&datacenter) {
-            return;
-        }
         let Ok(answer) = self.api.resolve(&format!("fixed.service.{datacenter}.consul")) else { return };
         if answer.addresses.is_empty() && answer.code != ResponseCode::ServFail && !answer.is_stale {
             let details = format!("{:?} returned {answer:?} for the service fixed in {datacenter}", self.api);

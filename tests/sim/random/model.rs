@@ -34,7 +34,6 @@ pub enum Exception {
     /// The token of this agent may read nothing. Only rule 4 holds.
     LacksRights(usize),
     /// This server belongs to another datacenter of the same name. Neither its answers nor its instance count.
-    /// Other datacenters may answer from its catalog, which is a known defect. So the rules 2 and 3 do not hold for them.
     IsForeign(usize),
 }
 
@@ -54,6 +53,8 @@ pub struct Model {
     views: BTreeMap<(usize, String), View>,
     /// The hosts that the catalog may have as failed, each with the time since which its return can be written.
     failed: BTreeMap<usize, Option<u64>>,
+    /// The hosts that were in `failed` before the last observation.
+    failed_before: Vec<usize>,
     /// When each agent has started last.
     starts: Vec<u64>,
 }
@@ -87,6 +88,17 @@ struct Instance {
     is_gone: bool,
 }
 
+/// The situation of an agent towards one datacenter.
+struct Observer {
+    at: usize,
+    /// Whether the servers there can store changes of health.
+    can_store: bool,
+    /// Whether these changes also reach the agent.
+    is_connected: bool,
+    /// Whether an exception suspends the rules 2 and 3.
+    is_blind: bool,
+}
+
 impl Model {
     /// Starts with a world in which all agents have had the right answers for some time.
     pub fn new(now: u64, facts: Facts) -> Model {
@@ -109,6 +121,7 @@ impl Model {
             now,
             views,
             failed: BTreeMap::new(),
+            failed_before: Vec::new(),
         }
     }
 
@@ -121,75 +134,97 @@ impl Model {
         for (at, host) in facts.hosts.iter_mut().enumerate() {
             host.responds &= !self.exceptions.contains(&Exception::IsForeign(at));
         }
-        let follow = |since: &mut Option<u64>, holds: bool| *since = holds.then(|| since.unwrap_or(now));
-        let failed = Vec::from_iter(self.failed.keys().copied());
-        let can_store = |datacenter: &str| can_store(&facts, datacenter, &failed);
+        self.follow_failed_hosts(now, &facts);
+        let before = std::mem::replace(&mut self.facts, facts);
+        self.now = now;
+        let mut views = std::mem::take(&mut self.views);
+        for ((at, datacenter), view) in &mut views {
+            self.follow_view(view, *at, datacenter, &before);
+        }
+        self.views = views;
+    }
+
+    fn follow_failed_hosts(&mut self, now: u64, facts: &Facts) {
+        self.failed_before = self.failed.keys().copied().collect();
         for (at, host) in facts.hosts.iter().enumerate() {
             let is_seen = facts.is_member(at) && host.serves && !host.has_poor_network;
             if !is_seen && !facts.majority(&host.datacenter).is_empty() {
                 self.failed.insert(at, None);
             } else if let Some(since) = self.failed.get_mut(&at) {
-                follow(since, is_seen && can_store(&host.datacenter) && facts.reach(at) == Reach::Full);
+                let can_store = can_store(facts, &host.datacenter, &self.failed_before);
+                follow(since, now, is_seen && can_store && facts.reach(at) == Reach::Full);
             }
         }
         self.failed.retain(|_, since| since.is_none_or(|since| now < since + RETURN));
-        for ((at, datacenter), view) in &mut self.views {
-            let at = *at;
-            for host in facts.agents(datacenter) {
-                view.instances
-                    .entry(facts.hosts[host].address)
-                    .or_insert(Instance { host, ..Instance::default() });
-            }
-            if !can_forward(&self.facts, &facts, at, datacenter) {
-                view.lacked_server_at = Some(now);
-            }
-            view.wrong.take_if(|_| !facts.hosts[at].responds);
-            let is_connected = facts.reach_of(at, datacenter) == Reach::Full && can_store(datacenter);
-            let goes_back = self.exceptions.contains(&Exception::CatalogGoesBack(datacenter.clone()));
-            let is_blind = goes_back
-                || may_follow_foreign(&facts, &self.exceptions, at, datacenter)
-                || self.exceptions.contains(&Exception::LacksRights(at));
-            for (address, instance) in &mut view.instances {
-                let host = instance.host;
-                let is_judged = !is_blind && !self.exceptions.contains(&Exception::IsForeign(host));
-                let has_agent = facts.hosts[host].address == *address && facts.hosts[host].responds;
-                let is_healthy = has_agent && facts.hosts[host].serves;
-                // The catalog has what the leader sees, also if this agent sees more.
-                let hears_failure = self.failed.contains_key(&host) && facts.may_hear(at, datacenter);
-                let is_undisturbed = is_judged && is_healthy && sees(&facts, at, host) && !hears_failure;
-                let is_connected = is_connected && (!has_agent || facts.reach(host) == Reach::Full);
-                // An agent learns of a dead host by gossip only from members that ran before its death.
-                let has_witness = facts.agents(datacenter).any(|other| {
-                    let has_met = instance
-                        .dead_since
-                        .is_some_and(|death| self.starts[other] + RETURN < death || self.starts[other] == 0);
-                    has_met
-                        && facts.hosts[other].responds
-                        && facts.has_gossip(at, other)
-                        && (other == at
-                            || facts.hosts[other].has_good_network() && facts.hosts[at].has_good_network())
-                });
-                let is_knowable = is_connected
-                    || gossip_shows_death(&facts, at, host, has_agent, can_store(datacenter))
-                        && (has_agent || has_witness);
-                // An agent without rights cannot write the failure of its instance.
-                let is_knowable =
-                    is_knowable && !(has_agent && self.exceptions.contains(&Exception::LacksRights(host)));
-                follow(&mut instance.undisturbed_since, is_undisturbed);
-                follow(&mut instance.connected_since, is_connected);
-                follow(&mut instance.dead_since, is_judged && !is_healthy);
-                follow(&mut instance.knowable_since, is_judged && !is_healthy && is_knowable);
-                instance.may_be_unsaved |= !is_undisturbed;
-                instance.is_owed &= is_undisturbed;
-                // An agent that has started after the death may forget it when it loses contact with the others.
-                let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death);
-                // An agent that hears a leader ends its report, also if its write does not arrive.
-                let may_end_report = has_agent && facts.reach(host) == Reach::Partial;
-                instance.is_gone &=
-                    !may_end_report && instance.dead_since.is_some() && (has_seen_death || is_knowable);
-            }
+    }
+
+    fn follow_view(&self, view: &mut View, at: usize, datacenter: &str, before: &Facts) {
+        let facts = &self.facts;
+        for host in facts.agents(datacenter) {
+            view.instances
+                .entry(facts.hosts[host].address)
+                .or_insert(Instance { host, ..Instance::default() });
         }
-        (self.facts, self.now) = (facts, now);
+        if !can_forward(before, facts, at, datacenter) {
+            view.lacked_server_at = Some(self.now);
+        }
+        view.wrong.take_if(|_| !facts.hosts[at].responds);
+        let can_store = can_store(facts, datacenter, &self.failed_before);
+        let observer = Observer {
+            at,
+            can_store,
+            is_connected: can_store && facts.reach_of(at, datacenter) == Reach::Full,
+            is_blind: self.has(Exception::CatalogGoesBack(datacenter.into()))
+                || self.has(Exception::LacksRights(at)),
+        };
+        for (address, instance) in &mut view.instances {
+            self.follow_instance(instance, *address, &observer);
+        }
+    }
+
+    fn follow_instance(&self, instance: &mut Instance, address: Ipv4Addr, observer: &Observer) {
+        let (facts, now, at, host) = (&self.facts, self.now, observer.at, instance.host);
+        let is_judged = !observer.is_blind && !self.has(Exception::IsForeign(host));
+        let has_agent = facts.hosts[host].address == address && facts.hosts[host].responds;
+        let is_healthy = has_agent && facts.hosts[host].serves;
+
+        // The catalog has what the leader sees, also if this agent sees more.
+        let hears_failure =
+            self.failed.contains_key(&host) && facts.may_hear(at, &facts.hosts[host].datacenter);
+        let is_undisturbed = is_judged && is_healthy && sees(facts, at, host) && !hears_failure;
+        follow(&mut instance.undisturbed_since, now, is_undisturbed);
+        instance.may_be_unsaved |= !is_undisturbed;
+        instance.is_owed &= is_undisturbed;
+
+        let is_connected = observer.is_connected && (!has_agent || facts.reach(host) == Reach::Full);
+        follow(&mut instance.connected_since, now, is_connected);
+
+        let is_in_gossip = gossip_shows_death(facts, at, host, has_agent, observer.can_store)
+            && (has_agent || self.has_witness(at, instance));
+        // An agent without rights cannot write the failure of its instance.
+        let is_denied = has_agent && self.has(Exception::LacksRights(host));
+        let is_knowable = (is_connected || is_in_gossip) && !is_denied;
+        follow(&mut instance.dead_since, now, is_judged && !is_healthy);
+        follow(&mut instance.knowable_since, now, is_judged && !is_healthy && is_knowable);
+
+        // An agent that has started after the death may forget it when it loses contact with the others.
+        let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death);
+        instance.is_gone &= instance.dead_since.is_some() && (has_seen_death || is_knowable);
+    }
+
+    /// Returns whether gossip can show an agent that a host is dead. It learns that only from members that ran before.
+    fn has_witness(&self, at: usize, instance: &Instance) -> bool {
+        let (facts, Some(death)) = (&self.facts, instance.dead_since) else { return false };
+        facts.agents(&facts.hosts[instance.host].datacenter).any(|other| {
+            let has_met = self.starts[other] + RETURN < death || self.starts[other] == 0;
+            let is_reliable =
+                other == at || facts.hosts[other].has_good_network() && facts.hosts[at].has_good_network();
+            has_met && is_reliable && facts.hosts[other].responds && facts.has_gossip(at, other)
+        })
+    }
+
+    fn has(&self, exception: Exception) -> bool {
+        self.exceptions.contains(&exception)
     }
 
     /// Notes that the agent of a host has started again.
@@ -229,21 +264,9 @@ impl Model {
                 format!("it returns {answer:?} for {datacenter}"),
             )
         });
+        let has_responded = answer.is_some();
         let Some(answer) = usable else {
-            // A client agent whose token differs from that of its servers has no replica of another datacenter.
-            let asks_servers =
-                facts.hosts[at].role == Role::ClientAgent && facts.hosts[at].datacenter != datacenter;
-            let lacks_server = view.lacked_server_at.is_some_and(|time| now < time + SERVER_CHANGE);
-            let servers_lose_replicas = facts
-                .servers(&facts.hosts[at].datacenter)
-                .any(|server| self.exceptions.contains(&Exception::LosesReplicas(server)));
-            // A server whose sync has failed stops answering before it has exited.
-            let is_exiting =
-                facts.hosts[at].may_exit && facts.hosts[at].role != Role::ClientAgent && answer.is_none();
-            let has_replica = view.has_answered
-                && !is_exiting
-                && !(asks_servers && (lacks_server || servers_lose_replicas))
-                && !self.exceptions.contains(&Exception::LacksRights(at));
+            let has_replica = self.has_replica(at, datacenter, has_responded);
             return if has_replica { Err(Violation::Fails) } else { Ok(()) };
         };
         view.has_answered |= !answer.is_stale && !self.exceptions.contains(&Exception::LosesReplicas(at));
@@ -281,12 +304,33 @@ impl Model {
         Ok(())
     }
 
+    /// Returns whether rule 1 applies to an agent that has failed to answer.
+    fn has_replica(&self, at: usize, datacenter: &str, has_responded: bool) -> bool {
+        let (view, host) = (&self.views[&(at, datacenter.into())], &self.facts.hosts[at]);
+        // A client agent whose token differs from that of its servers has no replica of another datacenter.
+        let asks_servers = host.role == Role::ClientAgent && host.datacenter != datacenter;
+        let lacks_server = view.lacked_server_at.is_some_and(|time| self.now < time + SERVER_CHANGE);
+        let servers_lose_replicas =
+            self.facts.servers(&host.datacenter).any(|server| self.has(Exception::LosesReplicas(server)));
+        // A server whose sync has failed stops answering before it has exited.
+        let is_exiting = host.may_exit && host.role != Role::ClientAgent && !has_responded;
+        view.has_answered
+            && !is_exiting
+            && !(asks_servers && (lacks_server || servers_lose_replicas))
+            && !self.has(Exception::LacksRights(at))
+    }
+
     /// Returns an answer of an agent that has been wrong for 30 s, so that rule 4 applies.
     pub fn long_wrong_answer(&self, at: usize) -> Option<&str> {
         let mut wrong =
             self.views.iter().filter(|((agent, _), _)| *agent == at).flat_map(|(_, view)| &view.wrong);
         wrong.find(|(since, _)| since + LIMIT <= self.now).map(|(_, answer)| answer.as_str())
     }
+}
+
+/// Updates the time since which a condition holds.
+fn follow(since: &mut Option<u64>, now: u64, holds: bool) {
+    *since = holds.then(|| since.unwrap_or(now));
 }
 
 /// Returns whether an answer has a dead instance, or lacks a healthy one. A healthy one that the leader does not reach
@@ -317,11 +361,6 @@ fn can_store(facts: &Facts, datacenter: &str, failed: &[usize]) -> bool {
     let (doubtful, others): (Vec<usize>, Vec<usize>) = voters.partition(|at| failed.contains(at));
     let is_able = |at: &usize| facts.hosts[*at].is_well() && facts.reach(*at) == Reach::Full;
     facts.can_store(datacenter) && (doubtful.is_empty() || others.iter().all(is_able))
-}
-
-fn may_follow_foreign(facts: &Facts, exceptions: &[Exception], at: usize, datacenter: &str) -> bool {
-    facts.hosts[at].datacenter != datacenter
-        && facts.servers(datacenter).any(|server| exceptions.contains(&Exception::IsForeign(server)))
 }
 
 /// Returns whether the gossip that an agent relies on reaches a host reliably, so that it must not report a failure.

@@ -189,12 +189,6 @@ fn clients<'a>(world: &World, round: &'a Round, faults: &[Fault], random: &mut R
             datacenters: world.datacenters().len(),
             api: world.api(at),
             others: world.agents(&datacenter).into_iter().map(|at| world.api(at)).collect(),
-            avoided: faults.iter().find_map(|fault| match fault {
-                Fault::Foreign(server) => {
-                    Some(world.hosts[*server].datacenter.clone()).filter(|other| *other != datacenter)
-                }
-                _ => None,
-            }),
             loses_rights: uses_token(faults, User::Agent(at)),
             pause: Duration::from_millis(if is_busy { 200 } else { 2000 }),
             random: random.fork(),

@@ -10,7 +10,13 @@ use crate::{
     world::{World, accessor, token},
 };
 
-scenarios![server_that_starts_without_descriptors_joins_the_wan_pool, leader_without_gossip_takes_no_host_out_of_dns, failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3, client_agent_keeps_its_own_instances];
+scenarios![
+    server_that_starts_without_descriptors_joins_the_wan_pool,
+    leader_without_gossip_takes_no_host_out_of_dns,
+    failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3,
+    client_agent_keeps_its_own_instances,
+    foreign_server_does_not_answer_for_its_datacenter: 0..2,
+];
 
 /// Found by the seed 89 of `random::faults`. A client agent must recognize the refusal of the leader, also if a follower has passed it on.
 fn failed_instance_of_a_narrowed_token_leaves_dns_through_any_server() {
@@ -89,6 +95,38 @@ fn server_that_starts_without_descriptors_joins_the_wan_pool() {
                 members if members[0].is_object() => Ok(()),
                 members => Err(members.to_string()),
             });
+        }
+    });
+}
+
+/// A server creates a datacenter of its own, at the address where the other datacenter expects the former one.
+fn foreign_server_does_not_answer_for_its_datacenter() {
+    let config = r#"gossip_wan { probe_interval = "1s", probe_timeout = "500ms", suspicion_mult = 4 }"#;
+    World::run(&[(3, 0), (3, 0)], config, |world| {
+        world.cut_off(&[5]);
+        world.wipe(5);
+        world.hosts[5].is_foreign = true;
+        world.start(5);
+        sleep(3);
+        world.network.heal();
+        let mut written = Vec::new();
+        for second in 0..40 {
+            // After a restart, the servers of dc1 have no members yet, and must choose a server again.
+            if second % 8 == 4 {
+                (0..3).for_each(|at| world.start(at));
+            }
+            sleep(1);
+            for at in 0..3 {
+                if let Ok(answer) = world.api(at).resolve("web.service.dc2.consul") {
+                    assert!(answer.is_stale || answer.addresses.len() != 1, "after {second} s: {answer:?}");
+                }
+                let path = format!("/v1/kv/{second}/{at}?dc=dc2");
+                written.extend(world.api(at).put(&path, "1").ok().map(|_| path));
+            }
+        }
+        assert!(written.len() >= 40, "only {} writes have succeeded", written.len());
+        for path in written {
+            assert!(world.api(3).get(&path).is_ok_and(|entries| entries.is_array()), "{path} is lost");
         }
     });
 }
