@@ -66,6 +66,8 @@ struct View {
     has_answered: bool,
     /// The last time at which a forwarded query could fail.
     lacked_server_at: Option<u64>,
+    /// The last time at which it was a server whose own catalog may have lagged.
+    lagged_at: Option<u64>,
     /// Since when its answers are wrong, and the last of them.
     wrong: Option<(u64, String)>,
     instances: BTreeMap<Ipv4Addr, Instance>,
@@ -168,6 +170,11 @@ impl Model {
         if !can_forward(before, facts, at, datacenter) {
             view.lacked_server_at = Some(self.now);
         }
+        let agent = &facts.hosts[at];
+        let may_lag = agent.is_frozen || agent.has_sick_disk || facts.reach(at) == Reach::Partial;
+        if agent.role != Role::ClientAgent && may_lag {
+            view.lagged_at = Some(self.now);
+        }
         view.wrong.take_if(|_| !facts.hosts[at].responds);
         let can_store = can_store(facts, datacenter, &self.failed_before);
         let observer = Observer {
@@ -213,14 +220,15 @@ impl Model {
     }
 
     /// Returns whether gossip can show an agent that a host is dead. It learns that only from members that ran before.
+    /// It also needs another member: alone, it doubts itself, and takes much longer to believe each failure.
     fn has_witness(&self, at: usize, instance: &Instance) -> bool {
         let (facts, Some(death)) = (&self.facts, instance.dead_since) else { return false };
-        facts.agents(&facts.hosts[instance.host].datacenter).any(|other| {
-            let has_met = self.starts[other] + RETURN < death || self.starts[other] == 0;
-            let is_reliable =
-                other == at || facts.hosts[other].has_good_network() && facts.hosts[at].has_good_network();
-            has_met && is_reliable && facts.hosts[other].responds && facts.has_gossip(at, other)
-        })
+        let is_reliable = |other: usize| facts.hosts[other].responds && facts.hosts[other].has_good_network();
+        let members = facts.agents(&facts.hosts[instance.host].datacenter);
+        let reached =
+            Vec::from_iter(members.filter(|other| is_reliable(*other) && facts.has_gossip(at, *other)));
+        let has_met = |other: &usize| self.starts[*other] + RETURN < death || self.starts[*other] == 0;
+        is_reliable(at) && reached.iter().any(|other| *other != at) && reached.iter().any(has_met)
     }
 
     fn has(&self, exception: Exception) -> bool {
@@ -278,24 +286,21 @@ impl Model {
                 && facts.has_gossip(at, host)
         });
         let is_last_resort = answer.is_stale && !has_living;
-        // Gossip takes longer to believe a failure that no other member confirms.
-        let is_alone = facts
-            .agents(datacenter)
-            .all(|other| other == at || !facts.hosts[other].responds || !facts.has_gossip(at, other));
-        let death_limit =
-            if is_alone && facts.hosts[at].datacenter == datacenter { 2 * LIMIT } else { LIMIT };
+        // A server whose catalog lags forwards queries. So it may not know itself what such an answer shows.
+        let may_be_forwarded = view.lagged_at.is_some_and(|time| now < time + SERVER_CHANGE);
         let has_lasted = |since: Option<u64>, time: u64| since.is_some_and(|since| since + time <= now);
         for (address, instance) in &mut view.instances {
             let is_present = answer.addresses.contains(address);
             // An instance that has left the catalog returns only through the servers.
             instance.is_owed |= has_lasted(instance.undisturbed_since, LIMIT)
                 && (is_present || has_lasted(instance.connected_since, LIMIT));
-            instance.is_gone |= !is_present && has_lasted(instance.dead_since, LAST_RETURN);
+            instance.is_gone |=
+                !is_present && !may_be_forwarded && has_lasted(instance.dead_since, LAST_RETURN);
             match is_present {
                 false if instance.is_owed => return Err(Violation::Misses(*address)),
                 true if is_last_resort => (instance.knowable_since, instance.is_gone) = (None, false),
                 true if instance.is_gone => return Err(Violation::BringsBack(*address)),
-                true if has_lasted(instance.knowable_since, death_limit) => {
+                true if has_lasted(instance.knowable_since, LIMIT) => {
                     return Err(Violation::KeepsDead(*address));
                 }
                 _ => {}
