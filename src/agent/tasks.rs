@@ -10,7 +10,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{
     backup,
     dns::{datacenters, failed_hosts, forward, freshness, rights, transfers, zones},
-    gossip::{blocked_packets, health_reports, membership, wan},
+    gossip::{blocked_packets, health_reports, membership, shortage, wan},
     history,
     host::{certificates, interfaces, standing},
     http::metrics,
@@ -84,12 +84,13 @@ impl Shared {
         }
     }
 
-    /// Starts the task that reports the problems of this agent to the servers.
+    /// Starts the tasks that report the problems of this agent to the servers.
     pub(super) fn report_problems(self: &Arc<Self>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         self.cluster.supervisor().include(self.membership.pool.supervisor());
         let own = self.clone();
         let of_mesh = move || own.mesh.problems(&own.cluster.identity().node_name, &own.registrations);
         spawn_until(tasks, stop, problems::report(self.cluster.clone(), of_mesh));
+        spawn_until(tasks, stop, shortage::announce(self.cluster.clone(), self.membership.pool.clone()));
     }
 
     /// Starts the tasks that keep the zone files, the certificates, the networks and the recursors of this host current.

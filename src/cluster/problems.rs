@@ -1,7 +1,7 @@
 //! Finds faults of this agent and of the servers that no health check shows. `lictor status`, the web page and the
 //! metric `lictor.problems` report them.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
@@ -70,6 +70,9 @@ const KINDS: &[&str] = &[
     UPLOAD,
     VOTES,
 ];
+
+/// Name of the tag that a member has while it lacks file descriptors. Gossip needs no new one.
+pub const SHORTAGE_TAG: &str = "lictor_no_fd";
 
 /// Share of `lictor.replica.bytes_max` from which the size of a replica is worth a note.
 const NEAR_LIMIT_PERCENT: u64 = 80;
@@ -177,7 +180,19 @@ pub fn known(cluster: &Cluster) -> Vec<Problem> {
     }
     problems.extend(of_awaited_agents(&server.raft().catalog()));
     add_reported(cluster, &mut problems);
+    add_announced_shortages(cluster, &mut problems);
     problems
+}
+
+/// Adds the members that have [`SHORTAGE_TAG`], and whose report has not arrived.
+fn add_announced_shortages(cluster: &Cluster, problems: &mut Vec<Problem>) {
+    let text = "this agent has no free file descriptors, so it cannot connect to a server, and its checks do not run; raise its limits, such as LimitNOFILE, or stop what uses them up";
+    let reported = BTreeSet::from_iter(problems.iter().filter(|it| it.kind == RESOURCES).map(|it| &it.node));
+    let members = cluster.members().borrow().clone();
+    let announcing = members.values().filter(|it| it.status.is_present() && it.tag(SHORTAGE_TAG).is_some());
+    let unreported = announcing.filter(|member| !reported.contains(&member.name));
+    let added = Vec::from_iter(unreported.map(|member| Problem::new(RESOURCES, &member.name, text)));
+    problems.extend(shorten(&added));
 }
 
 /// Returns the problems of the first hosts that cannot write the health of their instances. They cannot report that

@@ -6,4 +6,5 @@ pub(crate) mod health_reports;
 pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod metrics;
+pub(crate) mod shortage;
 pub(crate) mod wan;

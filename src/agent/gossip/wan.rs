@@ -51,7 +51,7 @@ const MEMBERS_MAX: usize = 4096;
 const DISTANCE_INTERVAL: Duration = Duration::from_secs(30);
 /// Pauses between attempts to add the other servers of this datacenter.
 const ADD_RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
-/// Longest such pause while other datacenters are known, so that the problem ends soon after its cause.
+/// Longest pause between two attempts while other datacenters are known, so that the problem ends soon after a repair.
 const NEEDED_PAUSE_MAX: Duration = Duration::from_secs(10);
 const FIRST_JOIN: Work = Work {
     kind: supervisor::Kind::Other,
@@ -206,7 +206,7 @@ impl Wan {
         tokio::join!(join, reached);
     }
 
-    /// Adds the other servers of this datacenter to the pool whenever one of them is missing.
+    /// Adds the other servers of this datacenter to the pool whenever one of them is missing, and removes those that left.
     async fn add_own_servers(
         &self,
         mut own: watch::Receiver<Members>,
@@ -219,6 +219,7 @@ impl Wan {
         let servers = ServerView::new(own.clone());
         loop {
             own.mark_unchanged();
+            self.remove_left_servers(&servers.get()).await;
             let missing = missing_servers(&servers.get(), &all.borrow_and_update(), &self.identity);
             if missing.is_empty() {
                 retries = 0;
@@ -251,6 +252,17 @@ impl Wan {
             }
             sleep(if is_needed { pause.min(NEEDED_PAUSE_MAX) } else { pause }).await;
             retries += 1;
+        }
+    }
+
+    /// Marks the failed servers as left that have left the pool of this datacenter, for example because they were replaced.
+    async fn remove_left_servers(&self, own: &Members) {
+        let all = self.pool.members().borrow().clone();
+        for server in own.values().filter(|server| server.status == Status::Left) {
+            let name = name(&server.name, &self.identity.datacenter);
+            if all.get(&*fold(&name)).is_some_and(|member| member.status == Status::Failed) {
+                let _may_be_gone = self.pool.force_leave(&name, false).await;
+            }
         }
     }
 

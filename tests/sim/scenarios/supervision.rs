@@ -19,6 +19,7 @@ scenarios![
     lost_read_replica_is_named_until_it_returns_or_is_replaced,
     server_that_returns_replaces_no_other_lost_server,
     checks_keep_their_status_for_five_minutes_without_descriptors,
+    agent_without_descriptors_is_named_after_all_servers_have_restarted,
     server_without_descriptors_has_a_problem_that_outlasts_the_fault,
     client_agent_with_a_full_disk_has_a_problem_until_there_is_space,
 ];
@@ -194,6 +195,8 @@ fn lost_read_replica_is_named_until_it_returns_or_is_replaced() {
     assert_problem(&elm, &["server_unhealthy ash", LOST]);
     let mut fir = read_replica("fir");
     elm.wait_for_status(Finished::is_success);
+    let members = || elm.run(&["members", "-wan", "-status=left", "-token", &admin]).text();
+    wait_for("its removal from the WAN pool", || members().contains("ash.dc1").then_some(()), members);
 
     // This replacement joins before the leader has removed the failed server.
     sleep(5);
@@ -268,6 +271,25 @@ fn checks_keep_their_status_for_five_minutes_without_descriptors() {
     names.iter().for_each(|name| oak.wait_for_name(name, &[&ash]));
     assert_eq!(ash.request(&admin, "PUT", "/v1/agent/service/deregister/ttl", "").0, 200);
     sleep(55);
+    oak.run(&["status"]).success();
+}
+
+/// It cannot connect again, so its report does not arrive.
+fn agent_without_descriptors_is_named_after_all_servers_have_restarted() {
+    let mut servers = servers();
+    let ash = Site::joined("ash", &[&servers[0].invite(&[])]);
+    servers[0].wait_for_status(Finished::is_success);
+    machine(&ash.address.to_string()).set_descriptors_free(false);
+    for server in &mut servers {
+        sleep(20);
+        server.agent = None;
+        server.start();
+    }
+    sleep(60);
+    let oak = &servers[0];
+    assert_problem(oak, &["out_of_resources ash", "cannot connect to a server", "LimitNOFILE"]);
+    machine(&ash.address.to_string()).set_descriptors_free(true);
+    sleep(60);
     oak.run(&["status"]).success();
 }
 
