@@ -176,6 +176,20 @@ mod tests {
     }
 
     #[test]
+    fn ids_of_datacenters_survive_a_rewrite() {
+        let folder = TempDir::new().unwrap();
+        let id = |name: &str, id: &str| JournalEntry::Datacenter { name: name.into(), id: id.into() };
+        for entries in [[id("south", "1"), id("west", "2")], [id("south", "3"), JournalEntry::Left]] {
+            MemberJournal::open(&file_of(&folder), false).append(&entries).unwrap();
+        }
+        let expected = [("south".into(), "3".into()), ("west".into(), "2".into())];
+        assert_eq!(
+            MemberJournal::open(&file_of(&folder), false).saved_state().datacenter_ids,
+            expected.into()
+        );
+    }
+
+    #[test]
     fn file_size_is_limited() {
         let folder = TempDir::new().unwrap();
         let mut journal = MemberJournal::open(&file_of(&folder), false);

@@ -61,6 +61,11 @@ fn add_wan_server(
         format!("{}.{datacenter}", sim.nodes.len()),
         ([10, 0, 2, sim.nodes.len() as u8], 8302).into(),
     );
+    start_wan_server(sim, at, datacenter, id, role);
+    sim.join_for(at, seed, Duration::from_secs(2))
+}
+
+fn start_wan_server(sim: &mut Sim, at: usize, datacenter: &str, id: &str, role: &str) {
     let mut settings = sim.settings(at);
     (settings.kind, settings.datacenter) = (Kind::Wan, datacenter.into());
     settings.tags = [("role".into(), role.into())].into();
@@ -70,7 +75,20 @@ fn add_wan_server(
     sim.kill(at);
     sim.nodes[at].pool_events.clear();
     sim.start_with(at, settings);
-    sim.join_for(at, seed, Duration::from_secs(2))
+}
+
+#[test]
+fn restarted_server_accepts_another_id_of_a_datacenter_only_after_a_wait() {
+    let mut sim = Sim::new(46, Timing::wan());
+    let _itself = add_wan_server(&mut sim, "north", "1", "consul", 0);
+    assert_eq!(add_wan_server(&mut sim, "south", "2", "consul", 0), Ok(2));
+    sim.kill(1);
+    start_wan_server(&mut sim, 0, "north", "1", "consul");
+    let text = add_wan_server(&mut sim, "south", "3", "consul", 0).expect_err("south had another ID");
+    assert!(text.contains("looks for the servers with the ID 2"), "{text}");
+    assert_eq!(add_wan_server(&mut sim, "west", "4", "consul", 0), Ok(2));
+    sim.run(Duration::from_secs(8));
+    assert_eq!(add_wan_server(&mut sim, "south", "3", "consul", 0), Ok(3));
 }
 
 #[test]
