@@ -58,13 +58,17 @@ impl DirectoryMistake {
     }
 }
 
-/// The text lacks the value, because a URL can have a password.
+/// The message omits the value of `directory`, because a URL can contain a password.
 impl fmt::Display for DirectoryMistake {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
         formatter.write_str(match self {
             DirectoryMistake::Remote => "it looks like a remote address, but names a local directory",
-            DirectoryMistake::Home => "its ~ is not expanded, but names a local directory",
-            DirectoryMistake::Variable => "its variable is not expanded, but names a local directory",
+            DirectoryMistake::Home => {
+                "its ~ is not expanded, so it names a local directory with that character"
+            }
+            DirectoryMistake::Variable => {
+                "its variable is not expanded, so it names a local directory with those characters"
+            }
         })
     }
 }

@@ -30,7 +30,7 @@ pub enum Accessor {
     Id(Uuid),
 }
 
-/// The requests of clients because of which an agent writes a command.
+/// The client requests that have caused an agent to write a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attribution {

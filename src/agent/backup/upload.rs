@@ -21,7 +21,7 @@ use lictor_io::{
 const WORK: Work = Work {
     kind: Kind::BackupNotUploaded,
     failure: "the last backup of this server is not uploaded",
-    advice: "its log has the output of lictor.backup.upload once that has failed, and a reload then tries again at once",
+    advice: "if lictor.backup.upload has failed, the log of this server has its output, and a reload tries again at once",
 };
 const RETRIES: Backoff = Backoff::doubling(Duration::from_secs(10), Duration::from_secs(300));
 /// An upload that still runs after `upload_timeout` divided by this number is a problem. It goes on until its timeout.

@@ -47,7 +47,7 @@ pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, p
         cluster.set_cut_off_hosts(receiver.cut_off());
         match receiver.left_out().count() {
             count @ 1.. if state == CatalogState::Current => {
-                agrees.failed(format!("their number is {count}"))
+                agrees.failed(format!("number of such hosts: {count}"))
             }
             _ => agrees.succeeded(),
         }

@@ -73,7 +73,7 @@ impl Entry {
         self.id
     }
 
-    /// Records that the agent of this node states to write for clients with these tokens.
+    /// Records the tokens of the clients for which the agent of this node says that it writes.
     pub fn set_stated(&mut self, node: &Text, accessors: &[Accessor]) {
         self.source.via = node.clone();
         self.stated = accessors.iter().take(STATED_MAX).copied().collect();

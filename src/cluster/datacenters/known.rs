@@ -85,7 +85,7 @@ pub struct Datacenter {
     names: Arc<ArcSwap<Vec<Text>>>,
     /// Time at which it was read from disk. `None` if gossip has reported one of its servers since the start.
     restored: Mutex<Option<Instant>>,
-    /// Has only the job `contact`.
+    /// Supervisor whose only job is `contact`.
     supervisor: Supervisor,
     /// Receives the results of the attempts to reach its servers.
     contact: Job,

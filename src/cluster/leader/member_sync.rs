@@ -31,8 +31,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of commands that are written at the same time. They share one log entry.
 const BATCH_MAX: usize = 128;
-/// Shortest time between two attempts of a server to hand its leadership over, because its gossip is cut off. If that of
-/// all servers is, they must not elect each other in turn.
+/// Shortest time between two attempts of a server to hand its leadership over, because its gossip is cut off. It keeps
+/// the servers from electing each other in turn if gossip is blocked for all of them.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Task that keeps the catalog consistent with the members. Clones share the same state.
@@ -55,7 +55,7 @@ struct Inner {
 struct Pinged {
     /// The members that count as responding.
     responding: BTreeSet<Key>,
-    /// Whether neither a member nor another voter has responded. Most voters follow this leader, so the fault is its own.
+    /// Whether neither a member nor another voter has responded. A majority still follows it in Raft, so the fault is at this leader.
     is_cut_off: bool,
 }
 

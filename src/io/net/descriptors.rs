@@ -19,7 +19,7 @@ pub struct AcceptErrors {
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 impl AcceptErrors {
-    /// Handles the error of an accept. Other errors than a lack of descriptors concern only one connection.
+    /// Handles the error of an accept. Errors other than a lack of descriptors concern only one connection.
     pub fn record(&mut self, error: &io::Error, now: Instant) {
         if is_lack(error) && self.logged_at.is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL) {
             self.logged_at = Some(now);

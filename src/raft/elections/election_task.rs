@@ -269,7 +269,7 @@ impl ElectionTask {
     }
 }
 
-/// Size of the padding of a strict pre-vote. It fills a packet of Ethernet.
+/// Size of the padding of a strict pre-vote. It fills an Ethernet frame.
 const PRE_VOTE_BYTES: usize = 1_500;
 /// The task wakes at least this often.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);

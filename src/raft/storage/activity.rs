@@ -21,7 +21,7 @@ struct State {
 /// Time after which an unfinished write of the Raft log counts as hanging. The server then reports a problem, and
 /// supports no candidate.
 pub const HANG_TIME: Duration = Duration::from_secs(10);
-/// Duration from which a write replaces a test write, because tests would delay the entries on such a disk.
+/// Minimum duration of a write that is used instead of a test write, because tests would delay entries on such a slow disk.
 const SLOW_WRITE: Duration = Duration::from_millis(500);
 /// Time for which a slow write replaces test writes.
 const SLOW_WRITE_VALIDITY: Duration = Duration::from_secs(4);

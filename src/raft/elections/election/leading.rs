@@ -129,7 +129,7 @@ impl Election {
         (self.leading.term == Some(term)).then_some(&mut self.leading.progress)
     }
 
-    /// Returns why this server cannot commit, if it has led like that for long.
+    /// Returns why this leader cannot commit, if that has lasted long enough to be a problem.
     pub fn obstacle(&self, now: Instant) -> Option<Obstacle> {
         self.leading.progress.problem(now).filter(|_| !self.leading.is_replaced)
     }

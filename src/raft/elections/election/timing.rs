@@ -42,7 +42,7 @@ impl Timing {
         self.lease
     }
 
-    /// Returns the duration of a write from which a server may not save its vote within `election_wait`.
+    /// Returns the write duration above which a server might fail to save its vote within `election_wait`.
     pub(crate) fn slow_write(&self) -> Duration {
         self.election_wait() / 2
     }
