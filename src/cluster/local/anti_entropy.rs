@@ -259,7 +259,7 @@ fn has_service(entry: Option<&NodeEntry>, id: &str) -> bool {
     entry.is_some_and(|entry| entry.instance(id).is_some())
 }
 
-fn register(
+pub(super) fn register(
     node: &Node,
     skip_node_update: bool,
     service: Option<Service>,

@@ -34,6 +34,8 @@ use lictor_rpc::{Attribution, CallError};
 const REAP_EVERY: Duration = Duration::from_secs(30);
 /// Minimum time to wait for a leader, so that an agent without one is idle.
 const LEADER_WAIT_MIN: Duration = Duration::from_secs(1);
+/// Time in which all servers have usually applied a write that the leader has confirmed.
+const APPLY_WAIT: Duration = Duration::from_secs(2);
 /// Minimum time between two log messages about failed requests.
 const LOG_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -58,6 +60,8 @@ struct SyncState {
     was_cut_off: bool,
     /// Whether no comparison has failed since the last full one that succeeded.
     is_current: bool,
+    /// Whether a write may still change the catalog, because neither it nor a later one was confirmed.
+    has_unconfirmed_write: bool,
     /// Time of the first comparison.
     started: Option<Instant>,
     /// Why the last request has failed or was rejected.
@@ -193,6 +197,7 @@ impl Registrations {
                         self.state.lock().local.tags_failed(&fold(&service.id).into(), service, now());
                     }
                     sync.error = error.to_string();
+                    sync.has_unconfirmed_write |= error.may_have_happened();
                     (outcome, servers_reachable) = (Outcome::Failed, !error.affects_all_calls());
                     // Servers with almost full disks still accept changes of health.
                     if servers_reachable && let Some(checks) = write.only_checks(entry) {
@@ -217,6 +222,18 @@ impl Registrations {
             client.replica().registrations_written(last_index);
         }
         outcome
+    }
+
+    /// Waits for the result of the unconfirmed writes, by a write that changes nothing. Returns whether it is final.
+    async fn settle(&self, sync: &mut SyncState) -> bool {
+        let command = anti_entropy::register(&self.node(), true, None, Vec::new());
+        let token = WriteToken::own(self.cluster.tokens());
+        match self.cluster.propose_attributed(command, &token.secret, &Attribution::default()).await {
+            // Without the right, only the regular comparison remains.
+            Err(error) if !error.is_forbidden() => sync.error = error.to_string(),
+            _ => sync.has_unconfirmed_write = false,
+        }
+        !sync.has_unconfirmed_write
     }
 
     /// Removes a failed instance from the catalog, because its write was refused. Returns the removal if it has worked.
@@ -407,7 +424,12 @@ async fn anti_entropy_loop(registrations: &Registrations, blocked: &Blocked<'_>)
         }
         let start = now();
         let scope = if schedule.due() <= start { Scope::Everything } else { Scope::Changed };
-        let outcome = registrations.sync(scope, &mut sync).await;
+        let mut outcome = registrations.sync(scope, &mut sync).await;
+        // An unconfirmed write can arrive after a comparison that has found no difference.
+        let must_settle = sync.has_unconfirmed_write && outcome != Outcome::Failed;
+        if must_settle && !registrations.settle(&mut sync).await {
+            outcome = Outcome::Failed;
+        }
         match outcome {
             Outcome::Written if scope == Scope::Everything => job.succeeded(),
             // What has failed before was not tried.
@@ -416,6 +438,9 @@ async fn anti_entropy_loop(registrations: &Registrations, blocked: &Blocked<'_>)
         }
         blocked.update();
         schedule.done(outcome, start, now(), fastrand::f64(), cluster.member_count());
+        if must_settle && !sync.has_unconfirmed_write {
+            schedule.by(now() + APPLY_WAIT);
+        }
         registrations.synced_changes.send_replace(change_count);
     }
 }
