@@ -71,7 +71,7 @@ const KINDS: &[&str] = &[
     VOTES,
 ];
 
-/// Name of the tag that a member has while it lacks file descriptors. Gossip needs no new one.
+/// Name of the tag that a member has while it lacks file descriptors. Gossip still works, because its socket is open.
 pub const SHORTAGE_TAG: &str = "lictor_no_fd";
 
 /// Share of `lictor.replica.bytes_max` from which the size of a replica is worth a note.

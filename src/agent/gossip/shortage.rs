@@ -8,7 +8,7 @@ use lictor_cluster::{Cluster, problems::SHORTAGE_TAG};
 use lictor_gossip::Pool;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Time for which the tag stays after the last lack, so that a descriptor that is free at times causes no gossip.
+/// Time for which the tag stays after the last error, so that it does not flap while descriptors are scarce.
 const KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// Sets and removes the tag. Never returns.

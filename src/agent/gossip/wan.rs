@@ -255,7 +255,7 @@ impl Wan {
         }
     }
 
-    /// Marks the failed servers as left that have left the pool of this datacenter, for example because they were replaced.
+    /// Marks a server as left in this pool if it has failed here and has left the LAN pool, as a replaced server has.
     async fn remove_left_servers(&self, own: &Members) {
         let all = self.pool.members().borrow().clone();
         for server in own.values().filter(|server| server.status == Status::Left) {
@@ -337,7 +337,7 @@ fn other_servers(
 }
 
 /// Returns the ID of each datacenter, with a server that has it. While the servers of a datacenter are replaced, the
-/// pool has two IDs. The living server that has started last decides then.
+/// pool has two IDs. The ID of the most recently started living server is then used.
 fn datacenter_ids(members: &Members) -> BTreeMap<Text, rpc::ServerIdentity> {
     let mut servers = Vec::from_iter(members.values().filter(|member| member.status != Status::Left));
     servers.sort_by_key(|member| (member.status.is_present(), member.generation));

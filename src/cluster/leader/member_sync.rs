@@ -55,7 +55,8 @@ struct Inner {
 struct Pinged {
     /// The members that count as responding.
     responding: BTreeSet<Key>,
-    /// Whether neither a member nor another voter has responded. A majority still follows it in Raft, so the fault is at this leader.
+    /// Whether neither a member nor another voter has responded. A majority still follows this leader in Raft, so the
+    /// fault is in its own gossip.
     is_cut_off: bool,
 }
 

@@ -224,12 +224,13 @@ impl Registrations {
         outcome
     }
 
-    /// Waits for the result of the unconfirmed writes, by a write that changes nothing. Returns whether it is final.
+    /// Sends a write that changes nothing. Once it is confirmed, no earlier write can still be applied. Returns whether
+    /// the wait for earlier writes is over.
     async fn settle(&self, sync: &mut SyncState) -> bool {
         let command = anti_entropy::register(&self.node(), true, None, Vec::new());
         let token = WriteToken::own(self.cluster.tokens());
         match self.cluster.propose_attributed(command, &token.secret, &Attribution::default()).await {
-            // Without the right, only the regular comparison remains.
+            // If the token may not write the node, the next regular comparison corrects a late write.
             Err(error) if !error.is_forbidden() => sync.error = error.to_string(),
             _ => sync.has_unconfirmed_write = false,
         }

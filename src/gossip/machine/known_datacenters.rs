@@ -16,11 +16,12 @@ pub(super) struct KnownDatacenters {
     own: Text,
     /// The last ID of each other datacenter, by its name.
     ids: BTreeMap<Text, Text>,
-    /// The IDs from before the start, while other IDs are refused.
+    /// The IDs that were saved before the start. No other ID is accepted for these names. Empty after [`START_WAIT`].
     awaited: BTreeMap<Text, Text>,
 }
 
-/// Time after the start in which this server looks for the servers with the known IDs. Others may have replaced them.
+/// Time after the start in which only the saved IDs are accepted. It is limited, because a datacenter gets a new ID
+/// when all its servers are replaced.
 const START_WAIT: Duration = Duration::from_secs(10);
 
 impl KnownDatacenters {

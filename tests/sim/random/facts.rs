@@ -32,7 +32,7 @@ pub struct HostFacts {
     pub is_frozen: bool,
     /// Whether its instance of `web` accepts connections.
     pub serves: bool,
-    /// Whether its network loses or delays so many packets that gossip may report it as failed.
+    /// Whether packet loss or delay on its network is high enough for gossip to report it as failed.
     pub has_poor_network: bool,
     /// Whether it lacks descriptors or loses large packets, so that only some of its requests work.
     pub is_hampered: bool,

@@ -220,7 +220,7 @@ impl Model {
     }
 
     /// Returns whether gossip can show an agent that a host is dead. It learns that only from members that ran before.
-    /// It also needs another member: alone, it doubts itself, and takes much longer to believe each failure.
+    /// It must also reach another member, because an isolated agent takes much longer to declare a failure.
     fn has_witness(&self, at: usize, instance: &Instance) -> bool {
         let (facts, Some(death)) = (&self.facts, instance.dead_since) else { return false };
         let is_reliable = |other: usize| facts.hosts[other].responds && facts.hosts[other].has_good_network();
@@ -286,7 +286,7 @@ impl Model {
                 && facts.has_gossip(at, host)
         });
         let is_last_resort = answer.is_stale && !has_living;
-        // A server whose catalog lags forwards queries. So it may not know itself what such an answer shows.
+        // A server whose catalog lags forwards queries. Its own catalog may lack what such an answer shows.
         let may_be_forwarded = view.lagged_at.is_some_and(|time| now < time + SERVER_CHANGE);
         let has_lasted = |since: Option<u64>, time: u64| since.is_some_and(|since| since + time <= now);
         for (address, instance) in &mut view.instances {
