@@ -31,9 +31,11 @@ const OUTAGES: [Kind; 24] = [
         let hosts = choice.group();
         Fault::Cut { to: choice.world.others(&hosts), from: hosts, both_ways: true }
     },
-    |choice| Fault::FillDisk {
-        hosts: vec![choice.host()],
-        free_kib: if choice.random.bool() { 0 } else { 8 << 10 },
+    |choice| {
+        let host = choice.host();
+        // Only a server keeps a reserve, so a client agent would not notice a disk that is almost full.
+        let is_exhausted = choice.random.bool() || choice.clients.contains(&host);
+        Fault::FillDisk { hosts: vec![host], free_kib: if is_exhausted { 0 } else { 8 << 10 } }
     },
     |choice| Fault::SwitchOff(choice.group()),
     |choice| {

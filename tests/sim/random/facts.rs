@@ -268,6 +268,11 @@ impl HostFacts {
         self.responds && self.serves
     }
 
+    /// Returns whether it is a server whose sync may have failed. It then stops gossip and DNS before it has exited.
+    pub fn may_be_exiting(&self) -> bool {
+        self.may_exit && self.role != Role::ClientAgent
+    }
+
     pub fn has_good_network(&self) -> bool {
         !self.has_poor_network && !self.is_hampered
     }

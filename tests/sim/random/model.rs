@@ -149,7 +149,8 @@ impl Model {
     fn follow_failed_hosts(&mut self, now: u64, facts: &Facts) {
         self.failed_before = self.failed.keys().copied().collect();
         for (at, host) in facts.hosts.iter().enumerate() {
-            let is_seen = facts.is_member(at) && host.serves && !host.has_poor_network;
+            let is_seen =
+                facts.is_member(at) && host.serves && !host.has_poor_network && !host.may_be_exiting();
             if !is_seen && !facts.majority(&host.datacenter).is_empty() {
                 self.failed.insert(at, None);
             } else if let Some(since) = self.failed.get_mut(&at) {
@@ -317,8 +318,7 @@ impl Model {
         let lacks_server = view.lacked_server_at.is_some_and(|time| self.now < time + SERVER_CHANGE);
         let servers_lose_replicas =
             self.facts.servers(&host.datacenter).any(|server| self.has(Exception::LosesReplicas(server)));
-        // A server whose sync has failed stops answering before it has exited.
-        let is_exiting = host.may_exit && host.role != Role::ClientAgent && !has_responded;
+        let is_exiting = host.may_be_exiting() && !has_responded;
         view.has_answered
             && !is_exiting
             && !(asks_servers && (lacks_server || servers_lose_replicas))
@@ -384,7 +384,7 @@ fn sees(facts: &Facts, at: usize, host: usize) -> bool {
     } else {
         facts.servers(&other.datacenter).all(is_seen_by)
     };
-    is_seen && !other.has_poor_network
+    is_seen && !other.has_poor_network && !other.may_be_exiting()
 }
 
 /// Returns whether an agent learns without the servers that an instance is dead. Gossip has only its own datacenter.

@@ -9,6 +9,11 @@ use crate::{
     world::{Host, PRIMARY, World},
 };
 
+/// Returns whether a host can sign. The servers of the primary datacenter cannot, because they transfer the zone.
+pub fn can_sign(host: &Host) -> bool {
+    !host.is_server || host.datacenter != PRIMARY
+}
+
 /// Creates a key for a host, and returns the configuration with which its agent signs.
 pub fn configure(host: &Host) -> String {
     let path = host.folder.join("zone.pem");
@@ -16,11 +21,21 @@ pub fn configure(host: &Host) -> String {
     format!("lictor {{ dns {{ dnssec {{ key_file = {path:?} }} }} }}")
 }
 
-/// Gives a prepared query, a tag and a node a random name with dots, and asks a client agent for all their parents.
+/// Checks the parents of names at one signing agent of each role. Only a server knows all prepared queries.
 pub fn check_parents(world: &mut World) {
+    for is_server in [false, true] {
+        let signers = world.all().into_iter().filter(|at| can_sign(&world.hosts[*at]));
+        let with_role = Vec::from_iter(signers.filter(|at| world.hosts[*at].is_server == is_server));
+        if let Some(at) = fastrand::choice(with_role) {
+            check_parents_at(world, world.api(at));
+        }
+    }
+}
+
+/// Gives a prepared query, a tag and a node a random name with dots, and asks an agent for all their parents.
+fn check_parents_at(world: &mut World, api: Api) {
     let labels = Vec::from_iter((0..fastrand::u8(2..4)).map(|_| format!("n{}", fastrand::u16(..))));
     let name = labels.join(".");
-    let api = world.api(fastrand::choice(world.clients(PRIMARY)).unwrap());
     let instance =
         json!({"Node": name, "Address": "192.0.2.9", "Service": {"Service": "dotted", "Tags": [name]}});
     let query = json!({"Name": name, "Service": {"Service": "dotted"}});

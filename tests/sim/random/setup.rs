@@ -22,7 +22,7 @@ pub struct Setup {
     pub has_automatic_certificates: bool,
     /// Whether the agents make backups and write audit logs.
     pub has_records: bool,
-    /// Whether the client agents sign their responses with DNSSEC. Servers that transfer the zone cannot.
+    /// Whether the agents that can sign their responses with DNSSEC do so.
     pub is_signed: bool,
     pub has_sources: bool,
     pub has_reloads: bool,
@@ -79,7 +79,7 @@ impl Setup {
             (host.is_server && host.datacenter == PRIMARY).then(|| secondary::configure(&host.folder)),
         );
         config.extend(recorded.map(|recorded| configure_sources(recorded, host)));
-        config.extend((self.is_signed && !host.is_server).then(|| parents::configure(host)));
+        config.extend((self.is_signed && parents::can_sign(host)).then(|| parents::configure(host)));
         host.config = config.join("\n");
         if self.has_records {
             records::configure(host);

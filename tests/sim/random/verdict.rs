@@ -81,7 +81,7 @@ pub fn check_green(world: &mut World) {
 }
 
 /// Checks that a server which has been dead for 30 s is named wherever the leader is reached, and that an agent which
-/// refuses a registration is not green.
+/// refuses a registration is not green. If it cannot save the registration, its status must say that.
 pub fn check_lasting_faults(world: &mut World, dead: &[usize]) {
     let (facts, places) = (Facts::of(world), Place::all(world));
     for server in dead.iter().map(|at| &world.hosts[*at]).filter(|host| host.is_server && !host.responds()) {
@@ -99,11 +99,18 @@ pub fn check_lasting_faults(world: &mut World, dead: &[usize]) {
     for at in world.all().into_iter().filter(|at| facts.hosts[*at].responds && facts.hosts[*at].is_disk_full)
     {
         let mut observer = Observer::default();
-        world.wait("a registration or a problem", |world| {
-            let refusal = || world.api(at).put("/v1/agent/service/register", r#"{"Name": "spare"}"#).err();
-            observer.check(world, at, refusal)
+        world.wait("a registration or a problem", |world| observer.check(world, at, || refusal(world, at)));
+        world.wait("a problem that names the refusal", |world| {
+            let is_unsaved = refusal(world, at).is_some_and(|error| error.contains("failed to save"));
+            let complaints = current_complaints(world, at).concat();
+            if is_unsaved && !complaints.contains("refuses registrations") { Err(complaints) } else { Ok(()) }
         });
     }
+}
+
+/// Registers a service at an agent, and returns the error.
+fn refusal(world: &World, at: usize) -> Option<String> {
+    world.api(at).put("/v1/agent/service/register", r#"{"Name": "spare"}"#).err()
 }
 
 /// Returns the complaints without hosts that were lost or renamed, because only an operator can know that they will not
