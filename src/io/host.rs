@@ -75,10 +75,10 @@ pub fn read_line() -> io::Result<String> {
     io::stdin().read_line(&mut line).map(|_| line)
 }
 
-/// Returns an environment variable.
+/// Returns an environment variable. Bytes that are not UTF-8 become U+FFFD, so that a damaged value does not count as unset.
 pub fn variable(name: &str) -> Option<String> {
     if_simulated!(|world| world.variable(name));
-    env::var(name).ok()
+    env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
 /// Returns a file in which the kernel describes the system, such as `/proc/loadavg`. It is empty if it cannot be read.

@@ -58,6 +58,30 @@ async fn kinds_of_errors_pass_through_a_client_agent() {
 }
 
 #[tokio::test]
+async fn damaged_header_does_not_count_as_a_missing_one() {
+    let (secured, _server) = start_client(strict_acls("north")).await;
+    for agent in [&secured.api, secured.agent()] {
+        agent
+            .backend
+            .cluster
+            .tokens()
+            .set(TokenPurpose::Default, Secret(secured.secret("root").as_str().into()));
+        for (header, status) in [
+            ("X-Other: é".to_string(), 200),
+            (format!("X-Consul-Token: {UNKNOWN}\u{200b}"), 403),
+            (format!("Authorization: Bearer “{UNKNOWN}”"), 403),
+            (format!("Authorization: Bearer\u{a0}{UNKNOWN}"), 403),
+            ("X-Consul-Namespace: équipe".into(), 400),
+        ] {
+            for (method, path) in [("PUT", "/v1/kv/a"), ("GET", "/v1/kv/a")] {
+                let answer = ask(agent.addr, method, path, &format!("{header}\r\n"), "").await;
+                assert_eq!(answer.status, status, "{method} with {header}: {answer:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn client_agent_checks_the_rights_to_its_own_functions() {
     let (mut secured, _server) = start_client(strict_acls("north")).await;
     let script = include_str!("../../http/access_control.txt");

@@ -10,7 +10,10 @@ use hyper::{
     header::{HeaderName, HeaderValue},
 };
 
-use crate::http::{request::query, transport::ResponseBody};
+use crate::http::{
+    request::{new_call::header_text, query},
+    transport::ResponseBody,
+};
 use lictor_catalog::Caller;
 use lictor_cluster::own_request::TOKEN_HEADER;
 use lictor_rpc::{ErrorKind, HttpRequest, HttpResponse, Pieces};
@@ -41,7 +44,8 @@ fn path_and_query(uri: &Uri, pretty: bool) -> String {
 /// its response, because this agent is set to do so.
 pub fn forwardable<B>(request: &Request<B>, caller: &Caller, pretty: bool) -> HttpRequest {
     let all = request.headers();
-    let text = |name: &str| Some((name.to_string(), all.get(name)?.to_str().ok()?.to_string()));
+    let text =
+        |name: &str| all.contains_key(name).then(|| (name.to_string(), header_text(all, name).into_owned()));
     let mut headers: Vec<_> = HEADERS.into_iter().filter_map(text).collect();
     // It selects the form of an archive, and has no effect on other routes.
     if request.uri().path() == "/v1/snapshot" {

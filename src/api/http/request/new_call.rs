@@ -1,11 +1,11 @@
 //! Turns the head of a request into a [`Call`].
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 use hyper::{
     HeaderMap, Request,
-    header::{ACCEPT, CACHE_CONTROL, HeaderName, USER_AGENT},
+    header::{ACCEPT, AsHeaderName, CACHE_CONTROL, HeaderName, HeaderValue, USER_AGENT},
 };
 
 use super::{Api, Call, Query, query};
@@ -50,7 +50,7 @@ pub fn new_call<B>(
         },
         failover: received.and_then(|received| received.failover.clone()),
         request_id: received.and_then(|received| received.id),
-        cache_control: header_text(headers, CACHE_CONTROL).into(),
+        cache_control: header_text(headers, CACHE_CONTROL).as_ref().into(),
         wants_openmetrics: wants_openmetrics(headers),
         wants_text: header_text(headers, ACCEPT).starts_with("text/plain"),
         has_user_agent: headers.contains_key(USER_AGENT),
@@ -75,9 +75,10 @@ pub fn caller_of(request: &HttpRequest) -> Caller {
     Caller { node: request.node.clone(), address, connection: address, ..Caller::default() }
 }
 
-/// Returns the value of a header. Empty if there is none.
-fn header_text(headers: &HeaderMap, name: HeaderName) -> &str {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+/// Returns the value of a header. Empty if there is none. Bytes that are not UTF-8 become U+FFFD, so that a damaged value
+/// does not count as a missing one.
+pub fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Cow<'_, str> {
+    String::from_utf8_lossy(headers.get(name).map_or(&[], HeaderValue::as_bytes))
 }
 
 /// Returns the elements of a list header, without spaces around them.

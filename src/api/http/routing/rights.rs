@@ -12,7 +12,7 @@ use hyper::{
 use super::{Requirement, Route};
 use crate::http::{
     agent::Pending,
-    request::{Api, Call, Query},
+    request::{Api, Call, Query, new_call::header_text},
     response::{HttpError, Outcome},
 };
 use lictor_catalog::{
@@ -314,14 +314,21 @@ impl Call {
 
 /// Returns the token of a request, as Consul does: from the parameter `token`, or else from one of two headers.
 pub fn token(query: &Query, headers: &HeaderMap) -> Secret {
-    let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let bearer = || {
-        let (scheme, token) = header(AUTHORIZATION.as_str())?.split_once(' ')?;
-        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
-    };
-    let given = |token: &&str| !token.is_empty();
-    let token = query.get("token").or_else(|| header(TOKEN_HEADER).filter(given)).or_else(bearer);
-    Secret(token.unwrap_or_default().into())
+    if let Some(token) = query.get("token") {
+        return Secret(token.into());
+    }
+    let own_header = header_text(headers, TOKEN_HEADER);
+    if !own_header.is_empty() {
+        return Secret(own_header.as_ref().into());
+    }
+    Secret(bearer(&header_text(headers, AUTHORIZATION)).unwrap_or_default().into())
+}
+
+/// Returns the token in the value of `Authorization`. If a damaged separator follows the scheme, it is part of the token.
+fn bearer(value: &str) -> Option<&str> {
+    let (scheme, token) = value.split_at_checked("bearer".len())?;
+    let is_other_scheme = token.starts_with(|next: char| next.is_ascii_alphanumeric() || next == '-');
+    (scheme.eq_ignore_ascii_case("bearer") && !is_other_scheme).then(|| token.trim_ascii())
 }
 
 /// Adds the agent's default token to a request without a token. Returns whether it had none.
@@ -362,6 +369,11 @@ mod tests {
             ("token=", vec![("x-consul-token", "b"), ("authorization", "Bearer c")], "b"),
             ("", vec![("authorization", "bearer  c ")], "c"),
             ("", vec![("authorization", "Basic c")], ""),
+            ("", vec![("authorization", "Bearer-Other c")], ""),
+            ("", vec![("authorization", "Bearer\tc")], "c"),
+            ("", vec![("authorization", "Bearer\u{a0}c")], "\u{a0}c"),
+            ("", vec![("authorization", "Bearer “c”")], "“c”"),
+            ("", vec![("x-consul-token", "b\u{200b}"), ("authorization", "Bearer c")], "b\u{200b}"),
             ("", vec![], ""),
         ];
         for (query, pairs, expected) in table {

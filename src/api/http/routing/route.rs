@@ -4,7 +4,7 @@ use hyper::{HeaderMap, Method, header::HeaderName};
 
 use crate::http::{
     agent::Pending,
-    request::{Call, Query},
+    request::{Call, Query, new_call::header_text},
     response::{HttpError, Outcome},
     settings::Limits,
 };
@@ -268,7 +268,7 @@ impl Enterprise {
             if query.get(parameter).filter(is_other).is_some() {
                 return Err(error("query parameter", parameter));
             }
-            if headers.get(name).and_then(|value| value.to_str().ok()).filter(is_other).is_some() {
+            if is_other(&&*header_text(headers, name)) {
                 return Err(error("header", header));
             }
         }
