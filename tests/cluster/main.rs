@@ -30,6 +30,7 @@ mod named_ports;
 mod names;
 mod near;
 mod older_secondary;
+mod port_of_the_agent;
 mod process;
 mod replica;
 mod restart;

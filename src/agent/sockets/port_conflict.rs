@@ -3,9 +3,11 @@
 
 use std::{
     fmt, fs, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     path::Path,
 };
+
+use lictor_io::net::socket_table::{self, SocketEntry};
 
 /// Process that uses a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,13 +42,7 @@ pub fn explain(error: &io::Error, protocol: &str, addr: SocketAddr) -> String {
 /// Returns the processes whose sockets conflict with one at `addr`.
 pub fn holders(protocol: &str, addr: SocketAddr) -> Vec<Holder> {
     let proc = Path::new("/proc");
-    let tables = match protocol {
-        "TCP" => ["net/tcp", "net/tcp6"],
-        _ => ["net/udp", "net/udp6"],
-    };
-    let texts = tables.map(|table| fs::read_to_string(proc.join(table)).unwrap_or_default());
-    let parse_table = texts.iter().flat_map(|text| parse_table(text));
-    let conflicting: Vec<SocketEntry> = parse_table
+    let conflicting: Vec<SocketEntry> = socket_table::read(if protocol == "TCP" { "tcp" } else { "udp" })
         .filter(|entry| (protocol != "TCP" || entry.listens) && conflicts(entry.local, addr))
         .collect();
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
@@ -94,44 +90,6 @@ fn advice(name: &str) -> &'static str {
     }
 }
 
-/// Socket in one line of `/proc/net/{tcp,udp}{,6}`.
-#[derive(Debug, PartialEq, Eq)]
-struct SocketEntry {
-    local: SocketAddr,
-    listens: bool,
-    uid: u32,
-    inode: u64,
-}
-
-fn parse_table(table: &str) -> impl Iterator<Item = SocketEntry> {
-    table.lines().filter_map(parse_entry)
-}
-
-fn parse_entry(line: &str) -> Option<SocketEntry> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let (ip, port) = words.get(1)?.split_once(':')?;
-    let port = u16::from_str_radix(port, 16).ok()?;
-    Some(SocketEntry {
-        local: (read_ip(ip)?, port).into(),
-        listens: *words.get(3)? == "0A",
-        uid: words.get(7)?.parse().ok()?,
-        inode: words.get(9)?.parse().ok()?,
-    })
-}
-
-/// Parses an address in hexadecimal: 32-bit words in the byte order of this host.
-fn read_ip(hex: &str) -> Option<IpAddr> {
-    let word = |at: usize| Some(u32::from_str_radix(hex.get(at * 8..at * 8 + 8)?, 16).ok()?.to_ne_bytes());
-    match hex.len() {
-        8 => Some(Ipv4Addr::from(word(0)?).into()),
-        32 => {
-            let bytes: [[u8; 4]; 4] = [word(0)?, word(1)?, word(2)?, word(3)?];
-            Some(Ipv6Addr::from(<[u8; 16]>::try_from(bytes.concat()).ok()?).into())
-        }
-        _ => None,
-    }
-}
-
 /// Returns whether two sockets with these addresses conflict.
 fn conflicts(one: SocketAddr, other: SocketAddr) -> bool {
     let (a, b) = (one.ip().to_canonical(), other.ip().to_canonical());
@@ -140,7 +98,8 @@ fn conflicts(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (a == b || covers(a, b) || covers(b, a))
 }
 
-fn user_name(passwd: &str, uid: u32) -> String {
+/// Returns the name of a user in the text of `/etc/passwd`, or else the ID.
+pub fn user_name(passwd: &str, uid: u32) -> String {
     let (uid, mut lines) = (uid.to_string(), passwd.lines());
     let name = lines.find_map(|line| {
         let mut fields = line.split(':');
@@ -170,30 +129,6 @@ fn processes(proc: &Path, inode: u64) -> Vec<(u32, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const TCP: &str = "\
-  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
-   0: 3500007F:0035 00000000:0000 0A 00000000:00000000 00:00000000 00000000   101        0 1525 1 000000009cfe3f92 100 0 0 10 0
-   1: 0100007F:A69D 0100007F:0035 06 00000000:00000000 03:00000481 00000000     0        0 0 3 00000000bf945939
-   2: short line";
-    const TCP6: &str = "\
-  sl  local_address                         remote_address                        st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
-   0: 00000000000000000000000001000000:2198 00000000000000000000000000000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 77 1 0 100 0 0 10 0";
-
-    #[cfg(target_endian = "little")]
-    #[test]
-    fn socket_tables_of_the_kernel_are_parsed() {
-        let found: Vec<SocketEntry> = parse_table(TCP).chain(parse_table(TCP6)).collect();
-        let local = |text: &str| text.parse::<SocketAddr>().unwrap();
-        assert_eq!(
-            found,
-            [
-                SocketEntry { local: local("127.0.0.53:53"), listens: true, uid: 101, inode: 1525 },
-                SocketEntry { local: local("127.0.0.1:42653"), listens: false, uid: 0, inode: 0 },
-                SocketEntry { local: local("[::1]:8600"), listens: true, uid: 0, inode: 77 },
-            ]
-        );
-    }
 
     #[test]
     fn wildcard_addresses_conflict() {

@@ -3,6 +3,7 @@
 
 mod endpoint;
 mod hint;
+mod own_agent;
 mod request;
 mod tls;
 
@@ -32,6 +33,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use self::{
     endpoint::{Endpoint, boolean, parse_address, token},
     hint::{Hint, TokenOrigin},
+    own_agent::OwnAgent,
     request::DEADLINE,
     tls::TlsClient,
 };
@@ -124,6 +126,8 @@ pub struct Client {
     administrator: Option<HeaderValue>,
     /// Whether `token` is that of this host, because the user has chosen none.
     has_host_token: bool,
+    /// The agent of this host, if `lictor init` has set it up. No other process at its port gets a token.
+    own_agent: Option<OwnAgent>,
     authorization: Option<HeaderValue>,
     /// Query parameters of all requests.
     common_parameters: Vec<(&'static str, String)>,
@@ -257,6 +261,7 @@ impl Client {
             _ => variable(name),
         };
         let mut client = Client::with_variables(agent, servers, variable)?;
+        client.own_agent = own.as_ref().and_then(|(layout, host)| OwnAgent::new(layout, &host.http_addr));
         // The tokens of this host go only to its own agent.
         let own = own.filter(|(_, host)| client.base.strip_prefix("http://") == Some(&host.http_addr));
         client.standby = own.as_ref().and_then(|(layout, _)| layout.standby());
@@ -344,6 +349,7 @@ impl Client {
             read_parameters: servers.stale.then(|| ("stale", String::new())).into_iter().collect(),
             administrator: None,
             has_host_token: false,
+            own_agent: None,
             idle: RefCell::default(),
             omits_hidden_warning: Cell::new(false),
             advice: "start one with `lictor agent -dev`, or set the address of another with -http-addr",
@@ -381,6 +387,7 @@ impl Client {
             read_parameters: Vec::new(),
             administrator: None,
             has_host_token: false,
+            own_agent: None,
             idle: RefCell::default(),
             // The warning would be on the standard error of the agent.
             omits_hidden_warning: Cell::new(true),
@@ -388,6 +395,15 @@ impl Client {
             standby: None,
             hint: Rc::default(),
         })
+    }
+
+    /// Returns a client for the agent of a host from `lictor init`, with the token of that host.
+    ///
+    /// # Errors
+    /// The address is invalid.
+    pub fn of_host(layout: &Layout, address: &str) -> Result<Client, String> {
+        let client = Client::of_own_agent(address, None, None, layout.token(HOST_TOKEN).as_deref())?;
+        Ok(Client { own_agent: OwnAgent::new(layout, address), ..client })
     }
 
     /// Prints no warning about hidden results from now on.
@@ -412,7 +428,7 @@ impl Client {
 
     /// Returns the access token, which may be empty.
     pub fn token(&self) -> &str {
-        self.token.as_ref().and_then(|token| token.to_str().ok()).unwrap_or_default()
+        self.token.as_ref().and_then(|token| str::from_utf8(token.as_bytes()).ok()).unwrap_or_default()
     }
 
     /// Sends a request and returns the response, whatever its status code is.
@@ -528,7 +544,16 @@ impl Client {
                     let stream = connected.map_err(failed)?;
                     match &self.tls {
                         Some(tls) => Box::new(self.start_tls(tls, stream).await?),
-                        None => Box::new(stream),
+                        None => {
+                            if let Some(own_agent) = self.own_agent.as_ref().filter(|_| self.token.is_some())
+                            {
+                                own_agent
+                                    .verify(&stream)
+                                    .await
+                                    .map_err(|reason| self.connect_error(&reason))?;
+                            }
+                            Box::new(stream)
+                        }
                     }
                 }
                 Endpoint::Unix(path) => Box::new(UnixStream::connect(path).await.map_err(failed)?),

@@ -10,7 +10,7 @@ use std::{
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::layout::{HOST_TOKEN, Layout};
+use super::layout::Layout;
 use crate::client::Client;
 use lictor_admission::standing;
 use lictor_catalog::Secret;
@@ -39,8 +39,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Returns a client for the agent of a host, with the token of that host.
 pub fn own_client(layout: &Layout, config: &Config) -> Result<Client, String> {
     let address = config.agent.http_addrs.first().ok_or("the configuration has no HTTP port")?;
-    let token = layout.token(HOST_TOKEN);
-    Client::of_own_agent(&reachable_address(*address).to_string(), None, None, token.as_deref())
+    Client::of_host(layout, &reachable_address(*address).to_string())
 }
 
 impl Servers {

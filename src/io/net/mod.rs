@@ -12,6 +12,7 @@ mod lookup;
 mod own_address;
 pub mod percent;
 pub mod relay;
+pub mod socket_table;
 mod stream;
 pub mod tls;
 

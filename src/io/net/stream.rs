@@ -16,6 +16,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 
+use super::socket_table::{self, Peer, find_peer};
 use crate::threads::Executor;
 
 /// A TCP connection.
@@ -46,6 +47,17 @@ impl Stream {
 
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         of_either!(&self.0, stream => stream.peer_addr())
+    }
+
+    /// Returns who has the other end. A simulated host has no users, so each peer there counts as another host.
+    pub fn peer(&self) -> io::Result<Peer> {
+        match &self.0 {
+            Kind::System(stream) => {
+                Ok(find_peer(stream.local_addr()?, stream.peer_addr()?, socket_table::read("tcp")))
+            }
+            #[cfg(feature = "sim")]
+            Kind::Simulated(_) => Ok(Peer::OtherHost),
+        }
     }
 
     /// Waits for data, and copies it without removing it.
