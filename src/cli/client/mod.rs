@@ -261,12 +261,17 @@ impl Client {
             _ => variable(name),
         };
         let mut client = Client::with_variables(agent, servers, variable)?;
-        client.own_agent = own.as_ref().and_then(|(layout, host)| OwnAgent::new(layout, &host.http_addr));
+        let hidden = Layout::find_hidden();
+        client.own_agent = match &own {
+            Some((layout, host)) => Some(OwnAgent::new(layout, &host.http_addr)),
+            None => hidden.as_ref().map(|layout| OwnAgent::new(layout, "")),
+        };
         // The tokens of this host go only to its own agent.
         let own = own.filter(|(_, host)| client.base.strip_prefix("http://") == Some(&host.http_addr));
         client.standby = own.as_ref().and_then(|(layout, _)| layout.standby());
         if let Some((layout, _)) = own.filter(|_| client.token.is_none()) {
-            let read = |name| HeaderValue::from_str(&layout.token(name)?).ok();
+            // A line break or another control character would make the header invalid. The servers refuse the result.
+            let read = |name| HeaderValue::from_str(&layout.token(name)?.replace(char::is_control, "?")).ok();
             (client.token, client.administrator) = (read(HOST_TOKEN), read(ADMIN_TOKEN));
             client.has_host_token = client.token.is_some();
             client.advice = "start it with `systemctl start lictor`, or with `lictor agent -config-dir=…`";
@@ -276,7 +281,7 @@ impl Client {
                 TokenOrigin::Host { is_sudo: host::variable("SUDO_USER").is_some() }
             }
             Some(_) => TokenOrigin::User(client.token()),
-            None if Layout::is_hidden() => TokenOrigin::Hidden,
+            None if hidden.is_some() => TokenOrigin::Hidden,
             None => TokenOrigin::None,
         };
         client.hint = Rc::new(Hint::new(&origin));
@@ -403,7 +408,7 @@ impl Client {
     /// The address is invalid.
     pub fn of_host(layout: &Layout, address: &str) -> Result<Client, String> {
         let client = Client::of_own_agent(address, None, None, layout.token(HOST_TOKEN).as_deref())?;
-        Ok(Client { own_agent: OwnAgent::new(layout, address), ..client })
+        Ok(Client { own_agent: Some(OwnAgent::new(layout, address)), ..client })
     }
 
     /// Prints no warning about hidden results from now on.

@@ -2,9 +2,12 @@
 
 use std::{fs, net::SocketAddr, os::unix::fs::MetadataExt, time::Duration};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use crate::init::layout::{Layout, SECRETS};
+use crate::init::{
+    layout::{Layout, SECRETS},
+    unit,
+};
 use lictor_agent::sockets::port_conflict::user_name;
 use lictor_io::net::{Stream, reason, socket_table::Peer};
 
@@ -14,24 +17,29 @@ pub struct OwnAgent {
     users: Vec<u32>,
 }
 
+/// Time in which a process must accept the connection. It is shorter than the deadline for connecting, whose error says less.
+const ACCEPT_WAIT: Duration = Duration::from_secs(9);
 /// Longest time between two readings of the table of sockets.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+const NOT_ACCEPTED: &str = "no process of this host has accepted the connection; if a firewall rule forwards the port, pass its target with -http-addr";
+const DEFAULT_PORT: u16 = 8500;
 const ROOT: u32 = 0;
-/// The user `nobody`. The kernel also shows it for each user that it cannot map into this namespace.
+/// The user `nobody`. The kernel also shows it as the owner of a file whose user it cannot map.
 const UNMAPPED: u32 = 65534;
 
 impl OwnAgent {
-    /// Returns `None` if `address` is no IP address with a port.
-    pub fn new(layout: &Layout, address: &str) -> Option<OwnAgent> {
+    /// `address` is that of the agent's API. It is empty if the user may not read it.
+    pub fn new(layout: &Layout, address: &str) -> OwnAgent {
         let files = [layout.file(SECRETS), layout.data.clone()];
         let owners = files.iter().filter_map(|path| Some(fs::metadata(path).ok()?.uid()));
-        let users =
-            owners.filter(|owner| *owner != UNMAPPED).chain([ROOT, rustix::process::geteuid().as_raw()]);
-        Some(OwnAgent { port: address.parse::<SocketAddr>().ok()?.port(), users: users.collect() })
+        let own = rustix::process::geteuid().as_raw();
+        OwnAgent {
+            port: address.parse::<SocketAddr>().map_or(DEFAULT_PORT, |address| address.port()),
+            users: owners.filter(|owner| *owner != UNMAPPED).chain([ROOT, own]).collect(),
+        }
     }
 
-    /// Waits until a process has accepted a new connection. The caller sets the deadline. Other hosts and other ports are
-    /// the user's choice, and pass.
+    /// Checks who has accepted a new connection. Other hosts and other ports are the user's choice, and pass.
     ///
     /// # Errors
     /// Returns why the connection must not get a token.
@@ -39,23 +47,28 @@ impl OwnAgent {
         if stream.peer_addr().map_err(|error| reason(&error))?.port() != self.port {
             return Ok(());
         }
-        let mut pause = Duration::from_millis(1);
-        loop {
-            match stream.peer().map_err(|error| reason(&error))? {
-                Peer::OtherHost => return Ok(()),
-                Peer::User(user) if self.users.contains(&user) => return Ok(()),
-                Peer::User(user) => {
-                    let name = user_name(&fs::read_to_string("/etc/passwd").unwrap_or_default(), user);
-                    return Err(format!(
-                        "a process of the user {name} has this port, so it gets no token; stop that process"
-                    ));
-                }
-                Peer::Unknown if !stream.is_silent() => {
-                    return Err("the connection was closed at once".into());
-                }
-                Peer::Unknown => sleep(pause).await,
-            }
-            pause = PAUSE_MAX.min(2 * pause);
+        let accepted = timeout(ACCEPT_WAIT, accepting_user(stream)).await.map_err(|_| NOT_ACCEPTED)?;
+        let Some(user) = accepted? else { return Ok(()) };
+        if self.users.contains(&user) || unit::running_user().await == Some(user) {
+            return Ok(());
         }
+        let name = user_name(&fs::read_to_string("/etc/passwd").unwrap_or_default(), user);
+        Err(format!(
+            "a process of the user {name} has this port, and gets no token; expected root, the user of lictor.service or the owner of {SECRETS}"
+        ))
+    }
+}
+
+/// Waits until a process has accepted a connection, and returns its user. `None` if the connection leads to another host.
+async fn accepting_user(stream: &Stream) -> Result<Option<u32>, String> {
+    let mut pause = Duration::from_millis(1);
+    loop {
+        match stream.peer().map_err(|error| reason(&error))? {
+            Peer::OtherHost => return Ok(None),
+            Peer::User(user) => return Ok(Some(user)),
+            Peer::Unknown if !stream.is_silent() => return Err("the connection was closed at once".into()),
+            Peer::Unknown => sleep(pause).await,
+        }
+        pause = PAUSE_MAX.min(2 * pause);
     }
 }

@@ -79,8 +79,9 @@ impl Layout {
         serde_json::from_slice(&fs::read(self.file(HOST)).ok()?).ok()
     }
 
+    /// Returns the token in a file. A damaged one does not count as missing.
     pub fn token(&self, name: &str) -> Option<String> {
-        Some(fs::read_to_string(self.file(name)).ok()?.trim().to_string())
+        Some(String::from_utf8_lossy(&fs::read(self.file(name)).ok()?).trim().to_string())
     }
 
     /// Returns the files of this host, if the user may read them.
@@ -88,10 +89,11 @@ impl Layout {
         Layout::candidates().into_iter().find_map(|layout| layout.host().map(|host| (layout, host)))
     }
 
-    /// Returns whether this host may be set up, although the user cannot read its files.
-    pub fn is_hidden() -> bool {
-        let opened = File::open(Layout::candidates()[0].file(HOST));
-        opened.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    /// Returns the files of this host if it may be set up, although the user cannot read them.
+    pub fn find_hidden() -> Option<Layout> {
+        let [layout, ..] = Layout::candidates();
+        let opened = File::open(layout.file(HOST));
+        opened.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied).then_some(layout)
     }
 
     /// Returns the places of the files: those of `lictor init`, and those of an agent that has joined by itself.

@@ -8,7 +8,7 @@ mod render;
 pub mod reset;
 pub mod servers;
 mod setup;
-mod unit;
+pub mod unit;
 pub mod user;
 
 use std::{

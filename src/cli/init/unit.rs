@@ -31,6 +31,11 @@ pub fn has_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
+/// Returns the ID of the user as which the unit runs. `None` while it does not run.
+pub async fn running_user() -> Option<u32> {
+    systemctl(&["show", "--property=UID", "--value", NAME]).await.ok()?.trim().parse().ok()
+}
+
 /// Creates the user `lictor` if it is missing. A unit with `DynamicUser=yes` also runs as this user once it exists, so
 /// that the user can own the secrets.
 pub async fn create_user() -> Result<(), String> {

@@ -6,6 +6,8 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
+use super::own_addresses;
+
 /// Socket in one line of `/proc/net/{tcp,udp}{,6}`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SocketEntry {
@@ -38,18 +40,25 @@ pub fn read(protocol: &str) -> impl Iterator<Item = SocketEntry> {
 
 /// Finds the other end of the TCP connection from `own` to `other`. The user of the listener would prove nothing, because
 /// a process can accept a connection and then leave the port to another one.
-pub(super) fn find_peer(
+pub(super) fn find_peer(own: SocketAddr, other: SocketAddr) -> Peer {
+    // A trial to bind the address would succeed for every address on a host with `ip_nonlocal_bind`.
+    let ip = other.ip().to_canonical();
+    if !ip.is_loopback() && other.ip() != own.ip() && !own_addresses().iter().any(|address| address.ip == ip)
+    {
+        return Peer::OtherHost;
+    }
+    accepting_user(own, other, read("tcp")).map_or(Peer::Unknown, Peer::User)
+}
+
+fn accepting_user(
     own: SocketAddr,
     other: SocketAddr,
     mut table: impl Iterator<Item = SocketEntry>,
-) -> Peer {
+) -> Option<u32> {
     let plain = |address: SocketAddr| (address.ip().to_canonical(), address.port());
-    let (own, other) = (plain(own), plain(other));
-    if !other.0.is_loopback() && other.0 != own.0 {
-        return Peer::OtherHost;
-    }
-    let accepted = table.find(|it| it.inode != 0 && (plain(it.local), plain(it.remote)) == (other, own));
-    accepted.map_or(Peer::Unknown, |entry| Peer::User(entry.uid))
+    let is_other_end =
+        |entry: &SocketEntry| (plain(entry.local), plain(entry.remote)) == (plain(other), plain(own));
+    table.find(|entry| entry.inode != 0 && is_other_end(entry)).map(|entry| entry.uid)
 }
 
 fn parse_entry(line: &str) -> Option<SocketEntry> {
@@ -111,11 +120,11 @@ mod tests {
     #[test]
     fn peer_is_the_user_that_has_accepted_the_connection() {
         for (own, other, expected) in [
-            ("127.0.0.1:1", "127.0.0.1:8500", Peer::User(1000)),
-            ("127.0.0.1:2", "127.0.0.1:8500", Peer::Unknown),
-            ("127.0.0.1:3", "127.0.0.1:8500", Peer::Unknown),
-            ("10.0.0.1:4", "10.0.0.1:8500", Peer::User(7)),
-            ("10.0.0.1:4", "10.0.0.2:8500", Peer::OtherHost),
+            ("127.0.0.1:1", "127.0.0.1:8500", Some(1000)),
+            ("127.0.0.1:2", "127.0.0.1:8500", None),
+            ("127.0.0.1:3", "127.0.0.1:8500", None),
+            ("10.0.0.1:4", "10.0.0.1:8500", Some(7)),
+            ("10.0.0.1:4", "10.0.0.2:8500", None),
         ] {
             let table = [
                 entry("127.0.0.1:8500", "0.0.0.0:0", true, 0, 10),
@@ -124,7 +133,7 @@ mod tests {
                 entry("127.0.0.1:8500", "127.0.0.1:2", false, 0, 0),
                 entry("[::ffff:10.0.0.1]:8500", "[::ffff:10.0.0.1]:4", false, 7, 13),
             ];
-            let found = find_peer(own.parse().unwrap(), other.parse().unwrap(), table.into_iter());
+            let found = accepting_user(own.parse().unwrap(), other.parse().unwrap(), table.into_iter());
             assert_eq!(found, expected, "from {own} to {other}");
         }
     }

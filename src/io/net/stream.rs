@@ -16,7 +16,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 
-use super::socket_table::{self, Peer, find_peer};
+use super::socket_table::{Peer, find_peer};
 use crate::threads::Executor;
 
 /// A TCP connection.
@@ -52,9 +52,7 @@ impl Stream {
     /// Returns who has the other end. A simulated host has no users, so each peer there counts as another host.
     pub fn peer(&self) -> io::Result<Peer> {
         match &self.0 {
-            Kind::System(stream) => {
-                Ok(find_peer(stream.local_addr()?, stream.peer_addr()?, socket_table::read("tcp")))
-            }
+            Kind::System(stream) => Ok(find_peer(stream.local_addr()?, stream.peer_addr()?)),
             #[cfg(feature = "sim")]
             Kind::Simulated(_) => Ok(Peer::OtherHost),
         }

@@ -337,6 +337,17 @@ fn mistakes_are_named_and_repaired() {
             assert!(!refused.is_success() && refused.stderr.contains(hint), "{line}: {refused:?}");
         }
 
+        // Another user takes the port of the stopped agent. Then the unit runs as a user that owns no secrets.
+        ash.sh("systemctl stop lictor; systemd-run -q -u other --uid=daemon systemd-socket-activate -l 127.0.0.1:8500 --inetd -a cat")
+            .success();
+        ash.wait_for("! lictor members 2>&1", "a process of the user daemon has this port");
+        assert_fails(&ash.type_line("lictor members -token own", ""), &["a process of the user daemon"]);
+        ash.sh("systemctl stop other; mkdir -p /run/systemd/system/lictor.service.d; chmod 644 /etc/lictor.d/secrets.hcl
+            printf '[Service]\\nDynamicUser=no\\nUser=nobody\\n' >/run/systemd/system/lictor.service.d/user.conf
+            systemctl daemon-reload; systemctl start lictor").success();
+        ash.wait_for("lictor members", "oak");
+        ash.sh("systemctl stop lictor; rm -r /run/systemd/system/lictor.service.d; lictor init").success();
+
         // A file is broken, and then only root can read it.
         ash.sh("echo 'service {' >/etc/lictor.d/db.hcl").success();
         assert_fails(&ash.sh("systemctl reload lictor"), &[]);

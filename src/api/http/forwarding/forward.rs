@@ -72,9 +72,10 @@ pub fn head(forwarded: &HttpRequest) -> Result<Request<()>, String> {
     // This version needs no `Host` header.
     *request.version_mut() = Version::HTTP_10;
     for (name, value) in &forwarded.headers {
-        if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), value.parse()) {
-            request.headers_mut().insert(name, value);
-        }
+        let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), value.parse()) else {
+            return Err(invalid("an invalid header"));
+        };
+        request.headers_mut().insert(name, value);
     }
     Ok(request)
 }

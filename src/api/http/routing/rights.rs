@@ -324,11 +324,15 @@ pub fn token(query: &Query, headers: &HeaderMap) -> Secret {
     Secret(bearer(&header_text(headers, AUTHORIZATION)).unwrap_or_default().into())
 }
 
-/// Returns the token in the value of `Authorization`. If a damaged separator follows the scheme, it is part of the token.
+/// Returns the token in the value of `Authorization`. If the scheme is a damaged `Bearer`, the whole value is the token,
+/// so that the request is refused.
 fn bearer(value: &str) -> Option<&str> {
-    let (scheme, token) = value.split_at_checked("bearer".len())?;
-    let is_other_scheme = token.starts_with(|next: char| next.is_ascii_alphanumeric() || next == '-');
-    (scheme.eq_ignore_ascii_case("bearer") && !is_other_scheme).then(|| token.trim_ascii())
+    let (scheme, token) = value.split_once([' ', '\t']).unwrap_or((value, ""));
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(token.trim_ascii());
+    }
+    let is_quoted = scheme.trim_start_matches(['"', '\'']).eq_ignore_ascii_case("bearer");
+    (is_quoted || !scheme.is_ascii()).then_some(value)
 }
 
 /// Adds the agent's default token to a request without a token. Returns whether it had none.
@@ -371,7 +375,9 @@ mod tests {
             ("", vec![("authorization", "Basic c")], ""),
             ("", vec![("authorization", "Bearer-Other c")], ""),
             ("", vec![("authorization", "Bearer\tc")], "c"),
-            ("", vec![("authorization", "Bearer\u{a0}c")], "\u{a0}c"),
+            ("", vec![("authorization", "Bearer\u{a0}c")], "Bearer\u{a0}c"),
+            ("", vec![("authorization", "\u{200b}Bearer c")], "\u{200b}Bearer c"),
+            ("", vec![("authorization", "'Bearer c'")], "'Bearer c'"),
             ("", vec![("authorization", "Bearer “c”")], "“c”"),
             ("", vec![("x-consul-token", "b\u{200b}"), ("authorization", "Bearer c")], "b\u{200b}"),
             ("", vec![], ""),
