@@ -84,7 +84,12 @@ const CHANGES: [Kind; 9] = [
     |choice| Fault::ChangeAddress(choice.servers.clone()),
     |choice| Fault::RollBack(vec![choice.host()]),
     |choice| Fault::Restore(choice.host()),
-    |choice| Fault::Recover(choice.servers[choice.random.usize(..choice.servers.len())]),
+    |choice| {
+        // A read replica would keep its vote, which is a problem until an operator ends it.
+        let mut voters = choice.servers.clone();
+        voters.retain(|at| !choice.world.hosts[*at].is_read_replica);
+        Fault::Recover(voters[choice.random.usize(..voters.len())])
+    },
     |choice| Fault::Lose(choice.host()),
     |choice| Fault::RollBack(choice.servers.clone()),
     |choice| Fault::Restart(choice.world.all()),

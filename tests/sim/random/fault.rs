@@ -216,6 +216,10 @@ impl Fault {
                 hosts.iter().for_each(|at| world.network.machine(*at).disk.set_slowness(*millis))
             }
             Fault::Syncs(hosts, syncs) => {
+                // One attempt at every kind of write then takes minutes, and a single election can end it.
+                if matches!(syncs, Syncs::Take(_)) {
+                    world.deadline *= 3;
+                }
                 hosts.iter().for_each(|at| world.network.machine(*at).disk.set_syncs(*syncs))
             }
             Fault::NoDescriptors(at) => world.network.machine(*at).set_descriptors_free(false),

@@ -16,6 +16,7 @@ scenarios![
     failed_instance_of_a_narrowed_token_leaves_dns_through_any_server: 0..3,
     client_agent_keeps_its_own_instances,
     foreign_server_does_not_answer_for_its_datacenter: 0..2,
+    client_agent_does_not_write_to_a_foreign_server,
 ];
 
 /// Found by the seed 89 of `random::faults`. A client agent must recognize the refusal of the leader, also if a follower has passed it on.
@@ -127,6 +128,34 @@ fn foreign_server_does_not_answer_for_its_datacenter() {
         assert!(written.len() >= 40, "only {} writes have succeeded", written.len());
         for path in written {
             assert!(world.api(3).get(&path).is_ok_and(|entries| entries.is_array()), "{path} is lost");
+        }
+    });
+}
+
+/// Found by the seed 20120 of `random::faults`. The leader returns with a datacenter of its own, before gossip has noticed its end.
+fn client_agent_does_not_write_to_a_foreign_server() {
+    World::run(&[(3, 3)], "", |world| {
+        let (leader, clients) = (world.leader("dc1"), world.clients("dc1"));
+        // After a few writes, a client agent sends them straight to the leader.
+        for at in clients.repeat(20) {
+            world.api(at).put("/v1/kv/before", "1").unwrap();
+        }
+        world.cut_off(&[leader]);
+        world.wipe(leader);
+        world.hosts[leader].is_foreign = true;
+        world.start(leader);
+        let file = world.hosts[leader].data().join("datacenter.json");
+        world.wait("another datacenter", |_| std::fs::metadata(&file).map_err(|error| error.to_string()));
+        world.network.heal();
+        let mut written = Vec::new();
+        for (number, at) in clients.repeat(10).into_iter().enumerate() {
+            let path = format!("/v1/kv/{number}");
+            written.extend(world.api(at).put(&path, "1").ok().map(|_| path));
+        }
+        assert!(written.len() >= 25, "only {} writes have succeeded", written.len());
+        for path in written {
+            let entries = world.api((leader + 1) % 3).get(&path);
+            assert!(entries.is_ok_and(|entries| entries.is_array()), "{path} is lost");
         }
     });
 }
