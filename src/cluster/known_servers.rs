@@ -20,7 +20,7 @@ use super::{
 use lictor_catalog::{Subscribe, Text};
 use lictor_gossip::{Member, Members, Status};
 use lictor_io::{atomic_file, task::spawn_blocking};
-use lictor_rpc::Address;
+use lictor_rpc::{Address, ServerIdentity};
 
 /// The datacenter to which this agent belongs.
 pub(super) struct OwnDatacenter {
@@ -85,8 +85,7 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
         }
         let id = choice.affiliation.id;
         own.id.send_if_modified(|known| std::mem::replace(known, id) != id);
-        let is_confirmed = known.values().any(|it| it.status == Status::Alive && announced_id(it) == id);
-        cluster.rpc.expect_datacenter(id.filter(|_| is_confirmed));
+        expect_datacenter(&cluster, id, &known);
         let servers = cluster.other_servers(&known);
         if cluster.rpc.update(&servers, member_count) {
             tracing::info!(servers = servers.len(), "found a server");
@@ -108,6 +107,23 @@ pub async fn follow_servers(cluster: Arc<Cluster>) {
             changed = members.changed() => if changed.is_err() { return },
             () = is_due => {}
         }
+    }
+}
+
+/// Restricts requests to servers with this ID, while gossip shows a living one. A server with another ID may have the
+/// address of a former one before gossip has noticed the change.
+fn expect_datacenter(cluster: &Cluster, id: Option<Uuid>, known: &Members) {
+    let server = known.values().find(|it| it.status == Status::Alive && announced_id(it) == id);
+    cluster.rpc.expect_datacenter(id.filter(|_| server.is_some()));
+    // A server sends its own identity.
+    if cluster.server().is_some() {
+        return;
+    }
+    match id.zip(server) {
+        Some((datacenter_id, server)) => {
+            cluster.rpc.set_identity(ServerIdentity { datacenter_id, node: server.name.clone() })
+        }
+        None => cluster.rpc.clear_identity(),
     }
 }
 

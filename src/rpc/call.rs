@@ -152,10 +152,15 @@ impl Client {
         Client { shared: self.shared.clone(), target: Some(address), prefers_leader: false }
     }
 
-    /// Sets the identity of this server, so that servers of another datacenter reject its requests. Client agents have
-    /// no identity. A client for another datacenter gets the identity of a server there.
+    /// Sets the identity of this server, so that servers of another datacenter reject its requests. A client agent and a
+    /// client for another datacenter get the identity of one of their servers.
     pub fn set_identity(&self, identity: ServerIdentity) {
         self.shared.identity.store(Some(Arc::new(identity)));
+    }
+
+    /// Lets servers with any datacenter ID accept the requests again.
+    pub fn clear_identity(&self) {
+        self.shared.identity.store(None);
     }
 
     pub fn identity(&self) -> Option<Arc<ServerIdentity>> {

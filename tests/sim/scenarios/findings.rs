@@ -132,30 +132,23 @@ fn foreign_server_does_not_answer_for_its_datacenter() {
     });
 }
 
-/// Found by the seed 20120 of `random::faults`. The leader returns with a datacenter of its own, before gossip has noticed its end.
+/// Found by the seed 20120 of `random::faults`. A server returns with a datacenter of its own, before gossip has noticed its end.
 fn client_agent_does_not_write_to_a_foreign_server() {
-    World::run(&[(3, 3)], "", |world| {
-        let (leader, clients) = (world.leader("dc1"), world.clients("dc1"));
-        // After a few writes, a client agent sends them straight to the leader.
-        for at in clients.repeat(20) {
-            world.api(at).put("/v1/kv/before", "1").unwrap();
-        }
-        world.cut_off(&[leader]);
-        world.wipe(leader);
-        world.hosts[leader].is_foreign = true;
-        world.start(leader);
-        let file = world.hosts[leader].data().join("datacenter.json");
+    World::run(&[(3, 1)], "", |world| {
+        world.cut_off(&[0]);
+        world.wipe(0);
+        world.hosts[0].is_foreign = true;
+        world.start(0);
+        let file = world.hosts[0].data().join("datacenter.json");
         world.wait("another datacenter", |_| std::fs::metadata(&file).map_err(|error| error.to_string()));
         world.network.heal();
-        let mut written = Vec::new();
-        for (number, at) in clients.repeat(10).into_iter().enumerate() {
-            let path = format!("/v1/kv/{number}");
-            written.extend(world.api(at).put(&path, "1").ok().map(|_| path));
-        }
-        assert!(written.len() >= 25, "only {} writes have succeeded", written.len());
-        for path in written {
-            let entries = world.api((leader + 1) % 3).get(&path);
-            assert!(entries.is_ok_and(|entries| entries.is_array()), "{path} is lost");
-        }
+        // The client agent has no other choice.
+        world.kill(1);
+        world.kill(2);
+        assert!(world.api(3).put("/v1/kv/key", "1").is_err(), "the foreign server has confirmed a write");
+        world.start(1);
+        world.start(2);
+        world.wait("a write", |world| world.api(3).put("/v1/kv/key", "1"));
+        assert!(world.api(1).get("/v1/kv/key").is_ok_and(|entries| entries.is_array()), "the write is lost");
     });
 }
