@@ -24,7 +24,8 @@ use super::{
 };
 use crate::{ClientAgent, Cluster, WriteError, affects_all_calls, now};
 use lictor_catalog::{
-    COMMAND_VERSION, Command, Key, Reply, Service, Subscribe, Topic, WakeReason, Watcher, fold,
+    COMMAND_VERSION, Command, Key, NodeEntry, Reply, SERF_HEALTH, Service, Subscribe, Topic, WakeReason,
+    Watcher, fold,
 };
 use lictor_check::CheckUpdate;
 use lictor_io::supervisor::{Kind, Work};
@@ -62,6 +63,8 @@ struct SyncState {
     is_current: bool,
     /// Whether a write may still change the catalog, because neither it nor a later one was confirmed.
     has_unconfirmed_write: bool,
+    /// Whether a comparison has read the node from the catalog.
+    has_seen_catalog: bool,
     /// Time of the first comparison.
     started: Option<Instant>,
     /// Why the last request has failed or was rejected.
@@ -116,6 +119,11 @@ impl Registrations {
             None => client.and_then(ClientAgent::own_node),
         };
         let entry = entry.as_deref();
+        // The process before a restart may have left a change of health that the leader commits only later.
+        if !sync.has_seen_catalog && outcome == Outcome::Written {
+            sync.has_seen_catalog = true;
+            sync.has_unconfirmed_write |= entry.is_some_and(has_checks_of_an_agent);
+        }
         let version = raft.map(|raft| raft.command_version()).or(client.map(ClientAgent::command_version));
         let version = version.unwrap_or(COMMAND_VERSION);
         let (writes, causes) = {
@@ -305,6 +313,11 @@ impl Registrations {
             );
         }
     }
+}
+
+fn has_checks_of_an_agent(entry: &NodeEntry) -> bool {
+    entry.checks().iter().any(|check| *check.id != *SERF_HEALTH)
+        || entry.instances().any(|instance| !instance.checks.is_empty())
 }
 
 /// Stores the results of checks, and deregisters services that are critical for too long.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::{
-    simulator::disk::Syncs,
+    simulator::{disk::Syncs, seed},
     support::{
         run,
         system::{Instant, thread},
@@ -18,7 +18,7 @@ scenarios![
     host_that_the_leader_keeps_is_out_until_gossip_finds_it,
     failure_on_a_host_without_port_8300_reaches_the_others,
     failure_reaches_the_others_if_its_host_hears_the_leader_but_cannot_write,
-    write_that_arrives_late_is_corrected,
+    write_that_arrives_late_is_corrected: 0..2,
     report_puts_no_instance_in_while_there_is_a_leader,
     report_ends_when_the_servers_have_contact_and_deny_the_write,
 ];
@@ -207,19 +207,24 @@ fn failure_reaches_the_others_if_its_host_hears_the_leader_but_cannot_write() {
 }
 
 /// The agent compares with a catalog that lacks its unconfirmed write, and finds no difference. A sole server stays the
-/// leader, so no election causes another comparison.
+/// leader, so no election causes another comparison. With the seed 1, a client agent forgets its write by a restart.
 fn write_that_arrives_late_is_corrected() {
-    World::run(&[(1, 0)], "", |world| {
-        add_check(world, 0);
+    let at = seed() as usize % 2;
+    World::run(&[(1, at)], "", |world| {
+        add_check(world, at);
         world.network.machine(0).disk.set_syncs(Syncs::Hang);
-        set_check(world, 0, "fail");
-        set_check(world, 0, "pass");
+        set_check(world, at, "fail");
+        set_check(world, at, "pass");
+        if at == 1 {
+            world.start(at);
+        }
         thread::park_timeout(Duration::from_secs(15));
         world.network.machine(0).disk.set_syncs(Syncs::Work);
         world.deadline = Duration::from_secs(8);
         for (what, expected) in [("the late failure", false), ("its correction", true)] {
-            world
-                .wait(what, |world| (is_passing(world, 0, 0) == expected).then_some(()).ok_or(String::new()));
+            world.wait(what, |world| {
+                (is_passing(world, 0, at) == expected).then_some(()).ok_or(String::new())
+            });
         }
     });
 }
