@@ -6,7 +6,10 @@
 //! 4. While an answer has been wrong for 30 s, the status of the agent is not green. An [`Exception`] does not suspend
 //!    this rule; `is_wrong` says which answers count.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use hickory_proto::op::ResponseCode;
 
@@ -55,6 +58,8 @@ pub struct Model {
     failed: BTreeMap<usize, Option<u64>>,
     /// The hosts that were in `failed` before the last observation.
     failed_before: Vec<usize>,
+    /// The hosts in `failed` that were missing while a majority ran, which may have taken their vote.
+    missed: BTreeSet<usize>,
     /// When each agent has started last.
     starts: Vec<u64>,
 }
@@ -124,6 +129,7 @@ impl Model {
             views,
             failed: BTreeMap::new(),
             failed_before: Vec::new(),
+            missed: BTreeSet::new(),
         }
     }
 
@@ -153,12 +159,14 @@ impl Model {
                 facts.is_member(at) && host.serves && !host.has_poor_network && !host.may_be_exiting();
             if !is_seen && !facts.majority(&host.datacenter).is_empty() {
                 self.failed.insert(at, None);
+                self.missed.insert(at);
             } else if let Some(since) = self.failed.get_mut(&at) {
-                let can_store = can_store(facts, &host.datacenter, &self.failed_before);
+                let can_store = can_store(facts, &host.datacenter, &self.failed_before, &self.missed);
                 follow(since, now, is_seen && can_store && facts.reach(at) == Reach::Full);
             }
         }
         self.failed.retain(|_, since| since.is_none_or(|since| now < since + RETURN));
+        self.missed.retain(|at| self.failed.contains_key(at));
     }
 
     fn follow_view(&self, view: &mut View, at: usize, datacenter: &str, before: &Facts) {
@@ -177,7 +185,7 @@ impl Model {
             view.lagged_at = Some(self.now);
         }
         view.wrong.take_if(|_| !facts.hosts[at].responds);
-        let can_store = can_store(facts, datacenter, &self.failed_before);
+        let can_store = can_store(facts, datacenter, &self.failed_before, &self.missed);
         let observer = Observer {
             at,
             can_store,
@@ -360,12 +368,16 @@ fn is_wrong(facts: &Facts, at: usize, datacenter: &str, answer: &Answer) -> bool
 }
 
 /// Returns whether the servers can store changes of health. A voter in `failed` may have lost its vote, so all others
-/// are needed then.
-fn can_store(facts: &Facts, datacenter: &str, failed: &[usize]) -> bool {
+/// are needed then. A voter in `missed` that has returned may still lack its vote, while one that is away keeps its own.
+fn can_store(facts: &Facts, datacenter: &str, failed: &[usize], missed: &BTreeSet<usize>) -> bool {
     let voters = facts.agents(datacenter).filter(|at| facts.hosts[*at].role == Role::Voter);
-    let (doubtful, others): (Vec<usize>, Vec<usize>) = voters.partition(|at| failed.contains(at));
-    let is_able = |at: &usize| facts.hosts[*at].is_well() && facts.reach(*at) == Reach::Full;
-    facts.can_store(datacenter) && (doubtful.is_empty() || others.iter().all(is_able))
+    let (able, unable): (Vec<usize>, Vec<usize>) =
+        voters.partition(|at| facts.hosts[*at].is_well() && facts.reach(*at) == Reach::Full);
+    let is_failed = |at: &usize| failed.contains(at);
+    let has_all_others = !able.iter().chain(&unable).any(is_failed) || unable.iter().all(is_failed);
+    let certain = able.iter().filter(|at| !missed.contains(at)).count();
+    let has_certain_majority = certain == able.len() || unable.is_empty() || certain > unable.len();
+    facts.can_store(datacenter) && has_all_others && has_certain_majority
 }
 
 /// Returns whether the gossip that an agent relies on reaches a host reliably, so that it must not report a failure.

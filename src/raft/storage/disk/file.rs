@@ -21,8 +21,8 @@ impl LogFile {
 
 impl StorageBackend for LogFile {
     fn set_len(&self, length: u64) -> io::Result<()> {
-        let before = self.len()?;
-        disk::before_write(&self.file, before.min(length)..before.max(length))?;
+        // A file grows in one step and without a write, so the range is empty then.
+        disk::before_write(&self.file, length..self.len()?.max(length))?;
         self.backend.set_len(length)
     }
 
