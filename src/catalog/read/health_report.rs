@@ -31,6 +31,9 @@ const ENTRY_CHARS: usize = 5;
 const HEALTHS: [Health; 4] = [Health::Passing, Health::Warning, Health::Unknown, Health::Critical];
 
 impl HealthReport {
+    /// Name of the tag that has the report of a member.
+    pub const TAG: &str = "lictor_health";
+
     /// Creates a report from the IDs of instances and their health.
     pub fn new<'a>(
         node_id: Uuid,

@@ -17,7 +17,7 @@ use super::{
         FailureConfidence, is_healthy, is_server, reap, reconcile, reconcile_own, serf_health, unknown,
     },
 };
-use lictor_catalog::{Catalog, Command, Key, NodeEntry, fold};
+use lictor_catalog::{Catalog, Command, HealthReport, Key, NodeEntry, fold};
 use lictor_gossip::{self as gossip, Members};
 
 /// Suspicion settings of the gossip pool. They define which failures happen at the same time.
@@ -46,6 +46,8 @@ pub struct MemberReconciler {
     /// Members that had already failed or left when this server became the leader, although the catalog has them as
     /// healthy, and the time at which they are compared.
     doubtful: BTreeMap<Key, Instant>,
+    /// Members that are alive again with a report of health, and the time until which their agents can write it first.
+    reporting: BTreeMap<Key, Instant>,
     /// The time at which a new leader compares the living members once more.
     second_comparison: Option<Instant>,
     detector: MassFailureDetector,
@@ -70,6 +72,9 @@ const UNKNOWN_REMOVED_AFTER: Duration = Duration::from_secs(180);
 /// Delay before a new leader writes that a member has failed or left, if the catalog has it as healthy. This server may
 /// have been cut off until a moment ago. Gossip then corrects its list of members within this time.
 const DOUBT_DELAY: Duration = Duration::from_secs(15);
+/// Longest delay before a failed member is written as alive, while it reports health that the catalog lacks. Its failed
+/// instances would return until its agent has written them.
+const REPORT_DELAY: Duration = Duration::from_secs(5);
 /// Delay before a node is removed again that was registered after its agent had left. It may be a late write,
 /// or the agent may have rejoined, which gossip reports later.
 const REMOVE_AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -105,6 +110,7 @@ impl MemberReconciler {
             left: BTreeSet::new(),
             returned: BTreeMap::new(),
             doubtful: BTreeMap::new(),
+            reporting: BTreeMap::new(),
             second_comparison: None,
             detector: MassFailureDetector::new(detector, seed),
             suspicion,
@@ -139,6 +145,7 @@ impl MemberReconciler {
                 DiffItem::Remove(key, _) => {
                     self.member_recovered(key);
                     self.doubtful.remove(key);
+                    self.reporting.remove(key);
                     self.left.remove(key);
                     self.pending.insert(key.clone(), 0);
                 }
@@ -157,6 +164,13 @@ impl MemberReconciler {
         self.doubtful.remove(key);
         self.pending.insert(key.clone(), 0);
         let status = self.members.get(key).map(|member| member.status);
+        let has_report = self.members.get(key).is_some_and(|member| member.tag(HealthReport::TAG).is_some());
+        let is_written_as_failed = catalog.node(key).is_some_and(|entry| !is_healthy(entry));
+        if status == Some(gossip::Status::Alive) && has_report && is_written_as_failed {
+            self.reporting.entry(key.clone()).or_insert(now + REPORT_DELAY);
+        } else {
+            self.reporting.remove(key);
+        }
         if status == Some(gossip::Status::Left) && *key != self.own_key {
             self.left.insert(key.clone());
         } else {
@@ -215,9 +229,8 @@ impl MemberReconciler {
             let alive = self.members.iter().filter(|(_, member)| member.status == gossip::Status::Alive);
             self.pending.extend(alive.map(|(key, _)| (key.clone(), 0)));
         }
-        let doubtful = self.doubtful.extract_if(.., |_, at| *at <= now);
-        for (key, _) in doubtful.chain(self.returned.extract_if(.., |_, at| *at <= now)) {
-            self.pending.insert(key, 0);
+        for delayed in [&mut self.doubtful, &mut self.returned, &mut self.reporting] {
+            self.pending.extend(delayed.extract_if(.., |_, at| *at <= now).map(|(key, _)| (key, 0)));
         }
         let overdue = self.awaited().filter(|(_, until)| *until <= now).map(|(key, _)| key.clone());
         for key in overdue.collect::<Vec<_>>() {
@@ -277,7 +290,8 @@ impl MemberReconciler {
     /// Returns the time at which `judge` must run again.
     pub fn due(&self) -> Option<Instant> {
         let delayed =
-            self.returned.values().chain(self.doubtful.values()).chain(&self.second_comparison).copied();
+            [&self.doubtful, &self.returned, &self.reporting].into_iter().flat_map(BTreeMap::values);
+        let delayed = delayed.chain(&self.second_comparison).copied();
         self.detector.due().into_iter().chain(delayed).chain(self.awaited().map(|(_, until)| until)).min()
     }
 
@@ -332,7 +346,10 @@ impl MemberReconciler {
             true => FailureConfidence::Unconfirmed,
             false => FailureConfidence::Confirmed,
         };
-        if self.doubtful.contains_key(key) || self.detector.is_unchecked(key) {
+        if self.doubtful.contains_key(key)
+            || self.reporting.contains_key(key)
+            || self.detector.is_unchecked(key)
+        {
             return None;
         }
         if let Some(member) = self.members.get(key) {

@@ -11,6 +11,7 @@ use crate::{
     identity::Id,
     settings::JournalEntry,
     wire::{
+        item::Item,
         packet::{Body, Packet},
         stream::{Row, State},
     },
@@ -64,6 +65,11 @@ impl Machine {
         if let Some(mut entry) = self.table.get(me.key).cloned() {
             entry.id = me;
             entry.state = State::Alive;
+            // The others have missed the tags that were set while they had this node as failed. They must get them with the
+            // new identity, and not at the next comparison of tables. A member that has them does not pass them on.
+            if let Some(stored) = &entry.record {
+                self.broadcast(&Item::Record { id: me, record: stored.record() });
+            }
             self.table.insert(entry);
         }
         self.emit(PoolEvent::Save(JournalEntry::Generation(me.generation)));

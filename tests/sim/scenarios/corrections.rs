@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::{
-    simulator::{disk::Syncs, seed},
+    simulator::disk::Syncs,
     support::{
         run,
         system::{Instant, thread},
@@ -18,7 +18,9 @@ scenarios![
     host_that_the_leader_keeps_is_out_until_gossip_finds_it,
     failure_on_a_host_without_port_8300_reaches_the_others,
     failure_reaches_the_others_if_its_host_hears_the_leader_but_cannot_write,
-    write_that_arrives_late_is_corrected: 0..2,
+    write_that_arrives_late_is_corrected,
+    write_from_before_a_restart_is_corrected: 0..3,
+    instance_that_died_in_a_partition_does_not_return_with_its_host: 0..4,
     report_puts_no_instance_in_while_there_is_a_leader,
     report_ends_when_the_servers_have_contact_and_deny_the_write,
 ];
@@ -207,24 +209,78 @@ fn failure_reaches_the_others_if_its_host_hears_the_leader_but_cannot_write() {
 }
 
 /// The agent compares with a catalog that lacks its unconfirmed write, and finds no difference. A sole server stays the
-/// leader, so no election causes another comparison. With the seed 1, a client agent forgets its write by a restart.
+/// leader, so no election causes another comparison.
 fn write_that_arrives_late_is_corrected() {
-    let at = seed() as usize % 2;
-    World::run(&[(1, at)], "", |world| {
-        add_check(world, at);
+    World::run(&[(1, 0)], "", |world| {
+        add_check(world, 0);
         world.network.machine(0).disk.set_syncs(Syncs::Hang);
-        set_check(world, at, "fail");
-        set_check(world, at, "pass");
-        if at == 1 {
-            world.start(at);
-        }
+        set_check(world, 0, "fail");
+        set_check(world, 0, "pass");
         thread::park_timeout(Duration::from_secs(15));
         world.network.machine(0).disk.set_syncs(Syncs::Work);
-        world.deadline = Duration::from_secs(8);
-        for (what, expected) in [("the late failure", false), ("its correction", true)] {
-            world.wait(what, |world| {
-                (is_passing(world, 0, at) == expected).then_some(()).ok_or(String::new())
-            });
+        wait_for_late_failure_and_correction(world, 0);
+    });
+}
+
+/// Found by the seed 20002 of the short storms. A follower restarts while its write waits for a majority, and the pause is
+/// too short for an election.
+fn write_from_before_a_restart_is_corrected() {
+    World::run(&[(3, 0)], "", |world| {
+        let at = (world.leader("dc1") + 1) % 3;
+        add_check(world, at);
+        let set_syncs = |world: &World, syncs| {
+            world.others(&[at]).iter().for_each(|other| world.network.machine(*other).disk.set_syncs(syncs))
+        };
+        set_syncs(world, Syncs::Hang);
+        let (api, secret) = (world.api(at), &world.hosts[at].token.clone());
+        thread::scope(|scope| {
+            // These requests would wait for the write.
+            for path in ["/v1/agent/check/fail/up", "/v1/agent/check/pass/up"] {
+                scope.spawn(move || api.exchange(secret, "PUT", path, b""));
+                thread::park_timeout(Duration::from_millis(200));
+            }
+            world.start(at);
+        });
+        thread::park_timeout(Duration::from_secs(4));
+        set_syncs(world, Syncs::Work);
+        wait_for_late_failure_and_correction(world, at);
+    });
+}
+
+fn wait_for_late_failure_and_correction(world: &mut World, at: usize) {
+    world.deadline = Duration::from_secs(8);
+    for (what, expected) in [("the late failure", false), ("its correction", true)] {
+        world.wait(what, |world| (is_passing(world, at, at) == expected).then_some(()).ok_or(String::new()));
+    }
+}
+
+/// The catalog still has the check as passing, and the host has sent its report while no other member could hear it.
+fn instance_that_died_in_a_partition_does_not_return_with_its_host() {
+    World::run(&[(3, 2)], "", |world| {
+        let (host, others) = (3, &world.others(&[3]));
+        add_check(world, host);
+        world.cut_off(&[host]);
+        set_check(world, host, "fail");
+        world.wait_for_web(others, "dc1", others);
+        thread::park_timeout(Duration::from_secs(20));
+        world.network.heal();
+        let (start, address) = (Instant::now(), world.hosts[host].address);
+        let is_back = || {
+            let checks = world.api(0).get("/v1/health/node/dc1-c1").unwrap();
+            let mut checks = checks.as_array().unwrap().iter();
+            checks.any(|check| check["CheckID"] == "serfHealth" && check["Status"] == "passing")
+        };
+        loop {
+            let was_back = is_back();
+            assert!(!is_passing(world, 0, host), "the catalog has the instance as healthy");
+            for at in others {
+                let answer = world.api(*at).resolve("web.service.consul").unwrap();
+                assert!(!answer.addresses.contains(&address), "{} returns {answer:?}", world.hosts[*at].name);
+            }
+            if was_back {
+                break;
+            }
+            assert!(start.elapsed() < Duration::from_secs(60), "the host does not return");
         }
     });
 }

@@ -15,8 +15,7 @@ use uuid::Uuid;
 
 use lictor_catalog::{Health, HealthReport, Key, NodeEntry, SERF_HEALTH, fold_key};
 
-/// Name of the tag that has the report of a member.
-pub const TAG: &str = "lictor_health";
+pub const TAG: &str = HealthReport::TAG;
 /// Maximum number of instances that an agent lists in gossip. Beyond it, failures come before recoveries.
 pub const LISTED_MAX: usize = 64;
 /// Time without a leader after which an agent reports by gossip. An election or a change of the server takes less.
