@@ -11,7 +11,7 @@ use hyper::{
 };
 
 use crate::http::{
-    request::{new_call::header_text, query},
+    request::{header::header_text, query},
     transport::ResponseBody,
 };
 use lictor_catalog::Caller;

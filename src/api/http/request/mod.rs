@@ -3,6 +3,7 @@
 pub(crate) mod blocking_query;
 pub(crate) mod call;
 pub(crate) mod empty_prefix;
+pub(crate) mod header;
 pub(crate) mod new_call;
 pub(crate) mod query;
 pub(crate) mod selection;

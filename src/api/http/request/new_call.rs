@@ -1,14 +1,14 @@
 //! Turns the head of a request into a [`Call`].
 
-use std::{borrow::Cow, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::{
     HeaderMap, Request,
-    header::{ACCEPT, AsHeaderName, CACHE_CONTROL, HeaderName, HeaderValue, USER_AGENT},
+    header::{ACCEPT, CACHE_CONTROL, HeaderName, USER_AGENT},
 };
 
-use super::{Api, Call, Query, query};
+use super::{Api, Call, Query, header::header_text, query};
 use crate::http::{
     forwarding::forward,
     response::HttpError,
@@ -73,12 +73,6 @@ pub fn call_again(api: &Arc<Api>, route: &Route, request: &HttpRequest) -> Resul
 pub fn caller_of(request: &HttpRequest) -> Caller {
     let address = request.source;
     Caller { node: request.node.clone(), address, connection: address, ..Caller::default() }
-}
-
-/// Returns the value of a header. Empty if there is none. Bytes that are not UTF-8 become U+FFFD, so that a damaged value
-/// does not count as a missing one.
-pub fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Cow<'_, str> {
-    String::from_utf8_lossy(headers.get(name).map_or(&[], HeaderValue::as_bytes))
 }
 
 /// Returns the elements of a list header, without spaces around them.

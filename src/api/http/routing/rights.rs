@@ -12,7 +12,7 @@ use hyper::{
 use super::{Requirement, Route};
 use crate::http::{
     agent::Pending,
-    request::{Api, Call, Query, new_call::header_text},
+    request::{Api, Call, Query, header::header_text},
     response::{HttpError, Outcome},
 };
 use lictor_catalog::{

@@ -4,7 +4,7 @@ use hyper::{HeaderMap, Method, header::HeaderName};
 
 use crate::http::{
     agent::Pending,
-    request::{Call, Query, new_call::header_text},
+    request::{Call, Query, header::header_text},
     response::{HttpError, Outcome},
     settings::Limits,
 };
