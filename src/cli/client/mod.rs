@@ -270,7 +270,7 @@ impl Client {
         let own = own.filter(|(_, host)| client.base.strip_prefix("http://") == Some(&host.http_addr));
         client.standby = own.as_ref().and_then(|(layout, _)| layout.standby());
         if let Some((layout, _)) = own.filter(|_| client.token.is_none()) {
-            // A line break or another control character would make the header invalid. The servers refuse the result.
+            // A header cannot contain control characters. They become `?`, so that a damaged token is sent and refused.
             let read = |name| HeaderValue::from_str(&layout.token(name)?.replace(char::is_control, "?")).ok();
             (client.token, client.administrator) = (read(HOST_TOKEN), read(ADMIN_TOKEN));
             client.has_host_token = client.token.is_some();

@@ -1,4 +1,5 @@
-//! Tells the agent of this host from another process at its port. Any local user can listen there while the agent is down.
+//! Checks that the process at the port of the local agent belongs to a trusted user. Any local user can listen on that
+//! port while the agent is down.
 
 use std::{fs, net::SocketAddr, os::unix::fs::MetadataExt, time::Duration};
 
@@ -17,18 +18,18 @@ pub struct OwnAgent {
     users: Vec<u32>,
 }
 
-/// Time in which a process must accept the connection. It is shorter than the deadline for connecting, whose error says less.
+/// Time in which a process must accept the connection. It is below the connect timeout, so that the user gets this error.
 const ACCEPT_WAIT: Duration = Duration::from_secs(9);
 /// Longest time between two readings of the table of sockets.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 const NOT_ACCEPTED: &str = "no process of this host has accepted the connection; if a firewall rule forwards the port, pass its target with -http-addr";
 const DEFAULT_PORT: u16 = 8500;
 const ROOT: u32 = 0;
-/// The user `nobody`. The kernel also shows it as the owner of a file whose user it cannot map.
+/// The overflow user ID. The kernel shows it as the owner of files whose real owner it cannot map, so it proves nothing.
 const UNMAPPED: u32 = 65534;
 
 impl OwnAgent {
-    /// `address` is that of the agent's API. It is empty if the user may not read it.
+    /// `address` is the address of the agent's HTTP API. If it is empty, the default port is checked.
     pub fn new(layout: &Layout, address: &str) -> OwnAgent {
         let files = [layout.file(SECRETS), layout.data.clone()];
         let owners = files.iter().filter_map(|path| Some(fs::metadata(path).ok()?.uid()));
@@ -39,7 +40,7 @@ impl OwnAgent {
         }
     }
 
-    /// Checks who has accepted a new connection. Other hosts and other ports are the user's choice, and pass.
+    /// Checks which user has accepted a new connection. Connections to other hosts or other ports are not checked.
     ///
     /// # Errors
     /// Returns why the connection must not get a token.

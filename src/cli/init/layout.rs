@@ -89,7 +89,7 @@ impl Layout {
         Layout::candidates().into_iter().find_map(|layout| layout.host().map(|host| (layout, host)))
     }
 
-    /// Returns the files of this host if it may be set up, although the user cannot read them.
+    /// Returns the directories of this host if the user has no permission to read `host.json` there.
     pub fn find_hidden() -> Option<Layout> {
         let [layout, ..] = Layout::candidates();
         let opened = File::open(layout.file(HOST));

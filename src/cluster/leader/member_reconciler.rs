@@ -46,7 +46,7 @@ pub struct MemberReconciler {
     /// Members that had already failed or left when this server became the leader, although the catalog has them as
     /// healthy, and the time at which they are compared.
     doubtful: BTreeMap<Key, Instant>,
-    /// Members that are alive again with a report of health, and the time until which their agents can write it first.
+    /// Members that are alive again and report health by gossip, and the latest time at which each is written as alive.
     reporting: BTreeMap<Key, Instant>,
     /// The time at which a new leader compares the living members once more.
     second_comparison: Option<Instant>,

@@ -41,7 +41,7 @@ pub fn read(protocol: &str) -> impl Iterator<Item = SocketEntry> {
 /// Finds the other end of the TCP connection from `own` to `other`. The user of the listener would prove nothing, because
 /// a process can accept a connection and then leave the port to another one.
 pub(super) fn find_peer(own: SocketAddr, other: SocketAddr) -> Peer {
-    // A trial to bind the address would succeed for every address on a host with `ip_nonlocal_bind`.
+    // `has_address` is not used, because with `ip_nonlocal_bind` it is true for every address.
     let ip = other.ip().to_canonical();
     if !ip.is_loopback() && other.ip() != own.ip() && !own_addresses().iter().any(|address| address.ip == ip)
     {

@@ -216,7 +216,7 @@ impl Fault {
                 hosts.iter().for_each(|at| world.network.machine(*at).disk.set_slowness(*millis))
             }
             Fault::Syncs(hosts, syncs) => {
-                // One attempt at every kind of write then takes minutes, and a single election can end it.
+                // Sending every kind of write then takes minutes, and must start again after an election.
                 if matches!(syncs, Syncs::Take(_)) {
                     world.deadline *= 3;
                 }

@@ -58,7 +58,7 @@ pub struct Model {
     failed: BTreeMap<usize, Option<u64>>,
     /// The hosts that were in `failed` before the last observation.
     failed_before: Vec<usize>,
-    /// The hosts in `failed` that were missing while a majority ran, which may have taken their vote.
+    /// The hosts in `failed` that were unreachable while a majority ran. Autopilot may have removed their votes.
     missed: BTreeSet<usize>,
     /// When each agent has started last.
     starts: Vec<u64>,

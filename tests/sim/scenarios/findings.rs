@@ -142,7 +142,7 @@ fn client_agent_does_not_write_to_a_foreign_server() {
         let file = world.hosts[0].data().join("datacenter.json");
         world.wait("another datacenter", |_| std::fs::metadata(&file).map_err(|error| error.to_string()));
         world.network.heal();
-        // The client agent has no other choice.
+        // Without the other servers, the client agent must try the foreign one.
         world.kill(1);
         world.kill(2);
         assert!(world.api(3).put("/v1/kv/key", "1").is_err(), "the foreign server has confirmed a write");

@@ -21,7 +21,7 @@ impl LogFile {
 
 impl StorageBackend for LogFile {
     fn set_len(&self, length: u64) -> io::Result<()> {
-        // A file grows in one step and without a write, so the range is empty then.
+        // Growing a file is atomic and changes no bytes, so the range is empty in that case.
         disk::before_write(&self.file, length..self.len()?.max(length))?;
         self.backend.set_len(length)
     }
