@@ -23,17 +23,20 @@ const LAG_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Updates `freshness` on a server.
 pub async fn follow(raft: Raft, freshness: Arc<Freshness>) {
-    let mut leadership = raft.leadership();
+    let (mut leadership, mut follows_since) = (raft.leadership(), None);
     loop {
         let current = *leadership.borrow_and_update();
         let (has_leader, follows) =
             (current != Leadership::None, matches!(current, Leadership::Follows { .. }));
         let is_recent = raft.catalog_age().is_some_and(|age| age <= REPLICA_LAG_MAX);
+        // After an outage, the gossip of a new leader may still have living hosts as failed, or lack a failure. So a server
+        // first gets time to catch up.
+        follows_since = follows.then(|| follows_since.unwrap_or_else(Instant::now));
+        let has_had_time = follows_since.is_some_and(|since| since.elapsed() >= REPLICA_LAG_MAX);
+        let lags = follows && !is_recent && (has_had_time && raft.is_complete() || raft.is_disk_exhausted());
         let state = match (raft.is_complete(), is_recent && raft.fresh().load(Ordering::Acquire)) {
             // The leader answers for a server that lacks its entries, for example because the disk is full.
-            (is_complete, false) if follows && !is_recent && (is_complete || raft.is_disk_exhausted()) => {
-                CatalogState::Forwarded
-            }
+            _ if lags => CatalogState::Forwarded,
             (false, _) => CatalogState::Incomplete,
             (true, false) => CatalogState::Stale,
             (true, true) => CatalogState::Current,

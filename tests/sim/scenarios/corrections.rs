@@ -16,6 +16,7 @@ use crate::{
 scenarios![
     host_that_died_in_an_outage_stays_out_when_the_servers_return: 0..3,
     host_that_the_leader_keeps_is_out_until_gossip_finds_it,
+    server_keeps_its_own_instance_when_it_finds_a_leader: 0..4,
     failure_on_a_host_without_port_8300_reaches_the_others,
     failure_reaches_the_others_if_its_host_hears_the_leader_but_cannot_write,
     write_that_arrives_late_is_corrected,
@@ -120,6 +121,26 @@ fn host_that_the_leader_keeps_is_out_until_gossip_finds_it() {
         world.network.heal();
         world.wait_for_web(all, "dc1", all);
         wait_for_status(world, 0, None);
+    });
+}
+
+/// Found by the seed 20782 of the short storms. The new leader still has the other servers as failed, so they must not pass
+/// on its responses.
+fn server_keeps_its_own_instance_when_it_finds_a_leader() {
+    World::run(&[(3, 0)], "", |world| {
+        thread::park_timeout(Duration::from_secs(10));
+        world.all().iter().for_each(|at| world.cut_off(&[*at]));
+        thread::park_timeout(Duration::from_secs(40));
+        world.network.heal();
+        let start = Instant::now();
+        while start.elapsed() < Duration::from_secs(10) {
+            for at in world.all() {
+                let name = &world.hosts[at].name;
+                assert_eq!(has_host(world, at, at), Ok(true), "at {name} after {:?}", start.elapsed());
+            }
+            thread::park_timeout(PAUSE);
+        }
+        world.wait_for_web(&world.all(), "dc1", &world.all());
     });
 }
 
