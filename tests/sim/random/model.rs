@@ -93,6 +93,9 @@ struct Instance {
     /// Since when the agent can know that it is dead.
     knowable_since: Option<u64>,
     is_gone: bool,
+    /// Whether the host has restarted, and has had no gossip with the agent since. Another member can then pass that start
+    /// on as news, even after the host has died again.
+    has_unseen_start: bool,
 }
 
 /// The situation of an agent towards one datacenter.
@@ -203,6 +206,8 @@ impl Model {
         let is_judged = !observer.is_blind && !self.has(Exception::IsForeign(host));
         let has_agent = facts.hosts[host].address == address && facts.hosts[host].responds;
         let is_healthy = has_agent && facts.hosts[host].serves;
+        let is_neighbour = facts.hosts[at].datacenter == facts.hosts[host].datacenter;
+        instance.has_unseen_start &= is_neighbour && !(has_agent && facts.has_gossip(at, host));
 
         // The catalog has what the leader sees, also if this agent sees more.
         let hears_failure =
@@ -256,7 +261,8 @@ impl Model {
         }
         let instances = self.views.values_mut().flat_map(|view| view.instances.values_mut());
         for instance in instances.filter(|instance| instance.host == at) {
-            *instance = Instance { host: at, may_be_unsaved: true, ..Instance::default() };
+            *instance =
+                Instance { host: at, may_be_unsaved: true, has_unseen_start: true, ..Instance::default() };
         }
         for (_, view) in self.views.iter_mut().filter(|((agent, _), _)| *agent == at) {
             view.has_answered &= !loses_replicas;
@@ -303,8 +309,8 @@ impl Model {
             // An instance that has left the catalog returns only through the servers.
             instance.is_owed |= has_lasted(instance.undisturbed_since, LIMIT)
                 && (is_present || has_lasted(instance.connected_since, LIMIT));
-            instance.is_gone |=
-                !is_present && !may_be_forwarded && has_lasted(instance.dead_since, LAST_RETURN);
+            let since = if instance.has_unseen_start { instance.knowable_since } else { instance.dead_since };
+            instance.is_gone |= !is_present && !may_be_forwarded && has_lasted(since, LAST_RETURN);
             match is_present {
                 false if instance.is_owed => return Err(Violation::Misses(*address)),
                 true if is_last_resort => (instance.knowable_since, instance.is_gone) = (None, false),
