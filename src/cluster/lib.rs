@@ -13,6 +13,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "unit tests use the system"))]
 
 mod admission;
+pub mod agent_node;
 mod any_agent;
 pub mod auth;
 mod client;

@@ -40,7 +40,8 @@ pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, p
         // A server with access control has one catalog for its own DNS queries, and derives others from the whole one.
         let catalogs = [published.catalog.load_full(), cluster.published().load_full()];
         let confirmed = (!is_stale).then(|| confirmed(&cluster));
-        let lacks_reports = receiver.compare(confirmed, catalogs.iter().flatten().map(|it| &**it), now());
+        let all = || catalogs.iter().flatten().map(|it| &**it);
+        let lacks_reports = receiver.compare(confirmed, all(), now());
         // A returning leader may not have received the reports yet, so a server answers itself in the meantime.
         let may_answer = state != CatalogState::Forwarded || cluster.raft().is_some_and(Raft::is_complete);
         published.freshness.set_lacks_reports(lacks_reports && may_answer);
@@ -51,7 +52,7 @@ pub async fn publish(cluster: Arc<Cluster>, registrations: Arc<Registrations>, p
             }
             _ => agrees.succeeded(),
         }
-        let changed = receiver.take_changed();
+        let changed = receiver.take_changed(all());
         let pause = if changed.is_some() || !receiver.is_idle() { UPDATE_PAUSE } else { CHECK_PAUSE };
         if let Some(hosts) = changed {
             let has_corrections = hosts.corrections().is_some();

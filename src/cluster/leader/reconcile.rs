@@ -2,6 +2,7 @@
 //! if they match.
 
 use super::member::Member;
+use crate::agent_node::VERSION_META;
 use lictor_catalog::{
     Catalog, Check, Command, Map, Node, NodeEntry, Register, SERF_HEALTH, Service, Status, Target, Text, fold,
 };
@@ -149,7 +150,7 @@ fn health_check(status: Status, output: &str) -> Check {
 fn node(member: &Member, stored: Option<&Node>) -> Node {
     let known = stored.cloned().unwrap_or_else(|| Node {
         name: member.name.clone(),
-        meta: Some(Map::from_iter([("consul-version", member.version.clone())])),
+        meta: Some(Map::from_iter([(VERSION_META, member.version.clone())])),
         ..Node::default()
     });
     let address = member.address.to_string().into();

@@ -113,7 +113,7 @@ impl Registrations {
     fn set_for(&self, settings: Settings, node_meta: &[(String, String)], cause: Cause) {
         let every_agent = [
             ("consul-network-segment", ""),
-            ("consul-version", COMPATIBLE_VERSION),
+            (crate::agent_node::VERSION_META, COMPATIBLE_VERSION),
             ("lictor-version", env!("CARGO_PKG_VERSION")),
         ];
         let configured = node_meta.iter().map(|(key, value)| (&**key, &**value));

@@ -10,13 +10,14 @@ use std::{
 use tokio::{sync::watch, time::sleep};
 
 use super::Server;
+use crate::agent_node::{is_claimed_by, is_of_agent};
 use lictor_catalog::{Catalog, Key, Subscribe, Table, Topic, Watcher, fold_key};
 use lictor_gossip::{Member, Members, Status};
 use lictor_io::supervisor::{Cause, Kind, Work};
 
 const WORK: Work = Work {
     kind: Kind::Other,
-    failure: "a member was removed, or has another name or role than in its invitation, so the leader ignores it",
+    failure: "a member was removed, or was not invited with its name and role, so the leader ignores it",
     advice: "stop or correct its agent, and change the gossip key if you cannot",
 };
 /// Least time between two comparisons, each of which reads all members.
@@ -53,7 +54,7 @@ impl Server {
         }
     }
 
-    /// Returns the members that the leader ignores, each with whether its host was removed.
+    /// Returns the members that the leader ignores, each with whether it is a removed host whose node must go.
     /// A client agent without an invitation counts once it has registered its node, for which it needs a token.
     fn ignored_members(&self, members: &Members, catalog: &Catalog) -> Vec<(Key, bool)> {
         let datacenter = &self.identity.datacenter;
@@ -62,10 +63,15 @@ impl Server {
             removed.filter(|it| it.datacenter == *datacenter).map(|it| fold_key(&it.node)).collect();
         let others = members.iter().filter(|(_, member)| member.name != self.identity.node_name);
         let ignored = others.filter_map(|(key, member)| {
+            let (node, id) = (catalog.node(key), member.tag("id").and_then(|id| id.parse().ok()));
+            let is_registered = || node.is_some_and(|node| is_claimed_by(node, id, member.address.ip()));
             let (is_ignored, is_removed) =
                 match catalog.host_tokens(datacenter, key).find_map(|it| it.host.as_ref()) {
                     Some(host) => (member.is_server() && !host.is_server, false),
-                    None => (member.is_server() || catalog.node(key).is_none(), removed.contains(key)),
+                    None => (
+                        member.is_server() || !is_registered(),
+                        removed.contains(key) && node.is_none_or(|node| is_of_agent(node)),
+                    ),
                 };
             (is_ignored || is_removed).then(|| (key.clone(), is_removed))
         });

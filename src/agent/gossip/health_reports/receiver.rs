@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::sender::{TAG, WRITE_WAIT};
 use lictor_catalog::{Catalog, FailedHosts, Health, HealthReport, Key, NodeEntry, SERF_HEALTH, Text};
+use lictor_cluster::agent_node::is_of_agent;
 use lictor_gossip::{Member, Members, Status};
 
 /// What this agent knows from gossip, by the names of the members in lower case.
@@ -87,7 +88,8 @@ impl Receiver {
             is_unwritten
         });
         let differs = |name: &Key, received: &Received| {
-            catalogs.clone().filter_map(|it| it.node(name)).any(|node| received.report.differs_from(node))
+            let mut nodes = catalogs.clone().filter_map(|it| it.node(name));
+            nodes.any(|node| is_of_agent(node) && received.report.differs_from(node))
         };
         let count = self.reports.len();
         self.reports.retain(|name, received| {
@@ -126,19 +128,28 @@ impl Receiver {
         self.unwritten.iter().filter(|(_, state)| **state == Unwritten::LeftOut).map(|(name, _)| name)
     }
 
-    /// Returns the value for the DNS server if it has changed since the last call.
-    pub fn take_changed(&mut self) -> Option<FailedHosts> {
+    /// Returns the value for the DNS server if it has changed since the last call. It lacks the members that have the name of
+    /// a node without an agent.
+    pub fn take_changed<'a>(
+        &mut self,
+        catalogs: impl Iterator<Item = &'a Catalog> + Clone,
+    ) -> Option<FailedHosts> {
         if !std::mem::take(&mut self.is_changed) {
             return None;
         }
-        let failed = self.failed.iter().map(|(name, id)| (name.clone(), *id));
-        let reports = self.reports.iter().map(|(name, it)| (name.clone(), it.report.clone()));
-        let left_out = self.left_out().filter_map(|name| Some((name.clone(), *self.failed.get(name)?)));
+        let counts =
+            |name: &Key| catalogs.clone().filter_map(|it| it.node(name)).all(|node| is_of_agent(node));
+        let failed =
+            self.failed.iter().filter(|(name, _)| counts(name)).map(|(name, id)| (name.clone(), *id));
+        let received = || self.reports.iter().filter(|(name, _)| counts(name));
+        let reports = received().map(|(name, it)| (name.clone(), it.report.clone()));
+        let left_out = self
+            .left_out()
+            .filter(|name| counts(name))
+            .filter_map(|name| Some((name.clone(), *self.failed.get(name)?)));
         // Access control does not check reports, so only the leader may put an instance into a current catalog.
-        let failures = self
-            .reports
-            .iter()
-            .filter_map(|(name, received)| Some((name.clone(), Arc::new(received.report.failures()?))));
+        let failures =
+            received().filter_map(|(name, it)| Some((name.clone(), Arc::new(it.report.failures()?))));
         Some(FailedHosts::new(failed, reports).with_corrections(FailedHosts::new(left_out, failures)))
     }
 
@@ -174,9 +185,9 @@ impl Receiver {
     }
 }
 
-/// Returns whether a node has this ID, and is not marked as failed. A replica lacks the checks that pass.
+/// Returns whether a node belongs to the agent with this ID, and is not marked as failed. A replica lacks the checks that pass.
 fn is_healthy(entry: &NodeEntry, id: Option<Uuid>) -> bool {
     let is_same_host = entry.node().id.zip(id).is_none_or(|(stored, own)| stored == own);
     let check = entry.checks().iter().find(|check| *check.id == *SERF_HEALTH);
-    is_same_host && check.is_none_or(|check| check.status.health() != Health::Critical)
+    is_of_agent(entry) && is_same_host && check.is_none_or(|check| check.status.health() != Health::Critical)
 }

@@ -13,8 +13,9 @@ use super::{
     sender::{Sender, TAG},
 };
 use lictor_catalog::{
-    Catalog, Check, Command, Health, HealthReport, Key, Node, Register, SERF_HEALTH, Service,
+    Catalog, Check, Command, Health, HealthReport, Key, Node, Register, SERF_HEALTH, Service, Text,
 };
+use lictor_cluster::agent_node::VERSION_META;
 use lictor_gossip::{Member, Members, Status};
 
 const NODE: Uuid = Uuid::from_u128(1);
@@ -42,7 +43,9 @@ fn letters(report: &HealthReport) -> String {
 fn catalog(text: &str) -> Catalog {
     let mut catalog = Catalog::default();
     for (id, health) in healths(text) {
-        let node = Node { id: Some(NODE), name: "oak".into(), address: "10.0.0.1".into(), ..Node::default() };
+        let meta = Some([(VERSION_META, Text::from("1.16.4"))].into_iter().collect());
+        let node =
+            Node { id: Some(NODE), name: "oak".into(), address: "10.0.0.1".into(), meta, ..Node::default() };
         let status = format!("{health:?}").to_lowercase().as_str().into();
         let checks = vec![Check { id: id.clone(), service_id: id.clone(), status, ..Check::default() }];
         let service = Some(Service { id, name: "web".into(), ..Service::default() });
@@ -169,7 +172,8 @@ fn report_applies_until_the_catalog_has_its_changes() {
             receiver.follow(members(words[1], words[2]), now);
             let confirmed = (words[3] != "stale").then_some(if words[3] == "lagging" { start } else { now });
             let is_stale = receiver.compare(confirmed, [&catalog(words[4])].into_iter(), now);
-            has_reports = receiver.take_changed().map_or(has_reports, |hosts| hosts.has_reports());
+            has_reports =
+                receiver.take_changed([].into_iter()).map_or(has_reports, |hosts| hosts.has_reports());
             assert_eq!(is_stale, words[5] == "yes", "{title}: {step}");
             assert!(has_reports == is_stale || words[3] == "current", "{title}: {step}");
         }
@@ -183,7 +187,7 @@ fn dns_server_gets_a_new_value_only_if_a_failure_or_a_report_has_changed() {
         [("alive", "-"), ("failed", "-"), ("left", "-"), ("alive", "-"), ("alive", "c"), ("alive", "c")];
     let is_empty = steps.map(|(status, text)| {
         receiver.follow(members(status, text), now);
-        receiver.take_changed().map(|hosts| hosts.is_empty())
+        receiver.take_changed([].into_iter()).map(|hosts| hosts.is_empty())
     });
     assert_eq!(is_empty, [None, Some(false), None, Some(true), Some(false), None]);
 }
@@ -236,8 +240,9 @@ fn failure_corrects_a_current_catalog_until_that_agrees() {
                 [&catalog_with_agent(words[3])].into_iter(),
                 now,
             );
-            is_corrected =
-                receiver.take_changed().map_or(is_corrected, |hosts| hosts.corrections().is_some());
+            is_corrected = receiver
+                .take_changed([].into_iter())
+                .map_or(is_corrected, |hosts| hosts.corrections().is_some());
             assert_eq!(is_corrected, words[4] == "yes", "{title}: {step}");
             assert!(receiver.is_idle() || words[3] == "passing" || words[2] == "stale", "{title}: {step}");
         }
