@@ -18,6 +18,7 @@ use crate::{
         attempts::Attempts,
         join::{self, Candidate, JoinError, Situation},
         place::Position,
+        remove::removed_servers,
         sign::{Claim, SignError},
         standing::Finding,
     },
@@ -201,6 +202,10 @@ impl Admissions {
                     self.server.report_copy(&node, address, origin.address);
                 }
                 Ok(HostResponse::Standing(standing))
+            }
+            HostAction::RemovedServers => {
+                let catalog = self.server.raft().catalog();
+                Ok(HostResponse::RemovedServers(removed_servers(&catalog, self.context.datacenter())))
             }
             HostAction::Leave { token } => {
                 if let Some(write) = join::leave(&self.server.raft().catalog(), &token) {

@@ -5,7 +5,7 @@
 //! lictor init ─client─> Admissions ─> decide::join ─> catalog
 //! agent ─certificate──> Admissions ─> decide::sign ─> authority
 //! agent ─standing─────> Admissions ─> decide::standing
-//! lictor remove ─HTTP─> decide::remove ─> catalog
+//! lictor remove ─HTTP─> decide::remove ─> catalog ─> removed_servers ─> client agents
 //! ```
 //!
 //! [`decide`] has the rules and does no I/O. `seed` and `first` create a new datacenter. The stored records are in
@@ -21,6 +21,7 @@ mod context;
 pub mod decide;
 mod first;
 mod line;
+mod removed_servers;
 mod seed;
 pub mod standing;
 mod tasks;

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     certificate::{AutoEncrypt, Invited, follow_hosts, follow_roots, keep_valid},
     context::Context,
-    first,
+    first, removed_servers,
     seed::Seed,
 };
 use lictor_io::task::spawn_until;
@@ -38,6 +38,11 @@ pub fn start(
     let storing = token_stored.drop_guard();
     let storing = seed.is_some().then_some(storing);
     if settings.is_invited {
+        // This comes before the certificate, for which all connections wait.
+        match context.cluster.raft() {
+            Some(raft) => spawn_until(tasks, stop, removed_servers::announce(context.clone(), raft.clone())),
+            None => spawn_until(tasks, stop, removed_servers::follow(context.clone())),
+        }
         spawn_until(tasks, stop, keep_valid::<Invited>(context.clone()));
     }
     let Some(server) = context.cluster.server().filter(|_| context.cluster.acls().is_some()) else { return };

@@ -119,7 +119,7 @@ pub enum Command {
     Operator(Operator),
     /// Makes the agent read its configuration again
     Reload(WithAgent<()>),
-    /// Removes a host, and ends its token and its certificate
+    /// Removes a host or a datacenter, and ends its tokens and certificates
     #[command(after_help = "Example: lictor remove ash")]
     Remove(WithAgent<remove::Remove>),
     /// Undoes lictor init: leaves the datacenter, and removes the unit, the secrets and the data of this host

@@ -1,6 +1,9 @@
 //! The requests of invited hosts. They are sent on connections for enrollment, which need no certificate.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -35,6 +38,8 @@ pub enum HostAction {
     Standing { token: Secret, node_id: Uuid, address: IpAddr, is_copy: bool },
     /// Removes the host that has this token. Since 0.2.0.
     Leave { token: Secret },
+    /// Asks which servers of this datacenter were removed. Since 0.2.0.
+    RemovedServers,
 }
 
 /// Whether an agent may act as the host whose token it has.
@@ -67,6 +72,8 @@ pub enum HostResponse {
     /// The host is removed, after `Withdraw` or `Leave`.
     Withdrawn,
     Standing(Standing),
+    /// The accessor IDs in their certificates.
+    RemovedServers(BTreeSet<Uuid>),
     /// A certificate as PEM.
     Signed(String),
     /// The request has had no effect, and other servers would refuse it, too.

@@ -1,10 +1,14 @@
-//! Decides what the removal of a host does.
+//! Decides what the removal of a host or of a datacenter does.
 //!
 //! `lictor remove` first takes a server out of Raft. The primary datacenter then ends the tokens and the certificate of
 //! the host. Finally, its member and its node are deleted.
 
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
 use super::rights::{NeedsManagement, check_management};
-use lictor_catalog::{Catalog, HostWrite, Token};
+use lictor_catalog::{Catalog, HostIdentity, HostWrite, Text, Token};
 
 /// The removal of one host, as `lictor remove` runs it.
 #[derive(Debug, PartialEq)]
@@ -167,4 +171,52 @@ pub fn end_host(
         node: host.node.clone(),
         returns_use: false,
     }))
+}
+
+/// Returns the writes that revoke the invitations into a datacenter. They come before [`end_hosts`], so that no host
+/// joins in between. `token` is that of the caller.
+pub fn end_invitations(
+    catalog: &Catalog,
+    token: &Token,
+    datacenter: &str,
+) -> Result<Vec<HostWrite>, NeedsManagement> {
+    check_management(catalog, token)?;
+    let invitations = catalog.invitations().filter(|it| it.datacenter.eq_ignore_ascii_case(datacenter));
+    Ok(invitations.map(|it| HostWrite::Revoke(it.id)).collect())
+}
+
+/// Returns the writes that end all hosts of a datacenter, with those of its servers first.
+pub fn end_hosts(catalog: &Catalog, datacenter: &str) -> Vec<HostWrite> {
+    let is_wanted =
+        |host: &&HostIdentity| !host.is_removed && host.datacenter.eq_ignore_ascii_case(datacenter);
+    let hosts = catalog.tokens().filter_map(|token| token.host.as_deref()).filter(is_wanted);
+    let hosts = BTreeSet::from_iter(hosts.map(|host| (!host.is_server, &host.datacenter, &host.node)));
+    let remove = |(_, datacenter, node): (bool, &Text, &Text)| HostWrite::Remove {
+        datacenter: datacenter.clone(),
+        node: node.clone(),
+        returns_use: false,
+    };
+    hosts.into_iter().map(remove).collect()
+}
+
+/// Returns the accessor IDs in the certificates of the servers that were removed from a datacenter.
+pub(crate) fn removed_servers(catalog: &Catalog, datacenter: &Text) -> BTreeSet<Uuid> {
+    all_removed_servers(catalog)
+        .filter(|(_, host)| host.datacenter == *datacenter)
+        .map(|(id, _)| id)
+        .collect()
+}
+
+/// Returns the datacenters whose servers were all removed. They may still run, and take part in gossip.
+pub fn removed_datacenters(catalog: &Catalog) -> BTreeSet<Text> {
+    let mut names =
+        BTreeSet::from_iter(all_removed_servers(catalog).map(|(_, host)| host.datacenter.clone()));
+    names.retain(|name| !catalog.has_invited_server(name));
+    names
+}
+
+fn all_removed_servers(catalog: &Catalog) -> impl Iterator<Item = (Uuid, &HostIdentity)> {
+    let removed = catalog.removed_hosts().iter();
+    let hosts = removed.filter_map(|id| Some((*id, catalog.token(*id)?.host.as_deref()?)));
+    hosts.filter(|(_, host)| host.is_server && !host.is_for_replication)
 }

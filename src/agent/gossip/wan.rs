@@ -20,7 +20,8 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::membership::{self, MemberCounters};
-use lictor_catalog::{Coordinate, Text, fold};
+use lictor_admission::decide::remove::removed_datacenters;
+use lictor_catalog::{Coordinate, Subscribe, Table, Text, Watcher, fold};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView};
 use lictor_config::agent::{PoolSettings, Settings};
 use lictor_gossip::{DATACENTER_ID, EndReason, Kind, Member, Members, Pool, StartError, Status, Tags};
@@ -29,6 +30,7 @@ use lictor_io::{
     shortage::is_shortage,
     supervisor::{self, Job, Work},
 };
+use lictor_raft::Raft;
 use lictor_rpc as rpc;
 
 /// This server as a member of the pool.
@@ -49,6 +51,8 @@ type Started = (Arc<Wan>, JoinHandle<EndReason>);
 const MEMBERS_MAX: usize = 4096;
 /// Interval at which the distances to the other datacenters are computed again.
 const DISTANCE_INTERVAL: Duration = Duration::from_secs(30);
+/// Least time between two searches for removed datacenters. Each reads all removed hosts.
+const REMOVAL_PAUSE: Duration = Duration::from_millis(200);
 /// Pauses between attempts to add the other servers of this datacenter.
 const ADD_RETRY: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(60));
 /// Longest pause between two attempts while other datacenters are known, so that the problem ends soon after a repair.
@@ -145,7 +149,7 @@ pub async fn run(
                 &settings,
                 cluster.supervisor().job(&ADD_OWN)
             ),
-            wan.follow_datacenters(server.datacenters(), &agent_tls),
+            wan.follow_datacenters(server.datacenters(), server.raft(), &agent_tls),
             membership::log_changes(&wan.pool, &wan.name, &wan.counters, None, || {}),
         );
         // After this server has left the pool, the agent continues until `stop`.
@@ -266,14 +270,17 @@ impl Wan {
         }
     }
 
-    /// Publishes the servers of the other datacenters, and how far away they are.
-    async fn follow_datacenters(&self, datacenters: &Datacenters, agent_tls: &rpc::AgentTls) {
+    /// Publishes the servers of the other datacenters, and how far away they are. Removed datacenters are left out.
+    async fn follow_datacenters(&self, datacenters: &Datacenters, raft: &Raft, agent_tls: &rpc::AgentTls) {
         let mut members = self.pool.members();
+        let mut tokens = Watcher::new(raft, vec![Table::AclTokens.topic()]);
         let mut is_connected = false;
         loop {
             let known = members.borrow_and_update().clone();
             let coordinates = self.pool.all_coordinates().await.into_iter().collect();
-            let servers = other_servers(&known, &coordinates, &self.name, &self.identity.datacenter);
+            let mut servers = other_servers(&known, &coordinates, &self.name, &self.identity.datacenter);
+            let removed = removed_datacenters(&raft.catalog());
+            servers.retain(|server| !removed.contains(&server.datacenter));
             if !servers.is_empty() && !is_connected {
                 is_connected = true;
                 if agent_tls.accepts_plain() {
@@ -284,9 +291,16 @@ impl Wan {
                 }
             }
             datacenters.update_with_ids(&servers, &datacenter_ids(&known));
-            if let Ok(Err(_)) = timeout(DISTANCE_INTERVAL, members.changed()).await {
-                // Gossip has ended. Keep the servers that are known.
-                return;
+            let removal = async {
+                while removed_datacenters(&raft.catalog()) == removed {
+                    tokens.changed().await;
+                    sleep(REMOVAL_PAUSE).await;
+                }
+            };
+            tokio::select! {
+                // If gossip has ended, the known servers stay.
+                changed = timeout(DISTANCE_INTERVAL, members.changed()) => if let Ok(Err(_)) = changed { return },
+                () = removal => {}
             }
         }
     }

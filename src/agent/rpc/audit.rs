@@ -108,7 +108,9 @@ impl AuditedHandler {
         let action = &*action;
         let (method, token, object) = match action {
             _ if !self.inner.audit.is_on() => return None,
-            HostAction::Authorities | HostAction::Standing { .. } => return None,
+            HostAction::Authorities | HostAction::Standing { .. } | HostAction::RemovedServers => {
+                return None;
+            }
             HostAction::Join { invitation, node: name, .. } => {
                 ("Join", None, node(name).with("invitation", &Invitation::id_of(*invitation).to_string()))
             }

@@ -1,52 +1,80 @@
-//! `lictor remove`: ends the token and the certificate of a host, and takes it out of the datacenter.
+//! `lictor remove`: ends the token and the certificate of a host, and takes it out of the datacenter. It also removes
+//! whole datacenters.
+
+use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::invite::datacenters;
 use crate::{
     client::{Client, Request},
     failure::{Failure, Outcome, ResultExt},
-    output::{print, report, value_text},
+    output::{count, print, print_error, report, value_text},
 };
 use lictor_admission::decide::remove::{Peer, RaftStep, Removal, RemoveError, Traces};
 use lictor_catalog::check_host_name;
+use lictor_io::host;
 
 #[derive(Args)]
 pub struct Remove {
     /// name of the node
-    node: String,
+    #[arg(required_unless_present = "all")]
+    node: Option<String>,
     /// datacenter of the node (default: that of the agent)
     #[arg(long, value_name = "NAME")]
     datacenter: Option<String>,
+    /// remove all hosts of that datacenter, also while they run
+    #[arg(long, requires = "datacenter", conflicts_with = "node")]
+    all: bool,
+    /// do not ask before -all
+    #[arg(long)]
+    yes: bool,
 }
 
 const GOSSIP: &str = "It still knows the gossip key, so it can read gossip and appear as a member. To change the key, stop its agent, and run this with a management token:
   export CONSUL_HTTP_TOKEN_FILE=/etc/lictor.d/keys/admin.token
   key=$(lictor keygen); lictor keyring -install $key; lictor keyring -use $key
   lictor keyring -list; lictor keyring -remove OLD_KEY";
-const SERVER: &str =
-    "Its data directory has all tokens, and in the primary datacenter the keys of the authorities. Erase it.";
+const SERVER: &str = "A server knows all secrets: its data directory has all tokens, and in the primary datacenter the keys of the authorities. Erase it, and its backups.
+If a stranger may have read them, see \"A stolen server\" in docs/invitations.md.";
+/// Time limit for the response of another datacenter.
+const DATACENTER_WAIT: Duration = Duration::from_secs(5);
 
-pub async fn remove(client: Client, Remove { node, datacenter }: Remove) -> Outcome {
+pub async fn remove(client: Client, flags: Remove) -> Outcome {
     let client = client.for_administrator();
-    check_host_name("node", &node).map_err(Failure::new)?;
-    let own = datacenters(&client).await?.into_iter().next().unwrap_or_default();
+    let known = datacenters(&client).await?;
+    match flags.node {
+        Some(node) => remove_host(&client, &node, flags.datacenter, &known).await,
+        None => {
+            let datacenter = flags.datacenter.unwrap_or_default().to_lowercase();
+            remove_datacenter(&client, &datacenter, flags.yes, known).await
+        }
+    }
+}
+
+/// `known` has the names of all datacenters, with that of the agent first.
+async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, known: &[String]) -> Outcome {
+    check_host_name("node", node).map_err(Failure::new)?;
+    let own = known.first().cloned().unwrap_or_default();
     let agent = client.agent_info().await.unwrap_or_default();
     let own_node = value_text(&agent["Config"]["NodeName"]);
-    let removal = Removal::new(&node, datacenter.as_deref(), &own_node, &own).map_err(refusal)?;
+    let removal = Removal::new(node, datacenter.as_deref(), &own_node, &own).map_err(refusal)?;
     let datacenter = &removal.datacenter;
     let entry = Request::get(format!("/v1/catalog/node/{node}")).with("dc", datacenter);
     let is_in_catalog = client.read::<Value>(entry).await.is_ok_and(|entry| !entry.is_null());
 
     // Take a server out of Raft, and then end the tokens of the host.
-    let peers = peers(&client, datacenter).await;
+    let peers = peers(client, datacenter).await;
     let was_peer = peers.iter().any(|peer| removal.is_named(&peer.node));
     if was_peer {
-        leave_raft(&client, &removal, &peers).await?;
+        leave_raft(client, &removal, &peers).await?;
     }
-    let request = Request::delete(format!("/v1/acl/host/{datacenter}/{node}"));
-    let was_invited = client.ok(request).await.context("Error removing the host")?.is_true();
+    let request = Request::delete(format!("/v1/acl/host/{datacenter}/{node}")).with("role", "1");
+    // Servers of 0.1.0 return `true` instead of the role.
+    let role: Value = client.read(request).await.context("Error removing the host")?;
+    let was_invited = role != false;
     let members: Vec<Value> = client.read(Request::get("/v1/agent/members")).await.unwrap_or_default();
     let is_member = members.iter().any(|member| removal.is_named(&value_text(&member["Name"])));
     let ending =
@@ -72,10 +100,75 @@ pub async fn remove(client: Client, Remove { node, datacenter }: Remove) -> Outc
         }
         Err(error) => return Err(Failure::new(format!("Error removing the node: {error}"))),
     }
-    if was_peer {
+    if was_invited {
+        warn_of_datacenters(client, known).await;
+    }
+    if was_peer || role == "server" {
         report(SERVER);
     }
     if ending.knows_gossip_key { print(GOSSIP) } else { Ok(()) }
+}
+
+async fn remove_datacenter(
+    client: &Client,
+    name: &str,
+    is_confirmed: bool,
+    mut known: Vec<String>,
+) -> Outcome {
+    check_host_name("datacenter", name).map_err(Failure::new)?;
+    if known.first().is_some_and(|own| own == name) {
+        return Err(Failure::new(format!(
+            "{name} cannot remove itself; run this on a host of another datacenter"
+        )));
+    }
+    if !is_confirmed {
+        print_error(format_args!(
+            "All hosts of {name} lose their tokens and certificates, and the other datacenters no longer answer for its names.\nType {name} to go on:"
+        ));
+        let typed = host::read_line().unwrap_or_default();
+        if typed.trim() != name {
+            let text = format!(
+                "found {:?}, expected {name:?}: nothing was changed; -yes skips the question",
+                typed.trim()
+            );
+            return Err(Failure::new(text));
+        }
+    }
+    let request = Request::delete(format!("/v1/acl/host/{name}/*"));
+    let response: Value = client.read(request).await.context("Error removing the datacenter")?;
+    let hosts: usize = serde_json::from_value(response)
+        .map_err(|_| Failure::new("the leader of the primary datacenter needs lictor 0.2.0 for -all"))?;
+    if hosts == 0 {
+        return Err(Failure::new(format!(
+            "{name} has no invited hosts; `lictor catalog datacenters` lists the names"
+        )));
+    }
+    report(format!(
+        "Removed {name} with {}. Run `sudo lictor reset -local -force` on each.",
+        count(hosts, "host")
+    ));
+    known.retain(|other| other != name);
+    warn_of_datacenters(client, &known).await;
+    report(SERVER);
+    print(GOSSIP)
+}
+
+/// Names the datacenters in which the token of a removed host may still work.
+async fn warn_of_datacenters(client: &Client, names: &[String]) {
+    let warning = async |name: &String| {
+        // A server knows this route if it knows the removal of hosts.
+        let request = Request::get("/v1/acl/invitations").with("dc", name).deadline(DATACENTER_WAIT);
+        match client.send(request).await.map(|response| response.code) {
+            Ok(404) => Some(format!(
+                "Warning: {name} runs a build before 0.1.0, so removed tokens still work there. Upgrade its servers."
+            )),
+            Ok(..500) => None,
+            _ => Some(format!(
+                "Warning: {name} does not respond. Removed tokens work there until it reaches the primary datacenter."
+            )),
+        }
+    };
+    join_all(names.iter().map(warning)).await.into_iter().flatten().for_each(print_error);
 }
 
 /// Returns the Raft configuration of a datacenter. It is empty if it cannot be read.

@@ -63,7 +63,7 @@ enum Departure {
 
 /// The names of everything that an agent stores in its data directory, without their extensions. The format comes last,
 /// because a directory without it must have no other data.
-const AGENT_FILES: [&str; 23] = [
+const AGENT_FILES: [&str; 24] = [
     "acl-tokens",
     "address",
     "agent",
@@ -80,6 +80,7 @@ const AGENT_FILES: [&str; 23] = [
     "quarantine",
     "raft",
     "refused-copy",
+    "removed-servers",
     "replica",
     "serf",
     "servers",

@@ -15,6 +15,7 @@ mod gossip;
 mod grpc_clients;
 mod handover;
 mod health_reports;
+mod intruders;
 mod invitations;
 mod invited_hosts;
 mod latest_queries;
@@ -56,6 +57,7 @@ pub const ALL: &[&[crate::runner::Scenario]] = &[
     handover::SCENARIOS,
     health_reports::SCENARIOS,
     grpc_clients::SCENARIOS,
+    intruders::SCENARIOS,
     invitations::SCENARIOS,
     invited_hosts::SCENARIOS,
     latest_queries::SCENARIOS,

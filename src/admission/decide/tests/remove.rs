@@ -1,11 +1,14 @@
 //! Tests of what the removal of a host does.
 
-use super::{administrator, hosts, removal};
+use super::{administrator, apply, hosts, id, removal};
 use crate::decide::{
-    remove::{Ending, Peer, RaftStep, Removal, RemoveError, Traces, end_host},
+    remove::{
+        Ending, Peer, RaftStep, Removal, RemoveError, Traces, end_host, end_hosts, end_invitations,
+        removed_datacenters, removed_servers,
+    },
     rights::NeedsManagement,
 };
-use lictor_catalog::Token;
+use lictor_catalog::{HostWrite, Token};
 
 /// Starts a removal on the host `oak` in `dc1`.
 fn start(node: &str, datacenter: Option<&str>) -> Result<Removal, RemoveError> {
@@ -113,4 +116,20 @@ fn server_leaves_only_if_the_others_keep_a_quorum() {
             Vec::from_iter(voters.chars().map(|sign| Voter { is_own: sign == 'o', is_alive: sign != '-' }));
         assert_eq!(check_leave(&all, has_leader), expected, "{voters}");
     }
+}
+
+#[test]
+fn datacenter_counts_as_removed_with_its_last_server() {
+    let mut catalog = hosts();
+    assert_eq!(end_invitations(&catalog, &Token::default(), "dc2"), Err(NeedsManagement));
+    let revoked = ["client dc2", "server dc2"].map(|name| HostWrite::Revoke(id(name)));
+    assert_eq!(end_invitations(&catalog, &administrator(), "DC2").unwrap(), revoked);
+    assert_eq!(end_hosts(&catalog, "dc1"), [removal("dc1", "oak", false), removal("dc1", "ash", false)]);
+    assert_eq!(end_hosts(&catalog, "DC2"), [removal("dc2", "fir", false)]);
+    assert!(removed_datacenters(&catalog).is_empty() && removed_servers(&catalog, &"dc1".into()).is_empty());
+
+    apply(&mut catalog, removal("dc2", "fir", false));
+    assert_eq!(removed_datacenters(&catalog), ["dc2".into()].into());
+    assert_eq!(removed_servers(&catalog, &"dc2".into()), [id("fir id")].into());
+    assert_eq!(end_hosts(&catalog, "dc2"), []);
 }

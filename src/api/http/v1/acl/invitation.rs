@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::StatusCode;
 
 use super::{
@@ -18,7 +19,7 @@ use lictor_admission::{
     authority::create_agents_authority,
     decide::{
         invite::{self, Contacts, InvitationBody, InviteError, Inviter, ServerCertificate},
-        remove::end_host,
+        remove::{end_host, end_hosts, end_invitations},
         rights::NeedsManagement,
     },
 };
@@ -90,16 +91,45 @@ pub async fn revoke(call: Call) -> Outcome {
     Ok(Reply::flag(true))
 }
 
-/// Ends the tokens and the certificate of a host. The response says whether it has joined with an invitation.
+/// Ends the tokens and the certificate of a host. The response says whether it has joined with an invitation, or with the
+/// parameter `role` as what.
 pub async fn remove_host(call: Call) -> Outcome {
     let catalog = primary_catalog(&call)?;
     let (datacenter, node) =
         call.rest.split_once('/').ok_or_else(|| HttpError::bad("expected DATACENTER/NODE"))?;
+    if node == "*" {
+        return remove_datacenter(&call, datacenter).await;
+    }
     let Some(removal) = end_host(&catalog, authorization(&call)?.token(), datacenter, node)? else {
         return Ok(Reply::flag(false));
     };
+    let is_server =
+        catalog.host_tokens(datacenter, node).filter_map(|it| it.host.as_ref()).any(|it| it.is_server);
     write(&call, removal).await?;
-    Ok(Reply::flag(true))
+    Ok(match call.query.has("role") {
+        true => Reply::json(|json| json.text(if is_server { "server" } else { "client" })),
+        false => Reply::flag(true),
+    })
+}
+
+/// Ends the invitations and the hosts of another datacenter. The response has the number of these hosts.
+async fn remove_datacenter(call: &Call, datacenter: &str) -> Outcome {
+    /// Maximum number of writes at the same time.
+    const WRITES_MAX: usize = 64;
+    if datacenter.eq_ignore_ascii_case(call.api.datacenter()) {
+        return Err(HttpError::bad(format!(
+            "{datacenter} is the primary datacenter, so it cannot be removed"
+        )));
+    }
+    let write_all = |all: Vec<HostWrite>| {
+        stream::iter(all).map(Ok).try_for_each_concurrent(WRITES_MAX, |next| write(call, next))
+    };
+    let invitations = end_invitations(&*primary_catalog(call)?, authorization(call)?.token(), datacenter)?;
+    write_all(invitations).await?;
+    let hosts = end_hosts(&*primary_catalog(call)?, datacenter);
+    let count = hosts.len() as u64;
+    write_all(hosts).await?;
+    Ok(Reply::json(|json| json.number(count)))
 }
 
 impl From<InviteError> for HttpError {
