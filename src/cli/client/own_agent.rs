@@ -55,7 +55,7 @@ impl OwnAgent {
         }
         let name = user_name(&fs::read_to_string("/etc/passwd").unwrap_or_default(), user);
         Err(format!(
-            "a process of the user {name} has this port, and gets no token; expected root, the user of lictor.service or the owner of {SECRETS}"
+            "a process of the user {name} has this port, and gets no token; expected root, the user of lictor.service or the owner of {SECRETS}. Stop that process first"
         ))
     }
 }
