@@ -161,7 +161,7 @@ impl Client<'_> {
     }
 
     /// Returns the value and the index of the key or the lock. A lock that no session holds has no value.
-    fn read(&mut self, object: &'static str) -> Option<(Option<u64>, u64)> {
+    pub fn read(&mut self, object: &'static str) -> Option<(Option<u64>, u64)> {
         let (from, mode) = (self.round.now(), if self.random.bool() { "?consistent" } else { "" });
         let found = match self.api.exchange(ROOT, "GET", &self.path(object, mode), b"").ok()? {
             (404, _) => (None, 0),
@@ -179,7 +179,7 @@ impl Client<'_> {
     }
 
     /// Writes a new value to the key. With `compares`, it must not have changed since a read.
-    fn write(&mut self, compares: bool) {
+    pub fn write(&mut self, compares: bool) {
         let to = self.round.now();
         let before = compares.then(|| self.read("key"));
         let (parameters, operation) = match before {
@@ -276,7 +276,7 @@ impl Client<'_> {
 
     /// Asks for a service that always exists. Only a stale response may say that there is none, because a replica
     /// on disk can be older than the service.
-    fn query(&mut self) {
+    pub fn query(&mut self) {
         let datacenter = format!("dc{}", self.random.usize(1..=self.datacenters));
         let Ok(answer) = self.api.resolve(&format!("fixed.service.{datacenter}.consul")) else { return };
         if answer.addresses.is_empty() && answer.code != ResponseCode::ServFail && !answer.is_stale {

@@ -6,7 +6,7 @@ use std::{fs, time::Duration};
 use super::{
     checks::{check_answers, check_kept, check_members, check_replicas, check_secondary, check_writes},
     chores::Chore,
-    clients::Kept,
+    clients::{Client, Kept, Round},
     followers::{Kind, check_followers},
     model::Exception,
     parents::check_parents_of,
@@ -15,7 +15,7 @@ use super::{
     setup::Setup,
     sizes::Sizes,
     states::check_states,
-    trial::{Trial, check_sizes},
+    trial::{Trial, check_round, check_sizes, clients},
     verdict::{check_green, check_lasting_faults},
 };
 use crate::{
@@ -152,6 +152,22 @@ const CASES: &[Case] = &[
     ("2 instances of pods", |trial| {
         Chore::Sources { recorded: Recorded::start(), pods: 2, has_container: false }.finish(trial.world);
     }),
+    // This prefix gives each write a wrong index to compare with.
+    ("refused a swap", |trial| check_client(trial.world, "key?cas=1&", |client| client.write(true))),
+    ("is not linearizable", |trial| {
+        check_client(trial.world, "round", |client| {
+            client.write(false);
+            client.api.put("/v1/kv/round/key", "999").unwrap();
+            client.read("key");
+        })
+    }),
+    ("for the service fixed", |trial| {
+        check_client(trial.world, "round", |client| {
+            client.api.put("/v1/catalog/deregister", r#"{"Node": "fixed"}"#).unwrap();
+            sleep(1);
+            client.query();
+        })
+    }),
 ];
 
 fn each_judge_rejects_a_bad_case() {
@@ -177,6 +193,14 @@ fn bad_case() {
 
 fn sleep(secs: u64) {
     thread::park_timeout(Duration::from_secs(secs));
+}
+
+/// Lets one client act, and judges what it has seen. Its keys start with `prefix`.
+fn check_client(world: &mut World, prefix: &str, act: fn(&mut Client)) {
+    let mut round = Round::new();
+    round.prefix = prefix.into();
+    act(&mut clients(world, &round, &[], &mut fastrand::Rng::with_seed(0))[0]);
+    check_round(world, &round, &[]);
 }
 
 fn hide_instance(world: &World) {

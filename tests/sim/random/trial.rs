@@ -179,7 +179,7 @@ impl Trial<'_> {
 }
 
 /// Returns a client for each agent.
-fn clients<'a>(world: &World, round: &'a Round, faults: &[Fault], random: &mut Rng) -> Vec<Client<'a>> {
+pub fn clients<'a>(world: &World, round: &'a Round, faults: &[Fault], random: &mut Rng) -> Vec<Client<'a>> {
     let client = |at: usize| {
         let datacenter = world.hosts[at].datacenter.clone();
         // Each datacenter has one busy client.
