@@ -27,7 +27,7 @@ fn has_member_check(entry: &NodeEntry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lictor_catalog::{Catalog, Check, Command, Map, Node, Register};
+    use lictor_catalog::{Catalog, Check, Command, Map, Node, Register, Text};
 
     #[test]
     fn member_needs_the_check_of_the_leader_or_the_registration_of_its_agent() {
@@ -39,7 +39,7 @@ mod tests {
             ("external-node", "disk", own, "10.0.0.1", false),
             ("external-node", SERF_HEALTH, other, "10.0.0.2", true),
         ] {
-            let meta = Some(Map::from_iter([(key, "1")]));
+            let meta = Some(Map::from_iter([(key, Text::from("1"))]));
             let node =
                 Node { id: own, name: "db".into(), address: "10.0.0.1".into(), meta, ..Node::default() };
             let checks = vec![Check { id: check.into(), ..Check::default() }];
