@@ -30,19 +30,8 @@ impl Server {
         let mut watcher = Watcher::new(&self.raft, vec![Table::AclTokens.topic(), Topic::Nodes]);
         let job = self.supervisor.job(&WORK);
         loop {
-            let mut all = members.borrow_and_update().clone();
-            let (is_fresh, mut parts) = (self.raft.fresh().load(Ordering::Acquire), BTreeMap::new());
-            for (key, is_removed) in self.ignored_members(&all, &self.raft.catalog()) {
-                let Some(member) = all.remove(&key) else { continue };
-                if member.status.is_present() && self.raft.is_leader() {
-                    let node = member.name.to_string();
-                    parts.insert(node.clone(), Cause { node, ..Cause::new(&member.name) });
-                }
-                // A member that has left loses its node and its vote at once. An outdated catalog must not cause that.
-                if is_removed && is_fresh {
-                    all.insert(key, Member { status: Status::Left, ..Member::clone(&member) }.into());
-                }
-            }
+            let current = members.borrow_and_update().clone();
+            let (all, parts) = self.counted_members(current);
             job.set(parts);
             counted.send_if_modified(|counted| std::mem::replace(counted, all) != *counted);
             sleep(PAUSE).await;
@@ -52,6 +41,23 @@ impl Server {
                 _ = watcher.changed() => {}
             }
         }
+    }
+
+    /// Returns the members that count, and on the leader the ignored ones that are alive.
+    pub(super) fn counted_members(&self, mut all: Members) -> (Members, BTreeMap<String, Cause>) {
+        let (is_fresh, mut parts) = (self.raft.fresh().load(Ordering::Acquire), BTreeMap::new());
+        for (key, is_removed) in self.ignored_members(&all, &self.raft.catalog()) {
+            let Some(member) = all.remove(&key) else { continue };
+            if member.status.is_present() && self.raft.is_leader() {
+                let node = member.name.to_string();
+                parts.insert(node.clone(), Cause { node, ..Cause::new(&member.name) });
+            }
+            // A member that has left loses its node and its vote at once. An outdated catalog must not cause that.
+            if is_removed && is_fresh {
+                all.insert(key, Member { status: Status::Left, ..Member::clone(&member) }.into());
+            }
+        }
+        (all, parts)
     }
 
     /// Returns the members that the leader ignores, each with whether it is a removed host whose node must go.

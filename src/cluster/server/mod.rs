@@ -195,7 +195,9 @@ impl Server {
         let (raft, leadership, mut members) =
             (self.raft.clone(), self.raft.leadership(), self.members.clone());
         if self.rpc.connector().tls.as_ref().is_some_and(|tls| tls.is_invited()) {
-            let counted = watch::Sender::new(members.borrow().clone());
+            // A sole server may lead before the task below has run.
+            let current = members.borrow().clone();
+            let counted = watch::Sender::new(self.counted_members(current).0);
             members = counted.subscribe();
             spawn_until(tasks, stop, self.clone().follow_invited_members(counted));
         }
