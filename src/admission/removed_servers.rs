@@ -138,8 +138,17 @@ fn refuse(context: &Context, removed: &Removed) {
 
 /// A file that cannot be read counts as empty, because the servers have the list.
 fn read(file: &Path) -> Removed {
-    let bytes = atomic_file::read(file).ok().flatten();
-    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    let parse = |bytes: Vec<u8>| {
+        serde_json::from_slice(&bytes).map_err(|error| format!("{}: {error}", file.display()))
+    };
+    let list = atomic_file::read(file).and_then(|bytes| bytes.map(parse).transpose());
+    if let Err(error) = &list {
+        tracing::warn!(
+            error,
+            "cannot read which servers were removed: this agent accepts them until another server responds"
+        );
+    }
+    list.ok().flatten().unwrap_or_default()
 }
 
 async fn save(file: Option<PathBuf>, removed: &Removed) -> Result<(), String> {

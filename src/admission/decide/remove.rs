@@ -215,6 +215,12 @@ pub fn removed_datacenters(catalog: &Catalog) -> BTreeSet<Text> {
     names
 }
 
+/// Returns the datacenter and the node of each removed server whose name no other host has taken.
+pub fn removed_server_names(catalog: &Catalog) -> BTreeSet<(Text, Text)> {
+    let hosts = all_removed_servers(catalog).map(|(_, host)| (host.datacenter.clone(), host.node.clone()));
+    hosts.filter(|(datacenter, node)| catalog.host_tokens(datacenter, node).next().is_none()).collect()
+}
+
 fn all_removed_servers(catalog: &Catalog) -> impl Iterator<Item = (Uuid, &HostIdentity)> {
     let removed = catalog.removed_hosts().iter();
     let hosts = removed.filter_map(|id| Some((*id, catalog.token(*id)?.host.as_deref()?)));

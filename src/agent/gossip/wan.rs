@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::membership::{self, MemberCounters};
-use lictor_admission::decide::remove::removed_datacenters;
+use lictor_admission::decide::remove::{removed_datacenters, removed_server_names};
 use lictor_catalog::{Coordinate, Subscribe, Table, Text, Watcher, fold};
 use lictor_cluster::{Cluster, Datacenters, Identity, RemoteServer, ServerView};
 use lictor_config::agent::{PoolSettings, Settings};
@@ -270,6 +270,18 @@ impl Wan {
         }
     }
 
+    /// Marks the removed servers of other datacenters as left once they have failed. Until then, the pool refuses a new
+    /// datacenter with that name.
+    async fn remove_stopped_servers(&self, members: &Members, raft: &Raft) {
+        let removed = removed_server_names(&raft.catalog());
+        for (datacenter, node) in removed.into_iter().filter(|(name, _)| *name != self.identity.datacenter) {
+            let name = name(&node, &datacenter);
+            if members.get(&*fold(&name)).is_some_and(|member| member.status == Status::Failed) {
+                let _may_be_gone = self.pool.force_leave(&name, false).await;
+            }
+        }
+    }
+
     /// Publishes the servers of the other datacenters, and how far away they are. Removed datacenters are left out.
     async fn follow_datacenters(&self, datacenters: &Datacenters, raft: &Raft, agent_tls: &rpc::AgentTls) {
         let mut members = self.pool.members();
@@ -291,6 +303,7 @@ impl Wan {
                 }
             }
             datacenters.update_with_ids(&servers, &datacenter_ids(&known));
+            self.remove_stopped_servers(&known, raft).await;
             let removal = async {
                 while removed_datacenters(&raft.catalog()) == removed {
                     tokens.changed().await;

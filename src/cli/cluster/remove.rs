@@ -20,21 +20,21 @@ use lictor_io::host;
 #[derive(Args)]
 pub struct Remove {
     /// name of the node
-    #[arg(required_unless_present = "all")]
     node: Option<String>,
     /// datacenter of the node (default: that of the agent)
     #[arg(long, value_name = "NAME")]
     datacenter: Option<String>,
     /// remove all hosts of that datacenter, also while they run
-    #[arg(long, requires = "datacenter", conflicts_with = "node")]
+    #[arg(long)]
     all: bool,
     /// do not ask before -all
     #[arg(long)]
     yes: bool,
 }
 
-const GOSSIP: &str = "It still knows the gossip key, so it can read gossip and appear as a member. To change the key, stop its agent, and run this with a management token:
-  export CONSUL_HTTP_TOKEN_FILE=/etc/lictor.d/keys/admin.token
+const GOSSIP: &str = "The host still knows the gossip key, so it can read gossip and appear as a member. To change the key, stop its agent, and run this with a management token:";
+const DATACENTER_GOSSIP: &str = "These hosts still know the gossip key. To change it, wait until `lictor members -wan` on a server has their servers as left, and run this:";
+const CHANGE_KEY: &str = "  export CONSUL_HTTP_TOKEN_FILE=/etc/lictor.d/keys/admin.token
   key=$(lictor keygen); lictor keyring -install $key; lictor keyring -use $key
   lictor keyring -list; lictor keyring -remove OLD_KEY";
 const SERVER: &str = "A server knows all secrets: its data directory has all tokens, and in the primary datacenter the keys of the authorities. Erase it, and its backups.
@@ -44,19 +44,18 @@ const DATACENTER_WAIT: Duration = Duration::from_secs(5);
 
 pub async fn remove(client: Client, flags: Remove) -> Outcome {
     let client = client.for_administrator();
-    let known = datacenters(&client).await?;
-    match flags.node {
-        Some(node) => remove_host(&client, &node, flags.datacenter, &known).await,
-        None => {
-            let datacenter = flags.datacenter.unwrap_or_default().to_lowercase();
-            remove_datacenter(&client, &datacenter, flags.yes, known).await
+    match (flags.node, flags.all, flags.datacenter) {
+        (Some(node), false, datacenter) => remove_host(&client, &node, datacenter).await,
+        (None, true, Some(datacenter)) => {
+            remove_datacenter(&client, &datacenter.to_lowercase(), flags.yes).await
         }
+        _ => Err(Failure::new("expected either the name of a node, or -all with -datacenter")),
     }
 }
 
-/// `known` has the names of all datacenters, with that of the agent first.
-async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, known: &[String]) -> Outcome {
+async fn remove_host(client: &Client, node: &str, datacenter: Option<String>) -> Outcome {
     check_host_name("node", node).map_err(Failure::new)?;
+    let known = datacenters(client).await?;
     let own = known.first().cloned().unwrap_or_default();
     let agent = client.agent_info().await.unwrap_or_default();
     let own_node = value_text(&agent["Config"]["NodeName"]);
@@ -101,21 +100,17 @@ async fn remove_host(client: &Client, node: &str, datacenter: Option<String>, kn
         Err(error) => return Err(Failure::new(format!("Error removing the node: {error}"))),
     }
     if was_invited {
-        warn_of_datacenters(client, known).await;
+        warn_of_datacenters(client, &known).await;
     }
     if was_peer || role == "server" {
         report(SERVER);
     }
-    if ending.knows_gossip_key { print(GOSSIP) } else { Ok(()) }
+    if ending.knows_gossip_key { print(format_args!("{GOSSIP}\n{CHANGE_KEY}")) } else { Ok(()) }
 }
 
-async fn remove_datacenter(
-    client: &Client,
-    name: &str,
-    is_confirmed: bool,
-    mut known: Vec<String>,
-) -> Outcome {
+async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> Outcome {
     check_host_name("datacenter", name).map_err(Failure::new)?;
+    let mut known = datacenters(client).await?;
     if known.first().is_some_and(|own| own == name) {
         return Err(Failure::new(format!(
             "{name} cannot remove itself; run this on a host of another datacenter"
@@ -123,7 +118,7 @@ async fn remove_datacenter(
     }
     if !is_confirmed {
         print_error(format_args!(
-            "All hosts of {name} lose their tokens and certificates, and the other datacenters no longer answer for its names.\nType {name} to go on:"
+            "All hosts of {name} lose their tokens and certificates, and servers of 0.2.0 and later no longer answer for its names.\nType {name} to go on:"
         ));
         let typed = host::read_line().unwrap_or_default();
         if typed.trim() != name {
@@ -140,7 +135,7 @@ async fn remove_datacenter(
         .map_err(|_| Failure::new("the leader of the primary datacenter needs lictor 0.2.0 for -all"))?;
     if hosts == 0 {
         return Err(Failure::new(format!(
-            "{name} has no invited hosts; `lictor catalog datacenters` lists the names"
+            "{name} has no invited hosts: it was removed already, or `lictor catalog datacenters` shows another name"
         )));
     }
     report(format!(
@@ -150,7 +145,7 @@ async fn remove_datacenter(
     known.retain(|other| other != name);
     warn_of_datacenters(client, &known).await;
     report(SERVER);
-    print(GOSSIP)
+    print(format_args!("{DATACENTER_GOSSIP}\n{CHANGE_KEY}"))
 }
 
 /// Names the datacenters in which the token of a removed host may still work.

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::{
     simulator::links::links,
     site::{Site, servers, sleep},
-    support::{DEADLINE, Finished, Process, exchange_tcp, query, run_with_input, wait_for},
+    support::{DEADLINE, Finished, Process, exchange_tcp, query, run, run_with_input, wait_for},
 };
 
 scenarios![
@@ -136,6 +136,9 @@ fn client_agents_refuse_a_removed_server() {
     }
 
     [&mut oak, &mut elm].into_iter().for_each(restart);
+    pine.folder.write("data/removed-servers.json", "[\"12");
+    restart(&mut pine);
+    pine.agent.as_ref().unwrap().wait_for_log("cannot read which servers were removed");
     ash.wait_for_name(WEB, &[&oak, &elm, &ash, &fir, &pine]);
     watch_external(&[&ash, &fir, &pine], false, 30);
 }
@@ -168,6 +171,9 @@ fn running_datacenter_is_removed() {
     let fen = Site::joined("fen", &[&invitation]);
     [&ash, &third].into_iter().for_each(|site| site.wait_for_name("web.service.dc2.consul.", &[&far, &fen]));
 
+    for words in [&["remove"][..], &["remove", "-all"], &["remove", "-all", "-datacenter=dc2", "far"]] {
+        assert!(oak.run(words).stderr.contains("expected either"), "{words:?}");
+    }
     let writer = format!("-token={}", oak.token_with(r#"acl = "write""#));
     for (site, token, datacenter, typed, reason) in [
         (&oak, &admin, "dc2", "yes\n", "nothing was changed"),
@@ -200,14 +206,17 @@ fn running_datacenter_is_removed() {
     assert_eq!(oak.run(&["invite", "-list"]).success().lines().count(), 1);
     far.wait_for_status(|status| !status.is_success());
 
-    // Its hosts start again as the command has advised, and the name is free.
-    let [far, _] = [far, fen].map(|mut site| {
+    // A new datacenter with this name waits until the former servers have stopped.
+    let mut fir = Site::new("fir");
+    run(&mut fir.init(&[&oak.invite(&["-datacenter=dc2"])])).success();
+    fir.folder.write("web.hcl", r#"service { name = "web" port = 80 }"#);
+    restart(&mut fir);
+    sleep(20);
+    for mut site in [far, fen] {
         site.agent = None;
         site.run(&["reset", "-local", "-force", "-yes", &format!("-dir={}", site.folder.display())])
             .success();
-        site
-    });
-    sleep(240);
-    let far = far.join(&[&oak.invite(&["-datacenter=dc2"])]);
-    [&ash, &third].into_iter().for_each(|site| site.wait_for_name("web.service.dc2.consul.", &[&far]));
+    }
+    sleep(120);
+    [&ash, &third].into_iter().for_each(|site| site.wait_for_name("web.service.dc2.consul.", &[&fir]));
 }
