@@ -275,6 +275,14 @@ impl Model {
         }
     }
 
+    /// Notes that a frozen agent has continued. Its host was alive then, even if it has stopped before the next observation.
+    pub fn thaw(&mut self, at: usize) {
+        let instances = self.views.values_mut().flat_map(|view| view.instances.values_mut());
+        for instance in instances.filter(|instance| instance.host == at && self.facts.hosts[at].serves) {
+            (instance.dead_since, instance.knowable_since, instance.is_gone) = (None, None, false);
+        }
+    }
+
     /// Judges an answer by the rules 1 to 3. `None` means that the agent has not responded in time.
     pub fn judge(&mut self, at: usize, datacenter: &str, answer: Option<&Answer>) -> Result<(), Violation> {
         let (facts, now) = (&self.facts, self.now);

@@ -43,6 +43,8 @@ struct Agent {
     program: Arc<Program>,
     /// Whether it has logged the end of its start.
     is_ready: bool,
+    /// The last known value of [`Program::thaws`].
+    thaws: usize,
     /// When its status may be read again.
     status_due: u64,
 }
@@ -69,6 +71,7 @@ impl Watch {
             place: place.clone(),
             program: program(place),
             is_ready: true,
+            thaws: 0,
             status_due: 0,
         };
         let packet = |datacenter: String| {
@@ -131,7 +134,7 @@ impl Watch {
 }
 
 impl State {
-    /// Notices exits and starts.
+    /// Notices exits, starts and the ends of freezes.
     fn follow_agents(&mut self) {
         for (at, agent) in self.agents.iter_mut().enumerate() {
             let Agent { place, program: known, .. } = &*agent;
@@ -149,6 +152,10 @@ impl State {
             if is_new {
                 (agent.program, agent.is_ready) = (current, false);
                 self.model.restart(at);
+            }
+            let thaws = agent.program.thaws.load(Relaxed);
+            if std::mem::replace(&mut agent.thaws, thaws) != thaws {
+                self.model.thaw(at);
             }
             agent.is_ready =
                 agent.is_ready || agent.program.output.lock().unwrap()[2].contains("agent running!");

@@ -47,6 +47,8 @@ pub struct Program {
     pub is_asked_to_stop: AtomicBool,
     /// Whether its host has lost power, so that its connections end without a packet.
     pub has_lost_power: AtomicBool,
+    /// How often it has continued after it was frozen.
+    pub thaws: AtomicUsize,
     /// The number of its open sockets.
     pub sockets: AtomicUsize,
     /// Whether it has no free file descriptors.
@@ -187,6 +189,7 @@ impl Program {
     pub fn set_frozen(&self, is_frozen: bool) {
         let before = std::mem::replace(&mut *self.frozen.lock().unwrap(), is_frozen.then(Vec::new));
         FROZEN.fetch_add(is_frozen.into(), Relaxed);
+        self.thaws.fetch_add((before.is_some() && !is_frozen).into(), Relaxed);
         FROZEN.fetch_sub(before.is_some().into(), Relaxed);
         before.into_iter().flatten().for_each(Waker::wake);
     }
