@@ -38,7 +38,7 @@ pub struct HostFacts {
     pub is_hampered: bool,
     /// Whether its syncs fail, hang or are very slow.
     pub has_sick_disk: bool,
-    /// Whether its syncs fail. A server then exits, and is started again and again.
+    /// Whether its syncs fail, or its agent is stopping because one has failed. A server exits after each such failure.
     pub may_exit: bool,
     pub is_disk_full: bool,
     pub is_disk_exhausted: bool,
@@ -126,7 +126,8 @@ impl Place {
             is_hampered: links.narrow.contains(&address.into()) || !self.machine.has_free_descriptors(),
             has_sick_disk: disk.slowness() > SLOWNESS_MILLIS_MAX
                 || matches!(disk.syncs(), Syncs::Fail | Syncs::Hang | Syncs::Take(_)),
-            may_exit: disk.syncs() == Syncs::Fail,
+            may_exit: disk.syncs() == Syncs::Fail
+                || agent.is_some_and(|agent| agent.has_given_up.load(Relaxed)),
             is_disk_full: disk.free_bytes() < FULL_BYTES,
             is_disk_exhausted: disk.free_bytes() == 0,
         }

@@ -264,6 +264,7 @@ impl Model {
             *instance =
                 Instance { host: at, may_be_unsaved: true, has_unseen_start: true, ..Instance::default() };
         }
+        let doubted = self.doubted_near(at);
         for (_, view) in self.views.iter_mut().filter(|((agent, _), _)| *agent == at) {
             view.has_answered &= !loses_replicas;
             (view.wrong, view.lacked_server_at) = (None, Some(self.now));
@@ -271,8 +272,28 @@ impl Model {
                 // Its data on disk may lack the last changes, and its gossip starts from nothing.
                 instance.is_owed &= !instance.may_be_unsaved && !loses_replicas && !has_older_data;
                 (instance.connected_since, instance.knowable_since, instance.is_gone) = (None, None, false);
+                if doubted.contains(&instance.host) {
+                    (instance.undisturbed_since, instance.is_owed) = (None, false);
+                }
             }
         }
+    }
+
+    /// Returns the hosts that a member near this agent may still have as failed, because it has not reached them until a
+    /// moment ago. An agent that starts takes its list of members from any of them.
+    fn doubted_near(&self, at: usize) -> BTreeSet<usize> {
+        let (facts, datacenter) = (&self.facts, &self.facts.hosts[at].datacenter);
+        let is_near =
+            |other: &usize| *other != at && facts.hosts[*other].responds && facts.has_gossip(at, *other);
+        let views =
+            facts.agents(datacenter).filter(is_near).map(|other| &self.views[&(other, datacenter.clone())]);
+        let is_doubted =
+            |instance: &&Instance| instance.undisturbed_since.is_none_or(|since| self.now < since + RETURN);
+        views
+            .flat_map(|view| view.instances.values())
+            .filter(is_doubted)
+            .map(|instance| instance.host)
+            .collect()
     }
 
     /// Notes that a frozen agent has continued. Its host was alive then, even if it has stopped before the next observation.
@@ -311,6 +332,9 @@ impl Model {
         let is_last_resort = answer.is_stale && !has_living;
         // A server whose catalog lags forwards queries. Its own catalog may lack what such an answer shows.
         let may_be_forwarded = view.lagged_at.is_some_and(|time| now < time + SERVER_CHANGE);
+        // An agent without a replica passes on the response of any server, also of one that has just returned with old data.
+        let lacks_server = view.lacked_server_at.is_some_and(|time| now < time + SERVER_CHANGE);
+        let may_be_older = answer.is_stale && asks_servers(facts, at, datacenter) && lacks_server;
         let has_lasted = |since: Option<u64>, time: u64| since.is_some_and(|since| since + time <= now);
         for (address, instance) in &mut view.instances {
             let is_present = answer.addresses.contains(address);
@@ -322,7 +346,7 @@ impl Model {
             match is_present {
                 false if instance.is_owed => return Err(Violation::Misses(*address)),
                 true if is_last_resort => (instance.knowable_since, instance.is_gone) = (None, false),
-                true if instance.is_gone => return Err(Violation::BringsBack(*address)),
+                true if instance.is_gone && !may_be_older => return Err(Violation::BringsBack(*address)),
                 true if has_lasted(instance.knowable_since, LIMIT) => {
                     return Err(Violation::KeepsDead(*address));
                 }
@@ -335,15 +359,13 @@ impl Model {
     /// Returns whether rule 1 applies to an agent that has failed to answer.
     fn has_replica(&self, at: usize, datacenter: &str, has_responded: bool) -> bool {
         let (view, host) = (&self.views[&(at, datacenter.into())], &self.facts.hosts[at]);
-        // A client agent whose token differs from that of its servers has no replica of another datacenter.
-        let asks_servers = host.role == Role::ClientAgent && host.datacenter != datacenter;
         let lacks_server = view.lacked_server_at.is_some_and(|time| self.now < time + SERVER_CHANGE);
         let servers_lose_replicas =
             self.facts.servers(&host.datacenter).any(|server| self.has(Exception::LosesReplicas(server)));
         let is_exiting = host.may_be_exiting() && !has_responded;
         view.has_answered
             && !is_exiting
-            && !(asks_servers && (lacks_server || servers_lose_replicas))
+            && !(asks_servers(&self.facts, at, datacenter) && (lacks_server || servers_lose_replicas))
             && !self.has(Exception::LacksRights(at))
     }
 
@@ -353,6 +375,12 @@ impl Model {
             self.views.iter().filter(|((agent, _), _)| *agent == at).flat_map(|(_, view)| &view.wrong);
         wrong.find(|(since, _)| since + LIMIT <= self.now).map(|(_, answer)| answer.as_str())
     }
+}
+
+/// Returns whether an agent may lack a replica of a datacenter. A client agent has none of another datacenter if its token
+/// differs from that of its servers.
+fn asks_servers(facts: &Facts, at: usize, datacenter: &str) -> bool {
+    facts.hosts[at].role == Role::ClientAgent && facts.hosts[at].datacenter != datacenter
 }
 
 /// Updates the time since which a condition holds.

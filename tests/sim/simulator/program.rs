@@ -45,6 +45,8 @@ pub struct Program {
     pub exit_code: OnceLock<Option<i32>>,
     /// Whether it got a signal that ends it in order.
     pub is_asked_to_stop: AtomicBool,
+    /// Whether it has logged that it stops because Raft has failed.
+    pub has_given_up: AtomicBool,
     /// Whether its host has lost power, so that its connections end without a packet.
     pub has_lost_power: AtomicBool,
     /// How often it has continued after it was frozen.
@@ -168,6 +170,7 @@ impl Program {
     }
 
     pub fn write(&self, to: Output, text: &str) {
+        self.has_given_up.fetch_or(text.contains("Raft has stopped"), Relaxed);
         let mut output = self.output.lock().unwrap();
         if self.exit_code.get().is_none() {
             output[usize::from(to == Output::Error)].push_str(text);
