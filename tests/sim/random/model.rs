@@ -24,6 +24,8 @@ const LAST_RETURN: u64 = 10_000;
 const RETURN: u64 = 10_000;
 /// The milliseconds in which a client agent finds a server that works.
 const SERVER_CHANGE: u64 = 15_000;
+/// The milliseconds for which the outdated gossip of a returning member can keep a living host out of stale answers.
+const RUMOR: u64 = 2000;
 
 /// A fault for which some rules do not hold. The numbers are hosts.
 #[derive(Clone, Debug, PartialEq)]
@@ -96,6 +98,11 @@ struct Instance {
     /// Whether the host has restarted, and has had no gossip with the agent since. Another member can then pass that start
     /// on as news, even after the host has died again.
     has_unseen_start: bool,
+    /// Whether its host may have written its death while the agent did not follow the leader. A host reports only what
+    /// differs from its own catalog, so gossip then does not show that death.
+    may_lack_write: bool,
+    /// When a member last returned to the agent that may have the host as failed. The agent believes it until the host objects.
+    rumored_at: Option<u64>,
 }
 
 /// The situation of an agent towards one datacenter.
@@ -196,7 +203,12 @@ impl Model {
             is_blind: self.has(Exception::CatalogGoesBack(datacenter.into()))
                 || self.has(Exception::LacksRights(at)),
         };
+        let has_returned = |other: &usize| facts.has_gossip(at, *other) && !before.has_gossip(at, *other);
+        let returned = Vec::from_iter(facts.agents(datacenter).filter(has_returned));
         for (address, instance) in &mut view.instances {
+            if instance.host != at && returned.iter().any(|other| !before.has_gossip(*other, instance.host)) {
+                instance.rumored_at = Some(self.now);
+            }
             self.follow_instance(instance, *address, &observer);
         }
     }
@@ -212,7 +224,11 @@ impl Model {
         // The catalog has what the leader sees, also if this agent sees more.
         let hears_failure =
             self.failed.contains_key(&host) && facts.may_hear(at, &facts.hosts[host].datacenter);
-        let is_undisturbed = is_judged && is_healthy && sees(facts, at, host) && !hears_failure;
+        let is_undisturbed = is_judged
+            && is_healthy
+            && sees(facts, at, host)
+            && !hears_failure
+            && !hears_false_failure(facts, at, host);
         follow(&mut instance.undisturbed_since, now, is_undisturbed);
         instance.may_be_unsaved |= !is_undisturbed;
         instance.is_owed &= is_undisturbed;
@@ -220,7 +236,11 @@ impl Model {
         let is_connected = observer.is_connected && (!has_agent || facts.reach(host) == Reach::Full);
         follow(&mut instance.connected_since, now, is_connected);
 
+        let follows_leader = facts.hosts[at].responds && facts.reach(at) == Reach::Full;
+        instance.may_lack_write |= has_agent && facts.reach(host) != Reach::None && !follows_leader;
+        instance.may_lack_write &= !facts.hosts[host].serves && !instance.is_gone;
         let is_in_gossip = gossip_shows_death(facts, at, host, has_agent, observer.can_store)
+            && !(has_agent && instance.may_lack_write)
             && (has_agent || self.has_witness(at, instance));
         // An agent without rights cannot write the failure of its instance.
         let is_denied = has_agent && self.has(Exception::LacksRights(host));
@@ -261,8 +281,13 @@ impl Model {
         }
         let instances = self.views.values_mut().flat_map(|view| view.instances.values_mut());
         for instance in instances.filter(|instance| instance.host == at) {
-            *instance =
-                Instance { host: at, may_be_unsaved: true, has_unseen_start: true, ..Instance::default() };
+            *instance = Instance {
+                host: at,
+                may_be_unsaved: true,
+                has_unseen_start: true,
+                may_lack_write: instance.may_lack_write,
+                ..Instance::default()
+            };
         }
         let doubted = self.doubted_near(at);
         for (_, view) in self.views.iter_mut().filter(|((agent, _), _)| *agent == at) {
@@ -343,8 +368,9 @@ impl Model {
                 && (is_present || has_lasted(instance.connected_since, LIMIT));
             let since = if instance.has_unseen_start { instance.knowable_since } else { instance.dead_since };
             instance.is_gone |= !is_present && !may_be_forwarded && has_lasted(since, LAST_RETURN);
+            let is_rumored = answer.is_stale && instance.rumored_at.is_some_and(|time| now < time + RUMOR);
             match is_present {
-                false if instance.is_owed => return Err(Violation::Misses(*address)),
+                false if instance.is_owed && !is_rumored => return Err(Violation::Misses(*address)),
                 true if is_last_resort => (instance.knowable_since, instance.is_gone) = (None, false),
                 true if instance.is_gone && !may_be_older => return Err(Violation::BringsBack(*address)),
                 true if has_lasted(instance.knowable_since, LIMIT) => {
@@ -439,6 +465,18 @@ fn sees(facts: &Facts, at: usize, host: usize) -> bool {
         facts.servers(&other.datacenter).all(is_seen_by)
     };
     is_seen && !other.has_poor_network && !other.may_be_exiting()
+}
+
+/// Returns whether another member may tell an agent that a living host has failed. That member does not reach the host, and
+/// its poor network loses the indirect probes and the host's objection.
+fn hears_false_failure(facts: &Facts, at: usize, host: usize) -> bool {
+    facts.agents(&facts.hosts[host].datacenter).any(|other| {
+        let member = &facts.hosts[other];
+        member.responds
+            && member.has_poor_network
+            && facts.has_gossip(at, other)
+            && !facts.has_gossip(other, host)
+    })
 }
 
 /// Returns whether an agent learns without the servers that an instance is dead. Gossip has only its own datacenter.

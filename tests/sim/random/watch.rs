@@ -125,8 +125,8 @@ impl Watch {
 
     fn check_status(&self, at: usize, place: &Place) {
         let is_green = verdict::complaints(place, |name| name.starts_with("dc")).is_empty();
-        // The answer may have become right just before.
-        thread::park_timeout(Duration::from_millis(2 * QUERY_INTERVAL));
+        // A fault may have ended just before. A report of health then applies until the replica is confirmed, every 3 s.
+        thread::park_timeout(Duration::from_millis(5 * QUERY_INTERVAL));
         if let Some(wrong) = self.state().model.long_wrong_answer(at) {
             assert!(!is_green, "the status of {} is green, but for 30 s {wrong}", place.name);
         }

@@ -21,6 +21,7 @@ scenarios![
     failure_reaches_the_others_if_its_host_hears_the_leader_but_cannot_write,
     write_that_arrives_late_is_corrected,
     write_from_before_a_restart_is_corrected: 0..3,
+    write_whose_repetition_finds_no_leader_is_corrected: 0..4,
     instance_that_died_in_a_partition_does_not_return_with_its_host: 0..4,
     report_puts_no_instance_in_while_there_is_a_leader,
     report_ends_when_the_servers_have_contact_and_deny_the_write,
@@ -265,6 +266,30 @@ fn write_from_before_a_restart_is_corrected() {
         thread::park_timeout(Duration::from_secs(4));
         set_syncs(world, Syncs::Work);
         wait_for_late_failure_and_correction(world, at);
+    });
+}
+
+/// Found by the seed 51212 of the short storms. The leader has the write in its log, but reports that there is no leader. It
+/// then leads again in the same term, and its agent compares with the catalog before the slow disks have committed the write.
+fn write_whose_repetition_finds_no_leader_is_corrected() {
+    World::run(&[(3, 0)], "", |world| {
+        let leader = world.leader("dc1");
+        let followers = world.others(&[leader]);
+        add_check(world, leader);
+        followers.iter().for_each(|at| world.set_frozen(*at, true));
+        set_check(world, leader, "fail");
+        thread::park_timeout(Duration::from_secs(10));
+        set_check(world, leader, "pass");
+        let set_slowness = |world: &World, millis| {
+            followers.iter().for_each(|at| world.network.machine(*at).disk.set_slowness(millis))
+        };
+        set_slowness(world, 1500);
+        followers.iter().for_each(|at| world.set_frozen(*at, false));
+        thread::park_timeout(Duration::from_secs(3));
+        set_slowness(world, 0);
+        thread::park_timeout(Duration::from_secs(12));
+        let checks = world.api(leader).get("/v1/health/checks/web").unwrap();
+        assert_eq!(checks[0]["Status"], "passing", "{checks}");
     });
 }
 
