@@ -36,11 +36,6 @@ impl WriteError {
             || matches!(self, WriteError::Rpc(error) if affects_all_calls(error))
     }
 
-    /// Returns whether the write may have happened, or may still happen.
-    pub(crate) fn may_have_happened(&self) -> bool {
-        Failure::from(self.clone()).kind() == ErrorKind::MayHaveHappened
-    }
-
     /// Returns whether the token was rejected. The write fails again until an operator changes the rights.
     pub fn is_forbidden(&self) -> bool {
         match self {

@@ -205,7 +205,8 @@ impl Registrations {
                         self.state.lock().local.tags_failed(&fold(&service.id).into(), service, now());
                     }
                     sync.error = error.to_string();
-                    sync.has_unconfirmed_write |= error.may_have_happened();
+                    // The error is that of the last attempt. An earlier one may have reached the log of a leader.
+                    sync.has_unconfirmed_write = true;
                     (outcome, servers_reachable) = (Outcome::Failed, !error.affects_all_calls());
                     // Servers with almost full disks still accept changes of health.
                     if servers_reachable && let Some(checks) = write.only_checks(entry) {
