@@ -49,13 +49,13 @@ const SAVE: Work = Work {
     advice: "check the free space and the permissions of its data directory",
 };
 
-/// Keeps the digest of a server current. Never returns.
+/// Keeps the digest in the gossip tag of this server current. Never returns.
 pub async fn announce(context: Arc<Context>, raft: Raft) {
     let (mut watcher, mut announced) = (Watcher::new(&raft, vec![Table::AclTokens.topic()]), None);
     loop {
         let removed = removed_servers(&raft.catalog(), context.datacenter());
         let current = (!removed.is_empty()).then(|| digest(&removed));
-        // A report of health may take the space of the tag for a while.
+        // Tags have a size limit, and a health report may fill it for a while. Setting the tag is then repeated.
         if current == announced || context.pool.set_tag(TAG.into(), current.clone()).await == Ok(Ok(())) {
             announced = current;
             watcher.changed().await;
@@ -95,7 +95,8 @@ pub fn follow(context: Arc<Context>) -> impl Future<Output = ()> {
                 job.report(&result);
                 saved_count = if result.is_ok() { removed.len() } else { saved_count };
             }
-            // Any member can announce a digest that no server confirms. A real one must not wait for that.
+            // Any member can announce a false digest, which makes the pause grow. A change of the members ends the pause
+            // early, so that a real removal is not delayed.
             let pause = RETRIES.pause(attempts);
             attempts = attempts.saturating_add(1);
             sleep(RETRIES.pause(0)).await;
@@ -116,7 +117,7 @@ fn with_new_digest(servers: &Members, known: &BTreeSet<Text>) -> Vec<SocketAddr>
     by_digest.into_values().filter_map(fastrand::choice).collect()
 }
 
-/// Returns a short text that changes with the list. The IDs are random.
+/// Returns a short text that changes with the list. XOR is enough, because the IDs are random.
 fn digest(removed: &Removed) -> Text {
     format!("{:08x}", removed.iter().fold(0, |sum, id| sum ^ id.as_fields().0)).into()
 }

@@ -38,7 +38,7 @@ pub fn start(
     let storing = token_stored.drop_guard();
     let storing = seed.is_some().then_some(storing);
     if settings.is_invited {
-        // This comes before the certificate, for which all connections wait.
+        // The saved list must apply before the certificate is loaded, because connections to servers start then.
         match context.cluster.raft() {
             Some(raft) => spawn_until(tasks, stop, removed_servers::announce(context.clone(), raft.clone())),
             None => spawn_until(tasks, stop, removed_servers::follow(context.clone())),

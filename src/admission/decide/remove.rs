@@ -173,7 +173,7 @@ pub fn end_host(
     }))
 }
 
-/// Returns the writes that revoke the invitations into a datacenter. They come before [`end_hosts`], so that no host
+/// Returns the writes that revoke the invitations for a datacenter. They come before [`end_hosts`], so that no host
 /// joins in between. `token` is that of the caller.
 pub fn end_invitations(
     catalog: &Catalog,

@@ -30,7 +30,7 @@ pub async fn follow(raft: Raft, freshness: Arc<Freshness>) {
             (current != Leadership::None, matches!(current, Leadership::Follows { .. }));
         let is_recent = raft.catalog_age().is_some_and(|age| age <= REPLICA_LAG_MAX);
         // After an outage, the gossip of a new leader may still have living hosts as failed, or lack a failure. So a server
-        // first gets time to catch up.
+        // first gets time to catch up, before it forwards queries to that leader.
         follows_since = follows.then(|| follows_since.unwrap_or_else(Instant::now));
         let has_had_time = follows_since.is_some_and(|since| since.elapsed() >= REPLICA_LAG_MAX);
         let lags = follows && !is_recent && (has_had_time && raft.is_complete() || raft.is_disk_exhausted());

@@ -151,7 +151,7 @@ async fn remove_datacenter(client: &Client, name: &str, is_confirmed: bool) -> O
 /// Names the datacenters in which the token of a removed host may still work.
 async fn warn_of_datacenters(client: &Client, names: &[String]) {
     let warning = async |name: &String| {
-        // A server knows this route if it knows the removal of hosts.
+        // This route was added together with the removal of hosts, so 404 identifies an older build.
         let request = Request::get("/v1/acl/invitations").with("dc", name).deadline(DATACENTER_WAIT);
         match client.send(request).await.map(|response| response.code) {
             Ok(404) => Some(format!(

@@ -43,7 +43,7 @@ impl Server {
         }
     }
 
-    /// Returns the members that count, and on the leader the ignored ones that are alive.
+    /// Returns the members that count. On the leader, it also returns the ignored living members, for `lictor status`.
     pub(super) fn counted_members(&self, mut all: Members) -> (Members, BTreeMap<String, Cause>) {
         let (is_fresh, mut parts) = (self.raft.fresh().load(Ordering::Acquire), BTreeMap::new());
         for (key, is_removed) in self.ignored_members(&all, &self.raft.catalog()) {

@@ -195,7 +195,7 @@ impl Server {
         let (raft, leadership, mut members) =
             (self.raft.clone(), self.raft.leadership(), self.members.clone());
         if self.rpc.connector().tls.as_ref().is_some_and(|tls| tls.is_invited()) {
-            // A sole server may lead before the task below has run.
+            // The first value must be filtered, too: a sole server may become the leader before the task below has run.
             let current = members.borrow().clone();
             let counted = watch::Sender::new(self.counted_members(current).0);
             members = counted.subscribe();

@@ -101,7 +101,8 @@ struct Instance {
     /// Whether its host may have written its death while the agent did not follow the leader. A host reports only what
     /// differs from its own catalog, so gossip then does not show that death.
     may_lack_write: bool,
-    /// When a member last returned to the agent that may have the host as failed. The agent believes it until the host objects.
+    /// When the agent last regained contact with a member that may list the host as failed. The agent believes that member
+    /// until the host refutes it.
     rumored_at: Option<u64>,
 }
 
@@ -468,7 +469,7 @@ fn sees(facts: &Facts, at: usize, host: usize) -> bool {
 }
 
 /// Returns whether another member may tell an agent that a living host has failed. That member does not reach the host, and
-/// its poor network loses the indirect probes and the host's objection.
+/// its poor network loses the indirect probes and the host's refutation.
 fn hears_false_failure(facts: &Facts, at: usize, host: usize) -> bool {
     facts.agents(&facts.hosts[host].datacenter).any(|other| {
         let member = &facts.hosts[other];

@@ -91,8 +91,8 @@ pub async fn revoke(call: Call) -> Outcome {
     Ok(Reply::flag(true))
 }
 
-/// Ends the tokens and the certificate of a host. The response says whether it has joined with an invitation, or with the
-/// parameter `role` as what.
+/// Ends the tokens and the certificate of a host. The response says whether it has joined with an invitation. With the
+/// parameter `role`, the response for such a host is its role. The node `*` selects the whole datacenter.
 pub async fn remove_host(call: Call) -> Outcome {
     let catalog = primary_catalog(&call)?;
     let (datacenter, node) =
