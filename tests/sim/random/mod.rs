@@ -9,6 +9,7 @@ mod expected;
 mod facts;
 mod fault;
 mod followers;
+mod knowledge;
 mod model;
 mod parents;
 mod records;

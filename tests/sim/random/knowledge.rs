@@ -1,0 +1,110 @@
+//! What an agent can know in one state of the world. The rules of the [model](super::model) build on this.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use super::facts::{Facts, Reach, Role};
+use crate::api::Answer;
+
+/// Returns whether an agent may lack a replica of a datacenter. A client agent has none of another datacenter if its token
+/// differs from that of its servers.
+pub fn asks_servers(facts: &Facts, at: usize, datacenter: &str) -> bool {
+    facts.hosts[at].role == Role::ClientAgent && facts.hosts[at].datacenter != datacenter
+}
+
+/// Returns whether an answer has a dead instance, or lacks a healthy one. A healthy one that the leader does not reach
+/// may be missing: gossip cannot tell it from a dead one, and the status then says that it has failed.
+pub fn is_wrong(facts: &Facts, at: usize, datacenter: &str, answer: &Answer) -> bool {
+    // The status of an agent covers only its own datacenter, and its contact with the others.
+    if facts.hosts[at].datacenter != datacenter
+        && facts.reach_of(at, datacenter) != Reach::None
+        && !answer.is_stale
+    {
+        return false;
+    }
+    let healthy: Vec<usize> =
+        facts.agents(datacenter).filter(|host| facts.hosts[*host].is_healthy()).collect();
+    let is_dead = |address: &Ipv4Addr| !healthy.iter().any(|host| facts.hosts[*host].address == *address);
+    let is_missing = |host: &usize| {
+        facts.is_member(*host)
+            && sees(facts, at, *host)
+            && !answer.addresses.contains(&facts.hosts[*host].address)
+    };
+    answer.addresses.iter().any(is_dead) || healthy.iter().any(is_missing)
+}
+
+/// Returns whether the servers can store changes of health. A voter in `failed` may have lost its vote, so all others
+/// are needed then. A voter in `missed` that has returned may still lack its vote, while one that is away keeps its own.
+pub fn can_store(facts: &Facts, datacenter: &str, failed: &[usize], missed: &BTreeSet<usize>) -> bool {
+    let voters = facts.agents(datacenter).filter(|at| facts.hosts[*at].role == Role::Voter);
+    let (able, unable): (Vec<usize>, Vec<usize>) =
+        voters.partition(|at| facts.hosts[*at].is_well() && facts.reach(*at) == Reach::Full);
+    let is_failed = |at: &usize| failed.contains(at);
+    let has_all_others = !able.iter().chain(&unable).any(is_failed) || unable.iter().all(is_failed);
+    let certain = able.iter().filter(|at| !missed.contains(at)).count();
+    let has_certain_majority = certain == able.len() || unable.is_empty() || certain > unable.len();
+    facts.can_store(datacenter) && has_all_others && has_certain_majority
+}
+
+/// Returns whether the gossip that an agent relies on reaches a host reliably, so that it must not report a failure.
+pub fn sees(facts: &Facts, at: usize, host: usize) -> bool {
+    let (agent, other) = (&facts.hosts[at], &facts.hosts[host]);
+    // A frozen agent has missed the responses to its probes.
+    let is_near = facts.has_gossip(at, host) && !agent.is_frozen && !agent.has_poor_network;
+    // A server of another datacenter answers with its own gossip while it has no leader.
+    let is_seen_by = |server: usize| {
+        facts.has_gossip(server, host)
+            && !facts.hosts[server].has_poor_network
+            && !facts.hosts[server].is_frozen
+    };
+    let is_seen = if agent.datacenter == other.datacenter {
+        is_near
+    } else {
+        facts.servers(&other.datacenter).all(is_seen_by)
+    };
+    is_seen && !other.has_poor_network && !other.may_be_exiting()
+}
+
+/// Returns whether another member may tell an agent that a living host has failed. That member does not reach the host, and
+/// its poor network loses the indirect probes and the host's refutation.
+pub fn hears_false_failure(facts: &Facts, at: usize, host: usize) -> bool {
+    facts.agents(&facts.hosts[host].datacenter).any(|other| {
+        let member = &facts.hosts[other];
+        member.responds
+            && member.has_poor_network
+            && facts.has_gossip(at, other)
+            && !facts.has_gossip(other, host)
+    })
+}
+
+/// Returns whether an agent learns without the servers that an instance is dead. Gossip has only its own datacenter.
+pub fn gossip_shows_death(facts: &Facts, at: usize, host: usize, has_agent: bool, can_store: bool) -> bool {
+    let agent = &facts.hosts[at];
+    if agent.datacenter != facts.hosts[host].datacenter || !agent.responds || agent.has_poor_network {
+        return false;
+    }
+    match has_agent {
+        // An agent reports its failed checks only while it reaches no leader.
+        true => {
+            facts.reach(host) == Reach::None
+                && facts.has_gossip(at, host)
+                && facts.hosts[host].has_good_network()
+        }
+        // An agent that hears a leader believes its catalog, so the leader must be able to store the failure.
+        false => facts.reach(at) == Reach::None || can_store,
+    }
+}
+
+/// Returns whether a query can pass through any server of both datacenters, and none of them has just come or gone.
+pub fn can_forward(before: &Facts, facts: &Facts, at: usize, datacenter: &str) -> bool {
+    let own = &facts.hosts[at].datacenter;
+    let servers = || facts.servers(own).chain(facts.servers(datacenter));
+    let running = || servers().filter(|server| facts.hosts[*server].responds);
+    let is_usable = |server: usize| {
+        facts.hosts[server].has_good_network()
+            && running().all(|other| facts.has_rpc(server, other) && facts.has_wan_gossip(server, other))
+    };
+    facts.reach_of(at, datacenter) == Reach::Full
+        && servers().all(|server| before.hosts[server].responds == facts.hosts[server].responds)
+        && running().all(is_usable)
+        && running().all(|server| facts.hosts[server].datacenter != *own || facts.has_rpc(at, server))
+}
