@@ -105,6 +105,9 @@ struct Instance {
     /// Whether the host has restarted, and has had no gossip with the agent since. Another member can then pass that start
     /// on as news, even after the host has died again.
     has_unseen_start: bool,
+    /// Whether its host was frozen or cut off before the agent had to know of the death. The agent then leaves it out
+    /// because of its host, and may take it back with that host.
+    was_hidden: bool,
     /// Whether its host may have written its death while the agent did not follow the leader. A host reports only what
     /// differs from its own catalog, so gossip then does not show that death.
     may_lack_write: bool,
@@ -259,8 +262,11 @@ impl Model {
         follow(&mut instance.dead_since, now, is_judged && !is_healthy);
         follow(&mut instance.knowable_since, now, is_judged && !is_healthy && is_knowable);
 
+        let is_hidden = facts.hosts[host].is_frozen || is_neighbour && !facts.has_gossip(at, host);
+        instance.was_hidden = !is_healthy && (instance.was_hidden || is_hidden && !instance.is_gone);
         // An agent that has started after the death may forget it when it loses contact with the others.
-        let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death);
+        let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death)
+            && !(has_agent && instance.was_hidden);
         instance.is_gone &= instance.dead_since.is_some() && (has_seen_death || is_knowable);
     }
 
