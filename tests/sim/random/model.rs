@@ -114,6 +114,8 @@ struct Instance {
     /// When the agent last regained contact with a member that may list the host as failed. The agent believes that member
     /// until the host refutes it.
     rumored_at: Option<u64>,
+    /// When the agent last had no gossip with the host. It may list the host as failed for a moment longer.
+    cut_off_at: Option<u64>,
 }
 
 /// The situation of an agent towards one datacenter.
@@ -232,6 +234,9 @@ impl Model {
         let has_agent = facts.hosts[host].address == address && facts.hosts[host].responds;
         let is_healthy = has_agent && facts.hosts[host].serves;
         let is_neighbour = facts.hosts[at].datacenter == facts.hosts[host].datacenter;
+        if !facts.has_gossip(at, host) {
+            instance.cut_off_at = Some(now);
+        }
         instance.has_unseen_start &= is_neighbour && !(has_agent && facts.has_gossip(at, host));
 
         // The catalog has what the leader sees, also if this agent sees more.
@@ -367,11 +372,14 @@ impl Model {
         view.has_answered |= !answer.is_stale && !self.exceptions.contains(&Exception::LosesReplicas(at));
 
         // A stale answer keeps all failed hosts if no other would remain, because its agent may be the one that is cut off.
-        let has_living = facts.agents(datacenter).any(|host| {
-            answer.addresses.contains(&facts.hosts[host].address)
-                && facts.hosts[host].is_healthy()
-                && facts.has_gossip(at, host)
-        });
+        let has_living = answer.addresses.iter().filter_map(|it| Some((it, view.instances.get(it)?))).any(
+            |(address, instance)| {
+                let host = &facts.hosts[instance.host];
+                host.address == *address
+                    && host.is_healthy()
+                    && instance.cut_off_at.is_none_or(|time| time + RUMOR <= now)
+            },
+        );
         let is_last_resort = answer.is_stale && !has_living;
         // A server whose catalog lags forwards queries. Its own catalog may lack what such an answer shows.
         let may_be_forwarded = view.lagged_at.is_some_and(|time| now < time + SERVER_CHANGE);
