@@ -267,7 +267,8 @@ impl Model {
         follow(&mut instance.dead_since, now, is_judged && !is_healthy);
         follow(&mut instance.knowable_since, now, is_judged && !is_healthy && is_knowable);
 
-        let is_hidden = facts.hosts[host].is_frozen || is_neighbour && !facts.has_gossip(at, host);
+        let is_hidden =
+            facts.hosts[host].is_frozen || has_agent && is_neighbour && !facts.has_gossip(at, host);
         instance.was_hidden = !is_healthy && (instance.was_hidden || is_hidden && !instance.is_gone);
         // An agent that has started after the death may forget it when it loses contact with the others.
         let has_seen_death = instance.dead_since.is_some_and(|death| self.starts[at] < death)
@@ -392,7 +393,8 @@ impl Model {
             // An instance that has left the catalog returns only through the servers.
             instance.is_owed |= has_lasted(instance.undisturbed_since, LIMIT)
                 && (is_present || has_lasted(instance.connected_since, LIMIT));
-            let since = if instance.has_unseen_start { instance.knowable_since } else { instance.dead_since };
+            let may_lack_news = instance.has_unseen_start || instance.was_hidden;
+            let since = if may_lack_news { instance.knowable_since } else { instance.dead_since };
             instance.is_gone |= !is_present && !may_be_forwarded && has_lasted(since, LAST_RETURN);
             let is_rumored = answer.is_stale && instance.rumored_at.is_some_and(|time| now < time + RUMOR);
             match is_present {
