@@ -310,6 +310,7 @@ impl Model {
                 may_be_unsaved: true,
                 has_unseen_start: true,
                 may_lack_write: instance.may_lack_write,
+                cut_off_at: instance.cut_off_at,
                 ..Instance::default()
             };
         }
